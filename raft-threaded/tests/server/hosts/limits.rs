@@ -329,6 +329,26 @@ fn images_that_hang_while_they_are_written_lose_their_permits() {
 }
 
 #[test]
+fn images_that_write_nothing_lend_their_permits_before_the_request_timeout() {
+    let mut hosts = Hosts::new(1);
+    hosts.options.get_mut(&1).unwrap().node.request_timeout = Span::from_millis(600_000);
+    let host = hosts.start_bulky(1);
+    host.create_all((0..3).map(|group| (GroupId(group), ALL[..1].to_vec())))
+        .unwrap();
+    let gate = hosts.probes[&1].gate.lock().unwrap();
+    let late = [0, 1].map(|group| {
+        add_bulky(&host, group, UNWRITABLE).unwrap();
+        host.client(GroupId(group)).unwrap().to_async().snapshot()
+    });
+    add_bulky(&host, 2, 1).unwrap();
+    let healthy = soon(gate, || host.client(GroupId(2)).unwrap().snapshot());
+    assert!(matches!(healthy, Some(Ok(_))), "{healthy:?}");
+    for snapshot in late {
+        snapshot.wait().unwrap();
+    }
+}
+
+#[test]
 fn state_machines_that_panic_when_they_are_dropped_do_not_abort_the_shutdown() {
     let hosts = Hosts::new(1);
     let host = hosts.start_bulky(1);
