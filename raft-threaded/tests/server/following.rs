@@ -41,7 +41,11 @@ fn an_idle_client_survives_the_replacement_of_all_servers() {
             assert_eq!(numbers.wait_timeout(Duration::ZERO), Ok(None));
             (numbers.position().index >= attached.index).then_some(())
         });
-        admin.transfer_leadership(Some(NodeId(node))).unwrap();
+        // On a busy machine, the new member may have won an election, and the transfer is then refused.
+        eventually("the new member to lead", || {
+            let _ = admin.transfer_leadership(Some(NodeId(node)));
+            (cluster.servers[&node].status().unwrap().role == "leader").then_some(())
+        });
         admin.detach(&[NodeId(node - 1)]).unwrap();
         // The administrator, the subscriber, and the idle client.
         eventually("the clients to leave the former member", || {
