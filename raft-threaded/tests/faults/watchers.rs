@@ -67,7 +67,10 @@ impl Process {
         let mut command = Command::new(std::env::current_exe().unwrap());
         command
             .args(["--exact", thread::current().name().unwrap()])
-            .env(NODE, words);
+            .env(NODE, words)
+            // After a stall, another thread drives the node. With an arena for each thread, glibc would keep the freed events of the
+            // former one, and the peak would count them twice.
+            .env("MALLOC_ARENA_MAX", "1");
         command
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
