@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use crate::action::CompactLog;
 
 use super::Wal;
+use super::chain::Segment;
 use super::disk::{Disk, DiskError};
 use super::room::Room;
 use super::segment::segment_name;
@@ -80,7 +81,10 @@ impl<D: Disk> Wal<D> {
     fn drop_segment(&mut self, number: u64) -> Result<(), DiskError> {
         let (name, size) = (segment_name(number), self.options.segment_bytes);
         let wanted = self.spare.as_ref().is_none_or(|spare| spare.filled < size);
-        let whole = self.open_whole(&name);
+        // A reused file keeps its entries until they are overwritten, and those of a wiped store have to be gone.
+        let store = self.segments.get(&number).map(Segment::store);
+        let is_own = store == Some(self.identity.member.store);
+        let whole = is_own.then(|| self.open_whole(&name)).flatten();
         if wanted && whole.is_some() {
             self.disk.rename(&name, SPARE_NAME)?;
             self.spare = whole;

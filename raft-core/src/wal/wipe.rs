@@ -2,7 +2,7 @@
 //!
 //! Invariant: at any moment the newest segment belongs completely to the old store or completely to the new one.
 //! Naming the new store's first segment is the switch. Its header names the former store, whose files are removed
-//! afterwards, at the latest by the next start.
+//! afterwards, at the latest by the next start. The new store reuses none of them, because they still hold entries.
 
 use crate::membership::configuration::Configuration;
 use crate::types::{ClusterId, Identity, Index, Member, StorageId};
@@ -12,13 +12,15 @@ use super::growth::Growth;
 use super::room::Room;
 use super::segment::{Beginning, Link};
 use super::snapshot_name::is_snapshot;
+use super::spare::is_kept;
 use super::state::State;
 use super::{Wal, no_retry};
 
 impl<D: Disk> Wal<D> {
     /// Removes all data, durably: the store is empty, has a new id and belongs to no cluster.
     ///
-    /// Snapshots are removed, too. Nothing may write to the snapshot store at the same time, or files may reappear.
+    /// No file keeps an entry, but the disk may: the blocks of removed files are not overwritten. Snapshots are removed, too.
+    /// Nothing may write to the snapshot store at the same time, or files may reappear.
     ///
     /// # Errors
     ///
@@ -34,9 +36,23 @@ impl<D: Disk> Wal<D> {
             store != self.identity.member.store,
             "a wiped store gets a new id"
         );
+        self.remove_recycled()?;
         self.begin_empty(store)?;
         let removed = remove_snapshots(&mut self.disk).and_then(|()| self.drop_unneeded());
         self.remember_failure(removed.map_err(no_retry))
+    }
+
+    /// Removes the files of earlier segments that wait for their reuse. The switch syncs the directory.
+    fn remove_recycled(&mut self) -> Result<(), DiskError> {
+        self.drop_spare();
+        // Also those that the log has given up after an error.
+        self.kept.clear();
+        for name in self.disk.list()? {
+            if is_kept(&name) {
+                self.disk.remove(&name)?;
+            }
+        }
+        Ok(())
     }
 
     fn begin_empty(&mut self, store: StorageId) -> Result<(), DiskError> {

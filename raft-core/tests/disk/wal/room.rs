@@ -136,6 +136,35 @@ fn a_start_on_a_small_disk_leaves_space_for_votes() {
     check_vote_fits(&disk, &mut wal);
 }
 
+/// Regression: the entries stayed in the spare, in the files that were kept for reuse, and behind the records of the new segment.
+#[test]
+fn a_wipe_leaves_no_entry_in_any_file() {
+    let disk = new_store();
+    let (mut wal, _) = Wal::recover(disk.clone(), with_segments_of(64 << 10)).unwrap();
+    wal.keep_files(4);
+    let written = entries(1, 1..=40, 10_000);
+    for entry in &written {
+        wal.append(&persist(1, vec![entry.clone()])).unwrap();
+    }
+    wal.sync().unwrap();
+    // These are files of earlier segments, as a compaction leaves them.
+    let names = disk.names();
+    let segment = names.iter().find(|name| name.ends_with(".wal")).unwrap();
+    for recycled in ["spare", "spare-00000000000000000000"] {
+        disk.set_file(recycled, disk.file(segment).unwrap());
+    }
+    wal.wipe(StorageId(0xa2)).unwrap();
+    for name in disk.names() {
+        let used = disk
+            .file(&name)
+            .unwrap()
+            .iter()
+            .filter(|byte| **byte != 0)
+            .count();
+        assert!(used < 1_000, "{name} has {used} bytes other than zero");
+    }
+}
+
 #[test]
 fn a_wiped_store_on_a_small_disk_leaves_space_for_votes() {
     let disk = new_store();
