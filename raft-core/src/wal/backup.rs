@@ -5,9 +5,9 @@ use alloc::string::ToString;
 use alloc::sync::Arc;
 
 use crate::membership::configuration::Configuration;
-use crate::replica::{ImageError, copy_without_sessions};
+use crate::replica::{ImageError, Sink, Source, copy_without_sessions};
 use crate::snapshot::SnapshotMeta;
-use crate::types::{EntryId, Identity, Term};
+use crate::types::{EntryId, Identity, Span, Term};
 
 use super::disk::Disk;
 use super::options::WalOptions;
@@ -48,11 +48,31 @@ pub fn verify_backup<D: Disk>(disk: &mut D, name: &str) -> Result<SnapshotMeta, 
 ///
 /// The damage in the backup, or the error of a disk. The files of the new store are useless then.
 pub fn restore_backup<D: Disk, E: Disk + Clone>(
+    backup: (&mut D, &str),
+    to: E,
+    identity: Identity,
+    address: &str,
+    options: WalOptions,
+) -> Result<EntryId, SalvageError> {
+    restore_backup_with(backup, to, identity, address, options, |_, _, _| Ok(()))
+}
+
+/// Does the same as [`restore_backup`], and changes the image of the state machine on the way: for example, to drop what has
+/// expired since the backup.
+///
+/// `rewrite` gets the replicated clock of the backup, its image, and the sink for the new image. Whatever it leaves unread is
+/// copied after its output.
+///
+/// # Errors
+///
+/// As [`restore_backup`], or the error of `rewrite`.
+pub fn restore_backup_with<D: Disk, E: Disk + Clone>(
     (from, name): (&mut D, &str),
     to: E,
     identity: Identity,
     address: &str,
     options: WalOptions,
+    mut rewrite: impl FnMut(Span, &mut dyn Source, &mut dyn Sink) -> Result<(), ImageError>,
 ) -> Result<EntryId, SalvageError> {
     let mut file = SnapshotFile::open(from, name.to_string())?;
     let SnapshotMeta { id, term, .. } = file.head()?.meta;
@@ -74,7 +94,9 @@ pub fn restore_backup<D: Disk, E: Disk + Clone>(
     };
     let mut store = Store::begin(to, identity, term, &meta, options)?;
     let mut reader = SnapshotReader::new(file, id)?;
-    store.take(&meta, &mut |sink| copy_without_sessions(&mut reader, sink))?;
+    store.take(&meta, &mut |sink| {
+        copy_without_sessions(&mut reader, sink, &mut rewrite)
+    })?;
     reader.finish()?;
     Ok(store.finish()?)
 }

@@ -53,7 +53,7 @@ use crate::entry::Entry;
 use crate::membership::configuration::Configuration;
 use crate::types::{ClusterId, HardState, Identity, Index};
 
-pub use self::backup::{RESTORE_TERM_STEP, restore_backup, verify_backup};
+pub use self::backup::{RESTORE_TERM_STEP, restore_backup, restore_backup_with, verify_backup};
 use self::chain::Segment;
 use self::current::Current;
 pub use self::disk::{Disk, DiskError};

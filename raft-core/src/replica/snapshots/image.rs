@@ -9,6 +9,7 @@ use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec;
 
+use crate::types::Span;
 use crate::versions::Versions;
 
 use crate::replica::machine::image::{Image, ImageError, Sink, Source, read_exact};
@@ -38,14 +39,18 @@ impl<I> ReplicaImage<I> {
 }
 
 /// Copies the contents of a snapshot without the client sessions. The replicated clock stays the same.
+///
+/// `rewrite` gets that clock, and replaces as much of the state machine's image as it reads.
 pub(crate) fn copy_without_sessions(
     source: &mut dyn Source,
     sink: &mut dyn Sink,
+    mut rewrite: impl FnMut(Span, &mut dyn Source, &mut dyn Sink) -> Result<(), ImageError>,
 ) -> Result<(), ImageError> {
     let agreed = read_head(source)?;
     let sessions = Sessions::read(source)?;
     write_head(agreed, sink)?;
     Sessions::starting_at(sessions.clock()).write(sink)?;
+    rewrite(sessions.clock(), source, sink)?;
     let mut part = vec![0; PART_BYTES];
     loop {
         let read = source.read(&mut part)?;
@@ -166,7 +171,7 @@ mod tests {
     #[test]
     fn a_copy_without_sessions_has_the_same_state_and_clock() {
         let mut copy = Vec::new();
-        copy_without_sessions(&mut &bytes_of(&image())[..], &mut copy).unwrap();
+        copy_without_sessions(&mut &bytes_of(&image())[..], &mut copy, |_, _, _| Ok(())).unwrap();
         let copy = read(&copy).unwrap();
         assert_eq!(copy.machine, image().machine);
         assert_eq!(copy.agreed, AGREED);
