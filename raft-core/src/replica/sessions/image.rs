@@ -73,6 +73,7 @@ impl Image for Sessions {
             if sessions.by_last.insert(session.last, id).is_some() {
                 return malformed("two sessions have the same last entry");
             }
+            sessions.answer_bytes += session.answer_bytes();
             sessions.sessions.insert(id, Arc::new(session));
         }
         if sessions.is_empty() && !sessions.marks.is_empty() {

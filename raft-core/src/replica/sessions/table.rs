@@ -28,6 +28,11 @@ pub(super) const MARKS_MAX: usize = 64;
 /// Limit for the bytes of replies that a session keeps, even if it was registered with more.
 pub(super) const REPLY_BYTES_MAX: u32 = 1 << 20;
 
+/// The memory of a session: its places in both maps, and the first node of the map of its answers.
+const SESSION_BYTES: u64 = 896;
+/// The memory of an answer besides its reply. A window of answers takes two further nodes.
+const ANSWER_BYTES: u64 = 128;
+
 /// The client sessions of a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sessions {
@@ -39,6 +44,8 @@ pub struct Sessions {
     pub(crate) sessions: BTreeMap<SessionId, Arc<Session>>,
     /// Sessions by last entry: the longest inactive one is the first.
     pub(super) by_last: BTreeMap<Index, SessionId>,
+    /// The memory of all answers.
+    pub(super) answer_bytes: u64,
 }
 
 /// The session of one client.
@@ -71,7 +78,26 @@ pub(super) enum Turn {
     Again(Answer),
 }
 
+impl Answer {
+    fn memory_bytes(&self) -> u64 {
+        // An encoder leaves a buffer that is up to twice as long as its contents.
+        ANSWER_BYTES + 2 * self.reply.as_ref().map_or(0, Bytes::len) as u64
+    }
+}
+
+impl Session {
+    pub(super) fn answer_bytes(&self) -> u64 {
+        self.answers.values().map(Answer::memory_bytes).sum()
+    }
+}
+
 impl Sessions {
+    /// Returns an estimate of the memory that the sessions and their replies take, which is rather too high than too low.
+    #[must_use]
+    pub fn memory_bytes(&self) -> u64 {
+        self.sessions.len() as u64 * SESSION_BYTES + self.answer_bytes
+    }
+
     /// Returns the number of sessions.
     #[must_use]
     pub fn len(&self) -> usize {
@@ -131,6 +157,7 @@ impl Sessions {
     pub(super) fn end(&mut self, id: SessionId) {
         if let Some(session) = self.sessions.remove(&id) {
             self.by_last.remove(&session.last);
+            self.answer_bytes -= session.answer_bytes();
             self.drop_marks();
         }
     }
@@ -146,7 +173,13 @@ impl Sessions {
         session.last = index;
         session.lowest = session.lowest.max(serial.lowest);
         let lowest = session.lowest;
-        session.answers.retain(|sequence, _| *sequence >= lowest);
+        session.answers.retain(|sequence, answer| {
+            let is_needed = *sequence >= lowest;
+            if !is_needed {
+                self.answer_bytes -= answer.memory_bytes();
+            }
+            is_needed
+        });
         if serial.sequence < lowest {
             return Err(RequestError::SequencePassed { lowest });
         }
@@ -166,9 +199,9 @@ impl Sessions {
         let kept = kept.map(|reply| reply.len() as u64).sum();
         let room = u64::from(session.reply_bytes_max).saturating_sub(kept);
         let reply = reply.filter(|reply| reply.len() as u64 <= room);
-        session
-            .answers
-            .insert(serial.sequence, Answer { id, reply });
+        let answer = Answer { id, reply };
+        self.answer_bytes += answer.memory_bytes();
+        session.answers.insert(serial.sequence, answer);
         assert!(
             session.answers.len() as u64 <= SESSION_WINDOW,
             "a session keeps a window of answers"
@@ -222,8 +255,10 @@ impl Sessions {
     }
 
     fn end_first(&mut self) {
-        if let Some((_, session)) = self.by_last.pop_first() {
-            self.sessions.remove(&session);
+        if let Some((_, id)) = self.by_last.pop_first()
+            && let Some(session) = self.sessions.remove(&id)
+        {
+            self.answer_bytes -= session.answer_bytes();
         }
     }
 }
@@ -231,6 +266,7 @@ impl Sessions {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::replica::Image;
     use alloc::vec::Vec;
 
     /// Returns one session, begun by entry 1.
@@ -272,5 +308,29 @@ mod tests {
         let mut expected: Vec<u64> = (2..=MARKS_MAX as u64).collect();
         expected.push(100);
         assert_eq!(marks(&sessions), expected);
+    }
+
+    quickcheck::quickcheck! {
+        fn the_memory_of_sessions_equals_that_of_their_restored_image(steps: Vec<(u8, u8)>) -> bool {
+            let mut sessions = Sessions::default();
+            for (index, (kind, size)) in (1..).zip(steps) {
+                let id = EntryId::of(1, index);
+                let chosen = sessions.sessions.keys().nth(usize::from(size % 2)).copied();
+                match chosen {
+                    Some(session) if kind % 8 == 0 => sessions.end(session),
+                    Some(session) if kind % 8 > 1 => {
+                        let lowest = Sequence(index.saturating_sub(u64::from(kind) % SESSION_WINDOW));
+                        let serial = Serial { session, sequence: Sequence(index), lowest };
+                        if sessions.turn(id.index, serial) == Ok(Turn::First) {
+                            sessions.keep(serial, id, Some(alloc::vec![0; size.into()].into()));
+                        }
+                    }
+                    Some(_) | None => sessions.register(id, 3, 500),
+                }
+            }
+            let mut image = Vec::new();
+            sessions.write(&mut image).unwrap();
+            Sessions::read(&mut &image[..]).unwrap().memory_bytes() == sessions.memory_bytes()
+        }
     }
 }
