@@ -396,6 +396,15 @@ impl<D: Disk> SnapshotStore<D> {
         Ok(())
     }
 
+    /// Removes one complete snapshot, if it exists.
+    ///
+    /// # Errors
+    ///
+    /// The error of the disk.
+    pub fn remove(&mut self, id: EntryId) -> Result<(), SnapshotError> {
+        Ok(self.remove_where(|found, stage| found == id && matches!(stage, Stage::Whole))?)
+    }
+
     fn remove_where(&mut self, unwanted: impl Fn(EntryId, Stage) -> bool) -> Result<(), DiskError> {
         let mut found = list(&mut self.disk)?;
         found.retain(|(id, stage)| unwanted(*id, *stage));
