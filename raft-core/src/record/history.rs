@@ -45,7 +45,7 @@ pub enum Kind {
     Leader,
     /// The same, from a node that does not know the cause.
     LeaderHeard,
-    /// A new configuration or cluster, in the same words at all nodes.
+    /// The configuration at a start, or a new configuration or cluster, in the same words at all nodes.
     Members,
     /// Requests have failed.
     Failed,
@@ -55,9 +55,13 @@ pub enum Kind {
     Order,
     /// Anything else, such as an alert, a slow call of the state machine, or a file that was dropped.
     Remark,
+    /// Clients were refused for a cause that may be their own, such as a wrong password.
+    Refused,
+    /// Notes about this period are missing.
+    Gap,
 }
 
-const NAMES: [(Kind, &str); 13] = [
+const NAMES: [(Kind, &str); 15] = [
     (Kind::Started, "started"),
     (Kind::Stopped, "stopped"),
     (Kind::Ended, "ended"),
@@ -71,6 +75,8 @@ const NAMES: [(Kind, &str); 13] = [
     (Kind::Disk, "disk"),
     (Kind::Order, "order"),
     (Kind::Remark, "remark"),
+    (Kind::Refused, "refused"),
+    (Kind::Gap, "gap"),
 ];
 
 /// An event, or its repetitions. `Display` gives its line, without the end.
@@ -100,6 +106,12 @@ impl Note {
             kind,
             text: text.into(),
         }
+    }
+
+    /// Counts later repetitions of the same event, and extends the note to their end.
+    pub fn add_repetitions(&mut self, later: &Self) {
+        self.length = self.length.max((later.at + later.length) - self.at);
+        self.count = self.count.saturating_add(later.count);
     }
 
     fn parse(line: &str) -> Option<Self> {

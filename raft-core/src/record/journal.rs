@@ -83,13 +83,26 @@ impl Failure {
     }
 }
 
+fn describe_members(status: &Status<'_>) -> String {
+    let configuration = status.configuration;
+    if configuration.voters.is_empty() {
+        return "a node knows no members".to_string();
+    }
+    let cluster = status.identity.cluster.to_string();
+    let entry = status.configured;
+    format!("cluster {cluster:.8} has {configuration} since entry {entry}")
+}
+
 impl Journal {
     /// Begins the journal of a node that starts.
     #[must_use]
     pub fn new(status: &Status<'_>, now: Time) -> Self {
         let text = format!("started in term {}", status.term);
+        let started = Note::new(now, Kind::Started, text);
+        // A reader needs the members to know whose histories it lacks.
+        let members = Note::new(now, Kind::Members, describe_members(status));
         Self {
-            notes: Vec::from([Note::new(now, Kind::Started, text)]),
+            notes: Vec::from([started, members]),
             members: (status.identity.cluster, status.configured),
             served_at: now,
             knew_leader: status.leader.is_some(),
@@ -127,10 +140,7 @@ impl Journal {
         }
         let members = (status.identity.cluster, status.configured);
         if core::mem::replace(&mut self.members, members) != members {
-            let (cluster, configuration) = (members.0.to_string(), status.configuration);
-            let entry = members.1;
-            let text = format!("cluster {cluster:.8} has {configuration} since entry {entry}");
-            self.note(now, Kind::Members, text);
+            self.note(now, Kind::Members, describe_members(status));
         }
         if core::mem::replace(&mut self.disk, status.disk) != status.disk {
             let text = format!("its disk is {}", status.disk.as_str());
@@ -252,16 +262,17 @@ impl Journal {
             // The cause shortly before the end may only describe the recovery.
             self.notes.push(recovered(told));
         } else if outage.loss.is_some() || self.change.is_some() {
-            self.merge(recovered(outage.cause));
+            self.add(recovered(outage.cause));
         }
     }
 
     /// Adds an event that the status does not show. The text must not contain data of clients.
     pub fn note(&mut self, now: Time, kind: Kind, text: impl Into<String>) {
-        self.merge(Note::new(now, kind, text));
+        self.add(Note::new(now, kind, text));
     }
 
-    fn merge(&mut self, mut note: Note) {
+    /// Does the same for events that the driver has already counted.
+    pub fn add(&mut self, mut note: Note) {
         let end = note.at + note.length;
         let others = |(kind, text): &&(Kind, String)| *kind == note.kind && *text != note.text;
         if self.series.keys().filter(others).count() > SERIES_MAX {
@@ -280,7 +291,7 @@ impl Journal {
         };
         series.last = end;
         match &mut series.repeated {
-            Some(first) => (first.length, first.count) = (end - first.at, first.count + 1),
+            Some(first) => first.add_repetitions(&note),
             None => series.repeated = Some(note),
         }
     }

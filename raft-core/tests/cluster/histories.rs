@@ -121,6 +121,18 @@ fn repetitions_are_counted_in_few_notes() {
     assert_eq!(end, Some(millis(3_599_900)));
 }
 
+#[test]
+fn events_that_a_driver_has_counted_keep_their_number() {
+    let mut journal = Journal::default();
+    for step in 0..3 {
+        let mut note = Note::new(millis(step), Kind::Failed, "no room");
+        note.count = 100;
+        journal.add(note);
+    }
+    let all = journal.take(millis(3), true);
+    assert_eq!(all.iter().map(|note| note.count).sum::<u64>(), 300);
+}
+
 /// Regression: many different alerts hid the order that followed them.
 #[test]
 fn a_flood_of_one_kind_is_bounded_and_hides_no_other_kind() {
