@@ -19,7 +19,9 @@
 //! ```
 
 mod clocks;
+mod evidence;
 mod links;
+mod members;
 mod outages;
 mod picture;
 mod promises;
@@ -33,8 +35,9 @@ use raft_core::record::{Archive, Calendar, Kind, Recording};
 use raft_core::{ClusterId, NodeId, Term, Time};
 
 use self::clocks::{Shift, align, calendar_offset};
+use self::evidence::{Covered, Evidence, Gap, Notes};
 use self::links::{BadLink, Passed};
-use self::outages::Notes;
+use self::members::Members;
 pub use self::outages::Outage;
 use self::replayed::Replayed;
 pub use self::schedule::{Repeated, ScheduleRefusal};
@@ -50,6 +53,9 @@ pub struct Incident {
     bad_links: Vec<BadLink>,
     notes: Notes,
     outages: Vec<Outage>,
+    gaps: Vec<Gap>,
+    /// For each history, the first digits of the clusters to which its node belonged.
+    lineages: Vec<BTreeSet<String>>,
     /// A line about each history, and about each file that cannot be read.
     sources: Vec<String>,
 }
@@ -80,12 +86,19 @@ impl Incident {
         let shifts = align(&nodes, &calendars);
         let messages = links::messages(&nodes, &shifts);
         let (mut notes, mut sources) = (Notes::new(), Vec::new());
+        let mut covered = Covered::new();
+        let mut lineages = Vec::new();
         for (name, history) in archive.histories {
+            let configurations = history.notes.iter().filter_map(Members::of);
+            lineages.push(configurations.map(|members| members.cluster).collect());
             let first = history.notes.iter().map(|note| note.at).min();
             let last = history.notes.iter().map(|note| note.at + note.length).max();
             let (first, last) = (first.unwrap_or_default(), last.unwrap_or_default());
             let (node, (from, to)) = (history.node, (Calendar(first), Calendar(last)));
             sources.push(format!("node {node} ({name}), history from {from} to {to}"));
+            if !history.notes.is_empty() {
+                covered.entry(node).or_default().push(first..last);
+            }
             // Copies of one history overlap, and a later one may end what an earlier one left open.
             let (known, end) = notes.entry(node).or_default();
             let seen: BTreeSet<String> = known.iter().map(ToString::to_string).collect();
@@ -106,13 +119,21 @@ impl Incident {
                 note
             }));
             *end = common(node.last);
+            // A node that has handled no event has no times.
+            if node.last > Time(0) {
+                let period = common(node.first)..common(node.last);
+                covered.entry(node.node).or_default().push(period);
+            }
         }
         for (name, error) in &archive.unreadable {
             sources.push(format!("left out ({name}): {error}"));
         }
+        let evidence = Evidence::new(&notes, covered);
         Self {
             bad_links: links::bad_links(&messages),
-            outages: outages::outages(&notes),
+            outages: outages::outages(&notes, &evidence),
+            gaps: evidence.gaps(),
+            lineages,
             recordings,
             nodes,
             shifts,
@@ -136,6 +157,7 @@ impl Incident {
     }
 
     /// Returns the names of two recordings whose nodes never belonged to the same cluster, not even through the other nodes.
+    /// The clusters of one history, such as those before and after `solo`, count as one.
     #[must_use]
     pub fn strangers(&self) -> Option<(&str, &str)> {
         let mut others: Vec<&Replayed> = self.nodes.iter().collect();
@@ -143,13 +165,23 @@ impl Incident {
         others.retain(|node| !node.clusters.is_empty());
         let first = *others.first()?;
         let mut known = first.clusters.clone();
-        while let Some(place) = others
-            .iter()
-            .position(|it| !it.clusters.is_disjoint(&known))
-        {
+        let is_related = |node: &Replayed, known: &BTreeSet<ClusterId>| {
+            let mut own = node.clusters.iter();
+            own.any(|own| known.iter().any(|other| self.are_related(*own, *other)))
+        };
+        while let Some(place) = others.iter().position(|node| is_related(node, &known)) {
             known.extend(&others.remove(place).clusters);
         }
         Some((&first.name, &others.first()?.name))
+    }
+
+    fn are_related(&self, one: ClusterId, other: ClusterId) -> bool {
+        let names = |lineage: &BTreeSet<String>, cluster: ClusterId| {
+            let cluster = cluster.to_string();
+            lineage.iter().any(|digits| cluster.starts_with(digits))
+        };
+        let mut lineages = self.lineages.iter();
+        one == other || lineages.any(|lineage| names(lineage, one) && names(lineage, other))
     }
 
     /// Returns the broken rules, in words.

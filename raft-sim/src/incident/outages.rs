@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use raft_core::record::{Kind, Note};
 use raft_core::{NodeId, Span, Time};
 
+use super::evidence::{Downtime, Evidence, Notes};
+
 /// The gap up to which periods count as one.
 const GAP: Span = Span::from_millis(500);
 /// The number of earlier outages that a period may belong to.
@@ -15,7 +17,7 @@ const NOTICEABLE: Span = Span::from_millis(100);
 /// The beginning of a cause that only repeats an error of requests.
 const FAILED: &str = "requests failed: ";
 
-/// A period in which a node had no leader, its writes failed, or none of the recorded nodes ran.
+/// A period in which a node had no leader, its requests failed, or no majority and none of the recorded nodes ran.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Outage {
@@ -33,14 +35,12 @@ pub struct Outage {
     pub failed: u64,
 }
 
-/// The notes of each node, and the last time that they cover.
-pub(super) type Notes = BTreeMap<NodeId, (Vec<Note>, Time)>;
-
-pub(super) fn outages(notes: &Notes) -> Vec<Outage> {
+pub(super) fn outages(notes: &Notes, evidence: &Evidence) -> Vec<Outage> {
     let periods = notes
         .iter()
         .flat_map(|(node, (notes, end))| periods(*node, notes, *end));
-    let mut periods: Vec<Outage> = periods.chain(all_down(notes)).collect();
+    let downtimes = evidence.downtimes().into_iter().map(of_downtime);
+    let mut periods: Vec<Outage> = periods.chain(downtimes).collect();
     periods.sort_by_key(|period| period.since);
     let mut all: Vec<Outage> = Vec::new();
     for period in periods {
@@ -125,33 +125,12 @@ fn periods(node: NodeId, notes: &[Note], end: Time) -> Vec<Outage> {
     all
 }
 
-/// Returns the periods between the end of the last running node and the next start, if there are several nodes.
-fn all_down(notes: &Notes) -> Vec<Outage> {
-    let changes = notes.iter().flat_map(|(node, (notes, _))| {
-        let changes = notes
-            .iter()
-            .filter(|note| matches!(note.kind, Kind::Started | Kind::Stopped | Kind::Ended));
-        changes.map(|note| (note.at, note.kind == Kind::Started, *node))
-    });
-    let mut changes: Vec<_> = changes.collect();
-    changes.sort_unstable();
-    let (mut down, mut all) = (BTreeMap::new(), Vec::<Outage>::new());
-    for (at, is_start, node) in changes {
-        down.insert(node, !is_start);
-        if let Some(last) = all.last_mut().filter(|last| last.is_open && is_start) {
-            (last.until, last.is_open) = (at, false);
-        } else if notes.len() > 1
-            && down.values().filter(|is_down| **is_down).count() == notes.len()
-        {
-            let causes = vec!["none of the recorded nodes ran".to_string()];
-            all.push(Outage {
-                since: at,
-                until: at,
-                is_open: true,
-                causes,
-                ..Outage::default()
-            });
-        }
+fn of_downtime(downtime: Downtime) -> Outage {
+    Outage {
+        since: downtime.period.start,
+        until: downtime.period.end,
+        is_open: downtime.is_open,
+        causes: vec!["none of the recorded nodes ran".to_string()],
+        ..Outage::default()
     }
-    all
 }

@@ -6,6 +6,8 @@ use std::fmt;
 use raft_core::record::{Calendar, Kind, Note};
 use raft_core::{LeaderChangeReason, NodeId, Span, Time};
 
+use super::evidence::{Gap, Lack};
+use super::members::Members;
 use super::{Incident, Outage, links};
 
 /// The number of broken rules that are listed.
@@ -47,7 +49,30 @@ impl fmt::Display for Outage {
     }
 }
 
+impl fmt::Display for Gap {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let why = match self.lack {
+            Lack::NoFiles => "none of the files is from this node",
+            Lack::NotCovered => "its files do not cover this period",
+            Lack::NotesLost => "it could not write its history",
+        };
+        let [from, to] = [self.period.start, self.period.end].map(Calendar);
+        write!(f, "node {} from {from} to {to}: {why}", self.node)
+    }
+}
+
 impl Incident {
+    /// Returns the words for a list without entries, which the notes would have.
+    fn nothing_noted(&self) -> &'static str {
+        if self.notes.values().all(|(notes, _)| notes.is_empty()) {
+            "not known: the files have no history and no recording"
+        } else if self.gaps.is_empty() {
+            "none"
+        } else {
+            "not known for the periods without evidence; otherwise none"
+        }
+    }
+
     fn notes_of(&self, kinds: impl Fn(Kind) -> bool) -> Vec<(NodeId, &Note)> {
         let all = self.notes.iter();
         let all = all.flat_map(|(node, (notes, _))| notes.iter().map(|note| (*node, note)));
@@ -107,6 +132,7 @@ impl Incident {
             Kind::Disk,
             Kind::Order,
             Kind::Remark,
+            Kind::Gap,
         ];
         for (node, note) in self.notes_of(|kind| kinds.contains(&kind)) {
             if note.kind != Kind::Members {
@@ -115,7 +141,7 @@ impl Incident {
                     text += &format!(" ({} times in {})", note.count, length(note.length));
                 }
                 events.push((note.at, text));
-            } else if configurations.insert(&note.text) {
+            } else if Members::of(note).is_some() && configurations.insert(&note.text) {
                 events.push((note.at, format!("members: {}", note.text)));
             }
         }
@@ -172,18 +198,40 @@ impl Incident {
 impl fmt::Display for Incident {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let outages = self.outages.iter().map(Outage::to_string);
-        write_list(f, "outages (times in UTC)", outages, usize::MAX)?;
+        let nothing = self.nothing_noted();
+        write_list(f, "outages (times in UTC)", outages, usize::MAX, nothing)?;
+        if !self.gaps.is_empty() {
+            let gaps = self.gaps.iter().map(Gap::to_string);
+            write_list(f, "\nperiods without evidence", gaps, usize::MAX, "")?;
+        }
         let events = self.events().into_iter();
         let events = events.map(|(at, text)| format!("{} {text}", Calendar(at)));
-        write_list(f, "\nevents", events, usize::MAX)?;
-        let failed = self.notes_of(|kind| kind == Kind::Failed);
+        write_list(f, "\nevents", events, usize::MAX, nothing)?;
+        let failed = self.notes_of(|kind| matches!(kind, Kind::Failed | Kind::Refused));
         let failed = failed.into_iter().map(|(node, note)| {
             let (at, count, lasted) = (Calendar(note.at), note.count, length(note.length));
             format!("{at} {count} in {lasted} at node {node}: {}", note.text)
         });
-        write_list(f, "\nfailed requests", failed, usize::MAX)?;
-        write_list(f, "\nbroken rules", self.broken().into_iter(), BROKEN_MAX)?;
+        write_list(f, "\nfailed requests", failed, usize::MAX, nothing)?;
+        let unbroken = if self.nodes.is_empty() {
+            "not known: the files have no recording that can be replayed"
+        } else {
+            "none in the recordings"
+        };
+        write_list(
+            f,
+            "\nbroken rules",
+            self.broken().into_iter(),
+            BROKEN_MAX,
+            unbroken,
+        )?;
         writeln!(f)?;
+        if let Some((one, other)) = self.strangers() {
+            writeln!(
+                f,
+                "{one} and {other} are from different clusters, whose events are mixed here"
+            )?;
+        }
         for line in &self.sources {
             writeln!(f, "{line}")?;
         }
@@ -191,12 +239,13 @@ impl fmt::Display for Incident {
     }
 }
 
-/// Writes a title, and at most `most` lines below it.
+/// Writes a title, and at most `most` lines below it, or else the text `empty`.
 fn write_list(
     f: &mut fmt::Formatter<'_>,
     title: &str,
     lines: impl ExactSizeIterator<Item = String>,
     most: usize,
+    empty: &str,
 ) -> fmt::Result {
     writeln!(f, "{title}")?;
     let count = lines.len();
@@ -204,7 +253,7 @@ fn write_list(
         writeln!(f, "  {line}")?;
     }
     match count {
-        0 => writeln!(f, "  none"),
+        0 => writeln!(f, "  {empty}"),
         _ if count > most => writeln!(f, "  and {} more", count - most),
         _ => Ok(()),
     }

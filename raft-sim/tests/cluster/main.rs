@@ -9,6 +9,7 @@ mod explorer;
 mod graphs;
 mod groups;
 mod incident;
+mod incident_evidence;
 mod incident_page;
 mod links;
 mod mangled;

@@ -12,7 +12,7 @@ use crate::{Ending, Failure, scope};
 ///
 /// The files come from `raft-kv record`, or from the folder `recordings` in the data folder of a node. Any subset of the
 /// nodes is enough. The summary says when clients were not served and why, what happened to leaders, disks and links, who
-/// gave which orders, and whether a node broke a rule.
+/// gave which orders, and whether a node broke a rule. It names the members and periods about which the files say nothing.
 ///
 /// Example: raft-sim incident night.rec --html incident.html
 #[derive(Debug, clap::Args)]
@@ -42,7 +42,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
         read(file, &mut archive)?;
     }
     let incident = Incident::of(archive);
-    if let Some((one, other)) = incident.strangers() {
+    // One file cannot be taken apart, so its summary only mentions them.
+    if let Some((one, other)) = incident.strangers().filter(|_| arguments.files.len() > 1) {
         let text = format!("{one} and {other} are from different clusters: replay them separately");
         return Err(Failure::Usage(text));
     }
