@@ -11,6 +11,7 @@ mod clients;
 mod histories;
 mod hosts;
 mod logged;
+mod processor;
 mod recordings;
 mod simulated_kv;
 #[path = "../support/mod.rs"]

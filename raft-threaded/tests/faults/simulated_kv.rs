@@ -89,10 +89,12 @@ fn simulation() -> Simulation<RedisClients> {
 
 #[test]
 fn the_store_survives_tolerated_faults() {
+    let _processor = crate::processor::share();
     simulation().check(0..SEEDS);
 }
 
 #[test]
 fn the_store_survives_detected_disk_faults() {
+    let _processor = crate::processor::share();
     simulation().profile(Profile::Detected).check(0..SEEDS / 2);
 }

@@ -267,6 +267,7 @@ fn a_hundred_subscribers_see_every_change_once_despite_faults_and_new_servers() 
     if serve() {
         return;
     }
+    let _processor = crate::processor::share();
     let rounds = std::env::var("RAFT_WATCH_ROUNDS").map_or(1, |rounds| rounds.parse().unwrap());
     let (mut cluster, admin) = Cluster::start(250);
     let clients: Vec<_> = (0..10).map(|number| cluster.client(number)).collect();
@@ -352,6 +353,7 @@ fn subscribers_that_never_read_cost_neither_memory_nor_the_leadership() {
     if serve() {
         return;
     }
+    let _processor = crate::processor::share();
     let (cluster, admin) = Cluster::start(2_000);
     let clients: Vec<_> = (0..10).map(|number| cluster.client(number)).collect();
     let start = clients[0].position().unwrap();

@@ -43,7 +43,9 @@ fn an_idle_client_survives_the_replacement_of_all_servers() {
         });
         // On a busy machine, the new member may have won an election, and the transfer is then refused.
         eventually("the new member to lead", || {
-            let _ = admin.transfer_leadership(Some(NodeId(node)));
+            if let Err(error) = admin.transfer_leadership(Some(NodeId(node))) {
+                println!("the transfer to node {node} is repeated if it does not lead: {error}");
+            }
             (cluster.servers[&node].status().unwrap().role == "leader").then_some(())
         });
         admin.detach(&[NodeId(node - 1)]).unwrap();

@@ -313,6 +313,7 @@ fn many_groups_keep_every_acknowledged_write_under_faults_and_moves() {
     if program::serve() {
         return;
     }
+    let _processor = crate::processor::reserve();
     let scale = Scale::chosen();
     let stage = Stage::new(&scale);
     let cluster = &stage.cluster;

@@ -132,6 +132,7 @@ fn a_host_is_drained_and_another_replaced_while_the_caller_and_the_hosts_are_kil
     if program::serve() || call() {
         return;
     }
+    let _processor = crate::processor::reserve();
     let mut scale = Scale::chosen();
     // A move needs a steady leader, also beside other tests. No fault here has to outlast an election timeout.
     scale.election_millis = 1_000;

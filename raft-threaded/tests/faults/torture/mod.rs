@@ -83,10 +83,12 @@ fn inject_faults(nodes: usize) {
 
 #[test]
 fn three_nodes_lose_no_data_when_their_processes_fail() {
+    let _processor = crate::processor::share();
     inject_faults(3);
 }
 
 #[test]
 fn five_nodes_lose_no_data_when_their_processes_fail() {
+    let _processor = crate::processor::share();
     inject_faults(5);
 }

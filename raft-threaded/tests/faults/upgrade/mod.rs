@@ -218,6 +218,7 @@ fn compare(cluster: &Cluster) -> BTreeMap<String, String> {
 
 #[test]
 fn a_cluster_is_upgraded_and_downgraded_node_by_node() {
+    let _processor = crate::processor::share();
     let _promise = Promise(
         "nodes of the released version and of this one form one cluster, whichever of them leads, and each opens the \
          other's data. A new kind of record, message or command may be used only once every node knows it."

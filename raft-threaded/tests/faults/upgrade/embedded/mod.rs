@@ -278,6 +278,7 @@ fn servers_are_upgraded_and_downgraded_under_clients_of_both_versions() {
          read, watch and administer there. A new kind of call or answer needs a new minor version of the protocol."
             .to_string(),
     );
+    let _processor = crate::processor::share();
     upgrade_and_downgrade(Kind::Servers);
 }
 
@@ -289,5 +290,6 @@ fn hosts_are_upgraded_and_downgraded_under_clients_of_both_versions() {
          every host knows it."
             .to_string(),
     );
+    let _processor = crate::processor::share();
     upgrade_and_downgrade(Kind::Hosts);
 }
