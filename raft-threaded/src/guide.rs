@@ -40,6 +40,7 @@ pub mod failures {}
 pub mod hosts {}
 
 /// [hosts]: hosts
+/// [disk-space]: hosts#disk-space
 #[doc = ""]
 #[doc = include_str!("../docs/operating-hosts.md")]
 pub mod operating_hosts {}
@@ -85,6 +86,7 @@ pub mod monitoring {}
 /// [requirements]: operations#requirements
 /// [room]: operations#room-for-data
 /// [leader]: operations#choosing-the-leader
+/// [verdict]: monitoring#the-verdict-of-check
 #[doc = ""]
 #[doc = include_str!("../docs/procedures.md")]
 pub mod procedures {}

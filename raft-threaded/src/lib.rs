@@ -199,7 +199,7 @@ pub use self::server::{Server, ServerOptions, conformance};
 pub use self::storage::disk::file::{FileDisk, NamedFile};
 pub use self::storage::disk::memory::{MemoryDisk, MemoryFile};
 pub use self::storage::folder::backup::{
-    BackupError, load_backup, restore_backup, save_backup, save_export,
+    BackupError, load_backup, restore_backup, restore_backup_with, save_backup, save_export,
 };
 pub use self::storage::folder::history::collect_history;
 pub use self::storage::folder::host_files::inspect_host;

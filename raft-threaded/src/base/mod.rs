@@ -18,4 +18,5 @@ pub(crate) mod slot;
 mod sync;
 pub(crate) mod text;
 pub(crate) mod threads;
+pub(crate) mod tolerance;
 pub(crate) mod watched_file;

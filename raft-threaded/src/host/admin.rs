@@ -66,7 +66,7 @@ impl HostAdmin {
         self.finish(Procedure::SetHosts(BTreeMap::from([(group, hosts)])))
     }
 
-    /// Deletes the replicas of a group on all hosts, with all of its data.
+    /// Deletes the replicas of a group on all hosts, as [`Host::delete`](crate::Host::delete) does on one.
     pub fn remove_group(&self, group: GroupId) -> Result<(), AdminError> {
         self.finish(Procedure::Remove(BTreeSet::from([group])))
     }

@@ -139,7 +139,8 @@ where
     }
 
     /// Deletes the replica of a group on this host. When it returns, the deletion is durable, and the state machine was dropped
-    /// unless it hangs. The program can then remove the machine's own files.
+    /// unless it hangs. The program can then remove the machine's own files. The replica's commands stay readable in the files of
+    /// the shared log until these are [removed or overwritten](crate::guide::hosts#disk-space).
     ///
     /// # Errors
     ///

@@ -3,6 +3,7 @@
 // Each module imports only from those below it in this list.
 //
 // client    `KvClient`, which retries commands at all nodes
+// restore   a new cluster from a backup
 // server    `KvServer` and its options
 // port/     the listener and its connections; `programs/` turns `EVAL` into a log entry
 // execute/  the threads that run programs, and the workers that run scripts
@@ -20,6 +21,7 @@ mod lua;
 mod parse;
 mod port;
 pub(crate) mod resp;
+mod restore;
 mod server;
 mod store;
 
@@ -29,6 +31,7 @@ pub use self::execute::Scripts;
 pub use self::execute::scripts::run_script_worker;
 pub use self::port::ClientLimits;
 pub use self::port::connection::access::Access;
+pub use self::restore::{KvRestored, restore};
 pub use self::server::{KvOptions, KvServer};
 pub use self::store::{
     Condition, Expiry, KvCommand, KvImage, KvQuery, KvReply, KvStore, Step, Watched,

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mio::Registry;
 use mio::event::Event;
+use raft_core::record::Note;
 use raft_core::replica::{Replica, StateMachine};
 use raft_core::{Member, RequestId, Time};
 
@@ -53,9 +54,6 @@ pub(crate) trait Peers {
 ///
 /// It owns all poller tokens from [`FRONT_TOKENS`] on. The defaults are those of a front without clients.
 pub(crate) trait Front<S: StateMachine>: Send {
-    /// Whether it takes the opaque messages of [`Peers::send`].
-    const TAKES_OPAQUE: bool = false;
-
     /// Sets the TLS keys for its connections.
     fn secure(&mut self, _security: Security) {}
 
@@ -99,8 +97,13 @@ pub(crate) trait Front<S: StateMachine>: Send {
         Served::default()
     }
 
-    /// Returns the errors of the requests that it has refused for lack of room since the last call.
-    fn take_failed(&mut self) -> Vec<&'static str> {
+    /// Returns whether [`Front::take_notes`] would return any.
+    fn has_notes(&self) -> bool {
+        false
+    }
+
+    /// Returns its new notes for the history. They include all failures of its requests, except those of orders.
+    fn take_notes(&mut self) -> Vec<Note> {
         Vec::new()
     }
 

@@ -3,25 +3,23 @@
 //! Invariant: the thread that drives the node never waits for a measurement, because a failing disk can block it.
 
 use std::convert::Infallible;
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crossbeam_channel::{RecvTimeoutError, Sender, bounded};
 use raft_core::wal::DiskError;
-use rustix::process::{Resource, getrlimit};
 use tracing::warn;
 
 use crate::base::clock;
 use crate::base::inbox::Outlet;
 use crate::base::mutex::lock;
-use crate::base::process::memory_bytes;
+use crate::base::process::{memory_bytes, memory_limit_bytes};
 use crate::base::threads::spawn;
 use crate::net::certificate_expiry::Expiry;
 use crate::net::stream::Security;
 use crate::storage::disk::file::space_of;
-use crate::storage::folder::recordings::saved;
+use crate::storage::folder::saved_recordings::Cause;
 use crate::storage::log::writer::LogEvent;
 use crate::storage::usage::Usage;
 use crate::storage::usage::disk::DiskGauge;
@@ -42,7 +40,7 @@ pub(crate) struct Measured {
     pub(crate) memory_limit_bytes: Option<u64>,
     pub(crate) certificates: Option<CertificateStatus>,
     pub(crate) unused_passwords: Option<String>,
-    /// The recordings that the server has saved by itself.
+    /// The recordings of broken promises.
     pub(crate) recordings: Vec<String>,
 }
 
@@ -57,8 +55,10 @@ struct Watch {
     unused_passwords: Box<dyn Fn() -> Option<String> + Send>,
     reconnection: Reconnection,
     expiry: Expiry,
-    /// Whether the disk was almost full at the last measurement.
+    /// Whether the disk was reported as almost full at the last measurement.
     almost_full: bool,
+    /// Whether the last measurement found enough space.
+    had_space: bool,
     /// The last reason why other nodes accepted no new connections.
     isolation: Option<String>,
 }
@@ -76,6 +76,7 @@ impl Watch {
             }
             None => (self.measure_server(), None),
         };
+        let recordings = Cause::BrokenPromise.files(&self.data);
         let measured = Measured {
             space,
             usage,
@@ -83,7 +84,10 @@ impl Watch {
             memory_limit_bytes: memory_limit_bytes(),
             certificates,
             unused_passwords: (self.unused_passwords)(),
-            recordings: saved(&self.data),
+            recordings: recordings
+                .iter()
+                .map(|file| file.display().to_string())
+                .collect(),
         };
         self.warn(&measured);
         measured
@@ -105,7 +109,10 @@ impl Watch {
 
     /// Measures the space of a server, and warns when its disk becomes almost full.
     fn measure_server(&mut self) -> Option<SpaceStatus> {
-        let space = space_of(&self.data, self.segment_bytes)?;
+        let mut space = space_of(&self.data, self.segment_bytes)?;
+        // A snapshot that is being deleted is neither listed nor free yet, so one measurement proves no shortage.
+        let had_space = core::mem::replace(&mut self.had_space, !space.almost_full);
+        space.almost_full &= !had_space;
         let was_known = core::mem::replace(&mut self.almost_full, space.almost_full);
         if space.almost_full && !was_known {
             let free_bytes = space.free_bytes;
@@ -121,7 +128,6 @@ impl Watch {
 /// The latest measurement. By default, nothing is measured.
 #[derive(Debug, Default)]
 pub(crate) struct Resources {
-    data: Option<PathBuf>,
     segment_bytes: u64,
     latest: Arc<Mutex<Measured>>,
     /// Ends the thread when it is dropped.
@@ -141,7 +147,7 @@ impl Resources {
         log: Outlet<LogEvent>,
     ) -> Self {
         let mut watch = Watch {
-            data: data.clone(),
+            data,
             segment_bytes,
             host,
             security,
@@ -149,6 +155,7 @@ impl Resources {
             reconnection: Reconnection::default(),
             expiry: Expiry::default(),
             almost_full: false,
+            had_space: false,
             isolation: None,
         };
         let first = watch.measure();
@@ -182,16 +189,10 @@ impl Resources {
             warn!(%error, "cannot start a thread: disk space, memory and certificates are reported as of now");
         }
         Self {
-            data: Some(data),
             segment_bytes,
             latest,
             _in_use: Some(in_use),
         }
-    }
-
-    /// Returns the data folder, if there is one.
-    pub(crate) fn data(&self) -> Option<&Path> {
-        self.data.as_deref()
     }
 
     /// Returns whether another segment of the log did not fit at the latest measurement.
@@ -226,51 +227,9 @@ fn is_small(space: &SpaceStatus, segment_bytes: u64, copies: u64) -> Option<[u64
     (available < needed).then_some([available, needed])
 }
 
-/// Returns the memory that this process may use, if the system is Linux.
-fn memory_limit_bytes() -> Option<u64> {
-    let machine = fs::read_to_string("/proc/meminfo").ok()?;
-    let total = machine
-        .lines()
-        .find_map(|line| line.strip_prefix("MemTotal:"))?;
-    let total: u64 = total.trim().strip_suffix(" kB")?.parse().ok()?;
-    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let limits =
-        limit_files(&groups).filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok());
-    let of_process = [Resource::As, Resource::Data].map(|resource| getrlimit(resource).current);
-    let limits = limits.chain(of_process.into_iter().flatten());
-    Some(limits.fold(total << 10, u64::min))
-}
-
-/// Returns the files with the memory limits of these control groups, in version 1 or 2, and of the groups around them.
-fn limit_files(groups: &str) -> impl Iterator<Item = PathBuf> {
-    let places = groups.lines().filter_map(|line| {
-        let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
-        if controllers.is_empty() {
-            return Some(("/sys/fs/cgroup", group, "memory.max"));
-        }
-        let is_memory = controllers.split(',').any(|name| name == "memory");
-        is_memory.then_some(("/sys/fs/cgroup/memory", group, "memory.limit_in_bytes"))
-    });
-    places.flat_map(|(root, group, name)| {
-        let groups = Path::new(group).ancestors();
-        groups.map(move |group| Path::new(root).join(group).join(name))
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn limits_of_both_versions_of_control_groups_count() {
-        let expected = [
-            "memory/a/memory.limit_in_bytes",
-            "memory/memory.limit_in_bytes",
-            "memory.max",
-        ];
-        let expected = expected.map(|file| Path::new("/sys/fs/cgroup").join(file));
-        assert!(limit_files("5:cpu:/b\n4:memory:/a\n0::/\n").eq(expected));
-    }
 
     #[test]
     fn a_disk_is_small_without_room_for_four_files_and_two_snapshots() {

@@ -183,9 +183,7 @@ where
                 let listener = (listener, keys);
                 let tcp = Tcp::new(own, listener, TCP_TOKENS, frame_bytes_max, registry);
                 let mut tcp = tcp.map_err(StartError::system("cannot poll the peer port"))?;
-                if F::TAKES_OPAQUE {
-                    tcp.take_opaque();
-                }
+                tcp.take_opaque();
                 Ok(Box::new(tcp))
             })?;
         server.ports.peers = peers;

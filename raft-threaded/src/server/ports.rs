@@ -19,12 +19,20 @@ pub(crate) struct Counts {
     pub(crate) exist: AtomicBool,
     clients: AtomicU64,
     requests: AtomicU64,
-    refused: AtomicU64,
+    refused: Arc<AtomicU64>,
     /// The memory in use by clients, and its limit.
     memory: [AtomicU64; 2],
 }
 
 impl Counts {
+    /// Creates the counters of a server whose history follows this count of refusals.
+    pub(super) fn sharing(refused: Arc<AtomicU64>) -> Self {
+        Self {
+            refused,
+            ..Self::default()
+        }
+    }
+
     pub(crate) fn refused(&self) {
         self.refused.fetch_add(1, Ordering::Relaxed);
     }

@@ -103,7 +103,7 @@ pub(crate) fn start_group<S: Hosted, F: Front<S> + 'static, D: Disk + Clone + Se
     let handle = ServerHandle {
         calls,
         shared,
-        counts: Arc::default(),
+        counts: Arc::new(Counts::sharing(Arc::clone(&group.refused_by_ports))),
         feed: Arc::default(),
     };
     Ok((Box::new(group), handle, threads))

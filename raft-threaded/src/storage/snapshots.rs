@@ -3,7 +3,6 @@
 //!
 //! Invariant: each thread processes its jobs in order, so that no snapshot is removed while a job uses it.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
@@ -20,8 +19,9 @@ use crate::base::clock;
 use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
 use crate::base::log_limit::LogLimit;
 use crate::base::serving::Service;
+use crate::storage::copies::Copies;
 use crate::storage::disk::abortable::AbortableDisk;
-use crate::storage::export::{ExportReader, KEPT, PART_BYTES, is_export};
+use crate::storage::export::{ExportReader, PART_BYTES, is_export};
 use crate::storage::log::writer::{RETRY_PAUSE, RETRY_TIMEOUT};
 
 /// Capacity of the queue of events from the snapshot threads, which wait while it is full.
@@ -35,6 +35,8 @@ pub(crate) enum Work<I> {
     Copy(RequestId, EntryId, u64),
     /// Read the part at an offset of the export with this id.
     Export(RequestId, EntryId, ExportReader, u64),
+    /// Remove a snapshot that was kept only for a backup.
+    Remove(EntryId),
     /// Store that the state of this store was found to be wrong, or that it no longer is.
     Verdict(StorageId, Option<Index>),
 }
@@ -48,16 +50,44 @@ impl<I> Work<I> {
         let has_changed = core::mem::replace(is_stored, replica.is_wrong()) != replica.is_wrong();
         has_changed.then(|| Self::Verdict(replica.identity().member.store, replica.verdict()))
     }
+
+    /// Notes a request for a part of a backup, or exempts the snapshots of backups from a removal.
+    pub(crate) fn follow_copies(&mut self, now: Time, copies: &mut Copies) {
+        if let Self::Copy(_, id, offset) | Self::Export(_, id, _, offset) = self {
+            copies.note_request(now, *id, *offset);
+        } else if let Self::Job(SnapshotJob::Retain(keep)) = self {
+            copies.exempt(keep);
+        }
+    }
 }
 
 /// The result of [`Work`].
 #[derive(Debug)]
 pub(crate) enum SnapshotEvent<I> {
     Done(SnapshotDone<I>),
-    Copied(RequestId, EntryId, Result<Chunk, SnapshotError>),
+    Copied(CopiedPart),
     Panicked(ImageUse, Box<MachineFailure>),
     /// The work has no result for the replica.
     Nothing,
+}
+
+/// The answer to a request for a part of a backup.
+#[derive(Debug)]
+pub(crate) struct CopiedPart {
+    pub(crate) request: RequestId,
+    pub(crate) id: EntryId,
+    offset: u64,
+    pub(crate) part: Result<Chunk, SnapshotError>,
+}
+
+impl CopiedPart {
+    /// Returns whether the backup asks for no further part.
+    pub(crate) fn is_last(&self) -> bool {
+        match &self.part {
+            Ok(part) => self.offset.saturating_add(part.bytes.len() as u64) >= part.total,
+            Err(_) => true,
+        }
+    }
 }
 
 /// A job's use of an image, which runs the program's code.
@@ -90,27 +120,6 @@ impl<D: Disk> AbortableStore<D> {
     }
 }
 
-/// The snapshots of which backups are being made, with the time of the last request for each.
-#[derive(Debug, Default)]
-pub(crate) struct Copied(BTreeMap<EntryId, Time>);
-
-impl Copied {
-    /// Notes a request for a part of a backup, or exempts the snapshots of backups from a removal.
-    pub(crate) fn follow<I>(&mut self, now: Time, work: &mut Work<I>) {
-        if let Work::Copy(_, id, _) | Work::Export(_, id, ..) = work {
-            self.0.insert(*id, now);
-        } else if let Work::Job(SnapshotJob::Retain(keep)) = work {
-            keep.extend(self.present(now));
-        }
-    }
-
-    /// Returns the snapshots that have to be kept.
-    pub(crate) fn present(&mut self, now: Time) -> impl Iterator<Item = EntryId> {
-        self.0.retain(|_, asked| now < *asked + clock::span(KEPT));
-        self.0.keys().copied()
-    }
-}
-
 /// The handle to the snapshot threads, which end when it is dropped.
 #[derive(Debug)]
 pub(crate) struct SnapshotWorkers<I> {
@@ -119,7 +128,7 @@ pub(crate) struct SnapshotWorkers<I> {
     /// For reading chunks that are sent to peers.
     reads: Option<Sender<Work<I>>>,
     pub(crate) events: Inbox<SnapshotEvent<I>>,
-    copied: Copied,
+    pub(crate) copies: Copies,
     ending: Arc<AtomicBool>,
 }
 
@@ -159,7 +168,7 @@ impl<I: Image> SnapshotWorkers<I> {
             jobs,
             reads,
             events,
-            copied: Copied::default(),
+            copies: Copies::default(),
             ending,
         };
         Ok((snapshots, SnapshotThreads { threads, ended }))
@@ -167,7 +176,7 @@ impl<I: Image> SnapshotWorkers<I> {
 
     /// Queues a job. Returns false if the thread has panicked. After [`SnapshotWorkers::end`] the job is dropped.
     pub(crate) fn queue(&mut self, now: Time, mut work: Work<I>) -> bool {
-        self.copied.follow(now, &mut work);
+        work.follow_copies(now, &mut self.copies);
         let is_read = matches!(
             work,
             Work::Job(SnapshotJob::Read(_)) | Work::Copy(..) | Work::Export(..)
@@ -207,7 +216,11 @@ fn run<I: Image, D: Disk>(
         let event = perform(&mut store, job, ending);
         if let Some(SnapshotEvent::Done(done)) = &event {
             tell(&mut told, done);
-        } else if let Some(SnapshotEvent::Copied(_, id, Err(failure))) = &event
+        } else if let Some(SnapshotEvent::Copied(CopiedPart {
+            id,
+            part: Err(failure),
+            ..
+        })) = &event
             && !is_export(*id)
         {
             tell_unreadable(&mut told, failure);
@@ -229,7 +242,7 @@ pub(crate) fn perform<I: Image, D: Disk>(
         Work::Job(SnapshotJob::Take(meta, _)) => (ImageUse::Take(meta.id), "Image::write"),
         Work::Job(SnapshotJob::Restore(id)) => (ImageUse::Restore(*id), "Image::read"),
         Work::Job(SnapshotJob::Hash(_)) => (ImageUse::Hash, "Image::drop"),
-        Work::Job(_) | Work::Copy(..) | Work::Export(..) | Work::Verdict(..) => {
+        Work::Job(_) | Work::Copy(..) | Work::Export(..) | Work::Remove(_) | Work::Verdict(..) => {
             (ImageUse::None, "")
         }
     };
@@ -249,11 +262,23 @@ fn carry_out<I: Image, D: Disk>(
     let mut done = match work {
         Work::Copy(request, id, offset) => {
             let part = store.chunk(id, offset, PART_BYTES);
-            return Some(SnapshotEvent::Copied(request, id, part));
+            return Some(SnapshotEvent::Copied(CopiedPart {
+                request,
+                id,
+                offset,
+                part,
+            }));
         }
         Work::Export(request, id, reader, offset) => {
-            return Some(SnapshotEvent::Copied(request, id, reader.read(offset)));
+            let part = reader.read(offset);
+            return Some(SnapshotEvent::Copied(CopiedPart {
+                request,
+                id,
+                offset,
+                part,
+            }));
         }
+        Work::Remove(id) => SnapshotDone::Retained(store.remove(id)),
         Work::Verdict(id, verdict) => {
             if let Err(error) = store.store_verdict(id, verdict) {
                 warn!(%error, "cannot store whether the state is wrong; after a restart, only the other members know it");

@@ -73,7 +73,7 @@ pub(crate) struct Situation {
     pub(crate) port: u16,
     /// Whether it is stopping.
     pub(crate) is_stopping: bool,
-    /// Whether its front takes opaque messages. Since minor version 3.
+    /// Whether it takes opaque messages. Since minor version 3.
     #[serde(skip)]
     pub(crate) takes_opaque: bool,
 }

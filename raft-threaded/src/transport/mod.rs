@@ -5,7 +5,7 @@
 //! dialer's own address, or a request for the identity of the node. A dialer whose address changes, or that is stopping,
 //! sends another [`Hello`] between two messages. A node that rejects a connection sends the reason as text.
 //!
-//! Fronts can exchange *opaque* messages on the same connections, if the receiver's [`Hello`] has announced that.
+//! Servers and their fronts can exchange *opaque* messages on the same connections, if the receiver's [`Hello`] has announced that.
 //!
 //! [`in_process`] passes messages between servers of one process without sockets. [`custom`] sends them over a
 //! transport that the program provides. [`identify`] checks which node answers at an address.

@@ -146,7 +146,8 @@ impl HostStatus {
                 | Trouble::RefusesClients
                 | Trouble::WritesFail(_)
                 | Trouble::StatesDiffer(_)
-                | Trouble::DiskAlmostFull => {}
+                | Trouble::DiskAlmostFull
+                | Trouble::CannotRestart(_) => {}
             }
         }
         self.lagging += usize::from(has_lagging_member);

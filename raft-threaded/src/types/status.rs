@@ -85,7 +85,7 @@ pub struct ServerStatus {
     /// All members of the configuration.
     pub members: Vec<MemberStatus>,
     /// The number of further voters that may fail before writes do. Voters that are unreachable, or whose disk is full or
-    /// stalled, count as failed. Only the leader knows this.
+    /// stalled, count as failed. Links between followers that are broken lower it, too. Only the leader knows this.
     pub failures_tolerated: Option<u64>,
     /// The members whose states differ, although they applied the same entries; `None` if there are none, or if the state
     /// machine has no [canonical image](StateMachine::canonical_image).
@@ -103,7 +103,7 @@ pub struct ServerStatus {
     pub client_memory_bytes: Option<u64>,
     /// The limit of that memory for all clients together.
     pub client_memory_limit_bytes: Option<u64>,
-    /// The approximate size of the data of `raft-kv`.
+    /// The memory that counts for the data of `raft-kv`.
     pub data_bytes: Option<u64>,
     /// The size from which writes that add data are refused: the quota, or what the disk can hold.
     pub data_limit_bytes: Option<u64>,

@@ -75,6 +75,9 @@ pub enum Trouble {
     /// Servers only: the next file of the log or the next snapshot may not fit.
     #[error("its disk is almost full")]
     DiskAlmostFull,
+    /// Servers only: its changed password file or TLS files have this error. The previous ones stay in use until it stops.
+    #[error("it would not serve after a restart: {0}")]
+    CannotRestart(String),
 }
 
 /// The texts for those troubles of a replica that come without one.
@@ -112,7 +115,10 @@ impl Trouble {
             // It answers reads, and no other replica is known to be better.
             Self::WritesFail(_) | Self::StatesDiffer(_) => false,
             // Clients notice nothing yet.
-            Self::SnapshotsFail(_) | Self::DiskAlmostFull | Self::Lagging(_) => false,
+            Self::SnapshotsFail(_)
+            | Self::DiskAlmostFull
+            | Self::CannotRestart(_)
+            | Self::Lagging(_) => false,
         }
     }
 
@@ -137,7 +143,8 @@ impl Trouble {
             Self::StatesDiffer(_) => 15,
             Self::SnapshotsFail(_) => 16,
             Self::DiskAlmostFull => 17,
-            Self::Lagging(_) => 18,
+            Self::CannotRestart(_) => 18,
+            Self::Lagging(_) => 19,
         }
     }
 }
@@ -226,6 +233,13 @@ impl ServerStatus {
         let is_almost_full = self.space.is_some_and(|space| space.almost_full);
         if is_almost_full && !self.node.troubles.contains(&ReplicaTrouble::DiskFull) {
             troubles.add(Trouble::DiskAlmostFull);
+        }
+        let unused_certificates = self
+            .certificates
+            .iter()
+            .flat_map(|certificates| &certificates.unused);
+        for why in self.unused_passwords.iter().chain(unused_certificates) {
+            troubles.add(Trouble::CannotRestart(why.clone()));
         }
         troubles.into_vec()
     }

@@ -117,11 +117,17 @@ fn a_history_that_cannot_be_written_harms_no_node_and_is_written_later() {
     fs::write(data.join("history"), "in the way").unwrap();
     let server = serving(&data);
     let archive = recorded(&server);
-    assert_eq!((archive.recordings.len(), archive.histories.len()), (1, 0));
+    assert_eq!(archive.recordings.len(), 1);
+    assert_eq!(
+        count(&archive, Kind::Started),
+        1,
+        "a running node has the notes that wait"
+    );
     add(&server.client(), 1);
     fs::remove_file(data.join("history")).unwrap();
     eventually("the note of the start", || {
-        (count(&recorded(&server), Kind::Started) == 1).then_some(())
+        let written = read(collect_history(&data).ok()?.concat());
+        (count(&written, Kind::Started) == 1).then_some(())
     });
     server.shutdown().unwrap();
 }

@@ -10,12 +10,14 @@
 mod clients;
 mod histories;
 mod hosts;
+mod links;
 mod logged;
 mod processor;
 mod recordings;
 mod simulated_kv;
 #[path = "../support/mod.rs"]
 mod support;
+mod summaries;
 mod torture;
 mod upgrade;
 mod watchers;

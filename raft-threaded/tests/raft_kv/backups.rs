@@ -91,6 +91,28 @@ fn a_node_without_a_majority_gives_only_a_stale_backup() {
 }
 
 #[test]
+fn a_backup_whose_snapshot_is_removed_goes_on_without_one() {
+    let cluster = Cluster::started(1);
+    set(&cluster, 0, "a");
+    let to = cluster.nodes[0].to();
+    done(&["snapshot", "--to", &to]);
+    // The node takes no other snapshot before it has noticed the loss.
+    for entry in std::fs::read_dir(&cluster.nodes[0].data).unwrap() {
+        let file = entry.unwrap().path();
+        if file
+            .extension()
+            .is_some_and(|extension| extension == "snap")
+        {
+            std::fs::remove_file(file).unwrap();
+        }
+    }
+    let path = cluster.folder.path().join("b");
+    let file = path.to_str().unwrap();
+    done(&["backup", "--to", &to, file]);
+    assert!(done(&["backup", "--verify", file]).contains("has 1 key"));
+}
+
+#[test]
 fn a_damaged_backup_fails_its_verification() {
     let cluster = Cluster::started(1);
     set(&cluster, 0, "a");
@@ -164,4 +186,15 @@ fn an_embedding_program_can_back_up_and_restore_its_state() {
     restore_backup(&file, node, &new).unwrap();
     let restored = start(&new);
     assert_eq!(sum(&restored.client()), (7, 1));
+
+    // `raft-kv` finds no lifetimes in it, and changes nothing.
+    let other = folder.path().join("other");
+    done(&[
+        "restore",
+        "--data",
+        other.to_str().unwrap(),
+        "4=127.0.0.1:7104",
+        file.to_str().unwrap(),
+    ]);
+    assert_eq!(sum(&start(&other).client()), (7, 1));
 }

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, TcpListener};
 
 use serde_json::{Value, json};
 
-use crate::support::{Cluster, Ran, eventually, free_port, run};
+use crate::support::{Cluster, Node, Ran, eventually, free_port, raft_kv, run};
 
 fn check(nodes: &[String]) -> Ran {
     run(&["check", &nodes.join(",")])
@@ -101,6 +101,110 @@ fn a_server_with_a_list_of_troubles_decides_which_fail_the_check() {
     expect_problem(&with(json!({"kind": "without_verdict"})), "without_verdict");
     let changing = json!({"troubles": [], "membership_change": "x"});
     expect_problem(&check_with(":0", &changing), "in progress: x");
+}
+
+/// For each alert: whether the check fails or warns, a part of its text, and the changes in the status of a node.
+const VERDICTS: &str = r#"
+NoLeader | fails | no leader | {"no_leader": "x"}
+WritesFail | fails | writes fail | {"writes_fail": "x"}
+ClustersDiffer | fails | cluster_id | {"cluster_id": "b"}
+StatesDiffer | fails | states differ | {"divergence": {"text": "x"}}
+SnapshotsFail | fails | snapshots fail | {"snapshot_failure": "x"}
+DiskStalled | fails | stalled | {"disk": "stalled"}
+PasswordFileUnused | fails | after a restart: x | {"unused_passwords": "x"}
+CertificateRefused | fails | after a restart: x | {"certificates": {"unused": "x"}}
+MemberUnreachable | warns | node 3 does not answer | {"members": [{"id": 3, "reachable": false, "trouble": null}]}
+MemberBehind | warns | node 3 lags | {"troubles": [{"kind": "lagging", "text": "node 3 lags", "fails_check": false}]}
+LeaderUnstable | warns | changed 6 times | {"leader_changes": {"silence": 4, "ended": 2}, "leader_change": {"seconds_ago": 9}}
+EntriesLost | warns | losses of acknowledged entries | {"disk_losses": 1}
+DiskFillsUp | warns | 90 % of its disk | {"space": {"free_bytes": 9, "total_bytes": 100}}
+DataNearLimit | warns | 90 % of the room | {"data_bytes": 91, "data_limit_bytes": 100}
+MemoryFillsUp | warns | 90 % of its memory | {"memory_bytes": 91, "memory_limit_bytes": 100}
+MessagesRefused | warns | refused messages since its start: 2 | {"refused_messages": 2}
+ClientsRefused | warns | refused clients | {"refused_clients": 2}
+CertificateExpires | warns | another 30 days | {"certificates": {"authority_expires": 1}}
+"#;
+
+/// Regression: a node that would not start again passed, and most conditions with an alert were not mentioned.
+#[test]
+fn each_condition_with_an_alert_fails_the_check_or_is_a_warning() {
+    assert_eq!(check_with(":0", &json!({"refused_clients": 0})).err, "");
+    // These have tests of their own.
+    let mut known = vec!["NodeDown", "NoFailureTolerated", "FeaturesNotEnabled"];
+    for line in VERDICTS.trim().lines() {
+        let [alert, verdict, text, changes] = Vec::from_iter(line.split(" | "))[..] else {
+            panic!("expected four columns, found {line}");
+        };
+        let ran = check_with(":0", &serde_json::from_str(changes).unwrap());
+        assert_eq!(
+            ran.code,
+            Some(i32::from(verdict == "fails")),
+            "{alert}: {}",
+            ran.err
+        );
+        assert!(ran.err.contains(text), "{alert}: {}", ran.err);
+        known.push(alert);
+    }
+    let alerts = include_str!("../../deploy/alerts.yaml").lines();
+    for alert in alerts.filter_map(|line| line.trim().strip_prefix("- alert: Raft")) {
+        assert!(known.contains(&alert), "`check` has no verdict on {alert}");
+    }
+}
+
+#[test]
+fn a_broken_link_fails_the_check_only_if_the_next_failure_could_be_an_outage() {
+    for (voters, is_healthy) in [(3, false), (4, true), (5, true)] {
+        let status = |id: u64| {
+            let members = json!([{"id": 3, "reachable": id != 2, "trouble": "cannot be reached"}]);
+            json!({"id": id, "standing": "member", "voters": Vec::from_iter(1..=voters), "members": members})
+        };
+        let nodes: Vec<String> = (1..=voters).map(|id| mock(":0", &status(id))).collect();
+        let ran = check(&nodes);
+        assert_eq!(ran.success, is_healthy, "{voters} voters: {}", ran.err);
+        assert!(
+            ran.err.contains("node 2 reports: node 3 cannot be reached"),
+            "{}",
+            ran.err
+        );
+    }
+}
+
+#[test]
+fn one_or_two_voters_pass_unless_they_could_not_start_again() {
+    for voters in [1, 2] {
+        let mut cluster = Cluster::new(voters);
+        let file = cluster.folder.path().join("password");
+        std::fs::write(&file, "secret").unwrap();
+        for node in &mut cluster.nodes {
+            node.flags
+                .push(format!("--password-file={}", file.display()));
+            node.start();
+        }
+        let nodes: Vec<String> = cluster.nodes.iter().map(Node::to).collect();
+        let check = || {
+            let output = raft_kv()
+                .args(["check", &nodes.join(",")])
+                .env("REDISCLI_AUTH", "secret")
+                .output()
+                .unwrap();
+            (
+                output.status.success(),
+                String::from_utf8(output.stderr).unwrap(),
+            )
+        };
+        let (_, warnings) = eventually("a healthy cluster", || {
+            Some(check()).filter(|(passes, _)| *passes)
+        });
+        assert!(
+            warnings.contains("features that are not enabled"),
+            "{warnings}"
+        );
+        std::fs::write(&file, "").unwrap();
+        eventually("the check to fail", || {
+            let (passes, problems) = check();
+            (!passes && problems.contains("would not serve after a restart")).then_some(())
+        });
+    }
 }
 
 /// Regression: the second address became the name of the file, and the command succeeded.

@@ -12,6 +12,7 @@ mod commands;
 mod comparisons;
 mod credentials;
 mod crowds;
+mod deleted;
 mod deploy;
 mod detached;
 mod expiry;

@@ -1,4 +1,4 @@
-//! The quota for the data, against real nodes. `.ci/scripts/full` has real limits of disks and memory.
+//! The quota for the data, against real nodes. `.ci/scripts/full` and `.ci/scripts/memory` have real limits of disks and memory.
 
 use crate::support::{Client, Cluster, eventually, set, shown};
 
@@ -112,4 +112,55 @@ fn the_history_counts_refused_writes() {
         (text.contains(" failed OOM ") && text.contains(" leader-heard node 1, term "))
             .then_some(())
     });
+}
+
+/// Regression: lifetimes counted as free, and full nodes aborted when their keys got some.
+#[test]
+fn new_lifetimes_exceed_the_quota_only_by_its_allowance() {
+    let (cluster, mut client) = with_quota(8);
+    let key = |number: u32| format!("{number}{}", "k".repeat(512 << 10));
+    let mut keys = 0;
+    while says(&mut client, &format!("SET {} 1", key(keys))) == "OK" {
+        keys += 1;
+    }
+    let mut expiring = 0;
+    while says(&mut client, &format!("EXPIRE {} 999", key(expiring))) == "(integer) 1" {
+        expiring += 1;
+    }
+    assert!((1..keys).contains(&expiring), "{expiring} of {keys}");
+    for command in [
+        "PEXPIRE KEY 999999",
+        "EXPIRE KEY 999 NX",
+        "EXPIREAT KEY 4000000000",
+        "GETEX KEY EX 999",
+    ] {
+        let reply = says(&mut client, &command.replace("KEY", &key(expiring)));
+        assert!(reply.starts_with("(error) OOM "), "{command}: {reply}");
+    }
+    let bytes: u64 = cluster.nodes[0]
+        .status("data_bytes")
+        .unwrap()
+        .parse()
+        .unwrap();
+    assert!(bytes <= 16 << 20, "{bytes}");
+    // An expiry in the past is a deletion.
+    assert_eq!(
+        says(&mut client, &format!("EXPIRE {} -1", key(expiring))),
+        "(integer) 1"
+    );
+    assert_eq!(
+        says(&mut client, &format!("PERSIST {}", key(0))),
+        "(integer) 1"
+    );
+}
+
+#[test]
+fn no_single_write_exceeds_the_allowance() {
+    let (_cluster, mut client) = with_quota(1);
+    let reply = says(&mut client, "SETRANGE a 8000000 x");
+    assert!(reply.starts_with("(error) OOM "), "{reply}");
+    let pairs: Vec<String> = (0..100_000).map(|key| format!("{key} 1")).collect();
+    let reply = says(&mut client, &format!("MSET {}", pairs.join(" ")));
+    assert!(reply.starts_with("(error) OOM "), "{reply}");
+    assert_eq!(says(&mut client, "SET a 1"), "OK");
 }

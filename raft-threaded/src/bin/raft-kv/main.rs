@@ -31,6 +31,8 @@ mod pages;
 mod request;
 #[path = "../../base/text.rs"]
 mod text;
+#[path = "../../base/tolerance.rs"]
+mod tolerance;
 
 use std::process::ExitCode;
 

@@ -18,6 +18,7 @@ use crate::kv::store::excerpt::Base;
 #[cfg(feature = "scripts")]
 use crate::kv::store::excerpt::KeyState;
 use crate::kv::store::expiry::{SPAN_MAX, from_deadline};
+use crate::kv::store::size::Growth;
 use crate::kv::store::{
     Expiry, KvCommand, KvQuery, KvStore, MOVED_BYTES_MAX, Step, VALUE_BYTES_MAX, Watched,
     key_versions, scan, value_too_large,
@@ -166,10 +167,12 @@ impl<'a> Overlay<'a> {
         self.running.has_written
     }
 
-    /// Whether the program has stored a value.
-    pub(crate) fn has_stored(&self) -> bool {
-        let steps = &self.steps[self.running.steps..];
-        steps.iter().any(|step| step.growth() > 0)
+    /// Returns the most that the writes of the program add to the data.
+    pub(crate) fn growth(&self) -> Growth {
+        self.steps[self.running.steps..]
+            .iter()
+            .map(Step::growth)
+            .sum()
     }
 
     /// Returns whether the result of the last command depends on all keys, and forgets it.

@@ -6,6 +6,7 @@
 //! Invariant: a job ends soon after its time limit, whatever its programs do.
 
 mod program;
+mod room;
 #[cfg_attr(not(feature = "scripts"), path = "scripts/disabled.rs")]
 pub(crate) mod scripts;
 
@@ -22,6 +23,7 @@ use crossbeam_channel::{Sender, bounded};
 use raft_core::{Span, Time};
 
 pub(crate) use self::program::declare_keys;
+pub(crate) use self::room::Room;
 use self::scripts::Supervisor;
 use crate::base::clock;
 use crate::base::inbox::{Inbox, Wakeup, inbox};
@@ -30,6 +32,7 @@ use crate::kv::compute::overlay::{Logged, Overlay, Rights, Stop};
 use crate::kv::parse::Program;
 use crate::kv::resp::Reply;
 use crate::kv::store::excerpt::Base;
+use crate::kv::store::size::Growth;
 use crate::kv::store::{KvStore, REPLY_BYTES_MAX, Step, Watched};
 
 /// The time after which no further program of a job begins, so that the first ones get their replies.
@@ -58,8 +61,8 @@ pub(crate) struct Job {
     pub(crate) clock: Span,
     /// Whether that is the running clock of a leader.
     pub(crate) is_clock_trusted: bool,
-    /// The error for programs that store values, if there is no room for them.
-    pub(crate) no_room: Option<&'static str>,
+    /// The room for the writes of all programs together, unless it is ample.
+    pub(crate) room: Option<Room>,
     pub(crate) calls: Vec<Call>,
     pub(crate) limits: TimeLimits,
 }
@@ -192,12 +195,16 @@ impl Runner {
             state.trust_clock();
         }
         let (mut finished, mut bytes, start) = (Finished::default(), 0, clock::now());
+        let mut growth = Growth::default();
         for call in &job.calls {
             state.begin(call.rights);
             self.until = clock::now() + job.limits.elapsed;
             let mut result = self.execute(&call.program, job.limits, &mut state);
-            if let Some(error) = job.no_room.filter(|_| result.is_ok() && state.has_stored()) {
-                result = Err(Stop::Refused(error.to_string()));
+            if let Some(room) = job.room.filter(|_| result.is_ok()) {
+                growth = growth + state.growth();
+                if let Some(error) = room.refusal(growth) {
+                    result = Err(Stop::Refused(error.to_string()));
+                }
             }
             let size = result.as_ref().map_or(0, Reply::bytes);
             let (reply, is_last) = match result {

@@ -1,10 +1,12 @@
 //! Accepts the connections of clients.
 
+use std::io;
 use std::net::SocketAddr;
 
 use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
 use raft_core::Span;
+use raft_core::record::Kind;
 use tracing::warn;
 
 use super::RespFront;
@@ -35,6 +37,7 @@ impl RespFront {
                 Err(error) => {
                     if !core::mem::replace(&mut self.accept_failed, true) {
                         warn!(%error, "cannot accept a client connection; trying again");
+                        self.note_unserved(&error);
                     }
                     self.accept_again = true;
                     return;
@@ -55,6 +58,7 @@ impl RespFront {
             Ok(stream) => stream,
             Err(error) => {
                 warn!(%error, "cannot set up a client connection");
+                self.note_unserved(&error);
                 return;
             }
         };
@@ -70,8 +74,15 @@ impl RespFront {
         self.due.note(token, connection);
     }
 
+    fn note_unserved(&mut self, error: &io::Error) {
+        let text = format!("the connection of a client was not accepted: {error}");
+        self.notes.add(self.due.now, (Kind::Failed, text));
+    }
+
     pub(super) fn note_refused(&mut self) {
         self.refused += 1;
+        let text = "clients were refused, because all places were taken".to_string();
+        self.notes.add(self.due.now, (Kind::Failed, text));
         if self.due.now >= self.refused_quietly {
             self.refused_quietly = self.due.now + REFUSED_QUIET;
             let clients = self.clients_max;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use mio::Token;
+use raft_core::record::Kind;
 use raft_core::replica::{Replica, Serial, Stale, StateMachine};
 use raft_core::{Consistency, EntryId, Time};
 use tracing::info;
@@ -11,6 +12,7 @@ use super::commands::consistency;
 use super::connection::access::Database;
 use super::connection::{Connection, Slot, Waiting, logged_reads};
 use super::errors::{explain_in_session, refuse, session_reply, too_long};
+use super::notes::Subject;
 use super::reserve::Place;
 use crate::kv::parse::table;
 use crate::kv::parse::{Local, Parsed, Reads, admin};
@@ -31,6 +33,8 @@ pub(super) struct Asked {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum About {
     Nothing,
+    /// An administrative request other than those below.
+    Order,
     /// A command in a session, with its digest.
     Session(Serial, u32),
     /// An administrative request that expects this configuration.
@@ -48,6 +52,17 @@ pub(super) enum About {
 }
 
 impl About {
+    pub(super) const fn subject(self) -> Subject {
+        match self {
+            Self::Order | Self::Expecting(_) | Self::Init | Self::Agreement => Subject::Order,
+            Self::Nothing
+            | Self::Session(..)
+            | Self::Watched
+            | Self::Stale(_)
+            | Self::StaleTold => Subject::Request,
+        }
+    }
+
     /// Returns the reply for the result of a request.
     pub(crate) fn reply(self, result: Result<Answer<KvReply>, ClientError>) -> Reply {
         match (self, result) {
@@ -166,18 +181,23 @@ pub(crate) fn send(
         && let Parsed::Read(query) = parsed
     {
         let request = Request::Propose(logged_reads::logged(query.clone()));
+        connection.set_subject(Subject::Request);
         return Ok((connection.asked_log(query), About::Nothing, request));
     }
     let kind = Waiting::of(&parsed);
     let (about, request) = request(parsed, connection)?;
     let kind = kind.unwrap_or_else(|| unreachable!("requests to the replica have a kind"));
+    connection.set_subject(about.subject());
     Ok((connection.asked(kind), about, request))
 }
 
 /// Logs who wants all keys removed. Each node logs the removal itself, but only this one knows the client.
 #[cold]
-pub(super) fn log_flush(connection: &Connection) {
-    info!(by = connection.client(), "ordered: FLUSHALL or FLUSHDB");
+pub(super) fn log_flush(connection: &mut Connection) {
+    let client = connection.client();
+    info!(by = client, "ordered: FLUSHALL or FLUSHDB");
+    let text = format!("{client} ordered: FLUSHALL or FLUSHDB");
+    connection.events().push((Kind::Order, text));
 }
 
 /// Returns the request to the replica with its context, or an immediate reply.
@@ -218,11 +238,9 @@ fn request(
             connection.exempt_from_slowlog();
             let about = match &order {
                 AdminOp::Local(LocalOp::Init { .. }) => About::Init,
-                AdminOp::Members(order) => {
-                    order.expected().map_or(About::Nothing, About::Expecting)
-                }
+                AdminOp::Members(order) => order.expected().map_or(About::Order, About::Expecting),
                 AdminOp::AgreeVersion(_) => About::Agreement,
-                AdminOp::Leader(_) | AdminOp::Local(_) => About::Nothing,
+                AdminOp::Leader(_) | AdminOp::Local(_) => About::Order,
             };
             (about, Request::Admin(order))
         }

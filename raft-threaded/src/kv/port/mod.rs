@@ -6,6 +6,9 @@ pub(crate) mod connection;
 mod dispatch;
 mod due_connections;
 mod errors;
+mod limits;
+mod notes;
+mod options;
 mod programs;
 mod quota;
 mod reserve;
@@ -13,12 +16,12 @@ mod reserve;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use mio::event::Event;
 use mio::net::TcpListener;
 use mio::{Interest, Registry, Token};
+use raft_core::record::{Kind, Note};
 use raft_core::remote::internal::Excess;
 use raft_core::replica::Replica;
 use raft_core::{Consistency, Index, Member, RequestId, Span, Time};
@@ -34,6 +37,8 @@ use self::connection::{Connection, Slot, Waiting};
 use self::dispatch::{About, Asked, log_flush, next, send};
 use self::due_connections::Due;
 use self::errors::refuse_with;
+use self::notes::{Notes, Subject};
+pub use self::options::ClientLimits;
 use self::programs::{Programs, View};
 use self::quota::Quota;
 use self::reserve::{Place, SILENT_GRACE};
@@ -42,7 +47,6 @@ use crate::base::clock::{self, span};
 use crate::base::inbox::Wakeup;
 use crate::base::log_limit::LogLimit;
 use crate::base::request_map::RequestMap;
-use crate::kv::execute::Scripts;
 use crate::kv::parse::{Item, Local, Parsed, Program};
 use crate::kv::resp::Reply;
 use crate::kv::store::{KvCommand, KvReply, KvStore, Step};
@@ -76,43 +80,6 @@ fn is_in_order(status: &ServerStatus) -> bool {
     status.leader.is_some() || status.standing != "member"
 }
 
-/// Limits for clients, besides [`KvOptions::clients_max`](crate::kv::KvOptions::clients_max).
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct ClientLimits {
-    /// The memory for unsent replies and for commands that are not executed yet, of all clients together.
-    ///
-    /// A client that writes a pipeline without reading may use half of what is free. If it needs more, or reads
-    /// nothing for two minutes, its connection ends with an error.
-    ///
-    /// Default: 256 MiB.
-    pub memory_bytes_max: usize,
-    /// The time from the arrival of a command to its reply from which the command is in `SLOWLOG`.
-    ///
-    /// Default: 250 ms.
-    pub slow: Duration,
-    /// Where scripts run. Every client that may read and write can send them.
-    ///
-    /// Default: [`Scripts::Thread`], which is for trusted scripts.
-    pub scripts: Scripts,
-    /// The size of the data from which writes that add more fail with `OOM`. `u64::MAX` turns off this limit and the one
-    /// for the disk.
-    ///
-    /// Default: `None`, which derives it from the memory that the process may use.
-    pub quota_bytes: Option<u64>,
-}
-
-impl Default for ClientLimits {
-    fn default() -> Self {
-        Self {
-            memory_bytes_max: 256 << 20,
-            slow: Duration::from_millis(250),
-            scripts: Scripts::default(),
-            quota_bytes: None,
-        }
-    }
-}
-
 /// The listener and all connections of clients.
 #[derive(Debug)]
 pub(super) struct RespFront {
@@ -140,6 +107,7 @@ pub(super) struct RespFront {
     waits: Waits,
     programs: Programs,
     quota: Quota,
+    notes: Notes,
     due: Due,
     commands: u64,
     /// The last entry that removed all keys, as of the last round.
@@ -182,7 +150,12 @@ impl RespFront {
             asked: RequestMap::default(),
             waits: Waits::default(),
             programs: Programs::new(limits_of_all.scripts.clone(), request_timeout),
-            quota: Quota::new(limits_of_all.quota_bytes, segment_bytes),
+            quota: Quota::new(
+                limits_of_all.quota_bytes,
+                limits_of_all.memory_bytes_max as u64,
+                segment_bytes,
+            ),
+            notes: Notes::default(),
             due: Due::new(now, limits_of_all.memory_bytes_max),
             slow: SlowLog::new(span(limits_of_all.slow), now),
             scratch: vec![0; READ_BYTES],
@@ -199,10 +172,10 @@ impl RespFront {
             return;
         };
         let token = asked.token;
-        let Some(connection) = self.connections.get_mut(&token) else {
-            return;
-        };
         let mut reply = reply(asked);
+        let Some(connection) = self.connections.get_mut(&token) else {
+            return self.note_undelivered(&reply, asked.about.subject());
+        };
         if let About::Watched = asked.about {
             reply = connection.transaction.found(reply);
         }
@@ -215,6 +188,17 @@ impl RespFront {
         if let Some(connection) = self.connections.get_mut(&token) {
             connection.replied(slot, reply, Effect::Done, &mut self.slow);
             self.due.note(token, connection);
+        } else {
+            self.note_undelivered(&reply, Subject::Other);
+        }
+    }
+
+    /// Counts the failure of a request whose client has not waited for it. Clients with short timeouts see no other.
+    fn note_undelivered(&mut self, reply: &Reply, subject: Subject) {
+        if let Reply::Error(error) = reply
+            && let Some(event) = notes::of_error(error, subject)
+        {
+            self.notes.add(self.due.now, event);
         }
     }
 
@@ -239,6 +223,7 @@ impl RespFront {
     fn end(&mut self, token: Token, registry: &Registry) {
         self.waits.forget(token);
         if let Some(mut connection) = self.connections.remove(&token) {
+            self.notes.collect(self.due.now, connection.events());
             self.due.budget.release(connection.counted);
             let _ = registry.deregister(connection.end());
             self.reserve.retain(|reserved| *reserved != token);
@@ -264,6 +249,8 @@ impl RespFront {
                 *others += 1;
                 let excess = excess.describe(Advised::ClientMemory);
                 connection.cut(&format!("UNKNOWN {excess}"), now);
+                let text = "the connection of a client was ended, because it did not read or took too much memory";
+                self.notes.add(now, (Kind::Refused, text.to_string()));
             }
         }
         // One line is enough for thousands of clients.
@@ -414,8 +401,6 @@ impl RespFront {
 }
 
 impl Front<KvStore> for RespFront {
-    const TAKES_OPAQUE: bool = true;
-
     fn secure(&mut self, security: Security) {
         self.security = security;
     }
@@ -477,11 +462,18 @@ impl Front<KvStore> for RespFront {
             }
             self.take_turn(token, ids, status, requests);
             if let Some(connection) = self.connections.get_mut(&token) {
-                if let Some(why) = connection.complaint.take()
-                    && (self.refusals).allows(Some(connection.from.ip()), why.clone(), self.due.now)
-                {
-                    warn!(client = %connection.from, "a client was not served: {why}");
+                if let Some(why) = connection.complaint.take() {
+                    let text = "a client was not served, because of its protocol or its TLS";
+                    self.notes
+                        .add(self.due.now, (Kind::Refused, text.to_string()));
+                    if self
+                        .refusals
+                        .allows(Some(connection.from.ip()), why.clone(), self.due.now)
+                    {
+                        warn!(client = %connection.from, "a client was not served: {why}");
+                    }
                 }
+                self.notes.collect(self.due.now, connection.events());
                 self.due.note(token, connection);
             }
         }
@@ -491,6 +483,7 @@ impl Front<KvStore> for RespFront {
         self.quota.admit(requests, status, self.due.now);
         if !self.programs.is_idle() {
             self.programs.take_requests(ids, requests, self.due.now);
+            self.quota.count_programs(requests);
             self.complete_programs();
         }
     }
@@ -525,8 +518,12 @@ impl Front<KvStore> for RespFront {
         }
     }
 
-    fn take_failed(&mut self) -> Vec<&'static str> {
-        core::mem::take(&mut self.quota.failed)
+    fn has_notes(&self) -> bool {
+        !self.notes.is_empty()
+    }
+
+    fn take_notes(&mut self) -> Vec<Note> {
+        self.notes.take()
     }
 
     fn has_work(&self) -> bool {
@@ -534,10 +531,10 @@ impl Front<KvStore> for RespFront {
     }
 
     fn answer(&mut self, request: RequestId, result: Result<Answer<KvReply>, ClientError>) {
+        self.quota.answered(request);
         let Some(result) = self.programs.reply(request, result) else {
             return;
         };
-        self.quota.answered(request);
         let about = || self.asked.get(request).map(|asked| asked.about);
         if matches!(result, Ok(Answer::Admin(_))) && matches!(about(), Some(About::Agreement)) {
             return self
@@ -556,15 +553,12 @@ impl Front<KvStore> for RespFront {
     fn settled(&mut self, replica: &Replica<KvStore>, peers: &mut dyn Peers) {
         let status = replica.status();
         self.slow.report(&status);
-        self.quota
-            .settled(replica.machine().bytes(), &status, peers, self.due.now);
+        self.quota.settled(replica, &status, peers, self.due.now);
         for (request, error) in core::mem::take(&mut self.quota.refused) {
-            let mut failed = None;
             self.deliver(request, Effect::None, |asked| {
                 let earlier = asked.about.earlier_reply(replica);
-                earlier.unwrap_or_else(|| Reply::Error(failed.insert(error).to_string()))
+                earlier.unwrap_or_else(|| Reply::Error(error.to_string()))
             });
-            self.quota.failed.extend(failed);
         }
         for (request, success) in core::mem::take(&mut self.agreements) {
             let reply = dispatch::agreement_reply(replica, success);
@@ -577,13 +571,15 @@ impl Front<KvStore> for RespFront {
             if removed_all > replayed {
                 let Index(entry) = removed_all;
                 info!(entry, "FLUSHALL or FLUSHDB removed all keys");
+                let text = format!("FLUSHALL or FLUSHDB removed all keys, as entry {entry}");
+                self.notes.add(self.due.now, (Kind::Order, text));
             }
             for connection in self.connections.values_mut() {
                 connection.transaction.keys_removed(replica.machine());
             }
         }
         if !self.programs.is_idle() {
-            let view = View::of(replica, self.quota.shortage(), clock::now());
+            let view = View::of(replica, self.quota.room(), clock::now());
             self.programs.settled(&view, peers);
             self.complete_programs();
         }
@@ -632,6 +628,7 @@ impl Front<KvStore> for RespFront {
                 self.end(token, registry);
                 continue;
             }
+            self.notes.collect(self.due.now, connection.events());
             self.due.count(connection);
             if connection.wants_turn() {
                 // The output buffer has capacity again for waiting commands.

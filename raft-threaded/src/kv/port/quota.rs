@@ -3,21 +3,33 @@
 //! A full log accepts no deletion either, and needs room for another snapshot to get smaller. So the data has a limit for the
 //! disk, too. Only a node that receives a write checks it: entries are applied, replayed and restored at any size. A node
 //! without room tells its peers, which refuse such writes too if the remaining voters are no majority.
+//!
+//! Read first: [`limits`], and [`Size`] for how the data is counted.
 
 use std::collections::BTreeMap;
 
 use raft_core::quorum::Tally;
+use raft_core::replica::Replica;
 use raft_core::{Member, RequestId, Span, Status, Time};
 use tracing::warn;
 
+use super::limits::{self, MemoryPlan, UsableSpace};
 use super::{GetStatus, Requests};
 use crate::base::log_limit::LogLimit;
+use crate::base::process::Resident;
+use crate::kv::execute::Room;
+use crate::kv::store::KvStore;
+use crate::kv::store::size::{Growth, Size};
 use crate::runtime::front::Peers;
 use crate::runtime::request::Request;
 
 const MIB: u64 = 1 << 20;
 /// The room above which writes in flight do not matter, because the replica limits them to much less.
 const AMPLE_BYTES: u64 = 512 * MIB;
+/// The writes after which the memory of the process is measured again, while room is scarce.
+const UNMEASURED_BYTES_MAX: u64 = 4 * MIB;
+/// The most that a request adds to the sessions: a kept reply, in a buffer of twice its length.
+const SESSION_GROWTH_BYTES: u64 = 9 << 10;
 /// The interval at which limits are measured, and at which a node without room tells its peers.
 const INTERVAL: Span = Span::from_millis(500);
 
@@ -37,20 +49,33 @@ const BURST: &str =
 pub(super) struct Quota {
     /// The configured quota.
     setting: Option<u64>,
+    /// The memory for clients.
+    client_bytes: u64,
     segment_bytes: u64,
-    /// The size of the data, and its limits by memory and by disk.
+    /// The size of the data when the replica was last at hand.
+    size: Size,
+    /// Its memory, with the writes that were answered since.
     bytes: u64,
+    /// The limits of `bytes` by memory and by disk.
     limits: [u64; 2],
-    /// The space for log and snapshots at the previous measurement, which may have missed a file that was being replaced.
-    usable_bytes: u64,
+    /// The basis of the default quota.
+    plan: Option<MemoryPlan>,
+    /// The holes between the keys, and whether they have to be counted again.
+    hole_bytes: u64,
+    are_holes_stale: bool,
+    /// Whether the sessions take so much memory that they count as data.
+    has_many_sessions: bool,
+    /// The writes that were let through since the memory of the process was measured.
+    unmeasured_bytes: u64,
+    usable: UsableSpace,
+    /// The limit of the data's size on the disk.
+    disk_limit: Option<u64>,
     pub(super) measure_at: Time,
     /// The growth by the writes that were let through and are not answered, while room is scarce.
     in_flight: BTreeMap<RequestId, u64>,
     in_flight_bytes: u64,
     /// The writes that were taken out of the requests, with their errors.
     pub(super) refused: Vec<(RequestId, &'static str)>,
-    /// The errors that clients received, until the history counts them.
-    pub(super) failed: Vec<&'static str>,
     /// The peers without room, and until when that counts.
     peers: BTreeMap<Member, (Shortage, Time)>,
     /// The shortage that leaves no majority of voters with room.
@@ -60,24 +85,11 @@ pub(super) struct Quota {
     warnings: LogLimit,
 }
 
-/// Returns the quota for a memory limit. A node holds its data twice while it installs a snapshot, and has buffers.
-fn of_memory(limit: u64) -> u64 {
-    (limit / 2).saturating_sub(128 * MIB).max(limit / 8)
-}
-
-/// Returns the data that a disk can hold: it needs two snapshots, two segments, and a margin for writes in flight. With
-/// less than a quarter of a segment, something else fills the disk, and deletions would not help.
-fn of_disk(usable: u64, segment: u64) -> u64 {
-    let margin = (usable / 8).min(128 * MIB);
-    (usable / 2)
-        .saturating_sub(segment + margin)
-        .max(segment / 4)
-}
-
 impl Quota {
-    pub(super) fn new(setting: Option<u64>, segment_bytes: u64) -> Self {
+    pub(super) fn new(setting: Option<u64>, client_bytes: u64, segment_bytes: u64) -> Self {
         Self {
             setting,
+            client_bytes,
             segment_bytes,
             limits: [u64::MAX; 2],
             ..Self::default()
@@ -90,9 +102,9 @@ impl Quota {
     }
 
     /// Returns the quota for memory, or 0 if there is none, as `maxmemory` in Redis.
-    pub(super) const fn max_memory(&self) -> u64 {
-        let [quota, _] = self.limits;
-        if quota == u64::MAX { 0 } else { quota }
+    pub(super) fn max_memory(&self) -> u64 {
+        let quota = self.setting.or(self.plan.map(|plan| plan.quota));
+        quota.filter(|quota| *quota < u64::MAX).unwrap_or(0)
     }
 
     /// Returns the error for writes that add data, if they are refused.
@@ -105,13 +117,34 @@ impl Quota {
         Some(SHORTAGES[place])
     }
 
-    fn room(&self) -> u64 {
+    fn free_bytes(&self) -> u64 {
         self.usage()[1].saturating_sub(self.bytes)
+    }
+
+    fn is_ample(&self) -> bool {
+        self.free_bytes() >= AMPLE_BYTES && self.of_cluster.is_none()
+    }
+
+    /// Returns the room beside the writes in flight, unless it is ample.
+    pub(super) fn room(&self) -> Option<Room> {
+        if self.is_ample() {
+            return None;
+        }
+        let [of_memory, of_disk] = self.limits;
+        let limit = of_memory.min(of_disk);
+        let bytes = self.bytes + self.in_flight_bytes;
+        Some(Room {
+            shortage: self.own_shortage(bytes).or(self.of_cluster),
+            bytes: limit
+                .saturating_add(limits::allowance(limit))
+                .saturating_sub(bytes),
+            excess: if of_disk < of_memory { DISK } else { MEMORY },
+        })
     }
 
     /// Whether pipelines have to wait for their replies, so that their further writes are not refused.
     pub(super) fn is_congested(&self) -> bool {
-        self.in_flight_bytes > self.room() / 8
+        self.in_flight_bytes > self.free_bytes() / 8
     }
 
     pub(super) const fn next_deadline(&self) -> Option<Time> {
@@ -123,41 +156,126 @@ impl Quota {
         if now >= self.measure_at {
             self.measure(status, now);
         }
-        let room = self.room();
-        if room >= AMPLE_BYTES && self.of_cluster.is_none() {
+        if self.is_ample() {
             return;
         }
+        if self.unmeasured_bytes >= UNMEASURED_BYTES_MAX {
+            self.measure_memory();
+        }
         requests.retain(|(id, request)| {
-            let (Request::Propose(command) | Request::ProposeIn(_, command)) = request else {
-                return true;
-            };
-            let growth = command.growth() as u64;
+            let growth = self.growth_of(request);
             // Other nodes let writes through at the same time.
-            let burst = (self.in_flight_bytes > room / 4 + 8 * MIB).then_some(BURST);
-            let own = self.own_shortage(self.bytes + self.in_flight_bytes);
-            let error = own.or(self.of_cluster).or(burst);
-            if let Some(error) = error.filter(|_| growth > 0) {
-                self.refused.push((*id, error));
-                return false;
+            let is_burst =
+                growth.stores_value && self.in_flight_bytes > self.free_bytes() / 4 + 8 * MIB;
+            let refusal = self.room().and_then(|room| room.refusal(growth));
+            match refusal.or(is_burst.then_some(BURST)) {
+                Some(error) => {
+                    self.refused.push((*id, error));
+                    false
+                }
+                None => {
+                    self.count_in_flight(*id, growth);
+                    true
+                }
             }
-            self.in_flight.insert(*id, growth);
-            self.in_flight_bytes += growth;
-            true
         });
+    }
+
+    /// Counts the transactions of programs, which were checked when they ran, among the writes in flight.
+    pub(super) fn count_programs(&mut self, requests: &Requests) {
+        if !self.is_ample() {
+            for (id, request) in requests {
+                if !self.in_flight.contains_key(id) {
+                    self.count_in_flight(*id, self.growth_of(request));
+                }
+            }
+        }
+    }
+
+    fn growth_of(&self, request: &Request<KvStore>) -> Growth {
+        let of_session = Growth {
+            bytes: if self.has_many_sessions {
+                SESSION_GROWTH_BYTES
+            } else {
+                0
+            },
+            stores_value: false,
+        };
+        match request {
+            Request::Propose(command) | Request::ProposeInTerm(_, command) => command.growth(),
+            Request::ProposeIn(_, command) => command.growth() + of_session,
+            Request::Register => of_session,
+            Request::EndSession(_)
+            | Request::Query(..)
+            | Request::QueryStale(_)
+            | Request::Position
+            | Request::Admin(_) => Growth::default(),
+        }
+    }
+
+    fn count_in_flight(&mut self, request: RequestId, growth: Growth) {
+        if growth.bytes > 0 {
+            self.in_flight.insert(request, growth.bytes);
+            self.in_flight_bytes += growth.bytes;
+            self.unmeasured_bytes += growth.bytes;
+        }
     }
 
     fn measure(&mut self, status: GetStatus<'_>, now: Time) {
         self.measure_at = now + INTERVAL;
         let status = status();
+        let memory_limit = status.memory_limit_bytes.filter(|_| self.setting.is_none());
+        self.plan = memory_limit.map(|limit| MemoryPlan::new(limit, self.client_bytes));
+        self.measure_memory();
         let space = status.space.filter(|_| self.setting != Some(u64::MAX));
-        let usable = space.map(|space| space.free_bytes + space.log_bytes + space.snapshot_bytes);
-        let usable =
-            usable.map(|usable| usable.max(core::mem::replace(&mut self.usable_bytes, usable)));
-        let limits = [
-            self.setting.or(status.memory_limit_bytes.map(of_memory)),
-            usable.map(|usable| of_disk(usable, self.segment_bytes)),
-        ];
-        self.limits = limits.map(|limit| limit.unwrap_or(u64::MAX));
+        self.disk_limit = space.map(|space| {
+            let usable = space.free_bytes + space.log_bytes + space.snapshot_bytes;
+            limits::of_disk(self.usable.measured(now, usable), self.segment_bytes)
+        });
+        self.convert_disk_limit();
+    }
+
+    fn measure_memory(&mut self) {
+        self.unmeasured_bytes = 0;
+        self.are_holes_stale = true;
+        let of_plan = self.plan.map(|plan| {
+            let resident = Resident::read().map_or(0, |resident| resident.anonymous_bytes);
+            plan.limit(resident.saturating_sub(self.bytes), self.hole_bytes)
+        });
+        self.limits[0] = self.setting.or(of_plan).unwrap_or(u64::MAX);
+    }
+
+    /// Converts the limit of the disk to the memory that data like the present one takes when it reaches that limit.
+    fn convert_disk_limit(&mut self) {
+        let Size {
+            memory_bytes,
+            disk_bytes,
+        } = self.size;
+        self.limits[1] = self.disk_limit.map_or(u64::MAX, |limit| {
+            let converted =
+                (u128::from(limit) * u128::from(memory_bytes)).checked_div(disk_bytes.into());
+            converted.map_or(limit, |converted| {
+                u64::try_from(converted).unwrap_or(u64::MAX)
+            })
+        });
+    }
+
+    fn follow_size(&mut self, replica: &Replica<KvStore>) {
+        let mut size = replica.machine().size();
+        // A configured quota is one for the keys. Deleting them would not help against the sessions.
+        let sessions = replica.sessions().memory_bytes();
+        self.has_many_sessions = self.plan.is_some() && sessions > limits::SESSION_BYTES;
+        if self.has_many_sessions {
+            size.memory_bytes += sessions - limits::SESSION_BYTES;
+            size.disk_bytes += sessions - limits::SESSION_BYTES;
+        }
+        self.bytes = size.memory_bytes;
+        if core::mem::replace(&mut self.size, size) != size {
+            self.convert_disk_limit();
+        }
+        if core::mem::take(&mut self.are_holes_stale) {
+            self.hole_bytes = replica.machine().hole_bytes();
+        }
     }
 
     /// Notes the answer to a request. Its data counts as stored until the size is known again.
@@ -178,12 +296,13 @@ impl Quota {
     /// Follows the size of the data, and tells the peers whether there is room.
     pub(super) fn settled(
         &mut self,
-        bytes: u64,
+        replica: &Replica<KvStore>,
         status: &Status<'_>,
         peers: &mut dyn Peers,
         now: Time,
     ) {
-        self.bytes = bytes;
+        self.follow_size(replica);
+        let bytes = self.bytes;
         let own = self.own_shortage(bytes);
         if own.is_none() && self.tell_at.is_none() && self.peers.is_empty() {
             self.of_cluster = None;

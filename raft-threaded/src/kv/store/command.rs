@@ -190,22 +190,6 @@ impl KvCommand {
         self.in_parts(|_, _, arguments| arguments.iter().map(|a| a.len() + LENGTH_BYTES).sum())
     }
 
-    /// Returns about how much the command can add to the data; 0 if it stores no value.
-    pub(crate) fn growth(&self) -> usize {
-        match self {
-            Self::Set { .. } | Self::SetNx { .. } | Self::IncrBy { .. } | Self::Append { .. } => {
-                self.bytes() + super::KEY_OVERHEAD_BYTES
-            }
-            Self::MSet(pairs) => self.bytes() + pairs.len() * super::KEY_OVERHEAD_BYTES,
-            Self::All { steps, .. } => steps.iter().map(Step::growth).sum(),
-            Self::GetDel(_)
-            | Self::Del(_)
-            | Self::FlushAll
-            | Self::Expire { .. }
-            | Self::Persist(_) => 0,
-        }
-    }
-
     /// Returns the size of the longest key or value.
     pub(crate) fn longest_argument(&self) -> usize {
         self.in_parts(|_, _, arguments| arguments.iter().map(|a| a.len()).max().unwrap_or(0))

@@ -12,9 +12,9 @@
 use raft_core::Span;
 use raft_core::replica::{Deadline, DeadlineQueue};
 
+use super::hash;
 use super::map::Shards;
 use super::map::pair::Pair;
-use super::{KEY_OVERHEAD_BYTES, hash};
 
 /// The flag of a lifetime that has not started, in its encoded form.
 const NEW: u64 = 1 << 63;
@@ -68,7 +68,11 @@ pub(super) struct Expiries {
 
 /// Decodes the expiry of a key.
 fn deadline_of(pair: &Pair) -> Deadline {
-    let bytes = pair.value().first_chunk().copied();
+    deadline_in(pair.value())
+}
+
+fn deadline_in(expiry: &[u8]) -> Deadline {
+    let bytes = expiry.first_chunk().copied();
     let number = bytes.map_or(0, u64::from_le_bytes);
     if number & NEW == 0 {
         Deadline::At(Span(number))
@@ -79,16 +83,45 @@ fn deadline_of(pair: &Pair) -> Deadline {
 
 /// Decodes the time of day at which a key expires, if a client has named it.
 fn time_of_day_of(pair: &Pair) -> Option<[u8; 8]> {
-    pair.value().get(8..)?.first_chunk().copied()
+    time_of_day_in(pair.value())
 }
 
-fn put(by_key: &mut Shards, key: &[u8], deadline: Deadline, time_of_day: Option<[u8; 8]>) {
+fn time_of_day_in(expiry: &[u8]) -> Option<[u8; 8]> {
+    expiry.get(8..)?.first_chunk().copied()
+}
+
+const fn encode(deadline: Deadline) -> [u8; 8] {
     let number = match deadline {
         Deadline::After(span) => span.0 | NEW,
         Deadline::At(clock) => clock.0,
     };
+    number.to_le_bytes()
+}
+
+/// Brings an encoded expiry forward to its time of day, if it has one. The replicated clock has stood still since it showed
+/// `clock`, and the calendar is now at `now_millis`. Returns whether the key has expired meanwhile.
+pub(super) fn catch_up(expiry: &mut [u8], clock: Span, now_millis: u64) -> bool {
+    let Some(millis) = time_of_day_in(expiry).map(u64::from_le_bytes) else {
+        return false;
+    };
+    let left = Span(
+        millis
+            .saturating_sub(now_millis)
+            .saturating_mul(Span::from_millis(1).0),
+    );
+    let deadline = match deadline_in(expiry) {
+        // It is overdue whatever the store takes for the time.
+        _ if left == Span(0) => Deadline::At(Span(0)),
+        Deadline::After(span) => Deadline::After(span.min(left)),
+        Deadline::At(end) => Deadline::At(end.min(Span(clock.0.saturating_add(left.0)))),
+    };
+    expiry[..8].copy_from_slice(&encode(deadline));
+    left == Span(0)
+}
+
+fn put(by_key: &mut Shards, key: &[u8], deadline: Deadline, time_of_day: Option<[u8; 8]>) {
     let time_of_day = time_of_day.as_ref().map_or(&[][..], |time| time);
-    by_key.set(hash(key), key, &[&number.to_le_bytes(), time_of_day]);
+    by_key.set(hash(key), key, &[&encode(deadline), time_of_day]);
 }
 
 impl Expiries {
@@ -97,9 +130,8 @@ impl Expiries {
         self.by_key.len()
     }
 
-    /// Returns the approximate memory. Each key is also in the queue.
-    pub(super) const fn bytes(&self) -> usize {
-        2 * (self.by_key.bytes() + self.by_key.len() * KEY_OVERHEAD_BYTES)
+    pub(super) const fn by_key(&self) -> &Shards {
+        &self.by_key
     }
 
     /// Restores the expiry of all keys from a frozen copy.

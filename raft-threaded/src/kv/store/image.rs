@@ -3,9 +3,9 @@
 use raft_core::Span;
 use raft_core::replica::{Image, ImageError, Sink, Source, read_exact, read_part, write_part};
 
-use super::hash;
 use super::key_versions::Versions;
 use super::map::Shards;
+use super::{expiry, hash};
 
 /// A frozen copy of the store, which shares its data until the store changes it.
 #[derive(Clone, Debug)]
@@ -35,6 +35,45 @@ impl Image for KvImage {
             versions,
         })
     }
+}
+
+/// Copies an image, one pair at a time, and lets the keys with a time of day expire as if the replicated clock had gone on since
+/// it showed `clock`. Returns the number of those whose time has passed.
+pub(crate) fn copy_with_present_lifetimes(
+    source: &mut dyn Source,
+    sink: &mut dyn Sink,
+    clock: Span,
+    now_millis: u64,
+) -> Result<u64, ImageError> {
+    copy_pairs(source, sink, |_| {})?;
+    Versions::read(source)?.write(sink)?;
+    sink.write(&read_array::<8>(source)?)?;
+    let mut expired = 0;
+    copy_pairs(source, sink, |value| {
+        expired += u64::from(expiry::catch_up(value, clock, now_millis));
+    })?;
+    if source.read(&mut [0])? > 0 {
+        return Err(ImageError::Malformed(
+            "bytes are left over after the store".to_string(),
+        ));
+    }
+    Ok(expired)
+}
+
+fn copy_pairs(
+    source: &mut dyn Source,
+    sink: &mut dyn Sink,
+    mut change: impl FnMut(&mut [u8]),
+) -> Result<(), ImageError> {
+    let count = read_array(source)?;
+    sink.write(&count)?;
+    for _ in 0..u64::from_le_bytes(count) {
+        write_part(sink, &read_part(source)?)?;
+        let mut value = read_part(source)?;
+        change(&mut value);
+        write_part(sink, &value)?;
+    }
+    Ok(())
 }
 
 /// Writes the number of pairs, then each key and its value.

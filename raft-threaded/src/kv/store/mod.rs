@@ -9,11 +9,12 @@ mod command;
 pub(crate) mod excerpt;
 pub(crate) mod expiry;
 pub(crate) mod glob;
-mod image;
+pub(crate) mod image;
 pub(crate) mod key_versions;
 mod map;
 mod reply_codec;
 pub(crate) mod scan;
+pub(crate) mod size;
 mod transaction;
 
 use std::sync::LazyLock;
@@ -29,6 +30,7 @@ pub use self::image::KvImage;
 use self::key_versions::Versions;
 use self::map::Shards;
 use self::map::pair::Pair;
+use self::size::Size;
 pub use self::transaction::{Step, Watched};
 use crate::kv::resp::Reply;
 
@@ -48,9 +50,7 @@ pub(crate) const VALUE_BYTES_MAX: usize = 8 << 20;
 pub(super) const REPLY_BYTES_MAX: usize = 64 << 20;
 /// The maximum number of bytes that appends in a transaction may copy, because nothing else runs meanwhile.
 pub(super) const MOVED_BYTES_MAX: usize = 256 << 20;
-/// The approximate memory of a key, besides its name and its value.
-const KEY_OVERHEAD_BYTES: usize = 64;
-/// The cost of `FLUSHALL`, in the same unit.
+/// The cost of `FLUSHALL`, in copied bytes.
 const FLUSH_BYTES: usize = 1 << 20;
 /// The number of keys up to which a removal of all keys changes the version of each. Replies depend on it: all members need
 /// the same limit.
@@ -104,10 +104,14 @@ impl KvStore {
         self.values.is_empty()
     }
 
-    /// Returns the approximate memory of the data. A snapshot is smaller.
-    pub(super) const fn bytes(&self) -> u64 {
-        (self.values.bytes() + self.values.len() * KEY_OVERHEAD_BYTES + self.expiries.bytes())
-            as u64
+    pub(super) const fn size(&self) -> Size {
+        Size::of(&self.values, self.expiries.by_key())
+    }
+
+    /// Returns an upper bound for the memory that removed data has left between the present data.
+    pub(super) fn hole_bytes(&self) -> u64 {
+        // The queue of deadlines has had another copy of each key that expired.
+        self.values.hole_bytes() + 2 * self.expiries.by_key().hole_bytes()
     }
 
     /// Returns the number of keys that expire.

@@ -64,14 +64,6 @@ impl Step {
         }
     }
 
-    /// See [`KvCommand::growth`].
-    pub(crate) fn growth(&self) -> usize {
-        match self {
-            Self::Write(command) => command.growth(),
-            Self::Read(_) => 0,
-        }
-    }
-
     /// Whether a transaction may contain this step.
     pub(crate) const fn is_possible(&self) -> bool {
         !matches!(

@@ -197,16 +197,20 @@ impl RemoteAdmin {
             has_begun.set(true);
             Ok::<_, BackupError>(Chunk { total, bytes })
         };
-        match snapshot {
-            Ok(id) => save_backup(to, |offset| read(id, offset)).map(|()| id),
-            // The refusal has only a text. It says more than that of a release without exports.
-            Err(refusal @ RemoteError::Refused(_)) => match save_export(to, least, read) {
-                Err(BackupError::Remote(RemoteError::Refused(_))) if !has_begun.get() => {
-                    Err(refusal.into())
-                }
-                saved => saved,
-            },
-            Err(error) => Err(error.into()),
+        let copied = snapshot
+            .map_err(BackupError::from)
+            .and_then(|id| save_backup(to, |offset| read(id, offset)).map(|()| id));
+        // A node without space takes no snapshot, or removes it during the copy. The refusal has only a text.
+        let Err(BackupError::Remote(refusal @ RemoteError::Refused(_))) = copied else {
+            return copied;
+        };
+        has_begun.set(false);
+        match save_export(to, least, read) {
+            // It says more than the refusal of a release without exports.
+            Err(BackupError::Remote(RemoteError::Refused(_))) if !has_begun.get() => {
+                Err(refusal.into())
+            }
+            saved => saved,
         }
     }
 

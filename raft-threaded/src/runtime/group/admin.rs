@@ -8,7 +8,7 @@ use super::{Group, Hosted};
 use crate::base::random::random;
 use crate::runtime::front::Front;
 use crate::runtime::main_loop::io::Io;
-use crate::runtime::report::incidents::{Incident, occasion};
+use crate::runtime::report::incidents::occasion;
 use crate::runtime::request::{AdminOp, AdminOutcome, LeaderOp, LocalOp, Setting};
 use crate::storage::export::is_export;
 use crate::storage::snapshots::Work;
@@ -45,20 +45,6 @@ impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
         match self.out_of_reach(io) {
             Some(rejection) => self.finished(io, request, Err(rejection.into())),
             None => self.input(io.now, input),
-        }
-    }
-
-    /// Returns the recording to save in the data folder, if there is one.
-    pub(crate) fn incident(&self, io: &Io, reason: &str) -> Option<Incident> {
-        let node = self.replica.identity().member.node;
-        let data = io.resources.data()?;
-        Some(Incident::new(data, node, self.recording(reason)))
-    }
-
-    /// Saves a recording in the data folder, if there is one, and waits for that.
-    pub(crate) fn record_now(&self, io: &Io, reason: &str) {
-        if let Some(incident) = self.incident(io, reason) {
-            incident.save();
         }
     }
 

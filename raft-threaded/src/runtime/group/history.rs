@@ -1,35 +1,18 @@
-//! Keeps the history of a node, and saves the recordings of its incidents and of its stop.
+//! Keeps the history of a node, and passes the recordings that it saves by itself to the recorder.
 
-use std::path::Path;
-
-use raft_core::record::{Archive, Kind};
-use raft_core::{RequestId, Span, Time};
+use raft_core::record::Kind;
+use raft_core::{Alert, RequestId, Time};
 
 use super::calls::Call;
 use super::{Group, Hosted};
 use crate::runtime::front::Front;
 use crate::runtime::main_loop::io::Io;
-use crate::runtime::report::incidents::occasion;
+use crate::runtime::report::incidents::{AROUND, Pending, occasion};
 use crate::runtime::report::recorder::Job;
 use crate::runtime::request::AdminOutcome;
-use crate::storage::folder::history::{self, INCIDENT, STOP};
+use crate::storage::folder::saved_recordings::Cause;
 use crate::types::error::{ClientError, StopError};
 use crate::types::standing::ABANDONED_AFTER;
-
-/// The time before the beginning of an incident that its recording has at least, and that after it was noticed.
-const AROUND: Span = Span::from_millis(2_000);
-/// The mean interval between recordings of incidents, and how far a burst may be ahead of it. Many would burden the disk.
-const INTERVAL: Span = Span::from_millis(60_000);
-const BURST: Span = Span::from_millis(600_000);
-
-/// The next recording of an incident.
-#[derive(Debug, Default)]
-pub(crate) struct Autosave {
-    /// When it is due, when the incident began, and its cause.
-    pub(crate) next: Option<(Time, Time, String)>,
-    /// The time up to which earlier ones have used their share.
-    used_until: Time,
-}
 
 impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
     /// Looks at the node, and passes on what is new.
@@ -41,14 +24,15 @@ impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
         self.state
             .reporter
             .update_journal(&view, &troubles, no_room);
-        for error in self.state.front.take_failed() {
-            self.state.reporter.journal.note(now, Kind::Failed, error);
+        for note in self.state.front.take_notes() {
+            self.state.reporter.journal.add(note);
         }
         let next = &mut self.state.autosave.next;
-        if let Some((since, cause)) = self.state.reporter.journal.take_incident() {
-            next.get_or_insert((now + AROUND, since, cause));
+        if let Some((since, reason)) = self.state.reporter.journal.take_incident() {
+            let due = now + AROUND;
+            next.get_or_insert(Pending { due, since, reason });
         }
-        if next.as_ref().is_some_and(|(due, ..)| *due <= now) {
+        if next.as_ref().is_some_and(|next| next.due <= now) {
             self.save_incident(io);
         }
         self.write_notes(io, false);
@@ -62,24 +46,47 @@ impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
     }
 
     fn save_incident(&mut self, io: &mut Io) {
-        let Some((_, since, cause)) = self.state.autosave.next.take() else {
+        let Some(Pending { since, reason, .. }) = self.state.autosave.next.take() else {
             return;
         };
-        if self.state.autosave.used_until > io.now + BURST {
+        if self.state.autosave.allows_incident(io.now) {
+            self.save(io, Cause::Incident, since, &reason);
+        } else {
             let text = "saved no recording of the incident: there are too many";
-            return self.state.reporter.journal.note(io.now, Kind::Remark, text);
+            self.state.reporter.journal.note(io.now, Kind::Remark, text);
         }
-        self.state.autosave.used_until = self.state.autosave.used_until.max(io.now) + INTERVAL;
-        self.save(io, INCIDENT, since, &cause);
     }
 
-    fn save(&self, io: &mut Io, end: &'static str, since: Time, reason: &str) {
-        let since = Time(since.0.saturating_sub(AROUND.0));
-        if io.resources.data().is_some()
-            && let Some((start, pieces)) = self.replica.recording_since(&occasion(reason), since)
-        {
-            io.recorder.send(Job::Save(end, start, pieces));
+    /// Saves all latest calls if an alert shows that a promise was broken.
+    #[cold]
+    pub(crate) fn record_alert(&mut self, io: &mut Io, alert: &Alert) {
+        if self.state.autosave.allows_alert(alert, io.now) {
+            self.save(io, Cause::BrokenPromise, Time(0), &alert.to_string());
         }
+    }
+
+    /// Saves all latest calls of a node that is about to end, and waits for that.
+    #[cold]
+    pub(crate) fn record_now(&self, io: &Io, reason: &str) {
+        if let Some(job) = self.saving(io, Cause::BrokenPromise, Time(0), reason) {
+            io.recorder.complete(job);
+        }
+    }
+
+    fn save(&self, io: &mut Io, cause: Cause, since: Time, reason: &str) {
+        if let Some(job) = self.saving(io, cause, since, reason) {
+            io.recorder.send(job);
+        }
+    }
+
+    /// Returns the job that saves the calls from shortly before a time on, if the node has a data folder and a recording.
+    fn saving(&self, io: &Io, cause: Cause, since: Time, reason: &str) -> Option<Job> {
+        if !io.recorder.is_running() {
+            return None;
+        }
+        let since = Time(since.0.saturating_sub(AROUND.0));
+        let (start, pieces) = self.replica.recording_since(&occasion(reason), since)?;
+        Some(Job::Save(cause, start, pieces))
     }
 
     /// Completes the history of a server that stops.
@@ -102,7 +109,7 @@ impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
             .note(io.now, Kind::Stopped, text);
         self.write_notes(io, true);
         if is_clean {
-            self.save(io, STOP, io.now, "the node stopped");
+            self.save(io, Cause::Stop, io.now, "the node stopped");
         }
     }
 
@@ -118,15 +125,13 @@ impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
             self.answer_admin(io, request, Ok(AdminOutcome::Recorded(Vec::new())));
             return Ok(());
         }
+        self.keep_history(io);
         self.write_notes(io, true);
         let outlet = self.state.outlet.clone();
-        let read = move |data: &Path| {
-            // A file may be removed meanwhile, and an empty attachment says that it cannot be read.
-            let pieces = history::attachment(data, number, true)
-                .unwrap_or_else(|error| Archive::attachment(&error.to_string(), Vec::new()));
+        let answer = move |pieces| {
             outlet.send(Call::Read(request, pieces));
         };
-        let is_sent = io.recorder.send(Job::Read(Box::new(read)));
+        let is_sent = io.recorder.send(Job::Read(number, Box::new(answer)));
         is_sent.then_some(()).ok_or(ClientError::Overloaded)
     }
 }

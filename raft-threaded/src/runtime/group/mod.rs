@@ -14,11 +14,9 @@ pub(crate) mod requests;
 
 use raft_core::groups::ReplicaId;
 use raft_core::replica::{Admin, Output, Position, Replica, RequestError, StateMachine};
-use raft_core::wal::{Chunk, SnapshotError};
-use raft_core::{EntryId, Event, Input, Options, Outcome, RequestId, Restored, Span, Time};
+use raft_core::{Event, Input, Options, Outcome, Restored, Span, Time};
 
 use self::calls::CallOutlet;
-use self::history::Autosave;
 use self::machine_calls::MachineReads;
 use self::publisher::Publisher;
 use self::replies::Waiter;
@@ -27,8 +25,9 @@ use crate::runtime::front::Front;
 use crate::runtime::leadership::Subscribers;
 use crate::runtime::main_loop::io::Io;
 use crate::runtime::report::Reporter;
+use crate::runtime::report::incidents::Autosave;
 use crate::runtime::request::{AdminOutcome, Answer, RequestIds};
-use crate::storage::snapshots::Work;
+use crate::storage::snapshots::{CopiedPart, Work};
 use crate::types::error::ClientError;
 
 /// Maximum number of calls from in-process clients per round.
@@ -211,13 +210,10 @@ impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
     }
 
     /// Answers the request for a part of a backup.
-    pub(crate) fn copied(
-        &mut self,
-        io: &Io,
-        request: RequestId,
-        id: EntryId,
-        part: Result<Chunk, SnapshotError>,
-    ) {
+    pub(crate) fn copied(&mut self, io: &Io, copied: CopiedPart) {
+        let CopiedPart {
+            request, id, part, ..
+        } = copied;
         if part.is_err() {
             self.replica.snapshot_damaged(io.now, id);
         }

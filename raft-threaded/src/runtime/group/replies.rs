@@ -145,7 +145,10 @@ impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
         if let ClientError::Panicked(panic) = &error {
             error!("a request has failed: {panic}");
         }
-        self.state.reporter.note_failed(request, &error, io.now);
+        let is_of_front = self.state.waiters.get(request).is_none();
+        self.state
+            .reporter
+            .note_failed(request, &error, is_of_front, io.now);
         let audit = &self.state.reporter.audit;
         if let Some(waiter) = self.state.waiters.remove(request) {
             waiter.end(Err(error));

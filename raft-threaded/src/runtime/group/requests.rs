@@ -74,7 +74,7 @@ impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
     ) {
         let id = self.state.ids.next();
         if let Some(error) = self.client_refusal(io, work.is_write()) {
-            self.state.reporter.note_failed(id, &error, io.now);
+            self.state.reporter.count_failure(&error, io.now);
             done.end(Err(error));
             return discard(work);
         }

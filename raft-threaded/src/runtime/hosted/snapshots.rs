@@ -16,10 +16,11 @@ use crate::base::clock;
 use crate::runtime::group::Hosted;
 use crate::runtime::group::requests::discard;
 use crate::runtime::main_loop::io::Io;
+use crate::storage::copies::Copies;
 use crate::storage::disk::abortable::{AbortableDisk, Activity};
 use crate::storage::disk::file::FileDisk;
 use crate::storage::log::writer::{RETRY_PAUSE, may_retry};
-use crate::storage::snapshots::{Copied, ImageUse, SnapshotEvent, Work, perform};
+use crate::storage::snapshots::{ImageUse, SnapshotEvent, Work, perform};
 
 type Store = SnapshotStore<AbortableDisk<FileDisk>>;
 
@@ -32,7 +33,7 @@ pub(super) struct Lane<I> {
     is_running: bool,
     /// `None` before the first job, and while one runs.
     store: Option<Store>,
-    copied: Copied,
+    copies: Copies,
     ending: Arc<AtomicBool>,
     activity: Activity,
     /// The activity of the job that runs, and since when it has been that.
@@ -45,7 +46,7 @@ impl<I> Lane<I> {
             waiting: VecDeque::new(),
             is_running: false,
             store: None,
-            copied: Copied::default(),
+            copies: Copies::default(),
             ending: Arc::default(),
             activity: Activity::default(),
             resting: None,
@@ -64,8 +65,28 @@ impl<I> Lane<I> {
         self.resting.map_or(Span(0), |(_, since)| now - since)
     }
 
-    pub(super) fn is_busy(&mut self, now: Time) -> bool {
-        self.is_running || self.copied.present(now).next().is_some()
+    pub(super) fn is_busy(&self, now: Time) -> bool {
+        self.is_running || self.copies.is_needed(now)
+    }
+
+    /// Queues the removal of the snapshots that were kept for backups which have ended.
+    fn remove_unused_copies(&mut self, now: Time) {
+        let unused = self.copies.take_unused(now);
+        self.waiting.extend(unused.into_iter().map(Work::Remove));
+    }
+
+    /// Follows the backups through the result of a job.
+    fn note_result(&mut self, now: Time, event: &SnapshotEvent<I>) {
+        if let SnapshotEvent::Copied(copied) = event
+            && copied.is_last()
+        {
+            self.copies.note_end(copied.id);
+        } else if let SnapshotEvent::Done(SnapshotDone::Taken(_, Err(SnapshotError::Full { .. }))) =
+            event
+        {
+            self.copies.give_way();
+        }
+        self.remove_unused_copies(now);
     }
 }
 
@@ -97,7 +118,8 @@ impl<S: Hosted> Replicas<S> {
             return discard(work);
         };
         let lane = active.lane.get_or_insert_with(|| Box::new(Lane::new()));
-        lane.copied.follow(io.now, &mut work);
+        work.follow_copies(io.now, &mut lane.copies);
+        lane.remove_unused_copies(io.now);
         lane.waiting.push_back(work);
         if !lane.is_running {
             self.start_snapshot_work(io, id, None);
@@ -140,14 +162,17 @@ impl<S: Hosted> Replicas<S> {
     }
 
     fn on_snapshot_event(&mut self, io: &Io, id: ReplicaId, event: SnapshotEvent<S::Image>) {
+        if let Some((active, _)) = self.activate(io.now, id)
+            && let Some(lane) = &mut active.lane
+        {
+            lane.note_result(io.now, &event);
+        }
         let Some(mut group) = self.group(io.now, id) else {
             return discard(event);
         };
         match event {
             SnapshotEvent::Nothing => {}
-            SnapshotEvent::Copied(request, snapshot, part) => {
-                group.copied(io, request, snapshot, part)
-            }
+            SnapshotEvent::Copied(copied) => group.copied(io, copied),
             SnapshotEvent::Done(SnapshotDone::Restored(_, Err(error))) => {
                 self.halt(io, id, format!("cannot restore its snapshot: {error}"))
             }

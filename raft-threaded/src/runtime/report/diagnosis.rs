@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 
 use raft_core::{DiskHealth, Member, Members, NodeId, RoleKind, Span, Status, Time};
 
+use super::links::LinkReports;
 use crate::base::advice::Advised;
-use crate::base::clock;
+use crate::base::{clock, tolerance};
 use crate::transport::{Contact, Transport};
 use crate::types::error::names;
 use crate::types::standing;
@@ -175,6 +176,7 @@ pub(crate) fn is_reachable(
 pub(crate) fn failures_tolerated(
     status: &Status<'_>,
     troubles: &BTreeMap<Member, String>,
+    links: &LinkReports,
     now: Time,
 ) -> Option<u64> {
     let own = (status.identity.member, now, status.disk);
@@ -183,7 +185,10 @@ pub(crate) fn failures_tolerated(
             let answers = is_reachable(status, troubles, *member, now) == Some(true);
             voters.contains(member) && answers && *disk == DiskHealth::Healthy
         });
-        able.count().saturating_sub(voters.len() / 2 + 1) as u64
+        let able: Vec<NodeId> = able.map(|(member, ..)| member.node).collect();
+        tolerance::failures_tolerated(voters.len(), &able, |from, to| {
+            links.is_broken(from, to, now)
+        })
     };
     let halves = [&status.configuration.voters, &status.configuration.outgoing];
     let halves = halves.into_iter().filter(|voters| !voters.is_empty());

@@ -1,64 +1,71 @@
-//! Recordings that a server saves by itself: when its node stops, or when promises were broken.
+//! When a server saves a recording by itself. The [recorder](super::recorder) writes it.
 
-use std::path::{Path, PathBuf};
-
-use bytes::Bytes;
 use raft_core::record::Occasion;
-use raft_core::{Alert, HaltReason, NodeId, Span, Time};
-use tracing::{error, warn};
+use raft_core::{Alert, HaltReason, Span, Time};
 
-use super::Reporter;
 use crate::base::clock;
-use crate::base::threads::spawn;
-use crate::storage::folder::recordings::save_in;
 
 /// The memory for the latest calls of a node.
 pub(crate) const MEMORY_BYTES: usize = 32 << 20;
-/// The time after an alert in which further alerts cause no recording: it would contain nearly the same.
-const PAUSE: Span = Span::from_millis(600_000);
+/// The time before the beginning of an incident that its recording has at least, and that after it was noticed.
+pub(crate) const AROUND: Span = Span::from_millis(2_000);
 
-/// A recording to be saved in the data folder.
-pub(crate) struct Incident {
-    data: PathBuf,
-    node: NodeId,
-    pieces: Vec<Bytes>,
+/// The rate of recordings of alerts. Further ones would contain nearly the same.
+const ALERTS: Rate = Rate {
+    interval: Span::from_millis(600_000),
+    burst: Span(0),
+};
+/// The rate of recordings of incidents. Many would burden the disk.
+const INCIDENTS: Rate = Rate {
+    interval: Span::from_millis(60_000),
+    burst: Span::from_millis(600_000),
+};
+
+/// The mean interval between recordings, and how far a burst may be ahead of it.
+struct Rate {
+    interval: Span,
+    burst: Span,
 }
 
-impl Incident {
-    pub(crate) fn new(data: &Path, node: NodeId, pieces: Vec<Bytes>) -> Self {
-        let data = data.to_path_buf();
-        Self { data, node, pieces }
-    }
-
-    pub(crate) fn save(&self) {
-        let unix_millis = unix_nanos() / 1_000_000;
-        match save_in(&self.data, self.node, unix_millis, &self.pieces) {
-            Ok(file) => {
-                error!(file = %file.display(), "recorded what led to this: see `raft-sim incident`")
-            }
-            Err(error) => warn!(%error, "cannot save a recording of what led to this"),
+impl Rate {
+    /// Returns whether a recording is allowed now. If so, it moves the time up to which earlier ones have used their share.
+    fn allows(&self, used_until: &mut Time, now: Time) -> bool {
+        let is_allowed = *used_until <= now + self.burst;
+        if is_allowed {
+            *used_until = (*used_until).max(now) + self.interval;
         }
-    }
-
-    pub(crate) fn save_in_background(self) {
-        if let Err(error) = spawn("raft-recording", move || self.save()) {
-            warn!(%error, "cannot start a thread to save a recording");
-        }
+        is_allowed
     }
 }
 
-impl Reporter {
+/// An incident whose recording waits for what follows it.
+#[derive(Debug)]
+pub(crate) struct Pending {
+    pub(crate) due: Time,
+    pub(crate) since: Time,
+    pub(crate) reason: String,
+}
+
+/// The recordings that a server has saved lately, and the next one.
+#[derive(Debug, Default)]
+pub(crate) struct Autosave {
+    pub(crate) next: Option<Pending>,
+    alerts_until: Time,
+    incidents_until: Time,
+}
+
+impl Autosave {
     /// Returns whether an alert is to be recorded, because a disk, a node or a state machine broke its promises.
-    pub(crate) fn is_incident(&mut self, alert: &Alert, now: Time) -> bool {
+    pub(crate) fn allows_alert(&mut self, alert: &Alert, now: Time) -> bool {
         let is_broken = matches!(
             alert,
             Alert::TwoLeaders { .. } | Alert::Forgot { .. } | Alert::StatesDiffer { .. }
         );
-        let is_incident = is_broken && self.recorded.is_none_or(|at| now >= at + PAUSE);
-        if is_incident {
-            self.recorded = Some(now);
-        }
-        is_incident
+        is_broken && ALERTS.allows(&mut self.alerts_until, now)
+    }
+
+    pub(crate) fn allows_incident(&mut self, now: Time) -> bool {
+        INCIDENTS.allows(&mut self.incidents_until, now)
     }
 }
 

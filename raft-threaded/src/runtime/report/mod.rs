@@ -7,6 +7,7 @@ mod audit;
 pub(crate) mod diagnosis;
 pub(crate) mod incidents;
 mod leader_changes;
+pub(crate) mod links;
 pub(crate) mod recorder;
 mod slow_calls;
 mod status;
@@ -21,6 +22,7 @@ use self::alerts::Stall;
 use self::audit::Audit;
 use self::diagnosis::cause_of_no_leader;
 use self::leader_changes::{Flapping, LeaderChanges, Outage};
+use self::links::LinkReports;
 use self::slow_calls::Busy;
 pub(crate) use self::status::SnapshotFailure;
 use crate::base::advice::Advised;
@@ -59,8 +61,7 @@ pub(crate) struct Reporter {
     disk_losses: u64,
     /// Why the latest attempt to take a snapshot failed, if it did.
     pub(crate) snapshot_failure: Option<SnapshotFailure>,
-    /// When an alert last caused a recording.
-    recorded: Option<Time>,
+    pub(crate) link_reports: LinkReports,
 }
 
 impl Reporter {
@@ -89,8 +90,8 @@ impl Reporter {
     }
 
     /// Returns when to check even if the node is idle, because the history waits for something.
-    pub(crate) fn next_deadline(&self, has_incident: bool) -> Option<Time> {
-        (has_incident || self.journal.is_pending()).then_some(self.outage.check_at)
+    pub(crate) fn next_deadline(&self, has_news: bool) -> Option<Time> {
+        (has_news || self.journal.is_pending()).then_some(self.outage.check_at)
     }
 
     /// Shows the node to the journal, with the troubles that its replica has `found` and what this server knows about them.
@@ -118,12 +119,25 @@ impl Reporter {
         }
     }
 
-    /// Reports a failed order, or counts a request that failed because of the cluster and not of its content.
-    pub(crate) fn note_failed(&mut self, request: RequestId, error: &ClientError, now: Time) {
+    /// Reports a failed order, or counts a request that failed because of the cluster and not of its content. A front counts the
+    /// errors that its clients receive instead, because it repeats some requests, and makes one for several clients.
+    pub(crate) fn note_failed(
+        &mut self,
+        request: RequestId,
+        error: &ClientError,
+        is_of_front: bool,
+        now: Time,
+    ) {
         if self.audit.is_order(request) {
             let text = self.audit.note_failed(request, error, now);
             self.note_order(now, text);
-        } else if let ClientError::Request(RequestError::Superseded(_)) = error {
+        } else if !is_of_front {
+            self.count_failure(error, now);
+        }
+    }
+
+    pub(crate) fn count_failure(&mut self, error: &ClientError, now: Time) {
+        if let ClientError::Request(RequestError::Superseded(_)) = error {
             // Without the entry, so that repetitions are equal.
             let text = "another leader's entry was committed in its place";
             self.journal.note(now, Kind::Failed, text);
@@ -168,6 +182,7 @@ fn cause_of_outage(troubles: Vec<Trouble>, view: &View<'_>) -> Option<String> {
             Trouble::StatesDiffer(_)
             | Trouble::SnapshotsFail(_)
             | Trouble::DiskAlmostFull
+            | Trouble::CannotRestart(_)
             | Trouble::Lagging(_) => {}
         }
     }

@@ -1,37 +1,45 @@
-//! The thread that writes the history of a server and the recordings of its incidents.
+//! The thread that writes the history of a server, and all recordings that it saves by itself.
 //!
-//! Invariant: the node never waits for it, except for a moment at its stop, and no error of it reaches the node.
+//! Invariant: the node never waits for it, except for a limited time when it ends, and no error of it reaches the node.
 
 use std::convert::Infallible;
-use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
 
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
-use raft_core::record::{Kind, Note};
+use raft_core::record::{Archive, Kind, Note};
 use raft_core::{NodeId, Time};
-use tracing::warn;
+use tracing::{error, warn};
 
 use super::incidents::unix_nanos;
 use crate::base::clock;
 use crate::base::log_limit::LogLimit;
 use crate::base::threads::spawn;
-use crate::storage::folder::history;
+use crate::storage::folder::history::{self, Ending};
+use crate::storage::folder::saved_recordings::{self, Cause, Saved};
 
 /// The interval at which the thread notes that the process runs.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The longest wait for the thread at a stop.
 const STOP_TIME: Duration = Duration::from_secs(2);
+/// The longest wait for a job that must not be lost with the process.
+const URGENT_TIME: Duration = Duration::from_secs(10);
 /// The number of jobs that may wait while the disk stalls.
 const JOBS_MAX: usize = 1_024;
 
 pub(crate) enum Job {
     /// Append notes, whose times are those of the node's clock.
     Note(Vec<Note>),
-    /// Save a recording, in a file whose name has this end. It replaces the previous one if both begin at the same time.
-    Save(&'static str, Time, Vec<Bytes>),
-    /// Call a function with the data folder, once the earlier jobs are done.
-    Read(Box<dyn FnOnce(&Path) + Send>),
+    /// Save a recording that begins at this time. One of an incident replaces the previous one if both begin together.
+    Save(Cause, Time, Vec<Bytes>),
+    /// Remove all recordings, and save no further ones.
+    Erase,
+    /// Call a function with the attachment that has this number.
+    Read(usize, Box<dyn FnOnce(Vec<Bytes>) + Send>),
+    /// Do nothing but drop this, which tells that the earlier jobs are done.
+    Signal(Sender<Infallible>),
 }
 
 /// The handle of the thread. By default there is none, and jobs are dropped.
@@ -39,8 +47,8 @@ pub(crate) enum Job {
 pub(crate) struct Recorder {
     /// The jobs, and a channel that ends with the thread.
     thread: Option<(Sender<Job>, Receiver<Infallible>)>,
-    /// The number of jobs that did not fit since the last one that did.
-    lost: u64,
+    /// The time of the first job that did not fit since the last one that did.
+    lost_since: Option<Time>,
 }
 
 impl Recorder {
@@ -51,6 +59,8 @@ impl Recorder {
             node,
             last: None,
             unwritten: Vec::new(),
+            marked: None,
+            is_erased: false,
             errors: LogLimit::default(),
         };
         let started = spawn("raft-history", move || {
@@ -62,7 +72,7 @@ impl Recorder {
         }
         Self {
             thread: started.ok().map(|_| (jobs, ended)),
-            lost: 0,
+            lost_since: None,
         }
     }
 
@@ -75,18 +85,34 @@ impl Recorder {
         let Some((jobs, _)) = &self.thread else {
             return false;
         };
-        if self.lost > 0 {
-            let text = format!(
-                "{} writes to its history were dropped, because the disk did not keep up",
-                self.lost
+        if let Some(since) = self.lost_since {
+            let mut gap = Note::new(
+                since,
+                Kind::Gap,
+                "writes to its history were dropped, because the disk did not keep up",
             );
-            if jobs.try_send(Job::Note(vec![remark(text)])).is_ok() {
-                self.lost = 0;
+            gap.length = clock::now() - since;
+            if jobs.try_send(Job::Note(vec![gap])).is_ok() {
+                self.lost_since = None;
             }
         }
         let is_sent = jobs.try_send(job).is_ok();
-        self.lost += u64::from(!is_sent);
+        if !is_sent {
+            self.lost_since.get_or_insert_with(clock::now);
+        }
         is_sent
+    }
+
+    /// Queues a job of a node that is about to end, and waits for it.
+    pub(crate) fn complete(&self, job: Job) {
+        let Some((jobs, _)) = &self.thread else {
+            return;
+        };
+        let (signal, done) = bounded(0);
+        let send = |job| jobs.send_timeout(job, URGENT_TIME).is_ok();
+        if send(job) && send(Job::Signal(signal)) {
+            let _ = done.recv_timeout(URGENT_TIME);
+        }
     }
 }
 
@@ -110,30 +136,26 @@ struct Writer {
     last: Option<(Time, PathBuf)>,
     /// Notes that could not be written yet, for example because the disk is full.
     unwritten: Vec<Note>,
+    /// Whether the folder says that the history is complete, once this thread has marked it.
+    marked: Option<bool>,
+    is_erased: bool,
     errors: LogLimit,
 }
 
 impl Writer {
     fn run(&mut self, jobs: &Receiver<Job>) {
-        self.unwritten.extend(history::ending(&self.data, false));
+        self.unwritten = history::ending(&self.data, false);
         loop {
             match jobs.recv_timeout(INTERVAL) {
                 Ok(Job::Note(notes)) => self.add(notes),
-                Ok(Job::Save(end, start, pieces)) => self.save(end, start, &pieces),
-                Ok(Job::Read(read)) => read(&self.data),
+                Ok(Job::Save(cause, start, pieces)) => self.save(cause, start, &pieces),
+                Ok(Job::Erase) => self.erase(),
+                Ok(Job::Read(number, take)) => take(self.attachment(number)),
+                Ok(Job::Signal(signal)) => drop(signal),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
             }
-            let (data, node) = (&self.data, self.node);
-            let mut result = Ok(());
-            self.unwritten.retain(|note| {
-                result = std::mem::replace(&mut result, Ok(()))
-                    .and_then(|()| history::append(data, node, note));
-                result.is_err()
-            });
-            let now = SystemTime::UNIX_EPOCH + clock::since_1970();
-            let result = result.and_then(|()| history::touch(data, now));
-            if let Err(error) = result
+            if let Err(error) = self.write()
                 && self.errors.allows(None, error.to_string(), clock::now())
             {
                 warn!(%error, "cannot write the history of this node; trying again");
@@ -141,30 +163,92 @@ impl Writer {
         }
     }
 
-    /// Adds notes with the times of the calendar. If too many wait, the newest are dropped, and the last says so.
+    /// Writes the notes that wait, and notes that the process runs.
+    fn write(&mut self) -> io::Result<()> {
+        let mut appended = Ok(());
+        self.unwritten.retain(|note| {
+            if appended.is_ok() {
+                appended = history::append(&self.data, self.node, note);
+            }
+            appended.is_err()
+        });
+        // Without the mark, a later time on the file would claim that nothing has happened.
+        let touched = self
+            .mark()
+            .and_then(|()| history::touch(&self.data, Time(unix_nanos())));
+        appended.and(touched)
+    }
+
+    fn mark(&mut self) -> io::Result<()> {
+        let is_complete = self.unwritten.is_empty();
+        if self.marked != Some(is_complete) {
+            let lacks_since = self.unwritten.iter().map(|note| note.at).min();
+            history::mark(&self.data, lacks_since)?;
+            self.marked = Some(is_complete);
+        }
+        Ok(())
+    }
+
+    /// Adds notes with the times of the calendar. If too many wait, the newest are dropped, and the last one has their period.
     fn add(&mut self, notes: Vec<Note>) {
         let (now, unix) = (clock::now(), unix_nanos());
         for mut note in notes {
             note.at = Time(unix.saturating_sub((now - note.at).0));
-            if self.unwritten.len() >= JOBS_MAX {
-                self.unwritten.truncate(JOBS_MAX - 1);
-                let text = "earlier notes were dropped, because they could not be written";
-                note = Note::new(note.at, Kind::Remark, text);
+            let is_full = self.unwritten.len() == JOBS_MAX;
+            match self.unwritten.get_mut(JOBS_MAX) {
+                Some(gap) => gap.add_repetitions(&note),
+                None if is_full => {
+                    let text = "notes were dropped, because they could not be written";
+                    self.unwritten.push(Note::new(note.at, Kind::Gap, text));
+                }
+                None => self.unwritten.push(note),
             }
-            self.unwritten.push(note);
         }
     }
 
-    fn save(&mut self, end: &'static str, start: Time, pieces: &[Bytes]) {
-        let texts = match history::save(&self.data, end, pieces) {
+    /// Returns an attachment for `raft-kv record`. The notes include those that the disk has not taken.
+    fn attachment(&self, number: usize) -> Vec<Bytes> {
+        let running = Note::new(Time(unix_nanos()), Kind::Running, "");
+        let ending = Ending {
+            node: Some(self.node),
+            notes: self.unwritten.iter().cloned().chain([running]).collect(),
+        };
+        // A file may be removed meanwhile, and an empty attachment says that it cannot be read.
+        history::attachment(&self.data, number, &ending)
+            .unwrap_or_else(|error| Archive::attachment(&error.to_string(), Vec::new()))
+    }
+
+    fn save(&mut self, cause: Cause, start: Time, pieces: &[Bytes]) {
+        if self.is_erased {
+            return;
+        }
+        let saved = saved_recordings::save(
+            &self.data,
+            cause,
+            self.node,
+            unix_nanos() / 1_000_000,
+            pieces,
+        );
+        match (cause, &saved) {
             // The note of the stop stays the last.
-            _ if end == history::STOP => return,
-            Ok((file, removed)) => {
-                if let Some((earlier_start, earlier)) = self.last.replace((start, file))
+            (Cause::Stop, _) => return,
+            (Cause::Incident, Ok(Saved { file, .. })) => {
+                if let Some((earlier_start, earlier)) = self.last.replace((start, file.clone()))
                     && earlier_start == start
                 {
                     let _ = std::fs::remove_file(earlier);
                 }
+            }
+            (Cause::Incident, Err(_)) => {}
+            (Cause::BrokenPromise, Ok(Saved { file, .. })) => {
+                error!(file = %file.display(), "recorded what led to this: see `raft-sim incident`");
+            }
+            (Cause::BrokenPromise, Err(error)) => {
+                warn!(%error, "cannot save a recording of what led to this")
+            }
+        }
+        let texts = match saved {
+            Ok(Saved { removed, .. }) => {
                 let removed = removed.iter().map(|file| {
                     let name = file.file_name().unwrap_or_default().display();
                     format!("removed the recording {name} for lack of room")
@@ -174,5 +258,17 @@ impl Writer {
             Err(error) => vec![format!("saved no recording of the incident: {error}")],
         };
         self.add(texts.into_iter().map(remark).collect());
+    }
+
+    fn erase(&mut self) {
+        self.is_erased = true;
+        let text = match saved_recordings::remove_all(&self.data) {
+            Ok(()) => "removed all recordings with its data".to_string(),
+            Err(error) => {
+                error!(%error, "cannot remove the recordings in the data folder, which may contain commands: remove them by hand");
+                format!("could not remove its recordings: {error}")
+            }
+        };
+        self.add(vec![remark(text)]);
     }
 }

@@ -156,7 +156,7 @@ impl Reporter {
             configuration_id: status.configured.to_string(),
             membership_change: membership_change(status),
             members: members(status, &troubles, now),
-            failures_tolerated: failures_tolerated(status, &troubles, now),
+            failures_tolerated: failures_tolerated(status, &troubles, &self.link_reports, now),
             divergence: replica.divergence.map(divergence),
             compared_index: replica.compared.map(|index| index.0),
             pending_requests: status.pending_requests,

@@ -6,9 +6,11 @@ mod peers;
 mod snapshots;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use mio::Registry;
+use raft_core::record::{Kind, Note};
 use raft_core::replica::{
     MachineFailure, Output, Replica, SnapshotBackoff, SnapshotJob, StateMachine,
 };
@@ -29,6 +31,7 @@ use crate::runtime::main_loop::io::{AnyGroup, Io, Job};
 use crate::runtime::report::Reporter;
 use crate::runtime::report::alerts::report_halt;
 use crate::runtime::report::incidents::{self, MEMORY_BYTES};
+use crate::runtime::report::{links, recorder};
 use crate::runtime::request::Request;
 use crate::storage::log::writer::{LogEvent, LogJob};
 use crate::storage::snapshots::{SnapshotWorkers, Work};
@@ -47,6 +50,11 @@ pub(crate) struct Single<S: StateMachine, F> {
     backoff: SnapshotBackoff,
     /// Whether the latest attempt to take a snapshot failed for lack of space.
     snapshot_lacks_space: bool,
+    /// Whether the log has no space for its next segment and the next snapshot.
+    log_lacks_space: bool,
+    /// The clients and orders that the ports for remote clients have refused, and how many of them the history has.
+    pub(crate) refused_by_ports: Arc<AtomicU64>,
+    noted_refusals: u64,
     /// Whether the folder says that the state is wrong, or soon will.
     has_stored_verdict: bool,
     calls: Inbox<Addressed<S>>,
@@ -88,6 +96,9 @@ impl<S: Hosted, F: Front<S>> Single<S, F> {
             snapshots,
             backoff: SnapshotBackoff::new(&options),
             snapshot_lacks_space: false,
+            log_lacks_space: false,
+            refused_by_ports: Arc::default(),
+            noted_refusals: 0,
             has_stored_verdict: verdict.is_some(),
             calls,
             held: Vec::new(),
@@ -116,6 +127,20 @@ impl<S: Hosted, F: Front<S>> Single<S, F> {
             error!("stopping: {error}");
             self.group().record_now(io, "the state machine failed");
             io.stopping = Some(Err(error));
+        }
+    }
+
+    fn note_refusals_of_ports(&mut self, now: Time) {
+        let refused = self.refused_by_ports.load(Ordering::Relaxed);
+        let count = refused - core::mem::replace(&mut self.noted_refusals, refused);
+        if count > 0 {
+            let mut note = Note::new(
+                now,
+                Kind::Refused,
+                "a port refused remote clients or their orders; the log has the reason",
+            );
+            note.count = count;
+            self.state.reporter.journal.add(note);
         }
     }
 
@@ -157,6 +182,7 @@ impl<S: Hosted, F: Front<S>> Single<S, F> {
             Action::Wipe { store } => {
                 // The log is wiped only after all work on snapshots has ended.
                 self.snapshots.end();
+                io.recorder.complete(recorder::Job::Erase);
                 io.log_jobs.push(LogJob::Write(LogTask::Wipe(store)));
             }
             Action::Observed(observation) => {
@@ -174,11 +200,7 @@ impl<S: Hosted, F: Front<S>> Single<S, F> {
                 self.state
                     .reporter
                     .alert(&view, &alert, self.replica.divergence());
-                if self.state.reporter.is_incident(&alert, io.now)
-                    && let Some(incident) = self.group().incident(io, &alert.to_string())
-                {
-                    incident.save_in_background();
-                }
+                self.group().record_alert(io, &alert);
             }
             Action::Halt(reason) => {
                 report_halt(reason);
@@ -219,8 +241,13 @@ impl<S: Hosted, F: Front<S>> AnyGroup for Single<S, F> {
         }
     }
 
-    fn receive_opaque(&mut self, _now: Time, from: Member, message: Bytes) {
-        self.state.front.receive(from, message);
+    fn receive_opaque(&mut self, now: Time, from: Member, message: Bytes) {
+        match message.split_first() {
+            Some((&links::MESSAGE, report)) => {
+                self.state.reporter.link_reports.receive(from, report, now)
+            }
+            Some(_) | None => self.state.front.receive(from, message),
+        }
     }
 
     fn on_log_event(&mut self, io: &mut Io, event: LogEvent) {
@@ -229,12 +256,19 @@ impl<S: Hosted, F: Front<S>> AnyGroup for Single<S, F> {
                 io.log_stats = stats;
                 match event {
                     LaneEvent::Input(input) => input,
-                    LaneEvent::Full(needed) => self.backoff.log_needs(Some(needed)),
+                    LaneEvent::Full(needed) => {
+                        self.log_lacks_space = true;
+                        self.backoff.log_needs(Some(needed))
+                    }
                     LaneEvent::Available => {
+                        self.log_lacks_space = false;
                         self.retry_snapshot(io);
                         self.backoff.log_needs(None)
                     }
-                    LaneEvent::RunningOut => return self.replica.make_room(io.now),
+                    LaneEvent::RunningOut => {
+                        self.log_lacks_space = true;
+                        return self.replica.make_room(io.now);
+                    }
                     other => unreachable!("unknown event: {other:?}"),
                 }
             }
@@ -272,6 +306,12 @@ impl<S: Hosted, F: Front<S>> AnyGroup for Single<S, F> {
         }
         if self.state.reporter.is_due(io.now) {
             self.state.reporter.check(&io.view(self.replica.status()));
+            self.state.reporter.link_reports.send(
+                &self.replica.status(),
+                &mut *io.transport,
+                io.now,
+            );
+            self.note_refusals_of_ports(io.now);
             self.group().keep_history(io);
         }
         taken == CALLS
@@ -363,7 +403,7 @@ impl<S: Hosted, F: Front<S>> AnyGroup for Single<S, F> {
             self.state.next_deadline(),
             self.state
                 .reporter
-                .next_deadline(self.state.autosave.next.is_some()),
+                .next_deadline(self.state.autosave.next.is_some() || self.state.front.has_notes()),
             front.filter(|due| !self.replica.is_calling() || *due > now),
         ];
         deadlines.into_iter().flatten().min()

@@ -55,17 +55,36 @@ impl<S: Hosted, F: Front<S>> Single<S, F> {
                         self.snapshot_lacks_space =
                             matches!(result, Err(SnapshotError::Full { .. }));
                     }
+                    if let Some((_, SnapshotError::Full { .. })) = done.receive_failure() {
+                        self.snapshots.copies.give_way();
+                    }
                     self.state.reporter.note_snapshot(&done);
                     self.backoff.report(&mut self.replica, io.now, done);
                 }
-                SnapshotEvent::Copied(request, id, part) => {
-                    self.group().copied(io, request, id, part)
+                SnapshotEvent::Copied(copied) => {
+                    if copied.is_last() {
+                        self.snapshots.copies.note_end(copied.id);
+                    }
+                    self.group().copied(io, copied);
                 }
                 SnapshotEvent::Nothing => {}
             }
         }
         if self.backoff.next_deadline().is_some() {
             self.backoff.poll(&mut self.replica, io.now);
+        }
+        if !self.snapshots.copies.is_empty() {
+            self.remove_unused_copies(io);
+        }
+    }
+
+    /// Removes the snapshots that were kept for backups, once these have ended or the disk needs the space.
+    fn remove_unused_copies(&mut self, io: &mut Io) {
+        if self.log_lacks_space || self.snapshot_lacks_space {
+            self.snapshots.copies.give_way();
+        }
+        for id in self.snapshots.copies.take_unused(io.now) {
+            self.queue_snapshot_work(io, Work::Remove(id));
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use raft_core::replica::{SnapshotRefusal, StateMachine};
+use raft_core::wal::SnapshotError;
 use raft_core::{ClusterId, EntryId, Index, MembershipChange, NodeId, Term};
 
 use crate::server::client::Client;
@@ -195,7 +196,13 @@ impl<S: StateMachine> Client<S> {
             Ok::<_, BackupError>(part?)
         };
         match self.snapshot() {
-            Ok(id) => save_backup(to, |offset| read(id, offset)).map(|()| id),
+            Ok(id) => match save_backup(to, |offset| read(id, offset)) {
+                // The node has a later snapshot, and needed the space of this one.
+                Err(BackupError::Snapshot(SnapshotError::Missing { .. })) => {
+                    save_export(to, Index(0), read)
+                }
+                saved => saved.map(|()| id),
+            },
             Err(ClientError::Snapshot(SnapshotRefusal::Failed)) => save_export(to, Index(0), read),
             Err(error) => Err(error.into()),
         }

@@ -132,6 +132,7 @@ impl Flags {
                 | Trouble::ReceivingSnapshot
                 | Trouble::RefusesClients
                 | Trouble::DiskAlmostFull
+                | Trouble::CannotRestart(_)
                 | Trouble::Lagging(_) => {}
                 // Only `/ready` shows these.
                 Trouble::Halted(_) | Trouble::MachineHangs => {}

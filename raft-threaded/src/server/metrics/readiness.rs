@@ -46,7 +46,10 @@ pub(crate) fn caveat(troubles: &[Trouble]) -> Option<&Trouble> {
     troubles.iter().find(|trouble| match trouble {
         Trouble::WritesFail(_) | Trouble::StatesDiffer(_) => true,
         // Scripts wait for a plain `ok`, and these are a matter for metrics.
-        Trouble::SnapshotsFail(_) | Trouble::DiskAlmostFull | Trouble::Lagging(_) => false,
+        Trouble::SnapshotsFail(_)
+        | Trouble::DiskAlmostFull
+        | Trouble::CannotRestart(_)
+        | Trouble::Lagging(_) => false,
         // It is ready with a full disk only while writes fail, which says more.
         Trouble::DiskFull => false,
         // It is not ready with these.
@@ -95,6 +98,7 @@ fn explain(trouble: &Trouble, status: &ServerStatus) -> String {
         | Trouble::StatesDiffer(_)
         | Trouble::SnapshotsFail(_)
         | Trouble::DiskAlmostFull
+        | Trouble::CannotRestart(_)
         | Trouble::Lagging(_) => trouble.to_string(),
     }
 }

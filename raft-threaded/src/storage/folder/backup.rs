@@ -8,9 +8,9 @@ use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use raft_core::replica::{Image, ReplicaImage};
+use raft_core::replica::{Image, ImageError, ReplicaImage, Sink, Source};
 use raft_core::wal::{self, Chunk, Disk, SnapshotError, SnapshotStore, Wal, WalOptions};
-use raft_core::{ClusterId, EntryId, Identity, Index, NodeId, Restored};
+use raft_core::{ClusterId, EntryId, Identity, Index, NodeId, Restored, Span};
 
 use crate::base::random::random;
 use crate::storage::disk::file::FileDisk;
@@ -149,8 +149,23 @@ fn opened(backup: &Path) -> Result<(FileDisk, String), BackupError> {
 /// it was.
 pub fn restore_backup(
     backup: &Path,
+    node: (NodeId, &str),
+    data: &Path,
+) -> Result<(ClusterId, EntryId), BackupError> {
+    restore_backup_with(backup, node, data, |_, _, _| Ok(()))
+}
+
+/// Does the same as [`restore_backup`], and changes the image of the state machine on the way, as [`wal::restore_backup_with`]
+/// does.
+///
+/// # Errors
+///
+/// As [`restore_backup`], or the error of `rewrite`.
+pub fn restore_backup_with(
+    backup: &Path,
     (node, address): (NodeId, &str),
     data: &Path,
+    rewrite: impl FnMut(Span, &mut dyn Source, &mut dyn Sink) -> Result<(), ImageError>,
 ) -> Result<(ClusterId, EntryId), BackupError> {
     let address = parse_address(address).map_err(|error| ClientError::address(address, error))?;
     let (mut disk, name) = opened(backup)?;
@@ -159,7 +174,14 @@ pub fn restore_backup(
     let target = Target::claim(data)?;
     let new = FileDisk::open(&target.begun)?;
     let from = (&mut disk, name.as_str());
-    let last = wal::restore_backup(from, new.clone(), identity, &address, WalOptions::default());
+    let last = wal::restore_backup_with(
+        from,
+        new.clone(),
+        identity,
+        &address,
+        WalOptions::default(),
+        rewrite,
+    );
     let last = last.map_err(|error| not_restored(data, error))?;
     let filled = target.fill(new);
     filled.map_err(|error| StartError::data(data, error))?;

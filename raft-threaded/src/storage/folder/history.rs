@@ -1,68 +1,71 @@
-//! The folder `history` in a data folder: the notes of a node, and the recordings of its incidents and stops.
+//! The notes of a node, in the folder `history` of its data folder.
 //!
 //! Read first: [`raft_core::record::History`], for the format of notes. The time at which the newest file of notes was
 //! modified is the last one at which the process is known to have run.
 //!
-//! Invariant: each kind of file has a budget of its own, so routine events never displace an incident.
+//! Invariant: while notes wait for space, the folder says so.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, FileExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use raft_core::record::{Archive, History, Kind, Note};
 use raft_core::{NodeId, Time};
 
-use super::recordings::{RecordError, save_recording, saved};
+use super::listing::{create_subfolder, files_in, next_numbered};
+use super::recordings::RecordError;
+use super::saved_recordings::{self, HISTORY};
 use crate::base::clock::span;
-use crate::storage::disk::file::{LOCK_NAME, space_of};
+use crate::storage::disk::file::LOCK_NAME;
 use crate::storage::disk::private;
 
-const FOLDER: &str = "history";
-/// The ends of the names of files. Their starts are in the order of time.
+/// The end of the names of files with notes.
 const NOTES: &str = ".log";
-pub(crate) const INCIDENT: &str = "-incident.rec";
-pub(crate) const STOP: &str = "-stop.rec";
+const FILES_MAX: usize = 4;
+const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// The number of files of notes, and the size of each.
-const NOTES_MAX: (usize, u64) = (4, 1 << 20);
-/// The number of recordings of incidents and of stops, and the size of all of one kind. They take at most a twentieth of the disk.
-const INCIDENTS_MAX: (usize, u64) = (32, 128 << 20);
-const STOPS_MAX: (usize, u64) = (2, 32 << 20);
+/// The two names of an empty file that tells whether all notes are written. A full disk may refuse a new file, but takes a new
+/// name. While notes are missing, the file has the time of the first one. `history/*` does not match these names.
+const COMPLETE: &str = ".complete";
+const INCOMPLETE: &str = ".incomplete";
 
-/// Returns the files whose names end like this, oldest first.
-fn files(data: &Path, end: &str) -> Vec<PathBuf> {
-    let folder = fs::read_dir(data.join(FOLDER));
-    let files = folder.into_iter().flatten().flatten();
-    let files = files.filter(|file| file.file_name().to_string_lossy().ends_with(end));
-    let mut files: Vec<PathBuf> = files.map(|file| file.path()).collect();
-    files.sort_unstable();
-    files
+/// The end of a history that is not in its files.
+#[derive(Debug)]
+pub(crate) struct Ending {
+    /// The node, if it is known without a file.
+    pub(crate) node: Option<NodeId>,
+    pub(crate) notes: Vec<Note>,
 }
 
-/// Returns the path of a new file, whose name follows those of the others even if the calendar was set back.
-fn next_file(data: &Path, end: &str) -> io::Result<PathBuf> {
-    let folder = data.join(FOLDER);
-    // Without its parents: a data folder that was deleted must stay so.
-    let made = fs::DirBuilder::new().mode(0o700).create(&folder);
-    if !folder.is_dir() {
-        made?;
-    }
-    let number = |file: &PathBuf| file.file_name()?.to_str()?.strip_suffix(end)?.parse().ok();
-    let older = files(data, end);
-    let last: u64 = older.iter().filter_map(number).max().unwrap_or(0);
-    Ok(folder.join(format!("{:08}{end}", last + 1)))
+/// Returns the files of notes, oldest first.
+fn files(data: &Path) -> Vec<PathBuf> {
+    files_in(&data.join(HISTORY), NOTES)
+}
+
+fn calendar(at: Time) -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_nanos(at.0)
+}
+
+fn modified(file: &Path) -> Option<Time> {
+    let modified = file.metadata().ok()?.modified().ok()?;
+    Some(Time(
+        span(modified.duration_since(SystemTime::UNIX_EPOCH).ok()?).0,
+    ))
 }
 
 /// Appends a note, whose time is that of the calendar. It survives the end of the process, but is not synced.
 pub(crate) fn append(data: &Path, node: NodeId, note: &Note) -> io::Result<()> {
-    let (line, mut all) = (format!("{note}\n"), files(data, NOTES));
-    let fits = |it: fs::Metadata| it.len() + (line.len() as u64) < NOTES_MAX.1;
-    let newest = all.pop_if(|file| file.metadata().is_ok_and(fits));
-    let newest = newest.map_or_else(|| next_file(data, NOTES), Ok)?;
-    for file in all.iter().rev().skip(NOTES_MAX.0 - 1) {
+    let line = format!("{note}\n");
+    let mut all = files(data);
+    let fits = |file: fs::Metadata| file.len() + (line.len() as u64) < FILE_BYTES_MAX;
+    let newest = match all.pop_if(|file| file.metadata().is_ok_and(fits)) {
+        Some(newest) => newest,
+        None => next_numbered(&create_subfolder(data, HISTORY)?, NOTES),
+    };
+    for file in all.iter().rev().skip(FILES_MAX - 1) {
         fs::remove_file(file)?;
     }
     let mut file = private::options().append(true).create(true).open(newest)?;
@@ -77,70 +80,80 @@ pub(crate) fn append(data: &Path, node: NodeId, note: &Note) -> io::Result<()> {
 }
 
 /// Notes that the process still runs.
-pub(crate) fn touch(data: &Path, now: SystemTime) -> io::Result<()> {
-    files(data, NOTES).last().map_or(Ok(()), |file| {
-        private::options().open(file)?.set_modified(now)
+pub(crate) fn touch(data: &Path, now: Time) -> io::Result<()> {
+    files(data).last().map_or(Ok(()), |file| {
+        private::options().open(file)?.set_modified(calendar(now))
     })
 }
 
-/// Returns a note about the last process, unless it has stopped: that it is still running, or that it has ended.
-pub(crate) fn ending(data: &Path, is_running: bool) -> Option<Note> {
-    let file = files(data, NOTES).pop()?;
-    let last = History::read(&fs::read(&file).ok()?).ok()?.notes.pop()?;
-    let modified = file.metadata().and_then(|it| it.modified()).ok()?;
-    let at = Time(span(modified.duration_since(SystemTime::UNIX_EPOCH).ok()?).0).max(last.at);
-    let note = if is_running {
-        Note::new(at, Kind::Running, "")
-    } else {
-        let text = "its process ended without a stop, within a second of this";
-        Note::new(at, Kind::Ended, text)
+/// Marks the history as complete, or as lacking its notes from a time on.
+pub(crate) fn mark(data: &Path, lacks_since: Option<Time>) -> io::Result<()> {
+    let folder = create_subfolder(data, HISTORY)?;
+    let [old, new] = match lacks_since {
+        Some(_) => [COMPLETE, INCOMPLETE],
+        None => [INCOMPLETE, COMPLETE],
     };
-    (!matches!(last.kind, Kind::Stopped | Kind::Ended)).then_some(note)
+    // There is no such file at the first start, or if it has the new name already.
+    let _ = fs::rename(folder.join(old), folder.join(new));
+    let marker = private::options().create(true).open(folder.join(new))?;
+    lacks_since.map_or(Ok(()), |since| marker.set_modified(calendar(since)))
 }
 
-/// Saves the recording of an [`INCIDENT`] or a [`STOP`]. Returns its file, and those that were removed to make room.
-pub(crate) fn save(
-    data: &Path,
-    end: &str,
-    pieces: &[Bytes],
-) -> io::Result<(PathBuf, Vec<PathBuf>)> {
-    let (count_max, bytes_max) = if end == STOP {
-        STOPS_MAX
-    } else {
-        INCIDENTS_MAX
+/// Returns the notes that the folder implies about the last process: that it could not write all of its own, and that it is
+/// still running, or has ended without a stop.
+pub(crate) fn ending(data: &Path, is_running: bool) -> Vec<Note> {
+    let files = files(data);
+    // A full disk may have left the newest file empty.
+    let last_of = |file: &PathBuf| History::read(&fs::read(file).ok()?).ok()?.notes.pop();
+    let Some(last) = files.iter().rev().find_map(last_of) else {
+        return Vec::new();
     };
-    let mut bytes = pieces.iter().map(Bytes::len).sum::<usize>() as u64;
-    // If the disk reports no size, only the fixed limits apply.
-    let space = space_of(data, bytes);
-    let bytes_max = space.map_or(bytes_max, |space| bytes_max.min(space.total_bytes / 20));
-    let is_scarce = space.is_some_and(|space| space.almost_full || space.free_bytes < 10 * bytes);
-    if bytes > bytes_max || is_scarce {
-        return Err(io::Error::other("the disk has too little space"));
+    let at = files
+        .last()
+        .and_then(|file| modified(file))
+        .unwrap_or_default()
+        .max(last.at);
+    let mut notes = Vec::new();
+    let lacks_since = modified(&data.join(HISTORY).join(INCOMPLETE));
+    if let Some(since) = lacks_since {
+        let mut gap = Note::new(since, Kind::Gap, "it could not write its history");
+        gap.length = at - since;
+        notes.push(gap);
     }
-    let (mut older, file) = (files(data, end), next_file(data, end)?);
-    save_recording(&file, pieces).map_err(io::Error::other)?;
-    let kept = older.iter().rev().take(count_max - 1).take_while(|file| {
-        bytes += file.metadata().map_or(0, |it| it.len());
-        bytes <= bytes_max
+    if lacks_since.is_none() && matches!(last.kind, Kind::Stopped | Kind::Ended) {
+        return notes;
+    }
+    notes.push(match (is_running, lacks_since) {
+        (true, _) => Note::new(at, Kind::Running, ""),
+        (false, Some(_)) => Note::new(at, Kind::Ended, "its process ended within a second of this"),
+        (false, None) => Note::new(
+            at,
+            Kind::Ended,
+            "its process ended without a stop, within a second of this",
+        ),
     });
-    older.truncate(older.len() - kept.count());
-    older.iter().try_for_each(fs::remove_file)?;
-    Ok((file, older))
+    notes
 }
 
 /// Returns the attachment with this number: first the notes, then each recording. There are no pieces after the last.
-pub(crate) fn attachment(data: &Path, number: usize, is_running: bool) -> io::Result<Vec<Bytes>> {
-    let notes = files(data, NOTES);
-    let Some(number) = number.checked_sub(usize::from(!notes.is_empty())) else {
-        let mut texts: Vec<Bytes> = Vec::new();
-        for file in &notes {
-            texts.extend([fs::read(file)?.into(), "\n".into()]);
+pub(crate) fn attachment(data: &Path, number: usize, ending: &Ending) -> io::Result<Vec<Bytes>> {
+    let files = files(data);
+    let has_notes = ending.node.is_some()
+        || files
+            .iter()
+            .any(|file| file.metadata().is_ok_and(|file| file.len() > 0));
+    let Some(number) = number.checked_sub(usize::from(has_notes)) else {
+        let mut texts = Vec::from_iter(ending.node.map(History::header).map(Bytes::from));
+        for file in &files {
+            let text = fs::read(file)?;
+            if !text.is_empty() {
+                texts.extend([text.into(), "\n".into()]);
+            }
         }
-        texts.extend(ending(data, is_running).map(|note| note.to_string().into()));
-        return Ok(Archive::attachment(FOLDER, texts));
+        texts.extend(ending.notes.iter().map(|note| format!("{note}\n").into()));
+        return Ok(Archive::attachment(HISTORY, texts));
     };
-    let saved = saved(data).into_iter().map(PathBuf::from);
-    let Some(file) = saved.chain(files(data, ".rec")).nth(number) else {
+    let Some(file) = saved_recordings::all(data).nth(number) else {
         return Ok(Vec::new());
     };
     let name = file.file_name().unwrap_or_default().to_string_lossy();
@@ -148,7 +161,7 @@ pub(crate) fn attachment(data: &Path, number: usize, is_running: bool) -> io::Re
 }
 
 /// Returns the pieces of a file for `raft-sim incident` with the history and the saved recordings of a data folder. Its node
-/// need not run. [`save_recording`] writes the file.
+/// need not run. [`save_recording`](crate::save_recording) writes the file.
 ///
 /// # Errors
 ///
@@ -157,9 +170,13 @@ pub fn collect_history(data: &Path) -> Result<Vec<Bytes>, RecordError> {
     let lock = File::open(data.join(LOCK_NAME));
     let is_running = lock.is_ok_and(|lock| lock.try_lock_shared().is_err());
     let failed = |error| RecordError::of(data, error);
+    let ending = Ending {
+        node: None,
+        notes: ending(data, is_running),
+    };
     let mut all = Vec::new();
     for number in 0.. {
-        let pieces = attachment(data, number, is_running).map_err(failed)?;
+        let pieces = attachment(data, number, &ending).map_err(failed)?;
         if pieces.is_empty() {
             break;
         }

@@ -3,9 +3,11 @@
 pub(crate) mod backup;
 pub(crate) mod history;
 pub(crate) mod host_files;
+mod listing;
 pub(crate) mod offline;
 pub(crate) mod recordings;
 pub(crate) mod salvage;
+pub(crate) mod saved_recordings;
 pub(crate) mod snapshot_folders;
 
 use std::path::{Path, PathBuf};

@@ -13,7 +13,7 @@ use raft_core::{
 
 use crate::base::random::random;
 use crate::storage::disk::file::FileDisk;
-use crate::storage::folder::{open, recovery};
+use crate::storage::folder::{open, recovery, saved_recordings};
 use crate::types::address::parse_address;
 use crate::types::error::{ClientError, StartError};
 use crate::types::membership::{Alone, Force};
@@ -173,7 +173,8 @@ fn refused(outcome: Outcome) -> StoppedError {
     ClientError::from(error).into()
 }
 
-/// Deletes all data of a stopped node and gives its store a new id, so that it can be attached to a cluster.
+/// Deletes all data of a stopped node and gives its store a new id, so that it can be attached to a cluster. Its recordings
+/// are deleted too, and the notes of its history stay.
 ///
 /// # Errors
 ///
@@ -182,6 +183,7 @@ pub fn reset_stopped(data: &Path, force: Force) -> Result<Identity, StoppedError
     let (mut wal, restored) = recover(data, open(data)?)?;
     let node = Node::new(Time(0), Options::default(), restored)?;
     force.check(Admin::check_reset(&node.status()))?;
+    saved_recordings::remove_all(data).map_err(|error| StartError::data(data, error))?;
     wal.wipe(StorageId(random().map_err(StartError::from)?))?;
     let emptied = wal.identity();
     wal.close()?;

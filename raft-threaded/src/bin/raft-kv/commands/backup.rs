@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use raft_core::replica::{SnapshotRefusal, StateMachine};
-use raft_core::wal::Chunk;
+use raft_core::wal::{Chunk, SnapshotError};
 use raft_core::{Index, NodeId};
-use raft_threaded::kv::{KvImage, KvStore};
+use raft_threaded::kv::{self, KvImage, KvRestored, KvStore};
 use raft_threaded::resp::Reply;
-use raft_threaded::{load_backup, restore_backup, save_backup, save_export};
+use raft_threaded::{load_backup, save_backup, save_export};
 
 use crate::args::counted;
 use crate::args::nodes::NodeAddress;
@@ -42,7 +42,8 @@ pub(crate) struct Backup {
 /// Arguments of `restore`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-The new cluster has one node, with all keys of the backup. The old cluster may go on. The command verifies the checksums;
+The new cluster has one node, with the keys of the backup. The old cluster may go on. Keys with an absolute time of expiry keep
+it, by the clock of this machine; other lifetimes go on where the backup left them. The command verifies the checksums;
 `backup --verify` also decodes the data. Start the node, then attach others:
 
   db7$ raft-kv restore --data node-7 7=db7:7101 monday.backup
@@ -79,28 +80,37 @@ pub(crate) fn backup(arguments: &Backup) -> Result<(), Failure> {
         let words = ["RAFT.SNAPSHOT", "READ", id, &offset.to_string()].map(str::to_string);
         Ok::<_, Failure>(part(&send(&words)?)?)
     };
-    let id = match snapshot {
-        // The disk of the node may be full.
-        Err(CallError::Refused(refusal))
-            if refusal.contains(&SnapshotRefusal::Failed.to_string()) =>
-        {
+    let copied = snapshot
+        .and_then(text)
+        .map_err(Failure::from)
+        .and_then(|id| {
+            save_backup(file, |offset| read(&id, offset))?;
+            Ok(id)
+        });
+    let id = match copied {
+        Err(refusal) if lacks_snapshot(&refusal) => {
             let saved = save_export(file, Index(0), |id, offset| read(&id.to_string(), offset));
             let last = saved.map_err(|error| {
                 format!("{refusal}\nthe backup failed without a snapshot, too: {error}")
             })?;
             last.to_string()
         }
-        snapshot => {
-            let id = text(snapshot?)?;
-            save_backup(file, |offset| read(&id, offset))?;
-            id
-        }
+        copied => copied?,
     };
     println!("{} has everything up to entry {id}", file.display());
     if arguments.stale {
         println!("writes that were acknowledged before the backup may be missing");
     }
     Ok(())
+}
+
+/// Returns whether the node could take no snapshot, or has removed it during the copy. Both happen if its disk is short of space.
+fn lacks_snapshot(failure: &Failure) -> bool {
+    let refusal = failure.to_string();
+    let gone = SnapshotError::Missing {
+        name: String::new(),
+    };
+    refusal.contains(&SnapshotRefusal::Failed.to_string()) || refusal.contains(&gone.to_string())
 }
 
 fn verify(file: &Path) -> Result<(), Failure> {
@@ -125,9 +135,20 @@ fn part(reply: &Reply) -> Result<Chunk, CallError> {
 
 pub(crate) fn restore(arguments: &Restore) -> Result<(), Failure> {
     let Restore { data, node, file } = arguments;
-    let (cluster, last) = restore_backup(file, (NodeId(node.id), &node.address), data)?;
+    let KvRestored {
+        cluster,
+        last,
+        expired,
+        ..
+    } = kv::restore(file, (NodeId(node.id), &node.address), data)?;
     let (data, id) = (data.display(), node.id);
     println!("{data} has everything up to entry {last}, in the new cluster {cluster}");
+    if expired > 0 {
+        println!(
+            "{} reached the time of expiry since the backup",
+            counted(usize::try_from(expired)?, "key")
+        );
+    }
     println!("start node {id} with it, then add others with `raft-kv attach`");
     Ok(())
 }

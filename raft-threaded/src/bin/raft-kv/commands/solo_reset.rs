@@ -45,6 +45,9 @@ pub(crate) struct Solo {
 All data on the node is deleted, and the node waits to be attached to a cluster. To return a detached node to its old
 cluster, attach it without a reset.
 
+Its log, snapshots and recordings are removed. The notes of its history stay; they have no keys or values. The disk is not
+overwritten, so tools that read the device may still find data.
+
 Detach the node first, via another node. A node that was removed while it was down learns that from the others once it
 runs; without them, it needs --force. A running node restarts automatically.
 

@@ -89,12 +89,13 @@ pub(super) struct Settings {
     #[serde(alias = "snapshot-log-mib", deserialize_with = "written::mebibytes")]
     snapshot_log_mib: Option<u64>,
     /// The memory in MiB for unsent replies and for commands that are not executed yet, of all clients together. A client
-    /// that needs more than half of what is free, and does not read, gets an error [default: 256].
+    /// that needs more than half of what is free, and does not read, gets an error [default: an eighth of the memory limit,
+    /// between 32 and 256].
     #[arg(long, value_name = "MIB", value_parser = mebibytes)]
     #[serde(alias = "client-memory-mib", deserialize_with = "written::mebibytes")]
     client_memory_mib: Option<u64>,
-    /// The size of the data, in MiB or such as 4GiB, from which writes that add more fail with OOM; 0 for no limit at all
-    /// [default: a little less than half of the memory limit].
+    /// The memory of the data, in MiB or such as 4GiB, from which writes that add more fail with OOM; 0 for no limit at all
+    /// [default: half of the memory limit that buffers and clients leave].
     #[arg(long, value_name = "MIB", value_parser = quota)]
     #[serde(alias = "quota-mib", deserialize_with = "written::quota")]
     quota_mib: Option<u64>,

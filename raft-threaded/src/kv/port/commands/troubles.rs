@@ -13,6 +13,8 @@ struct StatusWithTroubles<'a> {
     #[serde(flatten)]
     status: &'a ServerStatus,
     troubles: Vec<Listed>,
+    commands_version: u32,
+    agreed_version: u32,
 }
 
 #[derive(Serialize)]
@@ -26,7 +28,12 @@ pub(super) fn status_json(status: &ServerStatus) -> serde_json::Result<String> {
     let troubles = status.troubles();
     let troubles = troubles.iter().map(|trouble| listed(trouble, status));
     let troubles = troubles.collect();
-    serde_json::to_string(&StatusWithTroubles { status, troubles })
+    serde_json::to_string(&StatusWithTroubles {
+        status,
+        troubles,
+        commands_version: status.node.commands_version,
+        agreed_version: status.node.agreed_version,
+    })
 }
 
 fn listed(trouble: &Trouble, status: &ServerStatus) -> Listed {
@@ -49,6 +56,7 @@ fn listed(trouble: &Trouble, status: &ServerStatus) -> Listed {
         Trouble::StatesDiffer(_) => ("states_differ", true),
         Trouble::SnapshotsFail(_) => ("snapshots_fail", true),
         Trouble::DiskAlmostFull => ("disk_almost_full", true),
+        Trouble::CannotRestart(_) => ("cannot_restart", true),
         // `check` asks each voter itself, and a learner counts only if the operator names it.
         Trouble::Lagging(_) => ("lagging", false),
     };

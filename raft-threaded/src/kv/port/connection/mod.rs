@@ -25,6 +25,7 @@ use super::FULL;
 use super::commands::client::{self, Library};
 use super::commands::multi::Transaction;
 use super::commands::slowlog::SlowLog;
+use super::notes::{Event, Subject};
 use super::reserve::Place;
 use crate::kv::parse::{Local, Parsed, Program, Reads, Script};
 use crate::kv::resp::{Limits, Parser, Protocol, Reply, Request as Words};
@@ -468,6 +469,16 @@ impl Connection {
     /// Notes that the next command waits for as long as the client wants.
     pub(super) const fn exempt_from_slowlog(&mut self) {
         self.replies.exempt_from_slowlog();
+    }
+
+    /// Notes the kind of the next command.
+    pub(super) const fn set_subject(&mut self, subject: Subject) {
+        self.replies.set_subject(subject);
+    }
+
+    /// Returns the events for the history that the port has not collected yet.
+    pub(super) const fn events(&mut self) -> &mut Vec<Event> {
+        &mut self.replies.events
     }
 
     /// Returns the address at which the client is connected.

@@ -7,6 +7,7 @@ use raft_core::Time;
 
 use super::logged_reads::{self, Effect};
 use crate::kv::port::commands::slowlog::Notes;
+use crate::kv::port::notes::{self, Event, Subject};
 use crate::kv::resp::Reply;
 use crate::kv::store::KvQuery;
 
@@ -27,6 +28,8 @@ pub(super) struct Replies {
     /// The words of the commands in `entries`, and of the next one.
     notes: Notes,
     next: Arrival,
+    /// The events for the history, until the port collects them.
+    pub(super) events: Vec<Event>,
 }
 
 /// The arrival of a command.
@@ -36,6 +39,7 @@ struct Arrival {
     at: Option<Time>,
     /// The number of bytes in the notes.
     noted: usize,
+    subject: Subject,
 }
 
 #[derive(Debug, Default)]
@@ -79,12 +83,18 @@ impl Replies {
         self.next = Arrival {
             at: Some(now),
             noted,
+            subject: Subject::Other,
         };
     }
 
     /// Notes that the duration of the next command does not matter.
     pub(crate) const fn exempt_from_slowlog(&mut self) {
         self.next.at = None;
+    }
+
+    /// Notes the kind of the next command.
+    pub(super) const fn set_subject(&mut self, subject: Subject) {
+        self.next.subject = subject;
     }
 
     /// Adds a finished reply.
@@ -192,9 +202,12 @@ impl Replies {
     pub(crate) fn pop(&mut self) -> Option<Reply> {
         let reply = self.entries.front_mut()?.reply.take()?;
         self.bytes -= reply.bytes();
-        let entry = self.entries.pop_front();
-        self.notes
-            .forget(entry.map_or(0, |entry| entry.arrival.noted));
+        let arrival = self.entries.pop_front()?.arrival;
+        self.notes.forget(arrival.noted);
+        // Every reply passes here, and only the last attempt of a repeated read.
+        if let Reply::Error(error) = &reply {
+            self.events.extend(notes::of_error(error, arrival.subject));
+        }
         self.first += 1;
         if self.entries.is_empty() {
             self.entries.shrink_to(KEPT_ENTRIES);

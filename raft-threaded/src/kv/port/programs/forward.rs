@@ -35,7 +35,8 @@ impl Programs {
         peers: &mut dyn Peers,
     ) -> bool {
         // A node without room could not apply the entries, or has to refuse those that add data.
-        let stays = view.leads() || view.is_disk_full || view.no_room.is_some();
+        let lacks_room = view.room.is_some_and(|room| room.shortage.is_some());
+        let stays = view.leads() || view.is_disk_full || lacks_room;
         let (Origin::Connection(token), Some(leader), false) = (origin, view.leader, stays) else {
             return false;
         };

@@ -188,7 +188,7 @@ impl Programs {
             clock: view.clock,
             // Without a key that expires, nobody may measure the time.
             is_clock_trusted: view.is_up_to_date && view.store.expiring() > 0,
-            no_room: view.no_room,
+            room: view.room,
             calls,
             limits,
         };

@@ -40,7 +40,7 @@ use super::errors::refuse;
 use crate::base::inbox::Wakeup;
 use crate::base::random::random;
 use crate::kv::execute::scripts::ScriptCache;
-use crate::kv::execute::{Executor, Scripts};
+use crate::kv::execute::{Executor, Room, Scripts};
 use crate::kv::parse::{Item, Program, Reads};
 use crate::kv::resp::Reply;
 use crate::kv::store::{KvCommand, KvQuery, KvReply, KvStore};
@@ -72,17 +72,13 @@ pub(super) struct View<'a> {
     /// Whether this node leads, and has applied all that earlier leaders committed.
     is_up_to_date: bool,
     is_disk_full: bool,
-    /// The error for writes that add data, if there is no room for them.
-    no_room: Option<&'static str>,
+    /// The room for further data, unless it is ample.
+    room: Option<Room>,
     configuration: &'a Configuration,
 }
 
 impl<'a> View<'a> {
-    pub(super) fn of(
-        replica: &'a Replica<KvStore>,
-        no_room: Option<&'static str>,
-        now: Time,
-    ) -> Self {
+    pub(super) fn of(replica: &'a Replica<KvStore>, room: Option<Room>, now: Time) -> Self {
         let status = replica.status();
         Self {
             now,
@@ -95,7 +91,7 @@ impl<'a> View<'a> {
             leader: status.leader,
             is_up_to_date: replica.leadership(now).token.is_some(),
             is_disk_full: status.disk == DiskHealth::Full,
-            no_room,
+            room,
             configuration: status.configuration,
         }
     }

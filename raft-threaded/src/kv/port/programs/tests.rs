@@ -96,7 +96,7 @@ impl Node {
             leader: Some(member(self.nodes.1)),
             is_up_to_date: false,
             is_disk_full: false,
-            no_room: None,
+            room: None,
             configuration: &Configuration::of_voters([member(1), member(2)]),
         };
         self.programs.settled(&view, &mut self.network);

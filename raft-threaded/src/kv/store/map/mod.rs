@@ -5,12 +5,14 @@
 //!
 //! Invariant: the shards divide the range of hashes into equal parts, in order.
 
+mod holes;
 pub(crate) mod pair;
 mod shard;
 
 use core::hint::black_box;
 use std::sync::Arc;
 
+use self::holes::Holes;
 use self::pair::Pair;
 use self::shard::{Shard, Slot, Wanted};
 
@@ -30,6 +32,7 @@ pub(super) struct Shards {
     length: usize,
     /// The total length of keys and values.
     bytes: usize,
+    holes: Box<Holes>,
     /// A buffer for building pairs.
     scratch: Vec<u8>,
 }
@@ -41,6 +44,7 @@ impl Default for Shards {
             shards: vec![empty; 1 << SHARDS_LOG],
             length: 0,
             bytes: 0,
+            holes: Box::default(),
             scratch: Vec::new(),
         }
     }
@@ -58,6 +62,11 @@ impl Shards {
 
     pub(super) const fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Returns an upper bound for the memory of removed pairs that is not in use again.
+    pub(super) fn hole_bytes(&self) -> u64 {
+        self.holes.bytes()
     }
 
     pub(super) const fn is_empty(&self) -> bool {
@@ -92,11 +101,19 @@ impl Shards {
     /// Sets a value, given in parts.
     pub(super) fn set(&mut self, hash: u64, key: &[u8], value: &[&[u8]]) {
         let (shard, wanted) = (&mut self.shards[place(hash)], Wanted { hash, key });
-        self.bytes += value.iter().map(|part| part.len()).sum::<usize>();
+        let bytes = key.len() + value.iter().map(|part| part.len()).sum::<usize>();
         match Arc::make_mut(shard).set(wanted, value, &mut self.scratch) {
-            Some(previous) => self.bytes -= previous,
-            None => (self.length, self.bytes) = (self.length + 1, self.bytes + key.len()),
+            Some(previous) if key.len() + previous == bytes => return,
+            Some(previous) => self.note_removed(key.len() + previous),
+            None => self.length += 1,
         }
+        self.bytes += bytes;
+        self.holes.note_added(bytes);
+    }
+
+    fn note_removed(&mut self, pair_bytes: usize) {
+        self.bytes -= pair_bytes;
+        self.holes.note_removed(pair_bytes);
     }
 
     /// Replaces the empty value of a key by that of a pair from another map, without a copy.
@@ -108,9 +125,11 @@ impl Shards {
     pub(super) fn remove(&mut self, hash: u64, key: &[u8]) -> Option<Pair> {
         let (shard, wanted) = (&mut self.shards[place(hash)], Wanted { hash, key });
         // Do not copy a shared shard if the key is absent.
-        self.bytes -= key.len() + shard.get(wanted)?.value().len();
+        let bytes = key.len() + shard.get(wanted)?.value().len();
+        let removed = Arc::make_mut(shard).remove(wanted);
         self.length -= 1;
-        Arc::make_mut(shard).remove(wanted)
+        self.note_removed(bytes);
+        removed
     }
 
     /// Returns all pairs, in order.

@@ -79,6 +79,7 @@ impl Shard {
                 slots.insert(place, Slot { hash, pair });
                 if slots.len() > CHUNK_MAX {
                     let upper = slots.split_off(slots.len() / 2);
+                    release_excess(slots);
                     self.rest.insert(chunk, upper);
                 }
                 None
@@ -99,6 +100,7 @@ impl Shard {
         let Position { chunk, place } = self.find(wanted).ok()?;
         let slots = self.chunk_mut(chunk);
         let removed = slots.remove(place);
+        release_excess(slots);
         if slots.is_empty() && !self.rest.is_empty() {
             let next = self.rest.remove(chunk.saturating_sub(1));
             if chunk == 0 {
@@ -167,6 +169,15 @@ impl Shard {
         };
         let at = |place| Position { chunk, place };
         found.map(at).map_err(at)
+    }
+}
+
+/// Keeps a chunk about half full at least, on which the size of the store relies. It leaves room to grow, so that a key that
+/// comes and goes does not copy the chunk each time.
+fn release_excess(slots: &mut Vec<Slot>) {
+    const SPARE_SLOTS: usize = 4;
+    if slots.capacity() > 2 * slots.len() + SPARE_SLOTS {
+        slots.shrink_to(slots.len() + slots.len() / 2);
     }
 }
 

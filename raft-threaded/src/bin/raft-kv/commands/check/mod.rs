@@ -1,18 +1,24 @@
-//! `raft-kv check`: tells scripts whether a cluster is healthy.
+//! `raft-kv check`: tells scripts whether a cluster is healthy, so that any one of its nodes may restart.
+
+mod warnings;
 
 use serde_json::Value;
 
 use super::status::{disk_state, shown};
-use crate::args;
 use crate::failure::Failure;
 use crate::request::{STATUS_TIMEOUT, ask_status, call, confirming_read};
+use crate::{args, tolerance};
 
 /// Arguments of `check`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-The exit code is 0 only if the nodes follow one leader and include all voters, each has applied all acknowledged writes,
-has a healthy disk, an accepted certificate and room for data and clients, no states were found to differ, and no
-membership change is in progress.
+The exit code is 1 if the cluster does not serve in full now, or if the next restart or failure of a node could be an outage.
+So the nodes have to follow one leader and include all voters, which have to reach each other well enough to elect the next
+one. Each has to have all acknowledged writes, a healthy disk, room for data and clients, an accepted certificate, and usable
+files with passwords and keys. No states may differ, and no membership change may be in progress. One or two voters pass,
+although they tolerate no failure.
+
+Other conditions that need attention are warnings on standard error, and the exit code is 0.
 
 Example:
   raft-kv check db1:6379 db2:6379 db3:6379")]
@@ -23,17 +29,21 @@ pub(crate) struct Arguments {
 }
 
 /// For servers without a list of troubles: the fields that are null on a healthy node, and what they mean otherwise.
-const TROUBLE_FIELDS: [(&str, &str); 6] = [
+const TROUBLE_FIELDS: [(&str, &str); 8] = [
     ("/halted", "halted"),
     ("/no_leader", "no leader"),
     ("/writes_fail", "writes fail"),
     ("/divergence/text", "states differ"),
     ("/snapshot_failure", "snapshots fail"),
     ("/recovering", "its disk lost entries, up to"),
+    ("/unused_passwords", "it would not serve after a restart"),
+    ("/certificates/unused", "it would not serve after a restart"),
 ];
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let (mut problems, mut statuses) = (Vec::new(), Vec::new());
+    let mut problems = Vec::new();
+    let mut warnings = Vec::new();
+    let mut statuses = Vec::new();
     for node in &arguments.nodes {
         // A status may be out of date. A read proves that the node, the leader and a majority reach each other now.
         let read = call(node, &confirming_read(), STATUS_TIMEOUT);
@@ -43,12 +53,25 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
                 let read = read.err().map(|error| format!("a read fails: {error}"));
                 let found = of_node(&status).into_iter().chain(read);
                 problems.extend(found.map(|problem| format!("{node}: {problem}")));
+                let found = warnings::of_node(&status).into_iter();
+                warnings.extend(found.map(|warning| format!("{node}: {warning}")));
                 statuses.push(status);
             }
             Err(error) => problems.push(format!("{node}: {error}")),
         }
     }
     compare(&statuses, &mut problems);
+    let links = broken_links(&statuses);
+    let texts = links.iter().map(BrokenLink::to_string);
+    if is_next_failure_fatal(&statuses, &links) {
+        problems.extend(texts);
+    } else {
+        warnings.extend(texts);
+    }
+    warnings.extend(warnings::of_cluster(&statuses));
+    for warning in warnings {
+        eprintln!("raft-kv: warning: {warning}");
+    }
     if !problems.is_empty() {
         return Err(format!("the cluster is not healthy:\n  {}", problems.join("\n  ")).into());
     }
@@ -104,4 +127,58 @@ fn compare(statuses: &[Value], problems: &mut Vec<String>) {
             problems.push(format!("voter {voter} answers at none of the addresses"));
         }
     }
+}
+
+/// Two members of which the first cannot exchange messages with the second.
+#[derive(Debug)]
+struct BrokenLink {
+    from: u64,
+    to: u64,
+    why: String,
+}
+
+impl std::fmt::Display for BrokenLink {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(
+            f,
+            "node {} reports: node {} {}",
+            self.from, self.to, self.why
+        )
+    }
+}
+
+fn broken_links(statuses: &[Value]) -> Vec<BrokenLink> {
+    let mut links = Vec::new();
+    for status in statuses
+        .iter()
+        .filter(|status| status["standing"] == "member")
+    {
+        for member in status["members"].as_array().into_iter().flatten() {
+            if member["reachable"] == false
+                && let (Some(from), Some(to)) = (status["id"].as_u64(), member["id"].as_u64())
+            {
+                let why = member["trouble"]
+                    .as_str()
+                    .unwrap_or("does not answer")
+                    .to_string();
+                links.push(BrokenLink { from, to, why });
+            }
+        }
+    }
+    links
+}
+
+/// Returns whether the voters would tolerate a failure with all their links, but do not with these broken ones.
+fn is_next_failure_fatal(statuses: &[Value], links: &[BrokenLink]) -> bool {
+    let member = statuses
+        .iter()
+        .find(|status| status["standing"] == "member");
+    let voters = member
+        .and_then(|status| status["voters"].as_array())
+        .into_iter()
+        .flatten();
+    let voters: Vec<u64> = voters.filter_map(Value::as_u64).collect();
+    let is_broken = |from, to| links.iter().any(|link| link.from == from && link.to == to);
+    let with_all_links = tolerance::failures_tolerated(voters.len(), &voters, |_, _| false);
+    with_all_links > 0 && tolerance::failures_tolerated(voters.len(), &voters, is_broken) == 0
 }

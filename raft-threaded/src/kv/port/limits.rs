@@ -1,0 +1,152 @@
+//! The limits of the data that follow from the memory of the process and from the space on its disk.
+
+use raft_core::{Span, Time};
+
+const MIB: u64 = 1 << 20;
+/// The memory beside data and clients: the recording, entries on their way, scripts, threads, and the first sessions.
+const BUFFER_BYTES: u64 = 192 * MIB;
+/// The part of [`BUFFER_BYTES`] for sessions.
+pub(super) const SESSION_BYTES: u64 = 16 * MIB;
+/// The time for which less space has to be measured before that counts.
+const SHRINKS_AFTER: Span = Span::from_millis(10_000);
+
+/// Returns the default memory for clients, in a process that may use so much.
+pub(super) fn of_clients(memory_limit: Option<u64>) -> usize {
+    // The largest command has to fit twice.
+    let bytes = memory_limit
+        .map_or(u64::MAX, |limit| limit / 8)
+        .clamp(32 * MIB, 256 * MIB);
+    usize::try_from(bytes).unwrap_or(usize::MAX)
+}
+
+/// Returns by how much the data may exceed a limit: by the write that reaches it, and by new lifetimes.
+pub(super) fn allowance(limit: u64) -> u64 {
+    (limit / 16).clamp(8 * MIB, 64 * MIB)
+}
+
+/// Returns the data that a disk can hold: it needs two snapshots, two segments, and a margin for writes in flight. With
+/// less than a quarter of a segment, something else fills the disk, and deletions would not help.
+pub(super) fn of_disk(usable: u64, segment: u64) -> u64 {
+    let margin = (usable / 8).min(128 * MIB);
+    (usable / 2)
+        .saturating_sub(segment + margin)
+        .max(segment / 4)
+}
+
+/// The division of a memory limit. A node holds its data twice while it installs a snapshot.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct MemoryPlan {
+    /// The default quota.
+    pub(super) quota: u64,
+    /// The resident memory from which the process must not grow. The rest is for writes in flight, and for the addresses that
+    /// the allocator has taken but not used, which `ulimit` counts.
+    resident_max: u64,
+}
+
+impl MemoryPlan {
+    pub(super) fn new(memory_limit: u64, client_bytes: u64) -> Self {
+        let copy = memory_limit
+            .saturating_sub(BUFFER_BYTES)
+            .saturating_sub(client_bytes)
+            / 2;
+        Self {
+            quota: copy.saturating_sub(allowance(copy)).max(memory_limit / 8),
+            resident_max: memory_limit - (memory_limit / 4).min(128 * MIB),
+        }
+    }
+
+    /// Returns the limit of the data in a process that has `overhead` bytes in RAM beside it, of which up to `holes` lie
+    /// between its keys.
+    ///
+    /// Other overhead, such as the old values in a snapshot that is being written, is gone before a snapshot is installed.
+    /// Holes are not, so they take room from both copies.
+    pub(super) fn limit(self, overhead: u64, holes: u64) -> u64 {
+        let planned_overhead = self.resident_max.saturating_sub(2 * self.quota);
+        let wasted = holes.min(overhead.saturating_sub(planned_overhead));
+        let for_two_copies = self.quota.saturating_sub(wasted / 2);
+        for_two_copies.min(self.resident_max.saturating_sub(overhead))
+    }
+}
+
+/// The space that log and snapshots can use.
+///
+/// A file that is being deleted is no longer listed, but its space is not free yet. So a lower measurement counts only if it lasts.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct UsableSpace {
+    bytes: u64,
+    falling: Option<Falling>,
+}
+
+/// The measurements since the last one that was not lower.
+#[derive(Clone, Copy, Debug)]
+struct Falling {
+    since: Time,
+    highest_bytes: u64,
+}
+
+impl UsableSpace {
+    /// Takes a measurement, and returns the space to rely on.
+    pub(super) fn measured(&mut self, now: Time, bytes: u64) -> u64 {
+        let falling = self.falling.get_or_insert(Falling {
+            since: now,
+            highest_bytes: bytes,
+        });
+        falling.highest_bytes = falling.highest_bytes.max(bytes);
+        if bytes >= self.bytes || now >= falling.since + SHRINKS_AFTER {
+            self.bytes = falling.highest_bytes;
+            self.falling = None;
+        }
+        self.bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn plan(memory_limit: u64) -> MemoryPlan {
+        MemoryPlan::new(memory_limit, of_clients(Some(memory_limit)) as u64)
+    }
+
+    #[test]
+    fn two_copies_with_their_allowances_fit_beside_buffers_and_clients() {
+        for limit in [384, 512, 1_024, 2_048, 65_536].map(|mebibytes| mebibytes * MIB) {
+            let quota = plan(limit).quota;
+            let clients = of_clients(Some(limit)) as u64;
+            let all = 2 * (quota + allowance(quota)) + BUFFER_BYTES + clients;
+            assert!((limit - limit / 32..=limit).contains(&all), "{limit}");
+        }
+        assert_eq!(plan(1_024 * MIB).quota, 330 * MIB);
+    }
+
+    #[test]
+    fn only_real_holes_and_a_full_process_lower_the_quota() {
+        let plan = plan(1_024 * MIB);
+        let limit = |overhead, holes| plan.limit(overhead * MIB, holes * MIB) / MIB;
+        // The former state, which the allocator has not returned yet.
+        assert_eq!(limit(100 + 330, 0), 330);
+        // Removed values whose pages were reused.
+        assert_eq!(limit(100, 5_000), 330);
+        assert_eq!(limit(436, 5_000), 230);
+        assert_eq!(limit(436, 100), 280);
+        assert_eq!(limit(800, 0), 96);
+        assert_eq!(limit(1_000, 0), 0);
+    }
+
+    /// Regression: a measurement missed the snapshot that was being deleted, and writes failed at 89 % of the limit.
+    #[test]
+    fn the_usable_space_grows_at_once_and_shrinks_if_that_lasts() {
+        let mut space = UsableSpace::default();
+        let mut at =
+            |second: u64, bytes| space.measured(Time(0) + Span::from_millis(1_000 * second), bytes);
+        assert_eq!(at(0, 400), 400);
+        // The history grows all the time, and the last measurement of the period misses a file.
+        for second in 1..=10 {
+            assert_eq!(at(second, 399), 400);
+        }
+        assert_eq!(at(11, 290), 399);
+        assert_eq!(at(12, 200), 399);
+        assert_eq!(at(22, 200), 200);
+        assert_eq!(at(23, 500), 500);
+    }
+}

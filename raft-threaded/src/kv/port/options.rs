@@ -1,0 +1,44 @@
+//! The options of the port that a program can set.
+
+use std::time::Duration;
+
+use super::limits;
+use crate::base::process::memory_limit_bytes;
+use crate::kv::execute::Scripts;
+
+/// Limits for clients, besides [`KvOptions::clients_max`](crate::kv::KvOptions::clients_max).
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ClientLimits {
+    /// The memory for unsent replies and for commands that are not executed yet, of all clients together.
+    ///
+    /// A client that writes a pipeline without reading may use half of what is free. If it needs more, or reads
+    /// nothing for two minutes, its connection ends with an error.
+    ///
+    /// Default: an eighth of the memory that the process may use, between 32 and 256 MiB.
+    pub memory_bytes_max: usize,
+    /// The time from the arrival of a command to its reply from which the command is in `SLOWLOG`.
+    ///
+    /// Default: 250 ms.
+    pub slow: Duration,
+    /// Where scripts run. Every client that may read and write can send them.
+    ///
+    /// Default: [`Scripts::Thread`], which is for trusted scripts.
+    pub scripts: Scripts,
+    /// The memory of the data from which writes that add more fail with `OOM`. `u64::MAX` turns off this limit and the one
+    /// for the disk.
+    ///
+    /// Default: `None`, which derives it from the memory that the process may use.
+    pub quota_bytes: Option<u64>,
+}
+
+impl Default for ClientLimits {
+    fn default() -> Self {
+        Self {
+            memory_bytes_max: limits::of_clients(memory_limit_bytes()),
+            slow: Duration::from_millis(250),
+            scripts: Scripts::default(),
+            quota_bytes: None,
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! The snapshots that backups are copying, which outlive their replacement by a later one.
+//!
+//! The limit of a disk allows for two snapshots. A third one therefore stays only while a backup reads it and the disk has
+//! space for it. A backup that loses its snapshot goes on with an [export](super::export).
+
+use std::collections::BTreeMap;
+
+use raft_core::{EntryId, Time};
+
+use super::export::{KEPT, is_export};
+use crate::base::clock;
+
+/// The snapshots and exports that backups of one replica read.
+#[derive(Debug, Default)]
+pub(crate) struct Copies(BTreeMap<EntryId, Copying>);
+
+#[derive(Debug, Default)]
+struct Copying {
+    /// The time of the latest request for a part.
+    asked: Time,
+    /// The backups that have begun and not ended. One that was interrupted counts until the time is over.
+    readers: u32,
+    /// Whether the replica no longer needs the snapshot, and takes it for removed.
+    is_replaced: bool,
+}
+
+impl Copying {
+    fn is_read(&self, now: Time) -> bool {
+        self.readers > 0 && now < self.asked + clock::span(KEPT)
+    }
+}
+
+impl Copies {
+    /// Notes a request for the part at an offset.
+    pub(super) fn note_request(&mut self, now: Time, id: EntryId, offset: u64) {
+        let copy = self.0.entry(id).or_default();
+        copy.asked = now;
+        if offset == 0 || copy.readers == 0 {
+            copy.readers += 1;
+        }
+    }
+
+    /// Notes that a backup has got its last part, or an error.
+    pub(crate) fn note_end(&mut self, id: EntryId) {
+        if let Some(copy) = self.0.get_mut(&id) {
+            copy.readers = copy.readers.saturating_sub(1);
+        }
+    }
+
+    /// Adds the snapshots of backups to those that a replica keeps.
+    pub(super) fn exempt(&mut self, keep: &mut Vec<EntryId>) {
+        for (id, copy) in &mut self.0 {
+            if !is_export(*id) && !keep.contains(id) {
+                copy.is_replaced = true;
+                keep.push(*id);
+            }
+        }
+    }
+
+    /// Ends the backups of replaced snapshots, because the disk needs their space.
+    pub(crate) fn give_way(&mut self) {
+        for copy in self.0.values_mut().filter(|copy| copy.is_replaced) {
+            copy.readers = 0;
+        }
+    }
+
+    /// Forgets the backups that have ended. Returns the snapshots that were kept only for them.
+    pub(crate) fn take_unused(&mut self, now: Time) -> Vec<EntryId> {
+        let mut unused = Vec::new();
+        self.0.retain(|id, copy| {
+            let is_read = copy.is_read(now);
+            if !is_read && copy.is_replaced {
+                unused.push(*id);
+            }
+            is_read
+        });
+        unused
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns whether a backup is in progress, or has left a snapshot to be removed.
+    pub(crate) fn is_needed(&self, now: Time) -> bool {
+        self.0
+            .values()
+            .any(|copy| copy.is_read(now) || copy.is_replaced)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::fixtures::entry_id;
+
+    /// Returns the copies after backups of an old snapshot have begun, and that snapshot.
+    fn replaced_during(backups: usize) -> (Copies, EntryId) {
+        let mut copies = Copies::default();
+        let old = entry_id(1, 5);
+        for _ in 0..backups {
+            copies.note_request(Time(0), old, 0);
+            copies.note_request(Time(0), old, 1 << 20);
+        }
+        let mut keep = vec![entry_id(1, 9)];
+        copies.exempt(&mut keep);
+        assert!(keep.contains(&old) && copies.take_unused(Time(0)).is_empty());
+        (copies, old)
+    }
+
+    /// Regression: a finished backup kept its snapshot for a minute. The disk filled up, and even deletions failed.
+    #[test]
+    fn a_replaced_snapshot_goes_with_its_last_backup() {
+        let (mut copies, old) = replaced_during(2);
+        copies.note_end(old);
+        assert_eq!(copies.take_unused(Time(0)), []);
+        copies.note_end(old);
+        assert_eq!(copies.take_unused(Time(0)), [old]);
+        assert!(copies.is_empty());
+    }
+
+    #[test]
+    fn a_replaced_snapshot_goes_if_its_backup_stalls_or_the_disk_needs_the_space() {
+        let (mut copies, old) = replaced_during(1);
+        assert_eq!(copies.take_unused(Time(0) + clock::span(KEPT)), [old]);
+
+        let (mut copies, old) = replaced_during(1);
+        let latest = entry_id(1, 9);
+        copies.note_request(Time(0), latest, 0);
+        copies.give_way();
+        assert_eq!(copies.take_unused(Time(0)), [old]);
+        assert!(copies.is_needed(Time(0)));
+        // The replica still needs this one.
+        copies.note_end(latest);
+        assert_eq!(copies.take_unused(Time(0)), []);
+    }
+}

@@ -1,0 +1,181 @@
+//! The summary of `raft-sim incident` about real nodes: it has what their clients saw, or says that it does not know.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use raft_core::record::Archive;
+use raft_sim::incident::Incident;
+
+use crate::support::{
+    Client, Cluster, RAFT_KV, Value, done, eventually, fill_file_system, own_file_system, set,
+    shown,
+};
+
+/// Collects the files of a node with a flag of `raft-kv record`, and reads them.
+fn incident(flag: &str) -> Incident {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("file");
+    done(&["record", flag, file.to_str().unwrap()]);
+    let mut archive = Archive::default();
+    archive
+        .add("file", &fs::read(file).unwrap().into())
+        .unwrap();
+    Incident::of(archive)
+}
+
+fn of_running(cluster: &Cluster) -> Incident {
+    incident(&format!("--to={}", cluster.nodes[0].to()))
+}
+
+/// Returns the section of a summary with this title.
+fn section(incident: &Incident, title: &str) -> String {
+    let summary = incident.to_string();
+    let found = summary
+        .split("\n\n")
+        .find(|section| section.starts_with(title));
+    found.unwrap_or_default().to_string()
+}
+
+fn connect(cluster: &Cluster) -> Client {
+    Client::connect(cluster.nodes[0].client).unwrap()
+}
+
+/// Regression: all clients were refused for seconds, and the summary had no outage and no failed request.
+#[test]
+fn refused_clients_are_an_outage() {
+    let mut cluster = Cluster::new(1);
+    let program = cluster.folder.path().join("limited");
+    fs::write(
+        &program,
+        format!("#!/bin/sh\nulimit -n 514\nexec '{RAFT_KV}' \"$@\"\n"),
+    )
+    .unwrap();
+    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+    cluster.nodes[0].program = program;
+    cluster.start_all();
+    let mut clients = Vec::new();
+    eventually("a refused client", || {
+        let mut client = connect(&cluster);
+        let reply = client.call(&["PING"]).ok()?;
+        clients.push(client);
+        shown(&reply)
+            .contains("max number of clients")
+            .then_some(())
+    });
+    drop(clients);
+    let cause = "clients were refused, because all places were taken";
+    eventually("the outage", || {
+        section(&of_running(&cluster), "outages").find(cause)
+    });
+}
+
+/// Regression: only errors of the replica and of plain writes were counted, and the summary lacked `FLUSHALL`.
+#[test]
+fn errors_of_the_port_and_orders_among_commands_are_listed_without_data() {
+    let mut cluster = Cluster::new(1);
+    cluster.nodes[0].flags.push("--quota-mib=1".to_string());
+    cluster.start_all();
+    set(&cluster, 0, "a");
+    let mut client = connect(&cluster);
+    assert_eq!(
+        client.call(&["SET", "b", &"x".repeat(1 << 20)]).unwrap(),
+        Value::ok()
+    );
+    let mut commands = vec![vec!["SETRANGE", "c", "0", "secret"]; 3];
+    if cfg!(feature = "scripts") {
+        commands.push(vec!["EVAL", "return redis.error_reply('BUSY secret')", "0"]);
+    }
+    for command in &commands {
+        assert!(
+            matches!(client.call(command).unwrap(), Value::Error(_)),
+            "{command:?}"
+        );
+    }
+    client.call(&["CLIENT", "SETNAME", "cleaner"]).unwrap();
+    assert_eq!(client.call(&["FLUSHALL"]).unwrap(), Value::ok());
+    client.send(b"*secret\r\n").unwrap();
+    client.receive().unwrap();
+
+    let incident = of_running(&cluster);
+    let failed = section(&incident, "failed requests");
+    let refusals = failed.lines().filter(|line| line.contains(": OOM "));
+    let counts = refusals.map(|line| {
+        line.split_whitespace()
+            .nth(2)
+            .unwrap()
+            .parse::<u64>()
+            .unwrap()
+    });
+    assert_eq!(counts.sum::<u64>(), 3, "{incident}");
+    assert!(failed.contains("because of its protocol"), "{incident}");
+    let events = section(&incident, "events");
+    for event in ["(cleaner) ordered: FLUSHALL", "FLUSHDB removed all keys"] {
+        assert!(events.contains(event), "{event}: {incident}");
+    }
+    assert!(!incident.to_string().contains("secret"), "{incident}");
+}
+
+/// Regression: the notes of the outage waited for space, and the summary said "outages: none".
+#[test]
+fn an_outage_by_a_full_disk_is_listed_or_its_period_is_named() {
+    let Some(mounted) = own_file_system("-t tmpfs -o size=100m") else {
+        return;
+    };
+    let mut cluster = Cluster::within(&mounted, 1);
+    cluster.start_all();
+    set(&cluster, 0, "a");
+    let folder = format!("--data={}", cluster.nodes[0].data.display());
+    eventually("the note of the leader", || {
+        incident(&format!("--to={}", cluster.nodes[0].to()))
+            .to_string()
+            .find("leader: node 1")
+    });
+    // The next note needs another block.
+    let file = cluster.nodes[0].data.join("history/00000001.log");
+    let mut text = fs::read_to_string(&file).unwrap();
+    text += &"\n".repeat(text.len().next_multiple_of(64 << 10) - text.len());
+    fs::write(&file, text).unwrap();
+    let filler = fill_file_system(&mounted);
+    let mut client = connect(&cluster);
+    let large = "x".repeat(1 << 20);
+    eventually("a refused write", || {
+        shown(&client.call(&["SET", "a", &large]).unwrap()).find("MISCONF")
+    });
+    eventually("the outage", || {
+        section(&of_running(&cluster), "outages").find("MISCONF")
+    });
+
+    let unwritten = "it could not write its history";
+    eventually("the gap", || {
+        section(&incident(&folder), "periods without evidence").find(unwritten)
+    });
+    cluster.nodes[0].kill();
+    fs::remove_file(filler).unwrap();
+    cluster.start_all();
+    let later = of_running(&cluster);
+    assert!(
+        section(&later, "periods without evidence").contains(unwritten),
+        "{later}"
+    );
+}
+
+/// Regression: `raft-sim incident` refused the file, because its recordings were "from different clusters".
+#[test]
+fn the_clusters_before_and_after_solo_belong_together() {
+    let mut cluster = Cluster::started(2);
+    set(&cluster, 0, "a");
+    cluster.nodes[1].kill();
+    cluster.nodes[0].stop();
+    done(&[
+        "solo",
+        "--force",
+        &format!("--data={}", cluster.nodes[0].data.display()),
+    ]);
+    cluster.nodes[0].start();
+    set(&cluster, 0, "b");
+    let incident = of_running(&cluster);
+    assert!(incident.to_string().contains("-stop.rec"), "{incident}");
+    assert_eq!(incident.strangers(), None, "{incident}");
+    let gaps = section(&incident, "periods without evidence");
+    assert!(gaps.contains("node 2 from "), "{incident}");
+}
