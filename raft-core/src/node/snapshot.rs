@@ -116,7 +116,15 @@ impl Node {
     #[must_use]
     pub fn snapshot_meta(&self, applied: Index) -> Option<SnapshotMeta> {
         let latest = self.snapshots().latest.map_or(Index(0), |id| id.index);
-        if applied <= latest || applied > self.commit_index {
+        if applied <= latest {
+            return None;
+        }
+        self.describe_state(applied)
+    }
+
+    /// Does the same even if the latest snapshot has this state already.
+    pub(crate) fn describe_state(&self, applied: Index) -> Option<SnapshotMeta> {
+        if applied == Index(0) || applied > self.commit_index {
             return None;
         }
         let id = self.log.id(applied)?;

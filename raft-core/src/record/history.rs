@@ -57,11 +57,15 @@ pub enum Kind {
     Remark,
     /// Clients were refused for a cause that may be their own, such as a wrong password.
     Refused,
-    /// Notes about this period are missing.
+    /// Notes about this period are missing, or the process was paused and could make none.
     Gap,
+    /// A client has ordered the removal of all data, or that has happened.
+    Erased,
+    /// The process was not running when the history was copied.
+    Down,
 }
 
-const NAMES: [(Kind, &str); 15] = [
+const NAMES: [(Kind, &str); 17] = [
     (Kind::Started, "started"),
     (Kind::Stopped, "stopped"),
     (Kind::Ended, "ended"),
@@ -77,6 +81,8 @@ const NAMES: [(Kind, &str); 15] = [
     (Kind::Remark, "remark"),
     (Kind::Refused, "refused"),
     (Kind::Gap, "gap"),
+    (Kind::Erased, "erased"),
+    (Kind::Down, "down"),
 ];
 
 /// An event, or its repetitions. `Display` gives its line, without the end.

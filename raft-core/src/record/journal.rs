@@ -18,6 +18,8 @@ const INTERVAL_MAX: Span = Span::from_millis(600_000);
 const QUIET: [Span; 2] = [Span::from_millis(2_000), Span::from_millis(60_000)];
 /// The maximum number of series of one kind. Its further texts form one.
 const SERIES_MAX: usize = 32;
+/// The number of notes after which the members are noted again. A driver drops its oldest notes, and with them the start.
+const MEMBERS_AGAIN_AFTER: usize = 1_000;
 
 /// Produces the [`Note`]s of one node. A driver calls [`Journal::observe`] after each [`Action::Observed`](crate::Action) and a
 /// few times a second, adds what only it knows, and stores what [`Journal::take`] returns.
@@ -29,6 +31,8 @@ pub struct Journal {
     change: Option<(Time, Option<NodeId>)>,
     knew_leader: bool,
     members: (ClusterId, EntryId),
+    /// The number of notes that were taken since the last one about the members.
+    since_members: usize,
     disk: DiskHealth,
     /// The commit index, and since when later entries wait for it to grow.
     uncommitted: Option<(Index, Time)>,
@@ -139,7 +143,10 @@ impl Journal {
             self.notes.push(Note::new(now, Kind::LeaderHeard, text));
         }
         let members = (status.identity.cluster, status.configured);
-        if core::mem::replace(&mut self.members, members) != members {
+        if core::mem::replace(&mut self.members, members) != members
+            || self.since_members >= MEMBERS_AGAIN_AFTER
+        {
+            self.since_members = 0;
             self.note(now, Kind::Members, describe_members(status));
         }
         if core::mem::replace(&mut self.disk, status.disk) != status.disk {
@@ -309,6 +316,7 @@ impl Journal {
             }
             !is_over
         });
+        self.since_members += self.notes.len();
         core::mem::take(&mut self.notes)
     }
 

@@ -179,6 +179,22 @@ fn recorded(calls: u64) -> RecordedNode {
     recorded
 }
 
+#[test]
+fn the_members_are_noted_at_the_start_and_before_that_note_can_be_dropped() {
+    let node = recorded(0);
+    let mut journal = Journal::new(&node.status(), Time(0));
+    let mut all = Vec::new();
+    for minute in 0..2_500 {
+        let now = millis(minute * 60_000);
+        journal.observe(&node.status(), now, None, None);
+        journal.note(now, Kind::Remark, format!("alert {minute}"));
+        all.extend(journal.take(now, false));
+    }
+    let names_members = |note: &Note| note.kind == Kind::Members && note.text.contains("voters=1");
+    assert!(names_members(&all[1]));
+    assert_eq!(all.iter().filter(|note| names_members(note)).count(), 3);
+}
+
 fn occasion() -> Occasion {
     Occasion::new("a test", Time(0), 0)
 }

@@ -17,8 +17,16 @@ const TOLERANCE: Span = Span::from_millis(2_000);
 /// The notes of each node, and the last time that they cover.
 pub(super) type Notes = BTreeMap<NodeId, (Vec<Note>, Time)>;
 
-/// The periods that the files of each node cover.
-pub(super) type Covered = BTreeMap<NodeId, Vec<Range<Time>>>;
+/// The files of each node.
+pub(super) type Covered = BTreeMap<NodeId, Files>;
+
+/// The periods that the files of one node cover.
+#[derive(Debug, Default)]
+pub(super) struct Files {
+    pub(super) periods: Vec<Range<Time>>,
+    /// Whether these are histories. Recordings have nothing that a port refused before it reached the node.
+    pub(super) are_histories: bool,
+}
 
 /// The state of a node, as far as the files tell it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,18 +41,21 @@ enum State {
 
 /// The reason why nothing is known about a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Lack {
+enum Lack {
     NoFiles,
     NotCovered,
-    NotesLost,
+    OnlyRecordings,
+    /// The cause with this place among the node's [`Course::lost`].
+    Noted(usize),
 }
 
-/// A period in which nothing is known about a member.
+/// A period in which too little is known about a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Gap {
     pub(super) node: NodeId,
     pub(super) period: Range<Time>,
-    pub(super) lack: Lack,
+    lack: Lack,
+    pub(super) why: String,
 }
 
 /// A period in which none of the recorded nodes served, and too few others were left to do so.
@@ -68,24 +79,31 @@ pub(super) struct Evidence {
 /// The states of one node over time.
 #[derive(Debug)]
 struct Course {
-    covered: Vec<Range<Time>>,
-    /// The periods whose notes the node could not write.
-    lost: Vec<Range<Time>>,
+    files: Files,
+    /// The periods about which its history lacks notes, each with the cause.
+    lost: Vec<(Range<Time>, String)>,
     /// Each state with its beginning, in order.
     changes: Vec<(Time, State)>,
 }
 
 impl Course {
-    fn new(node: NodeId, notes: &[Note], covered: Vec<Range<Time>>) -> Self {
+    fn new(node: NodeId, notes: &[Note], files: Files) -> Self {
         let mut changes = Vec::new();
         let mut lost = Vec::new();
+        let mut last_failure = None;
         for note in notes {
             if note.kind == Kind::Started {
                 changes.push((note.at, State::Serving));
-            } else if matches!(note.kind, Kind::Stopped | Kind::Ended) {
+                last_failure = None;
+            } else if note.kind == Kind::Stopped {
                 changes.push((note.at, State::Down));
+            } else if note.kind == Kind::Ended {
+                changes.push((note.at, State::Down));
+                lost.extend(last_failure.and_then(|failure| uncounted(failure, note.at)));
+            } else if note.kind == Kind::Failed {
+                last_failure = Some(note);
             } else if note.kind == Kind::Gap {
-                lost.push(note.at..note.at + note.length);
+                lost.push((note.at..note.at + note.length, note.text.clone()));
             } else if note.kind == Kind::Members {
                 let is_member =
                     Members::of(note).is_some_and(|members| members.all.contains(&node));
@@ -99,47 +117,65 @@ impl Course {
         }
         changes.sort_by_key(|(at, _)| *at);
         Self {
-            covered,
+            files,
             lost,
             changes,
         }
     }
 
     fn state(&self, at: Time) -> State {
-        if self.lost.iter().any(|period| period.contains(&at)) {
-            return State::Unknown(Lack::NotesLost);
-        }
-        // The oldest notes of a long history are dropped, so it may begin without a start.
-        let noted = latest(&self.changes, at).copied().unwrap_or(State::Serving);
-        let is_covered = self.covered.iter().any(|period| period.contains(&at));
-        // A node that has ended notes nothing more.
-        let has_ended = noted == State::Down && self.covered.iter().all(|period| period.end <= at);
-        if is_covered || has_ended {
-            noted
+        if let Some(place) = self
+            .lost
+            .iter()
+            .position(|(period, _)| period.contains(&at))
+        {
+            State::Unknown(Lack::Noted(place))
+        } else if self.files.periods.iter().any(|period| period.contains(&at)) {
+            self.noted(at)
         } else {
             State::Unknown(Lack::NotCovered)
         }
     }
 
-    /// Returns whether the node served at a time, or at the end of a file that was collected just before.
-    fn serves(&self, at: Time) -> bool {
+    fn noted(&self, at: Time) -> State {
+        // The oldest notes of a long history are dropped, so it may begin without a start.
+        latest(&self.changes, at).copied().unwrap_or(State::Serving)
+    }
+
+    /// Returns the state at a time, or at the end of a file that was collected just before.
+    fn recent_state(&self, at: Time) -> State {
         let state = self.state(at);
-        let earlier = Time(at.0.saturating_sub(TOLERANCE.0));
-        let has_just_served = state == State::Unknown(Lack::NotCovered)
-            && self.covered.iter().any(|period| {
-                let last = Time(period.end.0.saturating_sub(1));
-                earlier < period.end && period.end <= at && self.state(last) == State::Serving
-            });
-        state == State::Serving || has_just_served
+        let has_just_ended =
+            |period: &Range<Time>| (period.end..period.end + TOLERANCE).contains(&at);
+        if state == State::Unknown(Lack::NotCovered)
+            && self.files.periods.iter().any(has_just_ended)
+        {
+            self.noted(at)
+        } else {
+            state
+        }
     }
 
     fn moments(&self) -> impl Iterator<Item = Time> {
-        let periods = self.covered.iter().chain(&self.lost);
+        let covered = &self.files.periods;
+        let periods = covered
+            .iter()
+            .chain(self.lost.iter().map(|(period, _)| period));
         let ends = periods.flat_map(|period| [period.start, period.end]);
-        let tolerated = self.covered.iter().map(|period| period.end + TOLERANCE);
+        let tolerated = covered.iter().map(|period| period.end + TOLERANCE);
         let changes = self.changes.iter().map(|(at, _)| *at);
         ends.chain(tolerated).chain(changes)
     }
+}
+
+/// Returns the period before the sudden end of a process in which it may have counted further failures like its last ones.
+///
+/// A journal doubles the interval of its notes about repetitions, and keeps the count in memory meanwhile.
+fn uncounted(failure: &Note, end: Time) -> Option<(Range<Time>, String)> {
+    let noted_until = failure.at + failure.length;
+    let next_note = noted_until + failure.length.times(3) + TOLERANCE;
+    let why = "its process ended before it had noted whether further requests failed";
+    (end < next_note).then(|| (noted_until..end, why.to_string()))
 }
 
 /// Returns the last value of an ordered list that begins no later than a time.
@@ -150,10 +186,11 @@ fn latest<T>(list: &[(Time, T)], at: Time) -> Option<&T> {
 
 impl Evidence {
     pub(super) fn new(notes: &Notes, covered: Covered) -> Self {
-        let end = covered.values().flatten().map(|period| period.end).max();
+        let periods = covered.values().flat_map(|files| &files.periods);
+        let end = periods.map(|period| period.end).max();
         let mut nodes = BTreeMap::new();
-        for (node, periods) in covered {
-            nodes.insert(node, Course::new(node, &notes[&node].0, periods));
+        for (node, files) in covered {
+            nodes.insert(node, Course::new(node, &notes[&node].0, files));
         }
         let moments = nodes.values().flat_map(Course::moments);
         let moments: BTreeSet<Time> = moments.filter(|at| Some(*at) <= end).collect();
@@ -172,17 +209,47 @@ impl Evidence {
         }
     }
 
-    fn state(&self, node: NodeId, at: Time) -> State {
-        let course = self.nodes.get(&node);
-        course.map_or(State::Unknown(Lack::NoFiles), |course| course.state(at))
+    /// Returns why too little is known about a node at a time, if so.
+    fn lack(&self, node: NodeId, at: Time) -> Option<Lack> {
+        let Some(course) = self.nodes.get(&node) else {
+            return Some(Lack::NoFiles);
+        };
+        match course.state(at) {
+            State::Unknown(lack) => Some(lack),
+            State::Serving | State::Idle | State::Down => {
+                (!course.files.are_histories).then_some(Lack::OnlyRecordings)
+            }
+        }
     }
 
-    /// Returns the members at a time. If no note names them, these are the nodes that have files.
+    fn explain(&self, node: NodeId, lack: Lack) -> String {
+        let why = match lack {
+            Lack::NoFiles => "none of the files is from this node",
+            Lack::NotCovered => "its files do not cover this period",
+            Lack::OnlyRecordings => {
+                "its history is missing, and a recording lacks the errors of its port"
+            }
+            Lack::Noted(place) => &self.nodes[&node].lost[place].1,
+        };
+        why.to_string()
+    }
+
+    /// Returns whether any note names the members.
+    pub(super) const fn knows_members(&self) -> bool {
+        !self.configurations.is_empty()
+    }
+
+    /// Returns the members at a time. Before any note names them, these are the first known ones, and the nodes that have files.
     fn members(&self, at: Time) -> BTreeSet<NodeId> {
-        match latest(&self.configurations, at) {
-            Some(members) => members.all.clone(),
-            None => self.nodes.keys().copied().collect(),
+        if let Some(members) = latest(&self.configurations, at) {
+            return members.all.clone();
         }
+        let first = self
+            .configurations
+            .first()
+            .into_iter()
+            .flat_map(|(_, members)| &members.all);
+        first.chain(self.nodes.keys()).copied().collect()
     }
 
     /// Returns the periods without evidence, by their beginning.
@@ -192,7 +259,7 @@ impl Evidence {
         let mut places = BTreeMap::<NodeId, usize>::new();
         for (&start, &end) in self.moments.iter().zip(self.moments.iter().skip(1)) {
             for node in self.members(start) {
-                let State::Unknown(lack) = self.state(node, start) else {
+                let Some(lack) = self.lack(node, start) else {
                     continue;
                 };
                 let last = places.get(&node).map(|place| &mut gaps[*place]);
@@ -201,7 +268,13 @@ impl Evidence {
                 } else {
                     places.insert(node, gaps.len());
                     let period = start..end;
-                    gaps.push(Gap { node, period, lack });
+                    let why = self.explain(node, lack);
+                    gaps.push(Gap {
+                        node,
+                        period,
+                        lack,
+                        why,
+                    });
                 }
             }
         }
@@ -230,10 +303,18 @@ impl Evidence {
     }
 
     fn is_down(&self, at: Time) -> bool {
-        if self.nodes.values().any(|course| course.serves(at)) {
+        if self
+            .nodes
+            .values()
+            .any(|course| course.recent_state(at) == State::Serving)
+        {
             return false;
         }
-        let is_down = |node: &&NodeId| self.state(**node, at) == State::Down;
+        let is_down = |node: &&NodeId| {
+            self.nodes
+                .get(node)
+                .is_some_and(|course| course.recent_state(at) == State::Down)
+        };
         match latest(&self.configurations, at) {
             Some(members) => {
                 2 * members.voters.iter().filter(is_down).count() >= members.voters.len()

@@ -54,6 +54,7 @@ pub struct Incident {
     notes: Notes,
     outages: Vec<Outage>,
     gaps: Vec<Gap>,
+    knows_members: bool,
     /// For each history, the first digits of the clusters to which its node belonged.
     lineages: Vec<BTreeSet<String>>,
     /// A line about each history, and about each file that cannot be read.
@@ -97,14 +98,19 @@ impl Incident {
             let (node, (from, to)) = (history.node, (Calendar(first), Calendar(last)));
             sources.push(format!("node {node} ({name}), history from {from} to {to}"));
             if !history.notes.is_empty() {
-                covered.entry(node).or_default().push(first..last);
+                let files = covered.entry(node).or_default();
+                files.periods.push(first..last);
+                files.are_histories = true;
             }
             // Copies of one history overlap, and a later one may end what an earlier one left open.
             let (known, end) = notes.entry(node).or_default();
             let seen: BTreeSet<String> = known.iter().map(ToString::to_string).collect();
             let place = if last >= *end { known.len() } else { 0 };
             let mut new = history.notes;
-            new.retain(|note| note.kind != Kind::Running && !seen.contains(&note.to_string()));
+            new.retain(|note| {
+                !matches!(note.kind, Kind::Running | Kind::Down)
+                    && !seen.contains(&note.to_string())
+            });
             known.splice(place..place, new);
             *end = last.max(*end);
         }
@@ -122,7 +128,7 @@ impl Incident {
             // A node that has handled no event has no times.
             if node.last > Time(0) {
                 let period = common(node.first)..common(node.last);
-                covered.entry(node.node).or_default().push(period);
+                covered.entry(node.node).or_default().periods.push(period);
             }
         }
         for (name, error) in &archive.unreadable {
@@ -133,6 +139,7 @@ impl Incident {
             bad_links: links::bad_links(&messages),
             outages: outages::outages(&notes, &evidence),
             gaps: evidence.gaps(),
+            knows_members: evidence.knows_members(),
             lineages,
             recordings,
             nodes,

@@ -6,7 +6,7 @@ use std::fmt;
 use raft_core::record::{Calendar, Kind, Note};
 use raft_core::{LeaderChangeReason, NodeId, Span, Time};
 
-use super::evidence::{Gap, Lack};
+use super::evidence::Gap;
 use super::members::Members;
 use super::{Incident, Outage, links};
 
@@ -51,13 +51,8 @@ impl fmt::Display for Outage {
 
 impl fmt::Display for Gap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let why = match self.lack {
-            Lack::NoFiles => "none of the files is from this node",
-            Lack::NotCovered => "its files do not cover this period",
-            Lack::NotesLost => "it could not write its history",
-        };
         let [from, to] = [self.period.start, self.period.end].map(Calendar);
-        write!(f, "node {} from {from} to {to}: {why}", self.node)
+        write!(f, "node {} from {from} to {to}: {}", self.node, self.why)
     }
 }
 
@@ -66,6 +61,8 @@ impl Incident {
     fn nothing_noted(&self) -> &'static str {
         if self.notes.values().all(|(notes, _)| notes.is_empty()) {
             "not known: the files have no history and no recording"
+        } else if !self.knows_members {
+            "not known: the files do not name the members, so they may lack some; otherwise none"
         } else if self.gaps.is_empty() {
             "none"
         } else {
@@ -133,6 +130,7 @@ impl Incident {
             Kind::Order,
             Kind::Remark,
             Kind::Gap,
+            Kind::Erased,
         ];
         for (node, note) in self.notes_of(|kind| kinds.contains(&kind)) {
             if note.kind != Kind::Members {
@@ -169,7 +167,11 @@ impl Incident {
         let (node, shift) = (&self.nodes[place], self.shifts[place]);
         let (first, last) = (shift.common(node.first), shift.common(node.last));
         let (from, to) = (moment(first), moment(last));
-        writeln!(f, "node {} ({}), {from} to {to}", node.node, node.name)?;
+        if node.last == Time(0) {
+            writeln!(f, "node {} ({}), without any event", node.node, node.name)?;
+        } else {
+            writeln!(f, "node {} ({}), {from} to {to}", node.node, node.name)?;
+        }
         let reason = &self.recordings[place].occasion().reason;
         writeln!(f, "  saved because: {reason}")?;
         let calls = node.calls;

@@ -47,6 +47,7 @@ fn the_summary_explains_leader_changes() {
         "does what the node did",
         "its clock is aligned by messages, to within ",
         " heard nothing from node ",
+        "a recording lacks the errors of its port",
     ] {
         assert!(told.contains(expected), "{expected}: {told}");
     }

@@ -150,3 +150,44 @@ fn wrong_passwords_are_failed_requests_but_no_outage() {
     );
     assert!(summary.contains("broken rules\n  not known"), "{summary}");
 }
+
+#[test]
+fn the_file_of_a_stopped_node_counts_until_it_was_collected() {
+    let calm = || process(0, THREE, 50, "running ");
+    let with = |collected| {
+        let stopped = [
+            process(0, THREE, 10, "stopped stopped"),
+            vec![(collected, 0, "down ")],
+        ]
+        .concat();
+        [(1, calm()), (2, calm()), (3, stopped)]
+    };
+    check(&with(50), &["none"], &[]);
+    check(
+        &with(20),
+        &[UNKNOWN],
+        &["node 3 from 20 to 50: its files do not cover this period"],
+    );
+}
+
+#[test]
+fn failures_may_have_gone_on_until_a_process_was_killed() {
+    let with = |end| {
+        let mut notes = process(0, THREE, end, "ended killed");
+        notes.insert(2, (10, 4, "failed OOM"));
+        notes.push((50, 0, "down "));
+        let calm = || process(0, THREE, 50, "running ");
+        [(1, notes), (2, calm()), (3, calm())]
+    };
+    let outage = "10 for 4.0 s: requests failed: OOM";
+    let gap = "node 1 from 14 to 20: its process ended before it had noted whether further requests failed";
+    check(&with(20), &[outage], &[gap]);
+    check(&with(40), &[outage], &[]);
+}
+
+#[test]
+fn one_history_that_names_no_members_is_not_taken_for_the_cluster() {
+    let unknown =
+        "not known: the files do not name the members, so they may lack some; otherwise none";
+    check(&[(1, restarted("remark nothing"))], &[unknown], &[]);
+}

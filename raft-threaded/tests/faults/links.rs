@@ -23,23 +23,25 @@ fn followers_that_cannot_reach_each_other_fail_the_check() {
     cluster.start_all();
     let all: Vec<String> = cluster.nodes.iter().map(Node::to).collect();
     let check = || run(&["check", &all.join(",")]);
-    let wait_until_tolerated = |failures: &str| {
+    let wait_until_tolerated = |cluster: &Cluster, failures: &str| {
         eventually("the leader to count the links", || {
             (cluster.nodes[0].status("failures_tolerated")? == failures).then_some(())
         });
     };
-    wait_until_tolerated("1");
+    wait_until_tolerated(&cluster, "1");
 
-    // One direction is enough.
+    // One direction is enough. The proxy ends no idle connection, so the node has to open another one.
     links.set(2, 3, Link::Broken);
+    cluster.nodes[1].stop();
+    cluster.nodes[1].start();
     eventually("the check to name the link", || {
         let ran = check();
         let problems = ran.err.split_once("the cluster is not healthy")?.1;
         (ran.code == Some(1) && problems.contains("node 2 reports: node 3 ")).then_some(())
     });
-    wait_until_tolerated("0");
+    wait_until_tolerated(&cluster, "0");
 
     links.heal();
-    wait_until_tolerated("1");
+    wait_until_tolerated(&cluster, "1");
     eventually("a healthy cluster", || check().success.then_some(()));
 }

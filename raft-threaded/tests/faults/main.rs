@@ -15,9 +15,9 @@ mod logged;
 mod processor;
 mod recordings;
 mod simulated_kv;
+mod summaries;
 #[path = "../support/mod.rs"]
 mod support;
-mod summaries;
 mod torture;
 mod upgrade;
 mod watchers;

@@ -179,3 +179,29 @@ fn the_clusters_before_and_after_solo_belong_together() {
     let gaps = section(&incident, "periods without evidence");
     assert!(gaps.contains("node 2 from "), "{incident}");
 }
+
+#[test]
+fn the_pause_of_the_only_voter_is_a_period_without_evidence() {
+    let cluster = Cluster::started(1);
+    set(&cluster, 0, "a");
+    eventually("the gap", || {
+        cluster.nodes[0].pause();
+        std::thread::park_timeout(std::time::Duration::from_millis(2_500));
+        cluster.nodes[0].resume();
+        section(&of_running(&cluster), "periods without evidence").find("its process was paused")
+    });
+}
+
+/// Regression: the notes of many such commands left no room for the order that followed them.
+#[test]
+fn removals_of_all_keys_hide_no_order() {
+    let cluster = Cluster::started(1);
+    set(&cluster, 0, "a");
+    for _ in 0..40 {
+        assert_eq!(connect(&cluster).call(&["FLUSHALL"]).unwrap(), Value::ok());
+    }
+    of_running(&cluster);
+    done(&["agree", "--to", &cluster.nodes[0].to()]);
+    let events = section(&of_running(&cluster), "events");
+    assert!(events.contains("ordered: agree"), "{events}");
+}

@@ -177,7 +177,7 @@ fn one_or_two_voters_pass_unless_they_could_not_start_again() {
         std::fs::write(&file, "secret").unwrap();
         for node in &mut cluster.nodes {
             node.flags
-                .push(format!("--password-file={}", file.display()));
+                .push(format!("--require-pass-file={}", file.display()));
             node.start();
         }
         let nodes: Vec<String> = cluster.nodes.iter().map(Node::to).collect();

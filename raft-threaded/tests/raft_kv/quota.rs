@@ -1,6 +1,6 @@
 //! The quota for the data, against real nodes. `.ci/scripts/full` and `.ci/scripts/memory` have real limits of disks and memory.
 
-use crate::support::{Client, Cluster, eventually, set, shown};
+use crate::support::{Client, Cluster, ask, eventually, set, shown};
 
 fn says(client: &mut Client, command: &str) -> String {
     let words: Vec<&str> = command.split(' ').collect();
@@ -163,4 +163,57 @@ fn no_single_write_exceeds_the_allowance() {
     let reply = says(&mut client, &format!("MSET {}", pairs.join(" ")));
     assert!(reply.starts_with("(error) OOM "), "{reply}");
     assert_eq!(says(&mut client, "SET a 1"), "OK");
+}
+
+/// Regression: a node with more room let the lifetimes triple the data of the others.
+#[test]
+fn the_allowance_of_the_other_voters_counts() {
+    let mut cluster = Cluster::new(2);
+    cluster.nodes[1].flags.push("--quota-mib=8".to_string());
+    cluster.start_all();
+    set(&cluster, 0, "ready");
+    let key = |number: u32| format!("{number}{}", "k".repeat(512 << 10));
+    let reply_to = |words: &[&str]| {
+        ask(&cluster, 0, words, |reply| {
+            (!reply.says_again()).then(|| shown(&reply))
+        })
+    };
+    let mut keys = 0;
+    while reply_to(&["SET", &key(keys), "1"]) == "OK" {
+        keys += 1;
+    }
+    let refusal = (0..keys)
+        .map(|number| reply_to(&["EXPIRE", &key(number), "999"]))
+        .position(|reply| reply.contains("OOM"));
+    assert!(
+        refusal.is_some_and(|place| place > 0),
+        "{refusal:?} of {keys}"
+    );
+}
+
+/// Regression: nothing counted these, and a few clients made a node abort.
+#[test]
+fn transactions_count_as_client_memory_and_names_and_pages_are_limited() {
+    let (cluster, mut client) = with_quota(0);
+    let long = "k".repeat(300_000);
+    let reply = says(&mut client, &format!("CLIENT SETNAME {long}"));
+    assert!(reply.contains("exceeds the limit of 2048 bytes"), "{reply}");
+
+    says(&mut client, "MULTI");
+    for number in 0..20 {
+        assert_eq!(
+            says(&mut client, &format!("SET {number}{long} 1")),
+            "QUEUED"
+        );
+    }
+    let counted: usize = cluster.nodes[0]
+        .status("client_memory_bytes")
+        .unwrap()
+        .parse()
+        .unwrap();
+    assert!(counted > 20 * long.len(), "{counted}");
+    says(&mut client, "EXEC");
+
+    let page = says(&mut client, "SCAN 0 COUNT 1000");
+    assert!((1 << 20..2 << 20).contains(&page.len()), "{}", page.len());
 }

@@ -85,7 +85,7 @@ impl<S: StateMachine> Replica<S> {
     ///
     /// # Errors
     ///
-    /// [`SnapshotRefusal::Nothing`] if nothing was applied since the latest snapshot, which is then the backup.
+    /// [`SnapshotRefusal::Nothing`] if nothing is applied yet.
     pub fn take_export(&mut self) -> Option<Result<Export<S::Image>, SnapshotRefusal>> {
         let Frozen { applied, image } = *self.executor.as_mut()?.exported.take()?;
         let Some(image) = image else {
@@ -95,7 +95,7 @@ impl<S: StateMachine> Replica<S> {
             return Some(Err(SnapshotRefusal::WrongState));
         }
         // A state machine with its own store may be ahead of the entries applied since this boot.
-        let meta = self.node.snapshot_meta(applied);
+        let meta = self.node.describe_state(applied);
         let meta = meta.filter(|_| applied >= self.durable.holds());
         let export = meta.map(|meta| Export { meta, image });
         Some(export.ok_or(SnapshotRefusal::Nothing))

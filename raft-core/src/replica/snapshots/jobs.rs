@@ -131,6 +131,13 @@ impl<S: StateMachine> Replica<S> {
             SnapshotDone::Taken(snapshot, Err(error)) => {
                 self.snapshot_failed(at, snapshot.id);
                 self.snapshots.lacked_space = matches!(error, SnapshotError::Full { .. });
+                // Otherwise a slow or dead peer would keep the disk full, and even deletions would fail.
+                if self.snapshots.lacked_space
+                    && self.transfer.give_way(at, self.node.latest_snapshot())
+                {
+                    let removed_at = at + self.options.election_timeout;
+                    self.snapshots.retry = self.snapshots.retry.min(Some(removed_at));
+                }
             }
             SnapshotDone::Restored(id, Ok(image)) => self.restored(at, id, image),
             SnapshotDone::Restored(id, Err(SnapshotError::Image(_)))

@@ -127,6 +127,14 @@ impl Serving {
         }
     }
 
+    /// Ends the fetches of other snapshots than the latest, and returns whether there were any. A peer that asks again learns
+    /// that its snapshot is gone.
+    pub(super) fn give_way(&mut self, now: Time, latest: Option<EntryId>) -> bool {
+        let has_ended = self.in_use(now).any(|id| Some(id) != latest);
+        self.peers.retain(|_, peer| Some(peer.id) == latest);
+        has_ended
+    }
+
     /// Returns the snapshots that peers are fetching.
     pub(super) fn in_use(&self, now: Time) -> impl Iterator<Item = EntryId> + '_ {
         let peers = self.peers.values();
@@ -256,6 +264,18 @@ mod tests {
         assert_eq!(serving.used(1), [id(4)], "that was another one");
         serving.gave_up(Member::of(2), id(4));
         assert_eq!(serving.used(1), []);
+    }
+
+    /// Regression: the snapshot of a dead receiver kept a disk full, and deletions failed.
+    #[test]
+    fn only_old_snapshots_give_way() {
+        let mut serving = Serving::default();
+        serving.asked(0, 2, Some(id(4)));
+        serving.asked(0, 3, None);
+        assert!(serving.give_way(Time(1), Some(LATEST)));
+        assert_eq!(serving.used(1), [LATEST]);
+        assert!(!serving.read(Member::of(2)), "its part is not sent");
+        assert!(!serving.give_way(Time(1), Some(LATEST)));
     }
 
     #[test]

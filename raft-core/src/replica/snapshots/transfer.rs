@@ -64,6 +64,11 @@ impl Transfer {
         self.serving.in_use(now).chain(fetched)
     }
 
+    /// Stops keeping older snapshots than the latest for peers. Returns whether there were any.
+    pub(super) fn give_way(&mut self, now: Time, latest: Option<EntryId>) -> bool {
+        self.serving.give_way(now, latest)
+    }
+
     pub(crate) fn next_deadline(
         &self,
         now: Time,

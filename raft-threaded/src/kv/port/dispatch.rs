@@ -197,7 +197,7 @@ pub(super) fn log_flush(connection: &mut Connection) {
     let client = connection.client();
     info!(by = client, "ordered: FLUSHALL or FLUSHDB");
     let text = format!("{client} ordered: FLUSHALL or FLUSHDB");
-    connection.events().push((Kind::Order, text));
+    connection.events().push((Kind::Erased, text));
 }
 
 /// Returns the request to the replica with its context, or an immediate reply.

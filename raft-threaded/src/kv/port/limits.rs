@@ -40,7 +40,7 @@ pub(super) struct MemoryPlan {
     pub(super) quota: u64,
     /// The resident memory from which the process must not grow. The rest is for writes in flight, and for the addresses that
     /// the allocator has taken but not used, which `ulimit` counts.
-    resident_max: u64,
+    pub(super) resident_max: u64,
 }
 
 impl MemoryPlan {
@@ -51,7 +51,7 @@ impl MemoryPlan {
             / 2;
         Self {
             quota: copy.saturating_sub(allowance(copy)).max(memory_limit / 8),
-            resident_max: memory_limit - (memory_limit / 4).min(128 * MIB),
+            resident_max: memory_limit - (memory_limit / 3).min(128 * MIB),
         }
     }
 

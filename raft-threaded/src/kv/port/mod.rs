@@ -6,6 +6,7 @@ pub(crate) mod connection;
 mod dispatch;
 mod due_connections;
 mod errors;
+mod excess;
 mod limits;
 mod notes;
 mod options;
@@ -22,7 +23,6 @@ use mio::event::Event;
 use mio::net::TcpListener;
 use mio::{Interest, Registry, Token};
 use raft_core::record::{Kind, Note};
-use raft_core::remote::internal::Excess;
 use raft_core::replica::Replica;
 use raft_core::{Consistency, Index, Member, RequestId, Span, Time};
 use tracing::{info, warn};
@@ -42,7 +42,6 @@ pub use self::options::ClientLimits;
 use self::programs::{Programs, View};
 use self::quota::Quota;
 use self::reserve::{Place, SILENT_GRACE};
-use crate::base::advice::Advised;
 use crate::base::clock::{self, span};
 use crate::base::inbox::Wakeup;
 use crate::base::log_limit::LogLimit;
@@ -173,6 +172,10 @@ impl RespFront {
         };
         let token = asked.token;
         let mut reply = reply(asked);
+        // A single value shares the memory of the store.
+        if let Reply::Array(_) = reply {
+            self.check_memory_for(token, &reply);
+        }
         let Some(connection) = self.connections.get_mut(&token) else {
             return self.note_undelivered(&reply, asked.about.subject());
         };
@@ -185,6 +188,9 @@ impl RespFront {
 
     /// Passes on the reply to a program or a wait.
     fn complete(&mut self, token: Token, slot: Slot, reply: Reply) {
+        if let Reply::Array(_) | Reply::Bulk(_) = reply {
+            self.check_memory_for(token, &reply);
+        }
         if let Some(connection) = self.connections.get_mut(&token) {
             connection.replied(slot, reply, Effect::Done, &mut self.slow);
             self.due.note(token, connection);
@@ -229,39 +235,6 @@ impl RespFront {
             self.reserve.retain(|reserved| *reserved != token);
             if let Place::Stranger(_) = connection.place {
                 self.note_refused();
-            }
-        }
-    }
-
-    /// Ends the connections of clients that do not read, or that occupy too much memory.
-    fn end_excessive(&mut self, registry: &Registry) {
-        let now = self.due.now;
-        let uses = self.connections.iter();
-        let uses = uses.map(|(token, connection)| (*token, connection.usage()));
-        let over = self.due.budget.over(now, &uses.collect::<Vec<_>>());
-        let mut reported = None;
-        for (token, excess) in over {
-            if excess == Excess::Farewell {
-                self.end(token, registry);
-            } else if let Some(connection) = self.connections.get_mut(&token) {
-                let (client, bytes) = (connection.from, connection.bytes());
-                let (_, others) = reported.get_or_insert(((client, bytes, excess), 0));
-                *others += 1;
-                let excess = excess.describe(Advised::ClientMemory);
-                connection.cut(&format!("UNKNOWN {excess}"), now);
-                let text = "the connection of a client was ended, because it did not read or took too much memory";
-                self.notes.add(now, (Kind::Refused, text.to_string()));
-            }
-        }
-        // One line is enough for thousands of clients.
-        if let Some(((client, bytes, excess), ended)) = reported {
-            let excess = excess.describe(Advised::ClientMemory);
-            warn!(%client, bytes, ended, "ending clients' connections: {excess}");
-        }
-        for (token, connection) in &mut self.connections {
-            if connection.needs_watch() {
-                // Its share may have grown.
-                self.due.note(*token, connection);
             }
         }
     }
@@ -393,6 +366,9 @@ impl RespFront {
             batch.answer(|local| self.answer_here(token, local, status));
         }
         if let Some(connection) = self.connections.get_mut(&token) {
+            if program.has_script() {
+                connection.set_subject(Subject::Script);
+            }
             let slot = connection.asked(Waiting::of_program(&program));
             self.programs
                 .begin((token, slot), program, connection.reads, self.due.now);
@@ -475,6 +451,8 @@ impl Front<KvStore> for RespFront {
                 }
                 self.notes.collect(self.due.now, connection.events());
                 self.due.note(token, connection);
+                let bytes = connection.counted;
+                self.check_memory(token, bytes);
             }
         }
         // Keep the allocation.
@@ -572,7 +550,7 @@ impl Front<KvStore> for RespFront {
                 let Index(entry) = removed_all;
                 info!(entry, "FLUSHALL or FLUSHDB removed all keys");
                 let text = format!("FLUSHALL or FLUSHDB removed all keys, as entry {entry}");
-                self.notes.add(self.due.now, (Kind::Order, text));
+                self.notes.add(self.due.now, (Kind::Erased, text));
             }
             for connection in self.connections.values_mut() {
                 connection.transaction.keys_removed(replica.machine());

@@ -54,7 +54,9 @@ pub(super) enum Subject {
     Request,
     /// An administrative request, whose failure the history notes as that of an order.
     Order,
-    /// A program or a command that the port answers. Its errors may quote the client, or come from a script.
+    /// A script, which can return any error. Only the node's own notes can then show an outage.
+    Script,
+    /// Another program, or a command that the port answers. Its errors may quote the client.
     #[default]
     Other,
 }
@@ -69,6 +71,7 @@ pub(super) fn of_error(error: &str, subject: Subject) -> Option<Event> {
     let (code, kind, meaning) = CODES.iter().find(|(code, ..)| *code == first_word)?;
     let text = match subject {
         Subject::Order => return None,
+        Subject::Script => return Some((Kind::Refused, format!("{code}, in reply to a script"))),
         // These name an age or a session, so that no two would count as repetitions.
         Subject::Request if *kind == Kind::Failed && *code != "STALE" => {
             let (cause, _advice) = error.split_once("; ").unwrap_or((error, ""));
@@ -134,6 +137,8 @@ mod tests {
             "OOM the data has reached its quota"
         );
         assert_eq!(text("ERR unknown command 'card'", Subject::Other), None);
+        let of_script = (Kind::Refused, "BUSY, in reply to a script".to_string());
+        assert_eq!(of_error("BUSY card", Subject::Script), Some(of_script));
         assert_eq!(text("BUSYKEY card", Subject::Other), None);
     }
 }

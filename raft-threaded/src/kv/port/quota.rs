@@ -42,6 +42,7 @@ type Shortage = &'static str;
 const MEMORY: Shortage = "OOM command not allowed when used memory > 'maxmemory'. Delete keys, or raise serve --quota-mib";
 const DISK: Shortage = "MISCONF the data has reached what the disks can hold: remove other files, enlarge the disks, or delete keys";
 const SHORTAGES: [Shortage; 2] = [MEMORY, DISK];
+const SESSIONS: &str = "OOM sessions and their replies take half of the quota. Use fewer sessions, wait until unused ones have expired, or set serve --quota-mib";
 const BURST: &str =
     "BUSY too many large writes are in flight for the room that is left: send it again";
 
@@ -63,8 +64,8 @@ pub(super) struct Quota {
     /// The holes between the keys, and whether they have to be counted again.
     hole_bytes: u64,
     are_holes_stale: bool,
-    /// Whether the sessions take so much memory that they count as data.
-    has_many_sessions: bool,
+    /// The part of `size` that sessions take.
+    session_bytes: u64,
     /// The writes that were let through since the memory of the process was measured.
     unmeasured_bytes: u64,
     usable: UsableSpace,
@@ -80,9 +81,21 @@ pub(super) struct Quota {
     peers: BTreeMap<Member, (Shortage, Time)>,
     /// The shortage that leaves no majority of voters with room.
     of_cluster: Option<Shortage>,
+    /// The least size of the data since that shortage began. It stands for the limit of the peers, which may be lower.
+    peers_limit: Option<u64>,
     /// When to tell the peers again that this node has no room.
     tell_at: Option<Time>,
     warnings: LogLimit,
+}
+
+fn resident_bytes() -> u64 {
+    Resident::read().map_or(0, |resident| resident.anonymous_bytes)
+}
+
+/// Frees a block that has pages of its own. mimalloc returns unused pages to the system only when it frees another one. A node
+/// that refuses writes frees none, so deleted data would count against it for ever.
+fn let_allocator_purge() {
+    drop(std::hint::black_box(Vec::<u8>::with_capacity(1 << 20)));
 }
 
 impl Quota {
@@ -122,7 +135,9 @@ impl Quota {
     }
 
     fn is_ample(&self) -> bool {
-        self.free_bytes() >= AMPLE_BYTES && self.of_cluster.is_none()
+        self.free_bytes() >= AMPLE_BYTES
+            && self.of_cluster.is_none()
+            && !self.has_too_many_sessions()
     }
 
     /// Returns the room beside the writes in flight, unless it is ample.
@@ -131,14 +146,17 @@ impl Quota {
             return None;
         }
         let [of_memory, of_disk] = self.limits;
-        let limit = of_memory.min(of_disk);
+        let limit = of_memory
+            .min(of_disk)
+            .min(self.peers_limit.unwrap_or(u64::MAX));
+        let own_excess = if of_disk < of_memory { DISK } else { MEMORY };
         let bytes = self.bytes + self.in_flight_bytes;
         Some(Room {
             shortage: self.own_shortage(bytes).or(self.of_cluster),
             bytes: limit
                 .saturating_add(limits::allowance(limit))
                 .saturating_sub(bytes),
-            excess: if of_disk < of_memory { DISK } else { MEMORY },
+            excess: self.of_cluster.unwrap_or(own_excess),
         })
     }
 
@@ -168,6 +186,7 @@ impl Quota {
             let is_burst =
                 growth.stores_value && self.in_flight_bytes > self.free_bytes() / 4 + 8 * MIB;
             let refusal = self.room().and_then(|room| room.refusal(growth));
+            let refusal = self.session_refusal(request).or(refusal);
             match refusal.or(is_burst.then_some(BURST)) {
                 Some(error) => {
                     self.refused.push((*id, error));
@@ -192,9 +211,32 @@ impl Quota {
         }
     }
 
+    /// Returns the error for a request that would enlarge the sessions beyond their share. They end only by their timeout, so
+    /// with a larger one, deleting keys would make no room.
+    fn session_refusal(&self, request: &Request<KvStore>) -> Option<&'static str> {
+        if !self.has_too_many_sessions() {
+            return None;
+        }
+        let keeps_values =
+            matches!(request, Request::ProposeIn(_, command) if command.returns_values());
+        (keeps_values || matches!(request, Request::Register)).then_some(SESSIONS)
+    }
+
+    fn has_too_many_sessions(&self) -> bool {
+        self.plan
+            .is_some_and(|plan| self.session_bytes > plan.quota / 2)
+    }
+
+    /// Returns whether so many more bytes would take the memory that a second copy of the data needs. With a configured quota, that is
+    /// the operator's concern.
+    pub(super) fn lacks_memory(&self, further_bytes: u64) -> bool {
+        self.plan
+            .is_some_and(|plan| resident_bytes() + further_bytes + self.bytes > plan.resident_max)
+    }
+
     fn growth_of(&self, request: &Request<KvStore>) -> Growth {
         let of_session = Growth {
-            bytes: if self.has_many_sessions {
+            bytes: if self.session_bytes > 0 {
                 SESSION_GROWTH_BYTES
             } else {
                 0
@@ -226,6 +268,9 @@ impl Quota {
         let status = status();
         let memory_limit = status.memory_limit_bytes.filter(|_| self.setting.is_none());
         self.plan = memory_limit.map(|limit| MemoryPlan::new(limit, self.client_bytes));
+        if self.plan.is_some_and(|plan| self.limits[0] < plan.quota) {
+            let_allocator_purge();
+        }
         self.measure_memory();
         let space = status.space.filter(|_| self.setting != Some(u64::MAX));
         self.disk_limit = space.map(|space| {
@@ -238,10 +283,9 @@ impl Quota {
     fn measure_memory(&mut self) {
         self.unmeasured_bytes = 0;
         self.are_holes_stale = true;
-        let of_plan = self.plan.map(|plan| {
-            let resident = Resident::read().map_or(0, |resident| resident.anonymous_bytes);
-            plan.limit(resident.saturating_sub(self.bytes), self.hole_bytes)
-        });
+        let of_plan = self
+            .plan
+            .map(|plan| plan.limit(resident_bytes().saturating_sub(self.bytes), self.hole_bytes));
         self.limits[0] = self.setting.or(of_plan).unwrap_or(u64::MAX);
     }
 
@@ -264,11 +308,11 @@ impl Quota {
         let mut size = replica.machine().size();
         // A configured quota is one for the keys. Deleting them would not help against the sessions.
         let sessions = replica.sessions().memory_bytes();
-        self.has_many_sessions = self.plan.is_some() && sessions > limits::SESSION_BYTES;
-        if self.has_many_sessions {
-            size.memory_bytes += sessions - limits::SESSION_BYTES;
-            size.disk_bytes += sessions - limits::SESSION_BYTES;
-        }
+        self.session_bytes = self
+            .plan
+            .map_or(0, |_| sessions.saturating_sub(limits::SESSION_BYTES));
+        size.memory_bytes += self.session_bytes;
+        size.disk_bytes += self.session_bytes;
         self.bytes = size.memory_bytes;
         if core::mem::replace(&mut self.size, size) != size {
             self.convert_disk_limit();
@@ -306,6 +350,7 @@ impl Quota {
         let own = self.own_shortage(bytes);
         if own.is_none() && self.tell_at.is_none() && self.peers.is_empty() {
             self.of_cluster = None;
+            self.peers_limit = None;
             return;
         }
         self.peers.retain(|_, (_, until)| now < *until);
@@ -313,6 +358,8 @@ impl Quota {
         let tally = status.configuration.tally(has_room);
         let first = self.peers.values().next().map(|(shortage, _)| *shortage);
         self.of_cluster = first.filter(|_| tally == Tally::Lost);
+        let least = self.peers_limit.unwrap_or(bytes).min(bytes);
+        self.peers_limit = self.of_cluster.map(|_| least);
         let is_due = |due| own.is_none() || due <= now;
         if self.tell_at.map_or(own.is_some(), is_due) {
             self.tell_at = own.map(|_| now + INTERVAL);

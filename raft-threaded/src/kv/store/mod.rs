@@ -48,6 +48,8 @@ pub(crate) const VALUE_BYTES_MAX: usize = 8 << 20;
 
 /// The maximum size of the values in one reply.
 pub(super) const REPLY_BYTES_MAX: usize = 64 << 20;
+/// The size of the values in one reply above which none of them is copied.
+const COPIED_REPLY_BYTES_MAX: usize = 256 << 10;
 /// The maximum number of bytes that appends in a transaction may copy, because nothing else runs meanwhile.
 pub(super) const MOVED_BYTES_MAX: usize = 256 << 20;
 /// The cost of `FLUSHALL`, in copied bytes.
@@ -235,7 +237,13 @@ impl KvStore {
                 "ERR a reply of {bytes} bytes exceeds the limit of {REPLY_BYTES_MAX} bytes"
             ));
         }
-        let reply = |pair: Option<&Pair>| Reply::optional(pair.map(Pair::to_bytes));
+        // The queries of many clients are answered before the first reply counts as their memory.
+        let to_bytes = if bytes > COPIED_REPLY_BYTES_MAX {
+            Pair::to_shared_bytes
+        } else {
+            Pair::to_bytes
+        };
+        let reply = |pair: Option<&Pair>| Reply::optional(pair.map(to_bytes));
         Reply::Array(pairs.into_iter().map(reply).collect())
     }
 

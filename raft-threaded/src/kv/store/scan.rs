@@ -10,6 +10,8 @@ use crate::kv::resp::Reply;
 
 /// The maximum number of keys that a `SCAN` examines.
 const SCAN_KEYS_MAX: u64 = 10_000;
+/// The size of the found keys from which a page of `SCAN` ends.
+const PAGE_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of steps that a `SCAN` spends on pattern matching.
 const SCAN_STEPS_MAX: u64 = 10_000_000;
 const TOO_MANY_STEPS: &str =
@@ -69,10 +71,11 @@ pub(crate) fn page<'a, Keys: Iterator<Item = Place<'a>>>(
     let (count, mut budget) = (count.clamp(1, SCAN_KEYS_MAX), SCAN_STEPS_MAX);
     let strings = kind.is_none_or(|kind| kind.eq_ignore_ascii_case(b"string"));
     let (mut found, mut looked_at, mut last) = (Vec::new(), 0, 0);
+    let mut found_bytes = 0;
     for (hash, key) in keys_from(first_hash(cursor)) {
         // Return keys with the same cursor together. So a later page never has the cursor 0, which ends the scan.
         let next = hash >> CURSOR_SHIFT;
-        if looked_at >= count && next != last {
+        if (looked_at >= count || found_bytes >= PAGE_BYTES_MAX) && next != last {
             return reply(next, found);
         }
         (last, looked_at) = (next, looked_at + 1);
@@ -80,6 +83,7 @@ pub(crate) fn page<'a, Keys: Iterator<Item = Place<'a>>>(
             && strings
             && pattern.is_none_or(|pattern| glob::matches(pattern, key, &mut budget))
         {
+            found_bytes += key.len();
             found.push(Reply::Bulk(Bytes::copy_from_slice(key)));
         }
         if budget == 0 {

@@ -112,6 +112,14 @@ impl KvCommand {
             Self::GetDel(_) | Self::Del(_) | Self::FlushAll | Self::Persist(_) => Growth::default(),
         }
     }
+
+    /// Returns whether its reply can contain values, which a session would keep.
+    pub(crate) const fn returns_values(&self) -> bool {
+        matches!(
+            self,
+            Self::Set { get: true, .. } | Self::GetDel(_) | Self::All { .. }
+        )
+    }
 }
 
 impl Step {

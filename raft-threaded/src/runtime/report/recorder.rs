@@ -146,7 +146,10 @@ impl Writer {
     fn run(&mut self, jobs: &Receiver<Job>) {
         self.unwritten = history::ending(&self.data, false);
         loop {
-            match jobs.recv_timeout(INTERVAL) {
+            let due = clock::now() + clock::span(INTERVAL);
+            let job = jobs.recv_timeout(INTERVAL);
+            self.note_pause(due);
+            match job {
                 Ok(Job::Note(notes)) => self.add(notes),
                 Ok(Job::Save(cause, start, pieces)) => self.save(cause, start, &pieces),
                 Ok(Job::Erase) => self.erase(),
@@ -160,6 +163,16 @@ impl Writer {
             {
                 warn!(%error, "cannot write the history of this node; trying again");
             }
+        }
+    }
+
+    /// Notes a gap if this thread woke long after it was due. Clients may have waited in vain, and the node has seen none of it.
+    fn note_pause(&mut self, due: Time) {
+        let late = clock::now() - due;
+        if late >= clock::span(INTERVAL) {
+            let mut gap = Note::new(due, Kind::Gap, "its process was paused");
+            gap.length = late;
+            self.add(vec![gap]);
         }
     }
 

@@ -18,7 +18,7 @@ use raft_core::{NodeId, Time};
 use super::listing::{create_subfolder, files_in, next_numbered};
 use super::recordings::RecordError;
 use super::saved_recordings::{self, HISTORY};
-use crate::base::clock::span;
+use crate::base::clock::{since_1970, span};
 use crate::storage::disk::file::LOCK_NAME;
 use crate::storage::disk::private;
 
@@ -170,10 +170,16 @@ pub fn collect_history(data: &Path) -> Result<Vec<Bytes>, RecordError> {
     let lock = File::open(data.join(LOCK_NAME));
     let is_running = lock.is_ok_and(|lock| lock.try_lock_shared().is_err());
     let failed = |error| RecordError::of(data, error);
-    let ending = Ending {
-        node: None,
-        notes: ending(data, is_running),
-    };
+    let mut notes = ending(data, is_running);
+    if !is_running {
+        // The history says nothing about later times, at which the node may run again.
+        notes.push(Note::new(
+            Time(span(since_1970()).0),
+            Kind::Down,
+            "its history was collected",
+        ));
+    }
+    let ending = Ending { node: None, notes };
     let mut all = Vec::new();
     for number in 0.. {
         let pieces = attachment(data, number, &ending).map_err(failed)?;

@@ -178,11 +178,20 @@ fn function(arguments: &[Bytes]) -> Reply {
     }
 }
 
+/// The maximum length of the name of a connection. All connections together may keep 20 MiB this way.
+const NAME_BYTES_MAX: usize = 2 << 10;
+
 /// Sets the name of a connection, which appears in lists with one line for each.
 fn set_name(name: &Bytes, connection: &mut Connection) -> Result<Reply, String> {
     if !name.iter().all(u8::is_ascii_graphic) {
         let error = "ERR Client names cannot contain spaces, newlines or special characters.";
         return Err(error.to_string());
+    }
+    if name.len() > NAME_BYTES_MAX {
+        let found = name.len();
+        return Err(format!(
+            "ERR a client name of {found} bytes exceeds the limit of {NAME_BYTES_MAX} bytes"
+        ));
     }
     connection.name = Bytes::copy_from_slice(name);
     Ok(Reply::OK)

@@ -46,6 +46,24 @@ impl Transaction {
         self.queued.is_some()
     }
 
+    /// Returns the memory of the queued commands and the watched keys.
+    pub(crate) fn bytes(&self) -> usize {
+        let queued = self
+            .queued
+            .as_ref()
+            .filter(|queued| !queued.items.is_empty());
+        let spare_items = |queued: &Queued| queued.items.capacity() - queued.items.len();
+        let queued = queued.map_or(0, |queued| {
+            queued.bytes + spare_items(queued) * size_of::<Item>()
+        });
+        let watched = self
+            .watched
+            .0
+            .iter()
+            .map(|(key, _)| size_of::<(Bytes, Index)>() + key.len());
+        queued + watched.sum::<usize>()
+    }
+
     /// Whether a request is queued for `EXEC` instead of being executed.
     pub(crate) const fn takes(&self, parsed: &Parsed) -> bool {
         let at_once = matches!(
@@ -155,7 +173,7 @@ impl Transaction {
                 if queued.bytes <= QUEUED_BYTES_MAX {
                     return Reply::Simple("QUEUED");
                 }
-                queued.items.clear();
+                queued.items = Vec::new();
                 format!("ERR a transaction exceeds the limit of {QUEUED_BYTES_MAX} bytes")
             }
             Err(why) => format!("ERR this cannot be part of a transaction: {why}"),

@@ -361,6 +361,10 @@ impl Connection {
         self.unread.is_some() || self.cut.is_some()
     }
 
+    pub(super) const fn is_cut(&self) -> bool {
+        self.cut.is_some()
+    }
+
     /// Ends the connection with an error after the encoded replies.
     ///
     /// Further input is discarded, because a client that still sends would not read the error, and because closing a
@@ -368,6 +372,7 @@ impl Connection {
     pub(super) fn cut(&mut self, error: &str, now: Time) {
         (self.held, self.input, self.partial) = (None, BytesMut::new(), 0);
         self.parser = Parser::default();
+        self.transaction = Transaction::default();
         self.replies.clear();
         self.output
             .push(&Reply::Error(error.to_string()), self.protocol);
@@ -489,7 +494,7 @@ impl Connection {
     /// Returns the memory for the received and for the unsent bytes.
     pub(super) fn buffered(&self) -> (usize, usize) {
         // A growing buffer may be twice as large as its contents.
-        let input = self.input.capacity() + self.partial;
+        let input = self.input.capacity() + self.partial + self.transaction.bytes();
         (input, self.output.bytes() + self.replies.bytes())
     }
 

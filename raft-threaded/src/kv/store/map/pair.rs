@@ -86,7 +86,12 @@ impl Pair {
         if value.len() <= COPIED_BYTES_MAX {
             return Bytes::copy_from_slice(value);
         }
-        let start = self.0.len() - value.len();
+        self.to_shared_bytes()
+    }
+
+    /// Returns the value without a copy, whatever its size.
+    pub(crate) fn to_shared_bytes(&self) -> Bytes {
+        let start = self.0.len() - self.value().len();
         // The reference keeps the pair alive while its value is sent.
         Bytes::from_owner(Arc::clone(&self.0)).slice(start..)
     }

@@ -1,0 +1,92 @@
+//! Ends the connections of clients that occupy too much memory.
+//!
+//! The budget for clients is checked once a second, and lets busy ones exceed it. A process that is short of memory cannot wait for
+//! that, so it ends a large connection as soon as it grows.
+
+use mio::{Registry, Token};
+use raft_core::Time;
+use raft_core::record::Kind;
+use raft_core::remote::internal::Excess;
+use tracing::warn;
+
+use super::RespFront;
+use super::connection::Connection;
+use crate::base::advice::Advised;
+use crate::kv::resp::Reply;
+
+/// The memory of a connection, or of a reply, below which it is never ended at once.
+const LARGE_BYTES: usize = 256 << 10;
+
+fn cut(connection: &mut Connection, excess: Excess, now: Time) {
+    let excess = excess.describe(Advised::ClientMemory);
+    connection.cut(&format!("UNKNOWN {excess}"), now);
+    let text =
+        "the connection of a client was ended, because it did not read or took too much memory";
+    connection.events().push((Kind::Refused, text.to_string()));
+}
+
+impl RespFront {
+    /// Ends the connections of clients that do not read, or that occupy too much memory.
+    pub(super) fn end_excessive(&mut self, registry: &Registry) {
+        let now = self.due.now;
+        let uses = self.connections.iter();
+        let uses = uses.map(|(token, connection)| (*token, connection.usage()));
+        let over = self.due.budget.over(now, &uses.collect::<Vec<_>>());
+        let mut reported = None;
+        for (token, excess) in over {
+            if excess == Excess::Farewell {
+                self.end(token, registry);
+            } else if let Some(connection) = self.connections.get_mut(&token) {
+                let (client, bytes) = (connection.from, connection.bytes());
+                let (_, others) = reported.get_or_insert(((client, bytes, excess), 0));
+                *others += 1;
+                cut(connection, excess, now);
+            }
+        }
+        // One line is enough for thousands of clients.
+        if let Some(((client, bytes, excess), ended)) = reported {
+            let excess = excess.describe(Advised::ClientMemory);
+            warn!(%client, bytes, ended, "ending clients' connections: {excess}");
+        }
+        for (token, connection) in &mut self.connections {
+            if connection.needs_watch() {
+                // Its share may have grown.
+                self.due.note(*token, connection);
+            }
+        }
+    }
+
+    /// Ends a connection that has grown, if there is no memory for it.
+    pub(super) fn check_memory(&mut self, token: Token, connection_bytes: usize) {
+        if connection_bytes >= LARGE_BYTES {
+            self.end_if_short(token, 0);
+        }
+    }
+
+    /// Ends a connection before it gets a reply, if there is no memory to encode that.
+    pub(super) fn check_memory_for(&mut self, token: Token, reply: &Reply) {
+        let bytes = reply.bytes();
+        if bytes >= LARGE_BYTES {
+            self.end_if_short(token, bytes as u64);
+        }
+    }
+
+    #[cold]
+    fn end_if_short(&mut self, token: Token, further_bytes: u64) {
+        let [used, budget] = self.due.budget.in_use();
+        // The buffer for a large argument is reserved before that arrives, so it may not be resident yet.
+        let wanted = used + further_bytes;
+        if wanted > budget
+            && self.quota.lacks_memory(wanted)
+            && let Some(connection) = self.connections.get_mut(&token)
+            && !connection.is_cut()
+        {
+            cut(connection, Excess::Memory, self.due.now);
+            let why = Excess::Memory.describe(Advised::ClientMemory);
+            if self.refusals.allows(None, why.clone(), self.due.now) {
+                warn!(client = %connection.from, "ending clients' connections: {why}");
+            }
+            self.due.note(token, connection);
+        }
+    }
+}
