@@ -1,6 +1,6 @@
 //! The number of voters that may fail while some links between them are broken. The library and `raft-kv` both compile this file.
 
-/// Returns how many of the `able` voters may fail, whichever they are, so that one of the others still exchanges messages with a
+/// Returns how many of the `able` voters may fail, whichever they are, while another voter still exchanges messages with a
 /// majority of all `voters`. `is_broken` tells whether the first of two voters cannot reach the second.
 ///
 /// The result is never too high. It can be too low if several links are broken.

@@ -85,3 +85,27 @@ fn memory_stays_bounded_while_a_follower_is_down() {
     let first: usize = first.parse().unwrap();
     assert!(first > STEP, "the log still begins at {first}: {figures:?}");
 }
+
+/// Regression: each connection kept the buffer of its largest command, which no budget counted.
+#[test]
+fn idle_clients_keep_no_large_buffers() {
+    let mut cluster = Cluster::new(1);
+    cluster.nodes[0].variable = Some(GIVE_BACK);
+    cluster.start_all();
+    cluster.wait_for_leader();
+    let before = resident(&cluster)[0];
+    let large = vec![b'v'; 4 << 20];
+    let mut pool = Vec::new();
+    for place in 0..40 {
+        let mut client = Client::connect(cluster.nodes[0].client).unwrap();
+        let mut commands = request(&[&b"ECHO"[..], &large]);
+        if place % 2 == 1 {
+            commands.extend(b"*1\r\n$4\r\nPI");
+        }
+        client.send(&commands).unwrap();
+        client.receive().unwrap();
+        pool.push(client);
+    }
+    let after = resident(&cluster)[0];
+    assert!(after < before + (64 << 10), "from {before} to {after} KiB");
+}

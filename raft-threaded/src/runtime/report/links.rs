@@ -104,7 +104,7 @@ mod tests {
         fewest.unwrap().saturating_sub(1).into()
     }
 
-    /// Regression: the followers could not reach each other, and the leader said that one failure is tolerated.
+    /// Regression: the followers could not reach each other, and the leader reported a tolerated failure.
     #[test]
     fn the_tolerance_is_never_too_high_and_exact_with_one_broken_link() {
         for voters in 1..=5_u32 {

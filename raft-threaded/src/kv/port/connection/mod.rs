@@ -107,6 +107,8 @@ pub(crate) struct Connection {
     ended: bool,
     /// The input may contain another complete command.
     unparsed: bool,
+    /// The input lies in a large allocation. Its capacity does not tell, because parsed commands are split off.
+    has_large_input: bool,
     /// Why a request was refused that no client of this cluster sends, until it is logged.
     pub(super) complaint: Option<String>,
     /// No more input is accepted; the connection closes once everything is written.
@@ -205,6 +207,7 @@ impl Connection {
             ending: false,
             ended: false,
             unparsed: false,
+            has_large_input: false,
             complaint: None,
             closing: false,
             ready: false,
@@ -401,6 +404,7 @@ impl Connection {
                     if self.cut.is_none() {
                         self.input.extend_from_slice(&scratch[..count]);
                         self.unparsed = true;
+                        self.has_large_input |= self.input.capacity() > SCARCE_BYTES;
                     }
                     // A partly filled buffer means that the socket is drained, which saves a call to find out.
                     self.readable = count == most || self.ending || self.stream.is_encrypted();
@@ -443,8 +447,11 @@ impl Connection {
                 self.unparsed = false;
                 // All commands before the end of the stream are taken.
                 self.closing = self.ended;
-                if self.input.is_empty() && self.input.capacity() > SCARCE_BYTES {
-                    self.input = BytesMut::new();
+                if self.has_large_input
+                    && (self.input.is_empty() || self.input.capacity() <= SCARCE_BYTES)
+                {
+                    self.input = BytesMut::from(&self.input[..]);
+                    self.has_large_input = false;
                 }
                 None
             }
