@@ -90,18 +90,22 @@ impl Course {
     fn new(node: NodeId, notes: &[Note], files: Files) -> Self {
         let mut changes = Vec::new();
         let mut lost = Vec::new();
-        let mut last_failure = None;
+        // The last note about each kind of failure, since the start of the process.
+        let mut failures = BTreeMap::<&str, &Note>::new();
         for note in notes {
             if note.kind == Kind::Started {
                 changes.push((note.at, State::Serving));
-                last_failure = None;
+                failures.clear();
             } else if note.kind == Kind::Stopped {
                 changes.push((note.at, State::Down));
             } else if note.kind == Kind::Ended {
                 changes.push((note.at, State::Down));
-                lost.extend(last_failure.and_then(|failure| uncounted(failure, note.at)));
+                let periods = failures
+                    .values()
+                    .filter_map(|failure| uncounted(failure, note.at));
+                lost.extend(periods.min_by_key(|(period, _)| period.start));
             } else if note.kind == Kind::Failed {
-                last_failure = Some(note);
+                failures.insert(&note.text, note);
             } else if note.kind == Kind::Gap {
                 lost.push((note.at..note.at + note.length, note.text.clone()));
             } else if note.kind == Kind::Members {

@@ -186,6 +186,17 @@ fn failures_may_have_gone_on_until_a_process_was_killed() {
 }
 
 #[test]
+fn another_failure_does_not_hide_one_that_may_have_gone_on() {
+    let mut notes = process(0, THREE, 20, "ended killed");
+    notes.splice(2..2, [(10, 4, "failed OOM"), (15, 0, "failed BUSY")]);
+    let summary = summary(&[(1, notes)]);
+    assert!(
+        summary.contains("node 1 from 14 to 20: its process ended"),
+        "{summary}"
+    );
+}
+
+#[test]
 fn one_history_that_names_no_members_is_not_taken_for_the_cluster() {
     let unknown =
         "not known: the files do not name the members, so they may lack some; otherwise none";

@@ -115,6 +115,52 @@ fn errors_of_the_port_and_orders_among_commands_are_listed_without_data() {
     assert!(!incident.to_string().contains("secret"), "{incident}");
 }
 
+/// Regression: they counted as errors of the scripts, and the summary said "outages: none".
+#[cfg(feature = "scripts")]
+#[test]
+fn scripts_that_the_node_refuses_are_an_outage() {
+    let mut cluster = Cluster::new(1);
+    cluster.nodes[0].flags.push("--quota-mib=1".to_string());
+    cluster.start_all();
+    let call = |script| shown(&connect(&cluster).call(&["EVAL", script, "0"]).unwrap());
+    set(&cluster, 0, "a");
+    call("return redis.error_reply('MISCONF of the script')");
+    let script = "for key = 1, 2 do redis.call('set', key, ('x'):rep(4 * 2^20)) end";
+    eventually("the refusal", || call(script).find("OOM"));
+    let outages = section(&of_running(&cluster), "outages");
+    assert!(
+        outages.contains("OOM") && !outages.contains("MISCONF"),
+        "{outages}"
+    );
+}
+
+/// Regression: the node counted as down until the copy was read, although it had run again.
+#[test]
+fn a_copy_of_a_folder_covers_no_time_after_it_was_made() {
+    let mut cluster = Cluster::started(1);
+    set(&cluster, 0, "a");
+    cluster.nodes[0].kill();
+    std::thread::park_timeout(std::time::Duration::from_millis(50));
+    let (original, copy) = (&cluster.nodes[0].data, cluster.folder.path().join("copy"));
+    let mut cp = std::process::Command::new("cp");
+    assert!(
+        cp.arg("-rp")
+            .args([original, &copy])
+            .status()
+            .unwrap()
+            .success()
+    );
+    let is_unchanged = |folder: &std::path::Path| {
+        let summary = || incident(&format!("--data={}", folder.display())).to_string();
+        let first = summary();
+        std::thread::park_timeout(std::time::Duration::from_millis(50));
+        first == summary()
+    };
+    assert!(is_unchanged(&copy));
+    let has_times_of_creation = copy.metadata().unwrap().created().is_ok();
+    assert_eq!(is_unchanged(original), !has_times_of_creation);
+}
+
 /// Regression: the notes of the outage waited for space, and the summary said "outages: none".
 #[test]
 fn an_outage_by_a_full_disk_is_listed_or_its_period_is_named() {

@@ -191,6 +191,33 @@ fn the_allowance_of_the_other_voters_counts() {
     );
 }
 
+/// Regression: it took the size of its data during the replay for the limit of its peers.
+#[test]
+fn a_restarted_node_of_a_full_cluster_sets_lifetimes() {
+    let mut cluster = Cluster::new(3);
+    for node in &mut cluster.nodes {
+        node.flags.push("--quota-mib=24".to_string());
+    }
+    cluster.start_all();
+    let reply_to = |cluster: &Cluster, node, words: &[&str]| {
+        ask(cluster, node, words, |reply| {
+            (!reply.says_again()).then(|| shown(&reply))
+        })
+    };
+    set(&cluster, 2, "ready");
+    cluster.nodes[2].kill();
+    let (value, mut keys) = ("x".repeat(512 << 10), 0);
+    while reply_to(&cluster, 0, &["SET", &keys.to_string(), &value]) == "OK" {
+        keys += 1;
+    }
+    cluster.nodes[2].start();
+    assert_eq!(reply_to(&cluster, 2, &["EXISTS", "0"]), "(integer) 1");
+    assert_eq!(
+        reply_to(&cluster, 2, &["EXPIRE", "0", "999"]),
+        "(integer) 1"
+    );
+}
+
 /// Regression: nothing counted these, and a few clients made a node abort.
 #[test]
 fn transactions_count_as_client_memory_and_names_and_pages_are_limited() {

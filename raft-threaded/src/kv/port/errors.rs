@@ -75,7 +75,7 @@ pub(super) fn refuse(error: &ClientError) -> Reply {
     Reply::Error(refusal(error))
 }
 
-fn refusal(error: &ClientError) -> String {
+pub(super) fn refusal(error: &ClientError) -> String {
     let hint = if error.could_be_forced() {
         " (FORCE)"
     } else {

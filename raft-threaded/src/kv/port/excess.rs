@@ -1,7 +1,7 @@
 //! Ends the connections of clients that occupy too much memory.
 //!
 //! The budget for clients is checked once a second, and lets busy ones exceed it. A process that is short of memory cannot wait for
-//! that, so it ends a large connection as soon as it grows.
+//! that, so it ends the largest connection as soon as a large one grows.
 
 use mio::{Registry, Token};
 use raft_core::Time;
@@ -56,19 +56,29 @@ impl RespFront {
         }
     }
 
-    /// Ends a connection that has grown, if there is no memory for it.
+    /// Ends a connection, if there is no memory for one that has grown.
     pub(super) fn check_memory(&mut self, token: Token, connection_bytes: usize) {
         if connection_bytes >= LARGE_BYTES {
             self.end_if_short(token, 0);
         }
     }
 
-    /// Ends a connection before it gets a reply, if there is no memory to encode that.
+    /// Ends a connection, if there is no memory to encode a reply.
     pub(super) fn check_memory_for(&mut self, token: Token, reply: &Reply) {
         let bytes = reply.bytes();
         if bytes >= LARGE_BYTES {
             self.end_if_short(token, bytes as u64);
         }
+    }
+
+    /// Returns a connection that grows, or another one whose end frees more memory. Unsent replies stay until they are read, so
+    /// those of others do not count.
+    fn largest(&self, growing: Token, further_bytes: u64) -> Option<Token> {
+        let own_bytes = self.connections.get(&growing)?.bytes() as u64 + further_bytes;
+        let inputs = self.connections.iter();
+        let inputs = inputs.map(|(token, connection)| (connection.buffered().0 as u64, *token));
+        let larger = inputs.max().filter(|(bytes, _)| *bytes > own_bytes);
+        Some(larger.map_or(growing, |(_, token)| token))
     }
 
     #[cold]
@@ -78,6 +88,7 @@ impl RespFront {
         let wanted = used + further_bytes;
         if wanted > budget
             && self.quota.lacks_memory(wanted)
+            && let Some(token) = self.largest(token, further_bytes)
             && let Some(connection) = self.connections.get_mut(&token)
             && !connection.is_cut()
         {

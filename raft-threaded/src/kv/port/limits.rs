@@ -7,6 +7,8 @@ const MIB: u64 = 1 << 20;
 const BUFFER_BYTES: u64 = 192 * MIB;
 /// The part of [`BUFFER_BYTES`] for sessions.
 pub(super) const SESSION_BYTES: u64 = 16 * MIB;
+/// The further memory for as many sessions as a replica keeps, each with a short reply. A new one then ends the oldest.
+const ALL_SESSIONS_BYTES: u64 = 52 * MIB;
 /// The time for which less space has to be measured before that counts.
 const SHRINKS_AFTER: Span = Span::from_millis(10_000);
 
@@ -53,6 +55,18 @@ impl MemoryPlan {
             quota: copy.saturating_sub(allowance(copy)).max(memory_limit / 8),
             resident_max: memory_limit - (memory_limit / 3).min(128 * MIB),
         }
+    }
+
+    /// Returns the memory of sessions above which no new ones begin.
+    pub(super) const fn sessions_max(self) -> u64 {
+        self.quota - self.quota / 8
+    }
+
+    /// Returns the memory of sessions above which they keep no further values.
+    pub(super) fn replies_max(self) -> u64 {
+        (self.quota / 2)
+            .max(ALL_SESSIONS_BYTES)
+            .min(self.sessions_max())
     }
 
     /// Returns the limit of the data in a process that has `overhead` bytes in RAM beside it, of which up to `holes` lie
@@ -131,6 +145,19 @@ mod tests {
         assert_eq!(limit(436, 100), 280);
         assert_eq!(limit(800, 0), 96);
         assert_eq!(limit(1_000, 0), 0);
+    }
+
+    /// Regression: short-lived clients filled the share of sessions before any was evicted, and no new one could write for an hour.
+    #[test]
+    fn all_sessions_fit_with_short_replies() {
+        let sessions = u64::from(raft_core::Options::default().sessions_max);
+        let bytes = sessions * (1 << 10) + sessions * 48 - SESSION_BYTES;
+        assert!(bytes < plan(384 * MIB).replies_max());
+        let plan = plan(512 * MIB);
+        assert_eq!(
+            [plan.replies_max(), plan.sessions_max()],
+            [60 * MIB, 105 * MIB]
+        );
     }
 
     /// Regression: a measurement missed the snapshot that was being deleted, and writes failed at 89 % of the limit.

@@ -209,6 +209,11 @@ impl RespFront {
     }
 
     fn complete_programs(&mut self) {
+        for (token, slot) in self.programs.take_failures() {
+            if let Some(connection) = self.connections.get_mut(&token) {
+                connection.set_failed(slot);
+            }
+        }
         for (token, slot, reply) in self.programs.take_replies() {
             self.complete(token, slot, reply);
         }

@@ -54,7 +54,7 @@ pub(super) enum Subject {
     Request,
     /// An administrative request, whose failure the history notes as that of an order.
     Order,
-    /// A script, which can return any error. Only the node's own notes can then show an outage.
+    /// A script that has run. It can return any error, so its errors make no outage.
     Script,
     /// Another program, or a command that the port answers. Its errors may quote the client.
     #[default]

@@ -34,6 +34,7 @@ const SESSION_GROWTH_BYTES: u64 = 9 << 10;
 const INTERVAL: Span = Span::from_millis(500);
 
 /// The first byte of a message about room. If the sender has a [`Shortage`], the second is its place in [`SHORTAGES`].
+/// Its limit follows in eight bytes, which older versions neither send nor read.
 pub(super) const MESSAGE: u8 = b'q';
 
 /// The error for writes that add data.
@@ -41,10 +42,19 @@ type Shortage = &'static str;
 
 const MEMORY: Shortage = "OOM command not allowed when used memory > 'maxmemory'. Delete keys, or raise serve --quota-mib";
 const DISK: Shortage = "MISCONF the data has reached what the disks can hold: remove other files, enlarge the disks, or delete keys";
-const SHORTAGES: [Shortage; 2] = [MEMORY, DISK];
-const SESSIONS: &str = "OOM sessions and their replies take half of the quota. Use fewer sessions, wait until unused ones have expired, or set serve --quota-mib";
+pub(super) const SHORTAGES: [Shortage; 2] = [MEMORY, DISK];
+const SESSIONS: &str = "OOM sessions and their replies take too much of the quota. Use fewer sessions, wait until unused ones have expired, or set serve --quota-mib";
 const BURST: &str =
     "BUSY too many large writes are in flight for the room that is left: send it again";
+
+/// A peer without room.
+#[derive(Clone, Copy, Debug)]
+struct FullPeer {
+    shortage: Shortage,
+    limit: Option<u64>,
+    /// The time until which its message counts.
+    until: Time,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Quota {
@@ -77,11 +87,10 @@ pub(super) struct Quota {
     in_flight_bytes: u64,
     /// The writes that were taken out of the requests, with their errors.
     pub(super) refused: Vec<(RequestId, &'static str)>,
-    /// The peers without room, and until when that counts.
-    peers: BTreeMap<Member, (Shortage, Time)>,
+    peers: BTreeMap<Member, FullPeer>,
     /// The shortage that leaves no majority of voters with room.
     of_cluster: Option<Shortage>,
-    /// The least size of the data since that shortage began. It stands for the limit of the peers, which may be lower.
+    /// The highest limit among the peers in that shortage.
     peers_limit: Option<u64>,
     /// When to tell the peers again that this node has no room.
     tell_at: Option<Time>,
@@ -137,7 +146,7 @@ impl Quota {
     fn is_ample(&self) -> bool {
         self.free_bytes() >= AMPLE_BYTES
             && self.of_cluster.is_none()
-            && !self.has_too_many_sessions()
+            && !self.has_too_many_replies()
     }
 
     /// Returns the room beside the writes in flight, unless it is ample.
@@ -189,6 +198,12 @@ impl Quota {
             let refusal = self.session_refusal(request).or(refusal);
             match refusal.or(is_burst.then_some(BURST)) {
                 Some(error) => {
+                    if error == SESSIONS && self.warnings.allows(None, error.to_string(), now) {
+                        warn!(
+                            bytes = self.session_bytes,
+                            "refusing requests of sessions: {error}"
+                        );
+                    }
                     self.refused.push((*id, error));
                     false
                 }
@@ -214,17 +229,18 @@ impl Quota {
     /// Returns the error for a request that would enlarge the sessions beyond their share. They end only by their timeout, so
     /// with a larger one, deleting keys would make no room.
     fn session_refusal(&self, request: &Request<KvStore>) -> Option<&'static str> {
-        if !self.has_too_many_sessions() {
-            return None;
-        }
-        let keeps_values =
-            matches!(request, Request::ProposeIn(_, command) if command.returns_values());
-        (keeps_values || matches!(request, Request::Register)).then_some(SESSIONS)
+        let is_refused = if let Request::ProposeIn(_, command) = request {
+            self.has_too_many_replies() && command.returns_values()
+        } else {
+            let is_full = |plan: MemoryPlan| self.session_bytes > plan.sessions_max();
+            matches!(request, Request::Register) && self.plan.is_some_and(is_full)
+        };
+        is_refused.then_some(SESSIONS)
     }
 
-    fn has_too_many_sessions(&self) -> bool {
+    fn has_too_many_replies(&self) -> bool {
         self.plan
-            .is_some_and(|plan| self.session_bytes > plan.quota / 2)
+            .is_some_and(|plan| self.session_bytes > plan.replies_max())
     }
 
     /// Returns whether so many more bytes would take the memory that a second copy of the data needs. With a configured quota, that is
@@ -331,8 +347,17 @@ impl Quota {
     pub(super) fn receive(&mut self, from: Member, message: &[u8], now: Time) {
         let until = now + Span(4 * INTERVAL.0);
         let place = message.get(1).copied().map(usize::from);
+        let limit = message.get(2..).and_then(<[u8]>::first_chunk);
+        let limit = limit.copied().map(u64::from_le_bytes);
         match place.and_then(|place| SHORTAGES.get(place)) {
-            Some(shortage) => self.peers.insert(from, (shortage, until)),
+            Some(shortage) => self.peers.insert(
+                from,
+                FullPeer {
+                    shortage,
+                    limit,
+                    until,
+                },
+            ),
             None => self.peers.remove(&from),
         };
     }
@@ -353,25 +378,28 @@ impl Quota {
             self.peers_limit = None;
             return;
         }
-        self.peers.retain(|_, (_, until)| now < *until);
+        self.peers.retain(|_, peer| now < peer.until);
         let has_room = |member| Some(!self.peers.contains_key(&member));
         let tally = status.configuration.tally(has_room);
-        let first = self.peers.values().next().map(|(shortage, _)| *shortage);
+        let first = self.peers.values().next().map(|peer| peer.shortage);
         self.of_cluster = first.filter(|_| tally == Tally::Lost);
-        let least = self.peers_limit.unwrap_or(bytes).min(bytes);
-        self.peers_limit = self.of_cluster.map(|_| least);
+        let highest = self.peers.values().filter_map(|peer| peer.limit).max();
+        self.peers_limit = self.of_cluster.and(highest);
         let is_due = |due| own.is_none() || due <= now;
         if self.tell_at.map_or(own.is_some(), is_due) {
             self.tell_at = own.map(|_| now + INTERVAL);
             let mut message = vec![MESSAGE];
-            message.extend(own.map(|shortage| u8::from(shortage == DISK)));
+            let [_, limit] = self.usage();
+            if let Some(shortage) = own {
+                message.push(u8::from(shortage == DISK));
+                message.extend(limit.to_le_bytes());
+            }
             for member in status.configuration.members() {
                 peers.send(member, &message);
             }
             if let Some(error) = own
                 && self.warnings.allows(None, error.to_string(), now)
             {
-                let [_, limit] = self.usage();
                 warn!(bytes, limit, "refusing writes that add data: {error}");
             }
         }

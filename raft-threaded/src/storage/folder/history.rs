@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use raft_core::record::{Archive, History, Kind, Note};
-use raft_core::{NodeId, Time};
+use raft_core::{NodeId, Span, Time};
 
 use super::listing::{create_subfolder, files_in, next_numbered};
 use super::recordings::RecordError;
@@ -50,10 +50,12 @@ fn calendar(at: Time) -> SystemTime {
 }
 
 fn modified(file: &Path) -> Option<Time> {
-    let modified = file.metadata().ok()?.modified().ok()?;
-    Some(Time(
-        span(modified.duration_since(SystemTime::UNIX_EPOCH).ok()?).0,
-    ))
+    time_of(file.metadata().ok()?.modified().ok()?)
+}
+
+fn time_of(calendar: SystemTime) -> Option<Time> {
+    let since_1970 = calendar.duration_since(SystemTime::UNIX_EPOCH).ok()?;
+    Some(Time(span(since_1970).0))
 }
 
 /// Appends a note, whose time is that of the calendar. It survives the end of the process, but is not synced.
@@ -99,13 +101,32 @@ pub(crate) fn mark(data: &Path, lacks_since: Option<Time>) -> io::Result<()> {
     lacks_since.map_or(Ok(()), |since| marker.set_modified(calendar(since)))
 }
 
+fn last_note(files: &[PathBuf]) -> Option<Note> {
+    // A full disk may have left the newest file empty.
+    let last_of = |file: &PathBuf| History::read(&fs::read(file).ok()?).ok()?.notes.pop();
+    files.iter().rev().find_map(last_of)
+}
+
+/// Returns until when the node of a folder that is not in use is known to have been down.
+///
+/// A node creates its lock file before its notes. If that file is younger, the folder is a copy, and the node may have run since.
+fn down_until(data: &Path) -> Option<Time> {
+    let created = time_of(data.join(LOCK_NAME).metadata().ok()?.created().ok()?)?;
+    let last = last_note(&files(data))?;
+    // Notes have whole milliseconds.
+    let is_copy = created > last.at + last.length + Span::from_millis(1);
+    Some(if is_copy {
+        created
+    } else {
+        Time(span(since_1970()).0)
+    })
+}
+
 /// Returns the notes that the folder implies about the last process: that it could not write all of its own, and that it is
 /// still running, or has ended without a stop.
 pub(crate) fn ending(data: &Path, is_running: bool) -> Vec<Note> {
     let files = files(data);
-    // A full disk may have left the newest file empty.
-    let last_of = |file: &PathBuf| History::read(&fs::read(file).ok()?).ok()?.notes.pop();
-    let Some(last) = files.iter().rev().find_map(last_of) else {
+    let Some(last) = last_note(&files) else {
         return Vec::new();
     };
     let at = files
@@ -171,13 +192,8 @@ pub fn collect_history(data: &Path) -> Result<Vec<Bytes>, RecordError> {
     let is_running = lock.is_ok_and(|lock| lock.try_lock_shared().is_err());
     let failed = |error| RecordError::of(data, error);
     let mut notes = ending(data, is_running);
-    if !is_running {
-        // The history says nothing about later times, at which the node may run again.
-        notes.push(Note::new(
-            Time(span(since_1970()).0),
-            Kind::Down,
-            "its history was collected",
-        ));
+    if !is_running && let Some(until) = down_until(data) {
+        notes.push(Note::new(until, Kind::Down, "its history was collected"));
     }
     let ending = Ending { node: None, notes };
     let mut all = Vec::new();

@@ -273,7 +273,9 @@ impl Connection {
         if self.name.is_empty() {
             return format!("client {address}");
         }
-        format!("client {address} ({})", self.name.escape_ascii())
+        // A note has a limited length, and has to hold the order, too.
+        let name = &self.name[..self.name.len().min(64)];
+        format!("client {address} ({})", name.escape_ascii())
     }
 
     /// Ends the connection; returns the socket, to deregister it.
@@ -448,7 +450,7 @@ impl Connection {
                 // All commands before the end of the stream are taken.
                 self.closing = self.ended;
                 if self.has_large_input
-                    && (self.input.is_empty() || self.input.capacity() <= SCARCE_BYTES)
+                    && self.parser.wanted().max(self.input.len()) <= SCARCE_BYTES
                 {
                     self.input = BytesMut::from(&self.input[..]);
                     self.has_large_input = false;
@@ -486,6 +488,11 @@ impl Connection {
     /// Notes the kind of the next command.
     pub(super) const fn set_subject(&mut self, subject: Subject) {
         self.replies.set_subject(subject);
+    }
+
+    /// Notes that an awaited reply is an error of the cluster, which no script has made.
+    pub(super) fn set_failed(&mut self, slot: Slot) {
+        self.replies.set_failed(slot);
     }
 
     /// Returns the events for the history that the port has not collected yet.

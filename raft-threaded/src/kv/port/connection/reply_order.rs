@@ -107,6 +107,12 @@ impl Replies {
         });
     }
 
+    pub(super) fn set_failed(&mut self, slot: Slot) {
+        if let Some(entry) = self.entry(slot) {
+            entry.arrival.subject = Subject::Other;
+        }
+    }
+
     /// Adds an entry for a reply that will follow.
     pub(crate) fn reserve(&mut self, writes: bool) -> Slot {
         self.entries.push_back(Entry {

@@ -14,12 +14,16 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use mio::Token;
-use raft_core::{Consistency, Index, Member, Time};
+use raft_core::replica::RequestError;
+use raft_core::{Consistency, Index, Member, Rejection, Time};
 
-use super::Programs;
+use super::{BUSY_CONTENDED, BUSY_WAITING, Programs};
 use crate::kv::parse::{Program, Reads};
 use crate::kv::port::connection::Slot;
+use crate::kv::port::errors::refusal;
+use crate::kv::port::quota::SHORTAGES;
 use crate::kv::resp::Reply;
+use crate::types::error::ClientError;
 
 /// The source of programs that are executed in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -203,6 +207,21 @@ impl Task {
     }
 }
 
+/// Returns whether an error is one with which a worker or the leader refuses a program. Their messages do not tell it from an
+/// error of the script.
+fn is_refusal(error: &str) -> bool {
+    let of_replica = [
+        Rejection::NoQuorum.into(),
+        Rejection::StorageFull.into(),
+        Rejection::OwnStorageFull.into(),
+        RequestError::Unknown.into(),
+        ClientError::Overloaded,
+    ];
+    SHORTAGES.contains(&error)
+        || [BUSY_WAITING, BUSY_CONTENDED].contains(&error)
+        || of_replica.iter().any(|cause| refusal(cause) == error)
+}
+
 impl Programs {
     /// Begins a stage for the first tasks of a client, as long as `takes` accepts them.
     pub(super) fn claim(
@@ -226,8 +245,29 @@ impl Programs {
         (client.claim == claim.number && client.stage != Stage::Unrouted).then_some(client)
     }
 
-    /// Answers the first task of a client.
+    /// Answers the first task of a client with a reply from a worker or from the leader.
     pub(super) fn answer(&mut self, origin: Origin, reply: Reply) {
+        if matches!(&reply, Reply::Error(error) if is_refusal(error)) {
+            self.fail(origin, reply);
+        } else {
+            self.finish_task(origin, reply);
+        }
+    }
+
+    /// Answers the first task of a client with an error of this node.
+    pub(super) fn fail(&mut self, origin: Origin, error: Reply) {
+        if let Origin::Connection(token) = origin
+            && let Some(task) = self
+                .clients
+                .get(&origin)
+                .and_then(|client| client.tasks.front())
+        {
+            self.failures.push((token, task.slot));
+        }
+        self.finish_task(origin, error);
+    }
+
+    fn finish_task(&mut self, origin: Origin, reply: Reply) {
         let Some(client) = self.clients.get_mut(&origin) else {
             return;
         };
@@ -252,7 +292,7 @@ impl Programs {
     /// Answers all claimed tasks of a client with an error.
     pub(super) fn fail_claimed(&mut self, origin: Origin, error: &Reply) {
         for _ in 0..self.clients.get(&origin).map_or(0, |client| client.claimed) {
-            self.answer(origin, error.clone());
+            self.fail(origin, error.clone());
         }
     }
 

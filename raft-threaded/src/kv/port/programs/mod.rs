@@ -144,6 +144,8 @@ pub(super) struct Programs {
     /// No program's time is over before this.
     next_expiry: Option<Time>,
     replies: Vec<(Token, Slot, Reply)>,
+    /// The replies among these that are errors of the cluster.
+    failures: Vec<(Token, Slot)>,
     /// The answers to peers: the client, the place of the program, and its reply unless this node declines it.
     peer_replies: Vec<(Origin, u64, Option<Reply>)>,
 }
@@ -252,6 +254,11 @@ impl Programs {
         self.hold.until().is_some()
     }
 
+    /// Returns the complete replies that are errors of the cluster, and not of their scripts.
+    pub(super) fn take_failures(&mut self) -> Vec<(Token, Slot)> {
+        core::mem::take(&mut self.failures)
+    }
+
     /// Returns the replies that are complete.
     pub(super) fn take_replies(&mut self) -> Vec<(Token, Slot, Reply)> {
         core::mem::take(&mut self.replies)
@@ -350,7 +357,7 @@ impl Programs {
         {
             self.decline(origin);
         } else if is_too_late {
-            self.answer(origin, Reply::Error(BUSY_CONTENDED.to_string()));
+            self.fail(origin, Reply::Error(BUSY_CONTENDED.to_string()));
             self.release(origin);
         } else if self.forward(origin, view, peers) {
             // The leader runs it.
@@ -412,7 +419,7 @@ impl Programs {
                     let busy = |_| Reply::Error(BUSY_WAITING.to_string());
                     let is_over = |task: &Task| task.deadline <= now;
                     while self.clients[&origin].tasks.front().is_some_and(is_over) {
-                        self.answer(origin, self.leader.map_or_else(no_quorum, busy));
+                        self.fail(origin, self.leader.map_or_else(no_quorum, busy));
                     }
                 }
             }

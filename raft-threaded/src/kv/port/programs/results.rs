@@ -134,7 +134,7 @@ impl Programs {
             ),
             Stop::Refused(_) => unreachable!("a refusal is a reply"),
         };
-        self.answer(origin, Reply::Error(error));
+        self.fail(origin, Reply::Error(error));
     }
 
     /// Lets the clients in a queue choose again, because their script may be one that has turned out to be long.
@@ -184,10 +184,10 @@ impl Programs {
                 continue;
             }
             for run in runs {
-                let reply = steps
-                    .as_ref()
-                    .map_or_else(Reply::clone, |steps| run.completed(steps));
-                self.answer(claim.origin, reply);
+                match &steps {
+                    Ok(steps) => self.answer(claim.origin, run.completed(steps)),
+                    Err(error) => self.fail(claim.origin, error.clone()),
+                }
             }
             self.release(claim.origin);
         }
