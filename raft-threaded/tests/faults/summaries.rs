@@ -7,8 +7,8 @@ use raft_core::record::Archive;
 use raft_sim::incident::Incident;
 
 use crate::support::{
-    Client, Cluster, RAFT_KV, Value, done, eventually, fill_file_system, own_file_system, set,
-    shown,
+    Client, Cluster, RAFT_KV, Value, done, eventually, fill_file_system, own_file_system, request,
+    set, shown,
 };
 
 /// Collects the files of a node with a flag of `raft-kv record`, and reads them.
@@ -116,15 +116,19 @@ fn errors_of_the_port_and_orders_among_commands_are_listed_without_data() {
 }
 
 /// Regression: they counted as errors of the scripts, and the summary said "outages: none".
-#[cfg(feature = "scripts")]
 #[test]
+#[cfg_attr(not(feature = "scripts"), ignore = "needs scripts")]
 fn scripts_that_the_node_refuses_are_an_outage() {
     let mut cluster = Cluster::new(1);
     cluster.nodes[0].flags.push("--quota-mib=1".to_string());
     cluster.start_all();
     let call = |script| shown(&connect(&cluster).call(&["EVAL", script, "0"]).unwrap());
     set(&cluster, 0, "a");
-    call("return redis.error_reply('MISCONF of the script')");
+    let failing = "return redis.error_reply('MISCONF of the script')";
+    call(failing);
+    // This client does not wait for the replies.
+    let unawaited = request(&["EVAL", failing, "0"]).repeat(3);
+    connect(&cluster).send(&unawaited).unwrap();
     let script = "for key = 1, 2 do redis.call('set', key, ('x'):rep(4 * 2^20)) end";
     eventually("the refusal", || call(script).find("OOM"));
     let outages = section(&of_running(&cluster), "outages");
@@ -136,7 +140,7 @@ fn scripts_that_the_node_refuses_are_an_outage() {
 
 /// Regression: the node counted as down until the copy was read, although it had run again.
 #[test]
-fn a_copy_of_a_folder_covers_no_time_after_it_was_made() {
+fn a_copy_of_a_folder_covers_no_time_after_the_stop() {
     let mut cluster = Cluster::started(1);
     set(&cluster, 0, "a");
     cluster.nodes[0].kill();
@@ -157,8 +161,7 @@ fn a_copy_of_a_folder_covers_no_time_after_it_was_made() {
         first == summary()
     };
     assert!(is_unchanged(&copy));
-    let has_times_of_creation = copy.metadata().unwrap().created().is_ok();
-    assert_eq!(is_unchanged(original), !has_times_of_creation);
+    assert!(!is_unchanged(original));
 }
 
 /// Regression: the notes of the outage waited for space, and the summary said "outages: none".

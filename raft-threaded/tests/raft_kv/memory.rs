@@ -96,12 +96,17 @@ fn idle_clients_keep_no_large_buffers() {
     let before = resident(&cluster)[0];
     let large = vec![b'v'; 4 << 20];
     let mut pool = Vec::new();
-    for place in 0..40 {
+    // The sequels leave nothing, a part of a command, a watched key and a queued command with the connection.
+    let sequels = [
+        "",
+        "*1\r\n$4\r\nPI",
+        "*2\r\n$5\r\nWATCH\r\n$1\r\na\r\n",
+        "MULTI\r\n*2\r\n$3\r\nGET\r\n$1\r\na\r\n",
+    ];
+    for sequel in sequels.repeat(25) {
         let mut client = Client::connect(cluster.nodes[0].client).unwrap();
         let mut commands = request(&[&b"ECHO"[..], &large]);
-        if place % 2 == 1 {
-            commands.extend(b"*1\r\n$4\r\nPI");
-        }
+        commands.extend(sequel.as_bytes());
         client.send(&commands).unwrap();
         client.receive().unwrap();
         pool.push(client);

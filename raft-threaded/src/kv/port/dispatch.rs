@@ -9,6 +9,7 @@ use raft_core::{Consistency, EntryId, Time};
 use tracing::info;
 
 use super::commands::consistency;
+use super::commands::multi::unshared;
 use super::connection::access::Database;
 use super::connection::{Connection, Slot, Waiting, logged_reads};
 use super::errors::{explain_in_session, refuse, session_reply, too_long};
@@ -135,6 +136,11 @@ pub(crate) fn next(
             connection.begin(&arguments, now);
             let spec = table::find(&arguments);
             let is_queued = connection.transaction.is_open();
+            if is_queued {
+                for word in &mut arguments {
+                    *word = unshared(word);
+                }
+            }
             let parsed = spec.and_then(|spec| match spec.parse(&mut arguments) {
                 // As in Redis, the other commands are executed, and `EXEC` returns the error.
                 Err(error) if is_queued => Ok(Parsed::Local(Local::Invalid(error))),

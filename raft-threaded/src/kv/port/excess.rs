@@ -74,7 +74,9 @@ impl RespFront {
     /// Returns a connection that grows, or another one whose end frees more memory. Unsent replies stay until they are read, so
     /// those of others do not count.
     fn largest(&self, growing: Token, further_bytes: u64) -> Option<Token> {
-        let own_bytes = self.connections.get(&growing)?.bytes() as u64 + further_bytes;
+        // A connection that is being ended gets no further replies.
+        let own = self.connections.get(&growing).filter(|own| !own.is_cut())?;
+        let own_bytes = own.bytes() as u64 + further_bytes;
         let inputs = self.connections.iter();
         let inputs = inputs.map(|(token, connection)| (connection.buffered().0 as u64, *token));
         let larger = inputs.max().filter(|(bytes, _)| *bytes > own_bytes);

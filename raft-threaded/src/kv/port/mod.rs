@@ -194,8 +194,6 @@ impl RespFront {
         if let Some(connection) = self.connections.get_mut(&token) {
             connection.replied(slot, reply, Effect::Done, &mut self.slow);
             self.due.note(token, connection);
-        } else {
-            self.note_undelivered(&reply, Subject::Other);
         }
     }
 
@@ -209,12 +207,14 @@ impl RespFront {
     }
 
     fn complete_programs(&mut self) {
-        for (token, slot) in self.programs.take_failures() {
-            if let Some(connection) = self.connections.get_mut(&token) {
-                connection.set_failed(slot);
-            }
-        }
+        let mut failures = self.programs.take_failures().into_iter().peekable();
         for (token, slot, reply) in self.programs.take_replies() {
+            if failures.next_if_eq(&(token, slot)).is_some() {
+                match self.connections.get_mut(&token) {
+                    Some(connection) => connection.set_failed(slot),
+                    None => self.note_undelivered(&reply, Subject::Other),
+                }
+            }
             self.complete(token, slot, reply);
         }
     }

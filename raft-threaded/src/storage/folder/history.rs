@@ -7,7 +7,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -50,11 +50,8 @@ fn calendar(at: Time) -> SystemTime {
 }
 
 fn modified(file: &Path) -> Option<Time> {
-    time_of(file.metadata().ok()?.modified().ok()?)
-}
-
-fn time_of(calendar: SystemTime) -> Option<Time> {
-    let since_1970 = calendar.duration_since(SystemTime::UNIX_EPOCH).ok()?;
+    let modified = file.metadata().ok()?.modified().ok()?;
+    let since_1970 = modified.duration_since(SystemTime::UNIX_EPOCH).ok()?;
     Some(Time(span(since_1970).0))
 }
 
@@ -107,19 +104,17 @@ fn last_note(files: &[PathBuf]) -> Option<Note> {
     files.iter().rev().find_map(last_of)
 }
 
-/// Returns until when the node of a folder that is not in use is known to have been down.
+/// Returns whether this is the folder in which the node has run, and not a copy, beside which it may have run again.
 ///
-/// A node creates its lock file before its notes. If that file is younger, the folder is a copy, and the node may have run since.
-fn down_until(data: &Path) -> Option<Time> {
-    let created = time_of(data.join(LOCK_NAME).metadata().ok()?.created().ok()?)?;
-    let last = last_note(&files(data))?;
+/// A node creates its lock file before its notes, and never changes it. No copy can keep the time of a file's last change.
+fn is_original(data: &Path) -> bool {
+    let (Ok(lock), Some(last)) = (data.join(LOCK_NAME).metadata(), last_note(&files(data))) else {
+        return false;
+    };
+    let changed = Duration::from_secs(lock.ctime().unsigned_abs())
+        + Duration::from_nanos(lock.ctime_nsec().unsigned_abs());
     // Notes have whole milliseconds.
-    let is_copy = created > last.at + last.length + Span::from_millis(1);
-    Some(if is_copy {
-        created
-    } else {
-        Time(span(since_1970()).0)
-    })
+    Time(span(changed).0) <= last.at + last.length + Span::from_millis(1)
 }
 
 /// Returns the notes that the folder implies about the last process: that it could not write all of its own, and that it is
@@ -192,8 +187,9 @@ pub fn collect_history(data: &Path) -> Result<Vec<Bytes>, RecordError> {
     let is_running = lock.is_ok_and(|lock| lock.try_lock_shared().is_err());
     let failed = |error| RecordError::of(data, error);
     let mut notes = ending(data, is_running);
-    if !is_running && let Some(until) = down_until(data) {
-        notes.push(Note::new(until, Kind::Down, "its history was collected"));
+    if !is_running && is_original(data) {
+        let now = Time(span(since_1970()).0);
+        notes.push(Note::new(now, Kind::Down, "its history was collected"));
     }
     let ending = Ending { node: None, notes };
     let mut all = Vec::new();

@@ -41,6 +41,11 @@ const WATCHED_MAX: usize = 1_024;
 /// The maximum total size of the watched keys.
 const WATCHED_BYTES_MAX: usize = 1 << 20;
 
+/// Copies a word that is kept for as long as its client wants. Otherwise it would keep the whole buffer in which it arrived.
+pub(crate) fn unshared(word: &Bytes) -> Bytes {
+    Bytes::copy_from_slice(word)
+}
+
 impl Transaction {
     pub(crate) const fn is_open(&self) -> bool {
         self.queued.is_some()
@@ -105,7 +110,7 @@ impl Transaction {
         if keys.len() > WATCHED_MAX || bytes > WATCHED_BYTES_MAX {
             return Err(self.watch_too_much());
         }
-        self.asked.clone_from(&keys);
+        self.asked = keys.iter().map(unshared).collect();
         Ok(KvQuery::Versions(keys))
     }
 

@@ -212,6 +212,9 @@ impl Task {
 fn is_refusal(error: &str) -> bool {
     let of_replica = [
         Rejection::NoQuorum.into(),
+        Rejection::Transferring.into(),
+        Rejection::Halted.into(),
+        Rejection::WrongState.into(),
         Rejection::StorageFull.into(),
         Rejection::OwnStorageFull.into(),
         RequestError::Unknown.into(),

@@ -254,7 +254,7 @@ impl Programs {
         self.hold.until().is_some()
     }
 
-    /// Returns the complete replies that are errors of the cluster, and not of their scripts.
+    /// Returns the complete replies that are errors of the cluster, and not of their scripts, in the order of all replies.
     pub(super) fn take_failures(&mut self) -> Vec<(Token, Slot)> {
         core::mem::take(&mut self.failures)
     }

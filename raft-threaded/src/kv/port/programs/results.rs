@@ -163,7 +163,15 @@ impl Programs {
                     consistency::told(Stale { reply, age })
                 }
                 (Some(Reads::Stale(age_max)), _) => {
-                    consistency::within(age_max, Stale { reply, age })
+                    let nothing = Stale {
+                        reply: Reply::Null,
+                        age,
+                    };
+                    if let error @ Reply::Error(_) = consistency::within(age_max, nothing) {
+                        self.fail(origin, error);
+                        continue;
+                    }
+                    reply
                 }
                 (Some(Reads::Fresh(_)) | None, _) => reply,
             };
