@@ -11,6 +11,10 @@ use crate::kv::resp::{Protocol, Reply};
 
 /// The length from which a value is shared instead of copied.
 const SHARED_BYTES_MIN: usize = 16 << 10;
+/// The length from which copied values form a part. One buffer for a long array would take up to three times its length while it grows.
+const PART_BYTES: usize = 256 << 10;
+/// The number of values from which an array is encoded in parts.
+const LONG_ARRAY: usize = 64;
 /// The maximum number of parts in one call to the socket.
 const PARTS_MAX: usize = 16;
 /// The memory that is kept for later replies.
@@ -43,10 +47,14 @@ impl Output {
                 self.bytes += value.len();
                 self.push_text("\r\n");
             }
-            Reply::Array(replies) if replies.iter().any(is_large) => {
+            Reply::Array(replies) if is_large(reply) => {
                 self.push_text(&format!("*{}\r\n", replies.len()));
                 for reply in replies {
                     self.push(reply, protocol);
+                    if self.last.len() >= PART_BYTES {
+                        self.last.shrink_to_fit();
+                        self.parts.push_back(core::mem::take(&mut self.last).into());
+                    }
                 }
             }
             Reply::Simple(_)
@@ -108,12 +116,12 @@ impl Output {
     }
 }
 
-/// Whether a part of the reply is worth sharing. Values are in arrays at most one level deep, except in transactions,
+/// Whether a reply is encoded in several parts. Values are in arrays at most one level deep, except in transactions,
 /// whose replies are looked at one by one.
 fn is_large(reply: &Reply) -> bool {
     match reply {
         Reply::Bulk(value) => value.len() >= SHARED_BYTES_MIN,
-        Reply::Array(replies) => replies.iter().any(is_large),
+        Reply::Array(replies) => replies.len() >= LONG_ARRAY || replies.iter().any(is_large),
         Reply::Simple(_)
         | Reply::Error(_)
         | Reply::Integer(_)
@@ -140,6 +148,22 @@ mod tests {
         fn flush(&mut self) -> io::Result<()> {
             Ok(())
         }
+    }
+
+    /// Regression: the buffer for a reply of 40 MB doubled beyond the memory of a node.
+    #[test]
+    fn a_long_array_takes_no_large_buffer() {
+        let reply = Reply::Array(vec![Reply::Bulk(vec![7; 4_000].into()); 1_000]);
+        let (mut output, mut expected) = (Output::default(), Vec::new());
+        output.push(&reply, Protocol::Resp2);
+        reply.encode(Protocol::Resp2, &mut expected);
+        assert!(output.last.capacity() <= 2 * PART_BYTES);
+        assert!(output.parts.iter().all(|part| part.len() < 2 * PART_BYTES));
+        let mut socket = Slow(Vec::new(), 100_000);
+        while output.bytes() > 0 {
+            output.write(&mut socket).unwrap();
+        }
+        assert!(socket.0 == expected);
     }
 
     quickcheck::quickcheck! {
