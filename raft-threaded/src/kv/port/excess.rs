@@ -63,12 +63,13 @@ impl RespFront {
         }
     }
 
-    /// Ends a connection, if there is no memory to encode a reply.
-    pub(super) fn check_memory_for(&mut self, token: Token, reply: &Reply) {
+    /// Ends a connection, if there is no memory to encode a reply. Returns whether the reply is large.
+    pub(super) fn check_memory_for(&mut self, token: Token, reply: &Reply) -> bool {
         let bytes = reply.bytes();
         if bytes >= LARGE_BYTES {
             self.end_if_short(token, bytes as u64);
         }
+        bytes >= LARGE_BYTES
     }
 
     /// Returns a connection that grows, or another one whose end frees more memory. Unsent replies stay until they are read, so

@@ -173,9 +173,7 @@ impl RespFront {
         let token = asked.token;
         let mut reply = reply(asked);
         // A single value shares the memory of the store.
-        if let Reply::Array(_) = reply {
-            self.check_memory_for(token, &reply);
-        }
+        let is_large = matches!(reply, Reply::Array(_)) && self.check_memory_for(token, &reply);
         let Some(connection) = self.connections.get_mut(&token) else {
             return self.note_undelivered(&reply, asked.about.subject());
         };
@@ -183,6 +181,10 @@ impl RespFront {
             reply = connection.transaction.found(reply);
         }
         connection.replied(asked.slot, reply, effect, &mut self.slow);
+        if is_large {
+            // It has to count before the next reply of this turn is checked.
+            self.due.note(token, connection);
+        }
         self.due.note_replied(token, connection);
     }
 
