@@ -1,4 +1,4 @@
-//! Clusters in which two programs have different types: the table of "Types that change" in `docs/embedding.md`.
+//! Clusters in which two programs have different types: the table of "Types that change" in `docs/upgrades.md`.
 
 use std::fmt::Debug;
 use std::net::SocketAddr;
