@@ -11,7 +11,7 @@ use raft_core::{Boot, GroupId, NodeId};
 use crate::base::inbox::Outlet;
 use crate::base::mutex::lock;
 use crate::base::slot::Slot;
-use crate::runtime::group::Hosted;
+use crate::runtime::group::SendMachine;
 use crate::runtime::group::calls::{Addressed, CallOutlet};
 use crate::runtime::group::replies::Completion;
 use crate::runtime::hosted::{Directory, Done, Replicas, Step};
@@ -61,7 +61,7 @@ impl<S: StateMachine> HostHandle<S> {
     }
 }
 
-impl<S: Hosted> HostHandle<S> {
+impl<S: SendMachine> HostHandle<S> {
     pub(super) fn new(replicas: &Replicas<S>, own: &Introduction, data: &Path) -> Self {
         Self {
             node: own.identity.member.node,

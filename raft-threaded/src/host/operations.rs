@@ -16,7 +16,7 @@ use super::options::collect_hosts;
 use super::start::parse_hosts;
 use crate::base::clock;
 use crate::base::random::random;
-use crate::runtime::group::Hosted;
+use crate::runtime::group::SendMachine;
 use crate::runtime::hosted::addresses::Listener;
 use crate::server::GOODBYE;
 use crate::storage::folder::backup::restore_snapshot;
@@ -30,12 +30,12 @@ const CREATED_AT_ONCE: usize = 512;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Cancels a procedure that is no longer awaited, also if the program's callback panics.
-struct Awaited<'a, S: Hosted> {
+struct Awaited<'a, S: SendMachine> {
     host: &'a HostHandle<S>,
     request: RequestId,
 }
 
-impl<S: Hosted> Drop for Awaited<'_, S> {
+impl<S: SendMachine> Drop for Awaited<'_, S> {
     fn drop(&mut self) {
         let request = self.request;
         self.host.steps.send(Box::new(move |replicas, io| {
@@ -44,7 +44,7 @@ impl<S: Hosted> Drop for Awaited<'_, S> {
     }
 }
 
-impl<S: Hosted> HostHandle<S> {
+impl<S: SendMachine> HostHandle<S> {
     pub(crate) fn set_hosts(
         &self,
         hosts: impl IntoIterator<Item = (NodeId, String)>,
@@ -154,7 +154,7 @@ impl<S: Hosted> HostHandle<S> {
     }
 }
 
-impl<S: Hosted> Operator for HostHandle<S> {
+impl<S: SendMachine> Operator for HostHandle<S> {
     fn run(
         &self,
         procedure: Procedure,

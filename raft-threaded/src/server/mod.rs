@@ -46,7 +46,7 @@ use crate::runtime::request::Setting;
 use crate::runtime::resources::Resources;
 use crate::server::client::Client;
 use crate::server::ports::Ports;
-use crate::server::start::{LOG_EVENTS_WAITING, ServerHandle, poller, start_group, versions};
+use crate::server::start::{LOG_EVENTS_WAITING, ServerHandle, poller, start_replica, versions};
 #[cfg(feature = "tls")]
 use crate::storage::folder::identity_of;
 use crate::storage::folder::recordings::{RecordError, save_recording};
@@ -238,11 +238,11 @@ where
             log_outlet.clone(),
         );
         let (node, served) = ((options.node, restored), (machine, front));
-        let (group, handle, SnapshotThreads { threads, ended }) =
-            start_group(node, served, store, &wakeup, None)?;
+        let (replicas, handle, SnapshotThreads { threads, ended }) =
+            start_replica(node, served, store, &wakeup, None)?;
         let mut io = Io::new(registry, transport, resources);
         io.recorder = Recorder::start(options.data, identity.member.node);
-        let main_loop = MainLoop::new(io, (Box::new(jobs), log_events), group, &wakeup);
+        let main_loop = MainLoop::new(io, (Box::new(jobs), log_events), replicas, &wakeup);
         let write = move || writer::run(LogWork::new(wal, log_outlet, ended), &jobs_taken);
         let log =
             spawn("raft-log", write).map_err(StartError::system("cannot start the log thread"))?;

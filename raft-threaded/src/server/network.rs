@@ -19,7 +19,7 @@ use crate::runtime::main_loop::io::Io;
 use crate::runtime::main_loop::shared::{Entry, SharedThread};
 use crate::runtime::resources::Resources;
 use crate::server::ports::Ports;
-use crate::server::start::{LOG_EVENTS_WAITING, poller, start_group, versions};
+use crate::server::start::{LOG_EVENTS_WAITING, poller, start_replica, versions};
 use crate::server::{Driver, Server};
 use crate::storage::disk::memory::MemoryDisk;
 use crate::storage::identity::new_member;
@@ -217,12 +217,12 @@ impl Network {
         let registry = registry.map_err(StartError::system("cannot create a poller"))?;
         let (wakeup, shared) = (self.shared.wakeup(), Some(Arc::clone(&self.shared)));
         let (node, served) = ((options.node, restored), (machine, NoFront));
-        let (group, handle, SnapshotThreads { threads, ended }) =
-            start_group(node, served, snapshots, wakeup, shared)?;
+        let (replicas, handle, SnapshotThreads { threads, ended }) =
+            start_replica(node, served, snapshots, wakeup, shared)?;
         let (log_outlet, log_events) = inbox::silent(LOG_EVENTS_WAITING);
         let log = Box::new(InlineLog::new(LogWork::new(wal, log_outlet, ended)));
         let io = Io::new(registry, Box::new(port), Resources::default());
-        let main_loop = MainLoop::new(io, (log, log_events), group, wakeup);
+        let main_loop = MainLoop::new(io, (log, log_events), replicas, wakeup);
         let stopped = main_loop.stop_flag();
         let (ends, ended) = crossbeam_channel::bounded(1);
         let main_loop = Box::new(main_loop);

@@ -11,10 +11,10 @@ use tracing::info;
 use crate::base::inbox::Wakeup;
 use crate::base::random::random;
 use crate::runtime::front::Front;
-use crate::runtime::group::Hosted;
+use crate::runtime::group::SendMachine;
 use crate::runtime::group::calls::CallOutlet;
 use crate::runtime::main_loop::WAKER;
-use crate::runtime::main_loop::io::AnyGroup;
+use crate::runtime::main_loop::io::LocalReplicas;
 use crate::runtime::main_loop::shared::SharedThread;
 use crate::runtime::single::Single;
 use crate::server::feed::Feed;
@@ -63,10 +63,14 @@ pub(crate) fn versions(machine: &impl StateMachine) -> Result<Versions, StartErr
     Ok(Versions::of_program(version))
 }
 
-type Started<S> = (Box<dyn AnyGroup>, ServerHandle<S>, SnapshotThreads);
+type Started<S> = (Box<dyn LocalReplicas>, ServerHandle<S>, SnapshotThreads);
 
-/// Starts the snapshot threads, and creates the group with the handle for its clients.
-pub(crate) fn start_group<S: Hosted, F: Front<S> + 'static, D: Disk + Clone + Send + 'static>(
+/// Starts the snapshot threads, and creates the replica with the handle for its clients.
+pub(crate) fn start_replica<
+    S: SendMachine,
+    F: Front<S> + 'static,
+    D: Disk + Clone + Send + 'static,
+>(
     (mut options, restored): (Options, Restored),
     served: (S, F),
     mut store: AbortableStore<D>,
@@ -82,7 +86,7 @@ pub(crate) fn start_group<S: Hosted, F: Front<S> + 'static, D: Disk + Clone + Se
         .map_err(StartError::system("cannot start the snapshot threads"))?;
     // Servers that share a thread could not go on during a call.
     let has_threads = shared.is_none();
-    let group = || {
+    let replica = || {
         Single::new(
             (options, restored, verdict),
             served,
@@ -91,9 +95,9 @@ pub(crate) fn start_group<S: Hosted, F: Front<S> + 'static, D: Disk + Clone + Se
             has_threads,
         )
     };
-    let group = MachineFailure::catch("StateMachine", group).map_err(StartError::from);
-    let (group, calls) = match group.and_then(|group| Ok(group?)) {
-        Ok(group) => group,
+    let replica = MachineFailure::catch("StateMachine", replica).map_err(StartError::from);
+    let (replica, calls) = match replica.and_then(|replica| Ok(replica?)) {
+        Ok(replica) => replica,
         Err(error) => {
             // The threads keep the data folder locked, which would fail the next start.
             threads.threads.into_iter().for_each(|it| drop(it.join()));
@@ -103,10 +107,10 @@ pub(crate) fn start_group<S: Hosted, F: Front<S> + 'static, D: Disk + Clone + Se
     let handle = ServerHandle {
         calls,
         shared,
-        counts: Arc::new(Counts::sharing(Arc::clone(&group.refused_by_ports))),
+        counts: Arc::new(Counts::sharing(Arc::clone(&replica.refused_by_ports))),
         feed: Arc::default(),
     };
-    Ok((Box::new(group), handle, threads))
+    Ok((Box::new(replica), handle, threads))
 }
 
 fn report(restored: &Restored) {

@@ -199,11 +199,11 @@ impl SimpleMachine for After {
     }
 }
 
-pub(crate) trait Hosted:
+pub(crate) trait SendMachine:
     StateMachine<Command: Send, Query: Send, Reply: Send> + Send + 'static
 {
 }
-impl<S: StateMachine<Command: Send, Query: Send, Reply: Send> + Send + 'static> Hosted for S {}
+impl<S: StateMachine<Command: Send, Query: Send, Reply: Send> + Send + 'static> SendMachine for S {}
 
 fn seat(data: &Path) -> Seat {
     let (node, data) = (NodeId(1), data.to_path_buf());
@@ -221,23 +221,23 @@ fn alone(folder: &Path) -> Seat {
     seat
 }
 
-fn start<S: Hosted>(seat: &Seat, machine: S) -> Server<S> {
+fn start<S: SendMachine>(seat: &Seat, machine: S) -> Server<S> {
     let mut options = ServerOptions::new(&seat.data, seat.address.parse().unwrap());
     options.log.segment_bytes = 1 << 20;
     Server::start(options, machine).unwrap()
 }
 
-pub(crate) fn join<S: Hosted>(network: &Network, disk: &MemoryDisk, machine: S) -> Server<S> {
+pub(crate) fn join<S: SendMachine>(network: &Network, disk: &MemoryDisk, machine: S) -> Server<S> {
     let server = network.start(NetworkOptions::default(), disk.clone(), machine);
     server.unwrap()
 }
 
-fn run<S: Hosted<Command: Clone>>(server: &Server<S>, command: S::Command) -> S::Reply {
+fn run<S: SendMachine<Command: Clone>>(server: &Server<S>, command: S::Command) -> S::Reply {
     server.client().session(WAIT).propose(&command).unwrap()
 }
 
 #[track_caller]
-fn halts_at_an_intact_snapshot<S: Hosted>(server: Server<S>) {
+fn halts_at_an_intact_snapshot<S: SendMachine>(server: Server<S>) {
     let error = server.wait().unwrap_err();
     let is_unknown = matches!(error, StopError::Halted(HaltReason::SnapshotUnknown { .. }));
     assert!(

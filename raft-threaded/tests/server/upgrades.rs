@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::support::{eventually, free_port};
-use crate::types::{Hosted, join};
+use crate::types::{SendMachine, join};
 
 const WAIT: Duration = Duration::from_secs(60);
 
@@ -109,13 +109,13 @@ impl<C: Value> StateMachine for Program<C> {
 }
 
 /// A server with a client port.
-struct Node<S: Hosted> {
+struct Node<S: SendMachine> {
     server: Server<S>,
     port: SocketAddr,
     disk: MemoryDisk,
 }
 
-impl<S: Hosted<Query: Serialize + DeserializeOwned>> Node<S> {
+impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Node<S> {
     fn start(network: &Network, disk: MemoryDisk, machine: S) -> Self {
         let server = join(network, &disk, machine);
         let port = server.serve_clients(any_port()).unwrap();
@@ -153,8 +153,8 @@ fn any_port() -> ClientPort {
 /// Starts two voters, so that nothing is committed without both programs.
 fn mixed<A, B>(first: A, second: B) -> (Network, Node<A>, Node<B>)
 where
-    A: Hosted<Query: Serialize + DeserializeOwned>,
-    B: Hosted<Query: Serialize + DeserializeOwned>,
+    A: SendMachine<Query: Serialize + DeserializeOwned>,
+    B: SendMachine<Query: Serialize + DeserializeOwned>,
 {
     let network = Network::new().unwrap();
     let disks = Network::init(&[NodeId(1), NodeId(2)]).unwrap();

@@ -13,7 +13,7 @@ use raft_core::replica::{EventLog, StateMachine, WatchRefusal};
 use crate::base::inbox::Wakeup;
 use crate::host::handle::HostHandle;
 use crate::remote::options::ClientPort;
-use crate::runtime::group::Hosted;
+use crate::runtime::group::SendMachine;
 use crate::server::client::futures::AsyncClient;
 use crate::server::feed::Subscription;
 
@@ -51,7 +51,7 @@ impl Wake for Changed {
     }
 }
 
-impl<S: Hosted> Owner<S> {
+impl<S: SendMachine> Owner<S> {
     pub(super) fn client(&self, group: Option<GroupId>) -> Result<AsyncClient<S>, Absence> {
         match (self, group) {
             (Self::Server(client), _) => Ok(client.clone()),
@@ -67,7 +67,7 @@ impl<S: Hosted> Owner<S> {
     }
 }
 
-impl<S: Hosted> Backend for Replicas<S> {
+impl<S: SendMachine> Backend for Replicas<S> {
     fn access(&self, password: &[u8]) -> Access {
         match &self.options.password {
             _ if self.options.is_admin(password) => Access::Admin,

@@ -30,7 +30,7 @@ use crate::net::stream::Security;
 use crate::remote::options::ClientPort;
 use crate::remote::socket::{READ_BYTES, Socket, WAKER, link_of};
 use crate::remote::waiting::wait;
-use crate::runtime::group::Hosted;
+use crate::runtime::group::SendMachine;
 use crate::server::client::futures::AsyncClient;
 use crate::server::ports::{Counts, Open, Ports};
 use crate::types::error::StartError;
@@ -74,7 +74,7 @@ pub(super) struct Driver<S: StateMachine> {
     now: Time,
 }
 
-impl<S: Hosted<Query: Serialize + DeserializeOwned>> Driver<S> {
+impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
     /// Opens a port, starts its thread, and returns its address. The port closes with `ports`.
     pub(super) fn start(
         options: ClientPort,

@@ -19,7 +19,7 @@ use crate::base::mutex::lock;
 use crate::base::threads::spawn;
 use crate::host::handle::HostHandle;
 use crate::remote::jobs::{Job, JobError, Outcome, Request, State};
-use crate::runtime::group::Hosted;
+use crate::runtime::group::SendMachine;
 use crate::storage::disk::new_file::NewFile;
 use crate::types::admin_error::AdminError;
 use crate::types::error::ClientError;
@@ -55,7 +55,7 @@ struct Shared {
 }
 
 /// The thread's side of a job.
-struct Worker<S: Hosted> {
+struct Worker<S: SendMachine> {
     host: HostHandle<S>,
     shared: Arc<Mutex<Shared>>,
     /// It ends when the port has passed on the result.
@@ -70,7 +70,7 @@ impl Shared {
 
 impl Jobs {
     /// Begins or continues a job, and returns its state.
-    pub(super) fn answer<S: Hosted>(
+    pub(super) fn answer<S: SendMachine>(
         &mut self,
         host: &HostHandle<S>,
         request: Request,
@@ -125,7 +125,7 @@ impl Jobs {
 }
 
 impl Running {
-    fn begin<S: Hosted>(host: &HostHandle<S>, job: Job) -> Result<Self, JobError> {
+    fn begin<S: SendMachine>(host: &HostHandle<S>, job: Job) -> Result<Self, JobError> {
         let (upload, parts) = bounded(PARTS_MAX);
         let shared = Arc::new(Mutex::new(Shared {
             asked_at: clock::now(),
@@ -147,7 +147,7 @@ impl Running {
     }
 }
 
-impl<S: Hosted> Worker<S> {
+impl<S: SendMachine> Worker<S> {
     fn run(self, job: Job) {
         let result = match job {
             Job::Run(procedure) => self.run_procedure(procedure),

@@ -11,13 +11,13 @@ use tracing::info;
 use super::backend::Owner;
 use super::event_loop::Driver;
 use super::{jobs, orders};
-use crate::runtime::group::Hosted;
+use crate::runtime::group::SendMachine;
 use crate::runtime::group::calls::Call;
 use crate::runtime::group::replies::{Completion, Waiter};
 use crate::runtime::request::Request;
 use crate::types::error::ClientError;
 
-impl<S: Hosted<Query: Serialize + DeserializeOwned>> Driver<S> {
+impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
     /// Passes work on, or returns its response if that is impossible or needs no replica.
     pub(super) fn pass_on(&mut self, work: Work) -> Result<(), Response> {
         if let Some(Order::Host(request)) = work.order() {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use raft_core::replica::{Admin, SnapshotRefusal};
 use raft_core::{ClusterId, Input, Outcome, RequestId, RoleKind, StorageId};
 
-use super::{Group, Hosted};
+use super::{Group, SendMachine};
 use crate::base::random::random;
 use crate::runtime::front::Front;
 use crate::runtime::main_loop::io::Io;
@@ -15,7 +15,7 @@ use crate::storage::snapshots::Work;
 use crate::types::error::ClientError;
 use crate::types::membership::Move;
 
-impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
+impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
     pub(super) fn on_admin(&mut self, io: &mut Io, request: RequestId, op: AdminOp) {
         let view = io.view(self.replica.status());
         let client = self.state.front.client_of(request);

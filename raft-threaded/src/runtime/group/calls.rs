@@ -11,7 +11,7 @@ use super::machine_calls::Inspect;
 use super::membership::Asked;
 use super::publisher::Update;
 use super::replies::{Completion, Waiter};
-use super::{Group, Hosted};
+use super::{Group, SendMachine};
 use crate::base::inbox::Outlet;
 use crate::base::serving::Service;
 use crate::runtime::front::Front;
@@ -85,7 +85,7 @@ impl<S: StateMachine> CallOutlet<S> {
     }
 }
 
-impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
+impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
     pub(crate) fn on_call(&mut self, io: &mut Io, call: Call<S>) {
         match call {
             Call::InCluster(cluster, _, waiter) if cluster != self.replica.identity().cluster => {

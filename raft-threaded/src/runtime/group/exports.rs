@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use raft_core::replica::SnapshotRefusal;
 use raft_core::{EntryId, RequestId};
 
-use super::{Group, Hosted};
+use super::{Group, SendMachine};
 use crate::runtime::front::Front;
 use crate::runtime::main_loop::io::Io;
 use crate::runtime::request::AdminOutcome;
@@ -31,7 +31,7 @@ impl Exports {
     }
 }
 
-impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
+impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
     pub(super) fn read_export(&mut self, io: &Io, request: RequestId, id: EntryId, offset: u64) {
         let exports = &mut self.state.exports;
         if let Some((_, reader)) = exports.begun.iter().find(|(begun, _)| *begun == id) {

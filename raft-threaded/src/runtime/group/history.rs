@@ -4,7 +4,7 @@ use raft_core::record::Kind;
 use raft_core::{Alert, RequestId, Time};
 
 use super::calls::Call;
-use super::{Group, Hosted};
+use super::{Group, SendMachine};
 use crate::runtime::front::Front;
 use crate::runtime::main_loop::io::Io;
 use crate::runtime::report::incidents::{AROUND, Pending, occasion};
@@ -14,7 +14,7 @@ use crate::storage::folder::saved_recordings::Cause;
 use crate::types::error::{ClientError, StopError};
 use crate::types::standing::ABANDONED_AFTER;
 
-impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
+impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
     /// Looks at the node, and passes on what is new.
     #[cold]
     pub(crate) fn keep_history(&mut self, io: &mut Io) {

@@ -7,7 +7,7 @@ use raft_core::{Quota, Rejection, RequestId};
 use tracing::warn;
 
 use super::requests::discard;
-use super::{Group, Hosted};
+use super::{Group, SendMachine};
 use crate::runtime::front::Front;
 use crate::runtime::main_loop::io::{AnyJob, Io, Job};
 use crate::runtime::request::Answer;
@@ -56,14 +56,14 @@ pub(crate) struct MachineJob<S: StateMachine> {
     stale: Vec<(RequestId, Answered<S>)>,
 }
 
-impl<S: Hosted> MachineJob<S> {
+impl<S: SendMachine> MachineJob<S> {
     pub(crate) fn of(job: Job) -> Box<Self> {
         let job: Box<dyn Any> = job;
         job.downcast().expect("a job returns to its group")
     }
 }
 
-impl<S: Hosted> AnyJob for MachineJob<S> {
+impl<S: SendMachine> AnyJob for MachineJob<S> {
     fn run(&mut self) {
         let task = self.task.take().expect("a job runs once");
         let done = self.done.insert(task.run());
@@ -76,7 +76,7 @@ impl<S: Hosted> AnyJob for MachineJob<S> {
     }
 }
 
-impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
+impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
     pub(crate) fn due_calls(&mut self) -> Option<Job> {
         if !self.replica.has_calls() && self.state.reads.is_empty() {
             return None;

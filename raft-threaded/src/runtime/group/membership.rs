@@ -12,7 +12,7 @@ use tracing::warn;
 
 use super::admin::{draw, parse_address};
 use super::calls::Call;
-use super::{Group, Hosted};
+use super::{Group, SendMachine};
 use crate::base::threads::spawn;
 use crate::runtime::front::Front;
 use crate::runtime::main_loop::io::Io;
@@ -38,7 +38,7 @@ pub(crate) enum Verified {
     Init(Move),
 }
 
-impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
+impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
     pub(super) fn change_members(
         &mut self,
         io: &mut Io,

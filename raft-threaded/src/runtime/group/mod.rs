@@ -38,12 +38,15 @@ const LEADER_TIMEOUT: Span = Span::from_millis(30_000);
 /// A state machine that can be sent between threads, with its commands, queries and replies.
 ///
 /// Implemented automatically for every such [`StateMachine`].
-pub(crate) trait Hosted:
+pub(crate) trait SendMachine:
     StateMachine<Command: Send, Query: Send, Reply: Send> + Send + 'static
 {
 }
 
-impl<S> Hosted for S where S: StateMachine<Command: Send, Query: Send, Reply: Send> + Send + 'static {}
+impl<S> SendMachine for S where
+    S: StateMachine<Command: Send, Query: Send, Reply: Send> + Send + 'static
+{
+}
 
 /// A replica, and the state that is kept for its clients.
 pub(crate) struct Group<'a, S: StateMachine, F> {
@@ -154,7 +157,7 @@ impl<S: StateMachine, F> GroupState<S, F> {
     }
 }
 
-impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
+impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
     pub(crate) fn input(&mut self, at: Time, input: Input) {
         (self.state.takes_writes, self.state.has_input) = (false, true);
         self.replica.handle(Event { at, input });

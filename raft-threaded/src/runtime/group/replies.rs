@@ -8,7 +8,7 @@ use raft_core::remote::{Receipt, Response};
 use raft_core::replica::{MachineFailure, Position, SessionId, Stale};
 use tracing::error;
 
-use super::{Group, Hosted};
+use super::{Group, SendMachine};
 use crate::base::slot::Outcome;
 use crate::runtime::front::Front;
 use crate::runtime::main_loop::io::Io;
@@ -123,7 +123,7 @@ impl<R> Waiter<R> {
     }
 }
 
-impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
+impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
     /// Sends the result of a request that has succeeded.
     pub(super) fn answer(&mut self, request: RequestId, answer: Answer<S::Reply>) {
         match (self.state.waiters.remove(request), answer) {

@@ -6,7 +6,7 @@ use raft_core::{Consistency, Quota, Rejection, RequestId};
 use tracing::error;
 
 use super::replies::{Completion, Waiter};
-use super::{Group, Hosted};
+use super::{Group, SendMachine};
 use crate::runtime::front::Front;
 use crate::runtime::main_loop::io::Io;
 use crate::runtime::request::{AdminOp, Answer, Request};
@@ -20,7 +20,7 @@ pub(crate) fn discard<T>(request: T) {
     }
 }
 
-impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
+impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
     pub(crate) fn on_request(&mut self, io: &mut Io, id: RequestId, request: Request<S>) {
         if let Some(error) = self.refusal(io, &request) {
             self.fail(io, id, error);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use raft_core::NodeId;
 
 use super::Replicas;
-use crate::runtime::group::Hosted;
+use crate::runtime::group::SendMachine;
 use crate::types::address::complete_address;
 
 /// Gets each new list of addresses.
@@ -18,7 +18,7 @@ pub(super) struct Addresses {
     listeners: Vec<Listener>,
 }
 
-impl<S: Hosted> Replicas<S> {
+impl<S: SendMachine> Replicas<S> {
     /// Advertises a client port. If its address is `:port`, the others add the name at which they reach this host.
     pub(crate) fn advertise(&mut self, address: String, listener: Listener) {
         self.addresses.listeners.push(listener);

@@ -12,7 +12,7 @@ use crate::runtime::front::NoFront;
 use crate::runtime::group::calls::{Call, CallOutlet};
 use crate::runtime::group::replies::Waiter;
 use crate::runtime::group::requests::discard;
-use crate::runtime::group::{Group, GroupState, Hosted};
+use crate::runtime::group::{Group, GroupState, SendMachine};
 use crate::runtime::main_loop::io::Io;
 use crate::runtime::report::Reporter;
 use crate::runtime::request::{AdminOp, AdminOutcome, LocalOp, Request};
@@ -36,7 +36,7 @@ pub(super) struct Active<S: StateMachine> {
     timer: Time,
 }
 
-impl<S: Hosted> Replicas<S> {
+impl<S: SendMachine> Replicas<S> {
     /// Returns the state of a replica for a use, unless the replica has halted or is gone.
     pub(super) fn activate(
         &mut self,

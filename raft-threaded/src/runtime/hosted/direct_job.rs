@@ -12,7 +12,7 @@ use raft_core::{Span, Time};
 
 use crate::base::clock;
 use crate::base::mutex::lock;
-use crate::runtime::group::Hosted;
+use crate::runtime::group::SendMachine;
 use crate::runtime::group::requests::discard;
 use crate::runtime::main_loop::io::AnyJob;
 
@@ -57,7 +57,7 @@ impl<S: StateMachine> DirectJob<S> {
     }
 }
 
-impl<S: Hosted> AnyJob for DirectJob<S> {
+impl<S: SendMachine> AnyJob for DirectJob<S> {
     fn run(&mut self) {
         let mut now = clock::now();
         let end = now + DURATION_MAX;

@@ -15,7 +15,7 @@ use super::direct_job::{DirectJob, Finished, Tasks};
 use super::{Entry, Replicas, Step};
 use crate::base::clock;
 use crate::runtime::group::machine_calls::{MachineJob, report_overdue_deadline};
-use crate::runtime::group::{Group, Hosted};
+use crate::runtime::group::{Group, SendMachine};
 use crate::runtime::main_loop::io::{AnyJob, Io, Job};
 
 /// The calls on the driving thread.
@@ -40,7 +40,7 @@ impl<S: StateMachine> Default for DirectCalls<S> {
     }
 }
 
-impl<S: Hosted> Replicas<S> {
+impl<S: SendMachine> Replicas<S> {
     /// Returns a job for the driving thread with the due tasks that are likely to be quick, and passes the others to the pool.
     pub(super) fn call_machines(&mut self, io: &Io) -> Option<Job> {
         if self.direct.due.is_empty() {

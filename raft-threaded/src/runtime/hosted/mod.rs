@@ -1,6 +1,6 @@
 //! The replicas of a host: [`Groups`] decides, and this carries its outputs to the transport, the shared log and the pools.
 //!
-//! Read first: [`AnyGroup`], through which the main loop drives them.
+//! Read first: [`LocalReplicas`], through which the main loop drives them.
 //!
 //! Invariant: the driving thread never waits for the disk, and only for a bounded time for a state machine. A turn does no work
 //! for idle replicas.
@@ -48,8 +48,8 @@ use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
 use crate::base::pool::Pool;
 use crate::runtime::group::calls::Addressed;
 use crate::runtime::group::requests::discard;
-use crate::runtime::group::{CALLS, Hosted};
-use crate::runtime::main_loop::io::{AnyGroup, Io, Job};
+use crate::runtime::group::{CALLS, SendMachine};
+use crate::runtime::main_loop::io::{Io, Job, LocalReplicas};
 use crate::runtime::report::SnapshotFailure;
 use crate::runtime::report::alerts::urgency;
 use crate::runtime::report::summary::Summary;
@@ -140,7 +140,7 @@ pub(crate) struct Replicas<S: StateMachine> {
     has_outputs: bool,
 }
 
-impl<S: Hosted> Replicas<S> {
+impl<S: SendMachine> Replicas<S> {
     /// Creates a host without replicas. `presence` is dropped once no thread can call the program's code any more.
     pub(crate) fn new(
         groups: Groups<S>,
@@ -367,7 +367,7 @@ impl<S: Hosted> Replicas<S> {
     }
 }
 
-impl<S: Hosted> AnyGroup for Replicas<S> {
+impl<S: SendMachine> LocalReplicas for Replicas<S> {
     fn input(&mut self, _now: Time, input: Input) {
         // The links tell the replicas of hosts that cannot be reached.
         if let Input::PeerDown { peer } = input {

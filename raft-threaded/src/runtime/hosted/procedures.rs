@@ -7,7 +7,7 @@ use raft_core::groups::{GroupsInput, Obstacle, Procedure, Report};
 use raft_core::{GroupId, RequestId, StorageId};
 
 use super::Replicas;
-use crate::runtime::group::Hosted;
+use crate::runtime::group::SendMachine;
 use crate::runtime::main_loop::io::Io;
 use crate::types::membership::Force;
 
@@ -29,7 +29,7 @@ impl Procedures {
     }
 }
 
-impl<S: Hosted> Replicas<S> {
+impl<S: SendMachine> Replicas<S> {
     pub(crate) fn begin_procedure(
         &mut self,
         io: &Io,

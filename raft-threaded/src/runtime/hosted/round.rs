@@ -13,7 +13,7 @@ use super::Replicas;
 use super::input_queue::InputQueue;
 use crate::base::clock;
 use crate::runtime::group::calls::Addressed;
-use crate::runtime::group::{CALLS, Hosted};
+use crate::runtime::group::{CALLS, SendMachine};
 use crate::runtime::main_loop::io::{Io, Job};
 
 /// A turn serves batches for at most one part in so many of the heartbeat interval, because pulses and messages wait
@@ -105,7 +105,7 @@ impl<S: StateMachine> Round<S> {
     }
 }
 
-impl<S: Hosted> Replicas<S> {
+impl<S: SendMachine> Replicas<S> {
     /// Queues a message for the next round, unless it needs no turn.
     #[inline]
     pub(super) fn queue_message(&mut self, mut envelope: Box<Envelope>) {

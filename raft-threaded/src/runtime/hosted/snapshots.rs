@@ -13,7 +13,7 @@ use raft_core::{Span, Time};
 
 use super::{Replicas, Step};
 use crate::base::clock;
-use crate::runtime::group::Hosted;
+use crate::runtime::group::SendMachine;
 use crate::runtime::group::requests::discard;
 use crate::runtime::main_loop::io::Io;
 use crate::storage::copies::Copies;
@@ -112,7 +112,7 @@ fn open(disk: &AbortableDisk<FileDisk>, ending: &AtomicBool) -> Result<Store, Di
     }
 }
 
-impl<S: Hosted> Replicas<S> {
+impl<S: SendMachine> Replicas<S> {
     pub(super) fn queue_snapshot_work(&mut self, io: &Io, id: ReplicaId, mut work: Work<S::Image>) {
         let Some((active, _)) = self.activate(io.now, id) else {
             return discard(work);

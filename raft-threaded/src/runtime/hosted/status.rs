@@ -9,7 +9,7 @@ use raft_core::{GroupId, Members, NodeId, RoleKind, Term, Time};
 
 use super::{Entry, Replicas};
 use crate::base::mutex::lock;
-use crate::runtime::group::Hosted;
+use crate::runtime::group::SendMachine;
 use crate::runtime::main_loop::io::Io;
 use crate::runtime::report::incidents::occasion;
 use crate::storage::usage::Usage;
@@ -22,7 +22,7 @@ use crate::types::trouble::{Causes, Trouble, Troubles};
 /// The number of replicas that are looked at in one step, so that a list of all does not delay the groups.
 const PAGE: usize = 1_024;
 
-impl<S: Hosted> Replicas<S> {
+impl<S: SendMachine> Replicas<S> {
     /// Returns the status of the host, without the counts of replicas.
     pub(crate) fn status(&self, io: &Io) -> HostStatus {
         let (groups, log, measured) = (

@@ -19,7 +19,7 @@ use super::{DeletionHook, Done, Entry, Listed, Replicas, Step};
 use crate::base::clock;
 use crate::base::mutex::lock;
 use crate::runtime::group::requests::discard;
-use crate::runtime::group::{Hosted, id_of};
+use crate::runtime::group::{SendMachine, id_of};
 use crate::runtime::main_loop::io::Io;
 use crate::runtime::request::RequestIds;
 use crate::storage::disk::file::FileDisk;
@@ -79,7 +79,7 @@ pub(super) struct Deletion {
     dropped: (Option<Sender<Infallible>>, Receiver<Infallible>),
 }
 
-impl<S: Hosted> Setup<S> {
+impl<S: SendMachine> Setup<S> {
     /// Returns the folder for the snapshots of a group.
     pub(crate) fn folder(&self, group: GroupId) -> FileDisk {
         self.snapshot_folder(group).disk().in_steps()
@@ -118,7 +118,7 @@ impl<S: Hosted> Setup<S> {
     }
 }
 
-impl<S: Hosted> Replicas<S> {
+impl<S: SendMachine> Replicas<S> {
     /// Adds a store that the log has recovered.
     pub(crate) fn start(&mut self, restored: Restored) {
         let (id, identity) = (id_of(&restored), restored.identity);

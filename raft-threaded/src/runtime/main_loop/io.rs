@@ -16,7 +16,7 @@ use crate::transport::{Transport, TransportEvent};
 use crate::types::error::StopError;
 use crate::types::log_stats::LogStats;
 
-/// A state machine with its calls, and later with their results. Only its group knows the type.
+/// A state machine with its calls, and later with their results. Only the [`LocalReplicas`] that made it know the type.
 pub(crate) trait AnyJob: Any + Send {
     /// Makes the calls, which take as long as the program's code does.
     fn run(&mut self);
@@ -84,7 +84,7 @@ impl Io {
 }
 
 /// The replica of a server, or all replicas of a host, with any state machine.
-pub(crate) trait AnyGroup: Send {
+pub(crate) trait LocalReplicas: Send {
     /// Handles an event of a client's socket.
     fn on_ready(&mut self, _event: &Event, _registry: &Registry) {}
     fn input(&mut self, now: Time, input: Input);

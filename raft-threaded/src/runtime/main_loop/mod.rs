@@ -21,7 +21,7 @@ use raft_core::wal::LaneEvent;
 use raft_core::{Input, Member, Time};
 use tracing::{error, warn};
 
-use self::io::{AnyGroup, Io, Job};
+use self::io::{Io, Job, LocalReplicas};
 use crate::base::clock;
 use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
 use crate::base::threads::spawn;
@@ -118,7 +118,7 @@ pub(crate) struct MainLoop {
     log: Box<dyn LogWriter>,
     log_events: Inbox<LogEvent>,
     lookups: (Outlet<Lookup>, Inbox<Lookup>),
-    group: Box<dyn AnyGroup>,
+    replicas: Box<dyn LocalReplicas>,
     /// The start of the present turn.
     start: Time,
     /// Whether more calls of clients may be waiting.
@@ -133,7 +133,7 @@ impl MainLoop {
     pub(crate) fn new(
         io: Io,
         (log, log_events): (Box<dyn LogWriter>, Inbox<LogEvent>),
-        group: Box<dyn AnyGroup>,
+        replicas: Box<dyn LocalReplicas>,
         wakeup: &Arc<Wakeup>,
     ) -> Self {
         Self {
@@ -142,7 +142,7 @@ impl MainLoop {
             log,
             log_events,
             lookups: inbox(LOOKUPS_WAITING, wakeup),
-            group,
+            replicas,
             more_calls: false,
             rounds: 0,
             is_log_full: false,
@@ -154,7 +154,7 @@ impl MainLoop {
         self.stopped.clone()
     }
 
-    /// Runs one round: collects input, passes it to the group, and carries out the resulting actions.
+    /// Runs one round: collects input, passes it to the replicas, and carries out the resulting actions.
     fn turn(&mut self, events: &Events) -> Turn {
         self.read_sockets(events);
         self.start = clock::now();
@@ -164,7 +164,7 @@ impl MainLoop {
         while let Some(lookup) = self.lookups.1.take() {
             self.on_lookup(lookup);
         }
-        self.more_calls = self.group.take_input(&mut self.io);
+        self.more_calls = self.replicas.take_input(&mut self.io);
         self.rounds = 0;
         self.settle()
     }
@@ -172,7 +172,7 @@ impl MainLoop {
     /// Takes the state machine back, with the results of its calls.
     fn take_back(&mut self, done: Job) {
         self.io.now = clock::now();
-        self.group.take_back(&mut self.io, done);
+        self.replicas.take_back(&mut self.io, done);
     }
 
     /// Goes on with a turn during a call of the state machine.
@@ -181,17 +181,17 @@ impl MainLoop {
         self.settle()
     }
 
-    /// Carries out the group's actions until there are none left, until the state machine has to be called, or until
+    /// Carries out the actions of the replicas until there are none left, until the state machine has to be called, or until
     /// the limit of [`SETTLE_ROUNDS`].
     fn settle(&mut self) -> Turn {
         let mut quiet = false;
         while !quiet && self.rounds < SETTLE_ROUNDS {
-            if let Some(job) = self.group.serve_inputs(&mut self.io) {
+            if let Some(job) = self.replicas.serve_inputs(&mut self.io) {
                 return Turn::Call(job);
             }
             self.rounds += 1;
             let io = &mut self.io;
-            quiet = !self.group.carry_out(io);
+            quiet = !self.replicas.carry_out(io);
             io.transport
                 .flush(io.now, &io.registry, &mut io.transport_events);
             // Write after sending messages, so that followers sync in parallel with the leader.
@@ -199,12 +199,12 @@ impl MainLoop {
             self.pass_transport_events();
             self.log.work();
             quiet &= !self.pass_log_events();
-            if let Some(job) = self.group.next_job() {
+            if let Some(job) = self.replicas.next_job() {
                 return Turn::Call(job);
             }
             if !quiet {
                 // A client may already have sent its next command after a reply.
-                self.group.take_requests(&mut self.io);
+                self.replicas.take_requests(&mut self.io);
             }
         }
         Turn::Over(self.end_turn(quiet))
@@ -212,7 +212,7 @@ impl MainLoop {
 
     /// Ends a turn in which nothing is left to do, or for which there is no more time.
     fn end_turn(&mut self, quiet: bool) -> Next {
-        let has_work = self.group.end_turn(&mut self.io, self.start);
+        let has_work = self.replicas.end_turn(&mut self.io, self.start);
         if let Some(result) = self.io.stopping.take() {
             // The log thread ends when `self.log` is dropped. Tell it to close the log first.
             self.log.ask(LogJob::Close);
@@ -221,7 +221,7 @@ impl MainLoop {
         if !quiet || self.more_calls || has_work {
             return Next::Now;
         }
-        let due = self.group.next_deadline(self.io.now).into_iter();
+        let due = self.replicas.next_deadline(self.io.now).into_iter();
         Next::Later(due.chain(self.io.transport.next_deadline()).min())
     }
 
@@ -234,14 +234,14 @@ impl MainLoop {
             if io.transport.owns(event.token()) {
                 io.transport.on_ready(event, now, registry, found);
             } else {
-                self.group.on_ready(event, registry);
+                self.replicas.on_ready(event, registry);
             }
         }
         io.transport.receive(now, registry, found);
         io.transport.tick(clock::now(), registry, found);
     }
 
-    /// Passes events of the log to the group. Returns true if there were any.
+    /// Passes events of the log to the replicas. Returns true if there were any.
     fn pass_log_events(&mut self) -> bool {
         let mut found = false;
         while let Some(event) = self.log_events.take() {
@@ -253,7 +253,7 @@ impl MainLoop {
             {
                 self.is_log_full = matches!(change, LaneEvent::Full(_));
             }
-            self.group.on_log_event(&mut self.io, event);
+            self.replicas.on_log_event(&mut self.io, event);
         }
         found
     }
@@ -262,15 +262,15 @@ impl MainLoop {
         let (now, mut found) = (self.io.now, core::mem::take(&mut self.io.transport_events));
         for event in found.drain(..) {
             match event {
-                TransportEvent::Received(envelope) => self.group.receive(now, envelope),
+                TransportEvent::Received(envelope) => self.replicas.receive(now, envelope),
                 TransportEvent::Opaque(from, message) => {
-                    self.group.receive_opaque(now, from, message)
+                    self.replicas.receive_opaque(now, from, message)
                 }
                 TransportEvent::Unreachable(peer) => {
-                    self.group.input(now, Input::PeerUnreachable { peer })
+                    self.replicas.input(now, Input::PeerUnreachable { peer })
                 }
-                TransportEvent::Down(peer) => self.group.input(now, Input::PeerDown { peer }),
-                TransportEvent::Refused(refusal) => self.group.count_refused(refusal),
+                TransportEvent::Down(peer) => self.replicas.input(now, Input::PeerDown { peer }),
+                TransportEvent::Refused(refusal) => self.replicas.count_refused(refusal),
                 TransportEvent::Resolve(member, name) => self.resolve(member, name),
                 TransportEvent::Identify(member, address) => self.identify(member, address),
             }
@@ -333,7 +333,7 @@ impl Drop for MainLoop {
         self.stopped.0.store(true, Ordering::SeqCst);
         if thread::panicking() {
             // The last call in the recording is the one that panicked.
-            self.group.record_panic(&self.io);
+            self.replicas.record_panic(&self.io);
         }
     }
 }

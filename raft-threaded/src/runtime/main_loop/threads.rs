@@ -269,7 +269,7 @@ impl Driver {
         if let Some(done) = returned {
             main_loop.take_back(done);
         } else {
-            main_loop.group.record_panic(&main_loop.io);
+            main_loop.replicas.record_panic(&main_loop.io);
             main_loop.io.stop(Err(PANICKED));
         }
     }

@@ -1,6 +1,6 @@
 //! The only replica of a server, with its own log and its own snapshot threads.
 //!
-//! Read first: [`AnyGroup`], through which the main loop drives it.
+//! Read first: [`LocalReplicas`], through which the main loop drives it.
 
 mod peers;
 mod snapshots;
@@ -26,8 +26,8 @@ use crate::base::inbox::{Inbox, Wakeup, inbox};
 use crate::runtime::front::Front;
 use crate::runtime::group::calls::{Addressed, CallOutlet};
 use crate::runtime::group::machine_calls::{MachineJob, report_overdue_deadline};
-use crate::runtime::group::{CALLS, Group, GroupState, Hosted, id_of};
-use crate::runtime::main_loop::io::{AnyGroup, Io, Job};
+use crate::runtime::group::{CALLS, Group, GroupState, SendMachine, id_of};
+use crate::runtime::main_loop::io::{Io, Job, LocalReplicas};
 use crate::runtime::report::Reporter;
 use crate::runtime::report::alerts::report_halt;
 use crate::runtime::report::incidents::{self, MEMORY_BYTES};
@@ -64,7 +64,7 @@ pub(crate) struct Single<S: StateMachine, F> {
     requests: Vec<(RequestId, Request<S>)>,
 }
 
-impl<S: Hosted, F: Front<S>> Single<S, F> {
+impl<S: SendMachine, F: Front<S>> Single<S, F> {
     /// Creates the replica, and the outlet for its clients. If the server has threads of its own, it goes on during calls of
     /// the state machine.
     pub(crate) fn new(
@@ -222,7 +222,7 @@ impl<S: Hosted, F: Front<S>> Single<S, F> {
     }
 }
 
-impl<S: Hosted, F: Front<S>> AnyGroup for Single<S, F> {
+impl<S: SendMachine, F: Front<S>> LocalReplicas for Single<S, F> {
     fn on_ready(&mut self, event: &mio::event::Event, registry: &Registry) {
         self.state.front.on_ready(event, registry);
     }

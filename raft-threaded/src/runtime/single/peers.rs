@@ -4,8 +4,8 @@ use raft_core::{Input, Member};
 
 use super::Single;
 use crate::runtime::front::{Front, Peers};
-use crate::runtime::group::Hosted;
-use crate::runtime::main_loop::io::{AnyGroup, Io};
+use crate::runtime::group::SendMachine;
+use crate::runtime::main_loop::io::{Io, LocalReplicas};
 use crate::transport::Transport;
 
 struct PeerAccess<'a> {
@@ -28,7 +28,7 @@ impl Peers for PeerAccess<'_> {
     }
 }
 
-impl<S: Hosted, F: Front<S>> Single<S, F> {
+impl<S: SendMachine, F: Front<S>> Single<S, F> {
     /// Shows the replica to the front. Returns true if there are messages for another turn to send.
     pub(super) fn settle_front(&mut self, io: &mut Io) -> bool {
         let mut peers = PeerAccess {

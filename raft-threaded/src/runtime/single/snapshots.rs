@@ -6,13 +6,13 @@ use tracing::warn;
 
 use super::Single;
 use crate::runtime::front::Front;
-use crate::runtime::group::Hosted;
+use crate::runtime::group::SendMachine;
 use crate::runtime::group::replies::{Completion, Waiter};
 use crate::runtime::main_loop::io::Io;
 use crate::storage::snapshots::{ImageUse, SnapshotEvent, Work};
 use crate::types::error::StopError;
 
-impl<S: Hosted, F: Front<S>> Single<S, F> {
+impl<S: SendMachine, F: Front<S>> Single<S, F> {
     pub(super) fn queue_snapshot_work(&mut self, io: &mut Io, work: Work<S::Image>) {
         if !self.snapshots.queue(io.now, work) {
             io.stop(Err(StopError::Panicked { thread: "snapshot" }));
