@@ -18,17 +18,6 @@ pub struct OptionsError {
     pub high: u64,
 }
 
-/// A text is not the id of a cluster or store. Its author has to correct it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "expected an id of 32 hexadecimal digits, found {found} characters{}",
-    if *found == 32 { ", not all of them hexadecimal digits" } else { "" }
-)]
-pub struct IdentityError {
-    /// The number of characters in the text.
-    pub found: usize,
-}
-
 /// A node cannot start from the restored state. The operator has to act.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {

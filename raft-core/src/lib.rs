@@ -160,7 +160,7 @@ pub use self::action::{
     Persist, Quota, ReadLog, Refusal, Rejection, RoleKind, TransferRefusal,
 };
 pub use self::entry::{Entry, Payload, RunError, check_run};
-pub use self::error::{IdentityError, OptionsError, RestoreError};
+pub use self::error::{OptionsError, RestoreError};
 pub use self::event::{Consistency, Event, Input, LinkState, LogReadOutcome};
 pub use self::log::TermRuns;
 pub use self::membership::change::{
@@ -183,7 +183,7 @@ pub use self::options::Options;
 pub use self::snapshot::{SnapshotMark, SnapshotMeta};
 pub use self::store::StoreState;
 pub use self::types::{
-    Boot, ClusterId, EntryId, GroupId, HardState, Identity, Index, Member, NodeId, PersistId,
-    ReadTicket, RequestId, Round, SnapshotTicket, Span, StorageId, Term, Time,
+    Boot, ClusterId, EntryId, GroupId, HardState, Identity, IdentityError, Index, Member, NodeId,
+    PersistId, ReadTicket, RequestId, Round, SnapshotTicket, Span, StorageId, Term, Time,
 };
 pub use self::versions::Versions;

@@ -11,7 +11,16 @@ use core::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::IdentityError;
+/// A text is not the id of a cluster or store. Its author has to correct it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "expected an id of 32 hexadecimal digits, found {found} characters{}",
+    if *found == 32 { ", not all of them hexadecimal digits" } else { "" }
+)]
+pub struct IdentityError {
+    /// The number of characters in the text.
+    pub found: usize,
+}
 
 macro_rules! counter {
     ($(#[$doc:meta])* $name:ident) => {

@@ -6,8 +6,6 @@ use std::sync::OnceLock;
 
 use raft_threaded::StartError;
 
-use super::request::target::OutcomeUnknown;
-
 /// An error with a message for the operator.
 pub(super) type Failure = Box<dyn std::error::Error>;
 
@@ -15,6 +13,33 @@ pub(super) type Failure = Box<dyn std::error::Error>;
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct NotUnderstood(pub(super) String);
+
+/// The error for a request that was sent and has no outcome: it may have been carried out.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{verb} at {to}: {error}; it may have been done, or may still be: `raft-kv {shows} --to {to}` shows which{next}",
+    next = next(verb)
+)]
+pub(crate) struct OutcomeUnknown {
+    pub(crate) verb: &'static str,
+    pub(crate) to: String,
+    pub(crate) error: String,
+    /// The `raft-kv` command that shows the result.
+    pub(crate) shows: &'static str,
+}
+
+/// Returns further advice after an interrupted request.
+fn next(verb: &str) -> &'static str {
+    match verb {
+        "attach" => {
+            ". If nodes were left as learners, repeat the command to finish, or remove them with `raft-kv detach`"
+        }
+        "init" => {
+            ". Repeat the command to finish: it never creates a second cluster with this node"
+        }
+        _ => "",
+    }
+}
 
 /// The exit code of usage errors, the same as clap's.
 const NOT_UNDERSTOOD: u8 = 2;

@@ -311,6 +311,14 @@ pub(crate) fn is(word: &Bytes, expected: &str) -> bool {
     word.eq_ignore_ascii_case(expected.as_bytes())
 }
 
+/// Whether the second word of a command belongs to its name.
+pub(crate) fn has_subcommands(name: &Bytes) -> bool {
+    let names = [
+        "CLIENT", "CONFIG", "COMMAND", "FUNCTION", "SCRIPT", "SLOWLOG",
+    ];
+    names.iter().any(|known| is(name, known))
+}
+
 /// Returns the start of a word, shortened for errors.
 pub(crate) fn shown(word: &Bytes) -> Cow<'_, str> {
     String::from_utf8_lossy(&word[..word.len().min(64)])

@@ -9,8 +9,8 @@ use raft_core::{Consistency, EntryId, Time};
 use tracing::info;
 
 use super::commands::consistency;
-use super::commands::multi::unshared;
 use super::connection::access::Database;
+use super::connection::transaction::unshared;
 use super::connection::{Connection, Slot, Waiting, logged_reads};
 use super::errors::{explain_in_session, refuse, session_reply, too_long};
 use super::notes::Subject;

@@ -28,11 +28,11 @@ use raft_core::{Consistency, Index, Member, RequestId, Span, Time};
 use tracing::{info, warn};
 
 use self::commands::info::Facts;
-use self::commands::slowlog::SlowLog;
 use self::commands::wait::{Progress, Waits};
 use self::commands::{NodeView, client};
 use self::connection::access::Access;
 use self::connection::logged_reads::Effect;
+use self::connection::slowlog::SlowLog;
 use self::connection::{Connection, Slot, Waiting};
 use self::dispatch::{About, Asked, log_flush, next, send};
 use self::due_connections::Due;

@@ -10,7 +10,7 @@ use super::error_text::verb;
 use super::{CallError, STATUS_TIMEOUT, ask_status, call, connect};
 use crate::args;
 use crate::clock::{now, sleep};
-use crate::failure::Failure;
+use crate::failure::{Failure, OutcomeUnknown};
 
 /// The longest wait for an outcome, in seconds: a day.
 const TIMEOUT_MAX: u64 = 86_400;
@@ -33,33 +33,6 @@ pub(crate) struct Target {
     /// The maximum time to wait for the outcome, including retries, in seconds or as 5m.
     #[arg(long, value_name = "SECONDS", default_value = "120", value_parser = args::seconds(1..=TIMEOUT_MAX).map(Duration::from_secs))]
     timeout: Duration,
-}
-
-/// The error for a request that was sent and has no outcome: it may have been carried out.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "{verb} at {to}: {error}; it may have been done, or may still be: `raft-kv {shows} --to {to}` shows which{next}",
-    next = next(verb)
-)]
-pub(crate) struct OutcomeUnknown {
-    verb: &'static str,
-    to: String,
-    error: String,
-    /// The `raft-kv` command that shows the result.
-    shows: &'static str,
-}
-
-/// Returns further advice after an interrupted request.
-fn next(verb: &str) -> &'static str {
-    match verb {
-        "attach" => {
-            ". If nodes were left as learners, repeat the command to finish, or remove them with `raft-kv detach`"
-        }
-        "init" => {
-            ". Repeat the command to finish: it never creates a second cluster with this node"
-        }
-        _ => "",
-    }
 }
 
 impl Target {

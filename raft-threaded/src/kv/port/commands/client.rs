@@ -7,26 +7,11 @@ use mio::Token;
 use raft_core::Time;
 
 use crate::kv::parse::admin_words::number;
-use crate::kv::parse::table::{is, shown, syntax, wrong_arity};
+use crate::kv::parse::table::{is, shown, syntax};
 use crate::kv::port::Connections;
 use crate::kv::port::connection::Connection;
 use crate::kv::port::connection::access::Permission;
 use crate::kv::resp::{Protocol, Reply};
-
-/// The library of a client, as it was sent with `CLIENT SETINFO`.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Library {
-    name: Bytes,
-    version: Bytes,
-}
-
-/// Whether the second word of a command belongs to its name.
-pub(crate) fn has_subcommands(name: &Bytes) -> bool {
-    let names = [
-        "CLIENT", "CONFIG", "COMMAND", "FUNCTION", "SCRIPT", "SLOWLOG",
-    ];
-    names.iter().any(|it| is(name, it))
-}
 
 /// Executes a subcommand of `CLIENT`. Returns `None` for one that only concerns the connection itself.
 ///
@@ -48,7 +33,7 @@ pub(crate) fn answer(
         kill(rest, own, connections, now, &mut killed)
     } else if is(sub, "SETINFO") {
         let own = connections.get_mut(&own)?;
-        set_info(rest, &mut own.library)
+        own.library.set_info(rest)
     } else if is(sub, "NO-EVICT") || is(sub, "NO-TOUCH") {
         // Nothing is evicted here, and no key has a time of last use.
         match rest {
@@ -60,31 +45,6 @@ pub(crate) fn answer(
     };
     Some((reply.unwrap_or_else(Reply::Error), killed))
 }
-
-fn set_info(words: &[Bytes], library: &mut Library) -> Result<Reply, String> {
-    let [option, value] = words else {
-        return Err(wrong_arity("client|setinfo"));
-    };
-    let field = if is(option, "LIB-NAME") {
-        &mut library.name
-    } else if is(option, "LIB-VER") {
-        &mut library.version
-    } else {
-        let option = shown(option);
-        return Err(format!("ERR Unrecognized option '{option}'"));
-    };
-    if !value.iter().all(u8::is_ascii_graphic) || value.len() > LIBRARY_BYTES_MAX {
-        let option = shown(option).to_lowercase();
-        return Err(format!(
-            "ERR {option} cannot contain spaces, newlines or special characters."
-        ));
-    }
-    *field = Bytes::copy_from_slice(value);
-    Ok(Reply::OK)
-}
-
-/// The maximum length of a library's name or version.
-const LIBRARY_BYTES_MAX: usize = 256;
 
 fn list(words: &[Bytes], connections: &Connections, now: Time) -> Result<Reply, String> {
     let is_listed: Box<dyn Fn(&Connection) -> bool> = match words {

@@ -4,8 +4,6 @@ pub(crate) mod client;
 pub(crate) mod consistency;
 pub(crate) mod info;
 mod introspection;
-pub(crate) mod multi;
-pub(crate) mod slowlog;
 mod troubles;
 pub(crate) mod wait;
 

@@ -5,9 +5,12 @@
 //! pending alone.
 
 pub(crate) mod access;
+pub(crate) mod library;
 pub(crate) mod logged_reads;
 mod output;
 mod reply_order;
+pub(crate) mod slowlog;
+pub(crate) mod transaction;
 
 use std::io::{ErrorKind, Write};
 use std::net::{Shutdown, SocketAddr};
@@ -18,15 +21,16 @@ use raft_core::remote::internal::Use;
 use raft_core::{RequestId, Time};
 
 use self::access::{Access, Database, Permission};
+use self::library::Library;
 use self::logged_reads::Effect;
 use self::output::Output;
 use self::reply_order::Replies;
+use self::slowlog::SlowLog;
+use self::transaction::Transaction;
 use super::FULL;
-use super::commands::client::{self, Library};
-use super::commands::multi::Transaction;
-use super::commands::slowlog::SlowLog;
 use super::notes::{Event, Subject};
 use super::reserve::Place;
+use crate::kv::parse::table::has_subcommands;
 use crate::kv::parse::{Local, Parsed, Program, Reads, Script};
 use crate::kv::resp::{Limits, Parser, Protocol, Reply, Request as Words};
 use crate::kv::store::{KvQuery, KvStore};
@@ -473,7 +477,7 @@ impl Connection {
         }
         self.last_command.clear();
         self.last_command.extend_from_slice(start(&words[0]));
-        if words.len() > 1 && client::has_subcommands(&words[0]) {
+        if words.len() > 1 && has_subcommands(&words[0]) {
             self.last_command.push(b'|');
             self.last_command.extend_from_slice(start(&words[1]));
         }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use raft_core::Time;
 
 use super::logged_reads::{self, Effect};
-use crate::kv::port::commands::slowlog::Notes;
+use super::slowlog::Notes;
 use crate::kv::port::notes::{self, Event, Subject};
 use crate::kv::resp::Reply;
 use crate::kv::store::KvQuery;

@@ -98,7 +98,7 @@ impl Transaction {
     }
 
     /// Executes `UNWATCH`.
-    pub(super) fn forget_watched(&mut self) -> Reply {
+    pub(crate) fn forget_watched(&mut self) -> Reply {
         (self.watched, self.blind) = (Watched::default(), false);
         Reply::OK
     }
