@@ -32,19 +32,19 @@ impl RespFront {
         let uses = self.connections.iter();
         let uses = uses.map(|(token, connection)| (*token, connection.usage()));
         let over = self.due.budget.over(now, &uses.collect::<Vec<_>>());
-        let mut reported = None;
+        let mut first = None;
+        let mut ended = 0;
         for (token, excess) in over {
             if excess == Excess::Farewell {
                 self.end(token, registry);
             } else if let Some(connection) = self.connections.get_mut(&token) {
-                let (client, bytes) = (connection.from, connection.bytes());
-                let (_, others) = reported.get_or_insert(((client, bytes, excess), 0));
-                *others += 1;
+                first.get_or_insert((connection.from, connection.bytes(), excess));
+                ended += 1;
                 cut(connection, excess, now);
             }
         }
         // One line is enough for thousands of clients.
-        if let Some(((client, bytes, excess), ended)) = reported {
+        if let Some((client, bytes, excess)) = first {
             let excess = excess.describe(Advised::ClientMemory);
             warn!(%client, bytes, ended, "ending clients' connections: {excess}");
         }

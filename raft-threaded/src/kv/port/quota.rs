@@ -32,17 +32,42 @@ const UNMEASURED_BYTES_MAX: u64 = 4 * MIB;
 const SESSION_GROWTH_BYTES: u64 = 9 << 10;
 /// The interval at which limits are measured, and at which a node without room tells its peers.
 const INTERVAL: Span = Span::from_millis(500);
+/// How long a peer counts as full after its message. A few repetitions may be lost or late, but a dead peer must not count.
+const MESSAGE_LIFETIME: Span = Span(4 * INTERVAL.0);
 
-/// The first byte of a message about room. If the sender has a [`Shortage`], the second is its place in [`SHORTAGES`].
+/// The first byte of a message about room. If the sender has a [`Shortage`], the second is its number.
 /// Its limit follows in eight bytes, which older versions neither send nor read.
 pub(super) const MESSAGE: u8 = b'q';
 
-/// The error for writes that add data.
-type Shortage = &'static str;
+/// The resource whose limit the data has reached. The numbers are part of the [`MESSAGE`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Shortage {
+    Memory = 0,
+    Disk = 1,
+}
 
-const MEMORY: Shortage = "OOM command not allowed when used memory > 'maxmemory'. Delete keys, or raise serve --quota-mib";
-const DISK: Shortage = "MISCONF the data has reached what the disks can hold: remove other files, enlarge the disks, or delete keys";
-pub(super) const SHORTAGES: [Shortage; 2] = [MEMORY, DISK];
+impl Shortage {
+    pub(super) const ALL: [Self; 2] = [Self::Memory, Self::Disk];
+
+    /// Returns the error for writes that add data.
+    pub(super) const fn error(self) -> &'static str {
+        match self {
+            Self::Memory => {
+                "OOM command not allowed when used memory > 'maxmemory'. Delete keys, or raise serve --quota-mib"
+            }
+            Self::Disk => {
+                "MISCONF the data has reached what the disks can hold: remove other files, enlarge the disks, or delete keys"
+            }
+        }
+    }
+
+    fn from_number(number: u8) -> Option<Self> {
+        Self::ALL
+            .into_iter()
+            .find(|shortage| *shortage as u8 == number)
+    }
+}
+
 const SESSIONS: &str = "OOM sessions and their replies take too much of the quota. Use fewer sessions, wait until unused ones have expired, or set serve --quota-mib";
 const BURST: &str =
     "BUSY too many large writes are in flight for the room that is left: send it again";
@@ -67,8 +92,10 @@ pub(super) struct Quota {
     size: Size,
     /// Its memory, with the writes that were answered since.
     bytes: u64,
-    /// The limits of `bytes` by memory and by disk.
-    limits: [u64; 2],
+    /// The limit of `bytes` that the memory sets.
+    limit_by_memory: u64,
+    /// The limit of `bytes` that follows from `disk_limit`.
+    limit_by_disk: u64,
     /// The basis of the default quota.
     plan: Option<MemoryPlan>,
     /// The holes between the keys, and whether they have to be counted again.
@@ -113,14 +140,19 @@ impl Quota {
             setting,
             client_bytes,
             segment_bytes,
-            limits: [u64::MAX; 2],
+            limit_by_memory: u64::MAX,
+            limit_by_disk: u64::MAX,
             ..Self::default()
         }
     }
 
     /// Returns the size of the data, and the lower of its limits.
     pub(super) fn usage(&self) -> [u64; 2] {
-        [self.bytes, self.limits[0].min(self.limits[1])]
+        [self.bytes, self.own_limit()]
+    }
+
+    fn own_limit(&self) -> u64 {
+        self.limit_by_memory.min(self.limit_by_disk)
     }
 
     /// Returns the quota for memory, or 0 if there is none, as `maxmemory` in Redis.
@@ -130,17 +162,23 @@ impl Quota {
     }
 
     /// Returns the error for writes that add data, if they are refused.
-    pub(super) fn shortage(&self) -> Option<Shortage> {
-        self.own_shortage(self.bytes).or(self.of_cluster)
+    pub(super) fn shortage(&self) -> Option<&'static str> {
+        let shortage = self.own_shortage(self.bytes).or(self.of_cluster);
+        shortage.map(Shortage::error)
     }
 
     fn own_shortage(&self, bytes: u64) -> Option<Shortage> {
-        let place = self.limits.iter().position(|limit| bytes >= *limit)?;
-        Some(SHORTAGES[place])
+        if bytes >= self.limit_by_memory {
+            Some(Shortage::Memory)
+        } else if bytes >= self.limit_by_disk {
+            Some(Shortage::Disk)
+        } else {
+            None
+        }
     }
 
     fn free_bytes(&self) -> u64 {
-        self.usage()[1].saturating_sub(self.bytes)
+        self.own_limit().saturating_sub(self.bytes)
     }
 
     fn is_ample(&self) -> bool {
@@ -154,18 +192,20 @@ impl Quota {
         if self.is_ample() {
             return None;
         }
-        let [of_memory, of_disk] = self.limits;
-        let limit = of_memory
-            .min(of_disk)
-            .min(self.peers_limit.unwrap_or(u64::MAX));
-        let own_excess = if of_disk < of_memory { DISK } else { MEMORY };
+        let limit = self.own_limit().min(self.peers_limit.unwrap_or(u64::MAX));
+        let scarcer = if self.limit_by_disk < self.limit_by_memory {
+            Shortage::Disk
+        } else {
+            Shortage::Memory
+        };
         let bytes = self.bytes + self.in_flight_bytes;
+        let shortage = self.own_shortage(bytes).or(self.of_cluster);
         Some(Room {
-            shortage: self.own_shortage(bytes).or(self.of_cluster),
+            shortage: shortage.map(Shortage::error),
             bytes: limit
                 .saturating_add(limits::allowance(limit))
                 .saturating_sub(bytes),
-            excess: self.of_cluster.unwrap_or(own_excess),
+            excess: self.of_cluster.unwrap_or(scarcer).error(),
         })
     }
 
@@ -194,24 +234,18 @@ impl Quota {
             // Other nodes let writes through at the same time.
             let is_burst =
                 growth.stores_value && self.in_flight_bytes > self.free_bytes() / 4 + 8 * MIB;
-            let refusal = self.room().and_then(|room| room.refusal(growth));
-            let refusal = self.session_refusal(request).or(refusal);
-            match refusal.or(is_burst.then_some(BURST)) {
-                Some(error) => {
-                    if error == SESSIONS && self.warnings.allows(None, error.to_string(), now) {
-                        warn!(
-                            bytes = self.session_bytes,
-                            "refusing requests of sessions: {error}"
-                        );
-                    }
-                    self.refused.push((*id, error));
-                    false
-                }
-                None => {
-                    self.count_in_flight(*id, growth);
-                    true
-                }
+            let refusal = if self.overfills_sessions(request) {
+                self.warn_of_sessions(now);
+                Some(SESSIONS)
+            } else {
+                let for_room = self.room().and_then(|room| room.refusal(growth));
+                for_room.or(is_burst.then_some(BURST))
+            };
+            match refusal {
+                Some(error) => self.refused.push((*id, error)),
+                None => self.count_in_flight(*id, growth),
             }
+            refusal.is_none()
         });
     }
 
@@ -226,16 +260,22 @@ impl Quota {
         }
     }
 
-    /// Returns the error for a request that would enlarge the sessions beyond their share. They end only by their timeout, so
+    fn warn_of_sessions(&mut self, now: Time) {
+        if self.warnings.allows(None, SESSIONS.to_string(), now) {
+            let bytes = self.session_bytes;
+            warn!(bytes, "refusing requests of sessions: {SESSIONS}");
+        }
+    }
+
+    /// Returns whether a request would enlarge the sessions beyond their share. They end only by their timeout, so
     /// with a larger one, deleting keys would make no room.
-    fn session_refusal(&self, request: &Request<KvStore>) -> Option<&'static str> {
-        let is_refused = if let Request::ProposeIn(_, command) = request {
+    fn overfills_sessions(&self, request: &Request<KvStore>) -> bool {
+        if let Request::ProposeIn(_, command) = request {
             self.has_too_many_replies() && command.returns_values()
         } else {
             let is_full = |plan: MemoryPlan| self.session_bytes > plan.sessions_max();
             matches!(request, Request::Register) && self.plan.is_some_and(is_full)
-        };
-        is_refused.then_some(SESSIONS)
+        }
     }
 
     fn has_too_many_replies(&self) -> bool {
@@ -284,7 +324,7 @@ impl Quota {
         let status = status();
         let memory_limit = status.memory_limit_bytes.filter(|_| self.setting.is_none());
         self.plan = memory_limit.map(|limit| MemoryPlan::new(limit, self.client_bytes));
-        if self.plan.is_some_and(|plan| self.limits[0] < plan.quota) {
+        if self.plan.is_some_and(|plan| self.limit_by_memory < plan.quota) {
             let_allocator_purge();
         }
         self.measure_memory();
@@ -302,7 +342,7 @@ impl Quota {
         let of_plan = self
             .plan
             .map(|plan| plan.limit(resident_bytes().saturating_sub(self.bytes), self.hole_bytes));
-        self.limits[0] = self.setting.or(of_plan).unwrap_or(u64::MAX);
+        self.limit_by_memory = self.setting.or(of_plan).unwrap_or(u64::MAX);
     }
 
     /// Converts the limit of the disk to the memory that data like the present one takes when it reaches that limit.
@@ -311,7 +351,7 @@ impl Quota {
             memory_bytes,
             disk_bytes,
         } = self.size;
-        self.limits[1] = self.disk_limit.map_or(u64::MAX, |limit| {
+        self.limit_by_disk = self.disk_limit.map_or(u64::MAX, |limit| {
             let converted =
                 (u128::from(limit) * u128::from(memory_bytes)).checked_div(disk_bytes.into());
             converted.map_or(limit, |converted| {
@@ -341,15 +381,16 @@ impl Quota {
     /// Notes the answer to a request. Its data counts as stored until the size is known again.
     pub(super) fn answered(&mut self, request: RequestId) {
         let growth = self.in_flight.remove(&request).unwrap_or(0);
-        (self.bytes, self.in_flight_bytes) = (self.bytes + growth, self.in_flight_bytes - growth);
+        self.bytes += growth;
+        self.in_flight_bytes -= growth;
     }
 
     pub(super) fn receive(&mut self, from: Member, message: &[u8], now: Time) {
-        let until = now + Span(4 * INTERVAL.0);
-        let place = message.get(1).copied().map(usize::from);
+        let until = now + MESSAGE_LIFETIME;
+        let shortage = message.get(1).copied().and_then(Shortage::from_number);
         let limit = message.get(2..).and_then(<[u8]>::first_chunk);
         let limit = limit.copied().map(u64::from_le_bytes);
-        match place.and_then(|place| SHORTAGES.get(place)) {
+        match shortage {
             Some(shortage) => self.peers.insert(
                 from,
                 FullPeer {
@@ -389,15 +430,15 @@ impl Quota {
         if self.tell_at.map_or(own.is_some(), is_due) {
             self.tell_at = own.map(|_| now + INTERVAL);
             let mut message = vec![MESSAGE];
-            let [_, limit] = self.usage();
+            let limit = self.own_limit();
             if let Some(shortage) = own {
-                message.push(u8::from(shortage == DISK));
+                message.push(shortage as u8);
                 message.extend(limit.to_le_bytes());
             }
             for member in status.configuration.members() {
                 peers.send(member, &message);
             }
-            if let Some(error) = own
+            if let Some(error) = own.map(Shortage::error)
                 && self.warnings.allows(None, error.to_string(), now)
             {
                 warn!(bytes, limit, "refusing writes that add data: {error}");

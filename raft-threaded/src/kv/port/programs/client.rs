@@ -21,7 +21,7 @@ use super::{BUSY_CONTENDED, BUSY_WAITING, Programs};
 use crate::kv::parse::{Program, Reads};
 use crate::kv::port::connection::Slot;
 use crate::kv::port::errors::refusal;
-use crate::kv::port::quota::SHORTAGES;
+use crate::kv::port::quota::Shortage;
 use crate::kv::resp::Reply;
 use crate::types::error::ClientError;
 
@@ -220,7 +220,7 @@ fn is_refusal(error: &str) -> bool {
         RequestError::Unknown.into(),
         ClientError::Overloaded,
     ];
-    SHORTAGES.contains(&error)
+    Shortage::ALL.map(Shortage::error).contains(&error)
         || [BUSY_WAITING, BUSY_CONTENDED].contains(&error)
         || of_replica.iter().any(|cause| refusal(cause) == error)
 }
