@@ -49,9 +49,6 @@ pub use self::machine::deadlines::{Deadline, DeadlineQueue, Deadlines};
 pub use self::machine::described::{Described, Migrating};
 pub use self::machine::durable::Durable;
 use self::machine::durable::{self, Store};
-pub use self::machine::image::{
-    Image, ImageError, Sink, Source, Verified, read_exact, read_part, write_part,
-};
 pub use self::machine::interface::Interface;
 #[cfg(feature = "processors")]
 pub use self::machine::processors::{
@@ -69,22 +66,26 @@ use self::requests::held_commands::Held;
 use self::requests::positions::ReadIndexes;
 pub use self::requests::stale_reads::Stale;
 use self::requests::waiting::Waiting;
-pub use self::sessions::client::{ClientSession, SESSION_WINDOW, Sequence, Serial, SessionId};
-pub use self::sessions::table::Sessions;
 use self::sessions::{Bound, SessionRequest};
 pub use self::snapshots::SnapshotRefusal;
 use self::snapshots::Snapshots;
 pub use self::snapshots::backoff::SnapshotBackoff;
 pub use self::snapshots::export::Export;
 pub use self::snapshots::fetch::Receiving;
-pub use self::snapshots::image::ReplicaImage;
-pub(crate) use self::snapshots::image::copy_without_sessions;
 pub use self::snapshots::jobs::{SnapshotDone, SnapshotJob};
 pub use self::snapshots::table::{SnapshotTable, TableSnapshots};
 pub use self::snapshots::transfer::ReadChunk;
 use self::snapshots::transfer::Transfer;
 
 use crate::action::{Action, Quota, Refusal, Rejection};
+pub use crate::snapshot::contents::ReplicaImage;
+pub use crate::snapshot::image::{
+    Image, ImageError, Sink, Source, Verified, read_exact, read_part, write_part,
+};
+pub use crate::snapshot::sessions::client::{
+    ClientSession, SESSION_WINDOW, Sequence, Serial, SessionId,
+};
+pub use crate::snapshot::sessions::table::Sessions;
 
 use crate::error::RestoreError;
 use crate::event::{Consistency, Event, Input};

@@ -7,14 +7,14 @@ use bytes::Bytes;
 
 use crate::action::{Action, Outcome, Rejection};
 use crate::snapshot::SnapshotMeta;
+use crate::snapshot::contents::ReplicaImage;
+use crate::snapshot::sessions::client::{SESSION_WINDOW, Sequence, SessionId};
 use crate::types::{EntryId, RequestId};
 
 #[cfg(doc)]
 use super::Replica;
 use super::machine::StateMachine;
-use super::sessions::client::{SESSION_WINDOW, Sequence, SessionId};
 use super::snapshots::SnapshotRefusal;
-use super::snapshots::image::ReplicaImage;
 use super::snapshots::transfer::ReadChunk;
 
 /// Work for the driver of a replica.

@@ -5,8 +5,9 @@ use alloc::string::ToString;
 use alloc::sync::Arc;
 
 use crate::membership::configuration::Configuration;
-use crate::replica::{ImageError, Sink, Source, copy_without_sessions};
 use crate::snapshot::SnapshotMeta;
+use crate::snapshot::contents::copy_without_sessions;
+use crate::snapshot::image::{ImageError, Sink, Source};
 use crate::types::{EntryId, Identity, Span, Term};
 
 use super::disk::Disk;

@@ -2,7 +2,7 @@
 
 use alloc::string::String;
 
-use crate::replica::ImageError;
+use crate::snapshot::image::ImageError;
 
 use super::RecoveryError;
 use super::disk::DiskError;

@@ -4,8 +4,8 @@ use alloc::string::ToString;
 use alloc::vec;
 use alloc::vec::Vec;
 
-use crate::replica::{ImageError, Sink, Source};
 use crate::snapshot::SnapshotMeta;
+use crate::snapshot::image::{ImageError, Sink, Source};
 use crate::types::EntryId;
 
 use super::disk::{Disk, DiskError};

@@ -7,8 +7,8 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use crate::replica::{Image, ImageError, Sink};
 use crate::snapshot::SnapshotMeta;
+use crate::snapshot::image::{Image, ImageError, Sink};
 use crate::types::EntryId;
 
 use super::disk::{Disk, DiskError};

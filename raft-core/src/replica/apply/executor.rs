@@ -11,6 +11,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use crate::entry::{Entry, Payload};
+use crate::snapshot::contents::ReplicaImage;
+use crate::snapshot::sessions::table::Sessions;
 use crate::types::{EntryId, Index, RequestId, Span, Time};
 use crate::versions::Versions;
 
@@ -25,9 +27,7 @@ use crate::replica::machine::origin::Origins;
 use crate::replica::requests::encoding::commands_of;
 use crate::replica::requests::waiting::Waiting;
 use crate::replica::sessions::Executed;
-use crate::replica::sessions::table::Sessions;
 use crate::replica::snapshots::export;
-use crate::replica::snapshots::image::ReplicaImage;
 use crate::replica::{CancelToken, Cancellable, Output, RequestError, StateMachine};
 
 /// Number of entries passed to [`StateMachine::prepare`] together. The data that they use has to stay in a small cache

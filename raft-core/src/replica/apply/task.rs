@@ -15,12 +15,12 @@ use core::mem::ManuallyDrop;
 use crate::entry::Entry;
 use crate::event::{Event, Input};
 use crate::snapshot::SnapshotMeta;
+use crate::snapshot::contents::ReplicaImage;
 use crate::types::{EntryId, Index, Time};
 
 use super::executor::{Executor, Progress};
 use super::failure::withhold;
 use crate::replica::requests::waiting::Waiting;
-use crate::replica::snapshots::image::ReplicaImage;
 use crate::replica::{MachineFailure, Output, Replica, StateMachine};
 
 /// Calls that are due.

@@ -14,11 +14,11 @@ use core::hash::Hasher;
 )]
 use core::hash::SipHasher;
 
+use crate::snapshot::contents::ReplicaImage;
+use crate::snapshot::image::{Image, ImageError, Sink};
 use crate::types::Index;
 
 use crate::replica::apply::executor::Executor;
-use crate::replica::machine::image::{Image, ImageError, Sink};
-use crate::replica::snapshots::image::ReplicaImage;
 use crate::replica::{MachineFailure, StateMachine};
 
 /// The state of a replica after an entry, to be hashed by the driver: see [`Replica::take_frozen`].

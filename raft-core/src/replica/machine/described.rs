@@ -8,9 +8,10 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::SerializeTupl
 
 use crate::codec::described::{decode, decode_leniently, encode, encode_or_refusal};
 use crate::codec::typed::MARKED;
+use crate::snapshot::image::{Image, ImageError, Sink, Source, read_part};
 
 use super::command::{Command, CommandError};
-use super::image::{Image, ImageError, Sink, Source, read_part, write_checked};
+use super::serde_image::write_checked;
 
 /// Makes a command, a query or an image of any serde type, in an encoding with the names of fields and variants.
 ///

@@ -12,17 +12,17 @@ use alloc::vec::Vec;
 
 use crate::error::RestoreError;
 use crate::node::Restored;
+use crate::snapshot::image::Image;
+use crate::snapshot::sessions::table::Sessions;
 use crate::types::{EntryId, Index};
 use crate::versions::{CLUSTER_NAMES, Versions};
 
-use super::image::Image;
 use super::origin::{Kinship, Origin, Origins};
 use crate::replica::StateMachine;
 use crate::replica::apply::executor::Executor;
 use crate::replica::apply::failure::{MachineFailure, named};
 use crate::replica::apply::stopwatch::Method;
 use crate::replica::events::take_events;
-use crate::replica::sessions::table::Sessions;
 
 /// Position and sessions in a state machine's own store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

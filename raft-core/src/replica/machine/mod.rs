@@ -5,11 +5,11 @@ pub(crate) mod deadlines;
 #[cfg(feature = "described")]
 pub(crate) mod described;
 pub(crate) mod durable;
-pub(crate) mod image;
 pub(crate) mod interface;
 pub(crate) mod origin;
 #[cfg(feature = "processors")]
 pub(crate) mod processors;
+mod serde_image;
 #[cfg(feature = "described")]
 pub(crate) mod simple;
 
@@ -17,11 +17,11 @@ use alloc::string::String;
 
 use bytes::Bytes;
 
+use crate::snapshot::image::Image;
 use crate::types::{EntryId, Span};
 
 use self::command::Command;
 use self::durable::Durable;
-use self::image::Image;
 use super::events::Outbox;
 
 /// A replicated state machine: commands change it, queries read it.

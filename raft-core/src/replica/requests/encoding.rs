@@ -12,11 +12,12 @@ use alloc::vec::Vec;
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::entry::{Entry, Payload};
-use crate::types::{EntryId, Index, Span, Term};
+use crate::snapshot::sessions::client::{SESSION_WINDOW, Sequence, Serial, SessionId};
+use crate::snapshot::sessions::encoding::{get_entry_id, put_entry_id};
+use crate::types::Span;
 
 use crate::replica::RequestError;
 use crate::replica::machine::command::{Command, CommandError};
-use crate::replica::sessions::client::{SESSION_WINDOW, Sequence, Serial, SessionId};
 
 pub(crate) const PLAIN: u8 = 0;
 const IN_SESSION: u8 = 1;
@@ -80,18 +81,6 @@ pub(crate) fn put_in_session<C: Command>(serial: Serial, command: &C, out: &mut 
     out.put_u64_le(serial.sequence.0);
     out.put_u8(behind);
     command.encode_into(out);
-}
-
-#[inline]
-pub(crate) fn put_entry_id(out: &mut Vec<u8>, id: EntryId) {
-    out.put_u64_le(id.term.0);
-    out.put_u64_le(id.index.0);
-}
-
-/// Takes an id from bytes that are long enough.
-pub(crate) fn get_entry_id(bytes: &mut impl Buf) -> EntryId {
-    let (term, index) = (Term(bytes.get_u64_le()), Index(bytes.get_u64_le()));
-    EntryId { term, index }
 }
 
 impl ReplicatedRequest {

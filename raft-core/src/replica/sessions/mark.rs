@@ -10,9 +10,9 @@ use alloc::vec::Vec;
 
 use bytes::{Buf, BufMut, Bytes};
 
+use crate::snapshot::sessions::client::SessionId;
 use crate::types::{EntryId, Identity, Term};
 
-use super::client::SessionId;
 use crate::replica::requests::encoding::ReplicatedRequest;
 
 /// The first byte of the entry, before the mark and the request to register. `requests::encoding` has the other kinds.

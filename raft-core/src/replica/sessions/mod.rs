@@ -1,19 +1,18 @@
 //! Client sessions in a replica: requests in them, and executing their entries.
+//!
+//! The sessions themselves are part of every snapshot: see `crate::snapshot::sessions`.
 
-pub(crate) mod client;
-mod image;
 mod mark;
-pub(crate) mod table;
 
 use bytes::Bytes;
 
 use crate::event::{Event, Input};
+use crate::snapshot::sessions::client::{Serial, SessionId};
+use crate::snapshot::sessions::table::{Answer, SerialRefusal, Sessions, Turn};
 use crate::types::{EntryId, Index, RequestId, Span, Term, Time};
 use crate::versions::{CLUSTER_NAMES, SESSION_ENDS};
 
-use self::client::{Serial, SessionId};
 use self::mark::Mark;
-use self::table::{Answer, Sessions, Turn};
 use super::apply::executor::Executor;
 use super::apply::failure::{contain, named};
 use super::apply::stopwatch::Method;
@@ -35,6 +34,15 @@ pub(crate) enum Bound {
     Nowhere,
     Session(Serial),
     Term(Term),
+}
+
+impl From<SerialRefusal> for RequestError {
+    fn from(refusal: SerialRefusal) -> Self {
+        match refusal {
+            SerialRefusal::SessionExpired => Self::SessionExpired,
+            SerialRefusal::SequencePassed { lowest } => Self::SequencePassed { lowest },
+        }
+    }
 }
 
 impl Bound {
@@ -290,7 +298,7 @@ impl<S: StateMachine> Executor<S> {
                         Ok(Effect::Reply(reply))
                     }
                     Ok(Turn::Again(answer)) => self.repeat(&answer).map(Effect::Reply),
-                    Err(error) => Err(error),
+                    Err(refusal) => Err(refusal.into()),
                 }
             }
             ReplicatedRequest::Register {

@@ -8,7 +8,6 @@
 pub(crate) mod backoff;
 pub(crate) mod export;
 pub(crate) mod fetch;
-pub(crate) mod image;
 pub(crate) mod jobs;
 mod rate;
 mod serve;
@@ -21,10 +20,10 @@ use alloc::vec::Vec;
 use crate::action::Rejection;
 use crate::event::{Event, Input};
 use crate::snapshot::SnapshotMeta;
+use crate::snapshot::contents::ReplicaImage;
 use crate::types::{EntryId, Index, Member, NodeId, RequestId, Span, Time};
 use crate::wal::SharedTask;
 
-use self::image::ReplicaImage;
 use super::apply::watchdog::Watchdog;
 use super::requests::encoding::ReplicatedRequest;
 use super::{Output, Replica, StateMachine};

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use crate::action::Persist;
 use crate::entry::Entry;
-use crate::replica::{ImageError, Sink};
+use crate::snapshot::image::{ImageError, Sink};
 use crate::snapshot::{SnapshotMark, SnapshotMeta};
 use crate::types::{Boot, EntryId, HardState, Identity, PersistId, Term};
 use crate::wal::disk::{Disk, DiskError};

@@ -19,7 +19,6 @@ use bytes::Bytes;
 use crate::types::{EntryId, Index, Span};
 
 use super::client::{SESSION_WINDOW, Sequence, Serial, SessionId};
-use crate::replica::RequestError;
 
 /// Limit for the number of marks. If there are more, inactivity is measured from a later mark. A leader makes about
 /// eight per timeout, so this happens only if leaders have very different timeouts.
@@ -71,11 +70,20 @@ pub(crate) struct Answer {
 
 /// How to handle a command in a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Turn {
+pub(crate) enum Turn {
     /// Execute it, because it is new.
     First,
     /// Return the result of the earlier attempt.
     Again(Answer),
+}
+
+/// Reason why a command in a session is neither executed nor answered with an earlier result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SerialRefusal {
+    /// The session has ended, or never existed.
+    SessionExpired,
+    /// The client has declared that it needs no results below `lowest`.
+    SequencePassed { lowest: Sequence },
 }
 
 impl Answer {
@@ -154,7 +162,7 @@ impl Sessions {
     }
 
     /// Ends a session, unless it has ended already.
-    pub(super) fn end(&mut self, id: SessionId) {
+    pub(crate) fn end(&mut self, id: SessionId) {
         if let Some(session) = self.sessions.remove(&id) {
             self.by_last.remove(&session.last);
             self.answer_bytes -= session.answer_bytes();
@@ -163,9 +171,9 @@ impl Sessions {
     }
 
     /// Decides how to handle a client's command, which is the entry at `index`.
-    pub(super) fn turn(&mut self, index: Index, serial: Serial) -> Result<Turn, RequestError> {
+    pub(crate) fn turn(&mut self, index: Index, serial: Serial) -> Result<Turn, SerialRefusal> {
         let Some(session) = self.sessions.get_mut(&serial.session) else {
-            return Err(RequestError::SessionExpired);
+            return Err(SerialRefusal::SessionExpired);
         };
         let session = Arc::make_mut(session);
         self.by_last.remove(&session.last);
@@ -181,7 +189,7 @@ impl Sessions {
             is_needed
         });
         if serial.sequence < lowest {
-            return Err(RequestError::SequencePassed { lowest });
+            return Err(SerialRefusal::SequencePassed { lowest });
         }
         match session.answers.get(&serial.sequence) {
             Some(answer) => Ok(Turn::Again(answer.clone())),
@@ -220,7 +228,7 @@ impl Sessions {
     }
 
     /// Advances the clock by the entry at `index`, and ends the sessions that were inactive for too long.
-    pub(super) fn elapse(&mut self, index: Index, span: Span, session_timeout: Span) {
+    pub(crate) fn elapse(&mut self, index: Index, span: Span, session_timeout: Span) {
         self.pass(span);
         let mut silent_before = Index(0);
         while let Some((mark, clock)) = self.marks.front().copied()
@@ -266,7 +274,7 @@ impl Sessions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replica::Image;
+    use crate::snapshot::image::Image;
     use alloc::vec::Vec;
 
     /// Returns one session, begun by entry 1.

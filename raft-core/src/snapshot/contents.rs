@@ -9,11 +9,10 @@ use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec;
 
+use crate::snapshot::image::{Image, ImageError, Sink, Source, read_exact};
+use crate::snapshot::sessions::table::Sessions;
 use crate::types::Span;
 use crate::versions::Versions;
-
-use crate::replica::machine::image::{Image, ImageError, Sink, Source, read_exact};
-use crate::replica::sessions::table::Sessions;
 
 /// Layout without an agreement.
 const PLAIN: u8 = 1;

@@ -14,12 +14,11 @@ use alloc::vec::Vec;
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::codec::put_length;
-use crate::types::{Index, Span};
+use crate::snapshot::image::{Image, ImageError, Sink, Source, read_exact};
+use crate::types::{EntryId, Index, Span, Term};
 
 use super::client::{SESSION_WINDOW, Sequence, SessionId};
 use super::table::{Answer, MARKS_MAX, REPLY_BYTES_MAX, Session, Sessions};
-use crate::replica::machine::image::{Image, ImageError, Sink, Source, read_exact};
-use crate::replica::requests::encoding::{get_entry_id, put_entry_id};
 
 const LOST: u8 = 0;
 const KEPT: u8 = 1;
@@ -102,6 +101,19 @@ fn put_session(out: &mut Vec<u8>, session: &Session, reply: fn(&Answer) -> Optio
     }
 }
 
+/// Appends an id in the layout that snapshots and replicated requests share.
+#[inline]
+pub(crate) fn put_entry_id(out: &mut Vec<u8>, id: EntryId) {
+    out.put_u64_le(id.term.0);
+    out.put_u64_le(id.index.0);
+}
+
+/// Takes an id from bytes that are long enough.
+pub(crate) fn get_entry_id(bytes: &mut impl Buf) -> EntryId {
+    let (term, index) = (Term(bytes.get_u64_le()), Index(bytes.get_u64_le()));
+    EntryId { term, index }
+}
+
 fn malformed<T>(what: &str) -> Result<T, ImageError> {
     Err(ImageError::Malformed(what.to_string()))
 }
@@ -182,7 +194,6 @@ fn read_session(source: &mut dyn Source, id: SessionId) -> Result<Session, Image
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::EntryId;
 
     /// Returns one session, and the maximum number of marks.
     fn sessions() -> Sessions {

@@ -1,0 +1,7 @@
+//! Client sessions as replicated state: their ids, their table and its encoding in a snapshot.
+//!
+//! Read first: `table.rs`. The requests that change the table are in `crate::replica::sessions`.
+
+pub(crate) mod client;
+pub(crate) mod encoding;
+pub(crate) mod table;
