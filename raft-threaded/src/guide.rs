@@ -2,6 +2,7 @@
 //!
 //! | question | page |
 //! | --- | --- |
+//! | Do I need `Server`, `Host` or a runtime of my own, and how does a write travel? | [`choosing`] |
 //! | How do I replicate my own state machine? | [`embedding`] |
 //! | How do other processes send commands, or administer the cluster? | [`remote_clients`] |
 //! | How do clients learn of changes at once? | [`watching`] |
@@ -26,12 +27,26 @@
 // A page defines its links as paths of files, which the HTML lacks. The first definition of a label counts, so the lines before each
 // page replace them with paths of items. An inline link to another file cannot be replaced: `.ci/doc-links` reports it.
 
+/// [embedding]: embedding
+/// [slow-state-machines]: embedding#slow-state-machines
+/// [hosts]: hosts
+/// [a-busy-link]: hosts#a-busy-link
+/// [state-machines]: hosts#state-machines
+/// [back-up-and-restore]: operating_hosts#back-up-and-restore
+/// [raft-kv]: raft_kv
+/// [remote-clients]: remote_clients
+#[doc = ""]
+#[doc = include_str!("../docs/choosing.md")]
+pub mod choosing {}
+
+/// [choosing]: choosing
 /// [failures]: failures
+/// [errors]: failures#errors
 /// [different-data]: operations#different-data-on-the-nodes
 /// [leases]: raft_kv#leases
 /// [remote-clients]: remote_clients
 /// [administration]: remote_clients#administration
-/// [upgrades]: upgrades
+/// [upgrades-of-this-library]: upgrades#upgrades-of-this-library
 /// [async_service]: examples::async_service
 /// [big_state]: examples::big_state
 /// [consensual]: examples::consensual
@@ -50,8 +65,10 @@ pub mod embedding {}
 
 /// [async-programs]: embedding#async-programs
 /// [starting-a-cluster]: embedding#starting-a-cluster
-/// [failures]: failures
+/// [calls-that-hang]: failures#calls-that-hang
+/// [encryption]: operations#encryption
 /// [encrypt]: procedures#turn-on-encryption
+/// [upgrades-of-this-library]: upgrades#upgrades-of-this-library
 /// [watching]: watching
 #[doc = ""]
 #[doc = include_str!("../docs/remote-clients.md")]
@@ -63,6 +80,8 @@ pub mod remote_clients {}
 pub mod watching {}
 
 /// [embedding]: embedding
+/// [clients]: embedding#clients
+/// [upgrade-the-hosts]: operating_hosts#upgrade-the-hosts
 /// [upgrade]: procedures#upgrade
 /// [rolling_upgrade]: examples::rolling_upgrade
 #[doc = ""]
@@ -72,27 +91,35 @@ pub mod upgrades {}
 #[doc = include_str!("../docs/failures.md")]
 pub mod failures {}
 
+/// [one-write-through-a-host]: choosing#one-write-through-a-host
+/// [incident]: incidents
 /// [monitoring]: monitoring#hosts
 /// [troubles]: monitoring#troubles
 /// [operating]: operating_hosts
+/// [remote-clients]: remote_clients
+/// [finding-the-servers]: remote_clients#finding-the-servers
 #[doc = ""]
 #[doc = include_str!("../docs/hosts.md")]
 pub mod hosts {}
 
 /// [hosts]: hosts
 /// [disk-space]: hosts#disk-space
+/// [finding-the-servers]: remote_clients#finding-the-servers
+/// [upgrades-with-new-commands]: upgrades#upgrades-with-new-commands
 #[doc = ""]
 #[doc = include_str!("../docs/operating-hosts.md")]
 pub mod operating_hosts {}
 
 /// [majority]: backups#continue-after-the-loss-of-a-majority
 /// [restore]: backups#restore-a-backup
+/// [limits]: commands#limits
 /// [administration]: embedding#administration
 /// [incident]: incidents
 /// [monitoring]: monitoring
 /// [procedures]: procedures
 /// [delete]: procedures#delete-data-when-there-is-no-room
 /// [full-disk]: procedures#free-a-full-disk
+/// [renew]: procedures#renew-a-certificate
 /// [lost-disk]: procedures#replace-a-lost-disk
 /// [wrong-data]: procedures#replace-a-node-with-wrong-data
 /// [authority]: procedures#replace-the-authority
@@ -104,6 +131,7 @@ pub mod operating_hosts {}
 pub mod operations {}
 
 /// [administration]: embedding#administration
+/// [find-the-groups-that-take-the-space]: hosts#find-the-groups-that-take-the-space
 /// [log-messages]: log_messages
 /// [operations]: operations
 /// [back-in-time]: operations#a-disk-that-went-back-in-time
@@ -117,6 +145,7 @@ pub mod operations {}
 #[doc = include_str!("../docs/monitoring.md")]
 pub mod monitoring {}
 
+/// [find-the-groups-that-take-the-space]: hosts#find-the-groups-that-take-the-space
 /// [incident]: incidents
 /// [monitoring]: monitoring
 /// [back-in-time]: operations#a-disk-that-went-back-in-time
@@ -139,14 +168,19 @@ pub mod log_messages {}
 /// [backup]: backups#take-a-backup
 /// [verdict]: monitoring#the-verdict-of-check
 /// [leader]: operations#choosing-the-leader
+/// [different-data]: operations#different-data-on-the-nodes
+/// [encryption]: operations#encryption
 /// [file-permissions]: operations#file-permissions
+/// [disks]: operations#full-or-stalled-disks
 /// [requirements]: operations#requirements
 /// [room]: operations#room-for-data
+/// [the-default-quota]: operations#the-default-quota
 /// [access-control]: raft_kv#access-control
 #[doc = ""]
 #[doc = include_str!("../docs/procedures.md")]
 pub mod procedures {}
 
+/// [work-for-one-node]: embedding#work-for-one-node
 /// [procedures]: procedures
 /// [reasons]: procedures#check-the-cluster
 /// [salvage]: procedures#salvage-damaged-logs
@@ -194,7 +228,7 @@ pub mod raft_kv {}
 #[doc = include_str!("../docs/commands.md")]
 pub mod commands {}
 
-/// [commands]: commands
+/// [differences-from-redis]: commands#differences-from-redis
 /// [health]: monitoring#health-checks
 /// [sessions]: raft_kv#sessions
 #[doc = ""]

@@ -1,7 +1,8 @@
 //! Raft on operating-system threads: a TCP transport and a write-ahead log in files, without an async runtime.
 //!
 //! A [`Server`] is one node of a cluster and runs your state machine; [`init`] creates the data folders of a new
-//! cluster.
+//! cluster. A [`Host`] runs many groups in one process. [`guide::choosing`] compares them with the types of [`raft_core`], and
+//! follows one write through both.
 //!
 //! ```
 //! use raft_core::NodeId;
@@ -64,7 +65,7 @@
 //! | use many groups from another process | [`RemoteHosts`] |
 //! | test without sockets and files | [`Network`] |
 //!
-//! Only authors of a transport need [`custom_transport`].
+//! The [`guide`] covers embedding and operations. Only authors of a transport need [`custom_transport`].
 //!
 //! # In one process
 //!
@@ -82,20 +83,21 @@
 //!
 //! # Examples
 //!
-//! The folder `examples` has a replicated counter, an async service, a periodic job, a lock service, a service registry, a job queue with
-//! workers in other processes, state that is larger than memory, the script of the Python library *consensual*, and a
-//! custom transport over HTTP. The [`guide`] covers embedding and operations.
+//! The guide lists [the programs in the folder `examples`](guide::embedding#examples), from a replicated counter to a sharded store.
 //!
 //! # Threads
 //!
-//! A server starts six threads. Optional parts such as metrics, a client port, subscribers or name lookups add their own.
+//! A server starts seven threads. A host starts four, and has three pools that grow on demand. Optional parts such as metrics, a
+//! client port, subscribers or name lookups add their own.
 //!
-//! | thread | work |
-//! | --- | --- |
-//! | `raft-replica`, `raft-standby` | one of them owns the replica and all sockets; the other takes over during a slow call of the state machine |
-//! | `raft-log` | writes and syncs the log |
-//! | `raft-snapshots`, `raft-chunks` | write snapshots, and read them for other nodes |
-//! | `raft-resources` | measures disk space and memory, and watches the expiry of certificates |
+//! | thread | in | work |
+//! | --- | --- | --- |
+//! | `raft-replica`, `raft-standby` | both | one of them owns the replicas and the connections to peers; the other takes over during a slow call of a state machine |
+//! | `raft-log` | both | writes and syncs the log |
+//! | `raft-resources` | both | measures disk space and memory, and watches the expiry of certificates |
+//! | `raft-snapshots`, `raft-chunks` | server | write snapshots, and read them for other nodes |
+//! | `raft-history` | server | writes the [history and the recordings](guide::incidents) |
+//! | `raft-machines`, `raft-snapshots`, `raft-removals` | host | pools that call slow state machines, work on snapshots, and remove the files of deleted replicas |
 //!
 //! # Code map
 //!
