@@ -13,6 +13,7 @@
 //! | create a node | [`Options`], [`Configuration`], [`Restored`] |
 //! | drive it | [`Node`], [`Input`], [`Action`], [`Outcome`] |
 //! | drive it with a state machine and files | [`replica::Replica`], [`replica::Output`], [`wal::Wal`] |
+//! | carry its messages | [`wire::Envelope`], [`codec`] |
 //! | run thousands of groups in one process | [`groups::Groups`], [`guide::many_groups`] |
 //! | serve clients in other processes, or be one | [`remote::Port`], [`remote::Client`] |
 //! | keep log and snapshots in a database | [`StoreState`], [`replica::SnapshotTable`] |
@@ -153,6 +154,17 @@ mod types;
 mod versions;
 pub mod wal;
 
+/// The messages between nodes.
+///
+/// A driver needs only [`Envelope`]: it encodes those of [`Action::Send`] with [`codec`], and passes those of peers to
+/// [`Input::Receive`]. The other types are its contents, for tools that show or filter messages. [`Body`] lists all messages.
+pub mod wire {
+    pub use crate::message::{
+        AppendOutcome, Body, Cause, Control, ControlOutcome, DiskHealth, Envelope, ForwardOutcome,
+        LeaderRound, Session,
+    };
+}
+
 pub use bytes::Bytes;
 
 pub use self::action::{
@@ -169,10 +181,6 @@ pub use self::membership::change::{
 };
 pub use self::membership::configuration::{Configuration, Configurations};
 pub use self::membership::members::Members;
-pub use self::message::{
-    AppendOutcome, Body, Cause, Control, ControlOutcome, DiskHealth, Envelope, ForwardOutcome,
-    LeaderRound, Session,
-};
 pub use self::node::parts::inflight::Inflight;
 pub use self::node::parts::progress::ProgressState;
 pub use self::node::{
@@ -187,3 +195,8 @@ pub use self::types::{
     PersistId, ReadTicket, RequestId, Round, SnapshotTicket, Span, StorageId, Term, Time,
 };
 pub use self::versions::Versions;
+#[doc(no_inline)]
+pub use self::wire::{
+    AppendOutcome, Body, Cause, Control, ControlOutcome, DiskHealth, Envelope, ForwardOutcome,
+    LeaderRound, Session,
+};

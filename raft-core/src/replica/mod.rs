@@ -5,6 +5,87 @@
 //!
 //! Invariant: every request ends in exactly one reply, and a linearizable query sees every write that was acknowledged
 //! before the query was made.
+//!
+//! # Items by task
+//!
+//! | task | items |
+//! | --- | --- |
+//! | write a state machine | [`StateMachine`], [`Applied`]; [the guide](crate::guide::state_machine) |
+//! | encode its commands and replies | [`Command`], [`CommandError`], [`Serde`], [`encode_reply`], [`decode_reply`]; for clients in other processes: [`Interface`] |
+//! | write and read its state as an image | [`Image`], [`ImageError`], [`Sink`], [`Source`], [`Verified`], [`write_part`], [`read_part`], [`read_exact`] |
+//! | let it act at a certain time | [`Deadlines`], [`DeadlineQueue`], [`Deadline`] |
+//! | keep its state in a durable store of its own | [`Durable`] |
+//! | drive it | [`Replica`], [`Output`], [`RequestError`]; [the guide](crate::guide::driving) |
+//! | call it on another thread, and measure the calls | [`Task`], [`Done`], [`MachineFailure`], [`MachineCall`], [`MachineCalls`], [`MethodCalls`] |
+//! | repeat commands without a second effect | [`ClientSession`], [`SessionId`], [`Serial`], [`Sequence`], [`SESSION_WINDOW`], [`Sessions`] |
+//! | read without the leader | [`Stale`] |
+//! | publish changes to subscribers | [`Outbox`], [`EventLog`], [`Position`], [`Filter`], [`Batch`], [`Emitted`], [`WatchRefusal`] |
+//! | store snapshots in files | [`SnapshotJob`], [`SnapshotDone`], [`SnapshotBackoff`], [`SnapshotRefusal`], [`ReplicaImage`], [`ReadChunk`], [`Receiving`]; for a backup without a file: [`Export`] |
+//! | store snapshots in a database | [`SnapshotTable`], [`TableSnapshots`] |
+//! | compare the states of replicas | [`FrozenState`], [`StateHash`], [`Divergence`] |
+//! | change the members in several steps, and report health | [`Admin`], [`AdminStep`], [`Standing`], [`LeaveRefusal`], [`Trouble`] |
+//! | read the entries of a log | [`ReplicatedRequest`], [`command_of`] |
+#![cfg_attr(
+    feature = "described",
+    doc = " | write a state machine from serde types that may change | [`SimpleMachine`], [`Simple`], [`Described`], [`Migrating`] |"
+)]
+#![cfg_attr(
+    feature = "processors",
+    doc = " | write a state machine as named handlers of JSON | [`Processors`], [`Call`], [`ProcessorReply`], [`Failure`], [`EnqueueError`], [`ReplyError`] |"
+)]
+//!
+//! # Example
+//!
+//! A sum in a cluster of one, without a disk. `raft-sim/examples/durable_replica.rs` adds the log and snapshots.
+//!
+//! ```
+//! use raft_core::replica::{Applied, Output, Replica, Serde, StateMachine};
+//! use raft_core::{Action, Configuration, Event, Input, Options, RequestId, Restored, Time};
+//! # use raft_core::{ClusterId, GroupId, Identity, Member, NodeId, StorageId};
+//!
+//! struct Sum(u64);
+//!
+//! impl StateMachine for Sum {
+//!     type Command = Serde<u64>;
+//!     type Query = ();
+//!     type Reply = u64;
+//!     type Image = Serde<u64>;
+//!
+//!     fn apply(&mut self, entry: Applied<Serde<u64>>) -> u64 {
+//!         self.0 += entry.command.0;
+//!         self.0
+//!     }
+//!     fn query(&self, _: &()) -> u64 { self.0 }
+//!     fn image(&self) -> Serde<u64> { Serde(self.0) }
+//!     fn restore(&mut self, image: Serde<u64>) { self.0 = image.0; }
+//! }
+//!
+//! # let member = Member { node: NodeId(1), store: StorageId(0xa1) };
+//! # let identity = Identity { group: GroupId(0), cluster: ClusterId(0xc1), member };
+//! let now = Time(0);
+//! let restored = Restored::new(identity, Configuration::of_voters([member]));
+//! let mut replica = Replica::new(now, Options::default(), restored, Sum(40))?;
+//! replica.handle(Event { at: now, input: Input::Campaign });
+//! // The command waits until there is a leader.
+//! replica.propose(now, RequestId(1), &Serde(2));
+//!
+//! let mut outputs = Vec::new();
+//! let mut reply = None;
+//! replica.drain(&mut outputs);
+//! while !outputs.is_empty() {
+//!     for output in outputs.drain(..) {
+//!         match output {
+//!             // Write and sync here, and report it afterwards.
+//!             Output::Action(Action::Persist(persist)) => replica.handle(Event { at: now, input: persist.persisted() }),
+//!             Output::Reply { result, .. } => reply = Some(result),
+//!             _ => {}
+//!         }
+//!     }
+//!     replica.drain(&mut outputs);
+//! }
+//! assert_eq!(reply, Some(Ok(42)));
+//! # Ok::<(), raft_core::RestoreError>(())
+//! ```
 
 mod admin;
 mod apply;
@@ -94,7 +175,67 @@ use crate::options::Options;
 use crate::record::{Occasion, RecordedNode};
 use crate::types::{EntryId, Identity, Index, RequestId, Term, Time};
 
-/// A node and its state machine.
+/// A node and its state machine. The [module](self#example) has a complete example.
+///
+/// # Methods by task
+///
+/// | task | methods |
+/// | --- | --- |
+/// | create it, pass inputs and get outputs | [`new`](Self::new), [`handle`](Self::handle), [`next_deadline`](Self::next_deadline), [`drain`](Self::drain), [`count_refused`](Self::count_refused) |
+/// | replicate a command | [`propose`](Self::propose), [`propose_in_term`](Self::propose_in_term) |
+/// | replicate it in a session | [`register`](Self::register), [`propose_in`](Self::propose_in), [`propose_bytes_in`](Self::propose_bytes_in), [`end_session`](Self::end_session), [`sessions`](Self::sessions) |
+/// | read | [`query`](Self::query), [`query_with`](Self::query_with), [`read_index`](Self::read_index), [`query_stale`](Self::query_stale), [`staleness`](Self::staleness), [`machine`](Self::machine), [`clock`](Self::clock) |
+/// | serve subscribers | [`events`](Self::events), [`event_log`](Self::event_log), [`position_of`](Self::position_of), [`keep_events`](Self::keep_events), [`current_until`](Self::current_until) |
+/// | see its role and health | [`status`](Self::status), [`identity`](Self::identity), [`leadership`](Self::leadership), [`leads_until`](Self::leads_until), [`troubles`](Self::troubles), [`is_hanging`](Self::is_hanging), [`machine_failure`](Self::machine_failure), [`receiving`](Self::receiving) |
+/// | ask for a snapshot or a backup | [`snapshot`](Self::snapshot), [`export`](Self::export) |
+/// | report the work on snapshots | [`snapshot_done`](Self::snapshot_done) for a [`SnapshotJob`]; otherwise [`snapshot_failed`](Self::snapshot_failed), [`restored`](Self::restored), [`restore_failed`](Self::restore_failed), [`chunk_read`](Self::chunk_read), [`receive_begun`](Self::receive_begun), [`chunk_written`](Self::chunk_written), [`received`](Self::received), [`receive_failed`](Self::receive_failed). At any time: [`snapshot_damaged`](Self::snapshot_damaged), [`set_image_pause`](Self::set_image_pause) |
+/// | go on with a full disk | [`make_room`](Self::make_room), [`apply_from_memory`](Self::apply_from_memory) |
+/// | upgrade the program | [`agree_version`](Self::agree_version), [`agreed_version`](Self::agreed_version), [`agreed_versions`](Self::agreed_versions), [`known_versions`](Self::known_versions), [`introduce`](Self::introduce) |
+/// | call the state machine on another thread | [`defer_calls`](Self::defer_calls), [`has_calls`](Self::has_calls), [`is_calling`](Self::is_calling), [`put_back`](Self::put_back) |
+/// | contain its panics, and measure its calls | [`contain_panics`](Self::contain_panics), [`time_calls`](Self::time_calls), [`machine_calls`](Self::machine_calls) |
+/// | compare states with other replicas | [`compare_states`](Self::compare_states), [`hashed`](Self::hashed), [`compared`](Self::compared), [`divergence`](Self::divergence), [`is_wrong`](Self::is_wrong), [`recall_verdict`](Self::recall_verdict) |
+/// | tell other members its address for clients | [`advertise`](Self::advertise) |
+/// | record its inputs for a replay | [`record`](Self::record), [`record_commands`](Self::record_commands), [`recording`](Self::recording), [`recording_since`](Self::recording_since) |
+///
+/// Changes of members and transfers of leadership are [`Input`]s.
+///
+/// # Results beside `Output`
+///
+/// [`drain`](Self::drain) returns all that a plain driver needs. Each optional feature has a result that the driver polls
+/// after every drain:
+///
+/// | poll | if the driver uses | then | otherwise |
+/// | --- | --- | --- | --- |
+/// | [`take_task`](Self::take_task) | [`defer_calls`](Self::defer_calls) | run the [`Task`], and call [`put_back`](Self::put_back) | nothing is applied |
+/// | [`take_frozen`](Self::take_frozen) | [`compare_states`](Self::compare_states) | hash the state, and call [`hashed`](Self::hashed) | this replica is not compared |
+/// | [`verdict`](Self::verdict) | [`compare_states`](Self::compare_states) | store it if it has changed | a restart forgets that the state is wrong |
+/// | [`take_export`](Self::take_export) | [`export`](Self::export) | write the backup | the frozen state stays in memory |
+/// | [`take_log_notice`](Self::take_log_notice) | a [`SharedWal`](crate::wal::SharedWal) | pass the task to the log | state machines that hang can fill the log |
+/// | [`take_directory`](Self::take_directory) | [`advertise`](Self::advertise) | tell clients the addresses | clients find no other members |
+/// | [`take_panic`](Self::take_panic) | [`contain_panics`](Self::contain_panics) | log it, for each [`RequestError::Panicked`] | the cause stays in memory |
+/// | [`take_image_panic`](Self::take_image_panic) | [`contain_panics`](Self::contain_panics) | log it | snapshots fail without a known cause |
+/// | [`take_overdue_calls`](Self::take_overdue_calls) | [`StateMachine::next_deadline`] | log it | a deadline that stays due goes unnoticed |
+/// | [`take_longest_call`](Self::take_longest_call) | [`time_calls`](Self::time_calls) | log it if it is long | slow calls go unnoticed |
+///
+/// ```
+/// # use raft_core::replica::{Output, Replica, StateMachine};
+/// # use raft_core::Time;
+/// /// Runs after each batch of inputs, in a driver that defers calls and compares states.
+/// fn settle<S: StateMachine>(replica: &mut Replica<S>, outputs: &mut Vec<Output<S>>, now: fn() -> Time) {
+///     loop {
+///         replica.drain(outputs);
+///         if let Some(task) = replica.take_task() {
+///             let done = task.run();
+///             replica.put_back(now(), done);
+///         } else if let Some(state) = replica.take_frozen() {
+///             let hash = state.hash();
+///             replica.hashed(now(), hash);
+///         } else {
+///             return;
+///         }
+///     }
+/// }
+/// ```
 #[derive(Debug)]
 // A host with many replicas mostly waits for their cache lines. So the fields of every turn come first, up to `node`, and then
 // those of every task, up to `snapshots`.

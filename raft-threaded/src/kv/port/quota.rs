@@ -324,7 +324,10 @@ impl Quota {
         let status = status();
         let memory_limit = status.memory_limit_bytes.filter(|_| self.setting.is_none());
         self.plan = memory_limit.map(|limit| MemoryPlan::new(limit, self.client_bytes));
-        if self.plan.is_some_and(|plan| self.limit_by_memory < plan.quota) {
+        if self
+            .plan
+            .is_some_and(|plan| self.limit_by_memory < plan.quota)
+        {
             let_allocator_purge();
         }
         self.measure_memory();
