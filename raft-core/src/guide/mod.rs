@@ -11,12 +11,20 @@
 //! | [`watching`] | events of the state machine, and their subscribers |
 //! | [`snapshots`] | when snapshots are taken, how they are sent, large states |
 //! | [`many_groups`] | thousands of groups in one process |
-//! | [`log_format`] | the format of the log files |
+//! | [`log_format`] | the format of the log files, and their use of disk space |
+//! | [`log_recovery`] | how a start recovers the log; crashes, damage and salvage |
+//! | [`shared_log_format`] | the log that the groups of a host share |
 //! | [`from_raft_rs`] | a comparison with the crate `raft` and etcd's raft |
-//! | [`from_consensual`] | a comparison with the Python package *consensual* |
+#![cfg_attr(
+    feature = "processors",
+    doc = " | [`from_consensual`] | a comparison with the Python package *consensual* |"
+)]
 //! | [`glossary`] | the terms of this documentation |
 //!
 //! `raft_threaded` has a complete runtime, with a guide for operators.
+
+// A page in `docs/` defines its links as paths of files, which the HTML lacks. The first definition of a label counts, so the lines
+// before such a page replace them with paths of items.
 
 #[doc = include_str!("driving.md")]
 pub mod driving {}
@@ -44,13 +52,30 @@ pub mod watching {}
 #[doc = include_str!("snapshots.md")]
 pub mod snapshots {}
 
-#[cfg(feature = "described")]
+// Only its example needs the feature. Other pages link to it in every build.
+#[cfg(any(feature = "described", not(doctest)))]
+/// [shared-log]: shared_log_format
+#[doc = ""]
 #[doc = include_str!("../../docs/many-groups.md")]
 pub mod many_groups {}
 
+/// [recovery]: log_recovery
+/// [witness]: log_recovery#a-missing-newest-segment
+/// [shared-log]: shared_log_format
+#[doc = ""]
 #[doc = include_str!("../../docs/wal-format.md")]
 pub mod log_format {}
 
+/// [format]: log_format
+/// [shared-log]: shared_log_format#starting
+#[doc = ""]
+#[doc = include_str!("../../docs/wal-recovery.md")]
+pub mod log_recovery {}
+
+/// [format]: log_format
+/// [full-disk]: log_format#a-full-disk
+/// [witness]: log_recovery#a-missing-newest-segment
+#[doc = ""]
 #[doc = include_str!("../../docs/shared-log-format.md")]
 pub mod shared_log_format {}
 
