@@ -15,9 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{ClusterId, GroupId, Identity, Index, Span, Time};
 
-use super::apply::executor::Executor;
-use super::apply::failure::named;
-use super::{Command, Replica, StateMachine};
+use super::machine::outbox::take_events;
+use super::{Replica, StateMachine};
 
 /// The memory for events, unless [`Replica::keep_events`] sets another limit.
 const KEPT_BYTES: usize = 64 << 20;
@@ -73,28 +72,6 @@ impl Position {
 
     fn has_history_of(self, other: Self) -> bool {
         (self.cluster, self.group) == (other.cluster, other.group)
-    }
-}
-
-/// The events that a state machine has emitted for the present entry. It is a field of the machine, and no part of its
-/// image: see [`StateMachine::outbox`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Outbox(Vec<(Bytes, Bytes)>);
-
-impl Outbox {
-    /// Emits an event. Subscribers [select](Filter) events by the key, and decode the value as the same type.
-    pub fn emit(&mut self, key: impl AsRef<[u8]>, value: &impl Command) {
-        let mut bytes = key.as_ref().to_vec();
-        let key_bytes = bytes.len();
-        value.encode_into(&mut bytes);
-        // Without spare capacity, which the limit on memory would miss.
-        let mut value = Bytes::from(bytes.into_boxed_slice());
-        self.0.push((value.split_to(key_bytes), value));
-    }
-
-    /// Removes the keys and encoded values. A replica does so after each entry; tests of a machine can, too.
-    pub fn take(&mut self) -> Vec<(Bytes, Bytes)> {
-        core::mem::take(&mut self.0)
     }
 }
 
@@ -352,26 +329,6 @@ impl EventLog {
         let mut log = Box::new(Self::new(stored));
         log.bytes_max = KEPT_BYTES;
         Some(log)
-    }
-}
-
-/// Empties the outbox of a machine, if it has one.
-#[inline]
-pub(super) fn take_events(
-    machine: &mut impl StateMachine,
-    entry: Option<Index>,
-) -> Option<Vec<(Bytes, Bytes)>> {
-    named("StateMachine::outbox", entry, || machine.outbox()).map(Outbox::take)
-}
-
-impl<S: StateMachine> Executor<S> {
-    /// Collects the events of the entry that was just applied.
-    #[inline]
-    pub(super) fn collect_events(&mut self) {
-        let events = take_events(&mut self.machine, Some(self.applied));
-        if let Some(events) = events.filter(|events| !events.is_empty()) {
-            self.emitted.push((self.applied, events));
-        }
     }
 }
 

@@ -96,7 +96,6 @@ mod events;
 mod machine;
 mod output;
 mod requests;
-mod sessions;
 mod snapshots;
 
 use alloc::boxed::Box;
@@ -110,9 +109,11 @@ pub use self::admin::standing::{LeaveRefusal, Standing};
 pub use self::admin::troubles::Trouble;
 pub use self::admin::{Admin, AdminStep};
 use self::apply::agreed_version::Agreed;
+use self::apply::durable::{self, Store};
 use self::apply::executor::Executor;
-pub use self::apply::failure::MachineFailure;
-use self::apply::failure::{Failures, contain, named};
+pub use self::apply::export::Export;
+use self::apply::failure::Failures;
+pub use self::apply::frozen::{FrozenState, StateHash};
 use self::apply::stopwatch::Totals;
 pub use self::apply::stopwatch::{MachineCall, MachineCalls, MethodCalls};
 use self::apply::task::{Answers, Calls};
@@ -120,42 +121,39 @@ pub use self::apply::task::{Done, Task};
 use self::apply::watchdog::Watchdog;
 use self::comparison::Comparison;
 pub use self::comparison::Divergence;
-pub use self::comparison::frozen::{FrozenState, StateHash};
 use self::directory::Directory;
 pub(crate) use self::drain::PassOn;
-pub use self::events::{Batch, Emitted, EventLog, Filter, Outbox, Position, WatchRefusal};
+pub use self::events::{Batch, Emitted, EventLog, Filter, Position, WatchRefusal};
 pub use self::machine::command::{Command, CommandError, Serde, decode_reply, encode_reply};
 pub use self::machine::deadlines::{Deadline, DeadlineQueue, Deadlines};
 #[cfg(feature = "described")]
 pub use self::machine::described::{Described, Migrating};
-pub use self::machine::durable::Durable;
-use self::machine::durable::{self, Store};
 pub use self::machine::interface::Interface;
+pub use self::machine::outbox::Outbox;
+pub use self::machine::panics::MachineFailure;
+use self::machine::panics::{contain, named};
 #[cfg(feature = "processors")]
 pub use self::machine::processors::{
     Call, EnqueueError, Failure, ProcessorReply, Processors, ReplyError,
 };
 #[cfg(feature = "described")]
 pub use self::machine::simple::{Simple, SimpleMachine};
-pub use self::machine::{Applied, StateMachine};
-pub use self::output::{Output, RequestError};
+pub use self::machine::{Applied, Durable, StateMachine};
+pub use self::output::{Output, ReadChunk, RequestError, SnapshotRefusal};
 use self::requests::arena::Arena;
 pub(crate) use self::requests::cancellation::{CancelToken, Cancellable};
 pub use self::requests::encoding::{ReplicatedRequest, command_of};
 use self::requests::encoding::{put_in_session, put_plain};
 use self::requests::held_commands::Held;
 use self::requests::positions::ReadIndexes;
+use self::requests::sessions::{Bound, SessionRequest};
 pub use self::requests::stale_reads::Stale;
 use self::requests::waiting::Waiting;
-use self::sessions::{Bound, SessionRequest};
-pub use self::snapshots::SnapshotRefusal;
 use self::snapshots::Snapshots;
 pub use self::snapshots::backoff::SnapshotBackoff;
-pub use self::snapshots::export::Export;
 pub use self::snapshots::fetch::Receiving;
 pub use self::snapshots::jobs::{SnapshotDone, SnapshotJob};
 pub use self::snapshots::table::{SnapshotTable, TableSnapshots};
-pub use self::snapshots::transfer::ReadChunk;
 use self::snapshots::transfer::Transfer;
 
 use crate::action::{Action, Quota, Refusal, Rejection};
@@ -300,7 +298,7 @@ pub struct Replica<S: StateMachine> {
     /// Outputs for the driver that inputs caused, until the next drain.
     begun: Vec<Output<S>>,
     /// Changes of the origin of that store, while a task has the state machine.
-    origin_changes: Vec<machine::origin::Change>,
+    origin_changes: Vec<apply::origin::Change>,
     transfer: Transfer,
     /// The encoding of images, if equal states always have equal ones.
     canonical: Option<u32>,

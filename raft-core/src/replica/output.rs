@@ -6,16 +6,15 @@ use core::fmt;
 use bytes::Bytes;
 
 use crate::action::{Action, Outcome, Rejection};
+use crate::message::Session;
 use crate::snapshot::SnapshotMeta;
 use crate::snapshot::contents::ReplicaImage;
 use crate::snapshot::sessions::client::{SESSION_WINDOW, Sequence, SessionId};
-use crate::types::{EntryId, RequestId};
+use crate::types::{EntryId, Member, RequestId};
 
 #[cfg(doc)]
 use super::Replica;
 use super::machine::StateMachine;
-use super::snapshots::SnapshotRefusal;
-use super::snapshots::transfer::ReadChunk;
 
 /// Work for the driver of a replica.
 pub enum Output<S: StateMachine> {
@@ -141,6 +140,41 @@ impl<S: StateMachine> fmt::Debug for Output<S> {
             Self::RetainSnapshots { keep } => write!(f, "RetainSnapshots {keep:?}"),
         }
     }
+}
+
+/// Reason why a requested snapshot was not taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SnapshotRefusal {
+    /// No entry is applied yet, so the snapshot would be empty.
+    #[error("nothing is applied yet, so there is nothing to take a snapshot of")]
+    Nothing,
+    /// The snapshot could not be written.
+    #[error("the snapshot could not be written; see the server's log for the disk error")]
+    Failed,
+    /// Too many requests wait for a snapshot already.
+    #[error("too many requests wait for a snapshot")]
+    Busy,
+    /// The node has halted.
+    #[error("the node has halted")]
+    Halted,
+    /// The state of this node differs from that of a majority of the voters.
+    #[error("{}", Rejection::WrongState)]
+    WrongState,
+}
+
+/// A request to read a part of a snapshot, for another replica or for this one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReadChunk {
+    /// The replica that needs the part.
+    pub to: Member,
+    /// The exchange in which the peer requested it.
+    pub session: Session,
+    /// The snapshot.
+    pub id: EntryId,
+    /// Offset of the part.
+    pub offset: u64,
+    /// Maximum length of the part.
+    pub bytes_max: u64,
 }
 
 /// Reason why a request has no reply.

@@ -17,9 +17,9 @@ use crate::types::{EntryId, Member, RequestId, Time};
 use crate::versions::Versions;
 
 use super::executor::Executor;
-use super::failure::named;
+use crate::replica::machine::panics::named;
 use crate::replica::requests::encoding::ReplicatedRequest;
-use crate::replica::sessions::Executed;
+use crate::replica::requests::sessions::Executed;
 use crate::replica::{Command, Output, Replica, RequestError, StateMachine};
 
 /// The agreement in force as far as the node knows, and the requests for later ones.

@@ -17,17 +17,18 @@ use crate::types::{EntryId, Index, RequestId, Span, Time};
 use crate::versions::Versions;
 
 use super::agreed_version::tell_restored;
-use super::failure::{Caught, Failures, contain, named};
+use super::durable::{Opened, Store};
+use super::export;
+use super::failure::Failures;
+use super::frozen::Freezer;
+use super::origin::Origins;
 use super::replicated_clock::Elapsed;
 use super::stopwatch::{Method, Stopwatch};
-use crate::replica::comparison::frozen::Freezer;
-use crate::replica::events::take_events;
-use crate::replica::machine::durable::{Opened, Store};
-use crate::replica::machine::origin::Origins;
+use crate::replica::machine::outbox::take_events;
+use crate::replica::machine::panics::{Caught, contain, named};
 use crate::replica::requests::encoding::commands_of;
+use crate::replica::requests::sessions::Executed;
 use crate::replica::requests::waiting::Waiting;
-use crate::replica::sessions::Executed;
-use crate::replica::snapshots::export;
 use crate::replica::{CancelToken, Cancellable, Output, RequestError, StateMachine};
 
 /// Number of entries passed to [`StateMachine::prepare`] together. The data that they use has to stay in a small cache
@@ -342,5 +343,14 @@ impl<S: StateMachine> Executor<S> {
         let ask = || self.machine.next_deadline();
         self.deadline = named("StateMachine::next_deadline", Some(applied), ask);
         self.stopwatch.ended(Method::NextDeadline, applied);
+    }
+
+    /// Collects the events of the entry that was just applied.
+    #[inline]
+    fn collect_events(&mut self) {
+        let events = take_events(&mut self.machine, Some(self.applied));
+        if let Some(events) = events.filter(|events| !events.is_empty()) {
+            self.emitted.push((self.applied, events));
+        }
     }
 }

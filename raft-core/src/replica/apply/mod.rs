@@ -1,8 +1,14 @@
-//! Applying committed entries: the calls of the state machine, their duration, and the replicated clock and version.
+//! Applying committed entries: the calls of the state machine, their duration, its own store, frozen copies of its state, and the
+//! replicated clock and version.
 
 pub(crate) mod agreed_version;
+mod commands;
+pub(crate) mod durable;
 pub(crate) mod executor;
+pub(crate) mod export;
 pub(crate) mod failure;
+pub(crate) mod frozen;
+pub(crate) mod origin;
 mod overdue;
 mod replicated_clock;
 pub(crate) mod stopwatch;

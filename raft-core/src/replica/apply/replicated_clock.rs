@@ -10,7 +10,10 @@
 
 use alloc::boxed::Box;
 
+use super::executor::Executor;
 use super::overdue::{Overdue, PAUSE};
+use crate::replica::requests::encoding::ReplicatedRequest;
+use crate::replica::{Replica, StateMachine};
 use crate::types::{EntryId, Index, Span, Term, Time};
 
 /// Measures the time while this replica leads.
@@ -155,6 +158,88 @@ impl Elapsed {
             .measuring
             .as_ref()
             .map_or(self.heard, |measuring| measuring.told)
+    }
+}
+
+impl<S: StateMachine> Replica<S> {
+    /// Returns the replicated clock: the time since the cluster began. It is the time that leaders have replicated,
+    /// plus the time that has passed since on this node's clock.
+    ///
+    /// It is never ahead of real time, except for differences in clock rates. It stops while there is no leader, and
+    /// while there is neither a session nor a state machine that [needs the time](StateMachine::next_deadline).
+    ///
+    /// # Panics
+    ///
+    /// While a [`Task`](crate::replica::Task) has the state machine.
+    pub fn clock(&self, at: Time) -> Span {
+        self.executor().clock(self.now.max(at))
+    }
+
+    /// Returns the number of calls of [`StateMachine::elapsed`] that have left the [deadline](StateMachine::next_deadline) due,
+    /// if this leader has slowed them down for that reason. Log it: it is returned once, and then about every ten minutes.
+    pub fn take_overdue_calls(&mut self) -> Option<u64> {
+        let executor = self.executor.as_mut().filter(|_| self.uses_clock)?;
+        executor.elapsed.take_overdue_calls()
+    }
+
+    /// Replicates the time that has passed, if a session or the state machine needs it. While the state machine is
+    /// called, nothing is known of either.
+    pub(crate) fn tell_time(&mut self) {
+        self.observe_time();
+        let (now, interval) = (self.now, self.tell_interval());
+        let Some(executor) = &mut self.executor else {
+            return;
+        };
+        let needed = executor.time_needed(self.options.election_timeout);
+        let Some(span) = executor.elapsed.due(now, needed) else {
+            return;
+        };
+        // Only regular entries make marks in the sessions, however often the state machine needs the time.
+        let for_sessions = executor.elapsed.is_regular(now) && !executor.sessions.is_empty();
+        let elapsed = ReplicatedRequest::Elapsed {
+            span,
+            session_timeout: for_sessions.then_some(self.options.session_timeout),
+        };
+        match self.node.append_unasked(now, elapsed.encode()) {
+            Some(entry) => executor.elapsed.told(now, entry, interval),
+            None => executor
+                .elapsed
+                .put_off(now + self.options.election_timeout),
+        }
+    }
+
+    /// Starts or stops measuring time. It is measured while this replica leads, if there are sessions or the state
+    /// machine needs the time.
+    pub(crate) fn observe_time(&mut self) {
+        let (leads, interval) = (self.node.leads(), self.tell_interval());
+        if let Some(executor) = &mut self.executor {
+            self.uses_clock = executor.needs_clock();
+            let leads = leads.filter(|_| self.uses_clock);
+            executor.elapsed.observe(leads, self.now, interval);
+        }
+    }
+
+    /// Returns the regular interval between entries with time. Each costs an entry, but they must be frequent enough
+    /// for sessions to end approximately on time.
+    fn tell_interval(&self) -> Span {
+        Span(self.options.session_timeout.0.div_ceil(8))
+    }
+}
+
+impl<S: StateMachine> Executor<S> {
+    /// Returns how long after the last replicated time the state machine needs the next one.
+    ///
+    /// It is at most ten election timeouts, because time that is not replicated is lost if the leader fails.
+    pub(crate) fn time_needed(&self, election_timeout: Span) -> Option<Span> {
+        let deadline = self.deadline?;
+        let after = deadline.0.saturating_sub(self.sessions.clock().0);
+        Some(Span(after.min(election_timeout.0.saturating_mul(10))))
+    }
+
+    /// Returns whether sessions or the state machine need the replicated clock.
+    #[inline]
+    pub(crate) fn needs_clock(&self) -> bool {
+        !self.sessions.is_empty() || self.deadline.is_some()
     }
 }
 

@@ -9,7 +9,6 @@
 //! Invariant: only states after the same entry and in the same encoding are compared, so replicas with equal states never
 //! cause an alert.
 
-pub(crate) mod frozen;
 mod stored_verdict;
 mod wrong_state;
 
@@ -25,7 +24,7 @@ use crate::message::{Body, Session};
 use crate::quorum::Tally;
 use crate::types::{Boot, ClusterId, Index, Member, NodeId, Span, Time};
 
-use self::frozen::{FrozenState, StateHash};
+use super::apply::frozen::{FrozenState, StateHash};
 use super::{Output, Replica, StateMachine};
 
 /// The number of comparisons whose hashes are kept, because some replicas are slower than others.

@@ -4,9 +4,9 @@ pub(crate) mod command;
 pub(crate) mod deadlines;
 #[cfg(feature = "described")]
 pub(crate) mod described;
-pub(crate) mod durable;
 pub(crate) mod interface;
-pub(crate) mod origin;
+pub(crate) mod outbox;
+pub(crate) mod panics;
 #[cfg(feature = "processors")]
 pub(crate) mod processors;
 mod serde_image;
@@ -14,6 +14,7 @@ mod serde_image;
 pub(crate) mod simple;
 
 use alloc::string::String;
+use alloc::vec::Vec;
 
 use bytes::Bytes;
 
@@ -21,8 +22,7 @@ use crate::snapshot::image::Image;
 use crate::types::{EntryId, Span};
 
 use self::command::Command;
-use self::durable::Durable;
-use super::events::Outbox;
+use self::outbox::Outbox;
 
 /// A replicated state machine: commands change it, queries read it.
 ///
@@ -271,4 +271,13 @@ pub struct Applied<C> {
     pub id: EntryId,
     /// The command.
     pub command: C,
+}
+
+/// Position and sessions in a state machine's own store.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Durable {
+    /// The last entry whose effect is in the store; [`EntryId::ZERO`] in a new store.
+    pub applied: EntryId,
+    /// The replica's client sessions, agreed versions and cluster as of that entry; opaque to the machine.
+    pub sessions: Vec<u8>,
 }

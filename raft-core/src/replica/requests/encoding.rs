@@ -23,7 +23,7 @@ pub(crate) const PLAIN: u8 = 0;
 const IN_SESSION: u8 = 1;
 const REGISTER: u8 = 2;
 const ELAPSED: u8 = 3;
-/// Kind 4 is an agreement, see `versions`. Kind 6 begins a session, see `sessions::mark`.
+/// Kind 4 is an agreement, see `versions`. Kind 6 begins a session, see `mark`.
 const END: u8 = 5;
 
 /// Size of the header of a command outside of a session.

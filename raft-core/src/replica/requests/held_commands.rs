@@ -14,8 +14,8 @@ use crate::message::{Body, Envelope};
 use crate::options::Options;
 use crate::types::{RequestId, Time};
 
-use crate::replica::apply::failure::contain;
-use crate::replica::sessions::Bound;
+use super::sessions::Bound;
+use crate::replica::machine::panics::contain;
 use crate::replica::{CancelToken, Output, Replica, RequestError, Serial, StateMachine};
 
 /// The reason for which commands are refused that cannot wait, or waited too long.

@@ -1,11 +1,13 @@
-//! Requests of clients: their encoding in the log, and the queues in which they wait.
+//! Requests of clients: their encoding in the log, their sessions, and the queues in which they wait.
 
 pub(crate) mod arena;
 pub(crate) mod cancellation;
 pub(crate) mod encoding;
 pub(crate) mod held_commands;
+pub(crate) mod mark;
 pub(crate) mod positions;
 mod resources;
+pub(crate) mod sessions;
 pub(crate) mod stale_reads;
 #[cfg(test)]
 pub(crate) mod tests;

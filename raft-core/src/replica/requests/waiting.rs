@@ -5,9 +5,9 @@
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
+use super::sessions::SessionRequest;
 use crate::action::{Quota, Rejection};
 use crate::message::DiskHealth;
-use crate::replica::sessions::SessionRequest;
 use crate::replica::{Cancellable, Output, Replica, RequestError, StateMachine};
 use crate::types::{EntryId, Index, RequestId, Time};
 

@@ -6,7 +6,6 @@
 //! machine is replaced only by an image that was read and verified completely.
 
 pub(crate) mod backoff;
-pub(crate) mod export;
 pub(crate) mod fetch;
 pub(crate) mod jobs;
 mod rate;
@@ -17,7 +16,6 @@ pub(crate) mod transfer;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-use crate::action::Rejection;
 use crate::event::{Event, Input};
 use crate::snapshot::SnapshotMeta;
 use crate::snapshot::contents::ReplicaImage;
@@ -26,27 +24,7 @@ use crate::wal::SharedTask;
 
 use super::apply::watchdog::Watchdog;
 use super::requests::encoding::ReplicatedRequest;
-use super::{Output, Replica, StateMachine};
-
-/// Reason why a requested snapshot was not taken.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SnapshotRefusal {
-    /// No entry is applied yet, so the snapshot would be empty.
-    #[error("nothing is applied yet, so there is nothing to take a snapshot of")]
-    Nothing,
-    /// The snapshot could not be written.
-    #[error("the snapshot could not be written; see the server's log for the disk error")]
-    Failed,
-    /// Too many requests wait for a snapshot already.
-    #[error("too many requests wait for a snapshot")]
-    Busy,
-    /// The node has halted.
-    #[error("the node has halted")]
-    Halted,
-    /// The state of this node differs from that of a majority of the voters.
-    #[error("{}", Rejection::WrongState)]
-    WrongState,
-}
+use super::{Output, Replica, SnapshotRefusal, StateMachine};
 
 /// The state of a replica's own snapshots.
 #[derive(Clone, Debug, Default)]

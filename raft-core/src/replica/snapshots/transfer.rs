@@ -18,22 +18,7 @@ use crate::wal::Chunk;
 
 use super::fetch::{Fetch, Receiving, Taken};
 use super::serve::{Asked, Served, Serving};
-use crate::replica::{Output, Replica, StateMachine};
-
-/// A request to read a part of a snapshot, for another replica or for this one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReadChunk {
-    /// The replica that needs the part.
-    pub to: Member,
-    /// The exchange in which the peer requested it.
-    pub session: Session,
-    /// The snapshot.
-    pub id: EntryId,
-    /// Offset of the part.
-    pub offset: u64,
-    /// Maximum length of the part.
-    pub bytes_max: u64,
-}
+use crate::replica::{Output, ReadChunk, Replica, StateMachine};
 
 /// Snapshots that are being received from and sent to other replicas.
 #[derive(Clone, Debug, Default)]

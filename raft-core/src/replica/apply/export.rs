@@ -5,14 +5,13 @@
 use alloc::boxed::Box;
 use core::fmt;
 
-use crate::replica::apply::executor::Executor;
-use crate::replica::{Image, Replica, StateMachine};
+use crate::replica::{Image, Replica, SnapshotRefusal, StateMachine};
 use crate::snapshot::SnapshotMeta;
 use crate::snapshot::contents::ReplicaImage;
 use crate::types::{EntryId, Index};
 use crate::wal::{DiskError, SnapshotError, write_snapshot};
 
-use super::SnapshotRefusal;
+use super::executor::Executor;
 
 /// The frozen state of a replica, from [`Replica::take_export`].
 pub struct Export<I> {

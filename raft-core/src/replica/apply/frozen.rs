@@ -18,7 +18,7 @@ use crate::snapshot::contents::ReplicaImage;
 use crate::snapshot::image::{Image, ImageError, Sink};
 use crate::types::Index;
 
-use crate::replica::apply::executor::Executor;
+use super::executor::Executor;
 use crate::replica::{MachineFailure, StateMachine};
 
 /// The state of a replica after an entry, to be hashed by the driver: see [`Replica::take_frozen`].
@@ -34,7 +34,7 @@ pub struct FrozenState<I> {
 pub struct StateHash {
     pub(crate) index: Index,
     /// `None` if the image was not written completely.
-    pub(super) hash: Option<u64>,
+    pub(crate) hash: Option<u64>,
 }
 
 impl<I> fmt::Debug for FrozenState<I> {
@@ -106,7 +106,7 @@ impl<S: StateMachine> fmt::Debug for Freezer<S> {
 
 impl<S: StateMachine> Executor<S> {
     /// Requests that the state be frozen after this entry. If two entries are requested, the earlier one counts.
-    pub(super) fn freeze_after(&mut self, index: Index) {
+    pub(crate) fn freeze_after(&mut self, index: Index) {
         if self.freezer.frozen.is_none() {
             let after = self.freezer.after.map_or(index, |after| after.min(index));
             self.freezer.after = Some(after);

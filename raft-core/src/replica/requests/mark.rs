@@ -13,7 +13,7 @@ use bytes::{Buf, BufMut, Bytes};
 use crate::snapshot::sessions::client::SessionId;
 use crate::types::{EntryId, Identity, Term};
 
-use crate::replica::requests::encoding::ReplicatedRequest;
+use super::encoding::ReplicatedRequest;
 
 /// The first byte of the entry, before the mark and the request to register. `requests::encoding` has the other kinds.
 const MARKED: u8 = 6;
@@ -52,7 +52,7 @@ const fn mix(word: u64) -> u64 {
 
 impl SessionId {
     /// Returns the id of the session that an entry begins.
-    pub(super) const fn begun_by(entry: EntryId, mark: Option<Mark>) -> Self {
+    pub(crate) const fn begun_by(entry: EntryId, mark: Option<Mark>) -> Self {
         let Some(Mark(mark)) = mark else {
             return Self(entry);
         };

@@ -17,21 +17,12 @@ use crate::snapshot::sessions::table::Sessions;
 use crate::types::{EntryId, Index};
 use crate::versions::{CLUSTER_NAMES, Versions};
 
+use super::executor::Executor;
 use super::origin::{Kinship, Origin, Origins};
-use crate::replica::StateMachine;
-use crate::replica::apply::executor::Executor;
-use crate::replica::apply::failure::{MachineFailure, named};
-use crate::replica::apply::stopwatch::Method;
-use crate::replica::events::take_events;
-
-/// Position and sessions in a state machine's own store.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Durable {
-    /// The last entry whose effect is in the store; [`EntryId::ZERO`] in a new store.
-    pub applied: EntryId,
-    /// The replica's client sessions, agreed versions and cluster as of that entry; opaque to the machine.
-    pub sessions: Vec<u8>,
-}
+use super::stopwatch::Method;
+use crate::replica::machine::outbox::take_events;
+use crate::replica::machine::panics::{MachineFailure, named};
+use crate::replica::{Durable, StateMachine};
 
 /// The index up to which the machine's durable store contained everything at this boot; `None` if the machine is in
 /// memory only.
