@@ -6,7 +6,7 @@
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 
 use super::file::{put_section, section};
 use super::{History, Recording, RecordingError};
@@ -46,43 +46,67 @@ impl Archive {
         self.add_within(name, file.clone(), DEPTH_MAX)
     }
 
-    fn add_within(&mut self, name: &str, mut rest: Bytes, depth: u8) -> Result<(), RecordingError> {
-        if !rest.starts_with(MAGIC) {
-            match Recording::with_rest(&rest) {
-                Err(RecordingError::Foreign) => {
-                    self.histories
-                        .push((name.to_string(), History::read(&rest)?));
-                    return Ok(());
-                }
-                // The history after a recording outlives its version.
-                Err(error @ RecordingError::Version { .. }) => {
-                    let is_attachment = |place: &usize| {
-                        rest[*place..].starts_with(MAGIC)
-                            && section(&mut rest.slice(place + MAGIC.len()..), "").is_ok()
-                    };
-                    let place = (0..rest.len()).find(is_attachment);
-                    rest = rest.slice(place.ok_or_else(|| error.clone())?..);
-                    self.unreadable.push((name.to_string(), error));
-                }
-                taken => {
-                    let (recording, after) = taken?;
-                    self.recordings.push((name.to_string(), recording));
-                    rest = after;
-                }
-            }
+    /// Adds the contents of a file in which attachments may be nested `depth` levels deep.
+    fn add_within(&mut self, name: &str, file: Bytes, depth: u8) -> Result<(), RecordingError> {
+        if file.starts_with(MAGIC) {
+            return self.add_attachments(name, file, depth);
         }
+        match Recording::with_rest(&file) {
+            Ok((recording, attachments)) => {
+                self.recordings.push((name.to_string(), recording));
+                self.add_attachments(name, attachments, depth)
+            }
+            // Any other file has to be a history, which has no attachments.
+            Err(RecordingError::Foreign) => {
+                let history = History::read(&file)?;
+                self.histories.push((name.to_string(), history));
+                Ok(())
+            }
+            // The history after a recording outlives its version.
+            Err(error @ RecordingError::Version { .. }) => {
+                let Some(attachments) = find_attachments(&file) else {
+                    return Err(error);
+                };
+                self.unreadable.push((name.to_string(), error));
+                self.add_attachments(name, attachments, depth)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Adds the attachments of which `rest` consists. One whose content cannot be read is listed as unreadable. Only damage around
+    /// the contents, or too deep a nesting, is an error.
+    fn add_attachments(
+        &mut self,
+        name: &str,
+        mut rest: Bytes,
+        depth: u8,
+    ) -> Result<(), RecordingError> {
         while !rest.is_empty() {
-            let is_next = rest.split_to(MAGIC.len().min(rest.len())) == MAGIC[..];
-            let depth = depth.checked_sub(1).filter(|_| is_next);
-            let depth = depth.ok_or_else(|| RecordingError::Damaged {
-                what: "an attachment".to_string(),
-            })?;
+            if depth == 0 || !rest.starts_with(MAGIC) {
+                let what = "an attachment".to_string();
+                return Err(RecordingError::Damaged { what });
+            }
+            rest.advance(MAGIC.len());
+
             let title = section(&mut rest, "an attachment")?;
-            let inner = alloc::format!("{name}: {}", title.escape_ascii());
-            if let Err(error) = self.add_within(&inner, section(&mut rest, &inner)?, depth) {
-                self.unreadable.push((inner, error));
+            let inner_name = alloc::format!("{name}: {}", title.escape_ascii());
+            let content = section(&mut rest, &inner_name)?;
+            if let Err(error) = self.add_within(&inner_name, content, depth - 1) {
+                self.unreadable.push((inner_name, error));
             }
         }
         Ok(())
     }
+}
+
+/// Returns a file from its first attachment on. It searches, because the length of a recording in another format is not known.
+fn find_attachments(file: &Bytes) -> Option<Bytes> {
+    // The same bytes may occur in the recording, but hardly before a section with the right checksum.
+    let is_attachment = |place: &usize| {
+        file[*place..].starts_with(MAGIC)
+            && section(&mut file.slice(place + MAGIC.len()..), "").is_ok()
+    };
+    let place = (0..file.len()).find(is_attachment)?;
+    Some(file.slice(place..))
 }

@@ -15,6 +15,7 @@ use super::call::Call;
 /// Follows a call whose commands were recorded with their content. The kinds of calls have other numbers.
 pub(super) const COMMANDS: u8 = 0xff;
 
+/// Appends the contents of commands. Their lengths are those of the stand-ins in the call before.
 pub(super) fn put_commands(commands: &[Bytes], out: &mut Vec<u8>) {
     out.push(COMMANDS);
     for command in commands {
@@ -54,6 +55,7 @@ pub(super) fn commands_of(input: &Input) -> Vec<Bytes> {
     all
 }
 
+/// Calls `visit` for each command in an input.
 fn each_command(input: &mut Input, visit: &mut dyn FnMut(&mut Bytes)) {
     if let Input::Propose { command, .. } | Input::ProposeInTerm { command, .. } = input {
         visit(command);
@@ -70,6 +72,7 @@ fn each_command(input: &mut Input, visit: &mut dyn FnMut(&mut Bytes)) {
     }
 }
 
+/// Calls `visit` for the command of each entry that has one.
 fn each_of(entries: &mut [Entry], visit: &mut dyn FnMut(&mut Bytes)) {
     for entry in entries {
         if let Payload::Command(command) = &mut entry.payload {

@@ -136,7 +136,7 @@ impl Recording {
         Self::with_rest(file).map(|(recording, _)| recording)
     }
 
-    /// Also returns the attachments.
+    /// Does the same as [`Recording::read`], and also returns the bytes of the attachments.
     pub(super) fn with_rest(file: &Bytes) -> Result<(Self, Bytes), RecordingError> {
         let mut rest = file.clone();
         check_version(&mut rest)?;
@@ -188,11 +188,13 @@ impl Recording {
     }
 }
 
+/// Returns the error for a part of the file that does not decode.
 fn content(what: &str, cause: DecodeError) -> RecordingError {
     let what = what.to_string();
     RecordingError::Content { what, cause }
 }
 
+/// Removes the beginning of a file from `rest`. Fails unless it is a recording of this version and format.
 fn check_version(rest: &mut Bytes) -> Result<(), RecordingError> {
     let magic = rest.len().min(MAGIC.len());
     if rest.split_to(magic) != MAGIC[..] {
@@ -223,6 +225,7 @@ fn release_name(version: &str, format: u16) -> String {
     }
 }
 
+/// Fails if `rest` has fewer than `needed` bytes for the part `what`.
 fn need(what: &str, needed: usize, rest: &Bytes) -> Result<(), RecordingError> {
     if rest.len() < needed {
         return Err(RecordingError::Cut {
@@ -234,9 +237,11 @@ fn need(what: &str, needed: usize, rest: &Bytes) -> Result<(), RecordingError> {
     Ok(())
 }
 
+/// Removes a section from `rest`, and returns its content if the checksum is right. `what` names it in errors.
 pub(super) fn section(rest: &mut Bytes, what: &str) -> Result<Bytes, RecordingError> {
     need(what, SECTION_HEADER_BYTES, rest)?;
-    let (length, crc) = (rest.get_u32_le() as usize, rest.get_u32_le());
+    let length = rest.get_u32_le() as usize;
+    let crc = rest.get_u32_le();
     need(what, length, rest)?;
     let section = rest.split_to(length);
     if crc32fast::hash(&section) != crc {

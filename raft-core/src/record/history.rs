@@ -120,11 +120,14 @@ impl Note {
         self.count = self.count.saturating_add(later.count);
     }
 
+    /// Reads one line of a file. Returns `None` if it is cut or damaged.
     fn parse(line: &str) -> Option<Self> {
         let mut fields = line.splitn(5, ' ');
         let at = Calendar::parse(fields.next()?)?.0;
         let length = fields.next()?.parse::<u32>().ok()?;
-        let (count, name) = (fields.next()?.parse().ok()?, fields.next()?);
+        let count = fields.next()?.parse().ok()?;
+        let name = fields.next()?;
+        // A kind of a later version counts as a remark.
         let kind = NAMES.iter().find(|(_, known)| *known == name);
         Some(Self {
             at,
@@ -141,11 +144,15 @@ impl fmt::Display for Note {
         let name = NAMES.iter().find(|(kind, _)| *kind == self.kind);
         let name = name.map_or("", |(_, name)| name);
         let millis = u32::try_from(self.length.0 / MILLISECOND).unwrap_or(u32::MAX);
+
+        // The text is cut, and must not break its line.
         let letters = self.text.char_indices();
         let letters = letters.take_while(|(place, _)| *place < TEXT_BYTES_MAX);
         let letters = letters.map(|(_, letter)| if letter.is_control() { ' ' } else { letter });
-        let (at, count, text) = (Calendar(self.at), self.count, String::from_iter(letters));
-        write!(f, "{at:#} {millis} {count} {name} {text}")
+        let text = String::from_iter(letters);
+
+        let at = Calendar(self.at);
+        write!(f, "{at:#} {millis} {} {name} {text}", self.count)
     }
 }
 
@@ -193,24 +200,49 @@ impl History {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Calendar(pub Time);
 
-/// Returns the lengths of all months since January 1970 in days, with their years and numbers.
-fn months() -> impl Iterator<Item = (u64, u64, u64)> {
+/// A month of the calendar.
+#[derive(Default)]
+struct Month {
+    year: u64,
+    /// 1 for January.
+    number: u64,
+    days: u64,
+}
+
+/// Returns all months from January 1970 to the end of 2554, the last year that a [`Time`] reaches.
+fn months() -> impl Iterator<Item = Month> {
     (1970..2555).flat_map(|year: u64| {
         let is_leap =
             year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
-        let months = (1..).zip(DAYS);
-        months.map(move |(month, days)| (year, month, days + u64::from(is_leap && month == 2)))
+        (1..).zip(DAYS).map(move |(number, days)| Month {
+            year,
+            number,
+            days: days + u64::from(is_leap && number == 2),
+        })
     })
 }
 
+/// Returns the month that contains the day with this number since 1970, and the number of the day in it. Both count from 0.
+fn month_of(mut day: u64) -> (Month, u64) {
+    for month in months() {
+        if day < month.days {
+            return (month, day);
+        }
+        day -= month.days;
+    }
+    (Month::default(), day)
+}
+
 impl Calendar {
+    /// Reads the alternate form. Returns `None` for any other text, and for a time of 2^63 nanoseconds or more.
     fn parse(text: &str) -> Option<Self> {
         let fields = text.strip_suffix('Z')?.split(['-', 'T', ':', '.']);
         let number = |field: &str| field.parse::<u16>().ok().map(u64::from);
         let fields: Option<Vec<u64>> = fields.map(number).collect();
         let [year, month, day, hour, minute, second, milli] = fields?.try_into().ok()?;
-        let before = months().take_while(|(y, m, _)| (*y, *m) < (year, month));
-        let days = before.map(|(.., days)| days).sum::<u64>() + day.checked_sub(1)?;
+
+        let before = months().take_while(|earlier| (earlier.year, earlier.number) < (year, month));
+        let days = before.map(|earlier| earlier.days).sum::<u64>() + day.checked_sub(1)?;
         let millis = (((days * 24 + hour) * 60 + minute) * 60 + second) * 1_000 + milli;
         let nanos = millis.checked_mul(MILLISECOND)?;
         (nanos < 1 << 63).then_some(Self(Time(nanos)))
@@ -219,17 +251,22 @@ impl Calendar {
 
 impl fmt::Display for Calendar {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let millis = self.0.0 / MILLISECOND;
-        let (seconds, milli) = (millis / 1_000, millis % 1_000);
-        let mut day = seconds / 86_400;
-        let found =
-            months().find(|(.., days)| day.checked_sub(*days).map(|rest| day = rest).is_none());
-        let (year, month, _) = found.unwrap_or_default();
-        let (hour, minute, second) = (seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60);
-        let (between, zone) = if f.alternate() { ('T', "Z") } else { (' ', "") };
+        let Self(Time(nanos)) = *self;
+        let millis = nanos / MILLISECOND;
+        let seconds = millis / 1_000;
+
+        let (month, day) = month_of(seconds / 86_400);
+        let hour = seconds / 3_600 % 24;
+        let minute = seconds / 60 % 60;
+        let second = seconds % 60;
+        let milli = millis % 1_000;
+        let between = if f.alternate() { 'T' } else { ' ' };
+        let zone = if f.alternate() { "Z" } else { "" };
         write!(
             f,
-            "{year}-{month:02}-{:02}{between}{hour:02}:{minute:02}:{second:02}.{milli:03}{zone}",
+            "{}-{:02}-{:02}{between}{hour:02}:{minute:02}:{second:02}.{milli:03}{zone}",
+            month.year,
+            month.number,
             day + 1
         )
     }

@@ -51,19 +51,22 @@ impl<'a> Replay<'a> {
         &self.node
     }
 
-    /// Continues with the next part. Returns whether the node is in the state that its checkpoint has.
+    /// Continues with the next part. Returns whether the node is in the state that its checkpoint has; `None` after the last part.
     fn next_part(&mut self) -> Option<bool> {
         let (next, later) = self.later.split_first()?;
         let (node, context, calls) = open(next);
         let is_same = digest::of_node(&node) == digest::of_node(&self.node);
-        (self.context, self.calls, self.later) = (context, calls, later);
-        // A checkpoint has only stand-ins for commands.
+        self.context = context;
+        self.calls = calls;
+        self.later = later;
+        // A checkpoint has only stand-ins for commands, so the node is kept unless it has diverged.
         if !is_same {
             self.node = node;
         }
         Some(is_same)
     }
 
+    /// Makes a recorded call on the node, and returns its actions.
     fn run(&mut self, call: Call) -> Vec<Action> {
         let mut actions = Vec::new();
         match call {
@@ -126,6 +129,7 @@ fn open(part: &[u8]) -> (Node, Context, &[u8]) {
     checked(open_part(part))
 }
 
+/// Unwraps the result of decoding something that [`Recording::read`](super::Recording::read) has decoded before.
 fn checked<T>(result: Result<T, crate::codec::DecodeError>) -> T {
     result.unwrap_or_else(|error| unreachable!("the recording was checked: {error}"))
 }

@@ -71,9 +71,9 @@ impl Ring {
         if !self.keeps_commands || self.current.is_empty() {
             return;
         }
-        let (commands, before) = (commands(), self.current.len());
+        let commands = commands();
         let bytes: usize = commands.iter().map(Bytes::len).sum();
-        if bytes > 0 && before + bytes < self.part_bytes {
+        if bytes > 0 && self.current.len() + bytes < self.part_bytes {
             put_commands(&commands, &mut self.current);
         }
     }
@@ -83,7 +83,7 @@ impl Ring {
         if !self.current.is_empty() && !actions.is_empty() {
             put_digest(digest::of_actions(actions), &mut self.current);
         }
-        // The rest is for the calls until the next drain.
+        // A part can only end after a drain. Its last eighth is for the calls until the next one.
         if self.current.is_empty() || self.current.len() > self.part_bytes / 8 * 7 {
             self.begin_part(node);
         }
@@ -96,37 +96,49 @@ impl Ring {
             self.pause -= 1;
             return;
         }
-        let mut part = Vec::new();
+
+        let mut part = self.end_part();
+        // The length of the checkpoint is filled in once it is known.
+        part.extend_from_slice(&[0; CHECKPOINT]);
+        node.save(&mut part);
+        let length = part.len() - CHECKPOINT;
+        if length > self.part_bytes / 2 {
+            // The state leaves too little room for calls, so the recording pauses. The earlier parts are dropped, because later
+            // calls could not be replayed from them.
+            self.full.clear();
+            self.pause = PAUSE;
+            return;
+        }
+        part[..CHECKPOINT].copy_from_slice(&(length as u64).to_le_bytes());
+
+        let now = node.now();
+        encode_value(&now, &mut part);
+        self.context = Context::new(now);
+        self.current = part;
+        self.starts.push_back(now);
+        let dropped_parts = self.starts.len() - self.full.len() - 1;
+        self.starts.drain(..dropped_parts);
+    }
+
+    /// Moves the current part, if there is one, to the full ones, and drops the oldest if they are too many. Returns an empty buffer
+    /// for the next part.
+    fn end_part(&mut self) -> Vec<u8> {
+        let mut buffer = Vec::new();
         if !self.current.is_empty() {
             if self.full.len() == PARTS - 1
                 && let Some(mut oldest) = self.full.pop_front()
             {
                 // Its memory is used again, unless a file is being written from it.
                 oldest.clear();
-                part = oldest.into();
+                buffer = oldest.into();
             }
-            self.full
-                .push_back(core::mem::take(&mut self.current).into());
+            let ended = core::mem::take(&mut self.current);
+            self.full.push_back(ended.into());
         }
-        if part.capacity() != self.part_bytes {
-            part = Vec::with_capacity(self.part_bytes);
+        if buffer.capacity() != self.part_bytes {
+            buffer = Vec::with_capacity(self.part_bytes);
         }
-        part.extend_from_slice(&[0; CHECKPOINT]);
-        node.save(&mut part);
-        let length = part.len() - CHECKPOINT;
-        if length > self.part_bytes / 2 {
-            // Later calls could not be replayed from the earlier parts.
-            self.full.clear();
-            self.pause = PAUSE;
-            return;
-        }
-        part[..CHECKPOINT].copy_from_slice(&(length as u64).to_le_bytes());
-        let now = node.now();
-        encode_value(&now, &mut part);
-        self.context = Context::new(now);
-        self.current = part;
-        self.starts.push_back(now);
-        self.starts.drain(..self.starts.len() - self.full.len() - 1);
+        buffer
     }
 
     /// Returns the parts with all calls since a time, oldest first, and when they begin. Only the newest is copied.
