@@ -8,13 +8,15 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use crate::types::{GroupId, Member, NodeId};
+use crate::types::{GroupId, NodeId};
 
 use super::inventory::{Inventory, Leader, Stores};
 use super::transfers::Transfer;
 
 /// The most transfers in one plan, which limits the time for making it.
 const TRANSFERS_MAX: usize = 2_048;
+/// The least difference between the numbers of leaders of two hosts that a chain reduces. With 1, it would only swap them.
+const DIFFERENCE_MIN: usize = 2;
 
 /// The voters that a plan may give leadership to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,36 +27,35 @@ pub(super) enum Targets {
     Answering,
 }
 
+/// The state of a plan in the making.
 struct Planner {
+    /// The number of groups that each host leads after the transfers so far.
     leaders: BTreeMap<NodeId, usize>,
     /// For each host and each other one, the groups that the first can give to the second.
     offers: BTreeMap<NodeId, BTreeMap<NodeId, Vec<GroupId>>>,
+    /// The groups that the plan already moves. They may still be listed in `offers`.
     moved: BTreeSet<GroupId>,
 }
 
+/// A possible transfer.
+#[derive(Clone, Copy)]
+struct Offer {
+    group: GroupId,
+    from: NodeId,
+    to: NodeId,
+}
+
+/// Returns the transfers that make the numbers of leaders as even as possible, or about [`TRANSFERS_MAX`] of them.
 pub(super) fn plan(inventory: &Inventory, targets: Targets) -> Vec<Transfer> {
-    let mut planner = Planner {
-        leaders: inventory.answered.keys().map(|host| (*host, 0)).collect(),
-        offers: BTreeMap::new(),
-        moved: BTreeSet::new(),
-    };
-    for (group, stores) in &inventory.groups {
-        let Some(leader) = stores.leader() else {
-            continue;
-        };
-        *planner.leaders.entry(leader.host).or_default() += 1;
-        let offers = planner.offers.entry(leader.host).or_default();
-        for host in successors(stores, leader, targets) {
-            offers.entry(host).or_default().push(*group);
-        }
-    }
+    let mut planner = Planner::new(inventory, targets);
     let mut transfers = Vec::new();
+    // The hosts that may still be able to give a leadership away.
     let mut givers = Vec::from_iter(planner.offers.keys().copied());
     while transfers.len() < TRANSFERS_MAX
         && let Some(&busiest) = givers.iter().max_by_key(|host| planner.leaders_of(**host))
     {
-        match planner.take_chain(busiest) {
-            Some(chain) => transfers.extend(chain),
+        match planner.find_chain(busiest) {
+            Some(chain) => planner.add_chain(&chain, &mut transfers),
             None => givers.retain(|host| *host != busiest),
         }
     }
@@ -63,76 +64,119 @@ pub(super) fn plan(inventory: &Inventory, targets: Targets) -> Vec<Transfer> {
 
 /// Returns the hosts that may take over a group. Any with less than the highest priority would be asked to give it back.
 fn successors(stores: &Stores, leader: Leader<'_>, targets: Targets) -> Vec<NodeId> {
-    let priority_of = |voter: &Member| {
-        let view = stores.at(voter.node)?;
-        let mut up_to_date = leader.leading.successors.iter();
-        let is_fit = view.is_fit && up_to_date.any(|(member, _)| member == voter);
-        let is_target = voter.node != leader.host && (is_fit || targets == Targets::Answering);
-        is_target.then_some((voter.node, view.priority))
-    };
-    let voters = leader.view.configuration.voters.iter();
-    let voters = Vec::from_iter(voters.filter_map(priority_of));
-    // A node of priority 0 leads only if it has to.
-    let lowest = leader.view.priority.max(1);
-    let highest = voters
-        .iter()
-        .map(|(_, priority)| *priority)
-        .fold(lowest, u32::max);
-    let best = voters
+    let mut candidates = Vec::new();
+    // The leader's own priority counts, too. A node of priority 0 leads only if it has to.
+    let mut highest = leader.view.priority.max(1);
+    for voter in &leader.view.configuration.voters {
+        let Some(view) = stores.at(voter.node) else {
+            continue;
+        };
+        let is_target = match targets {
+            Targets::Fit => view.is_fit && leader.leading.has_successor(*voter),
+            Targets::Answering => true,
+        };
+        if is_target && voter.node != leader.host {
+            candidates.push((voter.node, view.priority));
+            highest = highest.max(view.priority);
+        }
+    }
+
+    let best = candidates
         .into_iter()
         .filter(|(_, priority)| *priority == highest);
     best.map(|(host, _)| host).collect()
 }
 
 impl Planner {
+    /// Counts the leaders of each host, and collects the transfers that are possible.
+    fn new(inventory: &Inventory, targets: Targets) -> Self {
+        let mut planner = Self {
+            leaders: inventory.answered.keys().map(|host| (*host, 0)).collect(),
+            offers: BTreeMap::new(),
+            moved: BTreeSet::new(),
+        };
+        for (group, stores) in &inventory.groups {
+            let Some(leader) = stores.leader() else {
+                continue;
+            };
+            *planner.leaders.entry(leader.host).or_default() += 1;
+            let offers = planner.offers.entry(leader.host).or_default();
+            for host in successors(stores, leader, targets) {
+                offers.entry(host).or_default().push(*group);
+            }
+        }
+        planner
+    }
+
     fn leaders_of(&self, host: NodeId) -> usize {
         self.leaders.get(&host).copied().unwrap_or(0)
     }
 
-    /// Finds the shortest chain from a host to one with at least two leaders fewer, and counts it as done.
-    fn take_chain(&mut self, start: NodeId) -> Option<Vec<Transfer>> {
-        let mut reached_by: BTreeMap<NodeId, Transfer> = BTreeMap::new();
+    /// Returns the shortest chain from `start` to a host with at least two leaders fewer, with its last transfer first.
+    fn find_chain(&mut self, start: NodeId) -> Option<Vec<Offer>> {
+        // A breadth-first search: each round reaches the hosts that are one more transfer away.
+        let mut reached_by: BTreeMap<NodeId, Offer> = BTreeMap::new();
         let mut frontier = Vec::from([start]);
         let end = loop {
             let mut next = Vec::new();
-            for transfer in frontier.iter().flat_map(|from| self.offers_of(*from)) {
-                if let Some(to) = transfer.to
-                    && to != start
-                    && !reached_by.contains_key(&to)
-                {
-                    reached_by.insert(to, transfer);
-                    next.push(to);
+            for from in frontier {
+                for offer in self.offers_of(from) {
+                    if offer.to != start && !reached_by.contains_key(&offer.to) {
+                        reached_by.insert(offer.to, offer);
+                        next.push(offer.to);
+                    }
                 }
             }
+            // There is no chain if a round reaches no further host.
             let idlest = *next.iter().min_by_key(|host| self.leaders_of(**host))?;
-            if self.leaders_of(idlest) + 2 <= self.leaders_of(start) {
+            if self.leaders_of(idlest) + DIFFERENCE_MIN <= self.leaders_of(start) {
                 break idlest;
             }
             frontier = next;
         };
-        *self.leaders.entry(start).or_default() -= 1;
-        *self.leaders.entry(end).or_default() += 1;
-        let earlier = |transfer: &Transfer| reached_by.get(&transfer.from).copied();
-        let chain = Vec::from_iter(core::iter::successors(
-            reached_by.get(&end).copied(),
-            earlier,
-        ));
-        self.moved
-            .extend(chain.iter().map(|transfer| transfer.group));
+
+        // The way back ends at `start`, which no offer has reached.
+        let mut chain = Vec::new();
+        let mut host = end;
+        while let Some(offer) = reached_by.get(&host) {
+            chain.push(*offer);
+            host = offer.from;
+        }
         Some(chain)
     }
 
-    /// Returns one possible transfer from a host to each other one.
-    fn offers_of(&mut self, from: NodeId) -> Vec<Transfer> {
-        let mut transfers = Vec::new();
-        for (to, groups) in self.offers.get_mut(&from).into_iter().flatten() {
-            while groups.pop_if(|group| self.moved.contains(group)).is_some() {}
-            transfers.extend(groups.last().map(|group| Transfer {
-                group: *group,
+    /// Appends the transfers of a chain to `transfers`, and counts them as done. A host in its middle gets one group and gives
+    /// another, so only the numbers at its ends change.
+    fn add_chain(&mut self, chain: &[Offer], transfers: &mut Vec<Transfer>) {
+        for &Offer { group, from, to } in chain {
+            *self.leaders.entry(from).or_default() -= 1;
+            *self.leaders.entry(to).or_default() += 1;
+            self.moved.insert(group);
+            transfers.push(Transfer {
+                group,
                 from,
-                to: Some(*to),
-            }));
+                to: Some(to),
+            });
         }
-        transfers
+    }
+
+    /// Returns one possible transfer from a host to each other one. It drops the groups that have moved from the offers on its way.
+    fn offers_of(&mut self, from: NodeId) -> Vec<Offer> {
+        let mut offers = Vec::new();
+        let Some(by_receiver) = self.offers.get_mut(&from) else {
+            return offers;
+        };
+        for (&to, groups) in by_receiver {
+            while groups
+                .last()
+                .is_some_and(|group| self.moved.contains(group))
+            {
+                groups.pop();
+            }
+            if let Some(&group) = groups.last() {
+                offers.push(Offer { group, from, to });
+            }
+        }
+        offers
     }
 }

@@ -10,11 +10,12 @@ use rand_core::Rng;
 use crate::groups::link::Link;
 use crate::groups::options::GroupsOptions;
 use crate::groups::packet::Content;
-use crate::types::{NodeId, Span, Time};
+use crate::types::{GroupId, NodeId, Span, Time};
 
 use super::interface::Obstacle;
 use super::messages::Order;
 
+/// Lent to the procedures while they are continued. It collects their messages, and the time at which they have to go on.
 pub(super) struct Context<'a> {
     pub(super) node: NodeId,
     pub(super) now: Time,
@@ -23,9 +24,16 @@ pub(super) struct Context<'a> {
     pub(super) options: &'a GroupsOptions,
     pub(super) links: &'a BTreeMap<NodeId, Link>,
     pub(super) random: &'a mut ChaCha8Rng,
-    pub(super) sent: Vec<(NodeId, Content)>,
+    /// The messages that the host sends afterwards, in this order.
+    pub(super) sent: Vec<Message>,
     /// The earliest time at which a procedure has to go on without a message.
     pub(super) due: Time,
+}
+
+/// A message to a host, which may be this one.
+pub(super) struct Message {
+    pub(super) to: NodeId,
+    pub(super) content: Content,
 }
 
 impl Context<'_> {
@@ -36,10 +44,14 @@ impl Context<'_> {
 
     /// Returns whether a host is gone for good: the operator has taken it off the list, and it does not answer.
     pub(super) fn has_left(&self, host: NodeId) -> bool {
+        if host == self.node {
+            return false;
+        }
         let link = self.links.get(&host);
-        host != self.node && link.is_none_or(|link| !link.is_listed() && !link.is_up())
+        link.is_none_or(|link| !link.is_listed() && !link.is_up())
     }
 
+    /// Fails unless a host is this one, or has a link to it. The link may be down.
     pub(super) fn check_known(&self, host: NodeId) -> Result<(), Obstacle> {
         if host == self.node || self.links.contains_key(&host) {
             Ok(())
@@ -48,6 +60,7 @@ impl Context<'_> {
         }
     }
 
+    /// Fails if a host is known to run a release without procedures. That is known only while its link is up.
     pub(super) fn check_version(&self, host: NodeId) -> Result<(), Obstacle> {
         match self.links.get(&host) {
             Some(link) if link.is_up() && !link.has_procedures() => Err(Obstacle::Outdated(host)),
@@ -55,26 +68,40 @@ impl Context<'_> {
         }
     }
 
-    pub(super) const fn timeouts(&self, count: u64) -> Span {
+    /// Returns the length of `count` link timeouts.
+    pub(super) const fn link_timeouts(&self, count: u64) -> Span {
         self.options.link_timeout.times(count)
     }
 
+    /// Draws the number that connects orders with their answers.
     pub(super) fn new_call(&mut self) -> u64 {
         self.random.next_u64()
     }
 
     /// Sends an order, unless the host is not known to understand it. Orders may be lost anyway.
-    pub(super) fn send(&mut self, host: NodeId, order: Order) {
-        if host == self.node || self.links.get(&host).is_some_and(Link::has_procedures) {
-            self.sent.push((host, Content::Order(Box::new(order))));
+    pub(super) fn send(&mut self, to: NodeId, order: Order) {
+        if to == self.node || self.links.get(&to).is_some_and(Link::has_procedures) {
+            let content = Content::Order(Box::new(order));
+            self.sent.push(Message { to, content });
         }
     }
 
-    /// Returns whether a time has come. If not, the procedure is continued then.
-    pub(super) fn has_reached(&mut self, time: Time) -> bool {
+    /// Asks a host to create a blank store for a group. Hosts of all releases understand that.
+    pub(super) fn ask_for_store(&mut self, to: NodeId, call: u64, group: GroupId) {
+        let content = Content::Prepare { call, group };
+        self.sent.push(Message { to, content });
+    }
+
+    /// Has the procedures continued at `time` at the latest, if that is in the future.
+    pub(super) fn schedule(&mut self, time: Time) {
         if self.now < time {
             self.due = self.due.min(time);
         }
+    }
+
+    /// Returns whether `time` has come. If not, the procedures are continued then.
+    pub(super) fn is_due_or_schedule(&mut self, time: Time) -> bool {
+        self.schedule(time);
         self.now >= time
     }
 }

@@ -194,6 +194,7 @@ impl GroupHosts {
         self.voters.iter().chain(&self.learners).copied()
     }
 
+    /// Returns whether a group can have these hosts: at least one voter, not too many members, and no host twice.
     pub(super) fn is_valid(&self) -> bool {
         let count = self.iter().count();
         let is_distinct = BTreeSet::from_iter(self.iter()).len() == count;

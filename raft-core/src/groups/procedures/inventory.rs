@@ -21,12 +21,15 @@ const GRACE_TIMEOUTS: u64 = 4;
 
 pub(super) const ALL_GROUPS: RangeInclusive<GroupId> = GroupId(0)..=GroupId(u64::MAX);
 
-/// An inventory in progress.
+/// An inventory in progress. It asks each host for one page of stores after the other, in one round or in two.
 #[derive(Debug)]
 pub(super) struct Collector {
+    /// The number in the orders of this round.
     call: u64,
     groups: RangeInclusive<GroupId>,
+    /// The work that each order takes from the older procedures of its receiver.
     claim: Option<Claim>,
+    /// The hosts that have not sent their last page, and are still waited for.
     awaited: BTreeMap<NodeId, Cursor>,
     found: Inventory,
     has_next_round: bool,
@@ -40,14 +43,17 @@ struct Cursor {
     first: GroupId,
     /// When it was first due.
     since: Time,
+    /// When it is asked for, or asked for again.
     ask_at: Time,
 }
 
+/// The stores that the hosts have of a range of groups.
 #[derive(Debug, Default)]
 pub(super) struct Inventory {
     pub(super) groups: BTreeMap<GroupId, Stores>,
     /// The hosts that have answered, each with the hosts to which its links are up.
     pub(super) answered: BTreeMap<NodeId, Vec<NodeId>>,
+    /// The hosts that have not sent all pages in time.
     pub(super) silent: BTreeSet<NodeId>,
     /// The hosts whose disks are full, whether or not a replica has noticed it.
     pub(super) full: BTreeSet<NodeId>,
@@ -57,7 +63,9 @@ pub(super) struct Inventory {
 
 /// The stores of one group, by their hosts. Each was looked at at another moment.
 #[derive(Debug, Default)]
-pub(super) struct Stores(pub(super) BTreeMap<NodeId, View>);
+pub(super) struct Stores {
+    views: BTreeMap<NodeId, View>,
+}
 
 /// The leader of a group.
 #[derive(Clone, Copy, Debug)]
@@ -65,6 +73,31 @@ pub(super) struct Leader<'a> {
     pub(super) host: NodeId,
     pub(super) view: &'a View,
     pub(super) leading: &'a Leading,
+}
+
+impl Cursor {
+    /// Returns the cursor for a page that is due now.
+    const fn new(first: GroupId, now: Time) -> Self {
+        Self {
+            first,
+            since: now,
+            ask_at: now,
+        }
+    }
+
+    /// Returns when its host counts as silent, unless the page arrives before.
+    fn deadline(&self, context: &Context<'_>, host: NodeId) -> Time {
+        let alive_at = match context.links.get(&host) {
+            Some(link) => link.heard.max(link.created),
+            // This host has no link to itself.
+            None => context.now,
+        };
+        // A host that was silent before the page was due has used up some of the patience, or all of it.
+        let silent_since = self.since.min(alive_at);
+        let patience_ends = silent_since + context.link_timeouts(PATIENCE_TIMEOUTS);
+        let grace_ends = context.begun + context.link_timeouts(GRACE_TIMEOUTS);
+        patience_ends.max(grace_ends)
+    }
 }
 
 impl Collector {
@@ -86,16 +119,13 @@ impl Collector {
         }
     }
 
+    /// Begins an inventory of these hosts. The first [`Collector::poll`] asks them.
     pub(super) fn new(
         context: &mut Context<'_>,
         hosts: &[NodeId],
         groups: RangeInclusive<GroupId>,
     ) -> Self {
-        let cursor = || Cursor {
-            first: *groups.start(),
-            since: context.now,
-            ask_at: context.now,
-        };
+        let cursor = || Cursor::new(*groups.start(), context.now);
         Self {
             awaited: hosts.iter().map(|host| (*host, cursor())).collect(),
             call: context.new_call(),
@@ -120,23 +150,25 @@ impl Collector {
         self.call
     }
 
-    /// Takes a page with the number of this call, unless it is a repetition.
+    /// Takes a page with the number of this call, unless it is a repetition or its host is no longer waited for.
     pub(super) fn add(&mut self, now: Time, host: NodeId, page: Page) {
-        let cursor = self.awaited.get_mut(&host);
-        let Some(cursor) = cursor.filter(|cursor| cursor.first == page.first) else {
+        let Some(cursor) = self.awaited.get_mut(&host) else {
             return;
         };
-        self.found.full.extend(page.is_disk_full.then_some(host));
+        if cursor.first != page.first {
+            return;
+        }
+
+        if page.is_disk_full {
+            self.found.full.insert(host);
+        }
         for (group, view) in page.views {
             let stores = self.found.groups.entry(group).or_default();
-            stores.0.insert(host, view);
+            stores.views.insert(host, view);
         }
-        if let Some(first) = page.next {
-            *cursor = Cursor {
-                first,
-                since: now,
-                ask_at: now,
-            };
+
+        if let Some(next) = page.next {
+            *cursor = Cursor::new(next, now);
         } else {
             self.awaited.remove(&host);
             self.found.answered.insert(host, page.linked);
@@ -152,44 +184,60 @@ impl Collector {
         &mut self,
         context: &mut Context<'_>,
     ) -> Result<Option<Inventory>, Obstacle> {
-        let patience = context.timeouts(PATIENCE_TIMEOUTS);
-        self.awaited.retain(|host, _| !context.has_left(*host));
-        for (&host, cursor) in &mut self.awaited {
-            context.check_version(host)?;
-            let link = context.links.get(&host);
-            let alive_at = link.map_or(context.now, |link| link.heard.max(link.created));
-            self.found.has_aged |= context.now >= cursor.since + context.timeouts(1);
-            let grace_ends = context.begun + context.timeouts(GRACE_TIMEOUTS);
-            if context.has_reached(grace_ends.max(cursor.since.min(alive_at) + patience)) {
-                self.found.silent.insert(host);
-            } else if context.has_reached(cursor.ask_at) {
-                cursor.ask_at = context.now + context.timeouts(1);
-                context.has_reached(cursor.ask_at);
-                let order = Order::Inspect {
-                    call: self.call,
-                    first: cursor.first,
-                    last: *self.groups.end(),
-                    claim: self.claim.map(|claim| (claim, context.now - context.begun)),
-                };
-                context.send(host, order);
-            }
-        }
-        self.awaited
-            .retain(|host, _| !self.found.silent.contains(host));
+        self.ask_hosts(context)?;
         if !self.awaited.is_empty() {
             return Ok(None);
         }
+
         let mut found = core::mem::take(&mut self.found);
         if self.has_next_round {
             self.begin_next_round(context, found);
             return self.poll(context);
         }
+        // A group that only the first round has seen may have been moving during the second.
         for (group, stores) in core::mem::take(&mut self.earlier) {
             found.groups.entry(group).or_insert(stores);
         }
         Ok(Some(found))
     }
 
+    /// Sends the orders for the pages that are due, and stops waiting for hosts that have left or are silent. Fails at a host that
+    /// runs an earlier release.
+    fn ask_hosts(&mut self, context: &mut Context<'_>) -> Result<(), Obstacle> {
+        // A host that is gone for good does not count as silent, or no procedure would ever be complete.
+        self.awaited.retain(|host, _| !context.has_left(*host));
+
+        let timeout = context.link_timeouts(1);
+        for (&host, cursor) in &mut self.awaited {
+            context.check_version(host)?;
+            if context.now >= cursor.since + timeout {
+                self.found.has_aged = true;
+            }
+
+            let deadline = cursor.deadline(context, host);
+            if context.is_due_or_schedule(deadline) {
+                self.found.silent.insert(host);
+            } else if context.is_due_or_schedule(cursor.ask_at) {
+                // The order or its answer may be lost, so it is repeated.
+                cursor.ask_at = context.now + timeout;
+                context.schedule(cursor.ask_at);
+                let age = context.now - context.begun;
+                let order = Order::Inspect {
+                    call: self.call,
+                    first: cursor.first,
+                    last: *self.groups.end(),
+                    claim: self.claim.map(|claim| (claim, age)),
+                };
+                context.send(host, order);
+            }
+        }
+
+        self.awaited
+            .retain(|host, _| !self.found.silent.contains(host));
+        Ok(())
+    }
+
+    /// Starts over with a new call, for the second and last round. `first` is the result of the first one.
     fn begin_next_round(&mut self, context: &mut Context<'_>, first: Inventory) {
         // A silent host stays so: the claim would reach it only after the others have answered again.
         let hosts = Vec::from_iter(context.hosts().filter(|host| !first.silent.contains(host)));
@@ -206,18 +254,31 @@ impl Collector {
 }
 
 impl Inventory {
+    /// Returns whether a host has sent all of its pages.
     pub(super) fn has_answered(&self, host: NodeId) -> bool {
         self.answered.contains_key(&host)
     }
 }
 
 impl Stores {
+    /// Returns the hosts that have the group, each with its view of it.
     pub(super) fn iter(&self) -> impl Iterator<Item = (NodeId, &View)> {
-        self.0.iter().map(|(host, view)| (*host, view))
+        self.views.iter().map(|(host, view)| (*host, view))
     }
 
+    /// Returns the view of a host; `None` if it lacks the group, or has not answered.
     pub(super) fn at(&self, host: NodeId) -> Option<&View> {
-        self.0.get(&host)
+        self.views.get(&host)
+    }
+
+    /// Returns whether a host has the group, and its view fulfills a condition.
+    pub(super) fn has_at(&self, host: NodeId, condition: impl FnOnce(&View) -> bool) -> bool {
+        self.at(host).is_some_and(condition)
+    }
+
+    /// Returns whether any store is more than blank. A group that has only blank stores is being created.
+    pub(super) fn has_cluster(&self) -> bool {
+        self.views.values().any(|view| view.cluster().is_some())
     }
 
     /// Returns the leader with the highest term. It may have been deposed since.
@@ -235,11 +296,12 @@ impl Stores {
 
     /// Returns the view with the latest configuration: that of the leader, if there is one.
     pub(super) fn latest(&self) -> Option<&View> {
-        let of_leader = self.leader().map(|leader| leader.view);
-        of_leader.or_else(|| {
-            let views = self.0.values();
-            views.max_by_key(|view| (view.cluster().is_some(), view.configured()))
-        })
+        if let Some(leader) = self.leader() {
+            return Some(leader.view);
+        }
+        // Any store of a cluster comes before a blank one.
+        let views = self.views.values();
+        views.max_by_key(|view| (view.cluster().is_some(), view.configured()))
     }
 
     /// Returns two hosts whose stores belong to different clusters.
@@ -252,6 +314,7 @@ impl Stores {
         Some((first, second))
     }
 
+    /// Describes the group for a list.
     pub(super) fn info(&self, group: GroupId) -> GroupInfo {
         let latest = self.latest();
         GroupInfo {
@@ -259,7 +322,7 @@ impl Stores {
             cluster: latest.and_then(View::cluster).unwrap_or(ClusterId::NONE),
             hosts: latest.map_or_else(GroupHosts::default, |view| hosts_of(&view.configuration)),
             leader: self.leader().map(|leader| leader.host),
-            stores: self.0.keys().copied().collect(),
+            stores: self.views.keys().copied().collect(),
         }
     }
 }

@@ -12,20 +12,23 @@ use crate::types::{GroupId, Member, NodeId, Time};
 use super::balance::{self, Targets};
 use super::context::Context;
 use super::interface::{Obstacle, Report};
-use super::inventory::{ALL_GROUPS, Collector, Inventory, Stores};
-use super::messages::Page;
+use super::inventory::{ALL_GROUPS, Collector, Inventory, Leader, Stores};
 use super::transfers::{Transfer, Transfers};
 
 /// The passes without progress after which it gives up. They are a link timeout apart, so a host that has just started has time
 /// to catch up, and a busy replica is seen at a moment when it is up to date.
 const FRUITLESS_MAX: u32 = 8;
+/// The most inventories in one pass of a check. Over links that are always slow, the answers of each have aged, so the last has to do.
+const INVENTORIES_MAX: u32 = 8;
 
+/// The procedure that the passes serve.
 #[derive(Debug)]
 pub(super) enum Purpose {
+    /// Even out the numbers of leaders of all hosts.
     Balance,
-    HandOver {
-        deadline: Time,
-    },
+    /// Give away all leadership of this host.
+    HandOver { deadline: Time },
+    /// Find the groups that need a host for their majority. It transfers nothing.
     CheckStop {
         host: NodeId,
         /// The groups that an earlier pass has found safe. Under load, some of thousands always lag for a moment.
@@ -33,14 +36,14 @@ pub(super) enum Purpose {
     },
 }
 
+/// A procedure about leadership in progress.
 #[derive(Debug)]
 pub(super) struct Passes {
     purpose: Purpose,
     stage: Stage,
-    /// The groups that the last pass has found not to be done.
-    remaining: Vec<(GroupId, Obstacle)>,
-    /// The least work that any pass has left, and the number of passes since.
+    /// The least [`Verdict::work`] that any pass has left.
     least_work: usize,
+    /// The number of passes since the last one that has lowered `least_work`.
     fruitless: u32,
     /// The inventories of this pass that were dropped, because their answers had aged.
     aged: u32,
@@ -48,47 +51,52 @@ pub(super) struct Passes {
 
 #[derive(Debug)]
 enum Stage {
+    /// A pass takes its inventory.
     Collecting(Collector),
-    /// The next pass begins when the transfers have ended, but not before this time.
-    Transferring(Transfers, Time),
+    /// The next pass begins when the transfers have ended, but not before `pause_ends`.
+    Transferring {
+        transfers: Transfers,
+        pause_ends: Time,
+    },
 }
 
 /// The result of a pass.
 #[derive(Default)]
 struct Verdict {
+    /// The groups that are not done. They are reported as unfinished if this is the last pass.
     remaining: Vec<(GroupId, Obstacle)>,
+    /// The transfers to carry out before the next pass.
     transfers: Vec<Transfer>,
     /// A number that falls with each progress.
     work: usize,
 }
 
 impl Passes {
+    /// Returns a procedure whose first pass is due at once.
     pub(super) fn new(now: Time, purpose: Purpose) -> Self {
         Self {
             purpose,
-            stage: Stage::Transferring(Transfers::default(), now),
-            remaining: Vec::new(),
+            stage: Stage::Transferring {
+                transfers: Transfers::default(),
+                pause_ends: now,
+            },
             least_work: usize::MAX,
             fruitless: 0,
             aged: 0,
         }
     }
 
-    pub(super) fn collector(&self) -> Option<u64> {
-        match &self.stage {
-            Stage::Collecting(collector) => Some(collector.call()),
-            Stage::Transferring(..) => None,
+    /// Returns the inventory in progress, if there is one.
+    pub(super) const fn collector_mut(&mut self) -> Option<&mut Collector> {
+        match &mut self.stage {
+            Stage::Collecting(collector) => Some(collector),
+            Stage::Transferring { .. } => None,
         }
     }
 
-    pub(super) fn on_page(&mut self, now: Time, host: NodeId, page: Page) {
-        if let Stage::Collecting(collector) = &mut self.stage {
-            collector.add(now, host, page);
-        }
-    }
-
+    /// Handles the end of a transfer, which may be that of another procedure.
     pub(super) fn on_transferred(&mut self, call: u64) {
-        if let Stage::Transferring(transfers, _) = &mut self.stage {
+        if let Stage::Transferring { transfers, .. } = &mut self.stage {
             transfers.on_ended(call);
         }
     }
@@ -101,113 +109,156 @@ impl Passes {
     ) -> Result<bool, Obstacle> {
         loop {
             match &mut self.stage {
-                Stage::Transferring(transfers, earliest) => {
-                    let is_late = match self.purpose {
-                        Purpose::HandOver { deadline } => context.has_reached(deadline),
-                        Purpose::Balance | Purpose::CheckStop { .. } => false,
-                    };
-                    let is_due =
-                        is_late || (transfers.poll(context) && context.has_reached(*earliest));
-                    if !is_due {
+                Stage::Transferring {
+                    transfers,
+                    pause_ends,
+                } => {
+                    // At its deadline, a hand-over waits for nothing. A last inventory shows which groups are left.
+                    let deadline = self.purpose.deadline();
+                    let is_late = deadline.is_some_and(|time| context.is_due_or_schedule(time));
+                    let is_next_pass_due = is_late
+                        || (transfers.poll(context) && context.is_due_or_schedule(*pause_ends));
+                    if !is_next_pass_due {
                         return Ok(false);
                     }
                     self.aged = 0;
-                    self.stage = Stage::Collecting(self.purpose.collector(context));
+                    self.stage = Stage::Collecting(self.purpose.begin_inventory(context));
                 }
                 Stage::Collecting(collector) => {
                     let Some(inventory) = collector.poll(context)? else {
                         return Ok(false);
                     };
-                    let is_check = matches!(self.purpose, Purpose::CheckStop { .. });
-                    if is_check && inventory.has_aged && self.aged + 1 < FRUITLESS_MAX {
-                        // A voter may have failed since it answered. Over links that are always slow, the last inventory has to do.
-                        self.aged += 1;
-                        let answering = Vec::from_iter(inventory.answered.into_keys());
-                        *collector = Collector::new(context, &answering, ALL_GROUPS);
-                    } else if self.end_pass(context, &inventory, report)? {
-                        report.unfinished = core::mem::take(&mut self.remaining);
+                    if self.needs_fresher(&inventory) {
+                        self.ask_again(context, inventory);
+                        continue;
+                    }
+
+                    let verdict = self.purpose.judge(&inventory, report)?;
+                    self.count_progress(&verdict, report);
+                    if self.is_last_pass(context.now, &verdict) {
+                        report.unfinished = verdict.remaining;
                         return Ok(true);
                     }
+                    self.begin_transfers(context, &inventory, verdict.transfers);
                 }
             }
         }
     }
 
-    /// Judges an inventory, and returns whether that was the last pass.
-    fn end_pass(
+    /// Returns whether an inventory is too old to be judged. Only a check cares: a voter may have failed since it answered.
+    const fn needs_fresher(&self, inventory: &Inventory) -> bool {
+        let is_check = matches!(self.purpose, Purpose::CheckStop { .. });
+        is_check && inventory.has_aged && self.aged + 1 < INVENTORIES_MAX
+    }
+
+    /// Drops an aged inventory, and begins another. It leaves out the silent hosts, which would keep it waiting again.
+    fn ask_again(&mut self, context: &mut Context<'_>, aged: Inventory) {
+        self.aged += 1;
+        let answering = Vec::from_iter(aged.answered.into_keys());
+        self.stage = Stage::Collecting(Collector::new(context, &answering, ALL_GROUPS));
+    }
+
+    /// Updates the numbers in the report, and counts the pass as fruitless unless it has left less work than all before it.
+    fn count_progress(&mut self, verdict: &Verdict, report: &mut Report) {
+        // A pass may find groups that the earlier ones have not. The total then grows, so that `finished` never falls.
+        let remaining = verdict.remaining.len();
+        report.total = report.total.max(report.finished + remaining);
+        report.finished = report.total - remaining;
+
+        if verdict.work < self.least_work {
+            self.least_work = verdict.work;
+            self.fruitless = 0;
+        } else {
+            self.fruitless += 1;
+        }
+    }
+
+    /// Returns whether the procedure ends with this verdict: it is done, its time is up, or it makes no progress.
+    fn is_last_pass(&self, now: Time, verdict: &Verdict) -> bool {
+        let is_late = self.purpose.deadline().is_some_and(|time| now >= time);
+        verdict.remaining.is_empty() || is_late || self.fruitless >= FRUITLESS_MAX
+    }
+
+    /// Queues the transfers that a pass has planned from its `inventory`, and begins the pause before the next pass.
+    fn begin_transfers(
         &mut self,
         context: &mut Context<'_>,
         inventory: &Inventory,
-        report: &mut Report,
-    ) -> Result<bool, Obstacle> {
-        let verdict = match &mut self.purpose {
-            Purpose::Balance => {
-                report.silent.clone_from(&inventory.silent);
-                judge_balance(inventory)
+        planned: Vec<Transfer>,
+    ) {
+        let mut transfers = Transfers::default();
+        for transfer in planned {
+            let stores = inventory.groups.get(&transfer.group);
+            if let Some(leader) = stores.and_then(Stores::leader) {
+                transfers.push(context, transfer, leader);
             }
-            Purpose::HandOver { .. } => judge_hand_over(inventory),
-            Purpose::CheckStop { host, safe } => judge_stop(inventory, *host, safe)?,
-        };
-        self.remaining = verdict.remaining;
-        report.total = report.total.max(report.finished + self.remaining.len());
-        report.finished = report.total - self.remaining.len();
-        self.fruitless = if verdict.work < self.least_work {
-            0
-        } else {
-            self.fruitless + 1
-        };
-        self.least_work = self.least_work.min(verdict.work);
-        let is_over = match self.purpose {
-            Purpose::HandOver { deadline } => context.now >= deadline,
-            Purpose::Balance | Purpose::CheckStop { .. } => false,
-        };
-        if is_over || self.remaining.is_empty() || self.fruitless >= FRUITLESS_MAX {
-            return Ok(true);
         }
+
         let pause = if self.fruitless == 0 {
             // A transfer ends for the old leader a round trip before the new one is elected.
             context.options.pulse_interval
         } else {
-            context.timeouts(1)
+            // Replicas that lag need time to catch up.
+            context.link_timeouts(1)
         };
-        let mut transfers = Transfers::default();
-        for transfer in verdict.transfers {
-            if let Some(leader) = inventory
-                .groups
-                .get(&transfer.group)
-                .and_then(Stores::leader)
-            {
-                transfers.push(context, transfer, leader);
-            }
-        }
-        self.stage = Stage::Transferring(transfers, context.now + pause);
-        Ok(false)
+        self.stage = Stage::Transferring {
+            transfers,
+            pause_ends: context.now + pause,
+        };
     }
 }
 
 impl Purpose {
-    fn collector(&self, context: &mut Context<'_>) -> Collector {
+    /// Returns the time limit, which only a hand-over has.
+    const fn deadline(&self) -> Option<Time> {
+        match self {
+            Self::HandOver { deadline } => Some(*deadline),
+            Self::Balance | Self::CheckStop { .. } => None,
+        }
+    }
+
+    /// Begins the inventory of a pass.
+    fn begin_inventory(&self, context: &mut Context<'_>) -> Collector {
         match self {
             // It needs no other host, so it also works beside earlier releases.
             Self::HandOver { .. } => Collector::new(context, &[context.node], ALL_GROUPS),
             Self::Balance | Self::CheckStop { .. } => Collector::of_all_hosts(context, ALL_GROUPS),
         }
     }
+
+    /// Finds out from an inventory which work is left. A balancing also reports the silent hosts, whose leaders it cannot count.
+    fn judge(&mut self, inventory: &Inventory, report: &mut Report) -> Result<Verdict, Obstacle> {
+        match self {
+            Self::Balance => {
+                report.silent.clone_from(&inventory.silent);
+                Ok(judge_balance(inventory))
+            }
+            Self::HandOver { .. } => Ok(judge_hand_over(inventory)),
+            Self::CheckStop { host, safe } => judge_stop(inventory, *host, safe),
+        }
+    }
 }
 
+/// Judges a balancing. The groups without a leader remain, and those whose leadership should move.
 fn judge_balance(inventory: &Inventory) -> Verdict {
     let mut remaining = Vec::new();
     let mut leaders: BTreeMap<NodeId, usize> = BTreeMap::new();
     for (group, stores) in &inventory.groups {
         if let Some(leader) = stores.leader() {
             *leaders.entry(leader.host).or_default() += 1;
-        } else if stores.iter().any(|(_, view)| view.cluster().is_some()) {
+        } else if stores.has_cluster() {
             remaining.push((*group, Obstacle::NoLeader));
         }
     }
-    // A group that gets its leader adds less than this to the squares.
-    let leaderless = remaining.len().saturating_mul(2 * inventory.groups.len());
-    let squares = leaders.values().map(|count| count.saturating_mul(*count));
+
+    // The work is the sum of the squares of the numbers of leaders, which falls as they become even. A group that gets its leader
+    // adds less than `2 * groups` to that sum. Until then it counts as that much, so an election is progress, too.
+    let mut work = remaining.len().saturating_mul(2 * inventory.groups.len());
+    for count in leaders.into_values() {
+        work = work.saturating_add(count.saturating_mul(count));
+    }
+
+    // A group also remains if it should go to a voter that is not fit at the moment. Only fit voters get a transfer.
     for transfer in balance::plan(inventory, Targets::Answering) {
         let to = transfer.to.unwrap_or(transfer.from);
         remaining.push((transfer.group, Obstacle::NotTransferred(to)));
@@ -215,13 +266,15 @@ fn judge_balance(inventory: &Inventory) -> Verdict {
     Verdict {
         remaining,
         transfers: balance::plan(inventory, Targets::Fit),
-        work: squares.fold(leaderless, usize::saturating_add),
+        work,
     }
 }
 
-/// Judges an inventory of this host alone.
+/// Judges a hand-over from an inventory of this host alone. Each group that it leads remains and gets a transfer, unless no other
+/// host has a voter.
 fn judge_hand_over(inventory: &Inventory) -> Verdict {
     let mut verdict = Verdict::default();
+    // The number of groups that each host is given in this pass.
     let mut given: BTreeMap<NodeId, usize> = BTreeMap::new();
     for (&group, stores) in &inventory.groups {
         let Some(leader) = stores.leader() else {
@@ -232,7 +285,9 @@ fn judge_hand_over(inventory: &Inventory) -> Verdict {
         if voters.all(|voter| voter.node == from) {
             continue;
         }
-        // Left to themselves, all leaders would choose the same host.
+
+        // Left to themselves, all leaders would choose the same host. So among the successors of the highest priority, the host
+        // that was given the fewest groups gets this one. Without a fit successor, the leader chooses.
         let successors = leader.leading.successors.iter();
         let best = successors.max_by_key(|(member, priority)| {
             (*priority, Reverse(given.get(&member.node).copied()))
@@ -241,6 +296,7 @@ fn judge_hand_over(inventory: &Inventory) -> Verdict {
         if let Some(host) = to {
             *given.entry(host).or_default() += 1;
         }
+
         verdict.transfers.push(Transfer { group, from, to });
         verdict
             .remaining
@@ -250,6 +306,8 @@ fn judge_hand_over(inventory: &Inventory) -> Verdict {
     verdict
 }
 
+/// Judges whether `host` may stop. The groups that need it remain. Those that do not are added to `safe`, for the later passes.
+/// Fails if the host has not answered, because its groups are then unknown.
 fn judge_stop(
     inventory: &Inventory,
     host: NodeId,
@@ -258,11 +316,16 @@ fn judge_stop(
     if !inventory.has_answered(host) {
         return Err(Obstacle::NoAnswer(host));
     }
+
     let mut verdict = Verdict::default();
     for (&group, stores) in &inventory.groups {
         if can_do_without(inventory, stores, host) {
             safe.insert(group);
-        } else if !safe.contains(&group) || !may_only_lag(stores, host) {
+            continue;
+        }
+        // A group that was safe before probably only lags for a moment, unless one of its voters has failed since.
+        let only_lags = safe.contains(&group) && has_fit_majority_without(stores, host);
+        if !only_lags {
             verdict.remaining.push((group, Obstacle::Needed(host)));
         }
     }
@@ -270,43 +333,58 @@ fn judge_stop(
     Ok(verdict)
 }
 
-/// Returns whether a group goes on if a host stops.
+/// Returns whether the stop of a host costs a group nothing: no voter runs there, or the other voters can go on without it.
 fn can_do_without(inventory: &Inventory, stores: &Stores, host: NodeId) -> bool {
     // A replica that has halted is as good as stopped, and a restart may be its cure.
     let own = stores.at(host).filter(|view| view.is_running());
     let Some(member) = own.and_then(|view| view.member(host)) else {
         return true;
     };
-    let Some(leader) = stores.leader() else {
-        let mut views = stores.iter();
-        return !views.any(|(_, view)| view.configuration.is_voter(member));
-    };
-    let configuration = &leader.view.configuration;
-    if !configuration.is_voter(member) {
-        return true;
+    match stores.leader() {
+        Some(leader) => {
+            !leader.view.configuration.is_voter(member)
+                || can_elect_without(inventory, stores, leader, host)
+        }
+        // Only a leader knows which voters are up to date. So the member is needed if any replica counts it as a voter.
+        None => !stores
+            .iter()
+            .any(|(_, view)| view.configuration.is_voter(member)),
     }
-    let remains = |voter: Member| {
-        let mut successors = leader.leading.successors.iter();
-        let is_up_to_date = leader.view.member(leader.host) == Some(voter)
-            || successors.any(|(successor, _)| *successor == voter);
-        voter.node != host && is_up_to_date && stores.at(voter.node).is_some_and(|view| view.is_fit)
-    };
-    // The leader's view says nothing about the links between its followers.
-    let mut candidates = configuration.voters.iter().filter(|voter| remains(**voter));
-    candidates.any(|candidate| {
-        let linked = inventory.answered.get(&candidate.node);
-        let is_linked = |voter: Member| {
-            voter == *candidate || linked.is_some_and(|linked| linked.contains(&voter.node))
-        };
-        configuration.tally(|voter| Some(remains(voter) && is_linked(voter))) == Tally::Won
-    })
 }
 
-/// Returns whether the other voters of a group still answer and are fit. Otherwise an earlier pass no longer counts.
-fn may_only_lag(stores: &Stores, host: NodeId) -> bool {
-    let is_fit = |voter: Member| {
-        Some(voter.node != host && stores.at(voter.node).is_some_and(|view| view.is_fit))
+/// Returns whether a majority of the voters, without those on `host`, is fit, up to date, and linked to one among them.
+fn can_elect_without(
+    inventory: &Inventory,
+    stores: &Stores,
+    leader: Leader<'_>,
+    host: NodeId,
+) -> bool {
+    let configuration = &leader.view.configuration;
+    let remains = |voter: Member| {
+        let is_leader = leader.view.member(leader.host) == Some(voter);
+        let is_up_to_date = is_leader || leader.leading.has_successor(voter);
+        voter.node != host && is_up_to_date && stores.has_at(voter.node, |view| view.is_fit)
     };
-    let latest = stores.latest();
-    latest.is_some_and(|view| view.configuration.tally(is_fit) == Tally::Won)
+    // The leader's view says nothing about the links between its followers.
+    let reaches = |candidate: Member, voter: Member| {
+        let linked = inventory.answered.get(&candidate.node);
+        voter == candidate || linked.is_some_and(|linked| linked.contains(&voter.node))
+    };
+    let could_win = |candidate: Member| {
+        let ballot = |voter| Some(remains(voter) && reaches(candidate, voter));
+        configuration.tally(ballot) == Tally::Won
+    };
+
+    let mut voters = configuration.voters.iter().copied();
+    voters.any(|candidate| remains(candidate) && could_win(candidate))
+}
+
+/// Returns whether a majority of the voters, without those on `host`, answers and is fit. They need not be up to date.
+fn has_fit_majority_without(stores: &Stores, host: NodeId) -> bool {
+    let Some(latest) = stores.latest() else {
+        return false;
+    };
+    let is_fit =
+        |voter: Member| voter.node != host && stores.has_at(voter.node, |view| view.is_fit);
+    latest.configuration.tally(|voter| Some(is_fit(voter))) == Tally::Won
 }

@@ -24,16 +24,20 @@ pub(crate) enum Order {
     Reconfigure {
         call: u64,
         group: GroupId,
+        /// The store that has to lead on the receiving host.
         leader: StorageId,
         change: MembershipChange,
+        /// The versions of the members that the change adds. The leader refuses a member that may be unable to apply the log.
         newcomers: Vec<(Member, Versions)>,
     },
     /// Asks the leader of a term to transfer its leadership.
     Transfer {
         call: u64,
         group: GroupId,
+        /// The store that has to lead on the receiving host.
         leader: StorageId,
         term: Term,
+        /// `None` leaves the choice to the leader.
         to: Option<NodeId>,
     },
     /// Deletes a store if it is still in this state.
@@ -52,6 +56,7 @@ pub(crate) enum Claim {
 /// The answer to an [`Order`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Answer {
+    /// The answer to [`Order::Inspect`].
     Page(Page),
     /// A change or a transfer has ended. Without a refusal, an error may pass by itself.
     Ended {
@@ -64,12 +69,14 @@ pub(crate) enum Answer {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Page {
     pub(super) call: u64,
+    /// Repeats `first` of the order, so that a late or repeated page is recognized.
     pub(super) first: GroupId,
     pub(super) views: Vec<(GroupId, View)>,
-    /// The first group of the next page.
+    /// The first group of the next page; `None` in the last one.
     pub(super) next: Option<GroupId>,
     /// The hosts to which its links are up.
     pub(super) linked: Vec<NodeId>,
+    /// Whether its driver has reported a full disk.
     pub(super) is_disk_full: bool,
 }
 
@@ -125,16 +132,26 @@ pub(crate) enum Membership {
     Changing,
 }
 
+impl Leading {
+    /// Returns whether a voter other than the leader is healthy and up to date.
+    pub(super) fn has_successor(&self, voter: Member) -> bool {
+        self.successors.iter().any(|(member, _)| *member == voter)
+    }
+}
+
 impl View {
     /// Returns the cluster of its store, unless that is blank.
     pub(super) fn cluster(&self) -> Option<ClusterId> {
-        Some(self.store?.cluster).filter(|cluster| *cluster != ClusterId::NONE)
+        let cluster = self.store?.cluster;
+        (cluster != ClusterId::NONE).then_some(cluster)
     }
 
+    /// Returns whether it has a store whose replica runs.
     pub(super) fn is_running(&self) -> bool {
         self.store.is_some_and(|store| store.is_running)
     }
 
+    /// Returns the entry with the latest configuration of its store; zero without a store.
     pub(super) fn configured(&self) -> EntryId {
         self.store.map_or(EntryId::ZERO, |store| store.configured)
     }

@@ -27,7 +27,7 @@ use crate::replica::StateMachine;
 use crate::types::{GroupId, NodeId, RequestId, Span, Time};
 
 use self::automatic::Automatic;
-use self::context::Context;
+use self::context::{Context, Message};
 use self::interface::{GroupHosts, Obstacle, Procedure, Report};
 use self::inventory::{Collector, Inventory};
 use self::leadership::{Passes, Purpose};
@@ -43,6 +43,7 @@ const RUNNING_MAX: usize = 64;
 /// Link timeouts after a hand-over in which the host takes no leadership, because it is about to stop.
 const LEAVING_TIMEOUTS: u64 = 8;
 
+/// The procedures that run at one host, and the state of the host that only procedures use.
 #[derive(Debug)]
 pub(super) struct Procedures {
     running: Vec<Running>,
@@ -51,37 +52,59 @@ pub(super) struct Procedures {
     automatic: Automatic,
     /// Until when this host counts as stopping.
     leaves_until: Time,
+    /// The last report of the driver: see [`Groups::set_disk_full`].
     is_disk_full: bool,
 }
 
+/// A procedure in progress.
 #[derive(Debug)]
 struct Running {
     /// `None` for an automatic balancing.
     request: Option<RequestId>,
     begun: Time,
+    /// Whether it is a [`Procedure::HandOver`].
     hands_over: bool,
     report: Report,
     stage: Stage,
 }
 
+/// The present work of a procedure. Each begins as `New`. `Planning` leads to `Relocating`, and the other stages are last ones.
 #[derive(Debug)]
 enum Stage {
+    /// Its arguments have not been checked yet.
     New(Procedure),
+    /// Takes the inventory for a list.
     Listing(Collector),
     /// Looks for the groups of a drain or a replacement.
-    Planning(Collector, Exchange),
+    Planning {
+        collector: Collector,
+        exchange: Exchange,
+    },
+    /// Moves or removes groups.
     Relocating(Relocations),
+    /// Balances or hands over leadership, or checks a stop.
     Passes(Passes),
 }
 
+/// A drain or a replacement that does not know its groups yet.
 #[derive(Debug)]
 struct Exchange {
+    /// The host that gives up its replicas.
     from: NodeId,
+    /// The hosts that may take them.
     to: Vec<NodeId>,
+    /// A host that need not answer, because another one replaces it.
     lost: Option<NodeId>,
+    /// The goals that the operator has given for some groups. They override the exchange.
     wanted: BTreeMap<GroupId, Goal>,
     /// The claims of later procedures that arrive before this one knows its groups.
     claims: BTreeSet<Claim>,
+}
+
+/// A procedure that has ended, and whose result has to be reported.
+struct Ended {
+    request: Option<RequestId>,
+    result: Result<Report, Obstacle>,
 }
 
 impl Default for Procedures {
@@ -97,45 +120,13 @@ impl Default for Procedures {
 }
 
 impl Procedures {
-    fn relocation(&mut self, call: u64) -> Option<&mut Relocation> {
-        let mut stages = self.running.iter_mut().map(|running| &mut running.stage);
-        stages.find_map(|stage| match stage {
-            Stage::Relocating(relocations) => relocations.owner_of(call),
-            Stage::New(_) | Stage::Listing(_) | Stage::Planning(..) | Stage::Passes(_) => None,
-        })
-    }
-
     /// Returns the group for which a call still needs a new store on a host.
     pub(super) fn wanted_store(&mut self, host: NodeId, call: u64) -> Option<GroupId> {
         let relocation = self.relocation(call)?;
         relocation.wants_store_on(host).then_some(relocation.group)
     }
 
-    /// Takes work from the procedures that are older than one which claims it.
-    ///
-    /// A call succeeds only if all hosts have answered its inventory. So no copy of it, which a crashed caller may have left
-    /// running, outlives its success and undoes the caller's next step. A late claim looks younger than it is, which costs only a repetition.
-    fn supersede(&mut self, now: Time, call: u64, claim: Claim, age: Span) {
-        for running in self
-            .running
-            .iter_mut()
-            .filter(|running| running.begun + age < now)
-        {
-            match &mut running.stage {
-                Stage::Planning(collector, exchange) if collector.call() != call => {
-                    exchange.claims.insert(claim);
-                }
-                Stage::Relocating(relocations) => {
-                    if relocations.owner_of(call).is_none() {
-                        relocations.give_up(claim, &mut running.report);
-                        self.due = now;
-                    }
-                }
-                Stage::New(_) | Stage::Listing(_) | Stage::Planning(..) | Stage::Passes(_) => {}
-            }
-        }
-    }
-
+    /// Passes on the answer of a host that was asked for a store, if a procedure has asked for it.
     pub(super) fn on_prepared(
         &mut self,
         now: Time,
@@ -149,79 +140,187 @@ impl Procedures {
         }
     }
 
+    /// Passes the answer to an order on to the procedure that waits for it, and has the procedures continued in the next drain.
     pub(super) fn on_answer(&mut self, now: Time, host: NodeId, answer: Answer) {
         self.due = now;
         match answer {
             Answer::Page(page) => self.on_page(now, host, page),
-            Answer::Ended { call, result } => {
-                if let Some(relocation) = self.relocation(call) {
-                    return relocation.on_reconfigured(now, result);
-                }
-                for running in &mut self.running {
-                    if let Stage::Passes(passes) = &mut running.stage {
-                        passes.on_transferred(call);
-                    }
-                }
+            Answer::Ended { call, result } => match self.relocation(call) {
+                Some(relocation) => relocation.on_reconfigured(now, result),
+                // Only a transfer has the same kind of answer.
+                None => self.on_transferred(call),
+            },
+        }
+    }
+
+    /// Adds a page to the inventory that has asked for it. A page of an inventory that has ended is dropped.
+    fn on_page(&mut self, now: Time, host: NodeId, page: Page) {
+        if let Some(relocation) = self.relocation(page.call) {
+            relocation.on_page(now, host, page);
+            return;
+        }
+        for running in &mut self.running {
+            if let Some(collector) = running.stage.collector_mut()
+                && collector.call() == page.call
+            {
+                collector.add(now, host, page);
+                return;
             }
         }
     }
 
-    fn on_page(&mut self, now: Time, host: NodeId, page: Page) {
-        if let Some(relocation) = self.relocation(page.call) {
-            return relocation.on_page(now, host, page);
-        }
+    /// Tells all procedures about leadership that a transfer has ended. Each knows its own calls.
+    fn on_transferred(&mut self, call: u64) {
         for running in &mut self.running {
+            if let Stage::Passes(passes) = &mut running.stage {
+                passes.on_transferred(call);
+            }
+        }
+    }
+
+    /// Returns the relocation, of any procedure, to which an answer with this number belongs.
+    fn relocation(&mut self, call: u64) -> Option<&mut Relocation> {
+        for running in &mut self.running {
+            if let Stage::Relocating(relocations) = &mut running.stage
+                && let Some(relocation) = relocations.owner_of(call)
+            {
+                return Some(relocation);
+            }
+        }
+        None
+    }
+
+    /// Takes the claimed work from the procedures that are older than the one which claims it. That procedure has run for `age`, and
+    /// its inventory has the number `call`.
+    ///
+    /// A call succeeds only if all hosts have answered its inventory. So no copy of it, which a crashed caller may have left
+    /// running, outlives its success and undoes the caller's next step. A late claim looks younger than it is, which costs only a repetition.
+    fn supersede(&mut self, now: Time, call: u64, claim: Claim, age: Span) {
+        for running in &mut self.running {
+            let is_older = running.begun + age < now;
+            if !is_older {
+                continue;
+            }
+            // A procedure also gets its own claims, which look younger than it if they are late. It knows them by their call.
             match &mut running.stage {
-                Stage::Listing(collector) | Stage::Planning(collector, _)
-                    if collector.call() == page.call =>
-                {
-                    return collector.add(now, host, page);
+                Stage::Planning {
+                    collector,
+                    exchange,
+                } => {
+                    if collector.call() != call {
+                        exchange.claims.insert(claim);
+                    }
                 }
-                Stage::Passes(passes) if passes.collector() == Some(page.call) => {
-                    return passes.on_page(now, host, page);
+                Stage::Relocating(relocations) => {
+                    if relocations.owner_of(call).is_none() {
+                        relocations.give_up(claim, &mut running.report);
+                        self.due = now;
+                    }
                 }
-                Stage::New(_)
-                | Stage::Listing(_)
-                | Stage::Planning(..)
-                | Stage::Relocating(_)
-                | Stage::Passes(_) => {}
+                Stage::New(_) | Stage::Listing(_) | Stage::Passes(_) => {}
             }
         }
     }
 }
 
 impl Running {
-    /// Goes on as far as possible, and returns whether it has ended.
+    /// Goes on as far as possible, and returns whether it has ended. The result is then in `report`.
     fn poll(&mut self, context: &mut Context<'_>) -> Result<bool, Obstacle> {
         let report = &mut self.report;
         context.begun = self.begun;
         loop {
-            self.stage = match &mut self.stage {
-                Stage::New(procedure) => first_stage(context, procedure, report)?,
+            match &mut self.stage {
+                Stage::New(procedure) => self.stage = first_stage(context, procedure, report)?,
                 Stage::Listing(collector) => {
-                    let inventory = collector.poll(context)?;
-                    return Ok(inventory
-                        .map(|inventory| *report = list(inventory))
-                        .is_some());
-                }
-                Stage::Planning(collector, exchange) => {
                     let Some(inventory) = collector.poll(context)? else {
                         return Ok(false);
                     };
-                    let mut goals = exchanges(&inventory, exchange.from, &exchange.to);
-                    goals.append(&mut exchange.wanted);
-                    report.silent = inventory.silent;
-                    report.silent.retain(|host| Some(*host) != exchange.lost);
-                    let mut relocations = Relocations::new(goals, exchange.lost, report);
-                    for claim in &exchange.claims {
-                        relocations.give_up(*claim, report);
-                    }
-                    Stage::Relocating(relocations)
+                    *report = list(inventory);
+                    return Ok(true);
+                }
+                Stage::Planning {
+                    collector,
+                    exchange,
+                } => {
+                    let Some(inventory) = collector.poll(context)? else {
+                        return Ok(false);
+                    };
+                    self.stage = Stage::Relocating(exchange.plan(inventory, report));
                 }
                 Stage::Relocating(relocations) => return Ok(relocations.poll(context, report)),
                 Stage::Passes(passes) => return passes.poll(context, report),
-            };
+            }
         }
+    }
+}
+
+impl Stage {
+    /// Returns the inventory that the whole procedure waits for. Relocations have one each, and are not meant here.
+    const fn collector_mut(&mut self) -> Option<&mut Collector> {
+        match self {
+            Self::Listing(collector) | Self::Planning { collector, .. } => Some(collector),
+            Self::Passes(passes) => passes.collector_mut(),
+            Self::New(_) | Self::Relocating(_) => None,
+        }
+    }
+}
+
+impl Exchange {
+    /// Returns the exchange that moves all replicas off `from`. Fails if that host is unknown, or `to` names no other one.
+    fn drain(context: &Context<'_>, from: NodeId, to: &[NodeId]) -> Result<Self, Obstacle> {
+        context.check_known(from)?;
+        let others = BTreeSet::from_iter(to.iter().copied().filter(|host| *host != from));
+        if others.is_empty() {
+            return Err(Obstacle::InvalidHosts);
+        }
+        Ok(Self {
+            from,
+            to: others.into_iter().collect(),
+            lost: None,
+            wanted: BTreeMap::new(),
+            claims: BTreeSet::new(),
+        })
+    }
+
+    /// Returns the exchange that gives `new` the places of `old`, apart from the groups with a `wanted` goal.
+    fn replacement(old: NodeId, new: NodeId, wanted: BTreeMap<GroupId, Goal>) -> Self {
+        Self {
+            from: old,
+            to: Vec::from([new]),
+            // A successor with the same id has to answer like any other host.
+            lost: (old != new).then_some(old),
+            wanted,
+            claims: BTreeSet::new(),
+        }
+    }
+
+    /// Checks that the hosts which may take replicas are known, and begins to look for the groups.
+    fn begin(self, context: &mut Context<'_>) -> Result<Stage, Obstacle> {
+        for host in &self.to {
+            context.check_known(*host)?;
+        }
+        // An older procedure may move groups until the claim reaches it. The second round sees the result.
+        let collector = Collector::claiming(context, Claim::Host(self.from)).twice();
+        Ok(Stage::Planning {
+            collector,
+            exchange: self,
+        })
+    }
+
+    /// Returns the relocations of the groups that the exchange concerns, without those that later procedures have claimed meanwhile.
+    fn plan(&mut self, inventory: Inventory, report: &mut Report) -> Relocations {
+        let mut goals = exchanges(&inventory, self.from, &self.to);
+        goals.append(&mut self.wanted);
+
+        // A silent host may have further groups.
+        report.silent = inventory.silent;
+        report.silent.retain(|host| Some(*host) != self.lost);
+
+        let mut relocations = Relocations::new(goals, self.lost, report);
+        for claim in &self.claims {
+            relocations.give_up(*claim, report);
+        }
+        relocations
     }
 }
 
@@ -231,27 +330,21 @@ fn first_stage(
     procedure: &Procedure,
     report: &mut Report,
 ) -> Result<Stage, Obstacle> {
+    // Only a hand-over sends no orders to other hosts, so it works beside any release.
     if !matches!(procedure, Procedure::HandOver(_)) {
-        context
-            .hosts()
-            .try_for_each(|host| context.check_version(host))?;
+        for host in context.hosts() {
+            context.check_version(host)?;
+        }
     }
+
     let now = context.now;
     let passes = |purpose| Stage::Passes(Passes::new(now, purpose));
-    let plan = |context: &mut Context<'_>, exchange: Exchange| {
-        exchange
-            .to
-            .iter()
-            .try_for_each(|host| context.check_known(*host))?;
-        Ok(Stage::Planning(
-            Collector::claiming(context, Claim::Host(exchange.from)).twice(),
-            exchange,
-        ))
-    };
     match procedure {
-        Procedure::List(groups) => Ok(Stage::Listing(
-            Collector::of_all_hosts(context, groups.clone()).twice(),
-        )),
+        Procedure::List(groups) => {
+            // One round could miss a group that is moving.
+            let collector = Collector::of_all_hosts(context, groups.clone()).twice();
+            Ok(Stage::Listing(collector))
+        }
         Procedure::SetHosts(wanted) => {
             let goals = goals_of(context, wanted)?;
             Ok(Stage::Relocating(Relocations::new(goals, None, report)))
@@ -260,30 +353,10 @@ fn first_stage(
             let goals = groups.iter().map(|group| (*group, Goal::Removed)).collect();
             Ok(Stage::Relocating(Relocations::new(goals, None, report)))
         }
-        Procedure::Drain { from, to } => {
-            context.check_known(*from)?;
-            let others = BTreeSet::from_iter(to.iter().copied().filter(|host| host != from));
-            if others.is_empty() {
-                return Err(Obstacle::InvalidHosts);
-            }
-            let exchange = Exchange {
-                from: *from,
-                to: others.into_iter().collect(),
-                lost: None,
-                wanted: BTreeMap::new(),
-                claims: BTreeSet::new(),
-            };
-            plan(context, exchange)
-        }
+        Procedure::Drain { from, to } => Exchange::drain(context, *from, to)?.begin(context),
         Procedure::Replace { old, new, wanted } => {
-            let exchange = Exchange {
-                from: *old,
-                to: Vec::from([*new]),
-                lost: Some(*old).filter(|old| old != new),
-                wanted: goals_of(context, wanted)?,
-                claims: BTreeSet::new(),
-            };
-            plan(context, exchange)
+            let goals = goals_of(context, wanted)?;
+            Exchange::replacement(*old, *new, goals).begin(context)
         }
         Procedure::Balance => Ok(passes(Purpose::Balance)),
         Procedure::CheckStop(host) => {
@@ -299,6 +372,7 @@ fn first_stage(
     }
 }
 
+/// Turns the wanted hosts of each group into its goal. Fails if any list is not valid, or names an unknown host.
 fn goals_of(
     context: &Context<'_>,
     wanted: &BTreeMap<GroupId, GroupHosts>,
@@ -308,14 +382,15 @@ fn goals_of(
         if !hosts.is_valid() {
             return Err(Obstacle::InvalidHosts);
         }
-        hosts
-            .iter()
-            .try_for_each(|host| context.check_known(host))?;
+        for host in hosts.iter() {
+            context.check_known(host)?;
+        }
         goals.insert(*group, Goal::Hosts(hosts.clone()));
     }
     Ok(goals)
 }
 
+/// Returns the result of a [`Procedure::List`].
 fn list(inventory: Inventory) -> Report {
     let groups = inventory.groups.iter();
     Report {
@@ -326,6 +401,14 @@ fn list(inventory: Inventory) -> Report {
         answered: inventory.answered.into_keys().collect(),
         silent: inventory.silent,
     }
+}
+
+/// Returns whether an output is the request of a replica for the leadership of its group.
+fn asks_for_leadership<S: StateMachine>(output: &GroupsOutput<S>) -> bool {
+    let GroupsOutput::Send(Packet::Group(envelope)) = output else {
+        return false;
+    };
+    matches!(envelope.body, Body::RequestLeadership { .. })
 }
 
 impl<S: StateMachine> Groups<S> {
@@ -343,12 +426,15 @@ impl<S: StateMachine> Groups<S> {
         self.procedures.is_disk_full = is_full;
     }
 
+    /// Accepts a procedure, which begins in the next drain, or ends it as busy. An automatic balancing has no `request`.
     pub(super) fn begin_procedure(&mut self, request: Option<RequestId>, procedure: Procedure) {
         // A full table must not keep a host from stopping.
         let hands_over = matches!(procedure, Procedure::HandOver(_));
         if !hands_over && self.procedures.running.len() >= RUNNING_MAX {
-            return self.end_procedure(request, Err(Obstacle::Busy));
+            self.end_procedure(request, Err(Obstacle::Busy));
+            return;
         }
+
         self.procedures.running.push(Running {
             request,
             begun: self.now,
@@ -367,11 +453,10 @@ impl<S: StateMachine> Groups<S> {
     /// Keeps replicas of a high priority from taking their leadership back before the host stops.
     #[cold]
     pub(super) fn drop_requests_for_leadership(&mut self) {
-        self.outbox.retain(|output| {
-            !matches!(output, GroupsOutput::Send(Packet::Group(envelope)) if matches!(envelope.body, Body::RequestLeadership { .. }))
-        });
+        self.outbox.retain(|output| !asks_for_leadership(output));
     }
 
+    /// Ends a procedure as cancelled, if it still runs. The orders that it has sent may still take effect.
     pub(super) fn cancel_procedure(&mut self, request: RequestId) {
         let mut running = self.procedures.running.iter();
         if let Some(position) = running.position(|running| running.request == Some(request)) {
@@ -380,13 +465,7 @@ impl<S: StateMachine> Groups<S> {
         }
     }
 
-    /// Begins a balancing if the option asks for one. It is called with each pulse.
-    pub(super) fn balance_if_due(&mut self) {
-        if self.is_balancing_due() {
-            self.begin_procedure(None, Procedure::Balance);
-        }
-    }
-
+    /// Lets each procedure go on as far as possible. Then it sends their messages, and reports those that have ended.
     #[cold]
     pub(super) fn continue_procedures(&mut self) {
         let mut context = Context {
@@ -399,33 +478,42 @@ impl<S: StateMachine> Groups<S> {
             sent: Vec::new(),
             due: Time::NEVER,
         };
+
         let mut ended = Vec::new();
         self.procedures.running.retain_mut(|running| {
             if running.hands_over {
-                // It is continued several times within this span.
-                self.procedures.leaves_until = context.now + context.timeouts(LEAVING_TIMEOUTS);
+                // A hand-over is continued several times within this span, so the host counts as stopping throughout.
+                let span = context.link_timeouts(LEAVING_TIMEOUTS);
+                self.procedures.leaves_until = context.now + span;
             }
             let result = match running.poll(&mut context) {
+                // It has not ended, so it stays in the list.
                 Ok(false) => return true,
                 Ok(true) => Ok(core::mem::take(&mut running.report)),
                 Err(obstacle) => Err(obstacle),
             };
-            ended.push((running.request, result));
+            let request = running.request;
+            ended.push(Ended { request, result });
             false
         });
+
         self.procedures.due = context.due;
-        for (host, content) in context.sent {
-            self.send(host, content);
+        for Message { to, content } in context.sent {
+            self.send(to, content);
         }
-        for (request, result) in ended {
+        for Ended { request, result } in ended {
             self.end_procedure(request, result);
         }
     }
 
+    /// Reports the result of a procedure to the driver. That of an automatic balancing only sets the time of the next one.
     fn end_procedure(&mut self, request: Option<RequestId>, mut result: Result<Report, Obstacle>) {
         let Some(request) = request else {
-            return self.end_balancing(result.is_ok_and(|report| report.unfinished.is_empty()));
+            let is_balanced = result.is_ok_and(|report| report.unfinished.is_empty());
+            self.end_balancing(is_balanced);
+            return;
         };
+
         if let Ok(report) = &mut result {
             report.unfinished.sort_by_key(|(group, _)| *group);
         }

@@ -12,18 +12,22 @@ use crate::groups::packet::Content;
 use crate::groups::slot::Place;
 use crate::groups::stores::Caller;
 use crate::groups::{Groups, GroupsOutput};
+use crate::membership::change::MembershipChange;
 use crate::message::DiskHealth;
 use crate::node::Node;
 use crate::replica::{RequestError, StateMachine};
-use crate::types::{EntryId, GroupId, NodeId, StorageId};
+use crate::types::{EntryId, GroupId, Member, NodeId, StorageId, Term};
+use crate::versions::Versions;
 
 use super::messages::{Answer, Leading, Membership, Order, Page, StoreState, View};
 
-/// The most stores in one page, and the number of their members that ends it early. A page then has less than 100 kB.
+/// The most stores in one page.
 const PAGE_STORES_MAX: usize = 256;
+/// The number of members of its groups that ends a page early. With both limits, a page has less than 100 kB.
 const PAGE_MEMBERS_MAX: usize = 1_024;
 
 impl<S: StateMachine> Groups<S> {
+    /// Carries out an order of the procedure that runs on the host `from`.
     pub(in crate::groups) fn on_order(&mut self, from: NodeId, order: Order) {
         match order {
             Order::Inspect {
@@ -44,37 +48,15 @@ impl<S: StateMachine> Groups<S> {
                 leader,
                 change,
                 newcomers,
-            } => {
-                let Some(place) = self.place_of_leader(group, leader) else {
-                    return self.answer_order((from, call), Err(RequestError::Unknown));
-                };
-                self.admit(place);
-                for (member, versions) in newcomers {
-                    self.slots[place].replica.introduce(member, versions);
-                }
-                self.begin_control(place, Asker::Host((from, call)), Next::Change(change));
-            }
+            } => self.on_reconfigure_order((from, call), group, leader, change, newcomers),
             Order::Transfer {
                 call,
                 group,
                 leader,
                 term,
                 to,
-            } => {
-                let place = self.place_of_leader(group, leader);
-                let Some(place) =
-                    place.filter(|place| self.slots[*place].replica.status().term == term)
-                else {
-                    return self.answer_order((from, call), Err(RequestError::Unknown));
-                };
-                self.begin_control(place, Asker::Host((from, call)), Next::Transfer(to));
-            }
-            Order::Discard { group, store } => {
-                if self.view(group).store == Some(store) {
-                    let store = store.id;
-                    self.outbox.push(GroupsOutput::Discard { group, store });
-                }
-            }
+            } => self.on_transfer_order((from, call), group, leader, term, to),
+            Order::Discard { group, store } => self.on_discard_order(group, store),
         }
     }
 
@@ -84,39 +66,76 @@ impl<S: StateMachine> Groups<S> {
         (host, call): Caller,
         result: Result<(), RequestError>,
     ) {
-        let result = result.map_err(|error| {
-            if let RequestError::Rejected(Rejection::Change(refusal)) = error {
-                Some(refusal)
-            } else {
-                None
-            }
-        });
-        self.send(
-            host,
-            Content::Answer(Box::new(Answer::Ended { call, result })),
-        );
-    }
-
-    fn place_of_leader(&self, group: GroupId, store: StorageId) -> Option<Place> {
-        self.slots.of_group(group).filter(|place| {
-            let status = self.slots[*place].replica.status();
-            status.role == RoleKind::Leader && status.identity.member.store == store
-        })
-    }
-
-    fn page(&self, call: u64, first: GroupId, last: GroupId) -> Page {
-        let mut groups = BTreeSet::new();
-        let mut add = |ascending: &mut dyn Iterator<Item = GroupId>| {
-            groups.extend(
-                ascending
-                    .take_while(|group| *group <= last)
-                    .take(PAGE_STORES_MAX + 1),
-            );
+        let result = match result {
+            Ok(()) => Ok(()),
+            Err(RequestError::Rejected(Rejection::Change(refusal))) => Err(Some(refusal)),
+            // Any other error may pass by itself, and the next inventory shows the state.
+            Err(_) => Err(None),
         };
-        add(&mut self.slots.groups_from(first));
-        add(&mut self.twins.unopened.range(first..).map(|(group, _)| *group));
-        add(&mut self.stores.range(first..).map(|(group, _)| *group));
-        add(&mut self.tickets.range(first..).map(|(group, _)| *group));
+        let answer = Answer::Ended { call, result };
+        self.send(host, Content::Answer(Box::new(answer)));
+    }
+
+    /// Begins a change of members, if the store `leader` still leads the group. The caller gets an answer in any case.
+    fn on_reconfigure_order(
+        &mut self,
+        caller: Caller,
+        group: GroupId,
+        leader: StorageId,
+        change: MembershipChange,
+        newcomers: Vec<(Member, Versions)>,
+    ) {
+        let Some(place) = self.place_of_leader(group, leader) else {
+            self.answer_order(caller, Err(RequestError::Unknown));
+            return;
+        };
+
+        self.admit(place);
+        // Once the members have agreed on a version, the leader refuses a member whose versions it does not know.
+        for (member, versions) in newcomers {
+            self.slots[place].replica.introduce(member, versions);
+        }
+        self.begin_control(place, Asker::Host(caller), Next::Change(change));
+    }
+
+    /// Begins a transfer, if the store `leader` still leads the group in `term`. The caller gets an answer in any case.
+    fn on_transfer_order(
+        &mut self,
+        caller: Caller,
+        group: GroupId,
+        leader: StorageId,
+        term: Term,
+        to: Option<NodeId>,
+    ) {
+        if let Some(place) = self.place_of_leader(group, leader)
+            && self.slots[place].replica.status().term == term
+        {
+            self.begin_control(place, Asker::Host(caller), Next::Transfer(to));
+        } else {
+            self.answer_order(caller, Err(RequestError::Unknown));
+        }
+    }
+
+    /// Has the driver delete the store of a group, if it is still in the state `seen`. Otherwise it may have become a member since.
+    /// There is no answer: the next inventory shows the result.
+    fn on_discard_order(&mut self, group: GroupId, seen: StoreState) {
+        if self.view(group).store == Some(seen) {
+            let store = seen.id;
+            self.outbox.push(GroupsOutput::Discard { group, store });
+        }
+    }
+
+    /// Returns the place of this host's replica of a group, if it has this store and leads.
+    fn place_of_leader(&self, group: GroupId, store: StorageId) -> Option<Place> {
+        let place = self.slots.of_group(group)?;
+        let status = self.slots[place].replica.status();
+        let leads = status.role == RoleKind::Leader && status.identity.member.store == store;
+        leads.then_some(place)
+    }
+
+    /// Describes the groups from `first` to `last` that this host has, as far as they fit into one page.
+    fn page(&self, call: u64, first: GroupId, last: GroupId) -> Page {
+        let mut groups = self.groups_for_page(first, last);
         let mut views = Vec::new();
         let mut members = 0;
         while views.len() < PAGE_STORES_MAX
@@ -127,6 +146,7 @@ impl<S: StateMachine> Groups<S> {
             members += view.configuration.voters.len() + view.configuration.learners.len();
             views.push((group, view));
         }
+
         let linked = self.links().filter(|(_, is_up)| *is_up);
         Page {
             call,
@@ -138,26 +158,42 @@ impl<S: StateMachine> Groups<S> {
         }
     }
 
+    /// Returns the groups from `first` to `last` for which this host has a store, or may soon have one. If they are many, it returns
+    /// at least the lowest ones that fill a page, and the one with which the next page begins.
+    fn groups_for_page(&self, first: GroupId, last: GroupId) -> BTreeSet<GroupId> {
+        let mut groups = BTreeSet::new();
+        let mut add = |ascending: &mut dyn Iterator<Item = GroupId>| {
+            let in_range = ascending.take_while(|group| *group <= last);
+            groups.extend(in_range.take(PAGE_STORES_MAX + 1));
+        };
+
+        // Stores with a replica, and stores whose replica could not be started.
+        add(&mut self.slots.groups_from(first));
+        add(&mut self.twins.unopened.range(first..).map(|(group, _)| *group));
+        // Stores that are being created or deleted, and those that may still be created with a ticket.
+        add(&mut self.stores.range(first..).map(|(group, _)| *group));
+        add(&mut self.tickets.range(first..).map(|(group, _)| *group));
+        groups
+    }
+
+    /// Returns the state of a group on this host.
     fn view(&self, group: GroupId) -> View {
         let Some(slot) = self.slots.get(group) else {
-            let store = self.twins.unopened.get(&group).map(|identity| StoreState {
-                id: identity.member.store,
-                cluster: identity.cluster,
-                configured: EntryId::ZERO,
-                is_running: false,
-            });
-            return View {
-                store,
-                ..View::default()
-            };
+            return self.view_without_replica(group);
         };
         let node = slot.replica.node();
         let status = node.status();
+
         let is_running = status.halted.is_none();
         let has_its_state = status.recovering.is_none() && status.restoring.is_none();
+        // An idle replica notices a full disk only when a write fails, so the report of the driver counts, too.
         let is_disk_full = status.disk == DiskHealth::Full || self.procedures.is_disk_full;
         let is_healthy =
             status.disk == DiskHealth::Healthy && !is_disk_full && node.is_machine_sound();
+        // A replica that has halted neither leads nor follows, whatever its last role was.
+        let leader = status.leader.filter(|_| is_running);
+        let leads = is_running && status.role == RoleKind::Leader;
+
         View {
             store: Some(StoreState {
                 id: status.identity.member.store,
@@ -167,30 +203,45 @@ impl<S: StateMachine> Groups<S> {
             }),
             configuration: status.configuration.clone(),
             versions: slot.replica.known_versions(),
-            leader: status
-                .leader
-                .filter(|_| is_running)
-                .map(|leader| leader.node),
-            leading: (is_running && status.role == RoleKind::Leader).then(|| leading(node)),
+            leader: leader.map(|leader| leader.node),
+            leading: leads.then(|| leading(node)),
             priority: node.options().priority,
+            // A host that is about to stop takes no leadership.
             is_fit: is_running && has_its_state && is_healthy && !self.is_leaving(),
             is_machine_sound: node.is_machine_sound(),
             is_disk_full,
         }
     }
+
+    /// Returns the state of a group that has no replica on this host. It names a store only if its replica could not be started.
+    fn view_without_replica(&self, group: GroupId) -> View {
+        let store = self.twins.unopened.get(&group).map(|identity| StoreState {
+            id: identity.member.store,
+            cluster: identity.cluster,
+            configured: EntryId::ZERO,
+            is_running: false,
+        });
+        View {
+            store,
+            ..View::default()
+        }
+    }
 }
 
+/// Describes the leadership of a node that leads.
 fn leading(node: &Node) -> Leading {
     let status = node.status();
     let configuration = status.configuration;
     let is_final = status.configured.index <= status.commit_index && !configuration.is_joint();
     // A leader that has removed itself hands over first. Its deletion would cost the group an election timeout.
     let stays = configuration.voters.contains(&status.identity.member);
+
     let members = match node.committed_in_own_term() {
+        // A leader knows what is committed only after the first commit of its term.
+        None => Membership::Changing,
         Some(_) if !is_final || !stays => Membership::Changing,
         Some(_) if status.change_to.is_some() => Membership::CatchingUp,
         Some(committed) => Membership::Settled(committed),
-        None => Membership::Changing,
     };
     Leading {
         term: status.term,

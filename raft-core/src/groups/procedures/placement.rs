@@ -23,31 +23,44 @@ use super::messages::{Membership, StoreState, View};
 /// The wanted state of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Goal {
+    /// The group has members on exactly these hosts, and no stores elsewhere.
     Hosts(GroupHosts),
     /// The member on `from` gives its place to the first suitable host. This goal is relative to the present members, so two
     /// calls that prefer different hosts do not undo each other's work.
-    Exchange {
-        from: NodeId,
-        to: Vec<NodeId>,
-    },
+    Exchange { from: NodeId, to: Vec<NodeId> },
+    /// No host has a store of the group.
     Removed,
 }
 
+/// The next thing to do for a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
+    /// The goal is reached.
     Done,
+    /// Give up at once, because waiting does not help.
     Fail(Obstacle),
     /// Look again soon. This is the error if nothing changes.
     Wait(Obstacle),
     /// Look again, for as long as the leader lets new voters catch up.
     WaitForCatchUp,
+    /// Ask these hosts for a blank store each.
     CreateStores(Vec<NodeId>),
+    /// Ask the leader for a change of members.
     Reconfigure {
         leader: Member,
         change: MembershipChange,
+        /// The versions of the members that the change adds.
         newcomers: Vec<(Member, Versions)>,
     },
-    Discard(Vec<(NodeId, StoreState)>),
+    /// Delete these stores.
+    Discard(Vec<Unwanted>),
+}
+
+/// A store to delete, in the state in which the inventory has seen it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Unwanted {
+    pub(super) host: NodeId,
+    pub(super) store: StoreState,
 }
 
 impl Goal {
@@ -60,51 +73,66 @@ impl Goal {
         }
     }
 
+    /// Returns the next step towards this goal for the group with these `stores`. The `inventory` tells the state of the hosts.
     pub(super) fn next_step(&self, stores: &Stores, inventory: &Inventory) -> Step {
         let planned = match self {
-            Self::Hosts(hosts) => place(stores, inventory, |_| Ok(hosts.clone())),
-            Self::Exchange { from, to } => {
-                let has_room = |host: &NodeId| !inventory.full.contains(host);
-                let roomy = Vec::from_iter(to.iter().copied().filter(has_room));
-                place(stores, inventory, |present| {
-                    exchange(present.clone(), *from, &roomy)
-                        .or_else(|_| exchange(present, *from, to))
-                })
-            }
-            Self::Removed => Ok(discard(stores, |_| true).unwrap_or(Step::Done)),
+            Self::Hosts(hosts) => place(stores, inventory, |_present| Ok(hosts.clone())),
+            Self::Exchange { from, to } => place(stores, inventory, |present| {
+                exchange_preferring_space(present, *from, to, inventory)
+            }),
+            // A removal needs no leader, and deletes members, too.
+            Self::Removed => Ok(discard(stores, |_host| true).unwrap_or(Step::Done)),
         };
         planned.unwrap_or_else(Step::Fail)
     }
 }
 
-/// Returns the hosts after the member on `from` has given its place to one of `to`.
+/// Does the same as [`exchange`], but chooses a host with a full disk only if no other one is suitable.
+fn exchange_preferring_space(
+    present: GroupHosts,
+    from: NodeId,
+    to: &[NodeId],
+    inventory: &Inventory,
+) -> Result<GroupHosts, Obstacle> {
+    let has_space = |host: &NodeId| !inventory.full.contains(host);
+    let with_space = Vec::from_iter(to.iter().copied().filter(has_space));
+    exchange(present.clone(), from, &with_space).or_else(|_| exchange(present, from, to))
+}
+
+/// Returns the hosts after the member on `from` has given its place to the first suitable one of `to`. They stay the same if `from`
+/// has no member. Fails if no host is suitable.
 fn exchange(mut hosts: GroupHosts, from: NodeId, to: &[NodeId]) -> Result<GroupHosts, Obstacle> {
     if to.contains(&from) {
         // The host keeps its id, and gets new stores.
         return Ok(hosts);
     }
-    let mut candidates = to.iter().copied();
-    let outsider = candidates.find(|host| !hosts.iter().any(|member| member == *host));
-    // An interrupted attempt leaves its successor as a learner.
-    let learner = to.iter().copied().find(|to| hosts.learners.contains(to));
+    let is_outsider = |host: &NodeId| !hosts.iter().any(|member| member == *host);
+    let outsider = to.iter().copied().find(is_outsider);
+
     if hosts.voters.contains(&from) {
+        // An interrupted attempt leaves its successor as a learner, so a learner comes first.
+        let is_learner = |host: &NodeId| hosts.learners.contains(host);
+        let learner = to.iter().copied().find(is_learner);
         let successor = learner.or(outsider).ok_or(Obstacle::NoSuccessor)?;
         hosts.voters.retain(|host| *host != from);
         hosts.voters.push(successor);
         hosts.learners.retain(|host| *host != successor);
     } else if hosts.learners.contains(&from) {
+        let successor = outsider.ok_or(Obstacle::NoSuccessor)?;
         hosts.learners.retain(|host| *host != from);
-        hosts.learners.push(outsider.ok_or(Obstacle::NoSuccessor)?);
+        hosts.learners.push(successor);
     }
     Ok(hosts)
 }
 
-/// Returns the next step towards the hosts that `wanted` derives from the present ones.
+/// Returns the next step towards the hosts that `wanted` derives from the present ones. It waits until the group has a leader whose
+/// configuration is committed and the latest.
 fn place(
     stores: &Stores,
     inventory: &Inventory,
     wanted: impl FnOnce(GroupHosts) -> Result<GroupHosts, Obstacle>,
 ) -> Result<Step, Obstacle> {
+    // The stores of one twin would look like leftovers of the other.
     if let Some((first, second)) = stores.twins() {
         return Err(Obstacle::Twins(first, second));
     }
@@ -121,117 +149,164 @@ fn place(
     if stores.iter().any(|(_, view)| view.configured() > committed) {
         return Ok(Step::Wait(Obstacle::NoLeader));
     }
+
+    let wanted = wanted(hosts_of(&leader.view.configuration))?;
+    step_towards(stores, inventory, leader, &wanted)
+}
+
+/// Returns the next step from the committed configuration of `leader` to the `wanted` hosts: create stores, change the members, or
+/// delete stores, in this order.
+fn step_towards(
+    stores: &Stores,
+    inventory: &Inventory,
+    leader: Leader<'_>,
+    wanted: &GroupHosts,
+) -> Result<Step, Obstacle> {
     let present = &leader.view.configuration;
-    let wanted = wanted(hosts_of(present))?;
+    // A new store on the host of a member is not that member.
     let is_member = |host| {
         let member = stores.at(host).and_then(|view| view.member(host));
         member.is_some_and(|member| present.contains(member))
     };
+
+    // A configuration names stores, so each wanted host needs one first.
     let mut missing = Vec::new();
     let mut target = Configuration::default();
     for host in wanted.iter() {
         let member = match stores.at(host).and_then(|view| view.store) {
             // A store that has halted before it became a member has to make way for a new one.
             Some(store) if !store.is_running && !is_member(host) => {
-                return Ok(Step::Discard(Vec::from([(host, store)])));
+                return Ok(Step::Discard(Vec::from([Unwanted { host, store }])));
             }
-            Some(store) => Some(Member {
+            Some(store) => Member {
                 node: host,
                 store: store.id,
-            }),
-            None if inventory.has_answered(host) => None,
-            None => Some(present.member_of(host).ok_or(Obstacle::NoAnswer(host))?),
+            },
+            // The host is new to the group, or has lost its store.
+            None if inventory.has_answered(host) => {
+                missing.push(host);
+                continue;
+            }
+            // A silent host keeps the member that it has, but cannot get a new one.
+            None => present.member_of(host).ok_or(Obstacle::NoAnswer(host))?,
         };
-        match member {
-            Some(member) if wanted.voters.contains(&host) => _ = target.voters.insert(member),
-            Some(member) => _ = target.learners.insert(member),
-            None => missing.push(host),
+        if wanted.voters.contains(&host) {
+            target.voters.insert(member);
+        } else {
+            target.learners.insert(member);
         }
     }
     if !missing.is_empty() {
         return Ok(Step::CreateStores(missing));
     }
-    let step = if (&target.voters, &target.learners) == (&present.voters, &present.learners) {
-        discard(stores, |host| !is_member(host))
+
+    let has_wanted_members = target.voters == present.voters && target.learners == present.learners;
+    let step = if !has_wanted_members {
+        reconfigure(stores, leader, &target)
+    } else if let Some(step) = discard(stores, |host| !is_member(host)) {
+        step
     } else {
-        Some(reconfigure(stores, leader, &target))
-    };
-    let Some(step) = step else {
         return check_members(stores);
     };
+
     // The replicas that the step gives up may be the only usable ones.
     if let Some(host) = needed_voter(stores, &target, |view| !view.is_machine_sound) {
         return Ok(Step::Wait(Obstacle::Unsound(host)));
     }
+    check_space(stores, present, &target)?;
+    Ok(step)
+}
+
+/// Fails if the majority of `target` would need a full disk, unless the group is no worse off than with `present`.
+fn check_space(
+    stores: &Stores,
+    present: &Configuration,
+    target: &Configuration,
+) -> Result<(), Obstacle> {
+    let is_full = |view: &View| view.is_disk_full;
+    let Some(host) = needed_voter(stores, target, is_full) else {
+        return Ok(());
+    };
+
     // A group that already depends on a full disk may try any way out that keeps its fit voters.
-    let needed_full = |voters| needed_voter(stores, voters, |view| view.is_disk_full);
+    let already_depends = needed_voter(stores, present, is_full).is_some();
     let mut leaving = present.voters.difference(&target.voters);
-    let loses_fit = leaving.any(|voter| stores.at(voter.node).is_some_and(|view| view.is_fit));
-    match needed_full(&target) {
-        Some(host) if loses_fit || needed_full(present).is_none() => Err(Obstacle::NoSpace(host)),
-        Some(_) | None => Ok(step),
+    let loses_fit_voter = leaving.any(|voter| stores.has_at(voter.node, |view| view.is_fit));
+    if already_depends && !loses_fit_voter {
+        Ok(())
+    } else {
+        Err(Obstacle::NoSpace(host))
     }
 }
 
-/// Returns one of the sick voters, if the others that run are no majority.
+/// Returns the host of a voter that runs and is sick, if the voters that run and are not sick are no majority.
 fn needed_voter(
     stores: &Stores,
     configuration: &Configuration,
     is_sick: fn(&View) -> bool,
 ) -> Option<NodeId> {
-    let is_sick = |voter: &Member| {
-        stores
-            .at(voter.node)
-            .is_some_and(|view| view.is_running() && is_sick(view))
-    };
-    let sick = configuration.voters.iter().find(|voter| is_sick(voter))?;
-    let runs = |voter: Member| stores.at(voter.node).is_some_and(View::is_running);
-    (configuration.tally(|voter| Some(runs(voter) && !is_sick(&voter))) != Tally::Won)
-        .then_some(sick.node)
+    let runs_sick = |host| stores.has_at(host, |view| view.is_running() && is_sick(view));
+    let runs_well = |host| stores.has_at(host, |view| view.is_running() && !is_sick(view));
+
+    let mut hosts = configuration.voters.iter().map(|voter| voter.node);
+    let sick = hosts.find(|host| runs_sick(*host))?;
+    let has_majority = configuration.tally(|voter| Some(runs_well(voter.node))) == Tally::Won;
+    (!has_majority).then_some(sick)
 }
 
-/// Checks that a group without a known leader can get one that this host reaches.
+/// Checks that a group without a known leader can get one that this host reaches. Otherwise there is no use in waiting.
 fn check_election(stores: &Stores, inventory: &Inventory) -> Result<(), Obstacle> {
     let Some(latest) = stores.latest().filter(|view| view.cluster().is_some()) else {
-        let silent = inventory.silent.first();
-        return Err(silent.map_or(Obstacle::NoGroup, |host| Obstacle::NoAnswer(*host)));
+        // The hosts that answer have at most blank stores. A silent one may have the group.
+        return Err(match inventory.silent.first() {
+            Some(host) => Obstacle::NoAnswer(*host),
+            None => Obstacle::NoGroup,
+        });
     };
-    if let Some(leader) = latest.leader.filter(|host| !inventory.has_answered(*host)) {
+    // The group follows a leader that this host does not reach, so it holds no election.
+    if let Some(leader) = latest.leader
+        && !inventory.has_answered(leader)
+    {
         return Err(Obstacle::NoAnswer(leader));
     }
+
     let runs = |member: Member| {
-        let view = stores.at(member.node);
-        Some(view.is_some_and(|view| view.is_running() && view.member(member.node) == Some(member)))
+        stores.has_at(member.node, |view| {
+            view.is_running() && view.member(member.node) == Some(member)
+        })
+    };
+    let can_elect = |known: &Configuration| {
+        !known.voters.is_empty() && known.tally(|voter| Some(runs(voter))) == Tally::Won
     };
     // The latest configuration may be one that is lost, so any that a replica has will do.
-    let mut configurations = stores.iter().map(|(_, view)| &view.configuration);
-    if configurations.any(|known| !known.voters.is_empty() && known.tally(runs) == Tally::Won) {
-        return Ok(());
+    if stores
+        .iter()
+        .any(|(_, view)| can_elect(&view.configuration))
+    {
+        Ok(())
+    } else {
+        Err(Obstacle::NoMajority)
     }
-    Err(Obstacle::NoMajority)
 }
 
-/// Returns the change from the leader's configuration to `target`.
+/// Returns the step that asks the leader for the change from its configuration to `target`.
 fn reconfigure(stores: &Stores, leader: Leader<'_>, target: &Configuration) -> Step {
-    let present = &leader.view.configuration;
-    let members = present.members().into_iter().chain(target.members());
-    let differs = |member: &Member| {
-        present.contains(*member) != target.contains(*member)
-            || present.is_voter(*member) != target.is_voter(*member)
+    let Some(leader_member) = leader.view.member(leader.host) else {
+        return Step::Wait(Obstacle::NoLeader);
     };
-    let hosts = BTreeSet::from_iter(members.filter(differs).map(|member| member.node));
+    let present = &leader.view.configuration;
+    let changed = changed_hosts(present, target);
+
     // A removal names only a host, which may have two members. So all members of such a host go, and the wanted one returns.
     let mut changes = Vec::new();
     for Member { node, .. } in present.members() {
-        changes.extend(
-            hosts
-                .contains(&node)
-                .then_some(MemberChange::Remove { node }),
-        );
+        if changed.contains(&node) {
+            changes.push(MemberChange::Remove { node });
+        }
     }
     let mut newcomers = Vec::new();
     for member in target.members() {
-        if !hosts.contains(&member.node) {
+        if !changed.contains(&member.node) {
             continue;
         }
         // Addresses belong to hosts, not to thousands of configurations.
@@ -241,42 +316,63 @@ fn reconfigure(stores: &Stores, leader: Leader<'_>, target: &Configuration) -> S
         } else {
             MemberChange::AddLearner { member, address }
         });
-        newcomers.extend(stores.at(member.node).map(|view| (member, view.versions)));
+        if let Some(view) = stores.at(member.node) {
+            newcomers.push((member, view.versions));
+        }
     }
+
+    // The order may be late or repeated. The leader refuses it once it has another configuration.
     let mut change = MembershipChange::new(changes);
     change.expect = Some(leader.view.configured());
-    let Some(leader) = leader.view.member(leader.host) else {
-        return Step::Wait(Obstacle::NoLeader);
-    };
     Step::Reconfigure {
-        leader,
+        leader: leader_member,
         change,
         newcomers,
     }
 }
 
-/// Returns the step that removes the stores of the chosen hosts; `None` once they are gone.
-fn discard(stores: &Stores, is_chosen: impl Fn(NodeId) -> bool) -> Option<Step> {
-    let chosen = || stores.iter().filter(|(host, _)| is_chosen(*host));
-    let (first, _) = chosen().next()?;
-    let existing = Vec::from_iter(chosen().filter_map(|(host, view)| Some((host, view.store?))));
-    Some(if existing.is_empty() {
-        Step::Wait(Obstacle::Slow(first))
-    } else {
-        Step::Discard(existing)
-    })
+/// Returns the hosts on which a member joins, leaves, or changes between voter and learner.
+fn changed_hosts(present: &Configuration, target: &Configuration) -> BTreeSet<NodeId> {
+    let mut hosts = BTreeSet::new();
+    for member in present.members().into_iter().chain(target.members()) {
+        let joins_or_leaves = present.contains(member) != target.contains(member);
+        let changes_vote = present.is_voter(member) != target.is_voter(member);
+        if joins_or_leaves || changes_vote {
+            hosts.insert(member.node);
+        }
+    }
+    hosts
 }
 
-/// Returns the last step, when only members have stores. A change does not wait for learners, nor for voters that it keeps.
+/// Returns the step that removes the stores of the chosen hosts; `None` once they are gone.
+fn discard(stores: &Stores, is_chosen: impl Fn(NodeId) -> bool) -> Option<Step> {
+    let mut unwanted = Vec::new();
+    let mut busy_host = None;
+    for (host, view) in stores.iter().filter(|(host, _)| is_chosen(*host)) {
+        match view.store {
+            Some(store) => unwanted.push(Unwanted { host, store }),
+            // The host is creating or deleting a store, or may still create one. No order can name that store.
+            None => busy_host = busy_host.or(Some(host)),
+        }
+    }
+
+    if unwanted.is_empty() {
+        busy_host.map(|host| Step::Wait(Obstacle::Slow(host)))
+    } else {
+        Some(Step::Discard(unwanted))
+    }
+}
+
+/// Returns the last step, when only members have stores: it is done once all of them run, and none is blank. A change does not
+/// ensure that, because it waits neither for learners nor for voters that it keeps.
 fn check_members(stores: &Stores) -> Result<Step, Obstacle> {
     if let Some((host, _)) = stores.iter().find(|(_, view)| !view.is_running()) {
         return Err(Obstacle::Halted(host));
     }
-    Ok(
-        match stores.iter().find(|(_, view)| view.cluster().is_none()) {
-            Some((host, view)) if view.is_disk_full => Step::Wait(Obstacle::NoSpace(host)),
-            Some((host, _)) => Step::Wait(Obstacle::Slow(host)),
-            None => Step::Done,
-        },
-    )
+    let blank = stores.iter().find(|(_, view)| view.cluster().is_none());
+    Ok(match blank {
+        Some((host, view)) if view.is_disk_full => Step::Wait(Obstacle::NoSpace(host)),
+        Some((host, _)) => Step::Wait(Obstacle::Slow(host)),
+        None => Step::Done,
+    })
 }

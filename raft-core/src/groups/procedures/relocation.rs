@@ -7,21 +7,22 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use crate::groups::packet::{Content, NoStore};
+use crate::groups::packet::NoStore;
 use crate::membership::change::ChangeRefusal;
 use crate::types::{EntryId, GroupId, NodeId, Span, Time};
 
 use super::context::Context;
 use super::interface::Obstacle;
-use super::inventory::{Collector, Inventory};
+use super::inventory::{Collector, Inventory, Stores};
 use super::messages::{Claim, Order, Page};
-use super::placement::{Goal, Step};
+use super::placement::{Goal, Step, Unwanted};
 
 /// The configurations after which it gives up. An undisturbed change has four, and each new attempt adds as many.
 const CONFIGURATIONS_MAX: u32 = 32;
 /// The first pause between two inventories is this part of the pulse interval. A deletion takes only a sync.
 const FIRST_PAUSE_DIVISOR: u64 = 4;
 
+/// The work on one group.
 #[derive(Debug)]
 pub(super) struct Relocation {
     pub(super) group: GroupId,
@@ -29,20 +30,25 @@ pub(super) struct Relocation {
     /// The number in its orders, apart from those of inventories.
     call: u64,
     pub(super) begun: Time,
+    /// When it gives up, unless a catch-up moves this time.
     deadline: Time,
+    /// The inventory in progress; `None` during the pause between two.
     collector: Option<Collector>,
     /// Whether all hosts have answered the last inventory, so that none runs an older procedure on this group.
     has_claimed_all: bool,
-    /// The time of the next inventory, and the pause before the one after it.
+    /// The time of the next inventory.
     resume_at: Time,
+    /// The latest pause between two inventories. It doubles until an answer shows progress.
     pause: Span,
-    /// The hosts that the last step has asked for a store.
+    /// The hosts that the last step has asked for a store, and that have not answered.
     creating: Vec<NodeId>,
     /// The hosts that had no space in the last inventory.
     full_disks: Vec<NodeId>,
-    /// The latest configuration that it has seen, and their number.
+    /// The latest configuration that it has seen at a leader.
     configured: EntryId,
+    /// The number of such configurations.
     configurations: u32,
+    /// An answer that ends it with the next poll.
     refusal: Option<Obstacle>,
     /// The reason why an exchange has last passed over one of its hosts.
     passed_over: Option<Obstacle>,
@@ -51,7 +57,18 @@ pub(super) struct Relocation {
 /// The hosts that were silent in the last inventory of a relocation that has succeeded.
 pub(super) type Silent = BTreeSet<NodeId>;
 
+/// The state of a relocation after a step that has not failed.
+enum AfterStep {
+    Done,
+    /// Another inventory has to follow.
+    Pending {
+        /// The error for the case that the step has no effect in time.
+        error_at_deadline: Obstacle,
+    },
+}
+
 impl Relocation {
+    /// Begins the work on a group. The first [`Relocation::poll`] asks the hosts.
     pub(super) fn new(context: &mut Context<'_>, group: GroupId, goal: Goal) -> Self {
         Self {
             group,
@@ -72,27 +89,33 @@ impl Relocation {
         }
     }
 
+    /// Returns whether an answer with this number belongs to its orders, or to its present inventory.
     pub(super) fn owns(&self, call: u64) -> bool {
         self.call == call || self.collector.as_ref().map(Collector::call) == Some(call)
     }
 
+    /// Returns whether it still waits for a new store on a host.
     pub(super) fn wants_store_on(&self, host: NodeId) -> bool {
         self.creating.contains(&host)
     }
 
+    /// Adds a page to the inventory in progress.
     pub(super) fn on_page(&mut self, now: Time, host: NodeId, page: Page) {
         if let Some(collector) = &mut self.collector {
             collector.add(now, host, page);
         }
     }
 
+    /// Handles the answer of a host that was asked for a store.
     pub(super) fn on_prepared(&mut self, now: Time, host: NodeId, result: Result<(), NoStore>) {
+        // The answer is late or repeated.
         if !self.wants_store_on(host) {
             return;
         }
         self.creating.retain(|other| *other != host);
         match result {
-            Ok(()) if self.creating.is_empty() => self.resume(now),
+            // The next step needs the stores of all hosts.
+            Ok(()) if self.creating.is_empty() => self.end_pause(now),
             Ok(()) => {}
             Err(NoStore::Refused) => self.on_no_room(now, host, Obstacle::Refused(host)),
             Err(NoStore::Full) => self.on_no_room(now, host, Obstacle::Full(host)),
@@ -100,154 +123,194 @@ impl Relocation {
         }
     }
 
+    /// Handles the leader's answer to a change of members. An error without a refusal is one that may pass by itself.
     pub(super) fn on_reconfigured(&mut self, now: Time, result: Result<(), Option<ChangeRefusal>>) {
+        use ChangeRefusal::{InProgress, NotCaughtUp, Stale, TooEarly};
         match result {
-            Ok(()) => self.resume(now),
+            Ok(()) => self.end_pause(now),
             // The next inventory shows what has happened instead.
-            Err(
-                None
-                | Some(
-                    ChangeRefusal::InProgress
-                    | ChangeRefusal::TooEarly
-                    | ChangeRefusal::Stale { .. },
-                ),
-            ) => {}
-            Err(Some(ChangeRefusal::NotCaughtUp(host))) if self.full_disks.contains(&host) => {
+            Err(None | Some(InProgress | TooEarly | Stale { .. })) => {}
+            // The full disk explains why the new replica has not caught up.
+            Err(Some(NotCaughtUp(host))) if self.full_disks.contains(&host) => {
                 self.on_no_room(now, host, Obstacle::NoSpace(host));
             }
             Err(Some(refusal)) => self.refusal = Some(Obstacle::Change(refusal)),
         }
     }
 
-    /// Lets an exchange try its next host. Any other goal needs this one.
+    /// Goes on as far as possible. Returns `None` while it has to wait, and the silent hosts once the goal is reached.
+    ///
+    /// # Errors
+    ///
+    /// If it gives the group up.
+    pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Result<Option<Silent>, Obstacle> {
+        if let Some(refusal) = self.refusal {
+            return Err(refusal);
+        }
+        let Some(mut inventory) = self.poll_inventory(context)? else {
+            return Ok(None);
+        };
+
+        let step = self.decide(&mut inventory);
+        match self.take_step(context, step)? {
+            AfterStep::Done => Ok(Some(inventory.silent)),
+            AfterStep::Pending { error_at_deadline } => {
+                if context.now >= self.deadline {
+                    return Err(error_at_deadline);
+                }
+                self.begin_pause(context);
+                Ok(None)
+            }
+        }
+    }
+
+    /// Handles a host that cannot take a replica. An exchange tries its next host, if it has one. Otherwise the relocation fails.
     fn on_no_room(&mut self, now: Time, host: NodeId, obstacle: Obstacle) {
         match &mut self.goal {
             Goal::Exchange { to, .. } if to.len() > 1 && to.contains(&host) => {
                 to.retain(|other| *other != host);
                 self.passed_over = Some(obstacle);
-                self.resume(now);
+                self.end_pause(now);
             }
             Goal::Exchange { .. } | Goal::Hosts(_) | Goal::Removed => self.refusal = Some(obstacle),
         }
     }
 
-    /// Goes on as far as possible, and returns the result once there is one.
-    pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Result<Option<Silent>, Obstacle> {
-        if let Some(refusal) = self.refusal {
-            return Err(refusal);
-        }
-        if self.collector.is_none() && context.has_reached(self.resume_at) {
-            let collector = Collector::claiming(context, Claim::Group(self.group));
-            self.collector = Some(if self.has_claimed_all {
-                collector
-            } else {
-                collector.twice()
-            });
+    /// Begins an inventory of the group once the pause is over, and returns it when it is complete.
+    fn poll_inventory(&mut self, context: &mut Context<'_>) -> Result<Option<Inventory>, Obstacle> {
+        if self.collector.is_none() && context.is_due_or_schedule(self.resume_at) {
+            let mut collector = Collector::claiming(context, Claim::Group(self.group));
+            if !self.has_claimed_all {
+                // An older procedure may move the group until the claim reaches it. Only a second round sees the result.
+                collector = collector.twice();
+            }
+            self.collector = Some(collector);
         }
         let Some(collector) = &mut self.collector else {
             return Ok(None);
         };
-        let Some(mut inventory) = collector.poll(context)? else {
+        let Some(inventory) = collector.poll(context)? else {
             return Ok(None);
         };
+
         self.collector = None;
         self.has_claimed_all = inventory.silent.is_empty();
-        let step = self.decide(&mut inventory);
-        let Some(obstacle) = self.take_step(context, step)? else {
-            return Ok(Some(inventory.silent));
-        };
-        if context.now >= self.deadline {
-            return Err(obstacle);
-        }
-        let shortest = Span(
-            context
-                .options
-                .pulse_interval
-                .0
-                .div_ceil(FIRST_PAUSE_DIVISOR),
-        );
-        self.pause = self.pause.times(2).clamp(shortest, context.timeouts(1));
-        self.resume_at = context.now + self.pause;
-        context.has_reached(self.resume_at);
-        Ok(None)
+        Ok(Some(inventory))
     }
 
-    const fn resume(&mut self, now: Time) {
+    /// Schedules the next inventory, after twice the last pause and at most a link timeout.
+    fn begin_pause(&mut self, context: &mut Context<'_>) {
+        let pulse_interval = context.options.pulse_interval;
+        let shortest = Span(pulse_interval.0.div_ceil(FIRST_PAUSE_DIVISOR));
+        let longest = context.link_timeouts(1);
+        self.pause = self.pause.times(2).clamp(shortest, longest);
+        self.resume_at = context.now + self.pause;
+        context.schedule(self.resume_at);
+    }
+
+    /// Lets the next inventory begin at once, and the pauses start again from the shortest.
+    const fn end_pause(&mut self, now: Time) {
         self.resume_at = now;
         self.pause = Span(0);
     }
 
+    /// Takes the stores of the group out of an inventory, and returns the next step for them.
     fn decide(&mut self, inventory: &mut Inventory) -> Step {
         let stores = inventory.groups.remove(&self.group).unwrap_or_default();
-        let full = stores.iter().filter(|(_, view)| view.is_disk_full);
-        self.full_disks = full
-            .map(|(host, _)| host)
-            .chain(inventory.full.iter().copied())
-            .collect();
+        self.note_full_disks(&stores, inventory);
+
         if let Some(leader) = stores.leader()
             && leader.view.configured() > self.configured
         {
             self.configured = leader.view.configured();
             self.configurations += 1;
         }
+        // Each catch-up moves the deadline. Without this limit, two calls that want different hosts could go on forever.
         if self.configurations > CONFIGURATIONS_MAX {
             return Step::Fail(Obstacle::Contended);
         }
         self.goal.next_step(&stores, inventory)
     }
 
-    /// Sends the orders of a step. Returns the error for the case that they have no effect, or `None` if the goal is reached.
-    fn take_step(
-        &mut self,
-        context: &mut Context<'_>,
-        step: Step,
-    ) -> Result<Option<Obstacle>, Obstacle> {
-        let call = self.call;
-        let group = self.group;
+    /// Remembers the hosts whose disks are full, according to their replicas of the group or to their drivers.
+    fn note_full_disks(&mut self, stores: &Stores, inventory: &Inventory) {
+        let noticed = stores.iter().filter(|(_, view)| view.is_disk_full);
+        self.full_disks = noticed.map(|(host, _)| host).collect();
+        self.full_disks.extend(&inventory.full);
+    }
+
+    /// Sends the orders of a step. Fails if the step is to give up.
+    fn take_step(&mut self, context: &mut Context<'_>, step: Step) -> Result<AfterStep, Obstacle> {
+        // The requests of the step before are no longer wanted.
         self.creating.clear();
-        Ok(match step {
-            Step::Done => None,
+
+        let error_at_deadline = match step {
+            Step::Done => return Ok(AfterStep::Done),
+            // If a host was passed over, its reason tells the operator more.
             Step::Fail(Obstacle::NoSuccessor) => {
                 return Err(self.passed_over.unwrap_or(Obstacle::NoSuccessor));
             }
             Step::Fail(obstacle) => return Err(obstacle),
-            Step::Wait(obstacle) => Some(obstacle),
+            Step::Wait(obstacle) => obstacle,
             Step::WaitForCatchUp => {
+                // The leader limits the time for a catch-up.
                 self.deadline = context.now + context.options.call_timeout;
-                Some(Obstacle::NoLeader)
+                Obstacle::NoLeader
             }
-            Step::CreateStores(hosts) => {
-                if let Some(&host) = hosts.iter().find(|host| self.full_disks.contains(host)) {
-                    self.on_no_room(context.now, host, Obstacle::NoSpace(host));
-                    return Ok(Some(Obstacle::NoSpace(host)));
-                }
-                for host in &hosts {
-                    context.sent.push((*host, Content::Prepare { call, group }));
-                }
-                self.creating = hosts;
-                self.creating.first().copied().map(Obstacle::Slow)
-            }
+            Step::CreateStores(hosts) => return Ok(self.create_stores(context, hosts)),
             Step::Reconfigure {
                 leader,
                 change,
                 newcomers,
             } => {
                 let order = Order::Reconfigure {
-                    call,
-                    group,
+                    call: self.call,
+                    group: self.group,
                     leader: leader.store,
                     change,
                     newcomers,
                 };
                 context.send(leader.node, order);
-                Some(Obstacle::NoLeader)
+                Obstacle::NoLeader
             }
-            Step::Discard(stores) => {
-                for &(host, store) in &stores {
-                    context.send(host, Order::Discard { group, store });
-                }
-                stores.first().map(|(host, _)| Obstacle::Slow(*host))
-            }
-        })
+            Step::Discard(stores) => return Ok(self.discard_stores(context, &stores)),
+        };
+        Ok(AfterStep::Pending { error_at_deadline })
+    }
+
+    /// Asks each host for a blank store. If one of them has a full disk, it asks none, and treats that host as having refused.
+    fn create_stores(&mut self, context: &mut Context<'_>, hosts: Vec<NodeId>) -> AfterStep {
+        if let Some(&full) = hosts.iter().find(|host| self.full_disks.contains(host)) {
+            let error_at_deadline = Obstacle::NoSpace(full);
+            self.on_no_room(context.now, full, error_at_deadline);
+            return AfterStep::Pending { error_at_deadline };
+        }
+
+        for host in &hosts {
+            context.ask_for_store(*host, self.call, self.group);
+        }
+        self.creating = hosts;
+        AfterStep::waiting_for(self.creating.first().copied())
+    }
+
+    /// Orders the deletion of stores. The hosts do not answer, so only the next inventory shows the result.
+    fn discard_stores(&self, context: &mut Context<'_>, stores: &[Unwanted]) -> AfterStep {
+        let group = self.group;
+        for &Unwanted { host, store } in stores {
+            context.send(host, Order::Discard { group, store });
+        }
+        AfterStep::waiting_for(stores.first().map(|unwanted| unwanted.host))
+    }
+}
+
+impl AfterStep {
+    /// Returns the state after orders for stores. The first host that got one is named if they take too long.
+    const fn waiting_for(first_host: Option<NodeId>) -> Self {
+        match first_host {
+            Some(host) => Self::Pending {
+                error_at_deadline: Obstacle::Slow(host),
+            },
+            None => Self::Done,
+        }
     }
 }

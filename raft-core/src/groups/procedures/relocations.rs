@@ -15,7 +15,7 @@ use super::interface::{Obstacle, Report};
 use super::inventory::{Inventory, Stores};
 use super::messages::Claim;
 use super::placement::Goal;
-use super::relocation::Relocation;
+use super::relocation::{Relocation, Silent};
 
 /// The fewest and the most open relocations, as multiples of the snapshots that a host receives at once. One that waits too long
 /// for its turn fails, so there are many only while they are quick.
@@ -26,15 +26,19 @@ const QUICK_TIMEOUTS: u64 = 8;
 /// The lone attempts that may fail in a row. A replica goes on fetching after its attempt has failed, so a lone one may wait, too.
 const LONE_FAILURES_MAX: u32 = 3;
 
+/// The work of one procedure on many groups.
 #[derive(Debug)]
 pub(super) struct Relocations {
+    /// The groups that have not had their turn.
     waiting: BTreeMap<GroupId, Goal>,
+    /// The relocations in progress. Their limit is the *window*.
     open: Vec<Relocation>,
-    /// The number by which quick relocations have raised the limit of open ones.
+    /// The number by which quick relocations have widened the window.
     raised_by: usize,
     /// The groups whose new replicas have not caught up beside others. They may only have waited for their turn, so each is tried
     /// again alone. Their hosts receive the snapshots in this order.
-    crowded_out: VecDeque<(GroupId, Goal, Obstacle)>,
+    crowded_out: VecDeque<CrowdedOut>,
+    /// Whether the lone attempts have begun. They follow all first attempts.
     is_retrying: bool,
     /// The lone attempts that have failed since the last success, by the host that was too slow.
     lone_failures: BTreeMap<NodeId, u32>,
@@ -44,7 +48,17 @@ pub(super) struct Relocations {
     lost: Option<NodeId>,
 }
 
+/// A group that waits for a lone attempt.
+#[derive(Debug)]
+struct CrowdedOut {
+    group: GroupId,
+    goal: Goal,
+    /// The error of its last attempt.
+    obstacle: Obstacle,
+}
+
 impl Relocations {
+    /// Prepares the work on these groups, and enters their number in the report.
     pub(super) fn new(
         goals: BTreeMap<GroupId, Goal>,
         lost: Option<NodeId>,
@@ -63,121 +77,170 @@ impl Relocations {
         }
     }
 
+    /// Returns the open relocation to which an answer with this number belongs.
     pub(super) fn owner_of(&mut self, call: u64) -> Option<&mut Relocation> {
         self.open.iter_mut().find(|open| open.owns(call))
     }
 
     /// Stops the work that a later procedure claims, and reports its groups as unfinished.
     pub(super) fn give_up(&mut self, claim: Claim, report: &mut Report) {
-        let mut lost = Vec::new();
+        let mut superseded = Vec::new();
         let mut keeps = |group: GroupId, goal: &Goal| {
             let is_claimed = match claim {
                 Claim::Group(claimed) => claimed == group,
                 Claim::Host(host) => goal.involves(host),
             };
-            lost.extend(is_claimed.then_some(group));
+            if is_claimed {
+                superseded.push(group);
+            }
             !is_claimed
         };
+
         self.open.retain(|open| keeps(open.group, &open.goal));
         self.crowded_out
-            .retain(|(group, goal, _)| keeps(*group, goal));
+            .retain(|crowded| keeps(crowded.group, &crowded.goal));
         match claim {
             // There is such a claim for each step of each group, so it must not search.
-            Claim::Group(group) => lost.extend(self.waiting.remove(&group).map(|_| group)),
+            Claim::Group(group) => {
+                if self.waiting.remove(&group).is_some() {
+                    superseded.push(group);
+                }
+            }
             Claim::Host(_) => self.waiting.retain(|group, goal| keeps(*group, goal)),
         }
-        report
-            .unfinished
-            .extend(lost.into_iter().map(|group| (group, Obstacle::Superseded)));
+
+        for group in superseded {
+            report.unfinished.push((group, Obstacle::Superseded));
+        }
     }
 
-    /// Goes on as far as possible, and returns whether all have ended.
+    /// Continues each open relocation, and opens further ones as they end. Returns whether the procedure has ended.
     pub(super) fn poll(&mut self, context: &mut Context<'_>, report: &mut Report) -> bool {
-        let receivers = context.options.snapshots_received_max as usize;
-        let window_min = receivers.saturating_mul(WINDOW_FACTOR_MIN);
-        let window_max = receivers.saturating_mul(WINDOW_FACTOR_MAX);
-        let quick = context.timeouts(QUICK_TIMEOUTS);
+        // The relocations before this position have been continued, and are waiting.
         let mut position = 0;
         loop {
-            while self.open.len() < window_min + self.raised_by
-                && let Some((group, goal)) = self.waiting.pop_first()
-            {
-                self.open.push(Relocation::new(context, group, goal));
-            }
-            if self.open.is_empty()
-                && let Some((group, goal, _)) = self.crowded_out.pop_front()
-            {
-                self.is_retrying = true;
-                self.open.push(Relocation::new(context, group, goal));
-            }
+            self.fill_window(context);
             let Some(relocation) = self.open.get_mut(position) else {
                 return self.open.is_empty() && self.may_end(context, report);
             };
+
             let result = relocation.poll(context);
-            let is_quick = context.now <= relocation.begun + quick;
+            let is_quick = context.now <= relocation.begun + context.link_timeouts(QUICK_TIMEOUTS);
             if !is_quick {
+                // The hosts may be busy with snapshots, and further relocations would wait too long for their turn.
                 self.raised_by = 0;
             }
+
             match result {
-                Ok(None) => {
-                    position += 1;
-                    continue;
+                Ok(None) => position += 1,
+                Ok(Some(silent)) => {
+                    self.open.swap_remove(position);
+                    self.on_success(silent, report);
+                    if is_quick {
+                        self.widen_window(context);
+                    }
                 }
-                Ok(Some(mut silent)) => {
-                    silent.retain(|host| Some(*host) != self.lost);
-                    report.silent.append(&mut silent);
-                    report.finished += 1;
-                    self.lone_failures.clear();
-                    self.raised_by =
-                        (window_max - window_min).min(self.raised_by + usize::from(is_quick));
+                Err(obstacle) => {
+                    let failed = self.open.swap_remove(position);
+                    self.on_failure(failed, obstacle, report);
                 }
-                Err(obstacle) if report.total > 1 && slow_host(obstacle).is_some() => {
-                    let goal = relocation.goal.clone();
-                    self.crowded_out
-                        .push_back((relocation.group, goal, obstacle));
-                    self.count_lone_failure(obstacle, report);
-                }
-                Err(obstacle) => report.unfinished.push((relocation.group, obstacle)),
             }
-            self.open.swap_remove(position);
         }
     }
 
-    /// Gives up the groups that wait for a host, once too many lone attempts have failed because of it.
-    fn count_lone_failure(&mut self, obstacle: Obstacle, report: &mut Report) {
-        let Some(host) = slow_host(obstacle).filter(|_| self.is_retrying) else {
+    /// Opens relocations for waiting groups while the window has room. Once all have ended, it opens one lone attempt at a time.
+    fn fill_window(&mut self, context: &mut Context<'_>) {
+        let open_max = window(context, WINDOW_FACTOR_MIN) + self.raised_by;
+        while self.open.len() < open_max
+            && let Some((group, goal)) = self.waiting.pop_first()
+        {
+            self.open.push(Relocation::new(context, group, goal));
+        }
+
+        if self.open.is_empty()
+            && let Some(CrowdedOut { group, goal, .. }) = self.crowded_out.pop_front()
+        {
+            self.is_retrying = true;
+            self.open.push(Relocation::new(context, group, goal));
+        }
+    }
+
+    /// Allows one more open relocation, up to the largest window.
+    fn widen_window(&mut self, context: &Context<'_>) {
+        let raise_max = window(context, WINDOW_FACTOR_MAX) - window(context, WINDOW_FACTOR_MIN);
+        self.raised_by = raise_max.min(self.raised_by + 1);
+    }
+
+    /// Counts a group as finished. The `silent` hosts are reported, because they may still have stores of it.
+    fn on_success(&mut self, mut silent: Silent, report: &mut Report) {
+        silent.retain(|host| Some(*host) != self.lost);
+        report.silent.append(&mut silent);
+        report.finished += 1;
+        self.lone_failures.clear();
+    }
+
+    /// Queues a group for a lone attempt if other groups may have slowed its host down. Otherwise it reports the group as unfinished.
+    fn on_failure(&mut self, failed: Relocation, obstacle: Obstacle, report: &mut Report) {
+        let has_other_groups = report.total > 1;
+        let Some(host) = slow_host(obstacle).filter(|_| has_other_groups) else {
+            report.unfinished.push((failed.group, obstacle));
             return;
         };
-        let failures = self.lone_failures.entry(host).or_default();
-        *failures += 1;
-        if *failures >= LONE_FAILURES_MAX {
-            self.crowded_out.retain(|(group, _, obstacle)| {
-                let is_hopeless = slow_host(*obstacle) == Some(host);
-                report
-                    .unfinished
-                    .extend(is_hopeless.then_some((*group, *obstacle)));
-                !is_hopeless
-            });
+
+        self.crowded_out.push_back(CrowdedOut {
+            group: failed.group,
+            goal: failed.goal,
+            obstacle,
+        });
+        if self.is_retrying {
+            self.count_lone_failure(host, report);
         }
     }
 
-    /// Delays the end of a superseded procedure until its own claims have arrived. They would supersede its repetition, whose claims
-    /// would supersede the next one, for as long as the caller repeats without a pause. A random part of the delay separates two
-    /// callers that have superseded each other.
+    /// Counts a lone attempt for which a host was too slow. After too many, it gives up all groups that have failed because of that host.
+    fn count_lone_failure(&mut self, host: NodeId, report: &mut Report) {
+        let failures = self.lone_failures.entry(host).or_default();
+        *failures += 1;
+        if *failures < LONE_FAILURES_MAX {
+            return;
+        }
+
+        self.crowded_out.retain(|crowded| {
+            let is_hopeless = slow_host(crowded.obstacle) == Some(host);
+            if is_hopeless {
+                report.unfinished.push((crowded.group, crowded.obstacle));
+            }
+            !is_hopeless
+        });
+    }
+
+    /// Returns whether a procedure that has no work left may report its end.
+    ///
+    /// A superseded one waits for one to two link timeouts, until its own claims have arrived. They would supersede its repetition,
+    /// whose claims would supersede the next one, for as long as the caller repeats without a pause.
     fn may_end(&mut self, context: &mut Context<'_>, report: &Report) -> bool {
         let mut obstacles = report.unfinished.iter().map(|(_, obstacle)| *obstacle);
-        if !obstacles.any(|obstacle| obstacle == Obstacle::Superseded) {
+        let is_superseded = obstacles.any(|obstacle| obstacle == Obstacle::Superseded);
+        if !is_superseded {
             return true;
         }
+
         let ends_at = *self.ends_at.get_or_insert_with(|| {
-            let timeout = context.timeouts(1);
-            context.now + timeout + Span(context.random.next_u64() % timeout.0)
+            let timeout = context.link_timeouts(1);
+            // The random part separates two callers that have superseded each other.
+            let jitter = Span(context.random.next_u64() % timeout.0);
+            context.now + timeout + jitter
         });
-        context.has_reached(ends_at)
+        context.is_due_or_schedule(ends_at)
     }
 }
 
-/// Returns the host whose new replica has not caught up, if that is the obstacle.
+/// Returns the size of a window: `factor` times the snapshots that a host receives at once.
+const fn window(context: &Context<'_>, factor: usize) -> usize {
+    (context.options.snapshots_received_max as usize).saturating_mul(factor)
+}
+
+/// Returns the host that has not created, filled or deleted a store in time, if that is the obstacle.
 const fn slow_host(obstacle: Obstacle) -> Option<NodeId> {
     if let Obstacle::Change(ChangeRefusal::NotCaughtUp(host)) | Obstacle::Slow(host) = obstacle {
         Some(host)
@@ -187,42 +250,55 @@ const fn slow_host(obstacle: Obstacle) -> Option<NodeId> {
 }
 
 /// Returns a goal for each group that has to give up `from`, or in which an earlier attempt has left a store on one of `to`.
+/// Each goal lists the hosts of `to` in the order in which its group prefers them.
 pub(super) fn exchanges(
     inventory: &Inventory,
     from: NodeId,
     to: &[NodeId],
 ) -> BTreeMap<GroupId, Goal> {
+    // The number of replicas on each host, including those that the goals so far will add.
     let mut replicas: BTreeMap<NodeId, usize> = BTreeMap::new();
     for (host, _) in inventory.groups.values().flat_map(Stores::iter) {
         *replicas.entry(host).or_default() += 1;
     }
+
     let mut goals = BTreeMap::new();
     for (group, stores) in &inventory.groups {
-        let is_member = |host| {
-            let latest = stores.latest();
-            latest.is_some_and(|view| view.configuration.member_of(host).is_some())
-        };
         // A replica may have an old configuration, or one that is lost. The relocation finds out from the leader.
         let mut configurations = stores.iter().map(|(_, view)| &view.configuration);
         let names_host = configurations.any(|known| known.member_of(from).is_some());
-        // A group that has only blank stores is being created.
-        let exists = stores.iter().any(|(_, view)| view.cluster().is_some());
-        let is_left_over = |host: &NodeId| stores.at(*host).is_some() && !is_member(*host);
-        let has_leftover = exists && to.iter().any(is_left_over);
-        if !names_host && stores.at(from).is_none() && !has_leftover {
+        if !names_host && stores.at(from).is_none() && !has_leftover(stores, to) {
             continue;
         }
+
+        // Hosts that answer come first, then those that already have a store, then those with the fewest replicas.
         let mut to = to.to_vec();
         to.sort_by_key(|host| {
             let is_silent = !inventory.has_answered(*host);
             let lacks_store = stores.at(*host).is_none();
             (is_silent, lacks_store, replicas.get(host).copied())
         });
-        let successor = to.iter().find(|host| !is_member(**host));
-        if let Some(host) = successor.filter(|host| names_host && stores.at(**host).is_none()) {
-            *replicas.entry(*host).or_default() += 1;
+        // Count the new replica of the likely successor, or all groups would choose the same host.
+        if names_host
+            && let Some(&successor) = to.iter().find(|host| !is_member(stores, **host))
+            && stores.at(successor).is_none()
+        {
+            *replicas.entry(successor).or_default() += 1;
         }
         goals.insert(*group, Goal::Exchange { from, to });
     }
     goals
+}
+
+/// Returns whether the latest configuration of a group has a member on a host.
+fn is_member(stores: &Stores, host: NodeId) -> bool {
+    let latest = stores.latest();
+    latest.is_some_and(|view| view.configuration.member_of(host).is_some())
+}
+
+/// Returns whether one of `hosts` has a store of the group although it has no member, as after an interrupted attempt.
+fn has_leftover(stores: &Stores, hosts: &[NodeId]) -> bool {
+    let is_left_over = |host: &NodeId| stores.at(*host).is_some() && !is_member(stores, *host);
+    // A group that has only blank stores is being created.
+    stores.has_cluster() && hosts.iter().any(is_left_over)
 }

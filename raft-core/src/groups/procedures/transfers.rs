@@ -14,6 +14,7 @@ const WINDOW: usize = 64;
 /// Link timeouts after which the order or its answer counts as lost. The transfer itself has one.
 const PATIENCE_TIMEOUTS: u64 = 2;
 
+/// A planned transfer of the leadership of a group from one host to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Transfer {
     pub(super) group: GroupId,
@@ -22,15 +23,24 @@ pub(super) struct Transfer {
     pub(super) to: Option<NodeId>,
 }
 
-/// The next inventory shows their results.
+/// The transfers of one pass. Their results are not kept, because the next inventory shows them.
 #[derive(Debug, Default)]
 pub(super) struct Transfers {
-    waiting: Vec<(u64, NodeId, Order)>,
+    waiting: Vec<Unsent>,
     /// The calls without an answer, each with its deadline.
     open: BTreeMap<u64, Time>,
 }
 
+/// The order for a transfer, while it waits for room in the window.
+#[derive(Debug)]
+struct Unsent {
+    call: u64,
+    leader: NodeId,
+    order: Order,
+}
+
 impl Transfers {
+    /// Queues the order for a transfer. It names the store and the term of `leader`, so a later leader ignores it.
     pub(super) fn push(
         &mut self,
         context: &mut Context<'_>,
@@ -48,25 +58,35 @@ impl Transfers {
             term: leader.leading.term,
             to: transfer.to,
         };
-        self.waiting.push((call, transfer.from, order));
+        self.waiting.push(Unsent {
+            call,
+            leader: transfer.from,
+            order,
+        });
     }
 
+    /// Frees the place of a transfer that has succeeded or failed. The calls of other procedures have no effect.
     pub(super) fn on_ended(&mut self, call: u64) {
         self.open.remove(&call);
     }
 
-    /// Sends the orders that have room, and returns whether all have ended.
+    /// Sends the orders that have room in the window, and returns whether all transfers have ended.
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> bool {
+        // An order without an answer is not repeated. The next pass plans it again if it is still needed.
         let now = context.now;
         self.open.retain(|_, deadline| now < *deadline);
+
+        let deadline = now + context.link_timeouts(PATIENCE_TIMEOUTS);
         while self.open.len() < WINDOW
-            && let Some((call, host, order)) = self.waiting.pop()
+            && let Some(unsent) = self.waiting.pop()
         {
-            self.open
-                .insert(call, now + context.timeouts(PATIENCE_TIMEOUTS));
-            context.send(host, order);
+            self.open.insert(unsent.call, deadline);
+            context.send(unsent.leader, unsent.order);
         }
-        let first = self.open.values().min();
-        first.is_none_or(|deadline| context.has_reached(*deadline))
+
+        match self.open.values().min() {
+            Some(earliest) => context.is_due_or_schedule(*earliest),
+            None => true,
+        }
     }
 }
