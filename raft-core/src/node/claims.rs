@@ -9,13 +9,16 @@
 use crate::event::LinkState;
 use crate::message::DiskHealth;
 use crate::quorum::Tally;
-use crate::types::{Boot, Index, Member, Span, Term, Time};
+use crate::types::{Boot, Member, Span, Term, Time};
 
 use super::follower::Follower;
 use super::{Node, Role};
 
 /// Heartbeats without a reply after which a leader withdraws its claim: pulses may arrive although messages do not.
 pub(super) const UNANSWERED_MAX: u8 = 20;
+
+/// The number of variants of [`LinkState`].
+const LINK_STATES: u64 = 3;
 
 /// A member with which a node exchanges claims.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +38,7 @@ pub(crate) struct Partner {
 pub(crate) struct SteadyClaims {
     /// The boots of a leader's peers only grow, so their sum changes with any of them.
     boots: u64,
-    /// The states of their links, as digits.
+    /// The states of their links, as the digits of a number with the base [`LINK_STATES`].
     links: u64,
 }
 
@@ -47,6 +50,7 @@ impl Node {
     pub(crate) fn partners(&self) -> impl Iterator<Item = Partner> {
         let term = self.hard_state.term;
         let takes_part = self.options.lease_promise == Span(0) && !self.is_over;
+
         let leader = self.leader().filter(|_| takes_part).map(|member| Partner {
             member,
             term,
@@ -56,19 +60,25 @@ impl Node {
             } else {
                 LinkState::Up
             },
-            claims: matches!(&self.role, Role::Follower(it) if self.needs_no_heartbeats(it)),
+            claims: match &self.role {
+                Role::Follower(follower) => self.needs_no_heartbeats(follower),
+                Role::Leader(_) | Role::PreCandidate(_) | Role::Candidate(_) => false,
+            },
         });
-        let peers = self.role.as_leader().filter(|_| takes_part);
-        let peers = peers.into_iter().flat_map(|leader| leader.peers.iter());
-        leader
+
+        let leadership = self.role.as_leader().filter(|_| takes_part);
+        let peers = leadership
             .into_iter()
-            .chain(peers.map(move |(member, peer)| Partner {
-                member,
-                term,
-                boot: Some(peer.boot.unwrap_or_default()),
-                link: peer.link,
-                claims: peer.unanswered < UNANSWERED_MAX,
-            }))
+            .flat_map(|leader| leader.peers.iter());
+        let peers = peers.map(move |(member, peer)| Partner {
+            member,
+            term,
+            // The leader's knowledge of the peer's log holds only for this boot.
+            boot: Some(peer.boot.unwrap_or_default()),
+            link: peer.link,
+            claims: peer.unanswered < UNANSWERED_MAX,
+        });
+        leader.into_iter().chain(peers)
     }
 
     /// Returns a summary if this node makes all of its claims. While it stays the same, the partners change only with an
@@ -78,14 +88,18 @@ impl Node {
         let mut boots = 0_u64;
         let mut links = 0_u64;
         match &self.role {
+            // A follower has no peers, so its summary is always the same.
             Role::Follower(follower) if self.needs_no_heartbeats(follower) => {}
             Role::Leader(leader) if self.is_claimed && leader.departures.is_empty() => {
                 for peer in leader.peers.values() {
                     if peer.unanswered >= UNANSWERED_MAX {
+                        // The leader has withdrawn its claim on this peer.
                         return None;
                     }
                     boots = boots.wrapping_add(peer.boot.unwrap_or_default().0);
-                    links = links.wrapping_mul(3).wrapping_add(peer.link as u64);
+                    links = links
+                        .wrapping_mul(LINK_STATES)
+                        .wrapping_add(peer.link as u64);
                 }
             }
             Role::Follower(_) | Role::Leader(_) | Role::PreCandidate(_) | Role::Candidate(_) => {
@@ -100,36 +114,49 @@ impl Node {
     fn needs_no_heartbeats(&self, follower: &Follower) -> bool {
         let is_voter = || self.configuration().voters.contains(&self.me());
         let aside = follower.aside.as_deref();
-        let wants_to_lead = aside.is_some_and(|it| it.ask_after.is_some() && is_voter());
+        // Requests for leadership and reports of fitness are only sent in reply to heartbeats.
+        let wants_to_lead = aside.is_some_and(|aside| aside.ask_after.is_some() && is_voter());
         let reported = aside.and_then(|aside| aside.reported);
         // Only heartbeats find out that a state machine hangs.
         let may_hang = self.apply.applied < self.applicable()
             && self.now >= follower.contact + self.options.election_timeout;
+
+        // A follower claims only in return for the leader's claim.
         self.is_claimed
             && !may_hang
             && !wants_to_lead
             && reported.is_none_or(|report| !report.needs_heartbeats())
+            // Held requests wait for the next message of the leader.
             && !self.rare().vacancy.holds_requests()
+            // The leader has to wake, and find out whether its messages arrive.
             && !self.rare().outgoing.is_overdue()
+            // The leader learns of a sick disk or state machine from the replies.
             && self.is_fit()
     }
 
+    /// Returns whether the disk and the state machine of this node are healthy.
     #[inline]
     pub(super) fn is_fit(&self) -> bool {
         self.disk_health() == DiskHealth::Healthy && self.is_machine_sound()
     }
 
+    /// Takes the new state of the link to a partner in `term`. `heard` is the last time at which the link was known to work.
     pub(super) fn on_link(&mut self, member: Member, term: Term, link: LinkState, heard: Time) {
+        // A claim holds for one term, and a group with leases has none.
         if term != self.hard_state.term || self.options.lease_promise > Span(0) {
             return;
         }
-        let (now, heard) = (self.now, heard.min(self.now));
+        let now = self.now;
+        let heard = heard.min(now);
+
         if self.leader() == Some(member) {
             self.end_claim(heard);
             self.is_claimed = link == LinkState::Claimed;
         } else if let Some(peer) = self.role.peer_mut(member) {
             peer.set_link(link, heard);
         }
+
+        // A change of a link ends any pause between heartbeats.
         if let Role::Leader(leader) = &mut self.role {
             leader.heartbeat_sent = Time::NEVER;
         }
@@ -138,9 +165,8 @@ impl Node {
 
     /// Ends the claim of the leader, which was in force until `heard`. The election timeout runs from then.
     pub(super) fn end_claim(&mut self, heard: Time) {
-        if core::mem::take(&mut self.is_claimed)
-            && let Role::Follower(follower) = &mut self.role
-        {
+        let was_claimed = core::mem::take(&mut self.is_claimed);
+        if was_claimed && let Role::Follower(follower) = &mut self.role {
             follower.contact = follower.contact.max(heard);
             follower.deadline = follower.deadline.max(heard + self.timeout);
         }
@@ -149,6 +175,7 @@ impl Node {
     /// Returns when the timer of the role expires: that for the next heartbeat, or for the next election.
     pub(super) const fn role_deadline(&self) -> Time {
         match &self.role {
+            // The leader's claim stands for its heartbeats.
             Role::Follower(_) if self.is_claimed => Time::NEVER,
             Role::Follower(follower) => follower.deadline,
             Role::PreCandidate(campaign) | Role::Candidate(campaign) => campaign.deadline,
@@ -162,28 +189,28 @@ impl Node {
         self.is_claimed && has_majority && self.freshness.awaits().is_none()
     }
 
+    /// Returns whether this leader and the peers that claim to follow it are a majority.
     fn has_claims_of_a_majority(&self) -> bool {
         let has_claim = |member| match self.peer(member) {
             Some(peer) => peer.link == LinkState::Claimed,
             None => member == self.me(),
         };
-        self.configuration().tally(|it| Some(has_claim(it))) == Tally::Won
+        self.configuration().tally(|voter| Some(has_claim(voter))) == Tally::Won
     }
 
     /// Evicts the entries that are applied and that every peer has. With the tails of thousands of groups in memory, each new
     /// entry would take a page that is in no cache.
     #[inline]
     pub(super) fn evict_unneeded(&mut self) {
+        // An entry can only be read again once it is on the disk.
         let mut unneeded = self.apply.applied.min(self.log.durable());
         if !self.log.in_memory(unneeded) {
             return;
         }
         if let Role::Leader(leader) = &self.role {
-            unneeded = leader
-                .peers
-                .values()
-                .map(|peer| peer.match_index)
-                .fold(unneeded, Index::min);
+            for peer in leader.peers.values() {
+                unneeded = unneeded.min(peer.match_index);
+            }
         }
         self.log.leave_memory(unneeded.next());
     }

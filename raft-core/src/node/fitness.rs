@@ -1,9 +1,8 @@
 //! The choice of the next leader, and transfers that a leader starts without a request.
 //!
 //! Without a request, a leader transfers leadership to a voter that asked for it and has a higher priority. While its
-//! own disk stalls or is full, its state machine is wrong or hangs, or proposals do not reach it,
-//! it transfers leadership to the best voter that is caught up and
-//! healthy. Neither can go on forever:
+//! own disk stalls or is full, its state machine is wrong or hangs, or proposals do not reach it, it transfers
+//! leadership to the best voter that is caught up and healthy. Neither can go on forever:
 //!
 //! - Priorities do not change while a node runs, and a leader yields only to a higher one. So each of these transfers
 //!   leads to a higher priority, and nodes of equal priority never ask each other.
@@ -36,6 +35,7 @@ use crate::node::parts::progress::{Progress, ProgressState};
 use crate::quorum::Tally;
 use crate::types::{Boot, EntryId, Index, Member, Span, Time};
 
+use super::follower::Follower;
 use super::leader_change::TransferCause;
 use super::{Node, Role};
 
@@ -72,6 +72,7 @@ impl Fitness {
 #[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
 pub(super) struct SentReport {
     fitness: Fitness,
+    /// When it was last sent.
     at: Time,
     /// How often it was sent in a row.
     times: u8,
@@ -109,6 +110,38 @@ impl Successor {
     };
 }
 
+impl Follower {
+    /// Returns whether this follower has to report its `own` fitness now, and remembers the report. `assumed` is the fitness that
+    /// the leader's heartbeat implies. A report that differs from it is repeated once in each `interval`.
+    #[inline]
+    fn schedule_report(
+        &mut self,
+        own: Fitness,
+        assumed: Fitness,
+        now: Time,
+        interval: Span,
+    ) -> bool {
+        let last = self.aside.as_mut().and_then(|aside| aside.reported.take());
+        if own == assumed {
+            // Nothing has to be repeated. But the leader may still rely on another report, which has to be withdrawn once.
+            return last.is_some_and(|last| last.fitness != own);
+        }
+
+        let same = last.filter(|last| last.fitness == own);
+        let reported = &mut self.aside.get_or_insert_default().reported;
+        if same.is_some_and(|same| now < same.at + interval) {
+            *reported = same;
+            return false;
+        }
+        *reported = Some(SentReport {
+            fitness: own,
+            at: now,
+            times: same.map_or(1, |same| same.times.saturating_add(1)),
+        });
+        true
+    }
+}
+
 /// The suitability of a voter as the next leader. The fields are in the order of their importance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
@@ -120,29 +153,38 @@ struct Rank {
     is_caught_up: bool,
     priority: u32,
     matched: Index,
+    /// The lowest member wins a tie.
     member: Reverse<Member>,
+}
+
+impl Rank {
+    const fn member(&self) -> Member {
+        let Reverse(member) = self.member;
+        member
+    }
 }
 
 impl Node {
     /// Returns the best of the voters with a recent reply, for a leader that has to end its leadership in any case.
     pub(super) fn best_target(&self) -> Option<Member> {
-        self.ranks().max().map(|rank| rank.member.0)
+        self.ranks().max().map(|rank| rank.member())
     }
 
-    /// Returns the same voter if it is fit. Leaders that are not would otherwise hand leadership back and forth.
+    /// Returns the best of those voters if it is fit. Unfit leaders would otherwise hand leadership back and forth.
     pub(super) fn fit_target(&self) -> Option<Member> {
         let best = self.ranks().max().filter(|rank| rank.is_fit);
-        best.map(|rank| rank.member.0)
+        best.map(|rank| rank.member())
     }
 
     /// Returns the other voters that are healthy and up to date, each with its priority as far as this leader knows it.
     pub(crate) fn successors(&self) -> impl Iterator<Item = (Member, u32)> {
         let able = self.ranks().filter(|rank| self.keeps_pace(rank));
-        able.map(|rank| (rank.member.0, rank.priority))
+        able.map(|rank| (rank.member(), rank.priority))
     }
 
+    /// Returns whether a voter is fit, is caught up, and gets new entries as they are appended.
     fn keeps_pace(&self, rank: &Rank) -> bool {
-        let peer = self.peer(rank.member.0);
+        let peer = self.peer(rank.member());
         rank.is_fit
             && rank.is_caught_up
             && peer.is_some_and(|peer| peer.state == ProgressState::Replicate)
@@ -151,13 +193,11 @@ impl Node {
     /// Returns the last committed entry if it is of the current term. Only then does a leader know what is committed (S26).
     pub(crate) fn committed_in_own_term(&self) -> Option<EntryId> {
         let index = self.commit_index;
-        let term = self
-            .log
-            .term(index)
-            .filter(|term| *term == self.hard_state.term)?;
-        Some(EntryId { term, index })
+        let term = self.log.term(index)?;
+        (term == self.hard_state.term).then_some(EntryId { term, index })
     }
 
+    /// Returns the ranks of the other voters, apart from those that are silent or have a wrong state. Only a leader has any.
     fn ranks(&self) -> impl Iterator<Item = Rank> {
         let voters = self.configuration().voters.iter();
         let voters = voters.filter(|member| !self.wrong_peers().contains(member));
@@ -170,12 +210,15 @@ impl Node {
         let peer = self.peer(member).filter(|peer| self.is_live(peer))?;
         let successor = leader.successors.get(member).unwrap_or(&Successor::UNKNOWN);
         let fitness = self.fitness_of(member, peer);
+        // A peer that has less than it once acknowledged has lost entries.
         let has_log =
             peer.state != ProgressState::Snapshot && peer.match_index == peer.acknowledged_ever();
+        // A busy peer always lacks the latest commits, so it is compared with the heartbeat before the last.
+        let (committed_earlier, _) = leader.settled;
         Some(Rank {
             is_fit: has_log && peer.disk == DiskHealth::Healthy && fitness.is_healthy,
             is_rested: successor.backoff.allows(self.now),
-            is_caught_up: peer.match_index >= leader.settled.0,
+            is_caught_up: peer.match_index >= committed_earlier,
             priority: fitness.priority,
             matched: peer.match_index,
             member: Reverse(member),
@@ -186,6 +229,7 @@ impl Node {
     fn fitness_of(&self, member: Member, peer: &Progress) -> Fitness {
         let leader = self.role.as_leader();
         let report = leader.and_then(|leader| leader.successors.get(member)?.reported);
+        // A report ends with the boot of its sender. Until then its priority counts, and its health only for a time.
         match report.filter(|report| peer.boot == Some(report.boot)) {
             Some(report) if self.now < report.until => report.fitness,
             Some(report) => Fitness::assumed(report.fitness.priority),
@@ -199,12 +243,15 @@ impl Node {
         reported.min(self.options.priority)
     }
 
+    /// Returns this leader's record of a member as its successor, and creates it if needed. Other nodes get none, so that their
+    /// messages take no memory.
     fn successor(&mut self, member: Member) -> Option<&mut Successor> {
         let is_member = self.configuration().contains(member);
         let leader = self.role.as_leader_mut()?;
         is_member.then(|| leader.successors.get_or_insert(member, Successor::UNKNOWN))
     }
 
+    /// Stores the report of a follower about its priority and the health of its state machine.
     pub(super) fn on_fitness(&mut self, envelope: &Envelope, priority: u32, is_healthy: bool) {
         let until = self.now + self.options.election_timeout.times(REPORT_TIMEOUTS);
         let fitness = Fitness {
@@ -222,6 +269,7 @@ impl Node {
 
     /// Records that a voter did not take over, while proposals had to wait for it.
     pub(super) fn transfer_failed(&mut self, to: Member) {
+        // The pause counts from the beginning of the transfer, which had an election timeout.
         let began = Time(self.now.0.saturating_sub(self.options.election_timeout.0));
         let pause = self.hand_over_pause();
         if let Some(successor) = self.successor(to) {
@@ -229,39 +277,23 @@ impl Node {
         }
     }
 
-    /// Tells the leader the fitness of this follower, unless it is healthy and has the priority that the leader assumes.
-    pub(super) fn report_fitness(&mut self, from_leader: &Envelope, priority: u32) {
-        let (now, timeout) = (self.now, self.options.election_timeout);
-        let is_healthy = self.keeps_up() && self.is_machine_sound();
-        let assumed = Fitness::assumed(priority);
+    /// Tells the leader the fitness of this follower, unless it is healthy and has the priority that the leader assumes. That
+    /// priority comes with the heartbeat `from_leader`.
+    pub(super) fn report_fitness(&mut self, from_leader: &Envelope, assumed_priority: u32) {
+        let keeps_up = self.track_apply_lag();
+        let is_healthy = keeps_up && self.is_machine_sound();
         // A node of a higher priority asks for leadership anyway, so it only has to stand out from those of priority 0.
-        let priority = self.options.priority.min(priority.max(1));
+        let priority = self.options.priority.min(assumed_priority.max(1));
         let Role::Follower(follower) = &mut self.role else {
             return;
         };
+
         let own = Fitness {
             priority,
             is_healthy,
         };
-        let before = follower
-            .aside
-            .as_mut()
-            .and_then(|aside| aside.reported.take());
-        let repeated = before.filter(|before| before.fitness == own);
-        let is_due = if own == assumed {
-            // The leader may still rely on another report.
-            before.is_some() && repeated.is_none()
-        } else {
-            let recent = repeated.filter(|before| now < before.at + timeout);
-            let next = SentReport {
-                fitness: own,
-                at: now,
-                times: repeated.map_or(1, |before| before.times.saturating_add(1)),
-            };
-            follower.aside.get_or_insert_default().reported = Some(recent.unwrap_or(next));
-            recent.is_none()
-        };
-        if is_due {
+        let assumed = Fitness::assumed(assumed_priority);
+        if follower.schedule_report(own, assumed, self.now, self.options.election_timeout) {
             let body = Body::Fitness {
                 priority,
                 is_healthy,
@@ -270,22 +302,33 @@ impl Node {
         }
     }
 
-    /// Returns whether the state machine has applied everything that it could have applied an election timeout ago.
-    fn keeps_up(&mut self) -> bool {
-        let (applied, due) = (self.apply.applied, self.applicable());
-        let waiting = self.rare().unapplied.filter(|(index, _)| applied < *index);
-        let next = waiting.or((applied < due).then_some((due, self.now)));
+    /// Watches one unapplied entry at a time. Returns whether the state machine keeps up: it has applied everything that it could
+    /// have applied an election timeout ago.
+    fn track_apply_lag(&mut self) -> bool {
+        let applied = self.apply.applied;
+        if let Some((watched, since)) = self.rare().unapplied
+            && applied < watched
+        {
+            return self.now < since + self.options.election_timeout;
+        }
+
+        // No watched entry is left. The next one is the last that could be applied now.
+        let applicable = self.applicable();
+        let next = (applied < applicable).then_some((applicable, self.now));
+        // A change allocates the box of the rarely used state, which an idle node should not have.
         if next != self.rare().unapplied {
             self.rare_mut().unapplied = next;
         }
-        waiting.is_none_or(|(_, since)| self.now < since + self.options.election_timeout)
+        true
     }
 
+    /// Records the result of a comparison of states. A leader with a wrong state tries to hand over at once.
     pub(super) fn on_state_judged(&mut self, is_wrong: bool) {
         self.rare_mut().is_wrong = is_wrong;
         self.check_fitness();
     }
 
+    /// Records whether a call of the state machine does not return.
     pub(crate) fn note_machine_hangs(&mut self, hangs: bool) {
         self.rare_mut().machine_hangs = hangs;
     }
@@ -306,10 +349,12 @@ impl Node {
         &self.rare().wrong_peers
     }
 
+    /// Replaces the list of the peers whose states are known to be wrong.
     pub(crate) fn note_wrong_peers(&mut self, peers: Vec<Member>) {
         self.rare_mut().wrong_peers = peers;
     }
 
+    /// Returns the least time between two requests for leadership, and between two transfers without a request.
     fn hand_over_pause(&self) -> Span {
         self.options.election_timeout.times(PACE)
     }
@@ -320,6 +365,7 @@ impl Node {
             self.stall_said = true;
             self.outbox.push(Action::Alert(Alert::DiskStalled));
         }
+
         let disk = self.disk_health();
         let cause = match disk {
             DiskHealth::Healthy if self.rare().is_wrong => TransferCause::WrongState,
@@ -329,16 +375,19 @@ impl Node {
             DiskHealth::Stalled => TransferCause::HandOver(HandOverReason::DiskStalled),
             DiskHealth::Full => TransferCause::HandOver(HandOverReason::DiskFull),
         };
+
+        // A new leader is no better off if it has to wait for this node's disk.
         let helps = |rank: &Rank| {
-            disk == DiskHealth::Healthy || self.can_commit_without_own_disk(rank.member.0)
+            disk == DiskHealth::Healthy || self.can_commit_without_own_disk(rank.member())
         };
-        let best = self
+        // A node that does not lead has no ranks, and so finds no candidate.
+        let candidates = self
             .ranks()
-            .filter(|rank| self.can_take_over(rank) && helps(rank))
-            .max();
-        if let Some(best) = best {
+            .filter(|rank| self.can_take_over(rank) && helps(rank));
+        if let Some(best) = candidates.max() {
+            // This keeps a node of a high priority from asking for the leadership again at once.
             self.note_trouble();
-            self.hand_over_to(best.member.0, cause);
+            self.hand_over_to(best.member(), cause);
         }
     }
 
@@ -358,6 +407,7 @@ impl Node {
             && self.configuration().tally(|member| Some(is_able(member))) == Tally::Won
     }
 
+    /// Returns the progress of another member, if this node leads.
     pub(super) fn peer(&self, member: Member) -> Option<&Progress> {
         self.role.as_leader()?.peers.get(member)
     }
@@ -372,7 +422,8 @@ impl Node {
         peer.boot.is_some() && self.now < peer.last_contact + self.options.election_timeout
     }
 
-    /// Returns whether a voter could take over immediately, and may be asked to.
+    /// Returns whether a voter could take over immediately, and may be asked to: no transfer to it has failed recently, the voters
+    /// are not changing, and this leader knows which entries are committed.
     fn can_take_over(&self, rank: &Rank) -> bool {
         self.keeps_pace(rank)
             && rank.is_rested
@@ -380,66 +431,88 @@ impl Node {
             && self.committed_in_own_term().is_some()
     }
 
-    /// Records that this node leads badly, cannot win an election, or does not hear its leader.
+    /// Records that this node leads badly, cannot win an election, or does not hear its leader. It then asks nobody for
+    /// leadership for a time.
     #[cold]
     pub(super) fn note_trouble(&mut self) {
-        let (now, pause) = (self.now, self.options.election_timeout.times(WELL_TIMEOUTS));
+        let now = self.now;
+        let pause = self.options.election_timeout.times(WELL_TIMEOUTS);
         self.rare_mut().unwell.fail(now, pause);
     }
 
-    /// Asks the leader for leadership, at intervals, if this node has a higher priority.
-    pub(super) fn maybe_request_leadership(&mut self, heartbeat: &Envelope, priority: u32) {
-        let own = self.options.priority;
-        let pause = self.hand_over_pause();
-        let age = self.freshness.age(self.now);
-        let (now, timeout) = (self.now, self.options.election_timeout);
-        let ready = self.configuration().voters.contains(&self.me())
-            && self.rare().unwell.allows(now)
-            && self.is_machine_sound()
-            && age.is_some_and(|age| age < timeout)
-            && self.disk_health() == DiskHealth::Healthy;
-        let Role::Follower(follower) = &mut self.role else {
-            return;
-        };
-        if own <= priority {
-            if let Some(aside) = &mut follower.aside {
+    /// Asks the leader for leadership, at intervals, if this node has a higher priority than the one in its `heartbeat`.
+    pub(super) fn maybe_request_leadership(&mut self, heartbeat: &Envelope, leader_priority: u32) {
+        let priority = self.options.priority;
+        if priority <= leader_priority {
+            if let Role::Follower(follower) = &mut self.role
+                && let Some(aside) = &mut follower.aside
+            {
                 aside.ask_after = None;
             }
             return;
         }
+
+        let now = self.now;
+        let pause = self.hand_over_pause();
+        let is_ready = self.is_ready_to_lead();
+        let Role::Follower(follower) = &mut self.role else {
+            return;
+        };
         let aside = follower.aside.get_or_insert_default();
-        let heard = core::mem::replace(&mut aside.heard, now);
-        if heard > Time(0) && now >= heard + timeout {
+
+        // A gap between two heartbeats may be a pause of this process, which would make it a bad leader.
+        let last_heard = core::mem::replace(&mut aside.heard, now);
+        let has_gap = last_heard > Time(0) && now >= last_heard + self.options.election_timeout;
+        if has_gap {
             self.note_trouble();
             return;
         }
-        let after = *aside.ask_after.get_or_insert(now + pause);
-        if ready && now >= after {
+
+        // The first request also waits for a pause, so that a node that cannot lead does not take over again and again.
+        let ask_after = *aside.ask_after.get_or_insert(now + pause);
+        if is_ready && now >= ask_after {
             aside.ask_after = Some(now + pause);
-            let body = Body::RequestLeadership { priority: own };
-            self.reply(heartbeat, body);
+            self.reply(heartbeat, Body::RequestLeadership { priority });
         }
     }
 
+    /// Returns whether this follower would be a good leader: it is a healthy voter, its state is up to date, and it has had no
+    /// trouble recently.
+    fn is_ready_to_lead(&self) -> bool {
+        let age = self.freshness.age(self.now);
+        let is_up_to_date = age.is_some_and(|age| age < self.options.election_timeout);
+        self.configuration().voters.contains(&self.me())
+            && self.rare().unwell.allows(self.now)
+            && self.is_machine_sound()
+            && is_up_to_date
+            && self.disk_health() == DiskHealth::Healthy
+    }
+
+    /// Hands over to a voter that asks for leadership, if it has a higher priority than this leader and can take over.
     pub(super) fn on_request_leadership(&mut self, member: Member, priority: u32) {
         let is_able = self
             .ranks()
-            .any(|rank| rank.member.0 == member && self.can_take_over(&rank));
+            .any(|rank| rank.member() == member && self.can_take_over(&rank));
         if priority > self.options.priority && is_able {
             self.hand_over_to(member, TransferCause::HandOver(HandOverReason::Priority));
         }
     }
 
-    /// Starts a transfer to a voter that is caught up, unless the last one was started too recently.
+    /// Starts a transfer to a voter that is caught up, unless the last one had the same cause and was started too recently.
     fn hand_over_to(&mut self, to: Member, cause: TransferCause) {
-        let (now, pause) = (self.now, self.hand_over_pause());
-        let (last, handed_over) = &mut self.rare.get_or_insert_default().handed_over;
-        if core::mem::replace(last, cause) != cause {
-            *handed_over = Backoff::NONE;
-        } else if !handed_over.allows(now) {
+        let now = self.now;
+        let pause = self.hand_over_pause();
+        let (last_cause, backoff) = &mut self.rare_mut().handed_over;
+        if *last_cause != cause {
+            // A new cause does not wait for the pause of another.
+            *last_cause = cause;
+            *backoff = Backoff::NONE;
+        } else if !backoff.allows(now) {
             return;
         }
-        handed_over.fail(now, pause);
+        // Each transfer begins a pause, even one that succeeds.
+        backoff.fail(now, pause);
+
         if let TransferCause::HandOver(reason) = cause {
             let begins = Observation::HandsOver { to, reason };
             self.outbox.push(Action::Observed(begins));

@@ -1,4 +1,4 @@
-//! Full disks: what a leader refuses because of them, and how every node learns which members have one.
+//! Full disks: the requests that a leader refuses because of them, and how every node learns which members have one.
 //!
 //! A leader learns the state of its peers' disks from their replies to heartbeats. Entries cannot be committed while the
 //! disks of too many voters are full, so it refuses proposals until one of them has space again.
@@ -10,7 +10,7 @@
 //! Commands without space must not prevent that. Pre-votes do not count them, and a node drops them if a log without them has won a
 //! pre-vote, or if they fill its memory while it has no leader. A leader whose log is too long for the others makes way for a shorter one.
 //!
-//! Invariant: what a node is told by other members than its followers only appears in its status.
+//! Invariant: a report from a member other than its followers only appears in the status of a node, and decides nothing.
 
 use crate::action::{Action, HandOverReason};
 use crate::entry::Entry;
@@ -29,6 +29,7 @@ const KNOWN_TIMEOUTS: u64 = 4;
 const ABSTAINED_TIMEOUTS: u64 = 24;
 
 impl Node {
+    /// Handles the report that a write has no space: asks for room, tells the other members, and hands leadership over if that helps.
     pub(super) fn on_storage_full(&mut self) {
         self.storage_full = true;
         self.make_room();
@@ -36,18 +37,20 @@ impl Node {
         self.check_fitness();
     }
 
+    /// Handles the report that the disk has space again, and tells the other members if they were told that it was full.
     pub(super) fn on_storage_available(&mut self) {
         self.storage_full = false;
         let Some(rare) = &mut self.rare else {
             return;
         };
         rare.applies_from_memory = false;
-        if rare.tell_full_at.take().is_some() {
+        let has_told_full = rare.tell_full_at.take().is_some();
+        if has_told_full {
             self.tell_disk(DiskHealth::Healthy);
         }
     }
 
-    /// Returns whether a follower with a full disk accepts these entries.
+    /// Returns whether a follower with a full disk accepts these entries, which follow the entry `previous`.
     #[cold]
     pub(super) fn accepts_without_space(&self, previous: EntryId, entries: &[Entry]) -> bool {
         let term = self.hard_state.term;
@@ -57,6 +60,8 @@ impl Node {
         if has_first_entry && entries.len() == 1 {
             return true;
         }
+        // Other entries wait in memory, so they are taken only if queries need them, and only up to a limit. Queries need the
+        // commit of the leader's first entry, and a state machine that goes on without the disk.
         (has_first_entry || self.rare().applies_from_memory) && !self.has_too_much_to_write()
     }
 
@@ -73,33 +78,41 @@ impl Node {
         if !self.needs_drop_for(last) {
             return;
         }
-        let is_shared = self.log.id(last.index) == Some(last);
-        self.drop_entries_after(if is_shared {
+        // If the candidate's log is a prefix of this one, only the entries after it have to go.
+        let is_prefix = self.log.id(last.index) == Some(last);
+        let kept = if is_prefix {
             last
         } else {
             self.last_after_drop()
-        });
+        };
+        self.drop_entries_after(kept);
     }
 
+    /// Truncates the log after `kept`, unless it ends there.
     fn drop_entries_after(&mut self, kept: EntryId) {
         if kept < self.log.last() {
             self.truncate(kept.index.next());
+            // Their writes were issued, and may still reach the disk.
             self.persistence.dropped();
         }
     }
 
     /// Returns the last entry that [`Node::drop_unstored_entries`] would leave.
     pub(crate) fn last_after_drop(&self) -> EntryId {
-        let kept = self.log.id(self.last_kept()).filter(|_| self.storage_full);
-        kept.unwrap_or(self.log.last())
+        if self.storage_full
+            && let Some(kept) = self.log.id(self.last_kept())
+        {
+            return kept;
+        }
+        self.log.last()
     }
 
     /// Returns whether only entries without space prevent a vote for a log that ends with `last`.
     pub(super) fn needs_drop_for(&self, last: EntryId) -> bool {
-        (self.last_after_drop()..self.log.last()).contains(&last)
+        self.last_after_drop() <= last && last < self.log.last()
     }
 
-    /// Returns the last entry that may not be dropped.
+    /// Returns the last entry that may not be dropped: it is durable, committed, or has the latest configuration.
     fn last_kept(&self) -> Index {
         // The configuration of a new cluster exists nowhere else.
         let configured = self.configurations.latest_index();
@@ -119,23 +132,24 @@ impl Node {
             }
             return false;
         }
-        let since = *leader
-            .obstacles
-            .get_or_insert_default()
-            .stuck_since
-            .get_or_insert(self.now);
+
         let noop = leader.noop;
+        let obstacles = leader.obstacles.get_or_insert_default();
+        let since = *obstacles.stuck_since.get_or_insert(self.now);
         // The logs may still find space.
         if self.now < since + self.options.election_timeout {
             return false;
         }
+
         let can_be_replaced = self.can_be_replaced();
         // Its next term may succeed without the entries that it has not stored itself.
         let can_drop = self.storage_full && self.last_kept().next() < noop;
         if !can_be_replaced && !can_drop {
             return false;
         }
+
         if can_be_replaced {
+            // With the longest log, it would be likely to win again.
             self.abstain();
         }
         let cause = TransferCause::HandOver(HandOverReason::DiskFull);
@@ -145,13 +159,8 @@ impl Node {
 
     /// Returns whether the peers that answer this leader are a majority without it.
     pub(super) fn can_be_replaced(&self) -> bool {
-        let answers = |member| {
-            Some(
-                self.peer(member)
-                    .is_some_and(|peer| self.has_answered(peer)),
-            )
-        };
-        self.configuration().tally(answers) == Tally::Won
+        let answers = |voter| self.peer(voter).is_some_and(|peer| self.has_answered(peer));
+        self.configuration().tally(|voter| Some(answers(voter))) == Tally::Won
     }
 
     /// Leaves the next elections to the other voters.
@@ -163,6 +172,7 @@ impl Node {
     /// Returns whether this node has made way, and its log is still the one that was too long.
     pub(super) fn abstains(&self) -> bool {
         let (until, term) = self.rare().abstains;
+        // An entry of a later term shows that another leader has replaced the end of the log.
         self.now < until && self.last_after_drop().term <= term
     }
 
@@ -172,6 +182,7 @@ impl Node {
         let Some(leader) = leader.filter(|leader| self.commit_index < leader.noop) else {
             return false;
         };
+        // A voter with a full disk counts only if it has stored that entry already.
         let can_store = |member| match self.peer(member) {
             Some(peer) => peer.disk != DiskHealth::Full || peer.match_index >= leader.noop,
             None => !self.storage_full || self.log.durable() >= leader.noop,
@@ -181,20 +192,23 @@ impl Node {
 
     /// Tells the other members that the disk of this node is full, once in each election timeout.
     pub(super) fn tell_full_disk(&mut self) {
-        let due = self.rare().tell_full_at.is_none_or(|at| at <= self.now);
-        if self.storage_full && due {
+        let is_due = self.rare().tell_full_at.is_none_or(|at| at <= self.now);
+        if self.storage_full && is_due {
             let next = self.now + self.options.election_timeout;
             self.rare_mut().tell_full_at = Some(next);
             self.tell_disk(DiskHealth::Full);
         }
     }
 
+    /// Sends the state of this node's disk to all other members but the leader. A node that is no member sends nothing.
     fn tell_disk(&mut self, disk: DiskHealth) {
-        let (me, leader) = (self.me(), self.leader());
+        let me = self.me();
+        let leader = self.leader();
         let configuration = self.configuration().clone();
         if !configuration.contains(me) {
             return;
         }
+
         // The leader learns it from the replies to its heartbeats.
         let others = configuration.members().into_iter();
         for other in others.filter(|other| *other != me && Some(*other) != leader) {
@@ -212,20 +226,23 @@ impl Node {
         }
     }
 
-    /// Handles a follower's message that belongs to no session of this leadership: it may tell the state of a disk.
-    /// Returns whether it does.
+    /// Records the state of a member's disk, if a message that belongs to no session of this node is such a report. Returns whether
+    /// it is one.
     #[cold]
-    pub(super) fn is_told_disk(&mut self, envelope: &Envelope) -> bool {
+    pub(super) fn take_disk_report(&mut self, envelope: &Envelope) -> bool {
         let from = envelope.from.member;
         let Body::HeartbeatReply { disk, .. } = envelope.body else {
             return false;
         };
+        // With a session, it is the late reply to a heartbeat.
         if envelope.session != Session::default() {
             return false;
         }
+
         let now = self.now;
         let is_full = disk == DiskHealth::Full && self.configuration().contains(from);
         let known = &mut self.reports.get_or_insert_default().full_disks;
+        // The report replaces the last one of its sender. Expired reports of others are dropped on this occasion.
         known.retain(|(member, until)| *member != from && now < *until);
         if is_full {
             let patience = self.options.election_timeout.times(KNOWN_TIMEOUTS);

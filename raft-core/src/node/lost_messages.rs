@@ -15,13 +15,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::message::Body;
 use crate::quorum::Tally;
-use crate::types::{Member, Time};
+use crate::types::{Member, Span, Time};
 
 use super::leader_change::{LeaderChangeReason, TransferCause};
 use super::{Node, Role};
 
 /// Reports of lost proposals in a row after which a member counts as cut off. There is at most one in an election timeout.
 const REPORTS_MIN: u8 = 3;
+
+/// Request timeouts for which a report counts. A client may wait for the end of one request before it sends the next.
+const REPORT_REQUEST_TIMEOUTS: u64 = 2;
 
 /// Election timeouts for which a leader repeats appends in vain before it steps down.
 const FRUITLESS_TIMEOUTS: u64 = 4;
@@ -34,68 +37,68 @@ pub(super) struct LostProposals {
     until: Time,
 }
 
+impl LostProposals {
+    /// Counts a report, which keeps all of them valid for `lifetime`. The count starts again if the earlier ones have expired.
+    fn add_report(&mut self, now: Time, lifetime: Span) {
+        let earlier = if now < self.until { self.reports } else { 0 };
+        self.reports = earlier.saturating_add(1);
+        self.until = now + lifetime;
+    }
+
+    /// Returns whether the member has reported enough recent losses to count as cut off.
+    fn is_cut_off(&self, now: Time) -> bool {
+        self.reports >= REPORTS_MIN && now < self.until
+    }
+}
+
 impl Node {
-    /// Looks for forwarded requests without an answer, if that is due.
+    /// Looks for forwarded requests without an answer, if that is due. If there are any, and the latest proposals have no answer
+    /// either, it sends the leader an empty message with the next number. The leader notices the gap if the proposals were lost.
     pub(super) fn check_forwarded(&mut self) {
-        if self
-            .rare()
-            .outgoing
-            .next_check()
-            .is_none_or(|due| self.now < due)
-        {
+        let next_check = self.rare().outgoing.next_check();
+        if next_check.is_none_or(|due| self.now < due) {
             return;
         }
+
         let now = self.now;
         let term = self.hard_state.term;
         let patience = self.options.overdue_after();
-        let latest = self.counted().proposals;
+        let latest_number = self.counted().proposals;
         let outgoing = &mut self.rare_mut().outgoing;
-        if outgoing.check(now, term, patience)
-            && let Some(leader) = outgoing.receiver_of_proposals(latest, term)
-        {
+        // The check also decides whether this node withholds its claim.
+        let is_overdue = outgoing.check(now, term, patience);
+
+        if is_overdue && let Some(leader) = outgoing.receiver_of_proposals(latest_number, term) {
             self.counted().proposals += 1;
+            let session = self.session_of(latest_number + 1);
             let commands = Vec::new();
-            self.send(
-                leader,
-                self.session_of(latest + 1),
-                Body::ForwardProposals { commands },
-            );
+            self.send(leader, session, Body::ForwardProposals { commands });
         }
     }
 
-    /// Records that the last proposals of a member did not arrive.
+    /// Records that the last proposals of a member did not arrive at this leader.
     #[cold]
     pub(super) fn note_lost_proposals(&mut self, member: Member) {
-        if let Role::Leader(leader) = &mut self.role {
-            let lost = leader
-                .obstacles
-                .get_or_insert_default()
-                .lost_proposals
-                .get_or_insert(member, LostProposals::default());
-            let earlier = if self.now < lost.until {
-                lost.reports
-            } else {
-                0
-            };
-            lost.reports = earlier.saturating_add(1);
-            // A client may wait for the end of one request before it sends the next.
-            lost.until = self.now + self.options.request_timeout.times(2);
-        }
+        let Role::Leader(leader) = &mut self.role else {
+            return;
+        };
+        let by_member = &mut leader.obstacles.get_or_insert_default().lost_proposals;
+        let lost = by_member.get_or_insert(member, LostProposals::default());
+        let lifetime = self.options.request_timeout.times(REPORT_REQUEST_TIMEOUTS);
+        lost.add_report(self.now, lifetime);
     }
 
-    /// Returns whether this node leads, and does not get the proposals of too many voters.
+    /// Returns whether this node leads, and does not get the proposals of a majority of the voters.
     pub(super) fn misses_proposals(&self) -> bool {
-        let Some(obstacles) = self
-            .role
-            .as_leader()
-            .and_then(|leader| leader.obstacles.as_ref())
-        else {
+        let leader = self.role.as_leader();
+        let Some(obstacles) = leader.and_then(|leader| leader.obstacles.as_ref()) else {
             return false;
         };
-        let is_cut_off =
-            |lost: &LostProposals| lost.reports >= REPORTS_MIN && self.now < lost.until;
-        let complains = |member| Some(obstacles.lost_proposals.get(member).is_some_and(is_cut_off));
-        self.configuration().tally(complains) == Tally::Won
+        let is_cut_off = |voter| {
+            let lost = obstacles.lost_proposals.get(voter);
+            lost.is_some_and(|lost| lost.is_cut_off(self.now))
+        };
+        self.configuration().tally(|voter| Some(is_cut_off(voter))) == Tally::Won
     }
 
     /// Steps down if appends keep getting lost, and the others can elect a leader. Returns whether it did. A transfer is not
@@ -111,23 +114,24 @@ impl Node {
             }
             return false;
         }
-        let since = *leader
-            .obstacles
-            .get_or_insert_default()
-            .losing_since
-            .get_or_insert(self.now);
+
+        // The appends are repeated meanwhile, and a short loss must not cost an election.
+        let obstacles = leader.obstacles.get_or_insert_default();
+        let since = *obstacles.losing_since.get_or_insert(self.now);
         if self.now < since + self.options.election_timeout.times(FRUITLESS_TIMEOUTS) {
             return false;
         }
+
         // With the longest log, it would be likely to win again.
         self.abstain();
         self.drop_leader(LeaderChangeReason::Transferred(TransferCause::LostMessages));
         true
     }
 
+    /// Returns whether entries wait for their commit, while a majority of the voters gets heartbeats and misses appends.
     fn are_appends_lost(&self) -> bool {
-        let misses = |member| Some(self.peer(member).is_some_and(|peer| peer.misses_appends));
+        let misses = |voter| self.peer(voter).is_some_and(|peer| peer.misses_appends);
         self.commit_index < self.log.last().index
-            && self.configuration().tally(misses) == Tally::Won
+            && self.configuration().tally(|voter| Some(misses(voter))) == Tally::Won
     }
 }

@@ -20,10 +20,16 @@ use super::Node;
 /// Election timeouts for which the leader waits for the remaining voters. One of them may just be restarting.
 const WAIT_TIMEOUTS: u64 = 4;
 
+/// Stall timeouts for which the leader waits for voters that are only slow. The probe may wait for an earlier write, and then
+/// for its own.
+const WAIT_STALLS: u64 = 2;
+
 /// A check in progress.
 #[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
 pub(super) struct QuorumCheck {
+    /// The index of the no-op entry that the voters have to store.
     probe: Index,
+    /// When the check fails, if a needed voter still lacks the probe.
     until: Time,
     /// The limit for `until` while the needed voters are only slow.
     latest: Time,
@@ -31,72 +37,82 @@ pub(super) struct QuorumCheck {
 
 /// The state of a check.
 pub(super) enum Checked {
+    /// The new voters can commit, so the change may go on.
     Passed,
+    /// The result is not known yet. The caller asks again later.
     Pending,
     /// This node is needed, and has not answered or cannot store entries.
     Failed(NodeId),
 }
 
 impl Node {
-    /// Begins or continues the check of the configuration that is to follow the present one.
+    /// Begins or continues the check of `new`, the configuration that is to follow the present one. The caller keeps `check`
+    /// between the calls, and passes `None` in the first.
     pub(super) fn check_quorum(
         &mut self,
         check: &mut Option<QuorumCheck>,
         new: &Configuration,
     ) -> Checked {
         if self.configuration().voters == new.voters {
+            // Learners have no part in a majority.
             return Checked::Passed;
         }
         let Some(pending) = check else {
             *check = Some(self.begin_quorum_check(new));
             return Checked::Pending;
         };
+
         let is_expired = self.now >= pending.until;
         let has_probe = |stored, disk| stored >= pending.probe && disk == DiskHealth::Healthy;
-        match self.missing_voter(new, has_probe) {
-            Some(member) if is_expired => Checked::Failed(member.node),
-            Some(_) => {
-                // A slow disk reports a stall while the probe waits for the sync before its own.
-                let are_only_slow = self
-                    .missing_voter(new, |_, disk| disk != DiskHealth::Full)
-                    .is_none();
-                if are_only_slow {
-                    let further = self.now + self.options.election_timeout;
-                    pending.until = pending.until.max(further.min(pending.latest));
-                }
-                Checked::Pending
-            }
-            // After a pause of this leader, the replies may be much older than their arrival.
-            None if is_expired => {
+        let Some(missing) = self.missing_voter(new, has_probe) else {
+            if is_expired {
+                // After a pause of this leader, the replies may be much older than their arrival. So it probes again.
                 *pending = self.begin_quorum_check(new);
-                Checked::Pending
+                return Checked::Pending;
             }
-            None => Checked::Passed,
+            return Checked::Passed;
+        };
+        if is_expired {
+            return Checked::Failed(missing.node);
         }
+
+        // A slow disk reports a stall while the probe waits for the sync before its own. Such a voter gets more time.
+        if self.are_needed_voters_only_slow(new) {
+            let extended = (self.now + self.options.election_timeout).min(pending.latest);
+            pending.until = pending.until.max(extended);
+        }
+        Checked::Pending
     }
 
+    /// Appends a probe, and returns the check that waits for it.
     fn begin_quorum_check(&mut self, new: &Configuration) -> QuorumCheck {
         let present = &self.configuration().voters;
-        let patience = if new.voters.difference(present).next().is_none() {
-            self.options.election_timeout.times(WAIT_TIMEOUTS)
-        } else {
+        let adds_voters = new.voters.difference(present).next().is_some();
+        let patience = if adds_voters {
+            // A new voter has as much time for the probe as for a round of catching up.
             self.options.catch_up_timeout
+        } else {
+            self.options.election_timeout.times(WAIT_TIMEOUTS)
         };
+        // However slow the disks are, the request needs its outcome in time.
+        let stalls = self.options.disk_stall_timeout.times(WAIT_STALLS);
+        let patience_if_slow = stalls.min(self.options.request_timeout);
+
         QuorumCheck {
             probe: self.append_own(Payload::Noop).index,
             until: self.now + patience,
-            // The probe may wait for an earlier write, but the request needs its outcome in time.
-            latest: self.now
-                + self
-                    .options
-                    .disk_stall_timeout
-                    .times(2)
-                    .min(self.options.request_timeout),
+            latest: self.now + patience_if_slow,
         }
     }
 
-    /// Returns a promoted member that is not known to be able to store entries; or such a voter, if the others are no
-    /// majority. `can_store` gets the last durable entry of a member, and the state of its disk.
+    /// Returns whether the voters that `new` needs answer and have space, so that they may still store the probe.
+    fn are_needed_voters_only_slow(&self, new: &Configuration) -> bool {
+        let has_space = |_stored, disk| disk != DiskHealth::Full;
+        self.missing_voter(new, has_space).is_none()
+    }
+
+    /// Returns a voter that `new` needs, and that is not known to be able to store entries. It needs each promoted member, and a
+    /// majority of its voters. `can_store` gets the last durable entry of a member, and the state of its disk.
     fn missing_voter(
         &self,
         new: &Configuration,
@@ -109,9 +125,15 @@ impl Node {
             }
             None => member == self.me() && can_store(self.log.durable(), self.disk_health()),
         };
+
+        let mut promoted = new.voters.difference(&self.configuration().voters);
+        if let Some(member) = promoted.find(|member| !is_able(**member)) {
+            return Some(*member);
+        }
         let has_majority = new.tally(|member| Some(is_able(member))) == Tally::Won;
-        let promoted = new.voters.difference(&self.configuration().voters);
-        let needed = promoted.chain(new.voters.iter().filter(|_| !has_majority));
-        needed.copied().find(|member| !is_able(*member))
+        if has_majority {
+            return None;
+        }
+        new.voters.iter().copied().find(|voter| !is_able(*voter))
     }
 }

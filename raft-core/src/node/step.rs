@@ -429,14 +429,14 @@ impl Node {
     fn is_from_follower(&mut self, envelope: &Envelope) -> bool {
         let from = envelope.from.member;
         let Role::Leader(leader) = &mut self.role else {
-            self.is_told_disk(envelope);
+            self.take_disk_report(envelope);
             return false;
         };
         let peer = leader.peers.get_mut(from);
         let Some(peer) = peer.filter(|peer| {
             peer.session == envelope.session && envelope.term == self.hard_state.term
         }) else {
-            if !self.is_told_disk(envelope) {
+            if !self.take_disk_report(envelope) {
                 self.refuse(from, Refusal::StaleSession);
             }
             return false;
