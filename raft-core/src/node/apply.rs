@@ -52,7 +52,7 @@ impl Node {
 
     pub(super) fn on_snapshot_restored(&mut self, id: EntryId) {
         let rare = self.rare.as_mut();
-        let becomes = rare.and_then(|rare| rare.restoring.take_if(|it| *it == id));
+        let becomes = rare.and_then(|rare| rare.restoring.take_if(|restoring| *restoring == id));
         if becomes.is_some() {
             self.apply.applied = id.index;
             self.freshness.advance(self.apply.applied);
@@ -181,7 +181,7 @@ impl Node {
                     return;
                 }
                 let to = self.applicable();
-                let committed = entries.into_iter().take_while(|e| e.id.index <= to);
+                let committed = entries.into_iter().take_while(|entry| entry.id.index <= to);
                 self.hand_out(committed.collect());
             }
             LogReader::Peer(peer) => self.on_log_read_for(peer, ticket, read.from, entries),
@@ -197,7 +197,7 @@ impl Node {
     ) {
         let base = self.log.base().index;
         let progress = self.role.peer_mut(peer);
-        let Some(progress) = progress.filter(|it| it.reading == Some(ticket)) else {
+        let Some(progress) = progress.filter(|progress| progress.reading == Some(ticket)) else {
             return;
         };
         progress.reading = None;

@@ -53,11 +53,17 @@ pub(super) struct Aside {
 }
 
 impl Aside {
+    /// Returns whether no field has an effect any more, so that the box can be dropped.
     const fn is_empty(&self) -> bool {
-        self.ask_after.is_none()
-            && self.offer.is_none()
-            && self.conflict.is_none()
-            && self.reported.is_none()
+        let Self {
+            ask_after,
+            // It only matters while this node wants to ask for leadership.
+            heard: _,
+            offer,
+            conflict,
+            reported,
+        } = self;
+        ask_after.is_none() && offer.is_none() && conflict.is_none() && reported.is_none()
     }
 }
 

@@ -34,7 +34,8 @@ pub(super) struct ForwardWindows {
 
 impl ForwardWindows {
     pub(super) fn clear(&mut self) {
-        self.seen.clear();
+        let Self { seen } = self;
+        seen.clear();
     }
 
     pub(super) fn forget(&mut self, origin: Member) {

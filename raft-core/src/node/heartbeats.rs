@@ -29,7 +29,8 @@ impl Node {
             return self.now;
         };
         let last = self.log.last().index;
-        let is_done = self.applicable() == last && leader.settled.1 == last;
+        let (_, committed_at_heartbeat) = leader.settled;
+        let is_done = self.applicable() == last && committed_at_heartbeat == last;
         let is_at_rest = is_done
             && !leader.has_tickets()
             && leader.departures.is_empty()
@@ -118,10 +119,11 @@ impl Node {
         let patience = u8::try_from(timeout.0 / interval.0 * 2 / 3).unwrap_or(u8::MAX);
         let last = self.log.last().index;
         let is_all_committed = self.commit_index == last;
-        let settled = self
+        // The commit index at the last regular heartbeats.
+        let (_, settled) = self
             .role
             .as_leader()
-            .map_or(last, |leader| leader.settled.1);
+            .map_or((last, last), |leader| leader.settled);
         let is_news = settled < last;
         // After a single request, a group becomes idle as soon as it can.
         let is_streaming = settled.next() < last;

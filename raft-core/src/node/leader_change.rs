@@ -137,7 +137,7 @@ impl Node {
             return later;
         };
         let transfer = leader.transfer.as_ref().filter(|transfer| transfer.told);
-        let transferred = transfer.map(|it| LeaderChangeReason::Transferred(it.cause));
+        let transferred = transfer.map(|transfer| LeaderChangeReason::Transferred(transfer.cause));
         let delay = || self.delay().or_else(|| self.recent_delay());
         transferred.or_else(delay).unwrap_or(later)
     }

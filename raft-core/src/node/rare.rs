@@ -80,6 +80,7 @@ impl Default for Rare {
 }
 
 impl Rare {
+    /// Returns the state of a node without the box.
     const fn nothing() -> Self {
         Self {
             told: None,
@@ -110,7 +111,8 @@ impl Rare {
         }
     }
 
-    /// Returns whether a drain has to look at it.
+    /// Returns whether a drain has to look at this state: to report a new role, to recover lost entries, to become a cluster of
+    /// one, or to forward requests.
     pub(super) fn has_work(&self) -> bool {
         self.told.is_some()
             || self.loss.is_some()
@@ -119,31 +121,60 @@ impl Rare {
             || !self.outgoing.reads.is_empty()
     }
 
-    /// Returns whether all of it can be dropped.
+    /// Returns whether no field has an effect any more, so that the box can be dropped.
     fn is_nothing(&self, now: Time) -> bool {
-        self.told.is_none()
-            && self.table.is_empty()
-            && self.vacancy.is_over(now)
-            && self.log_reads.is_empty()
-            && self.restore.is_none()
-            && self.restoring.is_none()
-            && self.joining.is_none()
-            && self.solo.is_empty()
-            && self.emptying.is_none()
-            && self.told_outside.is_none()
-            && self.loss.is_none()
-            && self.tell_full_at.is_none()
-            && !self.applies_from_memory
-            && self.abstains.0 <= now
-            && self.unwell.is_over(now)
-            && self.handed_over.1.is_over(now)
-            && self.unapplied.is_none()
-            && !self.is_wrong
-            && !self.machine_hangs
-            && !self.is_uncommitted_limited
-            && self.wrong_peers.is_empty()
-            && self.upgrade.is_none()
-            && self.halted.is_none()
+        let Self {
+            told,
+            table,
+            // Each of its requests is open in `table`, or needs no outcome any more.
+            outgoing: _,
+            vacancy,
+            log_reads,
+            // That read is also in `log_reads`.
+            reading: _,
+            restore,
+            restoring,
+            joining,
+            solo,
+            emptying,
+            told_outside,
+            loss,
+            unwell,
+            handed_over: (_, hand_over_backoff),
+            unapplied,
+            is_wrong,
+            machine_hangs,
+            is_uncommitted_limited,
+            wrong_peers,
+            tell_full_at,
+            applies_from_memory,
+            abstains: (abstains_until, _),
+            upgrade,
+            halted,
+        } = self;
+        told.is_none()
+            && table.is_empty()
+            && vacancy.is_over(now)
+            && log_reads.is_empty()
+            && restore.is_none()
+            && restoring.is_none()
+            && joining.is_none()
+            && solo.is_empty()
+            && emptying.is_none()
+            && told_outside.is_none()
+            && loss.is_none()
+            && tell_full_at.is_none()
+            && !applies_from_memory
+            && *abstains_until <= now
+            && unwell.is_over(now)
+            && hand_over_backoff.is_over(now)
+            && unapplied.is_none()
+            && !is_wrong
+            && !machine_hangs
+            && !is_uncommitted_limited
+            && wrong_peers.is_empty()
+            && upgrade.is_none()
+            && halted.is_none()
     }
 }
 
@@ -217,7 +248,10 @@ impl Node {
         self.log.release(self.commit_index);
         self.free_boxes();
         self.free_buffers();
-        if let Some(rare) = self.rare.as_mut().filter(|rare| rare.table.is_empty()) {
+        // Another field may keep the box, while the buffers for requests are not needed.
+        if let Some(rare) = &mut self.rare
+            && rare.table.is_empty()
+        {
             rare.table.give_back();
             rare.outgoing.give_back();
         }
@@ -233,6 +267,7 @@ impl Node {
         }
     }
 
+    /// Drops the rarely used state and the reports for operators, if they have no effect any more.
     fn free_boxes(&mut self) {
         let now = self.now;
         // The next table would use the numbers of tickets again. A leader may still have some, even of closed requests.
@@ -242,6 +277,7 @@ impl Node {
         self.reports.take_if(|reports| reports.is_over(now));
     }
 
+    /// Frees the empty buffers of the log, the writes, the proposals and the role.
     fn free_buffers(&mut self) {
         self.log.give_back();
         self.persistence.give_back();

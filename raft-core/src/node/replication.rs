@@ -222,10 +222,11 @@ impl Node {
         if let Role::Leader(leader) = &mut self.role {
             leader.heartbeat_due = due;
             leader.heartbeat_sent = self.now;
-            leader.settled = (leader.settled.1, self.commit_index);
+            let (_, committed_before) = leader.settled;
+            leader.settled = (committed_before, self.commit_index);
             // Only regular heartbeats detect lost appends. There may be any number of rounds for reads.
             for peer in leader.peers.values_mut() {
-                peer.end_round(leader.round, leader.settled.1, leader.settled.0);
+                peer.end_round(leader.round, self.commit_index, committed_before);
                 let counts = self.is_claimed && peer.pace.waits();
                 peer.unanswered = peer.unanswered.saturating_add(counts.into());
             }

@@ -36,7 +36,8 @@ impl Ticket {
 /// The number is not hashed, because the count of earlier requests does not affect behavior.
 impl Hash for Ticket {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.name.hash(state);
+        let Self { name, number: _ } = self;
+        name.hash(state);
     }
 }
 
@@ -83,10 +84,21 @@ pub(super) struct Table {
     unordered: BTreeSet<(Time, u64)>,
 }
 
+/// Only the open requests are hashed. The other fields count earlier requests, or help to find the next deadline.
 impl Hash for Table {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (self.own, self.others).hash(state);
-        self.admitted.iter().flatten().for_each(|it| it.hash(state));
+        let Self {
+            admitted,
+            first: _,
+            own,
+            others,
+            ascending: _,
+            unordered: _,
+        } = self;
+        (own, others).hash(state);
+        for request in admitted.iter().flatten() {
+            request.hash(state);
+        }
     }
 }
 
@@ -251,7 +263,12 @@ impl Vacancy {
 
     /// Returns whether this state has no effect any more.
     pub(super) fn is_over(self, now: Time) -> bool {
-        self.until <= now && !self.holds_requests()
+        let Self {
+            until,
+            proposals_returned,
+            reads_returned,
+        } = self;
+        until <= now && !proposals_returned && !reads_returned
     }
 
     /// Returns whether requests are held back until the next message of the leader.
@@ -390,12 +407,12 @@ impl Node {
     /// Returns whether this node, as the leader, is still working on a request of another node.
     pub(super) fn works_for(&self, member: Member, session: Session) -> bool {
         let mut admitted = self.rare().table.admitted.iter().flatten();
-        admitted.any(|it| {
-            let Asker::There(exchange) = &it.asker else {
+        admitted.any(|request| {
+            let Asker::There(exchange) = &request.asker else {
                 return false;
             };
             let (asker, asked) = **exchange;
-            it.standing == Standing::Handed
+            request.standing == Standing::Handed
                 && asker == member
                 && (asked.term, asked.counter) == (session.term, session.counter)
         })

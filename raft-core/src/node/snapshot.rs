@@ -389,7 +389,8 @@ impl Node {
             // Offer the same snapshot again, so that the parts already fetched stay useful, unless the log starts after
             // it.
             let offer = offer.filter(|offer| offer.id.index >= self.log.base().index);
-            let due = offer.is_none_or(|o| self.now >= o.at + self.options.heartbeat_interval);
+            let due =
+                offer.is_none_or(|offer| self.now >= offer.at + self.options.heartbeat_interval);
             if due {
                 let id = offer.map_or(latest, |offer| offer.id);
                 self.offer_snapshot(member, id);

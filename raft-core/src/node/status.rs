@@ -230,13 +230,27 @@ pub(super) struct Reports {
 impl Reports {
     /// Forgets old delays and full disks, and returns whether all of it can be dropped.
     pub(super) fn is_over(&mut self, now: Time) -> bool {
-        self.delayed.take_if(|delayed| delayed.0 <= now);
-        self.leader_full
-            .take_if(|(at, _)| *at + LEADER_FULL_KNOWN <= now);
-        self.full_disks.retain(|(_, until)| now < *until);
-        let changes = self.leader_change.is_some() || self.leader_lost.is_some();
-        let disks = self.leader_full.is_some() || !self.full_disks.is_empty();
-        !changes && !disks && self.refused.is_none() && self.delayed.is_none()
+        let Self {
+            refused,
+            leader_change,
+            leader_lost,
+            leader_full,
+            delayed,
+            full_disks,
+        } = self;
+        delayed.take_if(|delayed| {
+            let (until, _) = **delayed;
+            until <= now
+        });
+        leader_full.take_if(|(at, _)| *at + LEADER_FULL_KNOWN <= now);
+        full_disks.retain(|(_, until)| now < *until);
+
+        refused.is_none()
+            && leader_change.is_none()
+            && leader_lost.is_none()
+            && leader_full.is_none()
+            && delayed.is_none()
+            && full_disks.is_empty()
     }
 }
 
@@ -259,10 +273,14 @@ impl Node {
     #[must_use]
     pub fn status(&self) -> Status<'_> {
         let reports = self.reports.as_deref();
-        let refused = reports.and_then(|it| it.refused.as_deref());
-        let leader_change =
-            reports.and_then(|it| it.leader_lost.as_ref().or(it.leader_change.as_ref()));
-        let leader_full = reports.and_then(|it| it.leader_full);
+        let refused = reports.and_then(|reports| reports.refused.as_deref());
+        let leader_change = reports.and_then(|reports| {
+            reports
+                .leader_lost
+                .as_ref()
+                .or(reports.leader_change.as_ref())
+        });
+        let leader_full = reports.and_then(|reports| reports.leader_full);
         Status {
             identity: self.identity,
             boot: self.boot,
@@ -294,7 +312,7 @@ impl Node {
             change_to: self.change_leads_to(),
             now: self.now,
             configurations: &self.configurations,
-            full_disks: reports.map_or(&[], |it| &it.full_disks),
+            full_disks: reports.map_or(&[], |reports| &reports.full_disks),
             role_state: &self.role,
             node: Whole(self),
         }

@@ -30,7 +30,8 @@ impl<V> Default for ByMember<V> {
 
 impl<V: Hash> Hash for ByMember<V> {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        unordered(&self.list, state);
+        let Self { list } = self;
+        unordered(list, state);
     }
 }
 

@@ -49,8 +49,9 @@ impl Inflight {
 
     /// Removes all appends.
     pub fn reset(&mut self) {
-        self.window.clear();
-        self.bytes = 0;
+        let Self { window, bytes } = self;
+        window.clear();
+        *bytes = 0;
     }
 
     /// Releases the memory of an empty window.

@@ -53,13 +53,24 @@ struct UnderWay {
 }
 
 impl UnderWay {
+    /// Returns whether nothing is pending, so that the box can be dropped.
     fn is_over(&self) -> bool {
-        self.pending.is_empty()
-            && self.identity.is_none()
-            && self.mark.is_none()
-            && self.marks.is_empty()
-            && self.withheld.is_empty()
-            && !self.has_dropped
+        let Self {
+            pending,
+            identity,
+            withheld,
+            mark,
+            marks,
+            // It only has an effect while a write is pending.
+            ahead: _,
+            has_dropped,
+        } = self;
+        pending.is_empty()
+            && identity.is_none()
+            && mark.is_none()
+            && marks.is_empty()
+            && withheld.is_empty()
+            && !has_dropped
     }
 }
 
@@ -119,7 +130,7 @@ impl Hash for Persistence {
             hard_state_in,
             under_way,
         } = self;
-        let under_way = under_way.as_ref().filter(|some| !some.is_over());
+        let under_way = under_way.as_ref().filter(|under_way| !under_way.is_over());
         (done, handed, hard_state_in.max(done), next, under_way).hash(state);
     }
 }
@@ -247,7 +258,9 @@ impl Persistence {
 
     /// Returns whether the log on the disk may end with entries that were dropped.
     pub(crate) fn has_dropped(&self) -> bool {
-        self.under_way.as_ref().is_some_and(|it| it.has_dropped)
+        self.under_way
+            .as_ref()
+            .is_some_and(|under_way| under_way.has_dropped)
     }
 
     /// Records a new snapshot of this node's own state machine.
@@ -286,7 +299,10 @@ impl Persistence {
         // A new identity also changes the hard state.
         self.next <= last
             || self.is_hard_state_changed()
-            || self.under_way.as_ref().is_some_and(|it| it.mark.is_some())
+            || self
+                .under_way
+                .as_ref()
+                .is_some_and(|under_way| under_way.mark.is_some())
     }
 
     /// Returns the first entry of the next write. The index may lie after the last entry of the log.
@@ -297,7 +313,7 @@ impl Persistence {
     /// Returns whether the lane has capacity for another write.
     pub(crate) fn has_room(&self, inflight_max: u32) -> bool {
         let under_way = self.under_way.as_ref();
-        under_way.is_none_or(|it| it.pending.len() < inflight_max as usize)
+        under_way.is_none_or(|under_way| under_way.pending.len() < inflight_max as usize)
     }
 
     /// Returns whether the next write may exceed that capacity, because the pending ones wait for space.

@@ -474,13 +474,19 @@ impl Progress {
 
     /// Returns whether the peer certainly lost the entry at `lacks`, if it reported in this session that it lacks it.
     pub(crate) fn has_lost(&self, lacks: Index) -> bool {
-        let before = self.earlier.as_ref().map_or(Index(0), |it| it.matched);
+        let before = self
+            .earlier
+            .as_ref()
+            .map_or(Index(0), |earlier| earlier.matched);
         lacks <= before
     }
 
     /// Returns the last entry that the peer ever acknowledged to this leader.
     pub(crate) fn acknowledged_ever(&self) -> Index {
-        let lost = self.earlier.as_ref().map_or(Index(0), |it| it.lost);
+        let lost = self
+            .earlier
+            .as_ref()
+            .map_or(Index(0), |earlier| earlier.lost);
         self.match_index.max(lost)
     }
 

@@ -36,10 +36,10 @@ pub(crate) struct ProposalQueue<R> {
 
 impl<R: Hash> Hash for ProposalQueue<R> {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.waiting
-            .as_ref()
-            .filter(|queue| !queue.is_empty())
-            .hash(state);
+        let Self { waiting } = self;
+        // An empty queue acts like none.
+        let waiting = waiting.as_ref().filter(|queue| !queue.is_empty());
+        waiting.hash(state);
     }
 }
 

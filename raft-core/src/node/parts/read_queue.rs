@@ -40,7 +40,8 @@ impl<R> ReadQueue<R> {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.waiting.is_empty() && self.rounds.is_empty()
+        let Self { waiting, rounds } = self;
+        waiting.is_empty() && rounds.is_empty()
     }
 
     /// Returns whether reads wait for a new round.

@@ -107,7 +107,7 @@ impl Subject {
         });
         let is_ready = |outcome: &Outcome| matches!(outcome, Outcome::ReadReady(_));
         said.iter()
-            .any(|it| matches!(it, Action::Resolve { outcome, .. } if is_ready(outcome)))
+            .any(|action| matches!(action, Action::Resolve { outcome, .. } if is_ready(outcome)))
     }
 
     fn propose(&mut self) {
@@ -198,8 +198,8 @@ fn a_transfer_target_campaigns_unless_it_made_a_later_promise() {
     let asked = subject.step(Input::Tick);
     let expected = Cause::Transfer(back(2, Round(5)));
     let votes = sent(&asked).into_iter();
-    let votes =
-        votes.filter(|it| matches!(it.body, Body::RequestVote { cause, .. } if cause == expected));
+    let votes = votes
+        .filter(|vote| matches!(vote.body, Body::RequestVote { cause, .. } if cause == expected));
     assert_eq!(votes.count(), 2);
 }
 

@@ -49,7 +49,7 @@ quickcheck! {
                 }
                 _ => {
                     while let Some((asker, _)) = table.expired(now) {
-                        let expired = list.iter().position(|(it, _)| it.name == name(&asker));
+                        let expired = list.iter().position(|(ticket, _)| ticket.name == name(&asker));
                         let (_, deadline) = list.remove(expired.expect("the request is pending"));
                         assert!(deadline <= now);
                     }
