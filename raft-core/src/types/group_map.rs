@@ -11,13 +11,31 @@ use super::GroupId;
 /// The position of a value in the map. It is used again, so the removal of a value has to clear every reference to it.
 pub(crate) type Place = usize;
 
+/// At most one value for each group. A value can be reached by its group, or more quickly by its place.
 pub(crate) struct GroupMap<T> {
-    values: Vec<Option<(GroupId, Box<T>)>>,
+    /// For each place: its value, unless the place is free.
+    values: Vec<Option<Occupant<T>>>,
+    /// The places that are free, and can be used again.
     free: Vec<Place>,
-    /// In ascending order.
-    groups: Vec<(GroupId, Place)>,
+    /// The place of each group, in ascending order of the groups.
+    groups: Vec<Location>,
     /// A likely place for the low bits of each group id. Its length is a power of two.
+    ///
+    /// A hint may be wrong: groups can share their low bits, and a removal leaves the hint.
     hints: Vec<Place>,
+}
+
+/// The value at a place, with its group, against which a hint is checked.
+struct Occupant<T> {
+    group: GroupId,
+    value: Box<T>,
+}
+
+/// The place of one group.
+#[derive(Clone, Copy)]
+struct Location {
+    group: GroupId,
+    place: Place,
 }
 
 impl<T> Default for GroupMap<T> {
@@ -32,25 +50,32 @@ impl<T> Default for GroupMap<T> {
 }
 
 impl<T> GroupMap<T> {
+    /// Returns the number of values.
     pub(crate) const fn len(&self) -> usize {
         self.groups.len()
     }
 
+    /// Returns the place of a group's value. It tries the hint first, and searches only if that is wrong.
     #[inline]
     pub(crate) fn of_group(&self, group: GroupId) -> Option<Place> {
-        let hint = self.hints[self.hint_of(group)];
-        if matches!(self.values.get(hint), Some(Some((found, _))) if *found == group) {
+        let hint = self.hints[self.hint_position(group)];
+        if let Some(Some(occupant)) = self.values.get(hint)
+            && occupant.group == group
+        {
             return Some(hint);
         }
+
         let position = self.search(group).ok()?;
-        Some(self.groups[position].1)
+        Some(self.groups[position].place)
     }
 
+    /// Returns the value of a group.
     #[inline]
     pub(crate) fn get(&self, group: GroupId) -> Option<&T> {
         self.of_group(group).map(|place| &self[place])
     }
 
+    /// Returns the value of a group, to change it.
     #[inline]
     pub(crate) fn get_mut(&mut self, group: GroupId) -> Option<&mut T> {
         self.of_group(group).map(|place| &mut self[place])
@@ -58,13 +83,13 @@ impl<T> GroupMap<T> {
 
     /// Returns the value at a place, which may be empty.
     pub(crate) fn at_mut(&mut self, place: Place) -> Option<&mut T> {
-        let (_, value) = self.values.get_mut(place)?.as_mut()?;
-        Some(value)
+        let occupant = self.values.get_mut(place)?.as_mut()?;
+        Some(&mut occupant.value)
     }
 
     /// Returns all places, in the order of their groups.
     pub(crate) fn places(&self) -> impl Iterator<Item = Place> + Clone {
-        self.groups.iter().map(|(_, place)| *place)
+        self.groups.iter().map(|location| location.place)
     }
 
     /// Returns all values, in the order of their groups.
@@ -74,48 +99,66 @@ impl<T> GroupMap<T> {
 
     /// Returns the groups from this id on, in ascending order.
     pub(crate) fn groups_from(&self, from: GroupId) -> impl Iterator<Item = GroupId> {
+        // Whether `from` has a value or not, this is the position of the first group that is not below it.
         let (Ok(first) | Err(first)) = self.search(from);
-        self.groups[first..].iter().map(|(group, _)| *group)
+        self.groups[first..].iter().map(|location| location.group)
     }
 
-    /// Adds the value of a group that has none.
+    /// Adds the value of a group that has none, and returns its place.
     pub(crate) fn insert(&mut self, group: GroupId, value: Box<T>) -> Place {
         let Err(position) = self.search(group) else {
             unreachable!("a group has one value");
         };
-        let place = self.free.pop().unwrap_or_else(|| {
-            self.values.push(None);
-            self.values.len() - 1
-        });
-        self.groups.insert(position, (group, place));
-        self.values[place] = Some((group, value));
-        let mut unhinted = position..position + 1;
+        let place = self.take_free_place();
+        self.groups.insert(position, Location { group, place });
+        self.values[place] = Some(Occupant { group, value });
+
+        // There are at least as many hints as groups, so that consecutive ids share none.
         if self.groups.len() > self.hints.len() {
-            self.hints.resize(2 * self.hints.len(), 0);
-            unhinted = 0..self.groups.len();
-        }
-        for &(group, place) in &self.groups[unhinted] {
-            let hint = self.hint_of(group);
-            self.hints[hint] = place;
+            self.double_hints();
+        } else {
+            let position = self.hint_position(group);
+            self.hints[position] = place;
         }
         place
     }
 
+    /// Removes the value of a group and returns it. Its place becomes free.
     pub(crate) fn remove(&mut self, group: GroupId) -> Option<Box<T>> {
         let position = self.search(group).ok()?;
-        let (_, place) = self.groups.remove(position);
+        let place = self.groups.remove(position).place;
         self.free.push(place);
-        self.values[place].take().map(|(_, value)| value)
+        self.values[place].take().map(|occupant| occupant.value)
     }
 
+    /// Returns the place that became free last, or a new one at the end.
+    fn take_free_place(&mut self) -> Place {
+        if let Some(place) = self.free.pop() {
+            return place;
+        }
+        self.values.push(None);
+        self.values.len() - 1
+    }
+
+    /// Doubles the table of hints. One more bit of each id counts then, so all hints are written again.
+    fn double_hints(&mut self) {
+        self.hints.resize(2 * self.hints.len(), 0);
+        for &Location { group, place } in &self.groups {
+            let position = self.hint_position(group);
+            self.hints[position] = place;
+        }
+    }
+
+    /// Returns the position of a group in `groups`, or as the error the position at which it would be inserted.
     #[inline(never)]
     fn search(&self, group: GroupId) -> Result<usize, usize> {
         self.groups
-            .binary_search_by_key(&group, |(other, _)| *other)
+            .binary_search_by_key(&group, |location| location.group)
     }
 
+    /// Returns the position of a group's hint in `hints`: the low bits of its id.
     #[expect(clippy::cast_possible_truncation, reason = "only the low bits count")]
-    const fn hint_of(&self, group: GroupId) -> usize {
+    const fn hint_position(&self, group: GroupId) -> usize {
         group.0 as usize & (self.hints.len() - 1)
     }
 }
@@ -126,7 +169,7 @@ impl<T> Index<Place> for GroupMap<T> {
     #[inline]
     fn index(&self, place: Place) -> &T {
         match &self.values[place] {
-            Some((_, value)) => value,
+            Some(occupant) => &occupant.value,
             None => unreachable!("nothing refers to a removed value"),
         }
     }
