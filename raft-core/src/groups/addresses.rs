@@ -19,7 +19,7 @@ impl<S: StateMachine> Groups<S> {
     pub fn advertise(&mut self, address: String) {
         self.address = Some(address);
         for link in self.links.values_mut() {
-            link.knows_address = false;
+            link.knows_our_address = false;
         }
         self.report_addresses();
     }
@@ -28,6 +28,7 @@ impl<S: StateMachine> Groups<S> {
     pub fn client_addresses(&self) -> impl Iterator<Item = (NodeId, &str)> {
         let others = self.links.iter().map(|(host, link)| (*host, &link.address));
         let all = others.chain([(self.node, &self.address)]);
+        // Hosts that have advertised no address are left out.
         all.filter_map(|(host, address)| Some((host, address.as_deref()?)))
     }
 
@@ -36,32 +37,44 @@ impl<S: StateMachine> Groups<S> {
         let Some(address) = &self.address else {
             return;
         };
-        let links = self.links.iter();
-        let unaware =
-            links.filter(|(_, link)| link.is_up() && link.has_procedures() && !link.knows_address);
-        let messages = unaware.map(|(host, _)| (*host, Content::Advertise(address.clone())));
-        for (host, message) in Vec::from_iter(messages) {
+
+        let mut messages = Vec::new();
+        for (host, link) in &self.links {
+            // `Advertise` came with the version that brought procedures. An older host could not decode it.
+            if link.is_up() && link.has_procedures() && !link.knows_our_address {
+                messages.push((*host, Content::Advertise(address.clone())));
+            }
+        }
+        for (host, message) in messages {
             self.send(host, message);
         }
     }
 
+    /// Stores the address of a linked host, and confirms it. An address that is too long is ignored.
     pub(super) fn on_advertise(&mut self, host: NodeId, address: String) {
-        let link = self.links.get_mut(&host);
-        let Some(link) = link.filter(|_| address.len() <= ADDRESS_BYTES_MAX) else {
+        let Some(link) = self.links.get_mut(&host) else {
             return;
         };
-        if link.address.replace(address.clone()).as_ref() != Some(&address) {
+        if address.len() > ADDRESS_BYTES_MAX {
+            return;
+        }
+
+        if link.address.as_ref() != Some(&address) {
+            link.address = Some(address.clone());
             self.report_addresses();
         }
+        // A repetition is confirmed too, because the earlier confirmation may have been lost.
         self.send(host, Content::Advertised(address));
     }
 
+    /// Handles the confirmation of a host. One that names an earlier address of this host lets the repetitions go on.
     pub(super) fn on_advertised(&mut self, host: NodeId, address: String) {
         if let Some(link) = self.links.get_mut(&host) {
-            link.knows_address = self.address == Some(address);
+            link.knows_our_address = self.address == Some(address);
         }
     }
 
+    /// Tells the driver that [`Groups::client_addresses`] may have changed.
     pub(super) fn report_addresses(&mut self) {
         // A driver that advertises nothing may not know this output.
         if self.address.is_some() {

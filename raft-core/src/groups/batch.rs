@@ -17,11 +17,10 @@ impl<S: StateMachine> Groups<S> {
     /// Loads the replicas of the first 16 of these groups into the processor's cache, and changes nothing. Call it before you pass
     /// their inputs: the processor then waits for their memory only once.
     pub fn prefetch(&self, groups: &[GroupId]) {
-        self.prefetch_places(
-            groups
-                .iter()
-                .filter_map(|group| self.slots.of_group(*group)),
-        );
+        let places = groups
+            .iter()
+            .filter_map(|group| self.slots.of_group(*group));
+        self.prefetch_places(places);
     }
 
     /// Appends the pending work of these groups to `outputs`. [`Groups::drain`] is still needed for all other work.
@@ -36,15 +35,17 @@ impl<S: StateMachine> Groups<S> {
         outputs: &mut Vec<GroupsOutput<S>>,
         tasks: &mut Vec<(ReplicaId, Task<S>)>,
     ) {
-        self.lend_outbox(outputs);
+        self.begin_outputs(outputs);
         for group in groups {
             let Some(place) = self.slots.of_group(*group) else {
                 continue;
             };
+            // This turn replaces the one for which the replica waits in the queue.
             self.schedule.mark_served(place);
             self.serve(place);
+
             let slot = &mut self.slots[place];
-            if let Some(task) = slot.due_task() {
+            if let Some(task) = slot.take_due_task() {
                 tasks.push((slot.id, task));
                 // The next turn, which is usually the one after the task, also ends this one.
                 self.schedule.mark_ready(place);
@@ -52,7 +53,7 @@ impl<S: StateMachine> Groups<S> {
                 self.end_turn(place);
             }
         }
-        self.return_outbox(outputs);
+        self.end_outputs(outputs);
     }
 
     /// Takes a state machine back, as [`GroupsInput::TaskDone`](super::GroupsInput::TaskDone) does.
@@ -60,21 +61,26 @@ impl<S: StateMachine> Groups<S> {
     pub fn put_back(&mut self, at: Time, id: ReplicaId, done: Done<S>) {
         self.now = self.now.max(at);
         let Some(place) = self.place_for_input(id) else {
-            let outcomes = done.abandon().into_iter();
-            return self
-                .outbox
-                .extend(outcomes.map(|outcome| GroupsOutput::Replica(id, outcome)));
+            // The replica is gone, but the requests in its task still need their outcomes.
+            for outcome in done.abandon() {
+                self.outbox.push(GroupsOutput::Replica(id, outcome));
+            }
+            return;
         };
+
         if self.slots[place].replica.may_have_rare_work() {
-            // Commands may have waited for the state machine.
+            // Commands may have waited for the state machine, and they take from the budgets.
             self.admit_usual(place);
         } else {
-            self.note_input(place);
+            self.admit_without_budgets(place);
         }
         self.slots[place].replica.put_back(self.now, done);
     }
 
-    /// Runs the steps of `node/prefetch.rs`.
+    /// Loads the replicas at the first [`PREFETCHED_MAX`] of these places, and their mailboxes, into the processor's cache.
+    ///
+    /// Safe code has no instruction for prefetching, so the `touch` methods read one field in each cache line. Their results have
+    /// no meaning.
     #[inline]
     pub(super) fn prefetch_places(&self, places: impl Iterator<Item = Place>) {
         let mut slots = [None; PREFETCHED_MAX];
@@ -84,10 +90,14 @@ impl<S: StateMachine> Groups<S> {
             sum ^= self.mailboxes[place].touch();
         }
         Self::prefetch_slots(&slots);
-        // Safe code has no instruction for prefetching, so it reads. This keeps the compiler from removing the reads.
+        // This keeps the compiler from removing the reads.
         core::hint::black_box(sum);
     }
 
+    /// Reads the memory of these replicas in the four steps of `node/prefetch.rs`.
+    ///
+    /// Each step follows pointers that the step before has loaded. It runs for all replicas before the next step begins, so that
+    /// the processor waits for their cache lines at the same time.
     #[inline(never)]
     fn prefetch_slots(slots: &[Option<&Slot<S>>]) {
         let mut sum = 0;

@@ -2,6 +2,9 @@
 //!
 //! Read first: `campaign_window.rs`, which sets the number of permits. Orders to campaign and transfers need none.
 //!
+//! A *ballot* is a reply to a request for a vote or a pre-vote. The usual stages of a replica are `Absent`, `Waiting`, `Granted`,
+//! `Open`, and `Absent` again.
+//!
 //! Invariant: a replica without an election timer and without a leader is in a queue. Every permit ends within a bounded time.
 
 use alloc::collections::BTreeMap;
@@ -34,9 +37,11 @@ const UNLINKED_PERMITS: u32 = 4;
 /// The queues, in the order in which they are served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Queue {
+    /// Replicas that have quick attempts left.
     Fresh,
     /// Replicas that have used up their quick attempts.
     Failing,
+    /// Replicas without links to a majority of their voters. Their permits are apart from the window.
     Unlinked,
 }
 
@@ -44,15 +49,17 @@ enum Queue {
 #[derive(Debug)]
 pub(super) struct Campaigns {
     window: CampaignWindow,
-    /// The replicas in each queue, by their numbers.
+    /// For each [`Queue`]: the replicas that wait in it, by their numbers. The lowest number has waited longest.
     waiting: [BTreeMap<u64, Place>; 3],
+    /// The number of the replica that has last begun to wait.
     last_number: u64,
-    /// The permits of the replicas from each queue.
+    /// For each [`Queue`]: the number of permits that its replicas hold.
     open: [u32; 3],
-    /// Permits that were granted since the last pulse.
-    pub(super) granted: u32,
-    /// The number and the time of the latest ping.
+    /// The number of permits since the last pulse, which `campaigns_max` limits.
+    pub(super) granted_since_pulse: u32,
+    /// The random number of the latest ping, which its answer repeats.
     ping_call: u64,
+    /// When the latest ping was sent.
     ping_sent: Time,
 }
 
@@ -70,33 +77,35 @@ pub(super) struct Campaigner {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Stage {
+    /// It neither has a permit nor waits for one.
     #[default]
     Absent,
     /// Its election timer is prolonged after failures.
     Pausing,
-    Waiting {
-        queue: Queue,
-        number: u64,
-    },
+    /// It waits for a permit, under this number in its queue. Its election timer is stopped.
+    Waiting { queue: Queue, number: u64 },
     /// It has a permit, and campaigns in its next turn.
     Granted(Queue),
-    Open {
-        queue: Queue,
-        ballot: FirstBallot,
-    },
+    /// It has a permit, and its campaign runs.
+    Open { queue: Queue, ballot: FirstBallot },
 }
 
+/// The first ballot of a campaign, whose delay shows the load of the hosts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FirstBallot {
+    /// None has been measured.
     Missing,
+    /// It has spent hardly any time in queues.
     Prompt,
     Delayed,
 }
 
 impl Campaigner {
-    /// Returns whether its latest campaign takes precedence over those of lesser rivals. That ends before its next one, which it
-    /// may never win.
-    pub(super) fn precedes(&self, now: Time, election_timeout: Span) -> bool {
+    /// Returns whether its latest campaign is so recent that the replica ignores the pre-votes of lesser rivals.
+    ///
+    /// That lasts for half an election timeout, so it ends before the next campaign. Otherwise a replica that cannot win would
+    /// ignore its rivals for ever.
+    pub(super) fn has_precedence(&self, now: Time, election_timeout: Span) -> bool {
         self.attempts > 0 && now < self.begun + Span(election_timeout.0 / 2)
     }
 
@@ -114,111 +123,146 @@ impl Campaigns {
             waiting: Default::default(),
             last_number: 0,
             open: [0; 3],
-            granted: 0,
+            granted_since_pulse: 0,
             ping_call: 0,
             ping_sent: Time(0),
         }
     }
 
+    /// Limits the window to its initial size, because nothing is known of the speed of the host that has returned.
     pub(super) fn link_came_up(&mut self) {
         self.window.restart();
     }
 
-    /// Takes a replica out of its queue, or ends its permit.
+    /// Takes a replica out of its queue, or ends its permit. Its stage is `Absent` afterwards.
     pub(super) fn leave(&mut self, campaigner: &mut Campaigner) {
         match core::mem::take(&mut campaigner.stage) {
             Stage::Absent | Stage::Pausing => {}
-            Stage::Waiting { queue, number } => _ = self.waiting[queue as usize].remove(&number),
+            Stage::Waiting { queue, number } => {
+                self.waiting[queue as usize].remove(&number);
+            }
             Stage::Granted(queue) | Stage::Open { queue, .. } => self.open[queue as usize] -= 1,
         }
     }
 
+    /// Returns the number of permits in use that count for the window.
     const fn in_window(&self) -> u32 {
         self.open[Queue::Fresh as usize] + self.open[Queue::Failing as usize]
     }
 
+    /// Returns whether a permit is free for a replica of this queue.
     fn has_room(&self, now: Time, queue: Queue) -> bool {
-        let own = self.open[queue as usize];
-        let fits = self.in_window() < self.window.size(now);
+        let held_by_queue = self.open[queue as usize];
+        let size = self.window.size(now);
         match queue {
-            Queue::Fresh => fits,
-            Queue::Failing => fits && own < self.window.size(now) / 2,
-            Queue::Unlinked => own < UNLINKED_PERMITS,
+            Queue::Fresh => self.in_window() < size,
+            // Groups that keep failing leave half of the window to the others.
+            Queue::Failing => self.in_window() < size && held_by_queue < size / 2,
+            Queue::Unlinked => held_by_queue < UNLINKED_PERMITS,
         }
     }
 
-    /// Returns whether a larger window would be used.
-    fn is_limited(&self, queue: Queue) -> bool {
+    /// Returns whether replicas of this queue wait for the window, so that a larger one would be used.
+    fn waits_for_window(&self, queue: Queue) -> bool {
         queue != Queue::Unlinked && !self.waiting[queue as usize].is_empty()
     }
 
+    /// Counts a new permit for a replica of this queue, and returns the stage of that replica.
     const fn grant(&mut self, queue: Queue) -> Stage {
         self.open[queue as usize] += 1;
-        self.granted += 1;
+        self.granted_since_pulse += 1;
         Stage::Granted(queue)
+    }
+
+    /// Records that a replica with a permit from `queue` has begun its campaign, whose first ballot is `ballot` so far.
+    fn begin(&mut self, now: Time, campaigner: &mut Campaigner, queue: Queue, ballot: FirstBallot) {
+        let others_wait =
+            self.waits_for_window(Queue::Fresh) || self.waits_for_window(Queue::Failing);
+        self.window.begin(now, self.in_window(), others_wait);
+
+        campaigner.stage = Stage::Open { queue, ballot };
+        campaigner.attempts = campaigner.attempts.saturating_add(1);
+        campaigner.begun = now;
     }
 }
 
 impl<S: StateMachine> Groups<S> {
-    /// Lets the next `Tick` start the campaign of a replica whose election timer has expired, or postpones that.
+    /// Decides about a replica whose election timer has expired, before it gets its `Tick`.
+    ///
+    /// With a permit, the `Tick` starts its campaign. Otherwise the replica pauses or waits in a queue, and the `Tick` starts none.
     #[cold]
     pub(super) fn on_campaign_due(&mut self, place: Place) {
-        let slot = &mut self.slots[place];
+        let slot = &self.slots[place];
         let stage = slot.campaigner.stage;
-        if matches!(stage, Stage::Granted(_))
-            || slot.replica.node().candidacy() == Candidacy::StoresVote
-        {
+        let has_new_permit = matches!(stage, Stage::Granted(_));
+        // A candidate whose vote is not durable yet starts no new campaign at a timeout.
+        if has_new_permit || slot.replica.node().candidacy() == Candidacy::StoresVote {
             return;
         }
-        if let Stage::Open {
-            queue,
-            ballot: FirstBallot::Missing,
-        } = stage
+
+        // The previous campaign, if there is one, has expired and returns its permit.
+        if let Stage::Open { queue, ballot } = stage
+            && ballot == FirstBallot::Missing
         {
-            slot.campaigner.misses_ballots = queue != Queue::Unlinked;
-            if self.campaigns.is_limited(queue) {
-                self.campaigns
-                    .window
-                    .unanswered(self.now, slot.campaigner.begun);
-                self.ping_voter(place);
-            }
+            self.note_unanswered_campaign(place, queue);
         }
         let slot = &mut self.slots[place];
         self.campaigns.leave(&mut slot.campaigner);
+
+        // The queue of the replica depends on the links to its voters, so it has to hear of their changes.
         for voter in slot.replica.node().other_voters() {
             self.by_host.insert(voter.node, place);
         }
+
         let queue = self.queue_for(place);
+        let is_first_in_line = self.campaigns.waiting[queue as usize].is_empty();
         if queue == Queue::Failing && stage != Stage::Pausing {
+            // A replica that keeps failing pauses once before each attempt.
             self.pause_campaigns(place);
-        } else if self.may_grant(queue) && self.campaigns.waiting[queue as usize].is_empty() {
+        } else if is_first_in_line && self.may_grant(queue) {
             self.slots[place].campaigner.stage = self.campaigns.grant(queue);
         } else {
+            // It needs no timer while it waits: `grant_campaigns` resumes it.
             self.postpone_campaign(place, Time::NEVER);
             self.campaigns.last_number += 1;
             self.enqueue_campaign(place, self.campaigns.last_number);
         }
     }
 
-    /// Finds out whether silent voters are overloaded, or merely lack their stores. A question about no groups serves as the ping:
-    /// unlike a pulse, it waits in the same queues as ballots.
-    fn ping_voter(&mut self, place: Place) {
-        if self.now < self.campaigns.ping_sent + self.options.link_timeout {
-            return;
-        }
-        let mut voters = self.slots[place].replica.node().other_voters().into_iter();
-        if let Some(voter) =
-            voters.find(|voter| self.links.get(&voter.node).is_some_and(Link::can_answer))
-        {
-            let call = self.random.next_u64();
-            self.campaigns.ping_call = call;
-            self.campaigns.ping_sent = self.now;
-            let groups = Vec::new();
-            self.send(voter.node, Content::AskClusters { call, groups });
+    /// Records that the campaign of a replica from `queue` has expired without any ballot.
+    fn note_unanswered_campaign(&mut self, place: Place, queue: Queue) {
+        let campaigner = &mut self.slots[place].campaigner;
+        // Silence behind links that are down is no sign of overload.
+        campaigner.misses_ballots = queue != Queue::Unlinked;
+        // The size of the window matters only while replicas wait for it.
+        if self.campaigns.waits_for_window(queue) {
+            self.campaigns.window.unanswered(self.now, campaigner.begun);
+            self.ping_voter(place);
         }
     }
 
-    /// Handles an answer if it belongs to the latest ping.
+    /// Pings the host of one voter of a replica, to find out whether silent voters are overloaded or merely lack their stores.
+    ///
+    /// A question about no groups serves as the ping: unlike a pulse, it waits in the same queues as ballots.
+    fn ping_voter(&mut self, place: Place) {
+        // The host sends at most one ping in each link timeout, whatever the number of silent groups.
+        if self.now < self.campaigns.ping_sent + self.options.link_timeout {
+            return;
+        }
+        let voters = self.slots[place].replica.node().other_voters();
+        let can_answer = |voter: &Member| self.links.get(&voter.node).is_some_and(Link::can_answer);
+        let Some(voter) = voters.into_iter().find(can_answer) else {
+            return;
+        };
+
+        let call = self.random.next_u64();
+        self.campaigns.ping_call = call;
+        self.campaigns.ping_sent = self.now;
+        let groups = Vec::new();
+        self.send(voter.node, Content::AskClusters { call, groups });
+    }
+
+    /// Passes the delay of an answer to the window, if the answer belongs to the latest ping.
     pub(super) fn note_ping(&mut self, host: NodeId, call: u64) {
         if call == self.campaigns.ping_call {
             self.campaigns
@@ -227,7 +271,7 @@ impl<S: StateMachine> Groups<S> {
         }
     }
 
-    /// Grants the free permits to the replicas that have waited longest.
+    /// Grants the free permits to the replicas that have waited longest, queue by queue. They campaign in their next turn.
     pub(super) fn grant_campaigns(&mut self) {
         for queue in [Queue::Fresh, Queue::Failing, Queue::Unlinked] {
             while self.may_grant(queue)
@@ -239,116 +283,126 @@ impl<S: StateMachine> Groups<S> {
         }
     }
 
-    /// Measures a reply to a request for a vote or a pre-vote, before its replica gets it.
+    /// Passes the delay of a ballot to the window, before its replica gets it. A refusal ends the permit of the replica.
     #[cold]
     pub(super) fn on_ballot(&mut self, place: Place, envelope: &Envelope, is_granted: bool) {
         let slot = &mut self.slots[place];
         let campaigner = &mut slot.campaigner;
         let was_missed = core::mem::take(&mut campaigner.misses_ballots);
+
+        // The ballot belongs to an earlier campaign. If that expired without any, its voters were slow and not gone.
         if !slot.replica.node().awaits_ballot(envelope) {
             if was_missed {
                 self.campaigns.window.answered_too_late(self.now);
             }
             return;
         }
+
+        // A campaign without a permit is not measured.
         let Stage::Open { queue, ballot } = &mut campaigner.stage else {
             return;
         };
+        // Only the first ballot counts, and only for a permit of the window.
         if *ballot == FirstBallot::Missing && *queue != Queue::Unlinked {
+            let voter = envelope.from.member.node;
             let open = self.campaigns.in_window();
-            let is_prompt = self.campaigns.window.answered(
-                self.now,
-                envelope.from.member.node,
-                campaigner.begun,
-                open,
-            );
+            let window = &mut self.campaigns.window;
+            let is_prompt = window.answered(self.now, voter, campaigner.begun, open);
             *ballot = if is_prompt {
                 FirstBallot::Prompt
             } else {
                 FirstBallot::Delayed
             };
         }
+
         // The other voters may be down, so the campaign may cause no more work until it expires.
         if !is_granted {
             self.campaigns.leave(campaigner);
         }
     }
 
-    /// Lets a waiting replica leave the election to a rival that can win it, for one election timeout.
+    /// Handles the request for a pre-vote of a rival whose log ends with `last`. If the rival can win, a replica that waits for
+    /// a permit leaves the election to it.
     #[cold]
     pub(super) fn on_rival(&mut self, place: Place, rival: NodeId, last: EntryId) {
         let replica = &mut self.slots[place].replica;
-        let can_win = last >= replica.node().last_after_drop()
-            && self.links.get(&rival).is_some_and(Link::is_up);
-        if can_win && replica.node().candidacy() == Candidacy::Suspended {
+        let is_up_to_date = last >= replica.node().last_after_drop();
+        let can_win = is_up_to_date && self.links.get(&rival).is_some_and(Link::is_up);
+        let is_waiting = replica.node().candidacy() == Candidacy::Suspended;
+        // With a running timer, the replica leaves its queue after its turn. It tries again if the rival has not won by the timeout.
+        if can_win && is_waiting {
             replica.set_election_timer(self.now + replica.node().options().election_timeout);
         }
     }
 
-    /// Updates the stage of a replica after its drain.
+    /// Updates the stage of a replica after its drain. It leaves its queue or returns its permit once its node no longer is in
+    /// the state that the stage stands for.
     #[cold]
     pub(super) fn follow_campaign(&mut self, place: Place) {
         let slot = &mut self.slots[place];
         let node = slot.replica.node();
         let campaigner = &mut slot.campaigner;
         let candidacy = node.candidacy();
+        // A campaign runs until the first commit of its winner.
         let is_running = matches!(
             candidacy,
             Candidacy::Asks | Candidacy::StoresVote | Candidacy::Elected
         );
+
         let goes_on = match campaigner.stage {
             Stage::Absent => true,
             Stage::Pausing => candidacy == Candidacy::Leaderless,
+            // A vote, a rival or a leader may have restarted its timer.
             Stage::Waiting { .. } => candidacy == Candidacy::Suspended,
             Stage::Granted(queue) if is_running => {
-                let open = self.campaigns.in_window();
-                let others_wait = self.campaigns.is_limited(Queue::Fresh)
-                    || self.campaigns.is_limited(Queue::Failing);
-                self.campaigns.window.begin(self.now, open, others_wait);
                 // A single voter needs no ballot.
                 let ballot = if node.other_voters().is_empty() {
                     FirstBallot::Prompt
                 } else {
                     FirstBallot::Missing
                 };
-                campaigner.stage = Stage::Open { queue, ballot };
-                campaigner.attempts = campaigner.attempts.saturating_add(1);
-                campaigner.begun = self.now;
+                self.campaigns.begin(self.now, campaigner, queue, ballot);
                 true
             }
+            // It has not used its permit.
             Stage::Granted(_) => false,
             Stage::Open { queue, ballot } => {
-                if candidacy == Candidacy::Decided
-                    && ballot == FirstBallot::Prompt
-                    && self.campaigns.is_limited(queue)
-                {
+                // An election without delays shows that the hosts can handle more of them.
+                let was_quick = candidacy == Candidacy::Decided && ballot == FirstBallot::Prompt;
+                if was_quick && self.campaigns.waits_for_window(queue) {
                     self.campaigns.window.won();
                 }
-                is_running
-                    && self.now
-                        < campaigner.begun + node.options().election_timeout.times(PERMIT_TIMEOUTS)
+                let permit_span = node.options().election_timeout.times(PERMIT_TIMEOUTS);
+                is_running && self.now < campaigner.begun + permit_span
             }
         };
         if !goes_on {
             self.campaigns.leave(campaigner);
         }
+
+        // The election is over, so its failed attempts no longer count.
         if candidacy == Candidacy::Decided {
             *campaigner = Campaigner::default();
         }
     }
 
-    /// Reconsiders a replica without a leader, because the link to one of its voters has changed.
+    /// Reconsiders a replica without a leader, because the link to one of its voters has come up (`is_up`) or gone down.
     pub(super) fn relink_campaign(&mut self, place: Place, is_up: bool) {
         let campaigner = &mut self.slots[place].campaigner;
+        // The missing link may have caused its failures, so it gets quick attempts again. One attempt still counts, which keeps
+        // the campaigner active.
         if is_up {
             campaigner.attempts = campaigner.attempts.min(1);
         }
+
         match campaigner.stage {
-            // The order stays that of the timers, which differs between hosts. Otherwise all would campaign in the same groups.
+            // It may belong in another queue now. It keeps its number, so the order stays that of the timers, which differs
+            // between hosts. Otherwise all would campaign in the same groups.
             Stage::Waiting { number, .. } => {
                 self.campaigns.leave(campaigner);
                 self.enqueue_campaign(place, number);
             }
+            // The pause ends early. Both hosts see the link come up at about the same time, so the delay is random.
             Stage::Pausing if is_up => {
                 let jitter = Span(self.random.next_u64() % self.options.link_timeout.0);
                 self.resume_campaign(place, self.now + jitter);
@@ -357,16 +411,22 @@ impl<S: StateMachine> Groups<S> {
         }
     }
 
+    /// Returns whether both the limit on the rate of campaigns and that on open ones allow another permit for this queue.
     fn may_grant(&self, queue: Queue) -> bool {
-        self.campaigns.granted < self.options.campaigns_max
+        self.campaigns.granted_since_pulse < self.options.campaigns_max
             && self.campaigns.has_room(self.now, queue)
     }
 
+    /// Returns the queue in which a replica belongs now, according to its links and its failures.
     fn queue_for(&self, place: Place) -> Queue {
         let slot = &self.slots[place];
-        // Nothing is known of a host without a link.
-        let may_answer = |voter: Member| Some(self.links.get(&voter.node).is_none_or(Link::is_up));
-        if slot.replica.status().configuration.tally(may_answer) != Tally::Won {
+        // Nothing is known of a host without a link, so it counts as reachable. That includes this host.
+        let is_reachable = |voter: Member| self.links.get(&voter.node).is_none_or(Link::is_up);
+        // This is the result of an election in which exactly the reachable voters grant their votes.
+        let configuration = slot.replica.status().configuration;
+        let best_result = configuration.tally(|voter| Some(is_reachable(voter)));
+
+        if best_result != Tally::Won {
             Queue::Unlinked
         } else if slot.campaigner.attempts < QUICK_ATTEMPTS {
             Queue::Fresh
@@ -375,39 +435,39 @@ impl<S: StateMachine> Groups<S> {
         }
     }
 
+    /// Lets a replica wait in the queue in which it belongs. Lower numbers are served first.
     fn enqueue_campaign(&mut self, place: Place, number: u64) {
         let queue = self.queue_for(place);
         self.campaigns.waiting[queue as usize].insert(number, place);
         self.slots[place].campaigner.stage = Stage::Waiting { queue, number };
     }
 
-    /// Lets a replica pause for twice as long as after its last failure.
+    /// Lets a replica that has used up its quick attempts pause. The first pause lasts one election timeout, and each further
+    /// failure doubles it, up to [`PAUSE_TIMEOUTS_MAX`].
     fn pause_campaigns(&mut self, place: Place) {
         let slot = &mut self.slots[place];
         slot.campaigner.stage = Stage::Pausing;
-        let failures = slot.campaigner.attempts - QUICK_ATTEMPTS;
+
+        let further_failures = u32::from(slot.campaigner.attempts - QUICK_ATTEMPTS);
         let timeouts = 2_u64
-            .saturating_pow(failures.into())
+            .saturating_pow(further_failures)
             .min(PAUSE_TIMEOUTS_MAX);
-        let pause = slot
-            .replica
-            .node()
-            .options()
-            .election_timeout
-            .times(timeouts);
-        self.postpone_campaign(place, self.now + pause);
+        let election_timeout = slot.replica.node().options().election_timeout;
+        self.postpone_campaign(place, self.now + election_timeout.times(timeouts));
     }
 
-    /// Lets a replica give up its leader, so that it votes for others while it waits.
+    /// Handles the election timeout of a replica without a campaign, and sets its timer to `until`. The replica gives up its
+    /// leader, so that it votes for others while it waits.
     fn postpone_campaign(&mut self, place: Place, until: Time) {
         let slot = &mut self.slots[place];
         slot.give(self.now, Input::PostponeCampaign);
         slot.replica.set_election_timer(until);
     }
 
+    /// Lets the election timer of a replica that pauses or has waited expire at `at`, and queues the replica for a turn.
     fn resume_campaign(&mut self, place: Place, at: Time) {
         let slot = &mut self.slots[place];
-        // Without a drain since, it may have voted or heard of a leader, and has a new timer then.
+        // A replica that has waited may have voted or heard of a leader since its last drain. It keeps its new timer then.
         if slot.campaigner.stage == Stage::Pausing
             || slot.replica.node().candidacy() == Candidacy::Suspended
         {

@@ -11,35 +11,46 @@ use super::slot::Place;
 
 const WORD_BITS: usize = u64::BITS as usize;
 
-/// For each host, one bit for each place.
+/// For each host, a set of places. A place is the index of a replica in the table of slots.
 #[derive(Debug, Default)]
-pub(super) struct HostIndex(BTreeMap<NodeId, Vec<u64>>);
+pub(super) struct HostIndex {
+    /// Bit `b` of word `w` stands for the place `w * WORD_BITS + b`.
+    bitmaps: BTreeMap<NodeId, Vec<u64>>,
+}
 
 impl HostIndex {
+    /// Adds a place to the set of a host.
     pub(super) fn insert(&mut self, host: NodeId, place: Place) {
-        let words = self.0.entry(host).or_default();
-        let word = place / WORD_BITS;
-        words.resize(words.len().max(word + 1), 0);
-        words[word] |= 1 << (place % WORD_BITS);
+        let words = self.bitmaps.entry(host).or_default();
+        let position = place / WORD_BITS;
+        if words.len() <= position {
+            words.resize(position + 1, 0);
+        }
+        words[position] |= 1 << (place % WORD_BITS);
     }
 
     /// Returns the places of a host, in ascending order.
     pub(super) fn places(&self, host: NodeId) -> Vec<Place> {
         let mut places = Vec::new();
-        for (number, word) in self.0.get(&host).into_iter().flatten().enumerate() {
-            let mut rest = *word;
-            while rest != 0 {
-                places.push(number * WORD_BITS + rest.trailing_zeros() as usize);
-                rest &= rest - 1;
+        let Some(words) = self.bitmaps.get(&host) else {
+            return places;
+        };
+        for (position, word) in words.iter().enumerate() {
+            let mut remaining_bits = *word;
+            while remaining_bits != 0 {
+                let lowest_bit = remaining_bits.trailing_zeros() as usize;
+                places.push(position * WORD_BITS + lowest_bit);
+                // This clears the lowest bit that is set.
+                remaining_bits &= remaining_bits - 1;
             }
         }
         places
     }
 
-    /// Returns the same places, and forgets the host.
+    /// Forgets a host, and returns its places in ascending order.
     pub(super) fn remove(&mut self, host: NodeId) -> Vec<Place> {
         let places = self.places(host);
-        self.0.remove(&host);
+        self.bitmaps.remove(&host);
         places
     }
 }

@@ -32,6 +32,9 @@ const VERSION_STORE: StorageId = StorageId(u128::MAX);
 /// The receiver of a claim: its group and its store.
 pub(super) type Receiver = (GroupId, StorageId);
 
+/// A new claim on a receiver, or with `None` the withdrawal of the present one.
+type ClaimChange = (Receiver, Option<Claim>);
+
 /// The statement that a store leads or follows the receiver in a term. The receiver's own role tells which.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Claim {
@@ -40,24 +43,29 @@ pub(super) struct Claim {
     pub(super) term: Term,
 }
 
+/// The identity of a pulse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Stamp {
-    /// A random number.
+    /// A random number, which the sender draws again whenever its link goes down.
     session: u64,
+    /// The position of the pulse in its session, from 1 on.
     number: u64,
 }
 
+/// The message that a host sends to each linked host at every `pulse_interval`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Pulse {
     stamp: Stamp,
+    /// The stamp of the last pulse that the sender has accepted from the receiver.
     echo: Option<Stamp>,
     /// Whether the receiver is in the sender's list of hosts.
     pub(super) is_listed: bool,
     /// New claims and withdrawn ones.
-    changes: Vec<(Receiver, Option<Claim>)>,
+    changes: Vec<ClaimChange>,
 }
 
 impl Pulse {
+    /// Returns the version of the sender, which its last change carries: see [`VERSION_STORE`]. Without that change, it is 0.
     fn version(&self) -> u64 {
         match self.changes.last() {
             Some(((GroupId(version), VERSION_STORE), None)) => *version,
@@ -68,31 +76,35 @@ impl Pulse {
 
 /// The kinds of messages that the other end of a link knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Peer {
+pub(super) enum PeerVersion {
     /// No pulse has arrived yet.
-    Unheard,
+    Unknown,
     /// It has version 0, so it neither confirms calls nor names its clusters.
     Older,
+    /// It has version 1 or a later one.
     Current,
 }
 
+/// This host's end of the link to one other host.
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) created: Time,
-    pub(super) peer: Peer,
+    pub(super) peer_version: PeerVersion,
     /// The version in the other end's last pulse.
-    version: u64,
-    /// The address of the other end's client port, and whether that end has confirmed the address of this one.
+    version_number: u64,
+    /// The address of the other end's client port.
     pub(super) address: Option<String>,
-    pub(super) knows_address: bool,
+    /// Whether the other end has confirmed the address of this host's client port.
+    pub(super) knows_our_address: bool,
     /// The stamp of the last pulse sent.
     sent: Stamp,
     /// The stamp to echo. While the link is up, its session does not change.
     echo: Option<Stamp>,
     /// The arrival of the newest echo.
     pub(super) heard: Time,
-    /// Never for a listed host. The link to any other one lasts while its peer lists this host.
+    /// When the link is removed: never for a listed host. The link to any other one lasts while its peer lists this host.
     pub(super) ends: Time,
+    /// `None` while the link is down.
     up: Option<Up>,
 }
 
@@ -101,10 +113,12 @@ pub(super) struct Link {
 struct Up {
     /// The number of the newest echo.
     echoed: u64,
+    /// The claims of the other host's replicas on the replicas here.
     received: BTreeMap<Receiver, Claim>,
+    /// The changes of this host's claims that are in no batch yet. Only the latest one for each receiver counts.
     unsent: BTreeMap<Receiver, Option<Claim>>,
     /// The changes that each pulse from the number `batch_since` on repeats, until one of them is echoed.
-    batch: Vec<(Receiver, Option<Claim>)>,
+    batch: Vec<ClaimChange>,
     batch_since: u64,
     /// The end of the last batch. The next one begins there, so that busy groups do not starve others.
     cursor: Receiver,
@@ -115,10 +129,10 @@ impl Link {
     pub(super) const fn new(created: Time, session: u64, ends: Time) -> Self {
         Self {
             created,
-            peer: Peer::Unheard,
-            version: 0,
+            peer_version: PeerVersion::Unknown,
+            version_number: 0,
             address: None,
-            knows_address: false,
+            knows_our_address: false,
             sent: Stamp { session, number: 0 },
             echo: None,
             heard: Time(0),
@@ -138,26 +152,31 @@ impl Link {
 
     /// Returns whether the other host can answer questions. One of version 0 would take them for requests to create a store.
     pub(super) fn can_answer(&self) -> bool {
-        self.is_up() && self.peer == Peer::Current
+        self.is_up() && self.peer_version == PeerVersion::Current
     }
 
+    /// Returns whether the other host carries out the orders of procedures, and exchanges the addresses of client ports.
     pub(super) const fn has_procedures(&self) -> bool {
-        self.version >= PROCEDURES_VERSION
+        self.version_number >= PROCEDURES_VERSION
     }
 
     /// Returns when the link goes down or ends, unless pulses arrive.
     pub(super) fn deadline(&self, timeout: Span) -> Time {
-        let down = self.is_up().then(|| self.heard + timeout);
-        down.unwrap_or(Time::NEVER).min(self.ends)
+        if self.is_up() {
+            self.ends.min(self.heard + timeout)
+        } else {
+            self.ends
+        }
     }
 
-    /// Takes the link down.
+    /// Takes the link down: forgets the claims of both ends, and begins a new session.
     pub(super) fn reset(&mut self, session: u64) {
         self.sent = Stamp { session, number: 0 };
         self.up = None;
-        self.knows_address = false;
+        self.knows_our_address = false;
     }
 
+    /// Returns the claim of the other host on a replica here. A link that is down has none.
     pub(super) fn claim_on(&self, receiver: Receiver) -> Option<Claim> {
         self.up.as_ref()?.received.get(&receiver).copied()
     }
@@ -169,11 +188,16 @@ impl Link {
         }
     }
 
+    /// Returns the next pulse to send. It carries changes of claims only while the link is up.
     pub(super) fn next_pulse(&mut self) -> Pulse {
         self.sent.number += 1;
-        let number = self.sent.number;
-        let mut changes = self.up.as_mut().map_or(Vec::new(), |up| up.batch(number));
-        changes.push(((GroupId(VERSION), VERSION_STORE), None));
+        let mut changes = match &mut self.up {
+            Some(up) => up.changes_for_pulse(self.sent.number),
+            None => Vec::new(),
+        };
+        let version_marker = ((GroupId(VERSION), VERSION_STORE), None);
+        changes.push(version_marker);
+
         Pulse {
             stamp: self.sent,
             echo: self.echo,
@@ -182,20 +206,26 @@ impl Link {
         }
     }
 
-    /// Handles a pulse, which may take the link up or down. Calls `changed` for each group that has another claim now.
+    /// Handles a pulse, which may take the link up or down.
+    ///
+    /// Calls `next_session` if the link goes down, and `claim_changed` for each group that has another claim now.
     pub(super) fn receive(
         &mut self,
         now: Time,
         pulse: &Pulse,
         next_session: impl FnOnce() -> u64,
-        mut changed: impl FnMut(GroupId),
+        claim_changed: impl FnMut(GroupId),
     ) {
-        let sent = self.sent;
-        let is_own = |echo: &Stamp| echo.session == sent.session && echo.number <= sent.number;
-        let echoed = pulse.echo.filter(is_own).map(|echo| echo.number);
-        if let (Some(up), Some(last)) = (&self.up, self.echo) {
-            if last.session != pulse.stamp.session && echoed > Some(up.echoed) {
-                // The other end has begun a new session. A late pulse of an earlier one has no new echo.
+        let echoed = self.echoed_number(pulse);
+
+        // A link that is up accepts only the later pulses of one session of the other end.
+        if let Some(up) = &self.up
+            && let Some(last) = self.echo
+        {
+            let has_new_echo = echoed.is_some_and(|echoed| echoed > up.echoed);
+            if last.session != pulse.stamp.session && has_new_echo {
+                // The other end has begun a new session, and has forgotten all claims. So this end does the same. A late pulse
+                // of an earlier session has no new echo.
                 self.reset(next_session());
                 self.echo = Some(pulse.stamp);
             }
@@ -204,47 +234,83 @@ impl Link {
                 return;
             }
         }
+
         self.echo = Some(pulse.stamp);
-        self.version = pulse.version();
-        self.peer = match self.version {
-            0 => Peer::Older,
-            _ => Peer::Current,
+        self.version_number = pulse.version();
+        self.peer_version = match self.version_number {
+            0 => PeerVersion::Older,
+            _ => PeerVersion::Current,
         };
+
+        // Only an echo shows that the link works in both directions. The first one takes it up.
         let Some(echoed) = echoed else {
             return;
         };
         let up = self.up.get_or_insert_default();
+        // A repeated echo does not keep the link up: the other end may no longer hear this one.
         if echoed > up.echoed {
-            (up.echoed, self.heard) = (echoed, now);
+            up.echoed = echoed;
+            self.heard = now;
         }
+        // The echoed pulse carried the present batch, so the other end has applied it.
         if echoed >= up.batch_since {
             up.batch = Vec::new();
         }
-        for (receiver, claim) in &pulse.changes {
-            let before = up.received.remove(receiver);
-            let has_room = (up.received.len() as u64) < CLAIMS_MAX;
-            up.received
-                .extend(claim.filter(|_| has_room).map(|it| (*receiver, it)));
-            if before != *claim {
-                changed(receiver.0);
-            }
-        }
+        up.apply_changes(&pulse.changes, claim_changed);
+    }
+
+    /// Returns the number that a pulse echoes, if this end has sent that number in its present session.
+    fn echoed_number(&self, pulse: &Pulse) -> Option<u64> {
+        let echo = pulse.echo?;
+        let sent = self.sent;
+        let is_own = echo.session == sent.session && echo.number <= sent.number;
+        is_own.then_some(echo.number)
     }
 }
 
 impl Up {
-    /// Returns the changes for the pulse with this number.
-    fn batch(&mut self, number: u64) -> Vec<(Receiver, Option<Claim>)> {
-        if self.batch.is_empty() {
-            let (later, earlier) = (self.cursor.., ..self.cursor);
-            let next = self.unsent.range(later).chain(self.unsent.range(earlier));
-            self.batch = next.take(CHANGES_MAX).map(|(to, it)| (*to, *it)).collect();
-            self.batch_since = number;
-            for (receiver, _) in &self.batch {
-                self.unsent.remove(receiver);
-                self.cursor = *receiver;
+    /// Applies the changes in a pulse to the received claims. Calls `claim_changed` for each group whose claim differs from the
+    /// stored one, so the repetition of a batch wakes no replica.
+    fn apply_changes(&mut self, changes: &[ClaimChange], mut claim_changed: impl FnMut(GroupId)) {
+        for &(receiver, claim) in changes {
+            let previous = self.received.remove(&receiver);
+            // The limit keeps a faulty host from filling the memory of this one.
+            let has_room = (self.received.len() as u64) < CLAIMS_MAX;
+            if let Some(claim) = claim
+                && has_room
+            {
+                self.received.insert(receiver, claim);
+            }
+
+            if previous != claim {
+                let (group, _store) = receiver;
+                claim_changed(group);
             }
         }
+    }
+
+    /// Returns the changes for the pulse with this number: the batch that has no echo yet, or else a new one.
+    fn changes_for_pulse(&mut self, number: u64) -> Vec<ClaimChange> {
+        if self.batch.is_empty() {
+            self.begin_batch(number);
+        }
         self.batch.clone()
+    }
+
+    /// Moves up to [`CHANGES_MAX`] unsent changes into the batch, which the pulse with this number carries first.
+    fn begin_batch(&mut self, number: u64) {
+        // Begin at the cursor, and wrap around.
+        let from_cursor = self.unsent.range(self.cursor..);
+        let before_cursor = self.unsent.range(..self.cursor);
+        let chosen = from_cursor.chain(before_cursor).take(CHANGES_MAX);
+        self.batch = chosen
+            .map(|(receiver, claim)| (*receiver, *claim))
+            .collect();
+        self.batch_since = number;
+
+        for (receiver, _) in &self.batch {
+            self.unsent.remove(receiver);
+            self.cursor = *receiver;
+        }
     }
 }

@@ -4,6 +4,9 @@
 //!
 //! Invariant: an input reaches only the replica that it was meant for, and its cost does not depend on idle replicas.
 
+// Before an input, one of the `admit` methods queues its replica. A drain gives each queued replica a *turn*, which collects its
+// outputs: see `serve.rs`. A replica is known by its *place*, which is the index of its slot in the table of the host.
+
 mod addresses;
 mod batch;
 mod budget;
@@ -39,8 +42,8 @@ use rand_core::SeedableRng;
 use crate::error::OptionsError;
 use crate::event::{Event, Input};
 use crate::message::{Body, Envelope};
-use crate::replica::{Replica, StateMachine};
-use crate::types::{GroupId, NodeId, Time};
+use crate::replica::{Replica, SnapshotDone, StateMachine};
+use crate::types::{GroupId, NodeId, RequestId, Time};
 
 use self::batch::PREFETCHED_MAX;
 use self::budget::Usage;
@@ -59,7 +62,7 @@ pub use self::procedures::interface::{GroupHosts, GroupInfo, Obstacle, Procedure
 use self::schedule::Schedule;
 use self::serve::Scratch;
 use self::slot::{Place, Slots};
-use self::stores::{Pending, Ticket};
+use self::stores::{PendingStore, Ticket};
 use self::twins::Twins;
 pub use crate::types::ReplicaId;
 
@@ -67,35 +70,45 @@ pub use crate::types::ReplicaId;
 ///
 /// Pass all inputs that have arrived to [`Groups::handle`], then call [`Groups::drain`] and carry out its outputs.
 pub struct Groups<S: StateMachine> {
+    /// The id of this host, which all of its replicas share.
     node: NodeId,
     options: GroupsOptions,
+    /// The latest time that the driver has passed.
     now: Time,
     random: ChaCha8Rng,
+    /// The replicas, each with the state that the host keeps beside it.
     slots: Slots<S>,
-    /// One for each place.
+    /// For each place: the inputs that wait for the next turn of its replica.
     mailboxes: Vec<Mailbox>,
     /// Whether the driver has ever called [`Groups::hold_back`].
     uses_mailboxes: bool,
     /// The replies for writes whose completions wait in mailboxes.
     #[expect(clippy::vec_box, reason = "they are built and sent in boxes")]
     prepared_replies: Vec<Box<Envelope>>,
+    /// The replicas that wait for a turn, and the timers of the others.
     schedule: Schedule,
+    /// The link to each other host with which this one exchanges pulses.
     links: BTreeMap<NodeId, Link>,
+    /// When the next pulses are sent.
     pulse_due: Time,
     /// The next pulse, or an earlier timeout of a link.
     links_due: Time,
+    /// For each other host: the replicas that a change of its link may concern.
     by_host: HostIndex,
     campaigns: Campaigns,
-    /// The sum over all replicas, apart from changes of `last_given`.
+    /// The usage of the shared budgets by all replicas. It may lack the latest changes of `last_admitted`.
     usage: Usage,
-    /// The replica that got the latest input.
-    last_given: Option<Place>,
+    /// The replica that got the latest input which can take from the budgets, until `usage` includes that input.
+    last_admitted: Option<Place>,
+    /// The permits to take a snapshot.
     taking: Permits,
+    /// The permits to receive a snapshot.
     receiving: Permits,
     /// Stores that the driver is creating or deleting.
-    stores: BTreeMap<GroupId, Pending>,
+    stores: BTreeMap<GroupId, PendingStore>,
     /// The tickets for new stores. Only groups without a store here have one.
     tickets: BTreeMap<GroupId, Ticket>,
+    /// The requests that wait for answers of other hosts.
     calls: Calls,
     twins: Twins,
     procedures: Procedures,
@@ -103,8 +116,10 @@ pub struct Groups<S: StateMachine> {
     address: Option<String>,
     /// Messages of this host to itself.
     loopback: Vec<HostMessage>,
+    /// The outputs that the next drain returns.
     outbox: Vec<GroupsOutput<S>>,
     scratch: Scratch<S>,
+    /// The number of inputs that were meant for another host, or for a replica that is not here.
     dropped: u64,
 }
 
@@ -139,7 +154,7 @@ impl<S: StateMachine> Groups<S> {
             by_host: HostIndex::default(),
             campaigns: Campaigns::new(options.link_timeout),
             usage: Usage::default(),
-            last_given: None,
+            last_admitted: None,
             taking: Permits::new(options.snapshots_taken_max),
             receiving: Permits::new(options.snapshots_received_max),
             stores: BTreeMap::new(),
@@ -159,7 +174,8 @@ impl<S: StateMachine> Groups<S> {
     /// Returns the id of this host's replica of a group.
     #[must_use]
     pub fn id(&self, group: GroupId) -> Option<ReplicaId> {
-        Some(self.slots[self.slots.of_group(group)?].id)
+        let place = self.slots.of_group(group)?;
+        Some(self.slots[place].id)
     }
 
     /// Returns the ids of all replicas, in the order of their groups.
@@ -171,15 +187,17 @@ impl<S: StateMachine> Groups<S> {
     #[must_use]
     #[inline]
     pub fn replica(&self, id: ReplicaId) -> Option<&Replica<S>> {
-        Some(&self.slots[self.slots.of(id)?].replica)
+        let place = self.slots.of_replica(id)?;
+        Some(&self.slots[place].replica)
     }
 
     /// Returns a replica for requests, such as [`Replica::propose`]. A later [`Groups::drain`] returns the replies, so do
     /// not drain the replica itself.
     pub fn replica_mut(&mut self, id: ReplicaId) -> Option<&mut Replica<S>> {
-        let place = self.slots.of(id)?;
+        let place = self.slots.of_replica(id)?;
         self.admit_usual(place);
         let replica = &mut self.slots[place].replica;
+        // The caller may do anything with the replica, so its next drain must not skip any checks.
         replica.expect_rare_work();
         Some(replica)
     }
@@ -188,7 +206,7 @@ impl<S: StateMachine> Groups<S> {
     /// a request, call [`Groups::replica_mut`] as well.
     #[inline(always)]
     pub fn replica_after_drain(&mut self, id: ReplicaId) -> Option<&mut Replica<S>> {
-        let place = self.slots.of(id)?;
+        let place = self.slots.of_replica(id)?;
         Some(&mut self.slots[place].replica)
     }
 
@@ -208,17 +226,22 @@ impl<S: StateMachine> Groups<S> {
     /// Returns when to pass [`GroupsInput::Tick`] and to drain. That is at once while replicas wait for their turn.
     #[must_use]
     pub fn next_deadline(&self) -> Time {
-        if self.schedule.ready() > 0
-            || !self.outbox.is_empty()
-            || !self.prepared_replies.is_empty()
-            || !self.loopback.is_empty()
-            || self.calls.can_begin()
-        {
+        if self.has_immediate_work() {
             return self.now;
         }
         let timers = self.schedule.next_deadline();
         let requests = self.calls.next_deadline().min(self.procedures.due);
         timers.min(self.links_due).min(requests)
+    }
+
+    /// Returns whether a drain has work that waits for no timer.
+    #[inline]
+    fn has_immediate_work(&self) -> bool {
+        self.schedule.ready() > 0
+            || !self.outbox.is_empty()
+            || !self.prepared_replies.is_empty()
+            || !self.loopback.is_empty()
+            || self.calls.can_begin()
     }
 
     /// Handles an input. A later [`Groups::drain`] returns the resulting outputs.
@@ -235,20 +258,16 @@ impl<S: StateMachine> Groups<S> {
         }
     }
 
+    /// Passes a rare input to its handler.
     fn dispatch(&mut self, input: GroupsInput<S>) {
         match input {
+            // `handle` has advanced the time, and the next drain runs the timers.
             GroupsInput::Tick => {}
             GroupsInput::Receive(Packet::Group(_)) | GroupsInput::Replica(..) => {
                 unreachable!("`handle` takes the frequent inputs")
             }
             GroupsInput::Receive(Packet::Host(message)) => self.on_message(*message),
-            GroupsInput::SnapshotDone(id, done) => {
-                if let Some(place) = self.place_for_input(id) {
-                    self.admit(place);
-                    let slot = &mut self.slots[place];
-                    slot.backoff.report(&mut slot.replica, self.now, done);
-                }
-            }
+            GroupsInput::SnapshotDone(id, done) => self.on_snapshot_done(id, done),
             GroupsInput::TaskDone(id, done) => self.put_back(self.now, id, *done),
             GroupsInput::HostDown(host) => self.on_host_down(host),
             GroupsInput::Create {
@@ -273,6 +292,7 @@ impl<S: StateMachine> Groups<S> {
 
     /// Appends pending work to `outputs`: pulses first, then that of the replicas that have waited longest, each once.
     pub fn drain(&mut self, outputs: &mut Vec<GroupsOutput<S>>) {
+        // Pulses go directly to `outputs`, ahead of the outbox: a late pulse can take a link down.
         if self.now >= self.links_due {
             self.tick_links(outputs);
         }
@@ -282,85 +302,123 @@ impl<S: StateMachine> Groups<S> {
         if self.now >= self.procedures.due {
             self.continue_procedures();
         }
-        self.account_last();
-        let most = self.options.drain_replicas_max as usize;
-        self.repeat_calls(most);
+        self.account_last_admitted();
+
+        // Each of the following steps is bounded, so that a drain is short however many groups have work.
+        let steps_max = self.options.drain_replicas_max as usize;
+        self.repeat_calls(steps_max);
         self.schedule.skip_served();
         self.schedule
-            .expire(self.now, most, |place| self.slots[place].due());
-        self.lend_outbox(outputs);
-        for served in 0..most.min(self.schedule.ready()) {
+            .expire(self.now, steps_max, |place| self.slots[place].due());
+
+        self.begin_outputs(outputs);
+        self.serve_ready_replicas(steps_max);
+        // This comes after the turns, in which campaigns return their permits.
+        self.grant_campaigns();
+        self.end_outputs(outputs);
+    }
+
+    /// Gives a turn to the replicas that have waited longest, at most `turns_max` of them.
+    #[inline(always)]
+    fn serve_ready_replicas(&mut self, turns_max: usize) {
+        // The number is fixed here, so a replica that is queued during these turns waits for the next drain.
+        let turns = turns_max.min(self.schedule.ready());
+        for served in 0..turns {
+            // Load the next batch of replicas into the cache together, if there are enough for one.
             if served % PREFETCHED_MAX == 0 && self.schedule.ready() >= PREFETCHED_MAX {
                 self.prefetch_places(self.schedule.upcoming());
             }
+
             let place = self.schedule.next_ready();
             self.serve(place);
-            if let Some(task) = self.slots[place].due_task() {
+            if let Some(task) = self.slots[place].take_due_task() {
                 self.outbox
                     .push(GroupsOutput::Task(self.slots[place].id, Box::new(task)));
             }
             self.end_turn(place);
         }
-        self.grant_campaigns();
-        self.return_outbox(outputs);
     }
 
-    /// Collects the outputs in the driver's memory, which is reused, until the two are swapped back.
-    fn lend_outbox(&mut self, outputs: &mut Vec<GroupsOutput<S>>) {
+    /// Appends the waiting outputs to the driver's vector, and uses that vector as the outbox until [`Groups::end_outputs`].
+    /// The turns then write directly into memory that the driver reuses.
+    fn begin_outputs(&mut self, outputs: &mut Vec<GroupsOutput<S>>) {
         outputs.append(&mut core::mem::take(&mut self.outbox));
         core::mem::swap(outputs, &mut self.outbox);
         self.send_prepared_replies();
     }
 
-    fn return_outbox(&mut self, outputs: &mut Vec<GroupsOutput<S>>) {
+    /// Gives the driver its vector back, with all outputs since [`Groups::begin_outputs`].
+    fn end_outputs(&mut self, outputs: &mut Vec<GroupsOutput<S>>) {
+        // A host that hands its leadership over before it stops must not ask to get it back.
         if self.is_leaving() {
             self.drop_requests_for_leadership();
         }
         core::mem::swap(outputs, &mut self.outbox);
     }
 
-    /// Returns the place of the replica with this id. The input of any other replica is dropped.
+    /// Returns the place of the replica that an input is meant for. If that replica is gone, counts the input as dropped.
     #[inline(always)]
     fn place_for_input(&mut self, id: ReplicaId) -> Option<Place> {
-        let place = self.slots.of(id);
+        let place = self.slots.of_replica(id);
         if place.is_none() {
             self.dropped += 1;
         }
         place
     }
 
+    /// Passes an input of the driver to its replica, and queues the replica for a turn.
     #[inline(never)]
     fn on_input(&mut self, id: ReplicaId, input: Input) {
         let Some(place) = self.place_for_input(id) else {
             return;
         };
+
+        // A completed write is frequent, and takes nothing from the budgets. A short turn is enough for it.
         if matches!(input, Input::Persisted { .. }) {
-            self.note_input(place);
+            self.admit_without_budgets(place);
             return self.slots[place].replica.handle_usual(self.now, input);
         }
+
         self.admit(place);
-        let (at, slot) = (self.now, &mut self.slots[place]);
-        let is_full = matches!(input, Input::StorageFull);
-        let input = if is_full || matches!(input, Input::StorageAvailable) {
-            slot.backoff.log_needs(is_full.then_some(0))
+        let at = self.now;
+        let slot = &mut self.slots[place];
+        // The disk counts as full until both the log and a needed snapshot have space. `backoff` knows of the snapshot, so it
+        // decides which of the two inputs the replica gets. `StorageFull` does not say how many bytes the log needs.
+        let input = if matches!(input, Input::StorageFull) {
+            slot.backoff.log_needs(Some(0))
+        } else if matches!(input, Input::StorageAvailable) {
+            slot.backoff.log_needs(None)
         } else {
             input
         };
         slot.replica.handle(Event { at, input });
     }
 
+    /// Passes the result of a snapshot job to its replica. `backoff` delays it if it is a repeated failure.
+    fn on_snapshot_done(&mut self, id: ReplicaId, done: SnapshotDone<S::Image>) {
+        let Some(place) = self.place_for_input(id) else {
+            return;
+        };
+        self.admit(place);
+        let slot = &mut self.slots[place];
+        slot.backoff.report(&mut slot.replica, self.now, done);
+    }
+
     /// Passes a message to its replica. No message creates one, so a deleted replica cannot return.
     fn on_envelope(&mut self, envelope: Box<Envelope>) {
         let place = self.slots.of_group(envelope.from.group);
-        let is_meant = |place: &Place| self.slots[*place].member() == envelope.to;
-        let Some(place) = place.filter(is_meant) else {
+        // The message may be meant for an earlier store of the group on this host, which was another member.
+        let is_addressee = |place: &Place| self.slots[*place].member() == envelope.to;
+        let Some(place) = place.filter(is_addressee) else {
             self.dropped += 1;
             return;
         };
+
+        // Appends and their replies need only a short turn. Of the two, only appends take from the budgets.
         if matches!(envelope.body, Body::AppendEntries { .. }) {
             self.admit_usual(place);
         } else if matches!(envelope.body, Body::AppendReply(_)) {
-            self.note_input(place);
+            self.admit_without_budgets(place);
         } else {
             return self.on_unusual_envelope(place, envelope);
         }
@@ -369,33 +427,46 @@ impl<S: StateMachine> Groups<S> {
             .handle_usual(self.now, Input::Receive(envelope));
     }
 
+    /// Handles a message that is neither an append nor a reply to one. The replica gets it at once, unless it is the offer of a
+    /// snapshot that has to wait, or a request for a pre-vote that has crossed a better one of the replica.
     #[inline(never)]
     fn on_unusual_envelope(&mut self, place: Place, envelope: Box<Envelope>) {
         self.admit(place);
+
+        // The host limits campaigns, so it observes the messages of elections.
         if let Body::PreVoteReply { granted } | Body::VoteReply { granted } = envelope.body {
             self.on_ballot(place, &envelope, granted);
         } else if let Body::RequestPreVote { last } = envelope.body {
             self.on_rival(place, envelope.from.member.node, last);
         }
+
+        // The replica would begin to fetch the snapshot at once, so the offer waits for a permit.
         let slot = &mut self.slots[place];
-        let node = slot.replica.node();
-        if matches!(envelope.body, Body::InstallSnapshot { .. }) && !self.receiving.is_held(place) {
-            slot.keep_offer(envelope);
-        } else if node.outranks(&envelope)
-            && slot
-                .campaigner
-                .precedes(self.now, node.options().election_timeout)
-        {
-            // Pre-votes often cross on busy hosts. If both were granted, the vote would be split.
-        } else {
-            slot.give(self.now, Input::Receive(envelope));
+        let is_offer = matches!(envelope.body, Body::InstallSnapshot { .. });
+        if is_offer && !self.receiving.is_held(place) {
+            return slot.keep_offer(envelope);
         }
+
+        // Pre-votes often cross on busy hosts. If both were granted, the vote would be split. So the better candidate ignores
+        // the request of its rival for a while.
+        let node = slot.replica.node();
+        let election_timeout = node.options().election_timeout;
+        if node.outranks(&envelope) && slot.campaigner.has_precedence(self.now, election_timeout) {
+            return;
+        }
+
+        slot.give(self.now, Input::Receive(envelope));
     }
 
+    /// Passes a message between hosts to its handler, unless it is meant for another host.
     fn on_message(&mut self, message: HostMessage) {
         let HostMessage { from, to, content } = message;
+        if to != self.node {
+            self.dropped += 1;
+            return;
+        }
+
         match content {
-            _ if to != self.node => self.dropped += 1,
             Content::Pulse(pulse) => self.on_pulse(from, &pulse),
             Content::Prepare { call, group } => self.on_prepare((from, call), group),
             Content::Bootstrap {
@@ -411,6 +482,7 @@ impl<S: StateMachine> Groups<S> {
                 ticket,
             } => self.on_confirmed((from, call), group, ticket),
             Content::AskClusters { call, groups } => self.on_ask_clusters(from, call, &groups),
+            // Pings, surveys and the search for twins all send `AskClusters`. Each knows its own answers by `call`.
             Content::OtherClusters { call, groups } => {
                 self.note_ping(from, call);
                 self.note_survey(from, call, &groups);
@@ -423,6 +495,7 @@ impl<S: StateMachine> Groups<S> {
         }
     }
 
+    /// Sends a message to a host. One to this host does not reach the driver: the next drain handles it.
     fn send(&mut self, to: NodeId, content: Content) {
         let from = self.node;
         let message = HostMessage { from, to, content };
@@ -432,6 +505,11 @@ impl<S: StateMachine> Groups<S> {
             self.outbox.push(GroupsOutput::Send(message.into()));
         }
     }
+
+    /// Ends a request of the driver with its result.
+    fn finish(&mut self, request: RequestId, result: Result<(), GroupsError>) {
+        self.outbox.push(GroupsOutput::Done { request, result });
+    }
 }
 
 impl<S: StateMachine> fmt::Debug for Groups<S> {
@@ -440,7 +518,7 @@ impl<S: StateMachine> fmt::Debug for Groups<S> {
     }
 }
 
-/// Returns the random numbers that a key and a stream determine.
+/// Returns a generator of random numbers. The same key and stream always give the same numbers.
 fn generator(key: [u128; 2], stream: u64) -> ChaCha8Rng {
     let mut seed = [0; 32];
     seed.copy_from_slice(key.map(u128::to_le_bytes).as_flattened());
@@ -451,5 +529,7 @@ fn generator(key: [u128; 2], stream: u64) -> ChaCha8Rng {
 
 /// Draws an id of a store or a cluster. It is never 0, which stands for no cluster.
 fn draw_id(random: &mut impl rand_core::Rng) -> u128 {
-    (u128::from(random.next_u64()) << 64 | u128::from(random.next_u64())).max(1)
+    let high = u128::from(random.next_u64());
+    let low = u128::from(random.next_u64());
+    (high << 64 | low).max(1)
 }

@@ -82,6 +82,10 @@ pub struct GroupsOptions {
 /// The highest legal value of `replicas_max`.
 pub(super) const REPLICAS_MAX: u64 = 1 << 18;
 
+/// The largest factor between `link_timeout` and the `election_timeout` of a replica. Units of time differ by 1,000 or more, so
+/// a larger factor means that the two are in different units.
+const TIMEOUT_FACTOR_MAX: u64 = 500;
+
 impl Default for GroupsOptions {
     fn default() -> Self {
         Self {
@@ -111,6 +115,7 @@ impl GroupsOptions {
     pub fn validate(&self) -> Result<(), OptionsError> {
         let link = self.link_timeout.0;
         let count = |option, value: u32| (option, value.into(), 1, u32::MAX.into());
+        // Each row has the name of an option, its value, and the least and the greatest legal value.
         check_ranges([
             ("link_timeout", link, 2, u64::MAX / 4),
             ("pulse_interval", self.pulse_interval.0, 1, link / 2),
@@ -126,10 +131,11 @@ impl GroupsOptions {
         ])
     }
 
-    /// Checks that a replica counts time in the unit of its host. Units differ by a factor of 1,000 or more.
+    /// Checks that a replica counts time in the unit of its host, by comparing their timeouts.
     pub(super) fn check_unit(&self, replica: &Options) -> Result<(), OptionsError> {
-        let (found, election) = (self.link_timeout.0, replica.election_timeout.0);
-        let (least, most) = (election / 500, election.saturating_mul(500));
-        check_ranges([("link_timeout", found, least, most)])
+        let election_timeout = replica.election_timeout.0;
+        let least = election_timeout / TIMEOUT_FACTOR_MAX;
+        let most = election_timeout.saturating_mul(TIMEOUT_FACTOR_MAX);
+        check_ranges([("link_timeout", self.link_timeout.0, least, most)])
     }
 }

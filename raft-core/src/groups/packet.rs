@@ -16,7 +16,9 @@ use crate::versions::Versions;
 use super::link::Pulse;
 use super::procedures::messages::{Answer, Order};
 
+/// The first byte of a [`Packet::Group`].
 const GROUP: u8 = 0;
+/// The first byte of a [`Packet::Host`].
 const HOST: u8 = 1;
 
 /// A message from one host to another.
@@ -43,28 +45,23 @@ pub struct HostMessage {
 /// pulses have that version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Content {
+    /// Keeps the link up, and carries changes of claims.
     Pulse(Pulse),
     /// Asks for the host's store of a group. The host creates a blank one if it has none, after `Confirmed`.
-    Prepare {
-        call: u64,
-        group: GroupId,
-    },
+    Prepare { call: u64, group: GroupId },
     /// Gives a blank store among the voters its initial configuration.
     Bootstrap {
         call: u64,
         group: GroupId,
         voters: Vec<Member>,
     },
-    /// The reply to both.
+    /// The reply to `Prepare` and to `Bootstrap`.
     Prepared {
         call: u64,
         store: Result<Store, NoStore>,
     },
     /// Asks whether a call still needs a new store. Its `Prepare` may have been late or repeated.
-    Confirm {
-        call: u64,
-        ticket: u64,
-    },
+    Confirm { call: u64, ticket: u64 },
     /// The reply if it does.
     Confirmed {
         call: u64,
@@ -83,6 +80,7 @@ pub(super) enum Content {
     },
     /// A step of a procedure.
     Order(Box<Order>),
+    /// The reply to an `Order`.
     Answer(Box<Answer>),
     /// The address of the sender's client port.
     Advertise(String),
@@ -94,6 +92,7 @@ pub(super) enum Content {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Store {
     pub(super) id: StorageId,
+    /// `ClusterId::NONE` while the store is blank.
     pub(super) cluster: ClusterId,
     /// The versions that the program of the host knows.
     pub(super) versions: Versions,
@@ -102,6 +101,7 @@ pub(super) struct Store {
 /// The reason why a host offers no store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum NoStore {
+    /// Its program has refused the store, or the replica has halted or could not be started.
     Refused,
     /// It has reached `replicas_max`.
     Full,
@@ -137,7 +137,10 @@ impl Packet {
     /// Returns whether it is a pulse.
     #[must_use]
     pub fn is_pulse(&self) -> bool {
-        matches!(self, Self::Host(message) if matches!(message.content, Content::Pulse(_)))
+        match self {
+            Self::Group(_) => false,
+            Self::Host(message) => matches!(message.content, Content::Pulse(_)),
+        }
     }
 
     /// Appends the encoding to `out`, without a length or a checksum.
@@ -148,6 +151,7 @@ impl Packet {
                 codec::encode_control(envelope, out);
                 codec::encode_bulk(&envelope.body, out);
             }
+            // The pair is encoded as the byte `HOST`, followed by the message.
             Self::Host(message) => codec::encode_value(&(HOST, message), out),
         }
     }
@@ -160,9 +164,10 @@ impl Packet {
     pub fn decode(frame: &Bytes) -> Result<Self, DecodeError> {
         codec::need("a packet", 1, frame.len())?;
         match frame[0] {
-            GROUP => Ok(Self::Group(
-                codec::decode_envelope(&frame.slice(1..))?.into(),
-            )),
+            GROUP => {
+                let envelope = codec::decode_envelope(&frame.slice(1..))?;
+                Ok(Self::Group(envelope.into()))
+            }
             HOST => codec::decode_value(&frame[1..]).map(Self::Host),
             found => Err(DecodeError::Control(format!(
                 "packet kind {found}, expected {GROUP} (group) or {HOST} (host)"

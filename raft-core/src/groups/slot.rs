@@ -1,4 +1,7 @@
 //! The table of a host's replicas, and the state that the host keeps beside each.
+//!
+//! Read first: `serve.rs`, which explains short and full turns. A *partner* of a replica is a member with which it exchanges
+//! claims: the leader, and for a leader also its peers.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -17,6 +20,7 @@ use super::campaigns::Campaigner;
 use super::membership::Changes;
 use super::stores::Caller;
 
+/// A replica, and the state that its host keeps for it.
 // The fields of a short turn come first, up to `replica`, so that they share few cache lines.
 #[repr(C, align(64))]
 pub(super) struct Slot<S: StateMachine> {
@@ -25,14 +29,17 @@ pub(super) struct Slot<S: StateMachine> {
     pub(super) needs_full_turn: bool,
     /// Whether inputs may wait in its [`mailbox`](super::mailbox).
     pub(super) has_open_mailbox: bool,
-    /// Whether a link or a claim has changed since.
-    pub(super) has_news: bool,
+    /// Whether a link or a partner's claim has changed since the last exchange of claims.
+    pub(super) has_link_news: bool,
+    /// Whether it refuses entries, because it has used up its share of the budget for entries that are not durable.
     pub(super) is_throttled: bool,
+    /// Whether it refuses commands as a leader, because it has used up its share of the budget for uncommitted entries.
     pub(super) is_uncommitted_limited: bool,
-    /// Whether it has or awaits the permit to take a snapshot, and that to receive one.
+    /// Whether it has or awaits the permit to take a snapshot.
     pub(super) wants_to_take: bool,
+    /// Whether it has or awaits the permit to receive a snapshot.
     pub(super) wants_to_receive: bool,
-    /// The earliest deadline of the replica and its helpers at the last drain.
+    /// The result of [`Slot::next_deadline`] at the end of its last turn.
     pub(super) deadline: Time,
     /// When to free its buffers, unless it gets another input.
     pub(super) idle_at: Time,
@@ -41,6 +48,7 @@ pub(super) struct Slot<S: StateMachine> {
     /// Its part of the host's usage.
     pub(super) usage: Usage,
     pub(super) replica: Replica<S>,
+    /// Delays the reports of repeated failures to receive a snapshot.
     pub(super) backoff: SnapshotBackoff,
     /// The partners of the replica at the last exchange of claims.
     pub(super) partners: Vec<Partner>,
@@ -52,21 +60,25 @@ pub(super) struct Slot<S: StateMachine> {
     pub(super) late_image: Option<Box<SnapshotJob<S::Image>>>,
     /// The latest offer of a snapshot, while it waits for a permit.
     pub(super) offer: Option<Box<Envelope>>,
+    /// Its part in the admission of campaigns.
     pub(super) campaigner: Campaigner,
     /// The host that waits for the identity of the store.
     pub(super) caller: Option<Caller>,
+    /// The changes of membership and the transfers that the host has requested at it.
     pub(super) changes: Option<Box<Changes>>,
 }
 
 impl<S: StateMachine> Slot<S> {
+    /// Creates the slot of a replica, whose first turn is a full one.
     pub(super) fn new(id: ReplicaId, mut replica: Replica<S>) -> Self {
+        // On a host, a replica takes a snapshot only with a permit.
         replica.bar_snapshots(true);
         Self {
             id,
             backoff: SnapshotBackoff::new(replica.node().options()),
             replica,
             partners: Vec::new(),
-            has_news: false,
+            has_link_news: false,
             steady_claims: None,
             needs_full_turn: true,
             has_open_mailbox: false,
@@ -87,12 +99,14 @@ impl<S: StateMachine> Slot<S> {
         }
     }
 
+    /// Returns the node and the store of the replica.
     pub(super) fn member(&self) -> Member {
         self.replica.identity().member
     }
 
+    /// Takes the calls of the state machine that are due, as a task for the driver. Most turns have none.
     #[inline(always)]
-    pub(super) fn due_task(&mut self) -> Option<Task<S>> {
+    pub(super) fn take_due_task(&mut self) -> Option<Task<S>> {
         if self.replica.has_calls() {
             self.replica.take_task()
         } else {
@@ -106,6 +120,7 @@ impl<S: StateMachine> Slot<S> {
         self.deadline.min(self.idle_at)
     }
 
+    /// Passes an input to the replica, and makes its next turn a full one. It does not queue the replica for that turn.
     pub(super) fn give(&mut self, at: Time, input: Input) {
         self.needs_full_turn = true;
         self.replica.handle(Event { at, input });
@@ -114,6 +129,7 @@ impl<S: StateMachine> Slot<S> {
     /// Returns whether the host has any work for it that only a full turn does.
     pub(super) fn has_host_work(&self) -> bool {
         let Self {
+            // These fields stand for no work.
             id: _,
             needs_full_turn: _,
             has_open_mailbox: _,
@@ -124,7 +140,8 @@ impl<S: StateMachine> Slot<S> {
             replica: _,
             partners: _,
             slow_until: _,
-            has_news,
+            // These do.
+            has_link_news,
             is_throttled,
             is_uncommitted_limited,
             wants_to_take,
@@ -143,7 +160,7 @@ impl<S: StateMachine> Slot<S> {
             || *permit_ends != Time::NEVER
             || late_image.is_some()
             || offer.is_some();
-        *has_news
+        *has_link_news
             || is_limited
             || uses_permit
             || backoff.next_deadline().is_some()
@@ -152,26 +169,29 @@ impl<S: StateMachine> Slot<S> {
             || changes.is_some()
     }
 
-    pub(super) fn knows_partners(&self) -> bool {
-        self.replica
-            .node()
-            .partners()
-            .eq(self.partners.iter().copied())
+    /// Returns whether the partners of the replica are the same as at the last exchange of claims.
+    pub(super) fn are_partners_unchanged(&self) -> bool {
+        let present = self.replica.node().partners();
+        present.eq(self.partners.iter().copied())
     }
 
+    /// Returns the earliest deadline of the replica, its changes of membership, its delayed reports and its permit.
     pub(super) fn next_deadline(&self) -> Time {
-        let changes = self.changes.as_ref().and_then(|it| it.next_deadline());
-        let time = |deadline: Option<Time>| deadline.unwrap_or(Time::NEVER);
-        let helpers = time(changes).min(time(self.backoff.next_deadline()));
-        time(self.replica.next_deadline()).min(helpers.min(self.permit_ends))
+        let changes = self.changes.as_deref().and_then(Changes::next_deadline);
+        let changes = changes.unwrap_or(Time::NEVER);
+        let backoff = self.backoff.next_deadline().unwrap_or(Time::NEVER);
+        let replica = self.replica.next_deadline().unwrap_or(Time::NEVER);
+        replica.min(changes).min(backoff).min(self.permit_ends)
     }
 }
 
+/// The slots of a host, by group or by place.
 pub(super) type Slots<S> = GroupMap<Slot<S>>;
 
 impl<S: StateMachine> Slots<S> {
+    /// Returns the place of exactly this replica. Another store or another boot of the same group does not count.
     #[inline]
-    pub(super) fn of(&self, id: ReplicaId) -> Option<Place> {
+    pub(super) fn of_replica(&self, id: ReplicaId) -> Option<Place> {
         let place = self.of_group(id.group);
         place.filter(|place| self[*place].id == id)
     }

@@ -4,6 +4,9 @@
 //! therefore another member, and no record of the deleted one is needed. A packet that asks for a store may be late or
 //! repeated, so the host first sends the caller a ticket, which that returns only while its request is pending.
 //!
+//! A new store takes the messages `Prepare`, `Confirm` with the ticket, `Confirmed` and `Prepared`. `calls.rs` has the side of the
+//! caller, which repeats its request until it has an answer. A store is *blank* until it belongs to a cluster.
+//!
 //! Invariant: a host has at most one store of a group, including those that are being created or deleted.
 
 use alloc::boxed::Box;
@@ -20,10 +23,11 @@ use crate::types::{
 
 use super::budget::Usage;
 use super::calls::cluster_of;
-use super::link::Peer;
+use super::link::PeerVersion;
 use super::mailbox::Mailbox;
 use super::options::REPLICAS_MAX;
 use super::packet::{Content, NoStore, Store};
+use super::permits::SnapshotNeeds;
 use super::slot::{Place, Slot};
 use super::{Groups, GroupsError, GroupsOutput, ReplicaId, draw_id};
 
@@ -37,14 +41,17 @@ const TICKET_TIMEOUTS: u64 = 4;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ticket {
     number: u64,
+    /// When it expires.
     pub(super) until: Time,
 }
 
 /// The work of the driver on a store.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Pending {
-    Creating(StorageId, Caller),
-    Deleting(ReplicaId, RequestId),
+pub(super) enum PendingStore {
+    /// The driver creates this store, and the caller waits for it.
+    Creating { store: StorageId, caller: Caller },
+    /// The driver deletes the store of this replica, and its request ends afterwards.
+    Deleting { id: ReplicaId, request: RequestId },
 }
 
 impl<S: StateMachine> Groups<S> {
@@ -58,63 +65,107 @@ impl<S: StateMachine> Groups<S> {
     /// group has a replica here; or if `replicas_max` is reached.
     pub fn insert(&mut self, at: Time, replica: Replica<S>) -> Result<ReplicaId, GroupsError> {
         self.now = self.now.max(at);
-        let (Identity { group, member, .. }, boot) = (replica.identity(), replica.status().boot);
-        let (expected, found, store) = (self.node, member.node, member.store);
-        if found != expected {
-            return Err(GroupsError::OtherNode { expected, found });
-        }
-        let is_blank = replica.identity().cluster == ClusterId::NONE;
-        if is_blank && !replica.status().configuration.voters.is_empty() {
-            return Err(GroupsError::NotBlank(group));
-        }
-        self.options.check_unit(replica.node().options())?;
-        let mut caller = None;
-        match (self.slots.of_group(group), self.stores.get(&group)) {
-            (None, None) if self.is_full() => return Err(GroupsError::Full(self.node)),
-            (None, None) => {}
-            (None, Some(Pending::Creating(new, waiting))) if *new == store => {
-                caller = Some(*waiting);
-                self.stores.remove(&group);
-            }
-            (Some(place), _) if self.slots[place].replica.node().is_halted() => self.close(place),
-            (Some(_), _) | (_, Some(_)) => return Err(GroupsError::Occupied(group)),
-        }
-        let id = ReplicaId { group, store, boot };
+        self.check_new_replica(&replica)?;
+
+        let identity = replica.identity();
+        let group = identity.group;
+        let id = ReplicaId {
+            group,
+            store: identity.member.store,
+            boot: replica.status().boot,
+        };
+        let caller = self.make_room_for(id)?;
+
         let place = self.slots.insert(group, Box::new(Slot::new(id, replica)));
         self.slots[place].caller = caller;
+        // A place that was used before has its mailbox already.
         if place == self.mailboxes.len() {
             self.mailboxes.push(Mailbox::default());
         }
         self.schedule.clear(place);
         self.admit(place);
+
+        // The group has a store with a replica now, so no ticket may create another one.
         self.tickets.remove(&group);
         self.twins.unopened.remove(&group);
-        if !is_blank {
+        // Another host may have the same group id in another cluster.
+        if identity.cluster != ClusterId::NONE {
             self.compare_cluster(group);
         }
         Ok(id)
     }
 
+    /// Checks that a replica belongs to this host, has no voters while it is blank, and counts time in the unit of the host.
+    fn check_new_replica(&self, replica: &Replica<S>) -> Result<(), GroupsError> {
+        let identity = replica.identity();
+        if identity.member.node != self.node {
+            return Err(GroupsError::OtherNode {
+                expected: self.node,
+                found: identity.member.node,
+            });
+        }
+
+        // A blank store with voters could elect a leader beside that of the group.
+        let is_blank = identity.cluster == ClusterId::NONE;
+        if is_blank && !replica.status().configuration.voters.is_empty() {
+            return Err(GroupsError::NotBlank(identity.group));
+        }
+
+        self.options.check_unit(replica.node().options())?;
+        Ok(())
+    }
+
+    /// Prepares the insertion of a replica: removes a halted replica of its group, or ends the creation of its store. Returns
+    /// the host that waits for that new store, if there is one. An error changes nothing.
+    fn make_room_for(&mut self, id: ReplicaId) -> Result<Option<Caller>, GroupsError> {
+        if let Some(place) = self.slots.of_group(id.group) {
+            if !self.slots[place].replica.node().is_halted() {
+                return Err(GroupsError::Occupied(id.group));
+            }
+            self.remove_replica(place);
+            return Ok(None);
+        }
+
+        match self.stores.get(&id.group) {
+            // This store has counted for `replicas_max` since its creation began.
+            Some(&PendingStore::Creating { store, caller }) if store == id.store => {
+                self.stores.remove(&id.group);
+                Ok(Some(caller))
+            }
+            Some(_) => Err(GroupsError::Occupied(id.group)),
+            None if self.is_full() => Err(GroupsError::Full(self.node)),
+            None => Ok(None),
+        }
+    }
+
+    /// Returns whether the host has reached `replicas_max`. Stores that are being created or deleted count, too.
     fn is_full(&self) -> bool {
         self.slots.len() + self.stores.len() >= self.options.replicas_max as usize
     }
 
+    /// Handles the request for this host's store of a group. If there is none, takes the first step to create one.
     pub(super) fn on_prepare(&mut self, caller: Caller, group: GroupId) {
+        // An existing replica answers at the end of a full turn: see `answer_caller`.
         if let Some(place) = self.slots.of_group(group) {
             self.slots[place].needs_full_turn = true;
             self.slots[place].caller = Some(caller);
             self.schedule.mark_ready(place);
             return;
         }
+
+        // The group has a store here whose replica could not be started, and must not get a second one.
         if self.twins.unopened.contains_key(&group) {
             return self.reply(caller, Err(NoStore::Refused));
         }
+
         let (host, call) = caller;
-        match self.peer(host) {
-            // The caller asks again.
-            Peer::Unheard => {}
-            Peer::Older => self.create_store(caller, group),
-            Peer::Current => {
+        match self.version_of(host) {
+            // The next step depends on the version. The caller asks again.
+            PeerVersion::Unknown => {}
+            // It does not know `Confirm`.
+            PeerVersion::Older => self.create_store(caller, group),
+            // The request may be late or repeated, so the caller has to confirm it.
+            PeerVersion::Current => {
                 if let Some(ticket) = self.ticket_for(group) {
                     self.send(host, Content::Confirm { call, ticket });
                 }
@@ -123,15 +174,19 @@ impl<S: StateMachine> Groups<S> {
     }
 
     /// Returns which messages a host knows, which may be this one.
-    fn peer(&self, host: NodeId) -> Peer {
+    fn version_of(&self, host: NodeId) -> PeerVersion {
+        if host == self.node {
+            return PeerVersion::Current;
+        }
         match self.links.get(&host) {
-            _ if host == self.node => Peer::Current,
-            Some(link) => link.peer,
-            None => Peer::Unheard,
+            Some(link) => link.peer_version,
+            None => PeerVersion::Unknown,
         }
     }
 
-    /// Returns the ticket for a new store, unless the driver works on one or there are too many. The caller then asks again.
+    /// Returns the ticket for a new store of a group, and issues one if the group has none.
+    ///
+    /// Returns `None` while the driver works on a store of the group, or there are too many tickets. The caller then asks again.
     fn ticket_for(&mut self, group: GroupId) -> Option<u64> {
         let has_room = (self.tickets.len() as u64) < REPLICAS_MAX;
         if self.stores.contains_key(&group) || !has_room {
@@ -144,33 +199,44 @@ impl<S: StateMachine> Groups<S> {
         Some(ticket.number)
     }
 
+    /// Creates the store that a caller has confirmed, if `number` is that of the group's ticket and the ticket has not expired.
     pub(super) fn on_confirmed(&mut self, caller: Caller, group: GroupId, number: u64) {
-        let ticket = self.tickets.get(&group);
-        if ticket.is_some_and(|ticket| ticket.number == number && self.now < ticket.until) {
+        let Some(ticket) = self.tickets.get(&group) else {
+            return;
+        };
+        if ticket.number == number && self.now < ticket.until {
             self.create_store(caller, group);
         }
     }
 
-    /// Creates a store of a group that has no replica here.
+    /// Asks the driver for a blank store of a group that has no replica here. The caller is refused if the host is full.
     fn create_store(&mut self, caller: Caller, group: GroupId) {
+        // A ticket counts once, so a repeated confirmation creates nothing.
         self.tickets.remove(&group);
+        // The driver works on a store of the group. The caller asks again.
         if self.stores.contains_key(&group) {
-            // The caller asks again.
-        } else if self.is_full() {
-            self.reply(caller, Err(NoStore::Full));
-        } else {
-            let (node, store) = (self.node, StorageId(draw_id(&mut self.random)));
-            self.stores.insert(group, Pending::Creating(store, caller));
-            self.outbox.push(GroupsOutput::CreateStore(Identity {
-                group,
-                cluster: ClusterId::NONE,
-                member: Member { node, store },
-            }));
+            return;
         }
+        if self.is_full() {
+            return self.reply(caller, Err(NoStore::Full));
+        }
+
+        let store = StorageId(draw_id(&mut self.random));
+        self.stores
+            .insert(group, PendingStore::Creating { store, caller });
+        self.outbox.push(GroupsOutput::CreateStore(Identity {
+            group,
+            cluster: ClusterId::NONE,
+            member: Member {
+                node: self.node,
+                store,
+            },
+        }));
     }
 
+    /// Handles the report that the driver has not created a store, and passes the reason to the host that waits for it.
     pub(super) fn on_no_store(&mut self, identity: Identity, reason: NoStore) {
-        if let Some(&Pending::Creating(store, caller)) = self.stores.get(&identity.group)
+        if let Some(&PendingStore::Creating { store, caller }) = self.stores.get(&identity.group)
             && store == identity.member.store
         {
             self.stores.remove(&identity.group);
@@ -178,83 +244,78 @@ impl<S: StateMachine> Groups<S> {
         }
     }
 
+    /// Gives a replica the initial configuration of its group. The caller gets its answer once that is durable.
     pub(super) fn on_bootstrap(&mut self, caller: Caller, group: GroupId, voters: Vec<Member>) {
         let place = self.slots.of_group(group);
-        let is_meant = |place: &Place| voters.contains(&self.slots[*place].member());
-        let Some(place) = place.filter(is_meant) else {
+        // A late message may name an earlier store of the group on this host.
+        let is_voter = |place: &Place| voters.contains(&self.slots[*place].member());
+        let Some(place) = place.filter(is_voter) else {
             self.dropped += 1;
             return;
         };
+
         self.admit(place);
         let cluster = cluster_of(group, &voters);
         self.slots[place].give(self.now, Input::Bootstrap { cluster, voters });
         self.slots[place].caller = Some(caller);
     }
 
-    /// Replies to the host that waits for the identity of a store, once that is durable.
+    /// Replies to the host that waits for the identity of a replica's store, if there is one and the answer is known.
     #[inline]
     pub(super) fn answer_caller(&mut self, place: Place) {
         let slot = &mut self.slots[place];
-        let Some(caller) = slot.caller else {
-            return;
-        };
-        let status = slot.replica.status();
-        let store = Store {
-            id: status.identity.member.store,
-            cluster: status.identity.cluster,
-            versions: slot.replica.known_versions(),
-        };
-        // A store joins its cluster in the write with its first entry or snapshot.
-        let is_durable = status.durable > Index(0) || status.last.index == Index(0);
-        let has_joined =
-            status.durable > Index(0) && status.configuration.is_voter(status.identity.member);
-        let store = if status.halted.is_some() {
-            Err(NoStore::Refused)
-        } else if status.disk == DiskHealth::Full && !has_joined {
-            // The entries or the snapshot that make it a voter do not fit. The caller would wait in vain, and not learn why.
-            Err(NoStore::NoSpace)
-        } else {
-            Ok(store)
-        };
-        if is_durable || store.is_err() {
+        if let Some(caller) = slot.caller
+            && let Some(answer) = answer_about_store(&slot.replica)
+        {
             slot.caller = None;
-            self.reply(caller, store);
+            self.reply(caller, answer);
         }
     }
 
-    fn reply(&mut self, (host, call): Caller, store: Result<Store, NoStore>) {
-        let store = match (store, self.peer(host)) {
-            // It could not decode this reason.
-            (Err(NoStore::NoSpace), Peer::Older) => Err(NoStore::Refused),
-            // The caller asks again.
-            (Err(NoStore::NoSpace), Peer::Unheard) => return,
-            (store, _) => store,
-        };
+    /// Sends a caller this host's store or the reason why there is none, in a form that its version can decode.
+    fn reply(&mut self, (host, call): Caller, mut store: Result<Store, NoStore>) {
+        if store == Err(NoStore::NoSpace) {
+            match self.version_of(host) {
+                PeerVersion::Current => {}
+                // It could not decode this reason.
+                PeerVersion::Older => store = Err(NoStore::Refused),
+                // The caller asks again.
+                PeerVersion::Unknown => return,
+            }
+        }
         self.send(host, Content::Prepared { call, store });
     }
 
+    /// Removes a replica, and asks the driver to delete its store. Without `force`, its group must no longer need it.
+    ///
+    /// The request ends when the driver reports the deletion.
     pub(super) fn on_delete(&mut self, request: RequestId, id: ReplicaId, force: bool) {
-        let Some(place) = self.slots.of(id) else {
+        let Some(place) = self.slots.of_replica(id) else {
             return self.finish(request, Err(GroupsError::NoReplica(id.group)));
         };
-        let status = self.slots[place].replica.status();
-        // A removal that is not committed may be lost, and the group then needs this vote.
-        let is_final = status.configured.index <= status.commit_index || status.removed.is_some();
-        if !force && (!is_final || Admin::check_reset(&status).is_err()) {
+        if !force && may_be_needed(&self.slots[place].replica) {
             return self.finish(request, Err(GroupsError::StillAMember(id.group)));
         }
-        self.close(place);
-        self.stores.insert(id.group, Pending::Deleting(id, request));
+
+        self.remove_replica(place);
+        self.stores
+            .insert(id.group, PendingStore::Deleting { id, request });
         self.outbox.push(GroupsOutput::DeleteStore(id));
     }
 
+    /// Handles the report that a store is durably gone. The group can get a new store here afterwards.
     pub(super) fn on_store_deleted(&mut self, id: ReplicaId) {
+        // The driver deletes a store without a replica on its own, so no request waits for that.
         let unopened = self.twins.unopened.get(&id.group);
         if unopened.is_some_and(|identity| identity.member.store == id.store) {
             self.twins.unopened.remove(&id.group);
             self.forget_twins(id.group);
         }
-        if let Some(&Pending::Deleting(deleted, request)) = self.stores.get(&id.group)
+
+        if let Some(&PendingStore::Deleting {
+            id: deleted,
+            request,
+        }) = self.stores.get(&id.group)
             && deleted == id
         {
             self.stores.remove(&id.group);
@@ -263,29 +324,71 @@ impl<S: StateMachine> Groups<S> {
     }
 
     /// Removes a replica. Its requests get their outcomes, and its other outputs are dropped.
-    fn close(&mut self, place: Place) {
-        let (slot, mut outputs) = (&mut self.slots[place], Vec::new());
-        let (id, partners) = (slot.id, core::mem::take(&mut slot.partners));
+    fn remove_replica(&mut self, place: Place) {
+        let slot = &mut self.slots[place];
+        let id = slot.id;
+        let partners = core::mem::take(&mut slot.partners);
+
+        // `StorageFailed` halts the replica, which ends all of its requests.
+        let mut outputs = Vec::new();
         slot.give(self.now, Input::StorageFailed);
         slot.replica.drain(&mut outputs);
         self.usage.replace(slot.usage, Usage::default());
         for output in outputs {
-            if output.ends_request() && !self.ends_change(place, &output) {
+            // The outcomes of the changes that the host has requested are not for the driver.
+            if output.ends_request() && !self.consume_for_changes(place, &output) {
                 self.outbox.push(GroupsOutput::Replica(id, output));
             }
         }
         self.abandon_changes(place);
+
+        // Another replica will get this place, so nothing may refer to it any more. Only `by_host` may name too many places.
         self.forget_twins(id.group);
-        self.set_claims(place, &partners, false);
-        self.set_permits(place, false, None);
+        self.withdraw_claims(place, &partners);
+        self.update_permits(place, SnapshotNeeds::NONE);
         self.campaigns.leave(&mut self.slots[place].campaigner);
-        self.last_given.take_if(|last| *last == place);
+        if self.last_admitted == Some(place) {
+            self.last_admitted = None;
+        }
         self.schedule.clear(place);
         self.slots.remove(id.group);
         self.mailboxes[place] = Mailbox::default();
     }
+}
 
-    pub(super) fn finish(&mut self, request: RequestId, result: Result<(), GroupsError>) {
-        self.outbox.push(GroupsOutput::Done { request, result });
+/// Returns the answer for a host that has asked for the store of a replica, or `None` until the store's identity is durable.
+fn answer_about_store<S: StateMachine>(replica: &Replica<S>) -> Option<Result<Store, NoStore>> {
+    let status = replica.status();
+    if status.halted.is_some() {
+        return Some(Err(NoStore::Refused));
     }
+
+    let has_durable_entry = status.durable > Index(0);
+    let has_joined = has_durable_entry && status.configuration.is_voter(status.identity.member);
+    if status.disk == DiskHealth::Full && !has_joined {
+        // The entries or the snapshot that make it a voter do not fit. The caller would wait in vain, and not learn why.
+        return Some(Err(NoStore::NoSpace));
+    }
+
+    // A store joins its cluster in the write with its first entry or snapshot. Until that is durable, a crash would undo it.
+    let is_empty = status.last.index == Index(0);
+    if !is_empty && !has_durable_entry {
+        return None;
+    }
+    Some(Ok(Store {
+        id: status.identity.member.store,
+        cluster: status.identity.cluster,
+        versions: replica.known_versions(),
+    }))
+}
+
+/// Returns whether the group of a replica may still need it, as far as the replica knows.
+fn may_be_needed<S: StateMachine>(replica: &Replica<S>) -> bool {
+    let status = replica.status();
+    // A removal that is not committed may be lost, and the group then needs this vote. `removed` is a removal that other nodes
+    // have reported.
+    let is_configuration_final =
+        status.configured.index <= status.commit_index || status.removed.is_some();
+    let is_member = Admin::check_reset(&status).is_err();
+    !is_configuration_final || is_member
 }

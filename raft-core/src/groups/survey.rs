@@ -11,70 +11,86 @@ use alloc::vec::Vec;
 use crate::types::{ClusterId, NodeId, Span, Time};
 
 use super::GroupsError;
-use super::link::{Link, Peer};
+use super::link::{Link, PeerVersion};
 use super::options::GroupsOptions;
 
 /// Link timeouts for which a survey waits for a host. That allows for a few lost questions, and for the first connection after
 /// a start.
 const PATIENCE_TIMEOUTS: u64 = 8;
 
+/// The answers of the hosts about one group id.
 #[derive(Debug)]
 pub(super) struct Survey {
-    /// When this round has begun, and the hosts that have answered in it.
+    /// When this round has begun.
     begun: Time,
+    /// The hosts that have answered in this round.
     answered: BTreeSet<NodeId>,
     /// The number of this round among those of its call. Questions carry it, so that a late answer counts for no later round.
     pub(super) round: u64,
-    /// The hosts that were linked and silent in the first round, once the second one has begun. It does not wait for them again.
-    silent: Option<BTreeSet<NodeId>>,
+    stage: Stage,
     /// The hosts that have a replica of the group, with its cluster.
     found: BTreeMap<NodeId, ClusterId>,
     /// When it has ended. Later answers do not count.
     pub(super) ended: Option<Time>,
 }
 
-/// Returns how long a survey waits for a host. The rest of the call needs time, too.
+#[derive(Debug)]
+enum Stage {
+    FirstRound,
+    SecondRound {
+        /// The hosts whose links were up, and which did not answer in the first round. The survey does not wait for them again.
+        silent: BTreeSet<NodeId>,
+    },
+}
+
+/// Returns how long a round waits for a host. That is at most half of `call_timeout`, because the rest of the call needs time, too.
 fn patience(options: &GroupsOptions) -> Span {
     let usual = options.link_timeout.times(PATIENCE_TIMEOUTS);
     usual.min(Span(options.call_timeout.0 / 2))
 }
 
 impl Survey {
+    /// Begins a survey, whose first round has the number `round`.
     pub(super) const fn new(now: Time, round: u64) -> Self {
         Self {
             begun: now,
             answered: BTreeSet::new(),
             round,
-            silent: None,
+            stage: Stage::FirstRound,
             found: BTreeMap::new(),
             ended: None,
         }
     }
 
-    /// Records the answer of a host: the cluster of its replica, if it has one.
+    /// Records the answer of a host: the cluster of its replica, if it has one. Only its first answer in a round counts.
     pub(super) fn add(&mut self, host: NodeId, cluster: Option<ClusterId>) {
-        if self.answered.insert(host) {
-            self.found.extend(cluster.map(|cluster| (host, cluster)));
+        let is_first_answer = self.answered.insert(host);
+        if is_first_answer && let Some(cluster) = cluster {
+            self.found.insert(host, cluster);
         }
     }
 
-    /// Begins the second round if the first one has found nothing, and returns whether it does.
-    pub(super) fn repeat(&mut self, now: Time, links: &BTreeMap<NodeId, Link>) -> bool {
-        let is_needed = self.silent.is_none() && self.found.is_empty();
-        if is_needed {
-            let linked = links.iter().filter(|(_, link)| link.is_up());
-            let silent = linked
-                .map(|(host, _)| *host)
-                .filter(|host| !self.answered.contains(host));
-            self.silent = Some(silent.collect());
-            self.answered.clear();
-            self.begun = now;
-            self.round += 1;
-        }
-        is_needed
+    /// Returns whether this is the first round and has found nothing. The group may have moved between two answers then.
+    pub(super) fn needs_second_round(&self) -> bool {
+        matches!(self.stage, Stage::FirstRound) && self.found.is_empty()
     }
 
-    /// Returns the hosts whose answers are missing and worth waiting for.
+    /// Begins the second round, in which the hosts have to answer again.
+    pub(super) fn begin_second_round(&mut self, now: Time, links: &BTreeMap<NodeId, Link>) {
+        let mut silent = BTreeSet::new();
+        for (host, link) in links {
+            if link.is_up() && !self.answered.contains(host) {
+                silent.insert(*host);
+            }
+        }
+
+        self.stage = Stage::SecondRound { silent };
+        self.answered.clear();
+        self.begun = now;
+        self.round += 1;
+    }
+
+    /// Returns the hosts whose answers are missing and worth waiting for. With `requires_all_answers`, every missing one is.
     pub(super) fn awaited(
         &self,
         now: Time,
@@ -82,31 +98,51 @@ impl Survey {
         options: &GroupsOptions,
     ) -> Vec<NodeId> {
         let patience = patience(options);
-        let may_answer = |link: &Link| {
-            // A new link has had no time to come up. Programs often create their groups right after a start.
-            let is_new = now < link.created + patience;
-            link.peer != Peer::Older && (link.is_up() || is_new) && now < self.begun + patience
-        };
-        let is_missing = |host: &NodeId| {
-            let silent = self.silent.as_ref();
-            !self.answered.contains(host) && silent.is_none_or(|silent| !silent.contains(host))
-        };
-        let missing = links.iter().filter(|(host, _)| is_missing(host));
-        let awaited = missing.filter(|(_, link)| options.requires_all_answers || may_answer(link));
-        awaited.map(|(host, _)| *host).collect()
+        let mut awaited = Vec::new();
+        for (&host, link) in links {
+            if !self.lacks_answer_of(host) {
+                continue;
+            }
+            if options.requires_all_answers || self.may_still_answer(now, link, patience) {
+                awaited.push(host);
+            }
+        }
+        awaited
     }
 
-    /// Returns whether the answers are so old that hosts may have returned since.
+    /// Returns whether a host has not answered in this round, and was not given up in the one before.
+    fn lacks_answer_of(&self, host: NodeId) -> bool {
+        let is_given_up = match &self.stage {
+            Stage::FirstRound => false,
+            Stage::SecondRound { silent } => silent.contains(&host),
+        };
+        !is_given_up && !self.answered.contains(&host)
+    }
+
+    /// Returns whether the host behind a link may answer before this round has waited for `patience`.
+    fn may_still_answer(&self, now: Time, link: &Link, patience: Span) -> bool {
+        // A host of version 0 does not know the question.
+        if link.peer_version == PeerVersion::Older {
+            return false;
+        }
+        // A new link has had no time to come up. Programs often create their groups right after a start.
+        let is_new = now < link.created + patience;
+        (link.is_up() || is_new) && now < self.begun + patience
+    }
+
+    /// Returns whether the survey has ended so long ago that hosts which it left out may have returned since.
     pub(super) fn is_outdated(&self, now: Time, options: &GroupsOptions) -> bool {
         self.ended
             .is_some_and(|ended| now >= ended + options.link_timeout)
     }
 
-    /// Checks that no host has the group in another cluster than this one.
+    /// Checks that no host has the group in another cluster than this one. With `ClusterId::NONE`, no host may have it at all.
     pub(super) fn check(&self, cluster: ClusterId) -> Result<(), GroupsError> {
-        match self.found.iter().find(|(_, found)| **found != cluster) {
-            Some((&host, &found)) => Err(GroupsError::OtherCluster { host, found }),
-            None => Ok(()),
+        for (&host, &found) in &self.found {
+            if found != cluster {
+                return Err(GroupsError::OtherCluster { host, found });
+            }
         }
+        Ok(())
     }
 }
