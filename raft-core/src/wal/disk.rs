@@ -160,3 +160,28 @@ pub enum DiskError {
         message: String,
     },
 }
+
+/// Returns the block size of the disk, limited to sizes that records can fill.
+pub(crate) fn block_of<D: Disk>(disk: &D) -> u64 {
+    disk.block_bytes().next_power_of_two().clamp(512, 64 << 10)
+}
+
+/// Turns the error for a full disk into `None`.
+pub(crate) fn unless_full<T>(result: Result<T, DiskError>) -> Result<Option<T>, DiskError> {
+    match result {
+        Err(DiskError::Full { .. }) => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+/// Makes a full disk a final error, for steps that cannot be repeated: a rename may or may not have taken effect.
+pub(crate) fn no_retry(error: DiskError) -> DiskError {
+    match error {
+        DiskError::Full { name } => DiskError::Failed {
+            operation: "syncing",
+            name,
+            message: String::from("no space left"),
+        },
+        DiskError::NotFound { .. } | DiskError::Failed { .. } => error,
+    }
+}

@@ -8,12 +8,11 @@
 use alloc::vec::Vec;
 
 use crate::entry::Entry;
-use crate::wal::rebuilt::Records;
-use crate::wal::record::{Kind, record_size};
-use crate::wal::room::Room;
-use crate::wal::segment::HEADER_BYTES;
-use crate::wal::spare::full;
-use crate::wal::{Disk, DiskError};
+use crate::wal::disk::{Disk, DiskError};
+use crate::wal::segments::record::{Kind, record_size};
+use crate::wal::segments::segment::{HEADER_BYTES, Records};
+use crate::wal::space::room::Room;
+use crate::wal::space::spare::full;
 
 use super::SharedWal;
 use super::format::{PLACE_BYTES, Place, Write, encode_start};

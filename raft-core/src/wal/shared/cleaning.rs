@@ -6,8 +6,8 @@
 use alloc::vec::Vec;
 
 use crate::types::{Index, ReplicaId};
-use crate::wal::room::Room;
-use crate::wal::{Disk, DiskError, unless_full};
+use crate::wal::disk::{Disk, DiskError, unless_full};
+use crate::wal::space::room::Room;
 
 use super::format::{Operation, Slot, Write};
 use super::store::{Places, Store, Usage};

@@ -9,18 +9,18 @@ use bytes::Bytes;
 
 use crate::entry::Entry;
 use crate::types::{GroupId, Index};
-use crate::wal::chain::Segment;
-use crate::wal::current::Current;
-use crate::wal::record::{Kind, Record, append_record, padded, read_record};
-use crate::wal::reserve::Reserve;
-use crate::wal::room::Room;
-use crate::wal::rotation::check_files;
-use crate::wal::segment::{Beginning, Header, Link, Summary, segment_name};
-use crate::wal::spare::{
+use crate::wal::disk::{Disk, DiskError, block_of, no_retry, unless_full};
+use crate::wal::segments::chain::{Segment, check_files};
+use crate::wal::segments::current::{Current, REST_BYTES};
+use crate::wal::segments::record::{Kind, Record, append_record, padded, read_record};
+use crate::wal::segments::segment::{Beginning, Header, Link, Summary, segment_name};
+use crate::wal::segments::stats::WalStats;
+use crate::wal::segments::walk::read_range;
+use crate::wal::space::reserve::Reserve;
+use crate::wal::space::room::Room;
+use crate::wal::space::spare::{
     SPARE_NAME, Spare, allocate_step, fill, fill_step, full, name_segment, recycle, seal_with,
 };
-use crate::wal::walk::read_range;
-use crate::wal::{Disk, DiskError, REST_BYTES, WalStats, block_of, no_retry, unless_full};
 
 use super::format::{PLACE_BYTES, Place, Write};
 use super::store::Store;

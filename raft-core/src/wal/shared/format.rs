@@ -11,36 +11,36 @@ use crate::codec::{self, DecodeError};
 use crate::entry::Entry;
 use crate::membership::configuration::Configuration;
 use crate::types::{Boot, EntryId, GroupId, HardState, Identity, Index};
-use crate::wal::record::{Control, Kind, Record, split_part};
-use crate::wal::state::{Change, State};
-use crate::wal::{RecoveryError, damaged};
+use crate::wal::segments::error::{RecoveryError, damaged};
+use crate::wal::segments::record::{Control, Kind, Record, split_part};
+use crate::wal::segments::state::{Change, State};
 
 /// The number under which the records of a replica are written. It is never reused.
-pub(super) type Slot = u64;
+pub(crate) type Slot = u64;
 
 /// The first part of a `Start` record. One [`Image`] for each replica follows.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct Head {
-    pub(super) boot: Boot,
-    pub(super) next_slot: Slot,
+pub(crate) struct Head {
+    pub(crate) boot: Boot,
+    pub(crate) next_slot: Slot,
 }
 
 /// Everything about a store except the contents and the places of its entries.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Image {
-    pub(super) slot: Slot,
-    pub(super) identity: Identity,
+pub(crate) struct Image {
+    pub(crate) slot: Slot,
+    pub(crate) identity: Identity,
     /// Its boot and its oldest segment are not used.
-    pub(super) state: State,
+    pub(crate) state: State,
     /// First entry of each term.
-    pub(super) runs: Vec<EntryId>,
-    pub(super) last: Index,
-    pub(super) configurations: Vec<(Index, Arc<Configuration>)>,
+    pub(crate) runs: Vec<EntryId>,
+    pub(crate) last: Index,
+    pub(crate) configurations: Vec<(Index, Arc<Configuration>)>,
 }
 
 /// The effect of a `Change` record on its slot.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum Operation {
+pub(crate) enum Operation {
     Open(Box<Image>),
     Change(Box<Change>),
     /// The slot holds a whole copy of the group's log, and replaces its slot.
@@ -50,16 +50,16 @@ pub(super) enum Operation {
 
 /// The contents of a `Persist` or `Change` record, without the entries.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Write {
-    pub(super) slot: Slot,
-    pub(super) hard_state: Option<HardState>,
-    pub(super) operation: Option<Operation>,
+pub(crate) struct Write {
+    pub(crate) slot: Slot,
+    pub(crate) hard_state: Option<HardState>,
+    pub(crate) operation: Option<Operation>,
     /// Index of the first entry, or zero. In a record without entries, it stands for entries that cleaning found damaged.
-    pub(super) first: Index,
+    pub(crate) first: Index,
 }
 
 impl Write {
-    pub(super) fn of(slot: Slot, operation: Operation) -> Self {
+    pub(crate) fn of(slot: Slot, operation: Operation) -> Self {
         Self {
             slot,
             operation: Some(operation),
@@ -67,7 +67,7 @@ impl Write {
         }
     }
 
-    pub(super) const fn kind(&self) -> Kind {
+    pub(crate) const fn kind(&self) -> Kind {
         if self.operation.is_some() {
             Kind::Change
         } else {
@@ -76,7 +76,7 @@ impl Write {
     }
 
     #[inline]
-    pub(super) fn encode(&self, watermark: u64, entries: &[Entry], out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, watermark: u64, entries: &[Entry], out: &mut Vec<u8>) {
         let control = Control {
             watermark,
             hard_state: self.hard_state,
@@ -93,7 +93,7 @@ impl Write {
     }
 
     /// Decodes a record; returns `None` for a kind that belongs to no slot.
-    pub(super) fn decode(record: &Record) -> Result<Option<(Self, Vec<Entry>)>, RecoveryError> {
+    pub(crate) fn decode(record: &Record) -> Result<Option<(Self, Vec<Entry>)>, RecoveryError> {
         if !matches!(record.kind, Kind::Persist | Kind::Change) {
             return Ok(None);
         }
@@ -128,14 +128,14 @@ impl Write {
 }
 
 /// Returns the first record of a segment.
-pub(super) fn encode_start(head: Head, images: impl Iterator<Item = Image>) -> (Kind, Vec<u8>) {
+pub(crate) fn encode_start(head: Head, images: impl Iterator<Item = Image>) -> (Kind, Vec<u8>) {
     let mut out = Vec::new();
     codec::encode_part(&head, &mut out);
     images.for_each(|image| codec::encode_part(&image, &mut out));
     (Kind::Start, out)
 }
 
-pub(super) fn decode_start(record: &Record) -> Result<(Head, Vec<Image>), RecoveryError> {
+pub(crate) fn decode_start(record: &Record) -> Result<(Head, Vec<Image>), RecoveryError> {
     let decode = |mut rest: Bytes| {
         let head = codec::decode_value(&split_part(&mut rest)?)?;
         let mut images = Vec::new();
@@ -158,19 +158,19 @@ fn undecodable(record: &Record, error: &DecodeError) -> RecoveryError {
 
 /// The position of a record with entries.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
-    pub(super) first: Index,
-    pub(super) segment: u64,
-    pub(super) offset: u32,
-    pub(super) size: u32,
+pub(crate) struct Place {
+    pub(crate) first: Index,
+    pub(crate) segment: u64,
+    pub(crate) offset: u32,
+    pub(crate) size: u32,
 }
 
 /// Size of one place in a footer.
-pub(super) const PLACE_BYTES: usize = 24;
+pub(crate) const PLACE_BYTES: usize = 24;
 
 impl Place {
     /// Returns a place. A number that is too large becomes one at which reading finds damage.
-    pub(super) fn new(first: Index, segment: u64, offset: u64, size: u64) -> Self {
+    pub(crate) fn new(first: Index, segment: u64, offset: u64, size: u64) -> Self {
         let narrow = |number| u32::try_from(number).unwrap_or(0);
         Self {
             first,
@@ -182,7 +182,7 @@ impl Place {
 
     /// Adds the place to a footer.
     #[inline]
-    pub(super) fn encode(&self, slot: Slot, footer: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, slot: Slot, footer: &mut Vec<u8>) {
         footer.extend_from_slice(&slot.to_le_bytes());
         footer.extend_from_slice(&self.first.0.to_le_bytes());
         footer.extend_from_slice(&self.offset.to_le_bytes());
@@ -190,7 +190,7 @@ impl Place {
     }
 
     /// Returns the places in the footer of a segment, in the order of their records.
-    pub(super) fn decode_all(segment: u64, footer: &[u8]) -> impl Iterator<Item = (Slot, Self)> {
+    pub(crate) fn decode_all(segment: u64, footer: &[u8]) -> impl Iterator<Item = (Slot, Self)> {
         footer.chunks_exact(PLACE_BYTES).map(move |mut fields| {
             let (slot, first) = (fields.get_u64_le(), Index(fields.get_u64_le()));
             let (offset, size) = (fields.get_u32_le(), fields.get_u32_le());

@@ -8,14 +8,13 @@
 mod appending;
 mod cleaning;
 mod files;
-mod format;
-mod inspection;
+pub(super) mod format;
 mod interface;
 mod reading;
-mod recovery;
+pub(super) mod recovery;
 mod retention;
 mod review;
-mod store;
+pub(super) mod store;
 mod tasks;
 mod unreadable;
 
@@ -26,17 +25,17 @@ use core::fmt;
 use crate::action::ReadLog;
 use crate::types::group_map::GroupMap;
 use crate::types::{Boot, ReplicaId};
+use crate::wal::disk::{Disk, DiskError, unless_full};
+use crate::wal::segments::stats::WalStats;
 
 use self::cleaning::Cleaner;
 use self::files::Files;
 use self::format::Head;
-pub use self::inspection::InspectedHostFile;
 pub use self::interface::{SharedEvent, SharedSpace, SharedTask, SharedWalOptions};
 use self::review::Errors;
 pub use self::review::SharedReview;
 use self::store::{Store, Usage};
 use self::tasks::Waiting;
-use super::{Disk, DiskError, WalStats, unless_full};
 
 /// The log of all replicas of a host.
 ///
@@ -153,7 +152,7 @@ impl<D: Disk> SharedWal<D> {
         self.is_full() || self.files.is_starved
     }
 
-    /// Records on the disk that everything is synced, if it is. See [`Wal::rest`](super::Wal::rest).
+    /// Records on the disk that everything is synced, if it is. See [`Wal::rest`](crate::wal::Wal::rest).
     ///
     /// # Errors
     ///

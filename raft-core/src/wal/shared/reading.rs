@@ -7,7 +7,7 @@ use crate::action::ReadLog;
 use crate::entry::Entry;
 use crate::event::{Input, LogReadOutcome};
 use crate::types::Index;
-use crate::wal::{Disk, DiskError};
+use crate::wal::disk::{Disk, DiskError};
 
 use super::files::Files;
 use super::format::Write;

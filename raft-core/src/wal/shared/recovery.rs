@@ -14,18 +14,18 @@ use crate::entry::Entry;
 use crate::node::Restored;
 use crate::types::group_map::GroupMap;
 use crate::types::{Boot, ClusterId, GroupId, Identity, Index, Member, NodeId, StorageId};
-use crate::wal::chain::{Chain, Segment, open_chain, read_header, remove_segments};
-use crate::wal::damage::{check_torn, known_synced};
-use crate::wal::record::{Kind, Record, record_size};
-use crate::wal::reserve::Reserve;
-use crate::wal::segment::{
+use crate::wal::creation::create_log;
+use crate::wal::disk::{Disk, DiskError, block_of, unless_full};
+use crate::wal::segments::chain::{Chain, Segment, open_chain, read_header, remove_segments};
+use crate::wal::segments::damage::{check_torn, known_synced};
+use crate::wal::segments::error::{RecoveryError, damaged, missing_segment};
+use crate::wal::segments::record::{Kind, Record, record_size};
+use crate::wal::segments::segment::{
     Beginning, HEADER_BYTES, Header, Link, SHARED_VERSION, segment_name, segment_number,
 };
-use crate::wal::spare::{SPARE_NAME, Spare, fill, name_segment, seal_with};
-use crate::wal::walk::{read_all, read_one, walk};
-use crate::wal::{
-    Disk, DiskError, RecoveryError, block_of, create_log, damaged, missing_segment, unless_full,
-};
+use crate::wal::segments::walk::{read_all, read_one, walk};
+use crate::wal::space::reserve::Reserve;
+use crate::wal::space::spare::{SPARE_NAME, Spare, fill, name_segment, seal_with};
 
 use super::appending::{FirstRecords, is_worth_replacing};
 use super::cleaning::Cleaner;
@@ -39,15 +39,15 @@ use super::{SharedWal, SharedWalOptions};
 const FRESH_BYTES: u64 = 1 << 20;
 
 /// The stores according to the newest segment.
-pub(super) struct Stores {
+pub(crate) struct Stores {
     head: Head,
-    pub(super) by_slot: BTreeMap<Slot, Box<Store>>,
+    pub(crate) by_slot: BTreeMap<Slot, Box<Store>>,
     slots: BTreeMap<GroupId, Slot>,
 }
 
 /// A verified log, and what a start has to write.
-pub(super) struct Loaded<F> {
-    pub(super) stores: Stores,
+pub(crate) struct Loaded<F> {
+    pub(crate) stores: Stores,
     usage: Usage,
     /// The newest segment, its file and its footer.
     last: Segment,
@@ -218,7 +218,7 @@ impl<D: Disk> SharedWal<D> {
 }
 
 impl<F> Loaded<F> {
-    pub(super) fn read<D: Disk<File = F>>(
+    pub(crate) fn read<D: Disk<File = F>>(
         disk: &mut D,
         chain: &Chain,
     ) -> Result<Self, RecoveryError> {

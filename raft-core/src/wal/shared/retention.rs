@@ -3,7 +3,7 @@
 //! Invariant: a warning is due before commands are refused, but only after replicas were asked to make room.
 
 use crate::types::ReplicaId;
-use crate::wal::Disk;
+use crate::wal::disk::Disk;
 
 use super::{SharedWal, SharedWalOptions};
 

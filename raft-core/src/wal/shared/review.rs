@@ -7,7 +7,7 @@
 use alloc::vec::Vec;
 
 use crate::types::{GroupId, Span, Time};
-use crate::wal::{Disk, DiskError};
+use crate::wal::disk::{Disk, DiskError};
 
 use super::{SharedEvent, SharedWal};
 

@@ -11,8 +11,8 @@ use crate::log::TermRuns;
 use crate::membership::configuration::Configuration;
 use crate::node::Restored;
 use crate::types::{Boot, ClusterId, Identity, Index, ReplicaId, StorageId, Term};
-use crate::wal::segment::before;
-use crate::wal::state::{Change, State};
+use crate::wal::segments::segment::before;
+use crate::wal::segments::state::{Change, State};
 
 use super::format::{Image, Operation, Place, Slot, Write};
 
@@ -20,26 +20,26 @@ use super::format::{Image, Operation, Place, Slot, Write};
 #[derive(Debug)]
 // The fields that each write uses come first, up to `identity`, so that they share few cache lines.
 #[repr(C)]
-pub(super) struct Store {
-    pub(super) slot: Slot,
+pub(crate) struct Store {
+    pub(crate) slot: Slot,
     /// The store id in the replica's id.
-    pub(super) opened: StorageId,
+    pub(crate) opened: StorageId,
     /// Position of the replica's latest `Persisted` among the events that wait for a sync. It may be out of date.
-    pub(super) persisted: usize,
+    pub(crate) persisted: usize,
     /// Whether the replica was asked to make room, and has not compacted since.
-    pub(super) is_asked: bool,
+    pub(crate) is_asked: bool,
     /// Whether the replica has said that it cannot take a snapshot.
-    pub(super) is_stuck: bool,
-    pub(super) places: Places,
-    pub(super) terms: TermRuns,
-    pub(super) identity: Identity,
-    pub(super) state: State,
+    pub(crate) is_stuck: bool,
+    pub(crate) places: Places,
+    pub(crate) terms: TermRuns,
+    pub(crate) identity: Identity,
+    pub(crate) state: State,
     configurations: Vec<(Index, Arc<Configuration>)>,
 }
 
 impl Store {
     /// Returns `None` if the image is inconsistent.
-    pub(super) fn new(image: Image) -> Option<Self> {
+    pub(crate) fn new(image: Image) -> Option<Self> {
         let base = image.state.base.id;
         let mut terms = TermRuns::new(base);
         let is_valid = base.index.0.max(image.last.0) < u64::MAX
@@ -59,7 +59,7 @@ impl Store {
         })
     }
 
-    pub(super) const fn id(&self, boot: Boot) -> ReplicaId {
+    pub(crate) const fn id(&self, boot: Boot) -> ReplicaId {
         ReplicaId {
             group: self.identity.group,
             store: self.opened,
@@ -68,11 +68,11 @@ impl Store {
     }
 
     /// Returns whether the store should compact: it retains more than half of its limit.
-    pub(super) const fn is_large(&self, limit: u64) -> bool {
+    pub(crate) const fn is_large(&self, limit: u64) -> bool {
         2 * self.places.bytes > limit
     }
 
-    pub(super) fn image(&self) -> Image {
+    pub(crate) fn image(&self) -> Image {
         Image {
             slot: self.slot,
             identity: self.identity,
@@ -83,7 +83,7 @@ impl Store {
         }
     }
 
-    pub(super) fn restored(&self, boot: Boot) -> Restored {
+    pub(crate) fn restored(&self, boot: Boot) -> Restored {
         Restored {
             identity: self.identity,
             boot,
@@ -99,7 +99,7 @@ impl Store {
 
     /// Applies a write, except for its place. Returns false if it does not fit the store.
     #[must_use]
-    pub(super) fn follow(&mut self, write: &Write, entries: &[Entry]) -> bool {
+    pub(crate) fn follow(&mut self, write: &Write, entries: &[Entry]) -> bool {
         // A store without a cluster may join one with a lower term than that of the last leader it heard.
         let lowers_term = write
             .hard_state
@@ -168,25 +168,25 @@ impl Store {
 
 /// The number of places in each segment. A segment without any is not needed.
 #[derive(Debug)]
-pub(super) struct Usage {
+pub(crate) struct Usage {
     /// Number of the oldest segment.
-    pub(super) oldest: u64,
+    pub(crate) oldest: u64,
     counts: VecDeque<u64>,
 }
 
 impl Usage {
-    pub(super) const fn new(oldest: u64) -> Self {
+    pub(crate) const fn new(oldest: u64) -> Self {
         Self {
             oldest,
             counts: VecDeque::new(),
         }
     }
 
-    pub(super) fn is_oldest_needed(&self) -> bool {
+    pub(crate) fn is_oldest_needed(&self) -> bool {
         self.counts.front().is_some_and(|count| *count > 0)
     }
 
-    pub(super) fn forget_oldest(&mut self) {
+    pub(crate) fn forget_oldest(&mut self) {
         self.counts.pop_front();
         self.oldest += 1;
     }
@@ -204,25 +204,25 @@ impl Usage {
 
 /// The records that hold the entries of one slot.
 #[derive(Debug, Default)]
-pub(super) struct Places {
+pub(crate) struct Places {
     list: VecDeque<Place>,
     /// Size of these records.
-    pub(super) bytes: u64,
+    pub(crate) bytes: u64,
 }
 
 impl Places {
-    pub(super) fn first(&self) -> Option<&Place> {
+    pub(crate) fn first(&self) -> Option<&Place> {
         self.list.front()
     }
 
     /// Returns the places in the newest segment, which has this number.
-    pub(super) fn last_in(&self, segment: u64) -> impl Iterator<Item = Place> {
+    pub(crate) fn last_in(&self, segment: u64) -> impl Iterator<Item = Place> {
         let older = self.list.partition_point(|place| place.segment < segment);
         self.list.range(older..).copied()
     }
 
     /// Returns the place of an entry, and the index at which the next place begins.
-    pub(super) fn find(&self, index: Index) -> Option<(Place, Option<Index>)> {
+    pub(crate) fn find(&self, index: Index) -> Option<(Place, Option<Index>)> {
         let next = self.list.partition_point(|place| place.first <= index);
         let place = self.list[next.checked_sub(1)?];
         Some((place, self.list.get(next).map(|next| next.first)))
@@ -230,7 +230,7 @@ impl Places {
 
     /// Adds a record, which replaces all entries from its first one on.
     #[inline]
-    pub(super) fn push(&mut self, place: Place, usage: &mut Usage) {
+    pub(crate) fn push(&mut self, place: Place, usage: &mut Usage) {
         self.truncate(place.first, usage);
         self.list.push_back(place);
         self.bytes += u64::from(place.size);
@@ -238,7 +238,7 @@ impl Places {
     }
 
     /// Forgets the records without an entry of this log.
-    pub(super) fn trim(&mut self, terms: &TermRuns, usage: &mut Usage) {
+    pub(crate) fn trim(&mut self, terms: &TermRuns, usage: &mut Usage) {
         let (first, last) = (terms.base().index.next(), terms.last().index);
         self.truncate(if last < first { Index(0) } else { last.next() }, usage);
         while self.list.get(1).is_some_and(|next| next.first <= first) {
@@ -250,7 +250,7 @@ impl Places {
 
     /// Forgets the records that begin at or after an index.
     #[inline]
-    pub(super) fn truncate(&mut self, from: Index, usage: &mut Usage) {
+    pub(crate) fn truncate(&mut self, from: Index, usage: &mut Usage) {
         while let Some(&place) = self.list.back().filter(|place| place.first >= from) {
             self.forget(place, usage);
             self.list.pop_back();

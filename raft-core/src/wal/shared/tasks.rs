@@ -12,11 +12,11 @@ use crate::event::Input;
 use crate::node::Restored;
 use crate::snapshot::SnapshotMeta;
 use crate::types::{Boot, Index, ReplicaId};
-use crate::wal::backlog::{Backlog, Step, Stored};
-use crate::wal::room::Room;
-use crate::wal::spare::full;
-use crate::wal::state::{Change, State};
-use crate::wal::{Disk, DiskError, unless_full};
+use crate::wal::disk::{Disk, DiskError, unless_full};
+use crate::wal::segments::state::{Change, State};
+use crate::wal::space::backlog::{Backlog, Step, Stored};
+use crate::wal::space::room::Room;
+use crate::wal::space::spare::full;
 
 use super::format::{Image, Operation, Place, Write};
 use super::store::Store;

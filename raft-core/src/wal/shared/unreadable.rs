@@ -7,7 +7,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use crate::types::{GroupId, Span, Time};
-use crate::wal::DiskError;
+use crate::wal::disk::DiskError;
 
 use super::format::Place;
 

@@ -1,0 +1,107 @@
+//! Compaction: moves the base of the log forward and removes the entries before it (§7).
+//!
+//! Invariant: a file is removed only after the record that makes it unneeded is synced (S62). Term and vote are in the
+//! first record of every segment, so removing files never loses them.
+
+use alloc::vec::Vec;
+
+use crate::action::CompactLog;
+use crate::wal::disk::{Disk, DiskError};
+use crate::wal::segments::chain::Segment;
+use crate::wal::segments::segment::segment_name;
+use crate::wal::segments::state::Change;
+use crate::wal::space::room::Room;
+use crate::wal::space::spare::{SPARE_NAME, Spare, kept_name};
+
+use super::Wal;
+
+impl<D: Disk> Wal<D> {
+    /// Makes the log begin at a later base.
+    ///
+    /// Syncs that change and all appended writes, then removes the segments without entries above the base. A request
+    /// for an earlier base than the present one has no effect.
+    ///
+    /// # Errors
+    ///
+    /// [`DiskError::Full`] if there is no space even for the record; it may be tried again, or left to the next
+    /// compaction. After any other error the log refuses all operations.
+    ///
+    /// # Panics
+    ///
+    /// If no snapshot covers the removed entries, or the log ends before the new base.
+    pub fn compact(&mut self, log: &CompactLog) -> Result<(), DiskError> {
+        self.check_failed()?;
+        if log.base.index <= self.state.base.id.index {
+            return Ok(());
+        }
+        let snapshot = self.state.snapshot.as_ref();
+        assert!(
+            snapshot.is_some_and(|snapshot| log.base.index <= snapshot.id.index),
+            "compacted entries are covered by a snapshot"
+        );
+        assert!(
+            log.base.index <= self.last,
+            "the log holds the entry up to which it is compacted"
+        );
+        let above = self.point_of(log.base.index.next());
+        let oldest = above.map_or(self.current.seed.number, |place| self.points[place].segment);
+        let change = Change::compacted(log, oldest);
+        self.record(None, Some(&change), &[], Room::Urgent)?;
+        match above {
+            Some(place) => drop(self.points.drain(..place)),
+            None => self.points.clear(),
+        }
+        self.sync()
+    }
+
+    /// Removes the segments that are not needed according to synced records. The first one that is large enough
+    /// becomes the spare, and some more are kept for later segments.
+    pub(super) fn drop_unneeded(&mut self) -> Result<(), DiskError> {
+        let unneeded = self.segments.range(..self.oldest_synced);
+        let unneeded: Vec<u64> = unneeded.map(|(number, _)| *number).collect();
+        if unneeded.is_empty() {
+            return Ok(());
+        }
+        self.reading = None;
+        for number in unneeded {
+            let result = self.drop_segment(number);
+            self.remember_failure(result)?;
+        }
+        let result = self.disk.sync_directory();
+        self.remember_failure(result)
+    }
+
+    /// Opens the file of a segment for reuse; returns `None` if it is too short or cannot be opened.
+    fn open_whole(&mut self, name: &str) -> Option<Spare<D::File>> {
+        let file = self.disk.open(name).ok()?;
+        let filled = self.disk.length(&file).ok()?;
+        (filled >= self.options.segment_bytes).then_some(Spare { file, filled })
+    }
+
+    fn drop_segment(&mut self, number: u64) -> Result<(), DiskError> {
+        let (name, size) = (segment_name(number), self.options.segment_bytes);
+        let wanted = self.spare.as_ref().is_none_or(|spare| spare.filled < size);
+        // A reused file keeps its entries until they are overwritten, and those of a wiped store have to be gone.
+        let store = self.segments.get(&number).map(Segment::store);
+        let is_own = store == Some(self.identity.member.store);
+        let whole = is_own.then(|| self.open_whole(&name)).flatten();
+        if wanted && whole.is_some() {
+            self.disk.rename(&name, SPARE_NAME)?;
+            self.spare = whole;
+        } else if whole.is_some() && self.kept.len() < self.kept_max {
+            let kept = kept_name(number);
+            self.disk.rename(&name, &kept)?;
+            self.kept.push(kept);
+        } else {
+            self.disk.remove(&name)?;
+        }
+        let dropped = self.segments.remove(&number);
+        // Remove the former store's segments durably before the others, as a start does.
+        let next = self.segments.values().next();
+        let pair = dropped.zip(next);
+        if pair.is_some_and(|(dropped, next)| dropped.store() != next.store()) {
+            self.disk.sync_directory()?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,80 @@
+//! The size of all records since the latest snapshot, by which the next one can be larger.
+//!
+//! Invariant: padding does not count. After a start, only the length of the log is known, which includes padding. On a disk
+//! with little space, the records are read to find their size.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use crate::wal::disk::{Disk, DiskError};
+use crate::wal::segments::chain::Segment;
+use crate::wal::segments::record::{Kind, Seed};
+use crate::wal::segments::segment::segment_name;
+use crate::wal::segments::walk::{read_range, walk};
+
+/// The bytes of records since the latest snapshot.
+#[derive(Debug, Default)]
+pub(crate) struct Growth {
+    counted: u64,
+    /// Parts of the log from before the start.
+    uncounted: Vec<Part>,
+}
+
+/// Records of one segment.
+#[derive(Debug)]
+pub(crate) struct Part {
+    pub(crate) segment: u64,
+    pub(crate) from: u64,
+    pub(crate) to: u64,
+}
+
+impl Part {
+    const fn length(&self) -> u64 {
+        self.to.saturating_sub(self.from)
+    }
+}
+
+impl Growth {
+    pub(crate) const fn new(uncounted: Vec<Part>) -> Self {
+        Self {
+            counted: 0,
+            uncounted,
+        }
+    }
+
+    pub(crate) const fn add(&mut self, bytes: u64) {
+        self.counted += bytes;
+    }
+
+    /// Returns the lower and the upper limit.
+    pub(crate) fn limits(&self) -> (u64, u64) {
+        let uncounted: u64 = self.uncounted.iter().map(Part::length).sum();
+        (self.counted, self.counted + uncounted)
+    }
+
+    /// Reads one part of the log to count its records. Returns false if all are counted.
+    pub(crate) fn count_next<D: Disk>(
+        &mut self,
+        disk: &mut D,
+        segments: &BTreeMap<u64, Segment>,
+    ) -> bool {
+        let Some(part) = self.uncounted.pop() else {
+            return false;
+        };
+        let seed = segments.get(&part.segment).map(|segment| segment.seed);
+        let counted = seed.and_then(|seed| count(disk, seed, &part).ok()?);
+        // If it cannot be read, the upper limit stays.
+        self.counted += counted.unwrap_or_else(|| part.length());
+        true
+    }
+}
+
+/// Returns the size of the records in a part of the log, or `None` if they are damaged.
+fn count<D: Disk>(disk: &mut D, seed: Seed, part: &Part) -> Result<Option<u64>, DiskError> {
+    let file = disk.open(&segment_name(part.segment))?;
+    let walk = walk(seed, &read_range(disk, &file, 0, part.to)?, part.to);
+    let records = walk.records.iter().filter(|it| it.offset >= part.from);
+    let records = records.filter(|it| matches!(it.kind, Kind::Persist | Kind::Change));
+    let size = records.map(|record| record.next - record.offset).sum();
+    Ok((walk.end == part.to).then_some(size))
+}

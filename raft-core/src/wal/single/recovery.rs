@@ -1,0 +1,439 @@
+//! Opening a log: verify it, make all of it durable, or refuse it.
+//!
+//! Invariant: a node is created only from data that was synced during this start. Data after the last offset known to
+//! be synced may be in the page cache only; if the node acknowledged it, a power failure could lose it. So it is
+//! copied into a fresh segment, which is synced first.
+
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use crate::membership::configuration::Configuration;
+use crate::node::Restored;
+use crate::types::{Boot, ClusterId, EntryId, Identity, Index};
+use crate::wal::creation::FRESH_NAME;
+use crate::wal::disk::{Disk, DiskError, block_of, unless_full};
+use crate::wal::segments::chain::{Chain, Segment, open_chain, read_header, remove_segments};
+use crate::wal::segments::current::Current;
+use crate::wal::segments::damage::{check_torn, known_synced};
+use crate::wal::segments::error::{RecoveryError, missing_segment};
+use crate::wal::segments::record::{Footer, Record};
+use crate::wal::segments::segment::{
+    Beginning, Header, Link, Records, Summary, VERSION, segment_name, segment_number,
+};
+use crate::wal::segments::state::State;
+use crate::wal::segments::stats::WalStats;
+use crate::wal::segments::walk::{Walk, load_tail, read_all, summarize, walk};
+use crate::wal::snapshots::file::SnapshotFile;
+use crate::wal::snapshots::name::snapshot_name;
+use crate::wal::space::reserve::Reserve;
+use crate::wal::space::spare::{
+    HEADROOM_BYTES, SPARE_NAME, Spare, begin_small, begin_whole, forgo_footer, full, is_kept,
+    name_segment, recycle, seal,
+};
+
+use super::growth::Growth;
+use super::options::WalOptions;
+use super::rebuilt::Recovered;
+use super::wipe::remove_snapshots;
+use super::{Origin, Wal};
+
+/// The newest segment without its torn tail, and the state of the store at its end.
+struct Newest<F> {
+    segment: Segment,
+    file: F,
+    walk: Walk,
+    /// Everything before this offset is known to be synced.
+    synced: u64,
+    identity: Identity,
+    state: State,
+    /// Index of the first record that is not void.
+    valid: usize,
+}
+
+/// Plan for the part of the log after the newest segment.
+struct Plan {
+    /// Header of the fresh segment.
+    header: Header,
+    /// Footer for the newest segment; `None` if the fresh one replaces it.
+    footer: Option<Footer>,
+    records: Records,
+    summary: Summary,
+    /// Whether it copies synced records, only to save a segment.
+    copies_more: bool,
+}
+
+/// The fresh segment, before its rename.
+struct Begun<F> {
+    file: F,
+    beginning: Beginning,
+    origin: Origin,
+}
+
+impl Plan {
+    /// Writes the fresh segment into the spare file, before its rename. On a full disk it is small, but has space for votes.
+    ///
+    /// The reported space ignores quotas. If the disk refuses it, this sets `is_over_quota`, and the next attempt prefers the reserve.
+    fn begin<D: Disk>(
+        &self,
+        disk: &mut D,
+        names: &[String],
+        options: WalOptions,
+        reserve: &mut Reserve,
+        is_over_quota: &mut bool,
+    ) -> Result<Begun<D::File>, DiskError> {
+        let whole = begin_whole(disk, names, options.segment_bytes);
+        let whole = whole.and_then(|spare| self.write(disk, spare, Origin::Ordinary));
+        if let Some(begun) = unless_full(whole)? {
+            return Ok(begun);
+        }
+        let needed = Beginning::size(&self.records, block_of(disk));
+        let is_tight = *is_over_quota
+            || disk
+                .free_bytes()
+                .is_some_and(|free| free < needed + HEADROOM_BYTES);
+        // A copy that only saves a segment is worth one file of the reserve, because it frees one.
+        let is_worth = !self.copies_more || 2 * needed <= reserve.longest();
+        if is_tight && reserve.bytes() > 0 {
+            if !is_worth {
+                return Err(full());
+            }
+            let chosen = reserve.choose(disk, needed, 0);
+            if let Some(spare) = unless_full(chosen.and_then(|file| reserve.take(disk, file)))? {
+                return self.write(disk, spare, Origin::Reserve);
+            }
+        }
+        let small = begin_small(disk, needed).and_then(|spare| {
+            // The reported space for votes is not there, but a file of the reserve has it.
+            if !is_tight && spare.filled < needed + HEADROOM_BYTES && reserve.bytes() > 0 {
+                return Err(full());
+            }
+            self.write(disk, spare, Origin::Ordinary)
+        });
+        *is_over_quota |= !is_tight && matches!(small, Err(DiskError::Full { .. }));
+        small
+    }
+
+    fn write<D: Disk>(
+        &self,
+        disk: &mut D,
+        spare: Spare<D::File>,
+        origin: Origin,
+    ) -> Result<Begun<D::File>, DiskError> {
+        let Spare { file, filled } = spare;
+        let beginning = Beginning::new(self.header, (filled, block_of(disk)), &self.records);
+        disk.write_at(&file, 0, &beginning.bytes)?;
+        disk.sync(&file)?;
+        Ok(Begun {
+            file,
+            beginning,
+            origin,
+        })
+    }
+}
+
+/// Returns the length up to which a start copies the newest segment into the fresh one.
+fn copy_limit<D: Disk>(
+    disk: &mut D,
+    names: &[String],
+    options: WalOptions,
+    reserve: &Reserve,
+) -> u64 {
+    // A start that takes a file of the reserve replaces the newest segment if it can, and so frees another one.
+    let is_from_reserve = reserve.bytes() > 0
+        && !names.iter().any(|name| name == SPARE_NAME)
+        && disk
+            .free_bytes()
+            .is_some_and(|free| free < reserve.longest());
+    if is_from_reserve {
+        u64::MAX
+    } else {
+        options.segment_bytes / 4
+    }
+}
+
+impl<D: Disk> Wal<D> {
+    /// Reads the identity of the log's store, without opening the log.
+    ///
+    /// # Errors
+    ///
+    /// If there is no log, or its newest segment is invalid.
+    pub fn peek(disk: &mut D) -> Result<Identity, RecoveryError> {
+        Ok(Self::newest(disk)?.identity)
+    }
+
+    /// Reads the identity and the initial configuration of a log that was created but never opened; returns `None` if
+    /// it was opened.
+    ///
+    /// # Errors
+    ///
+    /// As [`Wal::peek`].
+    pub fn peek_unused(disk: &mut D) -> Result<Option<(Identity, Configuration)>, RecoveryError> {
+        let newest = Self::newest(disk)?;
+        let is_unused = newest.state.boot == Boot(0);
+        let configuration = (*newest.state.base.configuration).clone();
+        Ok(is_unused.then_some((newest.identity, configuration)))
+    }
+
+    fn newest(disk: &mut D) -> Result<Newest<D::File>, RecoveryError> {
+        let names = disk.list()?;
+        let newest = names.iter().filter_map(|name| segment_number(name)).max();
+        let segment = read_header(disk, newest.ok_or(RecoveryError::Empty)?, VERSION)?;
+        Newest::read(disk, segment)
+    }
+
+    /// Opens the log and begins the next boot of the store.
+    ///
+    /// Everything that may not be durable is rewritten and synced before this returns the state from which to create a
+    /// node.
+    ///
+    /// # Errors
+    ///
+    /// If there is no log, or it is damaged or of another store or version; nothing was changed then. If the disk
+    /// fails; its contents are still valid then.
+    pub fn recover(mut disk: D, options: WalOptions) -> Result<(Self, Restored), RecoveryError> {
+        options.validate()?;
+        let names = disk.list()?;
+        let chain = open_chain(&mut disk, &names, VERSION)?;
+        let last = chain.headers.last().ok_or(RecoveryError::Empty)?;
+        let newest = Newest::read(&mut disk, *last)?;
+        let (number, base) = (newest.segment.header.number, newest.state.base.id.index);
+        let mut recovered = Recovered::new(newest.state.clone());
+        recovered.take_in_chain(&mut disk, &chain)?;
+        check_snapshot(&mut disk, &mut recovered.state)?;
+        let unplanned = recovered.clone();
+        let mut reserve = Reserve::find(&mut disk, &names)?;
+        let mut short_max = copy_limit(&mut disk, &names, options, &reserve);
+        let mut plan = newest.plan(&mut recovered, short_max)?;
+        let (valid, tail) = (&newest.walk.records[newest.valid..], options.tail_bytes_max);
+        let tail = load_tail(valid, base, tail)?;
+
+        // Everything above only reads; from here on the disk changes. Names that may be in a cache only are made
+        // durable before anything depends on them, and the fresh segment before anything that it replaces is changed.
+        disk.sync_directory()?;
+        remove_stale(&mut disk, &names, &chain, newest.identity.cluster)?;
+        let mut is_over_quota = false;
+        let begun = loop {
+            let was_over_quota = is_over_quota;
+            let begun = plan.begin(&mut disk, &names, options, &mut reserve, &mut is_over_quota);
+            short_max = match begun {
+                Err(DiskError::Full { .. }) if is_over_quota && !was_over_quota => u64::MAX,
+                // Copying only to save a segment must not prevent the start.
+                Err(DiskError::Full { .. }) if plan.footer.is_none() && short_max > 0 => 0,
+                Ok(_) | Err(_) => break begun,
+            };
+            recovered = unplanned.clone();
+            plan = newest.plan(&mut recovered, short_max)?;
+        };
+        let Begun {
+            file,
+            beginning,
+            origin,
+        } = begun?;
+        name_segment(&mut disk, number + 1)?;
+
+        let segments = chain.headers.iter().map(|s| (s.header.number, *s));
+        let mut segments: BTreeMap<u64, Segment> = segments.collect();
+        segments.insert(number + 1, beginning.segment);
+        let mut spare_left = None;
+        if let Some(footer) = plan.footer {
+            let seed = newest.segment.seed;
+            let sealed = seal(&mut disk, &newest.file, seed, plan.header.link, &footer);
+            forgo_footer(&mut disk, sealed)?;
+        } else {
+            spare_left = recycle(&mut disk, newest.file, number, options.segment_bytes)?;
+            segments.remove(&number);
+        }
+        let since_snapshot = Growth::new(recovered.since_snapshot(&segments));
+        let mut wal = Self {
+            block: block_of(&disk),
+            disk,
+            options,
+            identity: newest.identity,
+            state: recovered.state.clone(),
+            last: recovered.terms.last().index,
+            oldest_synced: recovered.state.oldest,
+            segments,
+            current: Current::new(&beginning, plan.summary),
+            file,
+            reading: None,
+            ended: Vec::new(),
+            since_snapshot,
+            points: recovered.points().to_vec(),
+            spare: spare_left,
+            reserve,
+            keeps_reserve: false,
+            excess_bytes: 0,
+            origin,
+            kept: Vec::new(),
+            kept_max: 0,
+            failed: None,
+            stats: WalStats::default(),
+        };
+        wal.drop_unneeded()?;
+        Ok((wal, recovered.into_restored(newest.identity, tail)))
+    }
+}
+
+impl Recovered {
+    /// Loads every sealed segment that is needed.
+    fn take_in_chain<D: Disk>(&mut self, disk: &mut D, chain: &Chain) -> Result<(), RecoveryError> {
+        let oldest = self.state.oldest;
+        if let Some(missing) = chain.missing.filter(|missing| *missing >= oldest) {
+            return Err(missing_segment(missing));
+        }
+        for pair in chain.headers.windows(2) {
+            if pair[0].header.number >= oldest {
+                self.take_in_sealed(disk, &pair[0], pair[1].header.link)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl<F> Newest<F> {
+    fn read<D: Disk<File = F>>(disk: &mut D, segment: Segment) -> Result<Self, RecoveryError> {
+        let number = segment.header.number;
+        let file = disk.open(&segment_name(number))?;
+        let bytes = read_all(disk, &file)?;
+        let walk = walk(segment.seed, &bytes, u64::MAX);
+        check_torn(&segment, &bytes, &walk)?;
+        let header = segment.header;
+        let synced = known_synced(&header, &bytes, &walk);
+        let mut state = walk.first_state()?;
+        let (mut identity, mut valid) = (header.identity, 0);
+        for (place, record) in walk.records.iter().enumerate() {
+            let content = record.content()?;
+            let change = content.change.as_ref();
+            state.follow(number, content.control.hard_state, change);
+            identity = change.and_then(|it| it.identity).unwrap_or(identity);
+            if content.voids_log() {
+                valid = place;
+            }
+        }
+        Ok(Self {
+            segment,
+            file,
+            walk,
+            synced,
+            identity,
+            state,
+            valid,
+        })
+    }
+
+    /// Decides which records stay in the newest segment and which are copied into a fresh one, and adds both to
+    /// `recovered`. A segment with up to `short_max` synced bytes counts as short.
+    fn plan(&self, recovered: &mut Recovered, short_max: u64) -> Result<Plan, RecoveryError> {
+        let (header, seed) = (&self.segment.header, self.segment.seed);
+        let (number, records) = (header.number, &self.walk.records);
+        let split = records.partition_point(|record| record.offset < self.synced);
+        // A short segment is copied as a whole, so that restarts do not accumulate segments. So is the rest of a
+        // segment whose synced part is void. But after each change of the store id the segment stays, because a header
+        // has only one field for a former id.
+        let renamed = self.identity.member.store != self.segment.store();
+        let stays = renamed || (self.synced > short_max && self.valid < split);
+        if !stays {
+            if recovered.state.oldest == number {
+                recovered.state.oldest = number + 1;
+            }
+            let (records, summary) = recovered.rewrite(header, &records[self.valid..])?;
+            return Ok(Plan {
+                header: Header::new(number + 1, self.identity, header.former, header.link),
+                footer: None,
+                records,
+                summary,
+                copies_more: self.valid < split,
+            });
+        }
+        let (kept, copied) = records.split_at(split);
+        let copied = &copied[self.valid.saturating_sub(split)..];
+        let summary = summarize(kept)?;
+        let above = recovered.state.base.id.index.next();
+        if self.valid >= split || replaces_from(copied, above)? {
+            // The copied records hold the whole log above its base. The entries that they replaced need not even
+            // follow the base.
+            recovered.state.oldest = number + 1;
+        } else {
+            recovered.take_in(number, &summary)?;
+        }
+        let footer = Some(summary.footer());
+        let link = Link {
+            previous: number,
+            end: self.synced,
+            chain: kept.last().map_or(seed.header, |record| record.crc),
+        };
+        let (records, summary) = recovered.rewrite(header, copied)?;
+        Ok(Plan {
+            header: Header::new(number + 1, self.identity, self.segment.store(), link),
+            footer,
+            records,
+            summary,
+            copies_more: false,
+        })
+    }
+}
+
+/// Returns whether some record replaces all entries from an index on.
+fn replaces_from(records: &[Record], index: Index) -> Result<bool, RecoveryError> {
+    for record in records {
+        let entries = record.content()?.entries;
+        if entries.first().is_some_and(|first| first.id.index <= index) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Removes the files that a crash left behind.
+fn remove_stale<D: Disk>(
+    disk: &mut D,
+    names: &[String],
+    chain: &Chain,
+    cluster: ClusterId,
+) -> Result<(), DiskError> {
+    let newest = chain.headers.last().map(|segment| segment.header.identity);
+    let wiped = newest.is_some_and(|newest| {
+        let former = |segment: &Segment| segment.store() != newest.member.store;
+        newest.cluster == ClusterId::NONE && chain.stale.iter().any(former)
+    });
+    // A store that has joined a cluster since may have snapshots of its own.
+    if wiped && cluster == ClusterId::NONE {
+        // A wipe was interrupted. Remove the snapshots first: only the former store's segments show that they belong
+        // to that store.
+        remove_snapshots(disk)?;
+    }
+    remove_segments(disk, &chain.stale)?;
+    for name in names.iter().filter(|it| *it == FRESH_NAME || is_kept(it)) {
+        disk.remove(name)?;
+    }
+    Ok(())
+}
+
+/// Checks the snapshot from which the state machine starts. Without a valid one, the log must hold all entries.
+pub(crate) fn check_snapshot<D: Disk>(
+    disk: &mut D,
+    state: &mut State,
+) -> Result<(), RecoveryError> {
+    let Some(meta) = &state.snapshot else {
+        return Ok(());
+    };
+    let name = snapshot_name(meta.id);
+    let found = SnapshotFile::open(disk, name.clone()).and_then(|mut open| open.outline(meta.id));
+    let error = match found {
+        Ok(found) if found.meta == *meta => return Ok(()),
+        Ok(found) => RecoveryError::Damaged {
+            file: name,
+            offset: 0,
+            expected: alloc::format!("{meta:?}"),
+            found: alloc::format!("{:?}", found.meta),
+        },
+        Err(error) => error.into_recovery(),
+    };
+    let is_gone = matches!(error, RecoveryError::Damaged { .. });
+    if is_gone && state.base.id == EntryId::ZERO {
+        state.snapshot = None;
+        return Ok(());
+    }
+    Err(error)
+}

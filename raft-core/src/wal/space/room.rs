@@ -1,0 +1,52 @@
+//! The classes of records on a nearly full disk, by the space that they may take.
+
+use crate::action::Persist;
+use crate::entry::{Entry, Payload};
+
+/// The files of the reserve.
+pub(crate) const FILES: usize = 8;
+/// Those that commands may take. Nothing gives them back, so votes need others.
+const CARRIED_FILES: usize = 2;
+/// Those that votes and compactions leave. Starts and deletions may take them, because those are the way out.
+const LAST_FILES: usize = 2;
+
+/// The space that a record may take. Each class includes the ones before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Room {
+    /// Segments that leave space for the next snapshots: for commands.
+    Whole,
+    /// All free space: for copies.
+    Scarce,
+    /// The first files of the reserve, too: for commands in front of a leader's first entry.
+    Carried,
+    /// The reserve, except its last files: for votes, first entries of leaders, marks and compactions.
+    Urgent,
+    /// Everything: for deletions.
+    Last,
+}
+
+impl Room {
+    /// Returns the class of a write by itself.
+    #[inline]
+    pub(crate) fn of(persist: &Persist) -> Self {
+        if persist.entries.iter().any(is_command) {
+            Self::Whole
+        } else {
+            Self::Urgent
+        }
+    }
+
+    /// Returns how many files of the reserve a segment for this class has to leave; `None` if it may take none.
+    pub(crate) const fn files_kept(self) -> Option<usize> {
+        match self {
+            Self::Whole | Self::Scarce => None,
+            Self::Carried => Some(FILES - CARRIED_FILES),
+            Self::Urgent => Some(LAST_FILES),
+            Self::Last => Some(0),
+        }
+    }
+}
+
+pub(crate) const fn is_command(entry: &Entry) -> bool {
+    matches!(entry.payload, Payload::Command(_))
+}

@@ -1,0 +1,103 @@
+//! Backups: copies of snapshot files, from which new clusters are made.
+
+use alloc::collections::BTreeMap;
+use alloc::string::ToString;
+use alloc::sync::Arc;
+
+use crate::membership::configuration::Configuration;
+use crate::snapshot::SnapshotMeta;
+use crate::snapshot::contents::copy_without_sessions;
+use crate::snapshot::image::{ImageError, Sink, Source};
+use crate::types::{EntryId, Identity, Span, Term};
+use crate::wal::disk::Disk;
+use crate::wal::single::options::WalOptions;
+use crate::wal::snapshots::error::SnapshotError;
+use crate::wal::snapshots::file::SnapshotFile;
+use crate::wal::snapshots::image::SnapshotReader;
+
+use super::salvage::{SalvageError, Store};
+
+/// The number of terms that a restore skips, because the old cluster may have gone on after the backup. It takes years of
+/// uninterrupted elections to use so many.
+pub const RESTORE_TERM_STEP: u64 = 1_000_000_000;
+
+/// The highest term of a backup that can be restored. New members refuse terms above twice as much.
+const TERM_MAX: u64 = 1 << 61;
+
+/// Verifies every byte of a backup: a copy of a snapshot file, under any name.
+///
+/// # Errors
+///
+/// The damage, or the error of the disk.
+pub fn verify_backup<D: Disk>(disk: &mut D, name: &str) -> Result<SnapshotMeta, SnapshotError> {
+    let mut file = SnapshotFile::open(disk, name.to_string())?;
+    let id = file.head()?.meta.id;
+    file.verify(id)
+}
+
+/// Creates the store of a new cluster from a backup, on a disk that holds no log. Returns the last entry in it.
+///
+/// The node of `identity` is the only voter, at `address`. The cluster has to be new. It has the state of the backup, and
+/// the replicated clock goes on, but all client sessions have ended: in both clusters, later sessions may get the same
+/// ids.
+///
+/// Its term is [`RESTORE_TERM_STEP`] above that of the backup, so its [tokens](crate::Leadership::token) are greater than
+/// those of the old cluster. They are not greater than those of another cluster that was restored from the same backup, or
+/// from an earlier one: after a restore, take a new backup.
+///
+/// # Errors
+///
+/// The damage in the backup, or the error of a disk. The files of the new store are useless then.
+pub fn restore_backup<D: Disk, E: Disk + Clone>(
+    backup: (&mut D, &str),
+    to: E,
+    identity: Identity,
+    address: &str,
+    options: WalOptions,
+) -> Result<EntryId, SalvageError> {
+    restore_backup_with(backup, to, identity, address, options, |_, _, _| Ok(()))
+}
+
+/// Does the same as [`restore_backup`], and changes the image of the state machine on the way: for example, to drop what has
+/// expired since the backup.
+///
+/// `rewrite` gets the replicated clock of the backup, its image, and the sink for the new image. Whatever it leaves unread is
+/// copied after its output.
+///
+/// # Errors
+///
+/// As [`restore_backup`], or the error of `rewrite`.
+pub fn restore_backup_with<D: Disk, E: Disk + Clone>(
+    (from, name): (&mut D, &str),
+    to: E,
+    identity: Identity,
+    address: &str,
+    options: WalOptions,
+    mut rewrite: impl FnMut(Span, &mut dyn Source, &mut dyn Sink) -> Result<(), ImageError>,
+) -> Result<EntryId, SalvageError> {
+    let mut file = SnapshotFile::open(from, name.to_string())?;
+    let SnapshotMeta { id, term, .. } = file.head()?.meta;
+    if term.0 > TERM_MAX {
+        let why = alloc::format!("its term is {term}, expected at most {TERM_MAX}");
+        return Err(SnapshotError::from(ImageError::Malformed(why)).into());
+    }
+    // Also in the snapshot, which may be the next backup.
+    let term = Term(term.0 + RESTORE_TERM_STEP);
+    let configuration = Configuration {
+        addresses: BTreeMap::from([(identity.member, address.to_string())]),
+        ..Configuration::of_voters([identity.member])
+    };
+    let meta = SnapshotMeta {
+        id,
+        term,
+        configured: id,
+        configuration: Arc::new(configuration),
+    };
+    let mut store = Store::begin(to, identity, term, &meta, options)?;
+    let mut reader = SnapshotReader::new(file, id)?;
+    store.take(&meta, &mut |sink| {
+        copy_without_sessions(&mut reader, sink, &mut rewrite)
+    })?;
+    reader.finish()?;
+    Ok(store.finish()?)
+}
