@@ -2,25 +2,23 @@
 //!
 //! Invariant: a segment never grows. Its records and its footer fit into the file as it was synced before it was named.
 
+mod reading;
+mod spare;
+
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-use bytes::Bytes;
-
 use crate::entry::Entry;
-use crate::types::{GroupId, Index};
-use crate::wal::disk::{Disk, DiskError, block_of, no_retry, unless_full};
+use crate::types::Index;
+use crate::wal::disk::{Disk, DiskError, block_of, no_retry};
 use crate::wal::segments::chain::{Segment, check_files};
 use crate::wal::segments::current::{Current, REST_BYTES};
-use crate::wal::segments::record::{Kind, Record, append_record, padded, read_record};
+use crate::wal::segments::record::{Kind, append_record, padded};
 use crate::wal::segments::segment::{Beginning, Header, Link, Summary, segment_name};
 use crate::wal::segments::stats::WalStats;
-use crate::wal::segments::walk::read_range;
 use crate::wal::space::reserve::Reserve;
 use crate::wal::space::room::Room;
-use crate::wal::space::spare::{
-    SPARE_NAME, Spare, allocate_step, fill, fill_step, full, name_segment, recycle, seal_with,
-};
+use crate::wal::space::spare::{Spare, name_segment, recycle, seal_with};
 
 use super::format::{PLACE_BYTES, Place, Write};
 use super::store::Store;
@@ -28,13 +26,6 @@ use super::unreadable::Unreadable;
 
 /// Upper limit for the end of a segment that only urgent records may use.
 const URGENT_BYTES_MAX: u64 = 1 << 20;
-/// The files of the reserve grow with the start record in steps of at most this size.
-const SIZE_STEP_BYTES: u64 = 64 << 10;
-/// Number of sealed segments that are kept open for reading.
-const OPEN_MAX: usize = 32;
-/// The average size of syncs from which a new segment is only allocated. Written zeros save each later sync an update of the file
-/// system's metadata. For large syncs, that update costs less than writing everything twice.
-const LARGE_BATCH_BYTES: u64 = 32 << 10;
 /// The number of syncs that the average follows.
 const AVERAGED_SYNCS: u64 = 8;
 
@@ -338,143 +329,6 @@ impl<D: Disk> Files<D> {
         block_of(&self.disk)
     }
 
-    /// Completes a spare for at least `needed` bytes. Returns whether it is a small one, for urgent records only.
-    fn make_spare(&mut self, needed: u64, room: Room) -> Result<bool, DiskError> {
-        let size = self.segment_bytes.max(2 * needed);
-        // Commands would fill the rest of a whole segment that was begun for a vote, and so take the space of snapshots.
-        let room_of_whole = match room {
-            Room::Whole | Room::Urgent | Room::Last => Room::Whole,
-            Room::Scarce | Room::Carried => Room::Scarce,
-        };
-        loop {
-            match self.prepare(size, room_of_whole) {
-                Ok(true) => {}
-                Ok(false) => return Ok(false),
-                Err(DiskError::Full { .. }) if room >= Room::Carried => break,
-                Err(error) => return Err(error),
-            }
-        }
-        self.make_small_spare(needed, room).map(|()| true)
-    }
-
-    /// Takes a file of the reserve as the spare, or else makes one of that size, or of the least.
-    fn make_small_spare(&mut self, needed: u64, room: Room) -> Result<(), DiskError> {
-        let kept = room.files_kept().ok_or_else(full)?;
-        if let Some(chosen) = unless_full(self.reserve.choose(&mut self.disk, needed, kept))? {
-            let taken = self.reserve.take(&mut self.disk, chosen);
-            self.spare = Some(self.remember_failure(taken)?);
-            return Ok(());
-        }
-        if room < Room::Urgent {
-            return Err(full());
-        }
-        let small = match self.small_spare(needed.max(self.reserve_file_bytes)) {
-            Err(DiskError::Full { .. }) => self.small_spare(needed),
-            small => small,
-        };
-        self.spare = Some(small.inspect_err(|_| self.drop_spare())?);
-        Ok(())
-    }
-
-    fn small_spare(&mut self, filled: u64) -> Result<Spare<D::File>, DiskError> {
-        let file = self.disk.create(SPARE_NAME)?;
-        fill(&mut self.disk, &file, filled)?;
-        self.disk.sync(&file)?;
-        Ok(Spare { file, filled })
-    }
-
-    /// Sizes the files of the reserve for a start record of this length: each has as much again for entries, and space for votes.
-    pub(super) fn size_reserve(&mut self, start_bytes: u64) {
-        let step = (self.segment_bytes / 8)
-            .min(URGENT_BYTES_MAX)
-            .max(16 * self.block());
-        let step = step.next_multiple_of(self.block());
-        self.reserve_file_bytes =
-            step + (2 * start_bytes).next_multiple_of(step.min(SIZE_STEP_BYTES));
-    }
-
-    /// Does one step of completing the reserve, and then a spare of this size. Returns whether there is more to do.
-    pub(super) fn prepare(&mut self, size: u64, room: Room) -> Result<bool, DiskError> {
-        if self.refill_reserve()? {
-            return Ok(true);
-        }
-        let ends_starvation = self.is_starved && room == Room::Whole;
-        if self.spare_bytes() >= size && !ends_starvation {
-            return Ok(false);
-        }
-        let is_begun = (1..self.segment_bytes).contains(&self.spare_bytes());
-        if !is_begun && !self.may_grow_spare(size, room) {
-            // One record that is too large for the disk stops no other.
-            self.is_starved |= !self.may_grow_spare(self.segment_bytes, Room::Whole);
-            return Err(full());
-        }
-        let more = self.grow_spare(size).inspect_err(|error| {
-            self.is_starved |= matches!(error, DiskError::Full { .. });
-            self.drop_spare();
-        })?;
-        if ends_starvation && !more {
-            self.is_starved = false;
-            self.is_closed = false;
-        }
-        Ok(more)
-    }
-
-    /// Does one step of completing the reserve, at the cost of the spare. Returns false if it is complete.
-    fn refill_reserve(&mut self) -> Result<bool, DiskError> {
-        let refilled = self.reserve.refill(&mut self.disk, self.reserve_file_bytes);
-        if matches!(refilled, Err(DiskError::Full { .. })) {
-            self.is_starved = true;
-            if self.spare.is_some() {
-                self.drop_spare();
-                return Ok(true);
-            }
-        }
-        refilled
-    }
-
-    /// Returns whether a spare of this size leaves enough. For commands, that is two segments for cleaning, and space for the
-    /// snapshots that will replace the retained entries.
-    fn may_grow_spare(&mut self, size: u64, room: Room) -> bool {
-        let left = match room {
-            Room::Whole => 2 * self.segment_bytes + self.retained,
-            Room::Scarce | Room::Carried | Room::Urgent | Room::Last => 0,
-        };
-        self.free_bytes() >= size.saturating_sub(self.spare_bytes()) + left
-    }
-
-    /// Returns the free space, which has no limit if the disk cannot tell.
-    pub(super) fn free_bytes(&mut self) -> u64 {
-        self.disk.free_bytes().unwrap_or(u64::MAX / 2)
-    }
-
-    fn grow_spare(&mut self, size: u64) -> Result<bool, DiskError> {
-        let spare = match &mut self.spare {
-            Some(spare) => spare,
-            None => {
-                let file = self.disk.create(SPARE_NAME)?;
-                self.spare.insert(Spare { file, filled: 0 })
-            }
-        };
-        if spare.filled < size {
-            let step = if self.batch_bytes >= LARGE_BATCH_BYTES {
-                allocate_step
-            } else {
-                fill_step
-            };
-            spare.filled = step(&mut self.disk, &spare.file, spare.filled, size)?;
-        }
-        if spare.filled >= size {
-            self.disk.sync(&spare.file)?;
-        }
-        Ok(spare.filled < size)
-    }
-
-    /// Removes the spare. A file that could not be removed is overwritten by the next spare.
-    fn drop_spare(&mut self) {
-        self.spare = None;
-        let _ = self.disk.remove(SPARE_NAME);
-    }
-
     /// Removes the oldest segment durably. It becomes the spare if there is none, unless cleaning needs its space.
     pub(super) fn remove_oldest(&mut self) -> Result<(), DiskError> {
         let Header {
@@ -499,70 +353,6 @@ impl<D: Disk> Files<D> {
         self.segments.pop_front();
         self.bytes -= allocated;
         Ok(())
-    }
-
-    /// Reads a record of a group. Returns `None` if it is damaged, or unreadable and given up.
-    pub(super) fn read(
-        &mut self,
-        group: GroupId,
-        place: Place,
-    ) -> Result<Option<Record>, DiskError> {
-        let mut attempts = 0;
-        loop {
-            let error = match self.read_once(place) {
-                Err(error) if self.disk.is_unreadable(&error) => error,
-                read => return read,
-            };
-            attempts += 1;
-            if !self.unreadable.repeats(attempts) {
-                return self.unreadable.give_up(group, place, error).map(|()| None);
-            }
-        }
-    }
-
-    /// Reads a record with one call of the disk. Returns `None` if it is damaged.
-    fn read_once(&mut self, place: Place) -> Result<Option<Record>, DiskError> {
-        let (offset, size) = (u64::from(place.offset), u64::from(place.size));
-        let position = self
-            .segments
-            .partition_point(|it| it.header.number < place.segment);
-        let Segment { seed, header } = self.segments[position];
-        let bytes = if offset + size > header.allocated {
-            return Ok(None);
-        } else if seed != self.current.seed {
-            match self.read_sealed(place) {
-                Err(DiskError::NotFound { .. }) => return Ok(None),
-                read => read?,
-            }
-        } else if let Some(start) = offset.checked_sub(self.current.synced) {
-            let start = usize::try_from(start).unwrap_or(usize::MAX);
-            Bytes::copy_from_slice(&self.current.buffer[start..][..place.size as usize])
-        } else {
-            read_range(&mut self.disk, &self.file, offset, size)?
-        };
-        Ok(read_record(seed, &bytes, offset, offset).ok())
-    }
-
-    fn read_sealed(&mut self, place: Place) -> Result<Bytes, DiskError> {
-        let known = self
-            .open
-            .iter()
-            .position(|(open, _)| *open == place.segment);
-        let file = match known.and_then(|position| self.open.remove(position)) {
-            Some((_, file)) => file,
-            None => self.disk.open(&segment_name(place.segment))?,
-        };
-        let bytes = read_range(
-            &mut self.disk,
-            &file,
-            place.offset.into(),
-            place.size.into(),
-        );
-        if self.open.len() == OPEN_MAX {
-            self.open.pop_front();
-        }
-        self.open.push_back((place.segment, file));
-        bytes
     }
 
     /// Marks the log as failed after any error except a full disk: the contents of the disk are unknown then.
