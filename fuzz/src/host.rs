@@ -32,7 +32,11 @@ impl Host {
         let (mut outputs, mut sent) = (Vec::new(), Vec::new());
         for _ in 0..DRAINS_MAX {
             self.groups.drain(&mut outputs);
-            sent.extend(outputs.drain(..).filter_map(|it| self.carry_out(it)));
+            sent.extend(
+                outputs
+                    .drain(..)
+                    .filter_map(|output| self.carry_out(output)),
+            );
             if self.groups.next_deadline() > self.now {
                 return sent;
             }

@@ -137,7 +137,10 @@ impl Host {
                 if let Some(replaced) = store.state.persist(&write) {
                     store.entries.split_off(&replaced.start);
                 }
-                let entries = write.entries.iter().map(|it| (it.id.index.0, it.clone()));
+                let entries = write
+                    .entries
+                    .iter()
+                    .map(|entry| (entry.id.index.0, entry.clone()));
                 store.entries.extend(entries);
                 counts.writes += 1;
                 // A real host reports this after one sync for the writes of all groups.
@@ -145,7 +148,10 @@ impl Host {
             }
             // An idle replica keeps no entries in memory.
             Output::Action(Action::ReadLog(read)) => {
-                let stored = store.entries.range(read.from.0..).map(|it| it.1.clone());
+                let stored = store
+                    .entries
+                    .range(read.from.0..)
+                    .map(|indexed| indexed.1.clone());
                 let (ticket, outcome) = (read.ticket, store.state.read(&read, stored));
                 let input = Input::LogRead { ticket, outcome };
                 self.inbox.push(GroupsInput::Replica(id, input));
@@ -207,7 +213,9 @@ impl Cluster {
 
     /// Returns the number of groups that a host leads.
     fn leaders_on(&self, host: NodeId) -> u64 {
-        let roles = self.hosts[&host].replicas().map(|it| it.status().role);
+        let roles = self.hosts[&host]
+            .replicas()
+            .map(|replica| replica.status().role);
         roles.filter(|role| *role == RoleKind::Leader).count() as u64
     }
 
@@ -249,7 +257,9 @@ fn main() {
     // Nobody tells the other hosts: they only miss its pulses.
     let lost = cluster.leaders_on(HOSTS[2]);
     cluster.hosts.remove(&HOSTS[2]);
-    let (failover, millis) = cluster.run("lose host 3", |it, _| it.elected.len() as u64 == lost);
+    let (failover, millis) = cluster.run("lose host 3", |counts, _| {
+        counts.elected.len() as u64 == lost
+    });
     let leaders = [HOSTS[0], HOSTS[1]].map(|host| cluster.leaders_on(host));
     cluster.go_idle();
 

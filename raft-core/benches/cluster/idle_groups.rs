@@ -37,7 +37,8 @@ fn requests(hosts: &mut Hosts<Ours>, groups: u64, rounds: u64) {
         for number in 0..FEW {
             let group = (number * rounds + round) * groups / (FEW * rounds);
             let (group, now) = (usize::try_from(group).expect("a group"), hosts.now);
-            hosts.hosts[leader(group)].ask(group, 1, |it, id| it.propose(now, id, &command));
+            hosts.hosts[leader(group)]
+                .ask(group, 1, |replica, id| replica.propose(now, id, &command));
         }
         hosts.pass(500);
     }

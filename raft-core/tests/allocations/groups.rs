@@ -47,8 +47,8 @@ fn ask(
 fn write(hosts: &mut Hosts<Ours>, host: usize, count: u64, bytes: usize) {
     let command = Blob(Bytes::from(vec![7; bytes]));
     let before = hosts.hosts[host].replied;
-    ask(hosts, host, count, |it, at, id| {
-        it.propose(at, id, &command)
+    ask(hosts, host, count, |replica, at, id| {
+        replica.propose(at, id, &command)
     });
     let commands = count * hosts.hosts[host].ids.len() as u64;
     assert_eq!(hosts.hosts[host].replied - before, commands * bytes as u64);
@@ -58,7 +58,9 @@ fn write(hosts: &mut Hosts<Ours>, host: usize, count: u64, bytes: usize) {
 fn load(hosts: &mut Hosts<Ours>) {
     for host in [LEADER, FOLLOWER] {
         write(hosts, host, 1_000, 128);
-        ask(hosts, host, 1_000, |it, at, id| it.query(at, id, ()));
+        ask(hosts, host, 1_000, |replica, at, id| {
+            replica.query(at, id, ())
+        });
     }
 }
 
@@ -123,10 +125,10 @@ fn a_replica_is_small_after_snapshots() {
 fn a_replica_is_small_after_a_failover() {
     let mut hosts = hosts(16, 0);
     // Only the last host can fail in this driver.
-    ask(&mut hosts, LEADER, 1, |it, at, request| {
+    ask(&mut hosts, LEADER, 1, |replica, at, request| {
         let to = Some(NodeId(3));
         let input = Input::TransferLeadership { request, to };
-        it.handle(Event { at, input });
+        replica.handle(Event { at, input });
     });
     write(&mut hosts, 2, 1_000, 128);
     hosts.pass(1_000);
@@ -139,8 +141,8 @@ fn a_replica_is_small_after_a_failover() {
 #[test]
 fn a_replica_with_versions_is_small_after_all_kinds_of_load() {
     let mut hosts = hosts(32, 1);
-    ask(&mut hosts, FOLLOWER, 1, |it, at, id| {
-        it.agree_version(at, id, 1)
+    ask(&mut hosts, FOLLOWER, 1, |replica, at, id| {
+        replica.agree_version(at, id, 1)
     });
     load(&mut hosts);
     for host in 0..3 {

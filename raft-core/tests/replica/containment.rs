@@ -124,7 +124,9 @@ fn a_verdict_outlasts_solo() {
         cluster: ClusterId(2),
         store: StorageId(9),
     });
-    let is_done = outputs.iter().any(|it| matches!(it, Output::Done { .. }));
+    let is_done = outputs
+        .iter()
+        .any(|output| matches!(output, Output::Done { .. }));
     assert!(
         !is_done || subject.replica.is_wrong(),
         "solo succeeds, and the same state is no longer wrong; token {:?}",

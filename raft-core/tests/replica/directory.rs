@@ -19,8 +19,8 @@ fn message(address: &str, is_reply: bool) -> Body {
 fn questions(outputs: &[Output<Journal>]) -> (Vec<u64>, Session) {
     let mut sent = sent(outputs);
     sent.retain(|(.., body)| *body == message("one", false));
-    let session = sent.first().map(|it| it.1).unwrap_or_default();
-    (sent.iter().map(|it| it.0).collect(), session)
+    let session = sent.first().map(|question| question.1).unwrap_or_default();
+    (sent.iter().map(|question| question.0).collect(), session)
 }
 
 /// Returns a follower that has asked nodes 2 and 3, and the session of its questions.
@@ -49,8 +49,8 @@ fn asked_within(subject: &mut Subject<Journal>, timeouts: u64) -> Vec<u64> {
 
 fn directory(subject: &mut Subject<Journal>) -> Option<String> {
     let members = subject.replica.take_directory()?.into_iter();
-    let members =
-        members.map(|(it, address)| format!("{}={}", it.node, address.as_deref().unwrap_or("?")));
+    let members = members
+        .map(|(member, address)| format!("{}={}", member.node, address.as_deref().unwrap_or("?")));
     Some(members.collect::<Vec<_>>().join(" "))
 }
 

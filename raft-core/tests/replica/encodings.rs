@@ -51,7 +51,9 @@ fn read_as<T: Data>(value: impl Data) -> Result<T, String> {
     let image = Described::<T>::read(&mut &written(&value).unwrap()[..]);
     assert_eq!(image.ok(), command.clone().ok());
     assert_eq!(decode_reply(&encode_reply(&value)), command.clone().ok());
-    command.map(|it| it.0).map_err(|error| error.0)
+    command
+        .map(|described| described.0)
+        .map_err(|error| error.0)
 }
 
 #[track_caller]
@@ -235,7 +237,9 @@ fn an_image_that_cannot_be_read_back_is_not_written() {
 
 #[test]
 fn the_order_of_a_hash_map_is_no_difference() {
-    let map: HashMap<String, u64> = (0..300).map(|it| (it.to_string(), it * it)).collect();
+    let map: HashMap<String, u64> = (0..300)
+        .map(|number| (number.to_string(), number * number))
+        .collect();
     assert!(written(&Serde(map.clone())).is_ok());
     assert!(written(&Serde(Migrating::<(), _>::New(Described(map.clone())))).is_ok());
     survives(flat(map.clone()));
@@ -280,7 +284,11 @@ fn the_order_of_a_hash_map_within_a_string_is_no_difference() {
             Self(serde_json::from_str(&text).unwrap())
         }
     }
-    let text = Text((0..300).map(|it| (it.to_string(), it)).collect());
+    let text = Text(
+        (0..300)
+            .map(|number| (number.to_string(), number))
+            .collect(),
+    );
     assert_eq!(written(&Serde(text.clone())).map(drop), Ok(()));
     survives(text);
 }

@@ -107,8 +107,10 @@ fn receive(subject: &mut Subject<Beacon>, last: u64, commit: u64) -> Vec<Output<
 /// Returns the entry and the number of each event after a position.
 fn places(subject: &Subject<Beacon>, after: Position) -> Result<Vec<(u64, u32)>, WatchRefusal> {
     let batch = subject.replica.events(subject.now, after, &Filter::ALL)?;
-    let positions = batch.events.iter().map(|it| it.position);
-    Ok(positions.map(|it| (it.index.0, it.events)).collect())
+    let positions = batch.events.iter().map(|event| event.position);
+    Ok(positions
+        .map(|position| (position.index.0, position.events))
+        .collect())
 }
 
 /// An event log that keeps every event, and searches all of them.
@@ -124,7 +126,9 @@ impl Naive {
     }
 
     fn after(&self, position: Position) -> impl Iterator<Item = &Emitted> {
-        self.events.iter().filter(move |it| it.position > position)
+        self.events
+            .iter()
+            .filter(move |event| event.position > position)
     }
 
     /// Returns the events of the next entry.
@@ -152,20 +156,20 @@ impl Naive {
             return behind(after, self.start);
         }
         let bytes_up_to = |end| -> usize {
-            let seen = self.after(after).filter(|it| it.position <= end);
-            let bytes = |it: &Emitted| {
-                if selects(&it.key) {
-                    Self::bytes(it)
+            let seen = self.after(after).filter(|event| event.position <= end);
+            let bytes = |event: &Emitted| {
+                if selects(&event.key) {
+                    Self::bytes(event)
                 } else {
                     512
                 }
             };
             seen.map(bytes).sum()
         };
-        let mut positions = self.after(after).map(|it| it.position);
+        let mut positions = self.after(after).map(|event| event.position);
         let full = positions.find(|end| bytes_up_to(*end) >= bytes_max);
         let (end, has_more) = (full.unwrap_or(self.end.max(after)), full.is_some());
-        let selected = |it: &&Emitted| it.position <= end && selects(&it.key);
+        let selected = |event: &&Emitted| event.position <= end && selects(&event.key);
         let events: Vec<_> = self.after(after).filter(selected).cloned().collect();
         if end == after && !is_current {
             return Err(WatchRefusal::CutOff);
@@ -200,17 +204,27 @@ fn an_event_log_agrees_with_a_list_of_all_events() {
                 log.extend(naive.append(below(4), key), naive.end);
             }
             let kept = || naive.after(naive.start);
-            let latest = kept().last().map_or(naive.start, |it| it.position);
+            let latest = kept().last().map_or(naive.start, |event| event.position);
             assert_eq!((log.start(), log.latest()), (naive.start, latest));
             assert_eq!(log.bytes(), kept().map(Naive::bytes).sum::<usize>());
             let (bytes_max, is_current) = (below(8) as usize * 515, below(2) == 0);
             assert_eq!(
                 log.read(somewhere, &Filter::key(key), bytes_max, is_current),
-                naive.read(somewhere, |it| it == key, bytes_max, is_current)
+                naive.read(
+                    somewhere,
+                    |event_key| event_key == key,
+                    bytes_max,
+                    is_current
+                )
             );
             assert_eq!(
                 log.read(somewhere, &Filter::prefix(key), bytes_max, is_current),
-                naive.read(somewhere, |it| it.starts_with(key), bytes_max, is_current)
+                naive.read(
+                    somewhere,
+                    |event_key| event_key.starts_with(key),
+                    bytes_max,
+                    is_current
+                )
             );
         }
     }
@@ -230,7 +244,10 @@ fn only_committed_entries_have_events() {
         value: Serde(5_u64).encode(),
     }];
     let batch = (subject.replica).events(subject.now, after(2), &Filter::key("b"));
-    assert_eq!(batch.map(|it| (it.events, it.end)), Ok((events, after(5))));
+    assert_eq!(
+        batch.map(|batch| (batch.events, batch.end)),
+        Ok((events, after(5)))
+    );
 }
 
 #[test]
@@ -259,7 +276,7 @@ fn a_machine_that_fails_emits_nothing_of_its_batch() {
     receive(&mut subject, FAILS + 1, FAILS + 1);
     assert!(subject.replica.machine_failure().is_some());
     let batch = subject.replica.events(subject.now, after(9), &Filter::ALL);
-    let batch = batch.map(|it| (it.events.len(), it.end));
+    let batch = batch.map(|batch| (batch.events.len(), batch.end));
     assert_eq!(batch, Ok((1, after(10))));
 }
 
@@ -277,7 +294,7 @@ fn a_restore_drops_earlier_events_and_its_own() {
     receive(&mut subject, 2, 2);
     let (id, source) = (snapshot.id, member(3));
     let offered = subject.receive(2, LEADS, Body::InstallSnapshot { id, source });
-    let exchange = asked(&offered, |it| matches!(it, Body::FetchSnapshot { .. }));
+    let exchange = asked(&offered, |body| matches!(body, Body::FetchSnapshot { .. }));
     let part = Body::SnapshotChunk {
         id,
         offset: 0,
@@ -395,8 +412,13 @@ fn positions_of_queries_last_until_the_next_drain() {
     subject.write(7);
     assert_eq!(subject.replica.position_of(RequestId(7)), None);
     let requests = [9, 3, 5].map(RequestId);
-    subject.act(|replica, at| requests.iter().for_each(|it| replica.query(at, *it, ())));
-    let positions = |subject: &Subject<Journal>| requests.map(|it| subject.replica.position_of(it));
+    subject.act(|replica, at| {
+        requests
+            .iter()
+            .for_each(|request| replica.query(at, *request, ()))
+    });
+    let positions =
+        |subject: &Subject<Journal>| requests.map(|request| subject.replica.position_of(request));
     assert_eq!(positions(&subject), [Some(after(2)); 3]);
     subject.tell(Input::Tick);
     assert_eq!(positions(&subject), [None; 3]);
@@ -411,7 +433,7 @@ fn a_query_within_a_batch_has_the_position_of_its_own_state() {
         }
         receive(&mut subject, 5, 0);
         let outputs = subject.act(|replica, at| replica.query(at, RequestId(1), ()));
-        let exchange = asked(&outputs, |it| matches!(it, Body::ForwardRead { .. }));
+        let exchange = asked(&outputs, |body| matches!(body, Body::ForwardRead { .. }));
         subject.receive(
             2,
             exchange,
@@ -440,7 +462,7 @@ fn a_query_within_a_batch_has_the_position_of_its_own_state() {
 fn an_interface_decodes_the_replies_of_its_servers() {
     type Plain = Interface<Serde<u64>, (), Serde<u64>>;
     let reply = Plain::decode_reply(&Serde(7_u64).encode());
-    assert_eq!(reply.map(|it| it.0), Some(7));
+    assert_eq!(reply.map(|reply| reply.0), Some(7));
     assert!(Plain::decode_reply(&Bytes::new()).is_none());
     type Named = Simple<Interface<u64, (), String>>;
     let reply = Named::decode_reply(&Described("seven".to_string()).encode());

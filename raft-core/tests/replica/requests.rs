@@ -181,7 +181,11 @@ fn version_0_is_agreed_only_if_all_members_can_end_sessions() {
                 answered = subject.receive(node, session, Body::KnownVersions { versions });
             }
         }
-        assert!(answered.iter().any(|it| matches!(it, Output::Done { .. })));
+        assert!(
+            answered
+                .iter()
+                .any(|output| matches!(output, Output::Done { .. }))
+        );
         assert_eq!(subject.replica.status().last.index, Index(last));
     }
 }

@@ -179,8 +179,9 @@ fn unreported<'a>(outages: &[Outage], writes: &'a [Write]) -> Vec<&'a Write> {
         !answers.any(|(at, is_done)| is_done && during.contains(&at))
     };
     let is_reported = |write: &&Write| {
-        let near =
-            |it: &Outage| it.since <= write.asked + PATIENCE && write.asked <= it.until + TOLERANCE;
+        let near = |outage: &Outage| {
+            outage.since <= write.asked + PATIENCE && write.asked <= outage.until + TOLERANCE
+        };
         outages.iter().any(near)
     };
     let stalled = writes.iter().filter(is_stalled);
@@ -190,7 +191,9 @@ fn unreported<'a>(outages: &[Outage], writes: &'a [Write]) -> Vec<&'a Write> {
 /// Returns the writes during an outage although all writes around them succeeded soon.
 fn invented<'a>(outages: &[Outage], writes: &'a [Write]) -> Vec<&'a Write> {
     let is_within = |write: &&Write| {
-        let mut periods = outages.iter().filter_map(|it| it.nodes.get(&write.node));
+        let mut periods = outages
+            .iter()
+            .filter_map(|outage| outage.nodes.get(&write.node));
         periods.any(|(since, until)| {
             *since + TOLERANCE < write.asked && write.asked + TOLERANCE < *until
         })
@@ -202,9 +205,10 @@ fn invented<'a>(outages: &[Outage], writes: &'a [Write]) -> Vec<&'a Write> {
             let end = other.answer.map_or(other.asked, |(at, _)| at);
             other.asked <= write.asked + reach && write.asked <= end + reach
         });
-        around.all(|it| {
-            it.answer
-                .is_some_and(|(at, ok)| ok && at <= it.asked + TOLERANCE)
+        around.all(|other| {
+            other
+                .answer
+                .is_some_and(|(at, ok)| ok && at <= other.asked + TOLERANCE)
         })
     };
     writes.iter().filter(is_within).filter(is_fine).collect()
@@ -218,10 +222,14 @@ fn the_outages_agree_with_what_clients_saw() {
         .profile(Profile::Tolerated);
     // A trace has the true time, and a recording that of its node.
     let has_true_clocks = |seed: &u64| {
-        let mut kinds = simulation.plan(*seed).faults.into_iter().map(|it| it.kind);
-        !kinds.any(|it| {
+        let mut kinds = simulation
+            .plan(*seed)
+            .faults
+            .into_iter()
+            .map(|fault| fault.kind);
+        !kinds.any(|kind| {
             matches!(
-                it,
+                kind,
                 FaultKind::ClockRate { .. } | FaultKind::ClockJump { .. }
             )
         })

@@ -145,7 +145,9 @@ fn seats(folder: &Path, port: u16) -> Vec<Seat> {
 
 fn serve(number: &str, folder: &Path, port: u16) -> Result<(), Box<dyn Error>> {
     let seats = seats(folder, port);
-    let place = seats.iter().position(|it| it.node.to_string() == number);
+    let place = seats
+        .iter()
+        .position(|seat| seat.node.to_string() == number);
     let place = place.ok_or("expected 1, 2 or 3")?;
     let seat = &seats[place];
     // The first process creates the folders of all three nodes, because each call of `init` creates a separate cluster.

@@ -51,7 +51,10 @@ fn recorded(server: &Server<Counter>) -> Archive {
 }
 
 fn count(archive: &Archive, kind: Kind) -> usize {
-    let notes = archive.histories.iter().flat_map(|(_, it)| &it.notes);
+    let notes = archive
+        .histories
+        .iter()
+        .flat_map(|(_, history)| &history.notes);
     notes.filter(|note| note.kind == kind).count()
 }
 
@@ -92,7 +95,11 @@ fn a_full_history_keeps_10_000_events_in_4_mib() {
     assert!(count(&archive, Kind::LeaderHeard) >= 10_000);
     assert_eq!(count(&archive, Kind::Started), 1);
     let files = fs::read_dir(folder).unwrap().map(Result::unwrap);
-    let notes = files.filter(|file| file.path().extension().is_some_and(|it| it == "log"));
+    let notes = files.filter(|file| {
+        file.path()
+            .extension()
+            .is_some_and(|extension| extension == "log")
+    });
     let bytes: u64 = notes.map(|file| file.metadata().unwrap().len()).sum();
     assert!(bytes <= 4 << 20, "{bytes}");
 }

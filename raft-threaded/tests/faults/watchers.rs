@@ -131,7 +131,7 @@ impl Cluster {
         cluster.options.nodes = cluster
             .nodes
             .values()
-            .map(|it| it.clients.clone())
+            .map(|node| node.clients.clone())
             .collect();
         cluster.options.timeout = Duration::from_secs(120);
         let mut options = cluster.options.clone();
@@ -194,7 +194,11 @@ impl Cluster {
             progress();
         };
         let leader = eventually("a leader", || {
-            admin.members().ok()?.into_iter().find(|it| it.leader)
+            admin
+                .members()
+                .ok()?
+                .into_iter()
+                .find(|member| member.leader)
         })
         .id
         .0;
@@ -230,12 +234,12 @@ impl Cluster {
                     .members()
                     .unwrap()
                     .into_iter()
-                    .find(|it| it.id.0 == node)
-                    .map(|it| it.role)
+                    .find(|member| member.id.0 == node)
+                    .map(|member| member.role)
             };
             eventually("a new voter", || {
                 (admin.attach(vec![joiner.clone()]).is_ok()
-                    || role_of(old + 3).is_some_and(|it| it == "voter"))
+                    || role_of(old + 3).is_some_and(|role| role == "voter"))
                 .then_some(())
             });
             progress();
@@ -329,7 +333,7 @@ fn a_hundred_subscribers_see_every_change_once_despite_faults_and_new_servers() 
             let expected: Vec<u64> = all
                 .iter()
                 .copied()
-                .filter(|it| selects(subscriber, *it))
+                .filter(|value| selects(subscriber, *value))
                 .collect();
             eventually("the last event", || {
                 (seen.lock().unwrap().len() >= expected.len()).then_some(())

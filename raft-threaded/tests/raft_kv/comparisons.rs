@@ -146,7 +146,7 @@ fn a_wrong_node_knows_it_after_a_restart_and_can_still_go_on_alone() {
     let has_verdict = || {
         let mut names = std::fs::read_dir(&data)
             .unwrap()
-            .map(|it| it.unwrap().file_name());
+            .map(|file| file.unwrap().file_name());
         names.any(|name| name.to_string_lossy().starts_with("wrong-state-"))
     };
     // The first regular comparison is ten minutes away.

@@ -83,7 +83,7 @@ fn health_does_not_wait_for_the_read_of_a_readiness_probe() {
         .start(NetworkOptions::default(), disk, Counter::default())
         .unwrap();
     let status = eventually("a leader", || {
-        server.status().filter(|it| it.leader.is_some())
+        server.status().filter(|status| status.leader.is_some())
     });
     let (_hold, held) = std::sync::mpsc::channel::<()>();
     let read = move || held.recv().map_err(|_| ClientError::Stopped);
@@ -120,7 +120,7 @@ fn operators_get_through_while_clients_are_refused() {
     let mut operator = Client::connect(port).unwrap();
     let list = operator.typed("CLIENT LIST").unwrap();
     assert!(matches!(list, Value::Bulk(_)), "{list:?}");
-    let _floods = ["", "CLIENT SETNAME a\r\n"].map(|it| crowd(port, 50, it.as_bytes()));
+    let _floods = ["", "CLIENT SETNAME a\r\n"].map(|greeting| crowd(port, 50, greeting.as_bytes()));
     assert_eq!(
         operator.typed("CLIENT KILL ID 999").unwrap(),
         Value::Integer(0)

@@ -40,7 +40,7 @@ fn the_metrics_are_those_of_the_page_and_do_not_grow_with_the_groups() {
     let page = include_str!("../../docs/monitoring.md");
     let section = page
         .split("\n## ")
-        .find(|it| it.starts_with("Hosts"))
+        .find(|section| section.starts_with("Hosts"))
         .unwrap();
     let (_, table) = section.split_once("| metric |").unwrap();
     let cells = table.lines().filter_map(|row| row.split('|').nth(1));
@@ -48,7 +48,9 @@ fn the_metrics_are_those_of_the_page_and_do_not_grow_with_the_groups() {
     assert_eq!(BTreeSet::from_iter(names), BTreeSet::from_iter(listed));
 
     (2..=5).for_each(|group| hosts.create(group, &[1]));
-    eventually("leaders", || sample(port, "leaders").filter(|it| *it >= 4));
+    eventually("leaders", || {
+        sample(port, "leaders").filter(|leaders| *leaders >= 4)
+    });
     assert_eq!(sample(port, "replicas"), Some(5));
     assert_eq!(sample(port, "peer_reachable{peer=\"2\"}"), Some(1));
     let version = concat!("build_info{version=\"", env!("CARGO_PKG_VERSION"), "\"}");

@@ -29,7 +29,7 @@ impl Ledgers {
                 let members = admin.status(NodeId(node)).unwrap().members;
                 members
                     .iter()
-                    .all(|it| it.client_address.is_some())
+                    .all(|member| member.client_address.is_some())
                     .then_some(())
             });
         }
@@ -85,7 +85,7 @@ impl Ledgers {
             let members = admin.status(NodeId(node)).unwrap().members;
             if members
                 .iter()
-                .filter(|it| it.client_address.is_some())
+                .filter(|member| member.client_address.is_some())
                 .count()
                 == 1
             {

@@ -477,8 +477,12 @@ fn a_voter_that_is_cut_off_or_has_a_full_disk_counts_as_failed() {
     let (disks, servers, leader) = scarce_cluster(&network);
     let wait_for = |expected: u64| {
         eventually("the tolerated failures", || {
-            let mut known = servers.iter().map(|it| it.status()?.failures_tolerated);
-            known.any(|it| it == Some(expected)).then_some(())
+            let mut known = servers
+                .iter()
+                .map(|server| server.status()?.failures_tolerated);
+            known
+                .any(|tolerated| tolerated == Some(expected))
+                .then_some(())
         });
     };
     let follower = (leader + 1) % 3;

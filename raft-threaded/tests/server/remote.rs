@@ -108,7 +108,10 @@ fn each_command_takes_effect_once_despite_leader_restarts() {
             servers.insert(leader, nodes.start(leader, protect));
         }
         drop(stop);
-        workers.into_iter().map(|it| it.join().unwrap()).sum()
+        workers
+            .into_iter()
+            .map(|worker| worker.join().unwrap())
+            .sum()
     });
     assert!(client.retries() > 0, "no command was sent again");
     assert_eq!(client.query(&()).unwrap(), (acknowledged, acknowledged));

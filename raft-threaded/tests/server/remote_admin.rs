@@ -72,7 +72,7 @@ fn a_cluster_is_created_and_changed_from_another_process() {
         admin
             .status(NodeId(12))
             .ok()
-            .filter(|it| it.role == "leader")
+            .filter(|status| status.role == "leader")
     });
     assert_eq!((status.id, status.leader), (NodeId(12), Some(NodeId(12))));
     assert!(
@@ -91,7 +91,7 @@ fn a_cluster_is_created_and_changed_from_another_process() {
     eventually("the remaining members", || {
         let members = admin.members().unwrap().into_iter();
         members
-            .map(|it| (it.id.0, it.role, it.client_address))
+            .map(|member| (member.id.0, member.role, member.client_address))
             .eq(expected.clone())
             .then_some(())
     });

@@ -30,7 +30,8 @@ const fn takes(work: &Work) -> bool {
 
 #[test]
 fn a_drain_serves_a_limited_number_of_replicas_each_once_in_order_of_arrival() {
-    let mut world = World::with(1, |_, it| it.host.drain_replicas_max = 2).with_groups(5, &[1]);
+    let mut world =
+        World::with(1, |_, program| program.host.drain_replicas_max = 2).with_groups(5, &[1]);
     for group in [4, 4, 2, 5, 4, 1, 3] {
         world.tell(1, group, Input::Tick);
     }
@@ -58,21 +59,30 @@ fn pulses_come_before_all_other_outputs() {
 
 #[test]
 fn a_limited_number_of_campaigns_starts_between_two_pulses() {
-    let mut world = World::with(3, |_, it| it.host.campaigns_max = 2).with_groups(20, &[1, 2, 3]);
+    let mut world =
+        World::with(3, |_, program| program.host.campaigns_max = 2).with_groups(20, &[1, 2, 3]);
     world.crash(1);
     world.sent.clear();
     world.settle();
     assert!((1..=20).all(|group| world.leaders(group).len() == 1));
-    world.sent.retain(|it| (it.sender().0, it.to().0) == (2, 3));
-    let asks = |it: &&Packet| matches!(it, Packet::Group(it) if matches!(it.body, Body::RequestPreVote { .. }));
+    world
+        .sent
+        .retain(|packet| (packet.sender().0, packet.to().0) == (2, 3));
+    let asks = |packet: &&Packet| {
+        matches!(packet, Packet::Group(envelope)
+            if matches!(envelope.body, Body::RequestPreVote { .. }))
+    };
     let intervals = world.sent.split(Packet::is_pulse);
-    let most = intervals.map(|it| it.iter().filter(asks).count()).max();
+    let most = intervals
+        .map(|interval| interval.iter().filter(asks).count())
+        .max();
     assert_eq!(most, Some(2));
 }
 
 #[test]
 fn a_stuck_replica_takes_half_of_the_requests() {
-    let mut world = World::with(1, |_, it| it.host.requests_max = 20).with_groups(2, &[1]);
+    let mut world =
+        World::with(1, |_, program| program.host.requests_max = 20).with_groups(2, &[1]);
     world.hold(|work| work.writes() == Some(1));
     let requests = Vec::from_iter((0..30).map(|value| world.propose(1, 1, value)));
     world.run(10);
@@ -87,11 +97,11 @@ fn a_stuck_replica_takes_half_of_the_requests() {
 
 #[test]
 fn a_hanging_state_machine_stops_no_other_and_holds_no_permit() {
-    let mut world = World::with(1, |_, it| {
+    let mut world = World::with(1, |_, program| {
         (
-            it.defers_calls,
-            it.host.requests_max,
-            it.host.snapshots_taken_max,
+            program.defers_calls,
+            program.host.requests_max,
+            program.host.snapshots_taken_max,
         ) = (true, 20, 1);
     });
     world = world.with_groups(2, &[1]);
@@ -111,7 +121,7 @@ fn a_hanging_state_machine_stops_no_other_and_holds_no_permit() {
 #[test]
 fn a_stuck_log_takes_half_of_the_undurable_bytes() {
     for stuck in [1, 2] {
-        let mut world = World::with(3, |_, it| it.host.undurable_bytes_max = 2_000);
+        let mut world = World::with(3, |_, program| program.host.undurable_bytes_max = 2_000);
         world = world.with_groups(2, &[1, 2, 3]);
         world.hold(move |work| work.host == stuck && work.writes() == Some(1));
         for value in 0..100 {
@@ -121,7 +131,10 @@ fn a_stuck_log_takes_half_of_the_undurable_bytes() {
         let bytes = world.groups(stuck).status().undurable_bytes;
         assert!((900..1_200).contains(&bytes), "{bytes}");
         let refused = busy(Quota::UndurableBytes);
-        assert_eq!(world.replies.values().any(|it| *it == refused), stuck == 1);
+        assert_eq!(
+            world.replies.values().any(|reply| *reply == refused),
+            stuck == 1
+        );
         assert_eq!(world.write(stuck, 2, 7), Ok(1));
         world.release();
         world.settle();
@@ -133,7 +146,7 @@ fn a_stuck_log_takes_half_of_the_undurable_bytes() {
 #[test]
 fn entries_leave_memory_when_all_peers_have_them_the_budget_is_used_up_or_the_group_is_idle() {
     let peak = |budget, is_one_down| {
-        let mut world = World::with(3, |_, it| it.host.tail_bytes_max = budget);
+        let mut world = World::with(3, |_, program| program.host.tail_bytes_max = budget);
         world = world.with_groups(2, &[1, 2, 3]);
         if is_one_down {
             world.crash(3);
@@ -162,7 +175,7 @@ fn pre_votes_that_cross_split_no_vote() {
     world.settle();
     let elections = (1..)
         .zip(before)
-        .map(|(group, it)| term(&world, group) - it);
+        .map(|(group, earlier_term)| term(&world, group) - earlier_term);
     assert_eq!(elections.max(), Some(1));
     let winners = BTreeSet::from_iter((1..=40).flat_map(|group| world.leaders(group)));
     assert_eq!(winners, [2, 3].into());
@@ -172,14 +185,16 @@ fn pre_votes_that_cross_split_no_vote() {
 #[test]
 fn the_only_replica_that_reaches_a_majority_wins_although_others_outrank_it() {
     for link_millis in [250, 1_000] {
-        let world = World::with(5, |_, it| {
-            it.host.link_timeout = Span::from_millis(link_millis)
+        let world = World::with(5, |_, program| {
+            program.host.link_timeout = Span::from_millis(link_millis)
         });
         let mut world = world.with_groups(8, &[1, 2, 3, 4, 5]);
         world.crash(1);
         world.crash(5);
         world.lose(|work| work.touches(2) && work.touches(4));
-        assert!(world.run_until(60_000, |it| (1..=8).all(|group| it.leaders(group) == [3])));
+        assert!(world.run_until(60_000, |world| {
+            (1..=8).all(|group| world.leaders(group) == [3])
+        }));
     }
 }
 
@@ -207,20 +222,24 @@ fn replicas_take_snapshots_in_the_order_of_their_requests() {
 
 #[test]
 fn a_host_receives_a_limited_number_of_snapshots_at_a_time() {
-    let mut world = World::with(2, |_, it| it.host.snapshots_received_max = 2);
+    let mut world = World::with(2, |_, program| program.host.snapshots_received_max = 2);
     world = world.with_groups(5, &[1]);
-    world.hold(|it| it.host == 2 && matches!(it.output, GroupsOutput::Snapshot(..)));
+    world.hold(|work| work.host == 2 && matches!(work.output, GroupsOutput::Snapshot(..)));
     let requests = [1, 2, 3, 4, 5].map(|group| world.begin_attach(1, group, 2));
     // Longer than `catch_up_timeout`: a replica that waits for a permit is not silent.
     world.run(12_000);
     assert_eq!(BTreeSet::from_iter(waiting(&world)), [1, 2].into());
     // Group 1 stays stuck.
     let is_stuck =
-        |it: &Work| matches!(it.output, GroupsOutput::Snapshot(id, _) if id.group.0 == 1);
+        |work: &Work| matches!(work.output, GroupsOutput::Snapshot(id, _) if id.group.0 == 1);
     world.hold(move |work| work.host == 2 && is_stuck(work));
     let jobs = Vec::from_iter(world.held.extract_if(.., |work| !is_stuck(work)));
     jobs.into_iter().for_each(|job| world.perform(job));
-    assert!(requests[1..].iter().all(|it| world.result(*it).is_ok()));
+    assert!(
+        requests[1..]
+            .iter()
+            .all(|request| world.result(*request).is_ok())
+    );
     assert!(!world.done.contains_key(&requests[0]));
     world.release();
     assert_eq!(world.result(requests[0]), Ok(()));
@@ -230,7 +249,7 @@ fn a_host_receives_a_limited_number_of_snapshots_at_a_time() {
 /// Regression: their entries counted as waiting for the disk for ever, so all other replicas answered `Busy`.
 #[test]
 fn halted_replicas_use_up_no_budget_for_writes() {
-    let mut world = World::with(1, |_, it| it.host.undurable_bytes_max = 2_000);
+    let mut world = World::with(1, |_, program| program.host.undurable_bytes_max = 2_000);
     world = world.with_groups(9, &[1]);
     for group in 1..=8 {
         for value in 0..30 {
@@ -240,15 +259,18 @@ fn halted_replicas_use_up_no_budget_for_writes() {
     }
     world.settle();
     let requests = [1, 2, 3].map(|value| world.propose(1, 9, value));
-    assert_eq!(requests.map(|it| world.reply(it)), [Ok(1), Ok(2), Ok(3)]);
+    assert_eq!(
+        requests.map(|request| world.reply(request)),
+        [Ok(1), Ok(2), Ok(3)]
+    );
     assert_eq!(world.groups(1).status().undurable_bytes, 0);
 }
 
 /// A replica waits for the permit, and its state machine hangs before its turn comes.
 #[test]
 fn a_state_machine_that_hangs_while_it_waits_for_a_permit_does_not_keep_it() {
-    let mut world = World::with(1, |_, it| {
-        (it.defers_calls, it.host.snapshots_taken_max) = (true, 1);
+    let mut world = World::with(1, |_, program| {
+        (program.defers_calls, program.host.snapshots_taken_max) = (true, 1);
     });
     world = world.with_groups(3, &[1]);
     world.hold(takes);

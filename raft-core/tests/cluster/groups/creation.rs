@@ -17,20 +17,34 @@ fn each_option_is_checked_against_its_range() {
         let error = Groups::<Journal>::new(Time(0), NodeId(1), options, 1).unwrap_err();
         assert_eq!((error.option, Err(error)), (name, options.validate()));
     }
-    check("link_timeout", |it| it.link_timeout = Span(1));
-    check("link_timeout", |it| it.link_timeout = Span(u64::MAX));
-    check("pulse_interval", |it| it.pulse_interval = Span(0));
-    check("pulse_interval", |it| it.pulse_interval = it.link_timeout);
-    check("call_timeout", |it| it.call_timeout = it.pulse_interval);
-    check("replicas_max", |it| it.replicas_max = 0);
-    check("replicas_max", |it| it.replicas_max = 262_145);
-    check("drain_replicas_max", |it| it.drain_replicas_max = 0);
-    check("campaigns_max", |it| it.campaigns_max = 0);
-    check("snapshots_taken_max", |it| it.snapshots_taken_max = 0);
-    check("snapshots_received_max", |it| it.snapshots_received_max = 0);
-    check("tail_bytes_max", |it| it.tail_bytes_max = 0);
-    check("undurable_bytes_max", |it| it.undurable_bytes_max = 0);
-    check("requests_max", |it| it.requests_max = 0);
+    check("link_timeout", |options| options.link_timeout = Span(1));
+    check("link_timeout", |options| {
+        options.link_timeout = Span(u64::MAX)
+    });
+    check("pulse_interval", |options| options.pulse_interval = Span(0));
+    check("pulse_interval", |options| {
+        options.pulse_interval = options.link_timeout
+    });
+    check("call_timeout", |options| {
+        options.call_timeout = options.pulse_interval
+    });
+    check("replicas_max", |options| options.replicas_max = 0);
+    check("replicas_max", |options| options.replicas_max = 262_145);
+    check("drain_replicas_max", |options| {
+        options.drain_replicas_max = 0
+    });
+    check("campaigns_max", |options| options.campaigns_max = 0);
+    check("snapshots_taken_max", |options| {
+        options.snapshots_taken_max = 0
+    });
+    check("snapshots_received_max", |options| {
+        options.snapshots_received_max = 0
+    });
+    check("tail_bytes_max", |options| options.tail_bytes_max = 0);
+    check("undurable_bytes_max", |options| {
+        options.undurable_bytes_max = 0
+    });
+    check("requests_max", |options| options.requests_max = 0);
 }
 
 #[test]
@@ -101,7 +115,7 @@ fn repetitions_from_any_host_continue_the_same_group() {
     let mut world = World::new(3);
     world.set_rule(|work| Fate::After(work.packet().map_or(vec![1], |_| vec![1, 9, 700])));
     let requests = [1, 2, 3].map(|host| world.begin_create(host, 1, ALL));
-    assert_eq!(requests.map(|it| world.result(it)), [Ok(()); 3]);
+    assert_eq!(requests.map(|request| world.result(request)), [Ok(()); 3]);
     check_group(&mut world, ALL);
     assert_eq!(world.create(2, 1, &[3, 1, 2]), Ok(()));
     assert_eq!(world.read(2, 1), Ok(1));
@@ -134,7 +148,7 @@ fn a_creation_on_other_hosts_fails_and_leaves_the_group_alone() {
 fn of_two_simultaneous_creations_that_share_a_host_one_fails() {
     let mut world = World::new(3);
     let requests = [1, 3].map(|host| world.begin_create(host, 1, &[2, host]));
-    let [first, second] = requests.map(|it| world.result(it));
+    let [first, second] = requests.map(|request| world.result(request));
     assert_eq!(first, Ok(()));
     assert!(matches!(second, Err(GroupsError::OtherCluster { .. })));
     assert_eq!(world.delete(3, 1, true), Ok(()));
@@ -143,7 +157,7 @@ fn of_two_simultaneous_creations_that_share_a_host_one_fails() {
 
 #[test]
 fn a_creation_that_a_program_refused_can_be_repeated() {
-    let mut world = World::with(3, |host, it| it.refuses_stores = host == 2);
+    let mut world = World::with(3, |host, program| program.refuses_stores = host == 2);
     let refused = GroupsError::Refused(NodeId(2));
     assert_eq!(world.create(1, 1, ALL), Err(refused));
     world.host(2).program.refuses_stores = false;
@@ -154,7 +168,7 @@ fn a_creation_that_a_program_refused_can_be_repeated() {
 /// Regression: the error blamed the program on that host.
 #[test]
 fn a_host_without_space_for_a_store_is_named_at_every_host() {
-    let mut world = World::with(3, |host, it| it.lacks_space = host == 2);
+    let mut world = World::with(3, |host, program| program.lacks_space = host == 2);
     let no_space = Err(GroupsError::NoSpace(NodeId(2)));
     assert_eq!(world.create(1, 1, ALL), no_space);
     assert_eq!(world.create(2, 1, ALL), no_space);
@@ -184,7 +198,7 @@ fn a_host_without_space_for_the_first_entry_is_named() {
 
 #[test]
 fn a_host_of_version_0_gets_a_reason_that_it_can_decode() {
-    let mut world = World::with(2, |host, it| it.lacks_space = host == 2);
+    let mut world = World::with(2, |host, program| program.lacks_space = host == 2);
     world.older = Some(1);
     let refused = Err(GroupsError::Refused(NodeId(2)));
     assert_eq!(world.create(1, 1, &[1, 2]), refused);
@@ -200,12 +214,12 @@ fn a_halted_replica_refuses_a_creation() {
 
 #[test]
 fn stores_in_creation_count_towards_the_limit_of_replicas() {
-    let mut world = World::with(2, |host, it| {
-        it.host.replicas_max = [9, 1][usize::from(host == 2)]
+    let mut world = World::with(2, |host, program| {
+        program.host.replicas_max = [9, 1][usize::from(host == 2)]
     });
     world.hold(|work| matches!(work.output, GroupsOutput::CreateStore(_)));
     let first = world.begin_create(1, 1, &[2]);
-    assert!(world.run_until(1_000, |it| !it.held.is_empty()));
+    assert!(world.run_until(1_000, |world| !world.held.is_empty()));
     assert_eq!(world.create(1, 2, &[2]), Err(GroupsError::Full(NodeId(2))));
     world.release();
     assert_eq!(world.result(first), Ok(()));
@@ -216,8 +230,8 @@ fn stores_in_creation_count_towards_the_limit_of_replicas() {
 
 #[test]
 fn a_creation_waits_for_a_silent_host_until_its_timeout() {
-    let mut world = World::with(3, |_, it| {
-        (it.host.call_timeout, it.host.replicas_max) = (Span::from_millis(1_000), 1);
+    let mut world = World::with(3, |_, program| {
+        (program.host.call_timeout, program.host.replicas_max) = (Span::from_millis(1_000), 1);
     });
     world.crash(3);
     let request = world.begin_create(1, 1, ALL);
@@ -235,7 +249,7 @@ fn a_creation_waits_for_a_silent_host_until_its_timeout() {
 fn a_creation_survives_a_crash_of_any_host_at_any_step() {
     for (host, millis) in [1, 2]
         .into_iter()
-        .flat_map(|it| (0..12).map(move |at| (it, at)))
+        .flat_map(|host| (0..12).map(move |at| (host, at)))
     {
         let mut world = World::new(3);
         world.settle();

@@ -147,12 +147,18 @@ impl Store {
                 if let Some(replaced) = self.state.persist(write) {
                     self.entries.split_off(&replaced.start);
                 }
-                let entries = write.entries.iter().map(|it| (it.id.index.0, it.clone()));
+                let entries = write
+                    .entries
+                    .iter()
+                    .map(|entry| (entry.id.index.0, entry.clone()));
                 self.entries.extend(entries);
                 Some(write.persisted())
             }
             Action::ReadLog(read) => {
-                let stored = self.entries.range(read.from.0..).map(|it| it.1.clone());
+                let stored = self
+                    .entries
+                    .range(read.from.0..)
+                    .map(|indexed| indexed.1.clone());
                 let (ticket, outcome) = (read.ticket, self.state.read(read, stored));
                 Some(Input::LogRead { ticket, outcome })
             }
@@ -235,5 +241,7 @@ impl Host {
 }
 
 fn opened(stores: &mut BTreeMap<GroupId, Store>, id: ReplicaId) -> Option<&mut Store> {
-    stores.get_mut(&id.group).filter(|it| it.opened == Some(id))
+    stores
+        .get_mut(&id.group)
+        .filter(|store| store.opened == Some(id))
 }

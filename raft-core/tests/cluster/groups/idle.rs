@@ -33,7 +33,7 @@ fn any_replica_of_an_idle_group_answers_without_waiting_for_a_timer() {
         assert_eq!(world.write(host, 1, host), Ok(count));
         assert!(world.now - begun < Span::from_millis(10));
         world.settle();
-        assert!(ALL.iter().all(|it| world.values(*it, 1).len() == count));
+        assert!(ALL.iter().all(|host| world.values(*host, 1).len() == count));
         let begun = world.now;
         assert_eq!(world.read(host, 1), Ok(count));
         assert!(world.now - begun < Span::from_millis(10));
@@ -44,7 +44,7 @@ fn any_replica_of_an_idle_group_answers_without_waiting_for_a_timer() {
 #[test]
 fn claims_answer_no_read() {
     let mut world = idle();
-    world.lose(|work| work.packet().is_some_and(|it| !it.is_pulse()));
+    world.lose(|work| work.packet().is_some_and(|packet| !packet.is_pulse()));
     let refused = Rejection::NotLeader { leader: None };
     assert_eq!(world.read(1, 1), Err(refused.into()));
     world.heal();
@@ -55,7 +55,7 @@ fn claims_answer_no_read() {
 #[test]
 fn a_lost_append_is_repeated() {
     let mut world = idle();
-    world.lose(|work| work.touches(3) && work.packet().is_some_and(|it| !it.is_pulse()));
+    world.lose(|work| work.touches(3) && work.packet().is_some_and(|packet| !packet.is_pulse()));
     world.write(1, 1, 7).unwrap();
     world.run(1_000);
     world.heal();
@@ -71,7 +71,7 @@ fn a_report_about_a_working_peer_does_not_block_an_idle_group() {
     ];
     for (report, (host, other)) in reports
         .into_iter()
-        .flat_map(|it| [(it, (2, 1)), (it, (1, 2))])
+        .flat_map(|report| [(report, (2, 1)), (report, (1, 2))])
     {
         for pause in [0, 2_000] {
             let mut world = idle();
@@ -91,10 +91,12 @@ fn a_report_about_a_working_peer_does_not_block_an_idle_group() {
 fn groups_of_a_silent_host_spread_over_the_others_and_go_idle() {
     let mut world = World::new(3).with_groups(12, ALL);
     world.crash(1);
-    assert!(world.run_until(1_000, |it| {
-        (1..=12).all(|group| it.leaders(group).len() == 1)
+    assert!(world.run_until(1_000, |world| {
+        (1..=12).all(|group| world.leaders(group).len() == 1)
     }));
-    let on_second = (1..=12).filter(|it| world.leaders(*it) == [2]).count();
+    let on_second = (1..=12)
+        .filter(|group| world.leaders(*group) == [2])
+        .count();
     assert!((2..=10).contains(&on_second), "{on_second}");
     world.write(2, 1, 7).unwrap();
     world.settle();
@@ -111,7 +113,7 @@ fn a_report_of_a_failed_host_speeds_up_the_election() {
         for host in [2, 3].into_iter().filter(|_| is_reported) {
             world.handle(host, GroupsInput::HostDown(NodeId(1)));
         }
-        assert!(world.run_until(1_000, |it| it.leaders(1).len() == 1));
+        assert!(world.run_until(1_000, |world| world.leaders(1).len() == 1));
         world.now
     };
     assert!(failover(true) + Span::from_millis(150) < failover(false));
@@ -170,8 +172,8 @@ fn a_learner_goes_idle_and_follows_the_next_leader() {
 
 #[test]
 fn the_voter_with_the_highest_priority_gets_an_idle_group_back() {
-    let mut world = World::with(3, |host, it| {
-        it.replica.priority = [1, 2][usize::from(host == 3)]
+    let mut world = World::with(3, |host, program| {
+        program.replica.priority = [1, 2][usize::from(host == 3)]
     });
     world = world.with_groups(1, ALL);
     assert_eq!(world.leaders(1), [3]);
@@ -184,7 +186,9 @@ fn the_voter_with_the_highest_priority_gets_an_idle_group_back() {
 
 #[test]
 fn a_group_with_leases_keeps_its_heartbeats() {
-    let mut world = World::with(3, |_, it| it.replica.lease_promise = Span::from_millis(200));
+    let mut world = World::with(3, |_, program| {
+        program.replica.lease_promise = Span::from_millis(200)
+    });
     world.create(1, 1, ALL).unwrap();
     world.run(2_000);
     assert!(!world.is_silent());
@@ -219,14 +223,15 @@ fn a_failover_of_an_idle_group_cuts_off_no_subscriber() {
     let mut world = idle();
     world.run(5_000);
     world.crash(1);
-    let is_cut_off = |it: &World| it.replica(2, 1).current_until() <= it.now;
+    let is_cut_off = |world: &World| world.replica(2, 1).current_until() <= world.now;
     assert!(!world.run_until(2_000, is_cut_off));
 }
 
 #[test]
 fn the_leader_learns_of_a_full_disk_at_an_idle_follower() {
     let mut world = idle();
-    let full = |world: &World| Vec::from_iter(world.status(1, 1).full_disks().map(|it| it.node.0));
+    let full =
+        |world: &World| Vec::from_iter(world.status(1, 1).full_disks().map(|disk| disk.node.0));
     world.tell(2, 1, Input::StorageFull);
     world.tell(3, 1, Input::StorageFull);
     world.run(500);
@@ -257,11 +262,11 @@ fn an_idle_leader_with_a_full_or_stalled_disk_hands_over() {
 
 #[test]
 fn recordings_of_hosted_replicas_replay_exactly() {
-    let mut world = World::with(4, |_, it| {
+    let mut world = World::with(4, |_, program| {
         (
-            it.records,
-            it.host.campaigns_max,
-            it.host.undurable_bytes_max,
+            program.records,
+            program.host.campaigns_max,
+            program.host.undurable_bytes_max,
         ) = (true, 1, 1);
     });
     world = world.with_groups(4, ALL);
@@ -288,11 +293,11 @@ fn recordings_of_hosted_replicas_replay_exactly() {
 
 #[test]
 fn a_slow_call_after_an_idle_time_cuts_off_no_subscriber() {
-    let mut world = World::with(3, |_, it| it.defers_calls = true).with_groups(1, ALL);
+    let mut world = World::with(3, |_, program| program.defers_calls = true).with_groups(1, ALL);
     world.run(5_000);
     world.hold(|work| work.host == 2 && matches!(work.output, GroupsOutput::Task(..)));
     world.propose(1, 1, 7);
-    let is_cut_off = |it: &World| it.replica(2, 1).current_until() <= it.now;
+    let is_cut_off = |world: &World| world.replica(2, 1).current_until() <= world.now;
     assert!(!world.run_until(900, is_cut_off));
     assert!(world.run_until(500, is_cut_off));
 }
@@ -301,7 +306,7 @@ fn a_slow_call_after_an_idle_time_cuts_off_no_subscriber() {
 #[test]
 fn a_leader_of_which_only_pulses_arrive_is_replaced() {
     let mut world = idle();
-    world.lose(|work| work.host == 1 && work.packet().is_some_and(|it| !it.is_pulse()));
+    world.lose(|work| work.host == 1 && work.packet().is_some_and(|packet| !packet.is_pulse()));
     world.propose(1, 1, 7);
     world.run(30_000);
     assert!(matches!(world.leaders(1)[..], [2 | 3]));
@@ -311,7 +316,7 @@ fn a_leader_of_which_only_pulses_arrive_is_replaced() {
 #[test]
 fn subscribers_of_a_follower_that_gets_only_pulses_are_cut_off() {
     let mut world = idle();
-    world.lose(|work| work.touches(3) && work.packet().is_some_and(|it| !it.is_pulse()));
+    world.lose(|work| work.touches(3) && work.packet().is_some_and(|packet| !packet.is_pulse()));
     world.write(1, 1, 7).unwrap();
     world.run(30_000);
     assert!(world.replica(3, 1).current_until() <= world.now);
@@ -321,8 +326,9 @@ fn subscribers_of_a_follower_that_gets_only_pulses_are_cut_off() {
 #[test]
 fn a_follower_whose_state_machine_hangs_at_the_last_entry_is_no_successor() {
     for (hung, other) in [(2, 3), (3, 2)] {
-        let mut world = World::with(3, |_, it| it.defers_calls = true).with_groups(1, ALL);
-        world.hold(move |it| it.host == hung && matches!(it.output, GroupsOutput::Task(..)));
+        let mut world =
+            World::with(3, |_, program| program.defers_calls = true).with_groups(1, ALL);
+        world.hold(move |work| work.host == hung && matches!(work.output, GroupsOutput::Task(..)));
         world.write(1, 1, 7).unwrap();
         world.run(3_000);
         world.tell(1, 1, Input::StorageFull);
@@ -349,7 +355,7 @@ fn an_idle_leader_offers_no_snapshot_behind_a_link_that_is_down() {
         replica.snapshot(at, request);
     });
     world.settle();
-    let is_offer = |it: &&Packet| format!("{it:?}").contains("InstallSnapshot");
+    let is_offer = |packet: &&Packet| format!("{packet:?}").contains("InstallSnapshot");
     let offers = |world: &World| world.sent.iter().filter(is_offer).count();
     let before = offers(&world);
     world.tell(leader, 1, Input::PeerUnreachable { peer });

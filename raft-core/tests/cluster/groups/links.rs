@@ -9,7 +9,8 @@ use super::world::{World, nodes};
 const ALL: &[u64] = &[1, 2, 3];
 
 fn pulses(world: &World, from: u64, to: u64) -> Vec<Packet> {
-    let is_meant = |it: &&Packet| it.is_pulse() && (it.sender().0, it.to().0) == (from, to);
+    let is_meant =
+        |packet: &&Packet| packet.is_pulse() && (packet.sender().0, packet.to().0) == (from, to);
     world.sent.iter().filter(is_meant).cloned().collect()
 }
 
@@ -23,7 +24,7 @@ fn each_host_sends_each_other_one_pulse_in_an_interval() {
 
 #[test]
 fn two_hosts_have_a_link_while_either_lists_the_other() {
-    let mut world = World::with(2, |host, it| it.listed.retain(|_| host == 1));
+    let mut world = World::with(2, |host, program| program.listed.retain(|_| host == 1));
     world = world.with_groups(1, &[1, 2]);
     assert_eq!((world.linked(1), world.linked(2)), (vec![2], vec![1]));
     world.groups_mut(2).set_hosts(&nodes(&[1, 2]));
@@ -35,7 +36,7 @@ fn two_hosts_have_a_link_while_either_lists_the_other() {
     assert!(
         [1, 2]
             .iter()
-            .all(|it| world.groups(*it).links().count() == 0)
+            .all(|host| world.groups(*host).links().count() == 0)
     );
     assert!(!world.is_silent(), "heartbeats replace the claims");
     assert_eq!(world.leaders(1), [1]);
@@ -135,7 +136,7 @@ fn repeated_pulses_keep_no_link_up() {
 fn more_claims_than_one_pulse_holds_arrive_in_pulses_below_60_kb() {
     // The largest ids have the longest encoding.
     let groups = u64::MAX - 949..=u64::MAX;
-    let mut world = World::with(2, |_, it| it.replica.check_invariants = false);
+    let mut world = World::with(2, |_, program| program.replica.check_invariants = false);
     for group in groups.clone() {
         world.begin_create(1, group, &[1, 2]);
     }
@@ -144,10 +145,10 @@ fn more_claims_than_one_pulse_holds_arrive_in_pulses_below_60_kb() {
         world.tell(1, group, Input::Campaign);
     }
     world.settle();
-    assert!(groups.into_iter().all(|it| world.leaders(it) == [1]));
+    assert!(groups.into_iter().all(|group| world.leaders(group) == [1]));
     let longest = pulses(&world, 1, 2)
         .iter()
-        .map(|it| encoded(it).len())
+        .map(|pulse| encoded(pulse).len())
         .max();
     // Each of the 900 boots and terms can take eight more bytes.
     assert!((40_000..60_000 - 900 * 16).contains(&longest.unwrap()));

@@ -38,7 +38,7 @@ fn an_attachment_continues_with_the_next_leader() {
     let mut world = World::new(4).with_groups(1, &[1, 2, 3]);
     world.hold(|work| work.host == 4 && matches!(work.output, GroupsOutput::Snapshot(..)));
     let request = world.begin_attach(2, 1, 4);
-    assert!(world.run_until(1_000, |it| !it.held.is_empty()));
+    assert!(world.run_until(1_000, |world| !world.held.is_empty()));
     world.crash(1);
     world.release();
     assert_eq!(world.result(request), Ok(()));
@@ -49,9 +49,9 @@ fn an_attachment_continues_with_the_next_leader() {
 #[test]
 fn only_a_host_that_knows_the_agreed_version_is_attached() {
     for at in [1, 2] {
-        let mut world = World::with(3, |host, it| it.version = u32::from(host != 3));
+        let mut world = World::with(3, |host, program| program.version = u32::from(host != 3));
         world = world.with_groups(1, &[1, 2]);
-        let request = world.request(1, 1, |it, at, id| it.agree_version(at, id, 1));
+        let request = world.request(1, 1, |replica, at, id| replica.agree_version(at, id, 1));
         world.reply(request).unwrap();
         world.settle();
         let error = world.attach(at, 1, 3).unwrap_err();
@@ -66,7 +66,7 @@ fn only_a_host_that_knows_the_agreed_version_is_attached() {
 
 #[test]
 fn an_attachment_fails_at_a_host_that_cannot_take_the_group() {
-    let mut world = World::with(3, |host, it| it.refuses_stores = host == 3);
+    let mut world = World::with(3, |host, program| program.refuses_stores = host == 3);
     world = world.with_groups(1, &[1]);
     world.lose(|work| work.touches(1));
     assert_eq!(world.create(2, 1, &[2]), Ok(()));
@@ -77,7 +77,10 @@ fn an_attachment_fails_at_a_host_that_cannot_take_the_group() {
         GroupsError::Refused(NodeId(3)),
         GroupsError::UnknownHost(NodeId(4)),
     ];
-    assert_eq!([2, 3, 4].map(|it| world.attach(1, 1, it)), errors.map(Err));
+    assert_eq!(
+        [2, 3, 4].map(|host| world.attach(1, 1, host)),
+        errors.map(Err)
+    );
     assert_eq!(world.voters(1, 1), [1]);
 }
 
@@ -173,8 +176,8 @@ fn a_lost_replica_is_replaced_on_the_same_host() {
 #[test]
 fn changes_end_when_their_replica_is_deleted() {
     let mut world = World::new(4).with_groups(1, &[1, 2]);
-    world.hold(|it| {
-        it.touches(4) || it.host == 3 && matches!(it.output, GroupsOutput::Snapshot(..))
+    world.hold(|work| {
+        work.touches(4) || work.host == 3 && matches!(work.output, GroupsOutput::Snapshot(..))
     });
     let [begun, unprepared] = [3, 4].map(|host| world.begin_attach(1, 1, host));
     world.run(100);
@@ -190,19 +193,19 @@ fn changes_end_when_their_replica_is_deleted() {
         world.ask(1, |request| GroupsInput::Delete { request, id, force }),
     ];
     let gone = Err(GroupsError::NoReplica(GroupId(1)));
-    assert_eq!(late.map(|it| world.result(it)), [gone; 4]);
+    assert_eq!(late.map(|request| world.result(request)), [gone; 4]);
     assert!(world.replies.is_empty());
 }
 
 /// Regression: the leader lost the entry with the removal in a crash, and needed the vote of the deleted replica for ever.
 #[test]
 fn a_replica_is_not_deleted_before_its_removal_is_committed() {
-    let is_alone = |it: &World, host| it.status(host, 1).configuration.members().len() == 1;
+    let is_alone = |world: &World, host| world.status(host, 1).configuration.members().len() == 1;
     let mut world = World::new(2).with_groups(1, &[1, 2]);
     world.begin_detach(1, 1, 2);
-    assert!(world.run_until(1_000, |it| is_alone(it, 1)));
+    assert!(world.run_until(1_000, |world| is_alone(world, 1)));
     world.crash(1);
-    assert!(world.run_until(1_000, |it| is_alone(it, 2)));
+    assert!(world.run_until(1_000, |world| is_alone(world, 2)));
     let deleted = world.delete(2, 1, false);
     world.restart(1);
     world.run(5_000);
@@ -243,7 +246,7 @@ fn a_request_id_that_is_in_use_is_refused_and_its_change_goes_on() {
 fn a_replica_that_has_missed_only_the_commit_of_its_removal_learns_of_it() {
     let mut world = World::new(3).with_groups(1, &[1, 2, 3]);
     let request = world.begin_detach(1, 1, 3);
-    let is_outside = |it: &World| it.status(3, 1).configuration.members().len() == 2;
+    let is_outside = |world: &World| world.status(3, 1).configuration.members().len() == 2;
     assert!(world.run_until(1_000, is_outside));
     world.lose(|work| work.touches(3));
     assert_eq!(world.result(request), Ok(()));

@@ -70,7 +70,7 @@ fn happen(
                 world.tell(host, group, Input::PeerUnreachable { peer });
             }
         }
-        13 => drop(world.request(host, group, |it, at, id| it.query(at, id, ()))),
+        13 => drop(world.request(host, group, |replica, at, id| replica.query(at, id, ()))),
         _ => return Some(world.propose(host, group, step)),
     }
     None
@@ -92,11 +92,17 @@ fn check_group(world: &World, group: u64) -> &[u64] {
 
 fn run(seed: u64) -> World {
     let dice = Dice(Rc::new(Cell::new(seed)));
-    let mut world = World::with(HOSTS, |_, it| {
-        (it.replica.seed, it.defers_calls) = (seed, dice.below(2) == 0);
-        it.replica.priority = [0, 1, 1, 1, 2][usize::try_from(dice.below(5)).unwrap()];
-        (it.replica.snapshot_log_bytes, it.replica.compact_keep_bytes) = (200, 0);
-        (it.host.snapshots_taken_max, it.host.snapshots_received_max) = (1, 1);
+    let mut world = World::with(HOSTS, |_, program| {
+        (program.replica.seed, program.defers_calls) = (seed, dice.below(2) == 0);
+        program.replica.priority = [0, 1, 1, 1, 2][usize::try_from(dice.below(5)).unwrap()];
+        (
+            program.replica.snapshot_log_bytes,
+            program.replica.compact_keep_bytes,
+        ) = (200, 0);
+        (
+            program.host.snapshots_taken_max,
+            program.host.snapshots_received_max,
+        ) = (1, 1);
     });
     world = world.with_groups(2, &[1, 2, 3]);
     let mut writes = Vec::new();
@@ -141,7 +147,7 @@ fn run(seed: u64) -> World {
 
 #[test]
 fn all_groups_are_led_and_silent_once_the_network_is_calm() {
-    let seeds = std::env::var("QUICKCHECK_TESTS").map_or(12, |it| it.parse().unwrap());
+    let seeds = std::env::var("QUICKCHECK_TESTS").map_or(12, |count| count.parse().unwrap());
     for seed in 0..seeds {
         println!("seed {seed}");
         run(seed);

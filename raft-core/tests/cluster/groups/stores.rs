@@ -27,7 +27,7 @@ fn insert(world: &mut World, identity: Identity) -> Result<ReplicaId, GroupsErro
 
 #[test]
 fn a_host_takes_one_replica_of_each_group_up_to_its_limit() {
-    let mut world = World::with(1, |_, it| it.host.replicas_max = 2);
+    let mut world = World::with(1, |_, program| program.host.replicas_max = 2);
     let (expected, found) = (NodeId(1), NodeId(2));
     let other = GroupsError::OtherNode { expected, found };
     assert_eq!(insert(&mut world, blank(2, 1)), Err(other));
@@ -61,7 +61,10 @@ fn a_group_has_no_second_store_while_one_is_created_or_deleted() {
     assert_eq!(insert(&mut world, blank(1, 1)), occupied);
     assert!(!world.done.contains_key(&deleted));
     world.release();
-    assert_eq!([deleted, created].map(|it| world.result(it)), [Ok(()); 2]);
+    assert_eq!(
+        [deleted, created].map(|request| world.result(request)),
+        [Ok(()); 2]
+    );
     assert_ne!(world.id(1, 1).store, id.store);
 }
 
@@ -90,7 +93,7 @@ fn a_member_is_deleted_only_by_force_and_the_others_then_elect_a_leader() {
     assert_eq!(world.delete(1, 1, false), Err(member));
     assert!(world.is_silent());
     assert_eq!(world.delete(1, 1, true), Ok(()));
-    assert!(world.run_until(1_000, |it| it.leaders(1).len() == 1));
+    assert!(world.run_until(1_000, |world| world.leaders(1).len() == 1));
     world.run(1_000);
     assert!(world.hosts[&1].stores.is_empty());
     assert!(world.groups(1).status().dropped > 0);
@@ -102,7 +105,7 @@ fn a_deletion_ends_all_requests_and_frees_their_budgets() {
     world.hold(|work| work.packet().is_some() || work.writes().is_some());
     let mut requests = vec![
         world.propose(1, 1, 7),
-        world.request(1, 1, |it, at, id| it.query(at, id, ())),
+        world.request(1, 1, |replica, at, id| replica.query(at, id, ())),
     ];
     world.run(10);
     requests.extend([
@@ -111,7 +114,11 @@ fn a_deletion_ends_all_requests_and_frees_their_budgets() {
     ]);
     assert_eq!(world.delete(1, 1, true), Ok(()));
     assert_eq!(world.replies[&requests[0]], Err(RequestError::Unknown));
-    assert!(requests.iter().all(|it| world.replies[it].is_err()));
+    assert!(
+        requests
+            .iter()
+            .all(|request| world.replies[request].is_err())
+    );
     let status = world.groups(1).status();
     let usage = (status.requests, status.undurable_bytes, status.tail_bytes);
     assert_eq!((status.replicas, usage), (0, (0, 0, 0)));
@@ -119,7 +126,7 @@ fn a_deletion_ends_all_requests_and_frees_their_budgets() {
 
 #[test]
 fn requests_that_a_task_has_end_when_it_returns_after_the_deletion() {
-    let mut world = World::with(1, |_, it| it.defers_calls = true).with_groups(1, &[1]);
+    let mut world = World::with(1, |_, program| program.defers_calls = true).with_groups(1, &[1]);
     world.hold(|work| matches!(work.output, GroupsOutput::Task(..)));
     let requests = [7, 8].map(|value| {
         let request = world.propose(1, 1, value);
@@ -130,7 +137,11 @@ fn requests_that_a_task_has_end_when_it_returns_after_the_deletion() {
     world.heal();
     world = world.with_groups(1, &[1]);
     world.release();
-    assert!(requests.into_iter().all(|it| world.reply(it).is_err()));
+    assert!(
+        requests
+            .into_iter()
+            .all(|request| world.reply(request).is_err())
+    );
     assert_eq!(world.read(1, 1), Ok(0));
 }
 
@@ -162,15 +173,24 @@ fn late_packets_neither_revive_a_replica_nor_reach_its_successor() {
     world.detach(1, 1, 3).unwrap();
     world.settle();
     world.delete(3, 1, false).unwrap();
-    let late = Vec::from_iter(world.sent.iter().filter(|it| it.to().0 == 3).cloned());
-    for packet in late.iter().filter(|it| matches!(it, Packet::Group(_))) {
+    let late = Vec::from_iter(
+        world
+            .sent
+            .iter()
+            .filter(|packet| packet.to().0 == 3)
+            .cloned(),
+    );
+    for packet in late
+        .iter()
+        .filter(|packet| matches!(packet, Packet::Group(_)))
+    {
         world.handle(3, GroupsInput::Receive(packet.clone()));
     }
     assert!(world.is_silent() && world.hosts[&3].stores.is_empty());
     // An attachment that is given up leaves a blank successor.
     world.hold(|work| matches!(work.output, GroupsOutput::CreateStore(_)));
     world.begin_attach(1, 1, 3);
-    assert!(world.run_until(1_000, |it| !it.held.is_empty()));
+    assert!(world.run_until(1_000, |world| !world.held.is_empty()));
     world.restart(1);
     world.release();
     world.settle();
@@ -190,7 +210,7 @@ fn repeated_packets_create_no_store_of_a_deleted_group() {
     for (pause, restarts) in [(0, false), (0, true), (60_000, false)] {
         let mut world = World::new(3);
         world.create(1, 1, &[1, 2]).unwrap();
-        assert!(world.run_until(2_000, |it| !it.leaders(1).is_empty()));
+        assert!(world.run_until(2_000, |world| !world.leaders(1).is_empty()));
         world.attach(1, 1, 3).unwrap();
         let late = world.sent.clone();
         for &host in ALL {
@@ -217,7 +237,7 @@ fn a_packet_that_arrives_after_its_request_has_failed_creates_no_store() {
         let mut world = World::new(2);
         world.hold(move |work| {
             work.packet()
-                .is_some_and(|it| format!("{it:?}").contains(kind))
+                .is_some_and(|packet| format!("{packet:?}").contains(kind))
         });
         assert_eq!(
             world.create(1, 1, &[2]),
@@ -233,7 +253,13 @@ fn a_packet_that_arrives_after_its_request_has_failed_creates_no_store() {
 #[test]
 fn a_packet_for_another_host_is_dropped() {
     let mut world = World::new(3).with_groups(1, &[1, 2]);
-    let strays = Vec::from_iter(world.sent.iter().filter(|it| it.to().0 == 2).cloned());
+    let strays = Vec::from_iter(
+        world
+            .sent
+            .iter()
+            .filter(|packet| packet.to().0 == 2)
+            .cloned(),
+    );
     let count = strays.len() as u64;
     for packet in strays {
         world.handle(3, GroupsInput::Receive(packet));
@@ -255,8 +281,8 @@ fn a_new_store_with_voters_is_refused() {
 
 #[test]
 fn a_replica_that_counts_in_another_unit_is_refused() {
-    let mut world = World::with(1, |_, it| {
-        (it.host.pulse_interval, it.host.link_timeout) = (Span(50), Span(250));
+    let mut world = World::with(1, |_, program| {
+        (program.host.pulse_interval, program.host.link_timeout) = (Span(50), Span(250));
     });
     let error = insert(&mut world, blank(1, 1)).unwrap_err().to_string();
     assert!(error.contains("`election_timeout`: "), "{error}");

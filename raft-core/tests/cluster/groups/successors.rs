@@ -12,7 +12,9 @@ fn is_report(work: &Work) -> bool {
 
 /// Host 2 would be the successor if the priorities were equal.
 fn avoiding_host_2() -> World {
-    World::with(3, |host, it| it.replica.priority = u32::from(host != 2))
+    World::with(3, |host, program| {
+        program.replica.priority = u32::from(host != 2)
+    })
 }
 
 fn successor(world: &mut World) -> Vec<u64> {

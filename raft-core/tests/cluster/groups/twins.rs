@@ -70,7 +70,7 @@ fn a_creation_can_be_repeated_while_the_group_has_only_gained_hosts() {
 #[test]
 fn lost_questions_are_repeated() {
     let mut world = with_a_moved_group();
-    world.lose(|work| work.host > 2 && work.packet().is_some_and(|it| !it.is_pulse()));
+    world.lose(|work| work.host > 2 && work.packet().is_some_and(|packet| !packet.is_pulse()));
     let request = world.begin_create(1, 1, &[1, 2]);
     world.run(1_000);
     world.heal();
@@ -165,11 +165,14 @@ fn the_id_of_a_group_is_unused_once_no_host_has_it() {
 #[test]
 fn a_host_that_gives_no_answer_blocks_a_creation_only_if_all_answers_are_required() {
     let dies: fn(&mut World) = |world| world.crash(3);
-    let sends_only_pulses: fn(&mut World) =
-        |world| world.lose(|work| work.host == 3 && work.packet().is_some_and(|it| !it.is_pulse()));
+    let sends_only_pulses: fn(&mut World) = |world| {
+        world.lose(|work| work.host == 3 && work.packet().is_some_and(|packet| !packet.is_pulse()))
+    };
     let is_older: fn(&mut World) = |world| world.older = Some(3);
     for (fault, millis_max) in [(dies, 20), (is_older, 20), (sends_only_pulses, 2_300)] {
-        let mut world = World::with(3, |host, it| it.host.requires_all_answers = host == 2);
+        let mut world = World::with(3, |host, program| {
+            program.host.requires_all_answers = host == 2
+        });
         fault(&mut world);
         world.run(5_000);
         let end = world.now + Span::from_millis(millis_max);
@@ -199,7 +202,7 @@ fn hosts_of_both_versions_create_and_attach_each_other() {
 fn twins_are_known_from_when_their_hosts_are_linked_until_one_is_deleted() {
     // The twins are beyond the first question.
     const GROUPS: u64 = 1_001;
-    let mut world = World::with(2, |_, it| it.replica.check_invariants = false);
+    let mut world = World::with(2, |_, program| program.replica.check_invariants = false);
     world.lose(|work| work.touches(2));
     world.run(3_000);
     for group in 1..GROUPS {

@@ -38,7 +38,7 @@ impl Work {
     /// Returns whether it is a packet from or to a host.
     pub(super) fn touches(&self, host: u64) -> bool {
         let packet = self.packet();
-        packet.is_some_and(|it| self.host == host || it.to().0 == host)
+        packet.is_some_and(|packet| self.host == host || packet.to().0 == host)
     }
 
     /// Returns the group whose log it writes.
@@ -178,8 +178,8 @@ impl World {
     pub(super) fn run_until(&mut self, millis: u64, is_over: impl Fn(&Self) -> bool) -> bool {
         let (end, mut rounds) = (self.now + Span::from_millis(millis), 0);
         while !is_over(self) {
-            let running = self.hosts.values().filter_map(|it| it.groups.as_ref());
-            let arrival = self.queue.keys().next().map_or(Time(u64::MAX), |it| it.0);
+            let running = self.hosts.values().filter_map(|host| host.groups.as_ref());
+            let arrival = self.queue.keys().next().map_or(Time(u64::MAX), |key| key.0);
             let next = running.map(Groups::next_deadline).fold(arrival, Time::min);
             if next > end {
                 self.now = end;
@@ -188,13 +188,17 @@ impl World {
             rounds = if next > self.now { 0 } else { rounds + 1 };
             assert!(rounds < 1_000, "a deadline stays due at {next:?}");
             self.now = self.now.max(next);
-            while let Some(first) = self.queue.first_entry().filter(|it| it.key().0 <= next) {
+            while let Some(first) = self
+                .queue
+                .first_entry()
+                .filter(|first| first.key().0 <= next)
+            {
                 let work = first.remove();
                 self.perform(work);
             }
             for host in 1..=self.hosts.len() as u64 {
                 let groups = self.hosts[&host].groups.as_ref();
-                if groups.is_some_and(|it| it.next_deadline() <= self.now) {
+                if groups.is_some_and(|groups| groups.next_deadline() <= self.now) {
                     self.drain(host);
                 }
             }
@@ -216,7 +220,7 @@ impl World {
     #[track_caller]
     pub(super) fn settle(&mut self) {
         let is_silent = (0..30).any(|_| self.is_silent());
-        let messages = self.sent.iter().rev().filter(|it| !it.is_pulse());
+        let messages = self.sent.iter().rev().filter(|packet| !packet.is_pulse());
         assert!(is_silent, "{:#?}", Vec::from_iter(messages.take(4)));
     }
 
@@ -266,7 +270,7 @@ impl World {
             *packet = as_of_version_0(packet);
         }
         let (host, packet) = (work.host, work.packet().cloned());
-        let is_message = packet.as_ref().is_some_and(|it| !it.is_pulse());
+        let is_message = packet.as_ref().is_some_and(|packet| !packet.is_pulse());
         self.noise += u64::from(is_message || work.writes().is_some());
         self.sent.extend(packet.clone());
         let Fate::After(delays) = (self.rule)(&work) else {
@@ -281,7 +285,10 @@ impl World {
     }
 
     pub(super) fn perform(&mut self, work: Work) {
-        let (now, host) = (self.now, work.packet().map_or(work.host, |it| it.to().0));
+        let (now, host) = (
+            self.now,
+            work.packet().map_or(work.host, |packet| packet.to().0),
+        );
         self.host(host).perform(now, work.output);
     }
 
@@ -340,7 +347,7 @@ impl World {
     /// Returns the hosts to which a link is up.
     pub(super) fn linked(&self, host: u64) -> Vec<u64> {
         let links = self.groups(host).links();
-        links.filter(|it| it.1).map(|it| it.0.0).collect()
+        links.filter(|link| link.1).map(|link| link.0.0).collect()
     }
 }
 
@@ -367,7 +374,7 @@ impl World {
 
     #[track_caller]
     pub(super) fn result(&mut self, request: RequestId) -> Result<(), GroupsError> {
-        assert!(self.run_until(60_000, |it| it.done.contains_key(&request)));
+        assert!(self.run_until(60_000, |world| world.done.contains_key(&request)));
         self.done[&request]
     }
 
@@ -432,12 +439,14 @@ impl World {
     }
 
     pub(super) fn propose(&mut self, host: u64, group: u64, value: u64) -> RequestId {
-        self.request(host, group, |it, at, id| it.propose(at, id, &Serde(value)))
+        self.request(host, group, |replica, at, id| {
+            replica.propose(at, id, &Serde(value))
+        })
     }
 
     #[track_caller]
     pub(super) fn reply(&mut self, request: RequestId) -> Result<usize, RequestError> {
-        assert!(self.run_until(60_000, |it| it.replies.contains_key(&request)));
+        assert!(self.run_until(60_000, |world| world.replies.contains_key(&request)));
         self.replies[&request]
     }
 
@@ -447,7 +456,7 @@ impl World {
     }
 
     pub(super) fn read(&mut self, host: u64, group: u64) -> Result<usize, RequestError> {
-        let request = self.request(host, group, |it, at, id| it.query(at, id, ()));
+        let request = self.request(host, group, |replica, at, id| replica.query(at, id, ()));
         self.reply(request)
     }
 }

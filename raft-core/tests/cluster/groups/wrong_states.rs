@@ -16,9 +16,9 @@ fn is_verdict(work: &Work) -> bool {
 
 /// Host 3 has restarted from a wrong snapshot, with a corrected program. It does not learn of its verdict.
 fn with_a_restarted_wrong_member() -> World {
-    let mut world = World::with(4, |host, it| {
-        it.compare_interval = Span::from_millis(10_000);
-        it.is_faulty = host == 3;
+    let mut world = World::with(4, |host, program| {
+        program.compare_interval = Span::from_millis(10_000);
+        program.is_faulty = host == 3;
     });
     world = world.with_groups(1, ALL);
     assert_eq!(world.write(1, 1, 7), Ok(1));
@@ -26,7 +26,7 @@ fn with_a_restarted_wrong_member() -> World {
     for &host in ALL {
         world.request(host, 1, Replica::snapshot);
     }
-    assert!(world.run_until(30_000, |it| it.replica(3, 1).is_wrong()));
+    assert!(world.run_until(30_000, |world| world.replica(3, 1).is_wrong()));
     world.run(100);
     world.host(3).program.is_faulty = false;
     world.lose(|work| is_verdict(work) && work.touches(3));
@@ -75,7 +75,7 @@ fn it_leaves_an_election_to_the_others() {
     world.run(50);
     assert!(world.leaders(1).is_empty());
     // It may be the only one that can win.
-    assert!(world.run_until(5_000, |it| it.leaders(1) == [3]));
+    assert!(world.run_until(5_000, |world| world.leaders(1) == [3]));
 }
 
 #[test]
@@ -83,19 +83,19 @@ fn an_idle_group_repeats_a_lost_reminder() {
     let mut world = with_a_restarted_wrong_member();
     world.run(3_000);
     world.heal();
-    assert!(world.run_until(300, |it| it.replica(3, 1).is_wrong()));
+    assert!(world.run_until(300, |world| world.replica(3, 1).is_wrong()));
 }
 
 /// The leader has missed the comparison that found it right again.
 #[test]
 fn its_requests_end_an_outdated_verdict() {
-    let mut world = World::with(3, |host, it| {
-        it.compare_interval = Span::from_millis(600_000);
-        it.is_faulty = host == 3;
+    let mut world = World::with(3, |host, program| {
+        program.compare_interval = Span::from_millis(600_000);
+        program.is_faulty = host == 3;
     });
     world = world.with_groups(1, ALL);
     world.write(1, 1, 7).unwrap();
-    assert!(world.run_until(700_000, |it| it.replica(3, 1).is_wrong()));
+    assert!(world.run_until(700_000, |world| world.replica(3, 1).is_wrong()));
     world.run(100);
     world.host(3).program.is_faulty = false;
     world.lose(|work| work.host == 3 && matches!(work.body(), Some(Body::StateHash { .. })));
@@ -120,7 +120,7 @@ fn it_is_found_again_at_once_after_a_restart_of_all_members() {
         world.restart(2);
         world.run(delay);
         world.restart(3);
-        assert!(world.run_until(2_000, |it| it.replica(3, 1).is_wrong()));
+        assert!(world.run_until(2_000, |world| world.replica(3, 1).is_wrong()));
         assert_eq!(world.read(1, 1), Ok(1));
     }
 }
@@ -140,7 +140,7 @@ fn it_is_not_chosen_as_a_successor() {
             let input = Input::TransferLeadership { request, to };
             replica.handle(Event { at, input });
         });
-        let leads = world.run_until(1_000, |it| it.leaders(1).contains(&3));
+        let leads = world.run_until(1_000, |world| world.leaders(1).contains(&3));
         assert!(!leads, "to {to:?}");
     }
 }
@@ -154,7 +154,7 @@ fn with_its_stored_verdict_it_answers_no_query_after_a_restart_of_all_members() 
     ALL.iter().for_each(|host| world.crash(*host));
     ALL.iter().for_each(|host| world.restart(*host));
     world.request(3, 1, |replica, _, _| replica.recall_verdict(Index(1)));
-    assert!(world.run_until(5_000, |it| !it.leaders(1).is_empty()));
+    assert!(world.run_until(5_000, |world| !world.leaders(1).is_empty()));
     world.run(100);
     assert_ne!(world.read(3, 1), Ok(2));
 }
@@ -162,13 +162,13 @@ fn with_its_stored_verdict_it_answers_no_query_after_a_restart_of_all_members() 
 /// No comparison can end the leader's verdict, so it ignored the requests for good. The member reported no cause.
 #[test]
 fn a_member_that_compares_no_more_either_serves_or_knows_its_verdict() {
-    let mut world = World::with(3, |host, it| {
-        it.compare_interval = Span::from_millis(10_000);
-        it.is_faulty = host == 3;
+    let mut world = World::with(3, |host, program| {
+        program.compare_interval = Span::from_millis(10_000);
+        program.is_faulty = host == 3;
     });
     world = world.with_groups(1, ALL);
     world.write(1, 1, 7).unwrap();
-    assert!(world.run_until(30_000, |it| it.replica(3, 1).is_wrong()));
+    assert!(world.run_until(30_000, |world| world.replica(3, 1).is_wrong()));
     world.host(3).program.is_faulty = false;
     world.host(3).program.compare_interval = Span(0);
     world.restart(3);
@@ -180,14 +180,16 @@ fn a_member_that_compares_no_more_either_serves_or_knows_its_verdict() {
 
 #[test]
 fn a_stored_verdict_ends_when_the_state_is_right_again() {
-    let mut world = World::with(3, |_, it| it.compare_interval = Span::from_millis(600_000));
+    let mut world = World::with(3, |_, program| {
+        program.compare_interval = Span::from_millis(600_000)
+    });
     world = world.with_groups(1, ALL);
     world.write(1, 1, 7).unwrap();
     world.run(10_000);
     world.restart(3);
     world.request(3, 1, |replica, _, _| replica.recall_verdict(Index(1)));
     assert_eq!(world.replica(3, 1).verdict(), Some(Index(1)));
-    assert!(world.run_until(2_000, |it| it.replica(3, 1).verdict().is_none()));
+    assert!(world.run_until(2_000, |world| world.replica(3, 1).verdict().is_none()));
     assert_eq!(world.read(3, 1), Ok(1));
 }
 

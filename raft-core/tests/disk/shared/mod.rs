@@ -81,7 +81,7 @@ fn a_flipped_bit_is_reported_or_harmless() {
                     .get_mut(group)
                     .unwrap()
                     .log
-                    .retain(|it| it.id.index < *from);
+                    .retain(|entry| entry.id.index < *from);
                 halted += 1;
             }
             assert_eq!(next.stores, expected, "bit {bit} of {name}");
@@ -240,7 +240,7 @@ fn cleaning_passes_a_damaged_record_and_keeps_it_damaged() {
     host.settle();
     let (bytes, name) = contents(&disk)
         .into_iter()
-        .rfind(|it| it.1.ends_with(".wal"))
+        .rfind(|file| file.1.ends_with(".wal"))
         .unwrap();
     let record = &host.stores[&0].log[1].payload;
     let raft_core::Payload::Command(command) = record else {
@@ -249,7 +249,7 @@ fn cleaning_passes_a_damaged_record_and_keeps_it_damaged() {
     let at = bytes
         .unwrap()
         .windows(command.len())
-        .position(|it| it == command);
+        .position(|window| window == command);
     disk.flip(&name, at.unwrap() as u64 * 8);
     for _ in 0..40 {
         host.append(1, 0, 1, 2_000);
@@ -258,10 +258,9 @@ fn cleaning_passes_a_damaged_record_and_keeps_it_damaged() {
     }
     assert!(!disk.names().contains(&name));
     let mut damaged = 0;
-    let count = |it: InspectedHostFile| {
-        damaged += u32::from(
-            matches!(it.file, InspectedFile::Segment(it) if it.is_needed && it.damage.is_some()),
-        );
+    let count = |inspected: InspectedHostFile| {
+        damaged += u32::from(matches!(inspected.file, InspectedFile::Segment(segment)
+                if segment.is_needed && segment.damage.is_some()));
     };
     SharedWal::inspect(&mut disk.clone(), |_| None, count).unwrap();
     assert_eq!(damaged, 1);
@@ -282,7 +281,7 @@ fn a_missing_segment_refuses_the_start() {
     let names: Vec<String> = disk
         .names()
         .into_iter()
-        .filter(|it| it.ends_with(".wal"))
+        .filter(|name| name.ends_with(".wal"))
         .collect();
     for name in &names {
         let mut image = disk.image();

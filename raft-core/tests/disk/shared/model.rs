@@ -210,7 +210,7 @@ impl Host {
             let log = host.read(group, restored.terms.last().index)?;
             assert!(
                 log.iter()
-                    .all(|it| restored.terms.term(it.id.index) == Some(it.id.term))
+                    .all(|entry| restored.terms.term(entry.id.index) == Some(entry.id.term))
             );
             let model = host.stores.get_mut(&group).unwrap();
             model.log = log;
@@ -587,12 +587,13 @@ impl Host {
             let found = next.stores.get(group);
             let ahead = self.ahead.get(group).copied();
             let is_reported = |task: u64| task >= ahead.unwrap_or(0);
-            let is_whole =
-                |(task, it): &(u64, Option<Model>)| is_reported(*task) && it.as_ref() == found;
+            let is_whole = |(task, model): &(u64, Option<Model>)| {
+                is_reported(*task) && model.as_ref() == found
+            };
             let is_mixture = |found: &Model| {
                 let stores = history
                     .iter()
-                    .filter_map(|(task, it)| Some((*task, it.as_ref()?)));
+                    .filter_map(|(task, model)| Some((*task, model.as_ref()?)));
                 let mut heads = stores.clone().filter(|(task, _)| is_reported(*task));
                 heads.any(|(later, head)| {
                     let mut earlier = stores.clone().filter(|(task, _)| *task <= later);

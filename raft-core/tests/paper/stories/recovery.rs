@@ -234,7 +234,7 @@ fn a_node_that_restarts_after_its_recovery_forwards_writes() {
     let outcomes: Vec<_> = (0..20).map(|_| net.try_write(3)).collect();
     let unknown = outcomes
         .iter()
-        .filter(|it| **it == Outcome::Unknown)
+        .filter(|outcome| **outcome == Outcome::Unknown)
         .count();
     assert_eq!(unknown, 0, "writes of 20 that end as unknown");
 }

@@ -273,7 +273,7 @@ fn skips_sync(bug: Bug, write: &Persist) -> bool {
     let votes = write
         .hard_state
         .as_ref()
-        .is_some_and(|it| it.voted_for.is_some());
+        .is_some_and(|state| state.voted_for.is_some());
     is_bare && (bug == Bug::SyncsOnlyEntries || (bug == Bug::SyncsNoVote && votes))
 }
 

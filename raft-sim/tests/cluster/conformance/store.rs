@@ -57,14 +57,20 @@ fn stored(bug: Bug, mut entry: Entry) -> Entry {
         (Bug::StoresNoopsAsCommands, Payload::Noop) => {
             entry.payload = Payload::Command(Bytes::new())
         }
-        (Bug::CommandsAsText, Payload::Command(it)) => {
-            *it = String::from_utf8_lossy(it).into_owned().into()
+        (Bug::CommandsAsText, Payload::Command(command)) => {
+            *command = String::from_utf8_lossy(command).into_owned().into()
         }
-        (Bug::EmptyIsNoop, Payload::Command(it)) if it.is_empty() => entry.payload = Payload::Noop,
-        (Bug::LengthInOneByte, Payload::Command(it)) => it.truncate(it.len() % (1 << 8)),
-        (Bug::LengthInTwoBytes, Payload::Command(it)) => it.truncate(it.len() % (1 << 16)),
-        (Bug::ForgetsOutgoing, Payload::Configuration(it)) => {
-            Arc::make_mut(it).outgoing = Default::default()
+        (Bug::EmptyIsNoop, Payload::Command(command)) if command.is_empty() => {
+            entry.payload = Payload::Noop
+        }
+        (Bug::LengthInOneByte, Payload::Command(command)) => {
+            command.truncate(command.len() % (1 << 8))
+        }
+        (Bug::LengthInTwoBytes, Payload::Command(command)) => {
+            command.truncate(command.len() % (1 << 16))
+        }
+        (Bug::ForgetsOutgoing, Payload::Configuration(configuration)) => {
+            Arc::make_mut(configuration).outgoing = Default::default()
         }
         _ => {}
     }
@@ -99,8 +105,8 @@ impl Store {
         let first = || StoreState::new(new.identity, new.configuration.clone());
         let mut stored: Vec<_> = entries.values().cloned().collect();
         match bug {
-            Bug::LittleEndianKeys => stored.sort_by_key(|it| it.id.index.0.to_le_bytes()),
-            Bug::DecimalKeys => stored.sort_by_key(|it| it.id.index.0.to_string()),
+            Bug::LittleEndianKeys => stored.sort_by_key(|entry| entry.id.index.0.to_le_bytes()),
+            Bug::DecimalKeys => stored.sort_by_key(|entry| entry.id.index.0.to_string()),
             _ => {}
         }
         let started = state
@@ -120,7 +126,9 @@ impl Store {
             Bug::CountsNoBoots => restored.boot = Boot(1),
             Bug::TakesTermFromLog => *term = restored.terms.last().term,
             Bug::TermIn32Bits => term.0 %= 1 << 32,
-            Bug::VoteIn64Bits => voted_for.iter_mut().for_each(|it| it.store.0 %= 1 << 64),
+            Bug::VoteIn64Bits => voted_for
+                .iter_mut()
+                .for_each(|vote| vote.store.0 %= 1 << 64),
             Bug::ForgetsVote => *voted_for = None,
             Bug::ForgetsPromise => *promised = Span(0),
             Bug::RoundsPromise => *promised = Span::from_millis(promised.0 / 1_000_000),
@@ -137,7 +145,9 @@ impl Store {
     pub(super) fn persist(&mut self, bug: Bug, mut write: Persist) {
         let installs = matches!(write.snapshot.as_deref(), Some(SnapshotMark::Installed(_)));
         match bug {
-            Bug::StoresNoNewStoreId => drop(write.identity.take_if(|it| it.cluster.0 > 1)),
+            Bug::StoresNoNewStoreId => {
+                drop(write.identity.take_if(|identity| identity.cluster.0 > 1))
+            }
             Bug::StoresNoTakenMark if !installs => write.snapshot = None,
             Bug::InstallsInTwoSteps if installs => self.begin().entries.clear(),
             Bug::WritesHardStateApart if write.hard_state.is_some() => {

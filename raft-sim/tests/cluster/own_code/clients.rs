@@ -216,7 +216,7 @@ fn transfers(environment: &Environment, insists: bool) -> Result<(), String> {
         }
         retry(environment, |node| change(&to, node, 1));
         let sum: i64 = [&from, &to]
-            .map(|it| it.inspect(|account| account.balance))
+            .map(|connection| connection.inspect(|account| account.balance))
             .iter()
             .sum();
         assert!(sum == 0, "the accounts add up to {sum}");
@@ -397,7 +397,7 @@ fn a_shrunk_client_failure_is_the_failure_that_was_found() {
     let is_twice = |seed: &u64| {
         simulation
             .run(*seed)
-            .is_err_and(|it| it.violation.text.contains("twice"))
+            .is_err_and(|failure| failure.violation.text.contains("twice"))
     };
     let seed = (0..20).find(is_twice).unwrap();
     let shrunk = simulation.shrink(seed).unwrap();
@@ -448,8 +448,8 @@ fn a_client_run_that_depends_on_a_hash_map_says_so() {
         Ok(())
     });
     let texts = (0..20).filter_map(|seed| simulation.shrink(seed));
-    let texts = texts.map(|it| it.to_string());
-    let wrong: Vec<_> = texts.filter(|it| !it.contains("hash map")).collect();
+    let texts = texts.map(|failure| failure.to_string());
+    let wrong: Vec<_> = texts.filter(|text| !text.contains("hash map")).collect();
     assert!(wrong.is_empty(), "{} of 20: {}", wrong.len(), wrong[0]);
 }
 

@@ -145,7 +145,7 @@ fn a_story_keeps_the_reply_of_a_long_command() {
         forgets: true,
     };
     let text = panic_of(|| short(load).check(0..5));
-    let first = text.lines().find(|it| it.starts_with("entry")).unwrap();
+    let first = text.lines().find(|line| line.starts_with("entry")).unwrap();
     assert!(first.contains("777001"), "{first}");
 }
 

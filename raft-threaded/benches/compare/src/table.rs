@@ -19,9 +19,14 @@ pub(crate) fn print_head(title: &str, columns: impl Iterator<Item = String>) {
 }
 
 fn print_rates(rounds: &Rounds, systems: &[System]) {
-    let others = systems.iter().copied().filter(|it| *it != System::Ours);
-    let names = systems.iter().map(|it| it.name().to_string());
-    let ratios = others.clone().map(|it| format!("raft-kv / {}", it.name()));
+    let others = systems
+        .iter()
+        .copied()
+        .filter(|system| *system != System::Ours);
+    let names = systems.iter().map(|system| system.name().to_string());
+    let ratios = others
+        .clone()
+        .map(|system| format!("raft-kv / {}", system.name()));
     print_head("requests per second", names.chain(ratios));
     for (place, case) in CASES.iter().enumerate() {
         let mut line = format!("| {} |", case.name);
@@ -41,7 +46,7 @@ fn print_rates(rounds: &Rounds, systems: &[System]) {
 fn print_latencies(rounds: &Rounds, systems: &[System]) {
     print_head(
         "p50; p99, ms",
-        systems.iter().map(|it| it.name().to_string()),
+        systems.iter().map(|system| system.name().to_string()),
     );
     for (place, case) in CASES.iter().enumerate() {
         let mut line = format!("| {} |", case.name);

@@ -53,7 +53,10 @@ impl<'a> Strike<'a> {
     /// Aims at the host that leads the most groups.
     pub(super) fn new(cluster: &'a Cluster, links: &'a Links, lasts: Duration) -> Self {
         let (victim, led) = poll("a host that leads its share of the groups", || {
-            let hosts = cluster.processes.values().map(|it| (it, led_by(it)));
+            let hosts = cluster
+                .processes
+                .values()
+                .map(|process| (process, led_by(process)));
             let most = hosts.max_by_key(|(_, led)| led.len());
             most.filter(|(_, led)| led.len() as u64 >= cluster.groups / 5)
         });
@@ -88,7 +91,7 @@ impl<'a> Strike<'a> {
             Fault::AllKilled => {
                 let all = self.cluster.processes.values();
                 // No host outlives another one long enough to react.
-                all.clone().for_each(|it| it.signal(Signal::STOP));
+                all.clone().for_each(|process| process.signal(Signal::STOP));
                 all.clone().for_each(Process::kill);
                 all.for_each(Process::start);
             }
@@ -158,6 +161,9 @@ impl<'a> Strike<'a> {
 }
 
 fn led_by(process: &Process) -> Vec<GroupId> {
-    let led = process.replicas().into_iter().filter(|(_, it)| it.leads);
+    let led = process
+        .replicas()
+        .into_iter()
+        .filter(|(_, replica)| replica.leads);
     led.map(|(group, _)| group).collect()
 }

@@ -131,16 +131,22 @@ impl Seen {
     pub(super) fn judge_with_a_lost_write(&self) {
         let mut latest_first = self.operations.iter().rev();
         let (key, lost) = latest_first
-            .find_map(|it| match &it.call {
-                Call::Append(text) if it.returned.is_some() => Some((&it.key, text)),
+            .find_map(|operation| match &operation.call {
+                Call::Append(text) if operation.returned.is_some() => Some((&operation.key, text)),
                 _ => None,
             })
             .unwrap();
-        let of_key = self.operations.iter().filter(|it| it.key == *key);
+        let of_key = self
+            .operations
+            .iter()
+            .filter(|operation| operation.key == *key);
         let mut operations: Vec<Operation> = of_key.cloned().collect();
         for operation in &mut operations {
             if let Call::Read(Value::Text(text)) = &operation.call {
-                let kept: String = text.split_inclusive(';').filter(|it| it != lost).collect();
+                let kept: String = text
+                    .split_inclusive(';')
+                    .filter(|appended| appended != lost)
+                    .collect();
                 let kept = Some(kept).filter(|kept| !kept.is_empty());
                 operation.call = Call::Read(kept.map_or(Value::Null, Value::Text));
             }
@@ -160,10 +166,10 @@ impl fmt::Display for Seen {
         write!(
             f,
             "{} acknowledged writes, {} reads, {} writes of unknown outcome, {} refusals by full disks",
-            self.total(|it| it.writes),
-            self.total(|it| it.reads),
-            self.total(|it| it.unknown_writes),
-            self.total(|it| it.full),
+            self.total(|tally| tally.writes),
+            self.total(|tally| tally.reads),
+            self.total(|tally| tally.unknown_writes),
+            self.total(|tally| tally.full),
         )?;
         let mut failures = self.failures.iter();
         failures.try_for_each(|(message, count)| write!(f, "\n  {count} times: {message}"))

@@ -150,7 +150,9 @@ impl Stage {
 
     /// Returns the sum of a counter over all hosts and their starts.
     fn total(&self, counter: impl Fn(&Status) -> u64) -> u64 {
-        self.processes().map(|it| it.total(&counter)).sum()
+        self.processes()
+            .map(|process| process.total(&counter))
+            .sum()
     }
 
     /// Gives every group an acknowledged write that is invoked from now on.
@@ -178,7 +180,7 @@ impl Stage {
             for (group, hosts) in &placement {
                 for host in hosts
                     .iter()
-                    .filter(|it| !read.contains_key(&(*group, **it)))
+                    .filter(|host| !read.contains_key(&(*group, **host)))
                 {
                     history.begin(&self.cluster.processes[host], *group, Kind::ReadAll);
                     is_complete = false;
@@ -191,7 +193,9 @@ impl Stage {
 
     fn wait_for_answers(&self) {
         eventually("an answer to each request", || {
-            self.processes().all(|it| it.waiting() == 0).then_some(())
+            self.processes()
+                .all(|process| process.waiting() == 0)
+                .then_some(())
         });
     }
 
@@ -216,7 +220,8 @@ impl Stage {
                 }
                 let repaired = history.now();
                 self.wait_for_progress();
-                let [from, to, served] = [begun, repaired, history.now()].map(|it| it / 1_000);
+                let [from, to, served] =
+                    [begun, repaired, history.now()].map(|micros| micros / 1_000);
                 println!(
                     "{fault:?} from {from} to {to} ms; all links up and clients served at {served} ms"
                 );
@@ -234,7 +239,10 @@ impl Stage {
         }
         let served = || {
             let seen = self.cluster.history.seen();
-            [seen.total(|it| it.writes), seen.total(|it| it.reads)]
+            [
+                seen.total(|tally| tally.writes),
+                seen.total(|tally| tally.reads),
+            ]
         };
         let wanted = served().map(|count| count + self.cluster.groups);
         eventually("clients to be served", || {
@@ -248,7 +256,7 @@ impl Stage {
         let cluster = &self.cluster;
         let wait = |what, count: &dyn Fn() -> u64| {
             poll(what, || {
-                self.processes().for_each(|it| drop(it.status()));
+                self.processes().for_each(|process| drop(process.status()));
                 (count() > 0).then_some(())
             });
         };
@@ -257,10 +265,12 @@ impl Stage {
             cluster.replaced.load(Ordering::Relaxed)
         });
         wait("a copy by the cleaner", &|| {
-            self.total(|it| it.copied_bytes)
+            self.total(|status| status.copied_bytes)
         });
-        wait("a snapshot", &|| self.total(|it| it.images));
-        wait("a restored snapshot", &|| self.total(|it| it.restores));
+        wait("a snapshot", &|| self.total(|status| status.images));
+        wait("a restored snapshot", &|| {
+            self.total(|status| status.restores)
+        });
         for node in cluster.processes.keys() {
             wait("a write and a read at each host", &|| {
                 let tally = cluster.history.tally(*node);
@@ -271,7 +281,9 @@ impl Stage {
 
     /// Returns the first reason why the groups are not at rest, with a leader and the replicas of their placement.
     fn unrest(&self) -> Option<String> {
-        let replicas = self.processes().map(|it| (it.node, it.replicas()));
+        let replicas = self
+            .processes()
+            .map(|process| (process.node, process.replicas()));
         let replicas: BTreeMap<_, _> = replicas.collect();
         for (group, hosts) in self.placement() {
             let found = replicas.iter();
@@ -279,19 +291,21 @@ impl Stage {
             let found: BTreeMap<_, _> = found.collect();
             let leader = found.iter().find(|(_, replica)| replica.leads);
             let agree = leader.is_some_and(|(node, leader)| {
-                found.values().all(|it| {
-                    (it.leader, it.applied) == (Some(*node), leader.applied)
-                        && it.voters.len() == hosts.len()
-                        && it.voters.iter().all(|voter| hosts.contains(voter))
-                        && it.learners.is_empty()
-                        && it.trouble.is_none()
+                found.values().all(|replica| {
+                    (replica.leader, replica.applied) == (Some(*node), leader.applied)
+                        && replica.voters.len() == hosts.len()
+                        && replica.voters.iter().all(|voter| hosts.contains(voter))
+                        && replica.learners.is_empty()
+                        && replica.trouble.is_none()
                 })
             });
             if !agree || !found.keys().eq(&hosts) {
                 return Some(format!("group {group} on {hosts:?}: {found:#?}"));
             }
         }
-        let mut statuses = self.processes().map(|it| (it.node, it.status()));
+        let mut statuses = self
+            .processes()
+            .map(|process| (process.node, process.status()));
         let troubled = statuses.find(|(_, status)| status.troubled > 0);
         troubled.map(|(node, status)| format!("host {node}: {status:?}"))
     }
@@ -340,9 +354,9 @@ fn many_groups_keep_every_acknowledged_write_under_faults_and_moves() {
         "{:?} replicas moved, {:?} replaced; at least {} snapshots taken, {} restored, {} bytes copied by the cleaner",
         cluster.moved,
         cluster.replaced,
-        stage.total(|it| it.images),
-        stage.total(|it| it.restores),
-        stage.total(|it| it.copied_bytes),
+        stage.total(|status| status.images),
+        stage.total(|status| status.restores),
+        stage.total(|status| status.copied_bytes),
     );
     seen.judge(stage.folder.path());
     seen.judge_with_a_lost_write();

@@ -147,7 +147,7 @@ impl Process {
 
     pub(super) fn ask(&self, order: &Order) -> Answer {
         let (answer, answered) = mpsc::channel();
-        self.send(order, move |it| drop(answer.send(it)));
+        self.send(order, move |received| drop(answer.send(received)));
         let answer = answered.recv_timeout(PATIENCE);
         answer.unwrap_or_else(|_| panic!("host {} does not answer {order:?}", self.node))
     }

@@ -260,7 +260,7 @@ fn status(host: &Appenders) -> Answer {
         troubled: status.troubled,
         full: host
             .groups()
-            .filter(|it| it.trouble == Some(Trouble::DiskFull))
+            .filter(|status| status.trouble == Some(Trouble::DiskFull))
             .count(),
         syncs: status.log_syncs,
         file_bytes: status.log_file_bytes,

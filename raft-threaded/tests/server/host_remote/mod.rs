@@ -110,7 +110,9 @@ impl Hosts {
             options.log.segment_bytes = 1 << 20;
             adjust(&mut options);
             let name = format!("raft-node-{node}");
-            options.tls = authority.as_ref().map(|it| it.certify(&data, &[&name]));
+            options.tls = authority
+                .as_ref()
+                .map(|authority| authority.certify(&data, &[&name]));
             let mut port = ClientPort::new(([127, 0, 0, 1], free_port()).into());
             port.password.clone_from(&password);
             port.admin_password = Password::new("admin");
@@ -250,11 +252,19 @@ fn an_administrator_acts_on_one_group() {
     options.password = Password::new("admin");
     let admin = RemoteAdmin::new(options).unwrap();
     let members = admin.members().unwrap();
-    assert_eq!(Vec::from_iter(members.iter().map(|it| it.id.0)), [2, 3]);
+    assert_eq!(
+        Vec::from_iter(members.iter().map(|member| member.id.0)),
+        [2, 3]
+    );
 
-    let follower = members.iter().find(|it| !it.leader).unwrap().id;
+    let follower = members.iter().find(|member| !member.leader).unwrap().id;
     let term = admin.transfer_leadership(Some(follower)).unwrap();
-    let leads = || admin.status(follower).ok().filter(|it| it.role == "leader");
+    let leads = || {
+        admin
+            .status(follower)
+            .ok()
+            .filter(|status| status.role == "leader")
+    };
     let status = eventually("the new leader", leads);
     assert!(status.id == follower && status.term >= term, "{status:?}");
 

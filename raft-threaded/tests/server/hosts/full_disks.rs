@@ -113,8 +113,11 @@ fn write_until_refused(
     loop {
         let is_done = eventually("commands that are accepted, or refused as full", || {
             let pending = clients.iter().enumerate();
-            let pending = pending.map(|(place, it)| it.to_async().propose(command(bytes(place))));
-            let results = Vec::from_iter(pending).into_iter().map(|it| it.wait());
+            let pending =
+                pending.map(|(place, client)| client.to_async().propose(command(bytes(place))));
+            let results = Vec::from_iter(pending)
+                .into_iter()
+                .map(|proposal| proposal.wait());
             let results = Vec::from_iter(results);
             for (latest, result) in acknowledged.iter_mut().zip(&results) {
                 *latest = *result.as_ref().unwrap_or(latest);
@@ -307,7 +310,9 @@ fn a_server_whose_disk_another_program_has_filled_starts_elects_and_backs_up() {
     }
     let clients = [server.client(), server.client()];
     let backups = thread::scope(|scope| {
-        let threads = clients.each_ref().map(|it| scope.spawn(|| back_up(it)));
+        let threads = clients
+            .each_ref()
+            .map(|client| scope.spawn(|| back_up(client)));
         threads.map(|thread| thread.join().unwrap())
     });
     assert_eq!(backups, [read(&server.client()); 2]);

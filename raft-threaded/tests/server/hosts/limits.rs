@@ -100,7 +100,8 @@ fn a_full_group_writes_again_after_a_restart(count: u64) {
     let mut hosts = Hosts::new(count);
     hosts.limit_logs(64 << 10, 256 << 10);
     let set_faulty = |is_faulty| {
-        (hosts.probes.values()).for_each(|it| it.is_faulty.store(is_faulty, Ordering::SeqCst));
+        (hosts.probes.values())
+            .for_each(|probe| probe.is_faulty.store(is_faulty, Ordering::SeqCst));
     };
     set_faulty(true);
     let running = Vec::from_iter((1..=count).map(|id| hosts.start_bulky(id)));
@@ -110,7 +111,7 @@ fn a_full_group_writes_again_after_a_restart(count: u64) {
     let client = running[0].client(GroupId(0)).unwrap();
     eventually("a full log", || {
         let _ = client.propose(Described((1, "x".repeat(2_000))));
-        let is_full = |it: GroupStatus| it.trouble == Some(Trouble::DiskFull);
+        let is_full = |status: GroupStatus| status.trouble == Some(Trouble::DiskFull);
         running
             .iter()
             .flat_map(Host::groups)

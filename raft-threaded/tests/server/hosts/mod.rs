@@ -171,13 +171,15 @@ impl Hosts {
     fn group(&self, id: u64, group: u64) -> GroupStatus {
         self.host(id)
             .groups()
-            .find(|it| it.group == GroupId(group))
+            .find(|status| status.group == GroupId(group))
             .unwrap()
     }
 
     fn await_trouble(&self, id: u64, group: u64, trouble: &Trouble) {
         eventually(&trouble.to_string(), || {
-            self.group(id, group).trouble.filter(|it| it == trouble)
+            self.group(id, group)
+                .trouble
+                .filter(|found| found == trouble)
         });
     }
 
@@ -231,7 +233,7 @@ fn idle_groups_send_and_sync_nothing_and_count_as_healthy() {
     hosts.await_health();
     let work = || {
         let status = hosts.running.values().map(|host| host.status().unwrap());
-        Vec::from_iter(status.map(|it| (it.group_messages, it.log_syncs)))
+        Vec::from_iter(status.map(|status| (status.group_messages, status.log_syncs)))
     };
     // Longer than the silence after which a member counts as lagging.
     eventually("a silence", || {
@@ -242,7 +244,7 @@ fn idle_groups_send_and_sync_nothing_and_count_as_healthy() {
             .running
             .values()
             .flat_map(Host::groups)
-            .any(|it| it.trouble.is_some());
+            .any(|status| status.trouble.is_some());
         (work() == before && !troubled).then_some(())
     });
     let leader = hosts.group(1, 0).leader.unwrap();
@@ -330,7 +332,7 @@ fn a_lost_host_is_replaced_step_by_step() {
             .unwrap()
             .links
             .pop()
-            .filter(|it| !it.is_up)
+            .filter(|link| !link.is_up)
     });
     assert_eq!(link.host, NodeId(3));
     std::fs::remove_dir_all(&hosts.options[&3].data).unwrap();
@@ -344,7 +346,7 @@ fn a_lost_host_is_replaced_step_by_step() {
             .unwrap()
             .links
             .pop()
-            .filter(|it| it.is_up)
+            .filter(|link| link.is_up)
     });
     hosts.let_lead(1, 0);
     hosts.await_trouble(1, 0, &Trouble::Lagging(NodeId(3)));
@@ -400,7 +402,7 @@ fn a_panic_halts_one_replica_which_can_be_recorded_and_replaced() {
         hosts
             .group(1, 0)
             .trouble
-            .filter(|it| matches!(it, Trouble::Halted(_)))
+            .filter(|trouble| matches!(trouble, Trouble::Halted(_)))
     });
     assert!(trouble.to_string().contains("a planned panic"), "{trouble}");
     assert_eq!(hosts.host(1).status().unwrap().halted, 1);
@@ -573,7 +575,7 @@ fn a_damaged_snapshot_is_found_by_verify_and_halts_only_its_replica() {
         hosts
             .group(1, 1)
             .trouble
-            .filter(|it| matches!(it, Trouble::Halted(_)))
+            .filter(|trouble| matches!(trouble, Trouble::Halted(_)))
     });
     assert_eq!(hosts.sum(1, 0), 2);
 }

@@ -69,7 +69,9 @@ fn snapshot(host: &NotesHost, group: u64) {
 }
 
 fn status_of(host: &NotesHost, group: u64) -> GroupStatus {
-    host.groups().find(|it| it.group == GroupId(group)).unwrap()
+    host.groups()
+        .find(|status| status.group == GroupId(group))
+        .unwrap()
 }
 
 /// Returns the lines of the log with both texts.

@@ -59,7 +59,7 @@ fn a_verdict_outlasts_a_restart_of_all_hosts_until_the_state_is_right() {
             .into_iter()
             .flatten()
             .flatten()
-            .map(|it| it.file_name());
+            .map(|file| file.file_name());
         names.any(|name| name.to_string_lossy().starts_with("wrong-state-"))
     };
     let running = [start(1, 0), start(2, 0), start(3, 76)];

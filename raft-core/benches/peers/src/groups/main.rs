@@ -49,7 +49,9 @@ trait Loaded: Host {
 impl Loaded for Ours {
     fn propose(&mut self, now: Time, group: usize, count: u64, command: &Bytes) {
         let command = Blob(command.clone());
-        self.ask(group, count, |it, id| it.propose(now, id, &command));
+        self.ask(group, count, |replica, id| {
+            replica.propose(now, id, &command)
+        });
     }
 
     fn replied(&self) -> u64 {

@@ -58,13 +58,13 @@ pub(crate) fn run(scene: &Scene, count: usize) -> Result<(), Failure> {
         let of = |rounds: &[Vec<Figure>], what: fn(&Figure) -> u64, write| {
             show(rounds.iter().map(|round| what(&round[place])), write)
         };
-        let rates = [&ours, &etcd].map(|rounds| of(rounds, |it| it.rate, write_rate));
+        let rates = [&ours, &etcd].map(|rounds| of(rounds, |figure| figure.rate, write_rate));
         let ratios = ours.iter().zip(&etcd);
         let ratios = ratios.map(|(ours, etcd)| thousandths(ours[place].rate, etcd[place].rate));
         let ratios = show(ratios, write_thousandths);
         let latencies = [&ours, &etcd].map(|rounds| {
-            let p50 = of(rounds, |it| it.p50, write_millis);
-            format!("{p50}; {}", of(rounds, |it| it.p99, write_millis))
+            let p50 = of(rounds, |figure| figure.p50, write_millis);
+            format!("{p50}; {}", of(rounds, |figure| figure.p99, write_millis))
         });
         println!(
             "| {name} | {} | {ratios} | {} |",

@@ -137,7 +137,10 @@ async fn measure(api: impl Connect, nodes: Nodes, case: Case) -> Result<Figure, 
     }
     let writer = tokio::spawn(send(api.writer(nodes[0]).await?, case, steps));
     let (sent, received) = tokio::try_join!(async { writer.await? }, join(subscribers))?;
-    if received.iter().any(|it| it.digest != received[0].digest) {
+    if received
+        .iter()
+        .any(|subscriber| subscriber.digest != received[0].digest)
+    {
         return Err("subscribers got the writes in different orders".into());
     }
     case.figure(&sent, &received)
@@ -222,7 +225,7 @@ impl Case {
         let taken = |step: usize| {
             received
                 .iter()
-                .map(move |it| micros(it.times[step] - sent[step]))
+                .map(move |subscriber| micros(subscriber.times[step] - sent[step]))
         };
         let burst = self.burst().start;
         let mut delays: Vec<u64> = (WARM_UP..burst).flat_map(taken).collect();

@@ -158,7 +158,9 @@ impl Cluster {
 /// Returns the leader, if all nodes have the same leader, term and applied index.
 fn settled(found: &[RemoteStatus]) -> Option<usize> {
     let view = |status: &RemoteStatus| (status.leader, status.term, status.applied_index);
-    let leader = found.iter().position(|it| it.leader == Some(it.id))?;
+    let leader = found
+        .iter()
+        .position(|status| status.leader == Some(status.id))?;
     let is_same = |status| view(status) == view(&found[leader]);
     found.iter().all(is_same).then_some(leader)
 }
