@@ -33,6 +33,7 @@ mod outsiders;
 mod persistence;
 mod priority;
 mod reads;
+mod removals;
 mod replication;
 mod reported;
 mod requests;

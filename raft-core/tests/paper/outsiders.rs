@@ -1,12 +1,12 @@
 //! Removed members, and how they learn of their removal (dissertation §4.2).
 
 use raft_core::{
-    Action, Alert, Body, ChangeWay, Configuration, EntryId, Index, Input, MembershipChange,
-    Options, RequestId, Restored, Session, Span,
+    Action, Alert, Body, ChangeWay, Configuration, EntryId, Index, Input, MemberChange,
+    MembershipChange, NodeId, Options, RequestId, Restored, RoleKind, Session, Span,
 };
 
-use super::group::remove;
-use super::membership::{configuration_entry, of};
+use super::group::{Group, remove};
+use super::membership::{SECOND, changed, configuration_entry, of};
 use super::subject::{Subject, append, bodies, empty, id, member, session};
 
 /// Returns node 1 as the leader of nodes 2 and 3, which have its first entry. Its entry 3 removes node 3.
@@ -137,4 +137,65 @@ fn a_removal_raises_one_alert_until_the_log_has_committed_it() {
     assert_eq!(subject.node.status().removed, Some(configured));
     subject.receive(2, 1, session(1), append(configured, 1, vec![]));
     assert_eq!(subject.node.status().removed, None);
+}
+
+/// The leader that removes a member also informs it, so the member does not campaign.
+#[test]
+fn a_removed_member_learns_of_its_removal() {
+    let mut group = Group::led(3);
+    let request = group.changes(1, &[remove(3)]);
+    let id = changed(&group, request);
+    let status = group.nodes[&3].status();
+    assert_eq!(status.configured, id);
+    assert!(status.commit_index >= id.index);
+    let before = group.sent.len();
+    group.pass(Span(10 * SECOND.0));
+    let asked = group.sent[before..].iter();
+    assert_eq!(
+        asked
+            .filter(|envelope| envelope.from.member == member(3))
+            .count(),
+        0
+    );
+    assert_eq!(group.role(3), RoleKind::Follower);
+}
+
+/// A member that was removed while it was absent asks for votes. It gets none, does not disrupt the cluster, and learns
+/// of its removal.
+#[test]
+fn a_member_removed_while_absent_learns_of_it_when_it_campaigns() {
+    let mut group = Group::led(3);
+    group.cut.insert(3);
+    let request = group.changes(1, &[remove(3)]);
+    let configured = changed(&group, request);
+    group.pass(Span(5 * SECOND.0));
+    group.cut.clear();
+    let term = group.nodes[&1].status().term;
+    group.pass(Span(5 * SECOND.0));
+    assert_eq!(
+        (group.leader(), group.nodes[&1].status().term),
+        (Some(1), term)
+    );
+    let told: Vec<_> = group.alerts.iter().filter(|(node, _)| *node == 3).collect();
+    let says =
+        |alert: &Alert| matches!(alert, Alert::Removed { configured: c, .. } if *c == configured);
+    assert!(told.iter().any(|(_, alert)| says(alert)), "{told:?}");
+    let removed = |node: u64| group.nodes[&node].status().removed;
+    assert_eq!((removed(1), removed(3)), (None, Some(configured)));
+}
+
+/// A learner does not campaign, so it must ask.
+#[test]
+fn a_learner_removed_while_absent_asks_and_learns_of_it() {
+    let mut group = Group::led(3);
+    let demoted = group.changes(1, &[MemberChange::Demote { node: NodeId(3) }]);
+    changed(&group, demoted);
+    group.cut.insert(3);
+    let removed = group.changes(1, &[remove(3)]);
+    changed(&group, removed);
+    group.pass(Span(5 * SECOND.0));
+    group.cut.clear();
+    group.pass(Span(5 * SECOND.0));
+    let told = |(node, alert): &(u64, Alert)| *node == 3 && matches!(alert, Alert::Removed { .. });
+    assert!(group.alerts.iter().any(told));
 }
