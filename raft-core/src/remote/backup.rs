@@ -5,7 +5,9 @@
 use alloc::format;
 use core::ops::ControlFlow;
 
-use super::{Order, Reply, Roster, Task, TaskError};
+use super::client::error::TaskError;
+use super::client::task::{Reply, Task};
+use super::format::calls::{Order, Roster};
 use crate::replica::Position;
 use crate::{EntryId, Index, NodeId, Span, Time};
 

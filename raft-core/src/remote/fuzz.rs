@@ -4,9 +4,18 @@ use alloc::vec::Vec;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::client::Client;
+use super::client::interface::{ClientInput, ClientOptions, ClientOutput};
+use super::client::task::Task;
+use super::format::calls::Roster;
 use super::format::check::check_client_frames;
 use super::format::frame::frame;
-use super::*;
+use super::link_id::LinkId;
+use super::port::Port;
+use super::port::interface::{Absence, Access, Backend, PortInput, PortOptions, PortOutput};
+use super::port::work::{Response, WorkId};
+use super::retry::Failure;
+use super::subscriber::Subscriber;
 use crate::replica::{EventLog, Filter, Position, WatchRefusal};
 use crate::{ClusterId, Consistency, GroupId, Index, NodeId, Span, Time};
 
@@ -173,5 +182,22 @@ impl Pair {
         );
         self.port
             .handle(self.now, PortInput::Written(self.far, count));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quickcheck::{Arbitrary, Gen};
+
+    use super::*;
+
+    const SEEDS: u64 = 500;
+
+    #[test]
+    fn arbitrary_bytes_are_read_or_refused_within_the_limit() {
+        for seed in 0..SEEDS {
+            let choices = &mut Gen::from_size_and_seed(1_500, seed);
+            check_bytes(&Vec::<u8>::arbitrary(choices), 5);
+        }
     }
 }

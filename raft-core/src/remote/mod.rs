@@ -68,6 +68,7 @@ mod backup;
 mod client;
 mod format;
 mod fuzz;
+mod link_id;
 mod port;
 mod retry;
 mod subscriber;
@@ -78,15 +79,12 @@ pub use self::client::error::TaskError;
 pub use self::client::interface::{ClientInput, ClientOptions, ClientOutput, LinkError};
 pub use self::client::task::{Reply, Task};
 pub use self::format::calls::{Joiner, Order, Roster};
+pub use self::link_id::LinkId;
 pub use self::port::Port;
 pub use self::port::interface::{Absence, Access, Backend, PortInput, PortOptions, PortOutput};
 pub use self::port::work::{Receipt, Response, Work, WorkId};
 pub use self::retry::Failure;
 pub use self::subscriber::Subscriber;
-
-/// A connection of one client or port, which never uses the number again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct LinkId(pub u64);
 
 /// Rules that the other ports and clients of `raft-threaded` share. They are no part of the public API.
 #[doc(hidden)]

@@ -1,8 +1,8 @@
 //! A subscriber of a remote cluster: one poll after another, each retried like a query.
 
-use super::client::task::{Kind, invalid_reply};
+use super::client::error::TaskError;
+use super::client::task::{Kind, Reply, Task, invalid_reply};
 use super::format::calls::{Call, decode_events};
-use super::{Reply, Task, TaskError};
 use crate::Span;
 use crate::replica::{Batch, Filter, Position, WatchRefusal};
 

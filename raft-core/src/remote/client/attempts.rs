@@ -15,7 +15,7 @@ use super::interface::ClientOutput;
 use super::link::Attempt;
 use super::task::{Kind, Reply, Task};
 use super::{Ask, Client, Group, Owner, Sent, Stage, group_of};
-use crate::remote::Failure;
+use crate::remote::retry::Failure;
 use crate::{GroupId, RequestId, Span, Time};
 
 impl Client {

@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use super::error::TaskError;
 use super::task::Reply;
-use crate::remote::LinkId;
 use crate::remote::format::messages::VERSION;
+use crate::remote::link_id::LinkId;
 use crate::{RequestId, Span};
 
 /// The options of a [`Client`](super::Client).

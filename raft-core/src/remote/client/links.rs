@@ -20,7 +20,8 @@ use crate::remote::format::frame::{put_frame, take_frame};
 use crate::remote::format::messages::{
     HELLO_BYTES_MAX, Hello, Refusal, Terms, WITHDRAW_MINOR, Welcome, minor_for,
 };
-use crate::remote::{Failure, LinkId};
+use crate::remote::link_id::LinkId;
+use crate::remote::retry::Failure;
 use crate::{GroupId, NodeId, RequestId, Span, Time};
 
 /// The number of silent links of a group to one server that are kept for late replies.

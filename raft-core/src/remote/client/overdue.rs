@@ -12,7 +12,8 @@ use super::error::{Cause, Failed, TaskError};
 use super::{Client, Sent, Stage, group_of};
 use crate::RequestId;
 use crate::remote::format::messages::{Request, Withdrawal};
-use crate::remote::{Failure, LinkId};
+use crate::remote::link_id::LinkId;
+use crate::remote::retry::Failure;
 
 const NO_ANSWER: Failed = Failed(Failure::Unknown, Cause::Silence);
 const NOT_SENT: Failed = Failed(Failure::NotDone, Cause::Silence);

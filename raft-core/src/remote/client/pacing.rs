@@ -40,7 +40,9 @@ mod tests {
 
     use super::*;
     use crate::GroupId;
-    use crate::remote::{Client, ClientInput, ClientOptions, ClientOutput, LinkError, Task};
+    use crate::remote::client::Client;
+    use crate::remote::client::interface::{ClientInput, ClientOptions, ClientOutput, LinkError};
+    use crate::remote::client::task::Task;
 
     fn at(millis: u64) -> Time {
         Time(0) + Span::from_millis(millis)

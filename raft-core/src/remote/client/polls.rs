@@ -11,8 +11,9 @@ use super::error::{Cause, Failed};
 use super::servers::Servers;
 use super::task::{Kind, Task};
 use super::{Ask, Client, Owner, Stage, group_of};
-use crate::remote::format::calls::{Call, WAIT_MAX, encode_events, take};
-use crate::remote::{Failure, LinkId, Roster};
+use crate::remote::format::calls::{Call, Roster, WAIT_MAX, encode_events, take};
+use crate::remote::link_id::LinkId;
+use crate::remote::retry::Failure;
 use crate::replica::{Position, WatchRefusal};
 use crate::{ClusterId, NodeId, RequestId, Span, Time};
 

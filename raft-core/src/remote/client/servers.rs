@@ -11,7 +11,9 @@ use core::net::SocketAddr;
 use core::ops::{Deref, DerefMut};
 
 use super::error::{Cause, Failed};
-use crate::remote::{Failure, LinkId, Roster};
+use crate::remote::format::calls::Roster;
+use crate::remote::link_id::LinkId;
+use crate::remote::retry::Failure;
 use crate::{ClusterId, NodeId};
 
 /// A server, as the requests of one group have found it.

@@ -17,7 +17,8 @@ use crate::remote::format::frame::take_frame;
 use crate::remote::format::messages::{
     ANSWER_BYTES_MAX, Answer, PING, Refusal, Request, Terms, Welcome,
 };
-use crate::remote::{Failure, LinkId};
+use crate::remote::link_id::LinkId;
+use crate::remote::retry::Failure;
 use crate::replica::Position;
 use crate::{ClusterId, RequestId};
 

@@ -6,7 +6,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::calls::{Call, decode_events, encode, encode_events, take};
 use super::frame::{frame, put_frame};
-use super::messages::{Answer, Hello, Intake, Received, Refusal, Request, Welcome};
+use super::intake::{Intake, Received};
+use super::messages::{Answer, Hello, Refusal, Request, Welcome};
 
 /// Small enough for short inputs to exceed it.
 const REQUEST_BYTES_MAX: u64 = 64;

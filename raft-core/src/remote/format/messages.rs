@@ -7,13 +7,13 @@ use alloc::string::{String, ToString};
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 
 use super::calls::{self, CALLS_MINOR, Roster};
-use super::frame::{FRAME_HEADER_BYTES, FrameError, first_length, frame, take_frame};
-use super::wrong_protocol::{is_http, is_tls, refuse_http};
+use super::frame::{FrameError, frame};
+use super::wrong_protocol::refuse_http;
 use crate::remote::retry::Failure;
 use crate::replica::{Sequence, Serial, SessionId};
 use crate::{ClusterId, Consistency, EntryId, GroupId, Index, NodeId, Span, Term};
 
-const MAGIC: [u8; 8] = *b"raft-cli";
+pub(super) const MAGIC: [u8; 8] = *b"raft-cli";
 /// The major and the minor version of the format.
 pub(crate) const VERSION: (u16, u16) = (1, 4);
 /// The minor version in which requests can be withdrawn, and name their groups.
@@ -174,33 +174,10 @@ impl Refusal {
     }
 }
 
-const HTTP: &str = "an HTTP request";
-const PEER: &str = "the first message of a node: nodes connect to each other's peer port";
-const OTHER: &str = "another protocol";
-
-/// Returns the refusal of a stream that cannot begin with a hello.
-fn check_start(stream: &[u8]) -> Result<(), Refusal> {
-    if is_http(stream) {
-        return Err(Refusal::Foreign(HTTP));
-    }
-    if is_tls(stream) {
-        return Err(Refusal::Encrypted);
-    }
-    let lengths = MAGIC.len() as u64..=HELLO_BYTES_MAX;
-    let magic = stream.get(FRAME_HEADER_BYTES..).unwrap_or_default();
-    let magic = &magic[..magic.len().min(MAGIC.len())];
-    if first_length(stream).is_some_and(|length| !lengths.contains(&length.into())) {
-        Err(Refusal::Foreign(OTHER))
-    } else if MAGIC.starts_with(magic) {
-        Ok(())
-    } else if magic.starts_with(b"raft-tcp") {
-        Err(Refusal::Foreign(PEER))
-    } else if b"raft-tcp".starts_with(magic) {
-        Ok(())
-    } else {
-        Err(Refusal::Foreign(OTHER))
-    }
-}
+pub(super) const HTTP: &str = "an HTTP request";
+pub(super) const PEER: &str =
+    "the first message of a node: nodes connect to each other's peer port";
+pub(super) const OTHER: &str = "another protocol";
 
 /// Returns the minor version of a hello or welcome, if `latest` is the latest that may be used.
 pub(crate) const fn minor_for(latest: u16, group: Option<GroupId>) -> u16 {
@@ -257,7 +234,7 @@ const fn code(failure: Failure) -> u8 {
     }
 }
 
-const fn failure(code: u8) -> Result<Failure, Refusal> {
+pub(super) const fn failure(code: u8) -> Result<Failure, Refusal> {
     Ok(match code {
         2 => Failure::NotDone,
         3 => Failure::NotHere,
@@ -526,65 +503,3 @@ impl Answer {
         Ok((id, answer))
     }
 }
-
-/// The stream of a client, as a server reads it.
-#[derive(Debug)]
-pub(crate) struct Intake {
-    pub(crate) buffer: BytesMut,
-    /// Whether the hello was taken.
-    is_open: bool,
-    request_bytes_max: u64,
-}
-
-/// A message of a client.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Received {
-    Hello(Hello),
-    Request(u64, Request),
-}
-
-impl Intake {
-    pub(crate) const fn new(buffer: BytesMut, request_bytes_max: u64) -> Self {
-        Self {
-            buffer,
-            is_open: false,
-            request_bytes_max,
-        }
-    }
-
-    /// Returns the length of the longest frame that can follow, with its header.
-    pub(crate) const fn frame_bytes_max(&self) -> u64 {
-        let body = if self.is_open {
-            self.request_bytes_max + REQUEST_HEADER_BYTES
-        } else {
-            HELLO_BYTES_MAX
-        };
-        body + FRAME_HEADER_BYTES as u64
-    }
-
-    /// Returns the length of the incomplete frame at the start of the buffer; 0 if it is not known yet.
-    pub(crate) fn begun(&self) -> usize {
-        first_length(&self.buffer).map_or(0, |length| FRAME_HEADER_BYTES + length as usize)
-    }
-
-    /// Removes the next complete message from the buffer.
-    pub(crate) fn take(&mut self) -> Result<Option<Received>, Refusal> {
-        if !self.is_open {
-            check_start(&self.buffer)?;
-        }
-        let limit = self.frame_bytes_max() - FRAME_HEADER_BYTES as u64;
-        let Some(body) = take_frame(&mut self.buffer, limit)? else {
-            return Ok(None);
-        };
-        if self.is_open {
-            let (id, request) = Request::decode(body)?;
-            return Ok(Some(Received::Request(id, request)));
-        }
-        self.is_open = true;
-        Hello::decode(body).map(|hello| Some(Received::Hello(hello)))
-    }
-}
-
-#[cfg(test)]
-#[path = "tests.rs"]
-mod tests;

@@ -48,6 +48,9 @@
 pub(super) mod calls;
 pub(super) mod check;
 pub(super) mod frame;
+pub(super) mod intake;
 pub(super) mod messages;
 pub(super) mod send_buffer;
+#[cfg(test)]
+mod tests;
 pub(super) mod wrong_protocol;

@@ -1,13 +1,19 @@
 //! Tests of the encoding of messages, and of streams that are not in this format.
 
+use alloc::string::{String, ToString};
 use alloc::{vec, vec::Vec};
 
+use bytes::{BufMut, Bytes, BytesMut};
 use quickcheck::{Arbitrary, Gen};
 
-use super::*;
-use crate::remote::format::calls::{Call, Joiner, Order, decode_events, encode_events};
-use crate::remote::format::check::read;
-use crate::remote::fuzz::check_bytes;
+use super::calls::{self, Call, Joiner, Order, Roster, decode_events, encode_events};
+use super::check::read;
+use super::frame::{FRAME_HEADER_BYTES, frame, take_frame};
+use super::intake::Received;
+use super::messages::*;
+use crate::remote::retry::Failure;
+use crate::replica::{Sequence, Serial, SessionId};
+use crate::{ClusterId, Consistency, EntryId, GroupId, Index, NodeId, Span};
 
 const SEEDS: u64 = 500;
 
@@ -66,14 +72,6 @@ fn messages_decode_to_themselves_from_any_split_of_the_stream() {
         let mut sent = frame(|out| answer.put(seed, out));
         let body = take_frame(&mut sent, ANSWER_BYTES_MAX).unwrap().unwrap();
         assert_eq!(Answer::decode(body), Ok((seed, answer)));
-    }
-}
-
-#[test]
-fn arbitrary_bytes_are_read_or_refused_within_the_limit() {
-    for seed in 0..SEEDS {
-        let choices = &mut Gen::from_size_and_seed(1_500, seed);
-        check_bytes(&Vec::<u8>::arbitrary(choices), 5);
     }
 }
 

@@ -9,11 +9,12 @@ use bytes::BytesMut;
 use super::Shared;
 use super::connection::{Connection, Stage};
 use super::interface::{Access, Backend, PortOutput};
+use crate::remote::format::calls::Roster;
 use crate::remote::format::frame::put_frame;
 use crate::remote::format::messages::{
     Answer, Hello, PING, Refusal, Terms, WITHDRAW_MINOR, Welcome, minor_for,
 };
-use crate::remote::{Failure, Roster};
+use crate::remote::retry::Failure;
 use crate::{Span, Time};
 
 /// The places beyond the limit for clients that only administrators get.

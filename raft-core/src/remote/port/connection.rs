@@ -13,9 +13,11 @@ use super::interface::{Backend, PortOutput};
 use super::replies::{Estimate, GroupLoad, Pending, QueryWindow, Turn};
 use super::throughput::Throughput;
 use crate::remote::format::frame::{FRAME_HEADER_BYTES, put_frame};
-use crate::remote::format::messages::{Answer, Intake, PING, Received, Refusal, Request};
+use crate::remote::format::intake::{Intake, Received};
+use crate::remote::format::messages::{Answer, PING, Refusal, Request};
 use crate::remote::format::send_buffer::SendBuffer;
-use crate::remote::{Failure, LinkId};
+use crate::remote::link_id::LinkId;
+use crate::remote::retry::Failure;
 use crate::{ClusterId, GroupId, Span, Time};
 
 /// The input that a connection may keep without counting it.

@@ -3,8 +3,10 @@
 use alloc::string::String;
 
 use super::work::{Response, Work, WorkId};
+use crate::remote::format::calls::Roster;
 use crate::remote::format::messages::{NO_REPLICA, VERSION};
-use crate::remote::{Failure, LinkId, Roster};
+use crate::remote::link_id::LinkId;
+use crate::remote::retry::Failure;
 use crate::replica::{EventLog, WatchRefusal};
 use crate::{GroupId, NodeId, Span};
 

@@ -29,9 +29,9 @@ use self::connection::{Connection, INPUT_BYTES, Stage};
 use self::encoding::Encoding;
 use self::interface::{Backend, PortInput, PortOptions, PortOutput};
 use self::polls::Topics;
-use crate::remote::LinkId;
 use crate::remote::format::calls::encode;
 use crate::remote::format::messages::Refusal;
+use crate::remote::link_id::LinkId;
 use crate::{NodeId, Time};
 
 /// The number of connections of strangers beside those of clients. The oldest of them makes room for another.

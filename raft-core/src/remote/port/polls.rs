@@ -13,9 +13,10 @@ use super::connection::{Connection, Stage};
 use super::interface::{Absence, Backend};
 use super::replies::Turn;
 use super::work::{Content, Response};
-use crate::remote::format::calls::{WAIT_MAX, encode, encode_events};
+use crate::remote::format::calls::{Roster, WAIT_MAX, encode, encode_events};
 use crate::remote::format::messages::Answer;
-use crate::remote::{Failure, LinkId, Roster};
+use crate::remote::link_id::LinkId;
+use crate::remote::retry::Failure;
 use crate::replica::{Batch, EventLog, Filter, Position, WatchRefusal};
 use crate::{GroupId, Span, Time};
 

@@ -16,8 +16,8 @@ use super::encoding::Encoding;
 use super::interface::{Backend, PortOutput};
 use super::polls::{POLL_OUTPUT_MAX, Poll};
 use super::work::{Content, Operation, Read, Response, Work, WorkId};
-use crate::remote::Failure;
 use crate::remote::format::messages::{Answer, Refusal, Withdrawal};
+use crate::remote::retry::Failure;
 use crate::replica::CancelToken;
 use crate::{ClusterId, GroupId, Span, Time};
 

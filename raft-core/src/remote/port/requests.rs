@@ -12,9 +12,9 @@ use super::interface::{Access, Backend, PortOutput};
 use super::polls::{Poll, Wanted};
 use super::replies::Target;
 use super::work::{NO_ENCODING, Operation, Read};
-use crate::remote::Failure;
 use crate::remote::format::calls::{self, Call, FILTER_BYTES_MAX, Order};
 use crate::remote::format::messages::{Answer, Refusal, Request, VERSION, WITHDRAW_MINOR};
+use crate::remote::retry::Failure;
 use crate::replica::{Filter, WatchRefusal};
 use crate::{GroupId, Span};
 
@@ -204,8 +204,10 @@ fn unknown(minor: u16, what: impl Display) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::remote::format::calls::Roster;
+    use crate::remote::port::Port;
+    use crate::remote::port::interface::{Absence, PortInput, PortOptions};
     use crate::remote::port::work::{Content, Response};
-    use crate::remote::{Absence, Port, PortInput, PortOptions, Roster};
     use crate::replica::{EventLog, Sequence, Serial, SessionId};
     use crate::{Consistency, EntryId, Index, NodeId, Term, Time};
 

@@ -12,7 +12,8 @@ use serde::de::DeserializeOwned;
 
 use crate::remote::format::calls::{Order, encode};
 use crate::remote::format::messages::Answer;
-use crate::remote::{Failure, LinkId};
+use crate::remote::link_id::LinkId;
+use crate::remote::retry::Failure;
 use crate::replica::{
     CancelToken, Cancellable, Command, MachineFailure, Output, Position, Replica, Serial,
     SessionId, StateMachine, decode_reply,

@@ -1,0 +1,5 @@
+//! The number by which a client or port and its driver name a connection.
+
+/// A connection of one client or port, which never uses the number again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct LinkId(pub u64);
