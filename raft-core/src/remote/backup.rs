@@ -70,17 +70,21 @@ impl Backup {
         mut reply: Reply,
     ) -> Result<ControlFlow<EntryId, Span>, TaskError> {
         let expected = self.position.index;
+        // The last task was a snapshot if the node seemed to have caught up, and otherwise its status.
         let applied = if self.has_caught_up {
             let snapshot: EntryId = reply.take_value()?;
             if snapshot.index >= expected {
                 return Ok(ControlFlow::Break(snapshot));
             }
+            // The node has restarted since its status, and is behind again.
             snapshot.index
         } else {
-            reply.take_value::<Roster>()?;
+            // The status follows a roster, which is not needed here.
+            let _roster: Roster = reply.take_value()?;
             (self.applied_of)(&reply.into_bytes())
                 .ok_or_else(|| TaskError::Refused("cannot read the status".into()))?
         };
+
         self.has_caught_up = applied >= expected;
         if self.has_caught_up {
             return Ok(ControlFlow::Continue(Span(0)));

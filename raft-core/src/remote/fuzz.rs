@@ -28,6 +28,7 @@ const START: Position = Position {
     events: u32::MAX,
 };
 
+/// A backend that accepts any password, and has neither members nor events.
 struct Idle;
 
 impl Backend for Idle {
@@ -57,9 +58,13 @@ struct Pair {
     now: Time,
     client: Client,
     port: Port,
+    /// The client's end of the link.
     near: LinkId,
+    /// The port's end of the link.
     far: LinkId,
+    /// The work for which the port has no response yet.
     works: Vec<WorkId>,
+    /// The number of the client's requests that have not ended.
     open_requests: usize,
 }
 
@@ -73,9 +78,11 @@ pub fn check_bytes(bytes: &[u8], piece: usize) {
     for group in [None, Some(GROUP)] {
         let mut pair = Pair::new(group);
         let mut rest = bytes;
+        // Each step takes three bytes, and a body of up to 63 bytes for its frame.
         while let [action, id, length, more @ ..] = rest {
-            let body;
-            (body, rest) = more.split_at(more.len().min(usize::from(length % 64)));
+            let length = more.len().min(usize::from(length % 64));
+            let body = &more[..length];
+            rest = &more[length..];
             // Small ids and kinds meet those of real requests.
             let injected = frame(|out| {
                 out.put_u64_le((id % 16).into());
@@ -85,6 +92,7 @@ pub fn check_bytes(bytes: &[u8], piece: usize) {
             pair.exchange();
             pair.act(*action, &injected);
         }
+
         pair.now = pair.now + TIMEOUT.times(2);
         pair.exchange();
         assert_eq!(pair.open_requests, 0, "each request ends by its timeout");
@@ -94,6 +102,7 @@ pub fn check_bytes(bytes: &[u8], piece: usize) {
 }
 
 impl Pair {
+    /// Creates a port, and a client that has begun a command, two queries and two polls. With a group, the port is that of a host.
     fn new(group: Option<GroupId>) -> Self {
         let mut options = PortOptions::new(NodeId(1));
         options.is_host = group.is_some();
@@ -110,9 +119,10 @@ impl Pair {
             Subscriber::new(START, Filter::ALL).poll(),
             Subscriber::new(ahead, Filter::ALL).poll(),
         ];
-        let open_requests = tasks
-            .map(|task| client.ask(Time(0), group, task, TIMEOUT))
-            .len();
+        let open_requests = tasks.len();
+        for task in tasks {
+            client.ask(Time(0), group, task, TIMEOUT);
+        }
         let port = Port::new(options);
         Self {
             now: Time(0),
@@ -125,28 +135,31 @@ impl Pair {
         }
     }
 
+    /// Takes the step that `action` chooses: either end receives the frame, time passes, or the latest work ends.
     fn act(&mut self, action: u8, injected: &BytesMut) {
-        let response = match action % 6 {
-            0 => {
-                return self
-                    .port
-                    .handle(self.now, PortInput::Received(self.far, injected));
-            }
-            1 => {
-                return self
-                    .client
-                    .handle(self.now, ClientInput::Received(self.near, injected));
-            }
-            2 => return self.now = self.now + Span::from_millis(8 * u64::from(action)),
-            3 => Response::value(&START, &[]),
-            4 => Response::failed(Failure::Unknown, "no answer"),
-            _ => Response::other_cluster(),
-        };
+        let now = self.now;
+        match action % 6 {
+            0 => self
+                .port
+                .handle(now, PortInput::Received(self.far, injected)),
+            1 => self
+                .client
+                .handle(now, ClientInput::Received(self.near, injected)),
+            2 => self.now = now + Span::from_millis(8 * u64::from(action)),
+            3 => self.end_work(Response::value(&START, &[])),
+            4 => self.end_work(Response::failed(Failure::Unknown, "no answer")),
+            _ => self.end_work(Response::other_cluster()),
+        }
+    }
+
+    /// Gives the port the response to its latest work, if it has any.
+    fn end_work(&mut self, response: Response) {
         if let Some(work) = self.works.pop() {
             self.port.handle(self.now, PortInput::Done(work, response));
         }
     }
 
+    /// Drains the client and passes its bytes to the port, and then the other way round. A new link replaces the previous one.
     fn exchange(&mut self) {
         let mut outputs = Vec::new();
         self.client.handle(self.now, ClientInput::Tick);
@@ -159,7 +172,9 @@ impl Pair {
                 self.client
                     .handle(self.now, ClientInput::Connected(link, Bytes::new()));
             }
-            self.open_requests -= usize::from(matches!(output, ClientOutput::Done(..)));
+            if matches!(output, ClientOutput::Done(..)) {
+                self.open_requests -= 1;
+            }
         }
         let count = self.client.unsent(self.near).len();
         self.port.handle(
@@ -168,6 +183,7 @@ impl Pair {
         );
         self.client
             .handle(self.now, ClientInput::Written(self.near, count));
+
         let mut outputs = Vec::new();
         self.port.drain(&mut Idle, &mut outputs);
         for output in outputs {

@@ -72,6 +72,7 @@ mod link_id;
 mod port;
 mod retry;
 mod subscriber;
+mod timers;
 
 pub use self::backup::Backup;
 pub use self::client::Client;

@@ -55,8 +55,10 @@ impl Failure {
     }
 }
 
-/// The shortest and the longest pause after all nodes were tried.
-const PAUSES: [Span; 2] = [Span::from_millis(2), Span::from_millis(200)];
+/// The pause after the first round, in which all nodes were tried. It doubles with each further round.
+const PAUSE_MIN: Span = Span::from_millis(2);
+/// The limit for that doubling, so that a request notices soon when the cluster is available again.
+const PAUSE_MAX: Span = Span::from_millis(200);
 
 /// The attempts at one request.
 #[derive(Debug)]
@@ -67,10 +69,12 @@ pub struct Attempts {
     /// Whether the request can take effect, so that its outcome matters.
     has_effect: bool,
     /// Whether an earlier attempt may have taken effect.
-    is_open: bool,
+    is_in_doubt: bool,
+    /// The number of failed attempts.
     tried: usize,
     /// The number of latest attempts that ended with [`Failure::NotHere`].
     not_here: usize,
+    /// The mean pause after the present round.
     pause: Span,
 }
 
@@ -94,10 +98,10 @@ impl Attempts {
             nodes: if nodes == 0 { 1 } else { nodes },
             until,
             has_effect: true,
-            is_open: false,
+            is_in_doubt: false,
             tried: 0,
             not_here: 0,
-            pause: PAUSES[0],
+            pause: PAUSE_MIN,
         }
     }
 
@@ -114,25 +118,35 @@ impl Attempts {
         self.until
     }
 
-    /// Decides what to do after a failed attempt.
+    /// Records a failed attempt, and decides what to do next. `random` varies the pause.
     pub fn failed(&mut self, failure: Failure, now: Time, random: u64) -> Next {
-        let is_not_here = failure == Failure::NotHere;
-        self.not_here = if is_not_here { self.not_here + 1 } else { 0 };
-        self.is_open |= self.has_effect && failure.is_in_doubt();
-        let is_over = match failure {
+        if failure == Failure::NotHere {
+            self.not_here += 1;
+        } else {
+            self.not_here = 0;
+        }
+        if self.has_effect && failure.is_in_doubt() {
+            self.is_in_doubt = true;
+        }
+
+        let is_hopeless = match failure {
             Failure::NotDone | Failure::Unknown => false,
+            // One wrong address must not fail the request, but all nodes in a row have now refused it.
             Failure::NotHere => self.not_here >= self.nodes,
-            // A command that was never sent in the session can use another one.
-            Failure::SessionEnded => self.is_open,
+            // A command that cannot have taken effect may use another session. Otherwise it could be applied twice.
+            Failure::SessionEnded => self.is_in_doubt,
+            // The request took effect, which also settles any doubt about earlier attempts.
             Failure::ReplyLost => return Next::Fail,
             Failure::Stopped | Failure::Refused => true,
         };
+
         let pause = self.next_pause(random);
-        if !is_over && now + pause < self.until {
+        if !is_hopeless && now + pause < self.until {
             Next::Again(pause)
-        } else if self.is_open {
+        } else if self.is_in_doubt {
+            // The refusal of this attempt says nothing about an earlier one.
             Next::Unknown
-        } else if is_over {
+        } else if is_hopeless {
             Next::Fail
         } else {
             Next::NotDone
@@ -146,10 +160,11 @@ impl Attempts {
             return Span(0);
         }
         let pause = self.pause;
-        self.pause = Span((pause.0 * 2).min(PAUSES[1].0));
-        // The random part keeps clients from returning all together.
-        let draw = random % 1_000;
-        Span(pause.0 / 2 + pause.0 * draw / 1_000)
+        self.pause = Span((pause.0 * 2).min(PAUSE_MAX.0));
+
+        // The result lies between 0.5 and 1.5 times the pause, which keeps clients from returning all together.
+        let thousandths = random % 1_000;
+        Span(pause.0 / 2 + pause.0 * thousandths / 1_000)
     }
 }
 

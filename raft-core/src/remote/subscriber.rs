@@ -41,14 +41,13 @@ impl Subscriber {
     pub fn poll(&self) -> Task {
         let (Filter::Key(key) | Filter::Prefix(key)) = &self.filter;
         let is_prefix = matches!(self.filter, Filter::Prefix(_));
-        Task::new(Kind::Call(
-            Call::Events {
-                after: self.after,
-                is_prefix,
-                wait: Span(0),
-            },
-            key.clone(),
-        ))
+        let call = Call::Events {
+            after: self.after,
+            is_prefix,
+            // `Client::ask` sets the time, which depends on the client's patience.
+            wait: Span(0),
+        };
+        Task::new(Kind::Call(call, key.clone()))
     }
 
     /// Takes the reply to the last poll. Returns its events, or the gap that no server could fill. The gap of a position that the
@@ -59,15 +58,21 @@ impl Subscriber {
     /// If it is not the reply to a poll.
     pub fn advance(&mut self, reply: Reply) -> Result<Result<Batch, WatchRefusal>, TaskError> {
         let batch = decode_events(reply.into_bytes()).ok_or_else(invalid_reply)?;
+
+        // A position after the server's own one means that the cluster has lost entries, not that the subscriber is slow.
         if let Err(lost @ WatchRefusal::Behind { after, start }) = batch
             && after > start
         {
             self.lost = Some(lost);
         }
-        Ok(self
-            .lost
-            .map_or(batch, Err)
-            .inspect(|batch| self.after = batch.end))
+        if let Some(lost) = self.lost {
+            return Ok(Err(lost));
+        }
+
+        if let Ok(batch) = &batch {
+            self.after = batch.end;
+        }
+        Ok(batch)
     }
 }
 

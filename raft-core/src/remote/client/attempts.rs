@@ -1,6 +1,8 @@
 //! The course of a request: its session, the outcomes of its attempts, and its end.
 //!
 //! Read first: [`crate::remote::retry`], which decides about the next attempt.
+//!
+//! An [`Ask`] is a request in progress. Each transmission of it to a server is an attempt. In one round, each server gets one attempt.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -13,12 +15,15 @@ use rand_core::Rng;
 use super::error::{Cause, Failed, TaskError, Weight};
 use super::interface::ClientOutput;
 use super::link::Attempt;
+use super::servers::Server;
+use super::sessions::Place;
 use super::task::{Kind, Reply, Task};
 use super::{Ask, Client, Group, Owner, Sent, Stage, group_of};
 use crate::remote::retry::Failure;
 use crate::{GroupId, RequestId, Span, Time};
 
 impl Client {
+    /// Adds a request and prepares its first attempt. `owner` gets its result.
     pub(super) fn begin(
         &mut self,
         group: Option<GroupId>,
@@ -31,7 +36,7 @@ impl Client {
         id
     }
 
-    /// Adds a request, which still needs a stage.
+    /// Adds a request without a timer. The caller has to give it a stage, or it would never end.
     pub(super) fn insert(
         &mut self,
         key: Option<GroupId>,
@@ -66,7 +71,8 @@ impl Client {
         id
     }
 
-    /// Prepares the next attempt at a request. [`Client::send`] sends it.
+    /// Queues a request for its next server, from where [`Client::send`] sends it. A command that gets no place in a session waits for
+    /// one instead.
     pub(super) fn advance(&mut self, id: RequestId) {
         let Some(ask) = self.asks.get_mut(&id) else {
             return;
@@ -74,12 +80,17 @@ impl Client {
         let key = ask.group;
         if ask.kind.is_command() && ask.serial.is_none() {
             let group = group_of(&mut self.groups, key);
-            if !group.without_session.is_empty() || !ask.enter_session(group) {
+            // A command does not overtake those that already wait for a session.
+            let has_entered = group.without_session.is_empty() && ask.enter_session(group);
+            if !has_entered {
                 group.without_session.push_back(id);
+                // The next drain calls `use_sessions`, which opens another session if necessary.
                 self.with_room.insert(key);
-                return self.set_stage(id, Stage::NoSession, Time::NEVER);
+                self.set_stage(id, Stage::NoSession, Time::NEVER);
+                return;
             }
         }
+
         let server = ask.server;
         let link = self.enqueue(id, key, server);
         self.set_stage(id, Stage::Queued(link), self.now + self.options.patience);
@@ -108,17 +119,18 @@ impl Client {
         }
     }
 
-    /// Changes the stage of a request, and sets its timer to `due` or to its deadline.
+    /// Changes the stage of a request, and sets its timer to `due` or to its deadline, whichever is earlier.
     pub(super) fn set_stage(&mut self, id: RequestId, stage: Stage, due: Time) {
         if let Some(ask) = self.asks.get_mut(&id) {
-            self.timers.remove(&(ask.due, id));
+            self.timers.remove(ask.due, id);
             ask.stage = stage;
             ask.due = due.min(ask.attempts.until());
-            self.timers.insert((ask.due, id));
+            self.timers.insert(ask.due, id);
         }
     }
 
-    /// Handles a reply. It is the result even if the request was sent to another server since.
+    /// Ends a request with a server's reply, even if the request was sent to another server since. Returns an error instead if the reply
+    /// to a poll shows that another server has to be asked.
     pub(super) fn replied(
         &mut self,
         server: usize,
@@ -126,7 +138,9 @@ impl Client {
         reply: Bytes,
     ) -> Result<(), Failed> {
         let id = attempt.request;
-        if !self.asks.get(&id).is_some_and(|ask| ask.kind.is_roster()) {
+        // A port answers polls for the members by itself, so such a reply does not show that the server's last error has passed.
+        let is_roster = self.asks.get(&id).is_some_and(|ask| ask.kind.is_roster());
+        if !is_roster {
             group_of(&mut self.groups, attempt.group).servers[server].failed = None;
         }
         self.screen(server, id, &reply)?;
@@ -134,18 +148,22 @@ impl Client {
         Ok(())
     }
 
-    /// Notes that an attempt will bring no reply. The reply is lost if that was the last hope for it.
+    /// Notes that an attempt will bring no further answer. A request that took effect, and has waited for the reply to an earlier
+    /// attempt, ends as [`TaskError::ReplyLost`] with the last of them.
     pub(super) fn attempt_over(&mut self, id: RequestId) {
         let Some(ask) = self.asks.get_mut(&id) else {
             return;
         };
         ask.unanswered -= 1;
-        if let Some(why) = ask.lost.take_if(|_| ask.unanswered == 0) {
+        if ask.unanswered == 0
+            && let Some(why) = ask.lost.take()
+        {
             self.end(id, Err(TaskError::ReplyLost(why)));
         }
     }
 
-    /// Returns an attempt if its request waits for its outcome.
+    /// Returns the attempt with this number if the request still waits for its outcome. Returns `None` if the request has ended, or has
+    /// given the attempt up.
     pub(super) fn latest(&self, id: RequestId, attempt: u64) -> Option<Sent> {
         let Stage::Sent(sent) = self.asks.get(&id)?.stage else {
             return None;
@@ -153,37 +171,34 @@ impl Client {
         (sent.attempt == attempt).then_some(sent)
     }
 
-    /// Handles a failed attempt.
+    /// Handles the failure of a request's latest attempt: ends the request, or prepares another attempt.
     pub(super) fn failed(&mut self, id: RequestId, failed: Failed) {
         self.dequeue(id);
         let Some(ask) = self.asks.get_mut(&id) else {
             return;
         };
         let group = group_of(&mut self.groups, ask.group);
-        let mut failure = failed.0;
-        if failure == Failure::Unknown
-            && matches!(
-                ask.stage,
-                Stage::Sent(Sent {
-                    asks_cluster: true,
-                    ..
-                })
-            )
-        {
-            // The request itself was not sent.
+        let why = format!("{}: {}", group.servers[ask.server].address, failed.cause);
+
+        // An attempt that only asked for the server's cluster did not carry the request, so it leaves no doubt.
+        let only_asked_cluster = matches!(ask.stage, Stage::Sent(sent) if sent.asks_cluster);
+        let mut failure = failed.failure;
+        if failure == Failure::Unknown && only_asked_cluster {
             failure = Failure::NotDone;
         }
-        let why = format!("{}: {}", group.servers[ask.server].address, failed.1);
+
         match failure {
             Failure::ReplyLost => {
+                // The request took effect, and the answer to an earlier attempt may still bring the reply.
                 ask.lost = Some(why);
                 self.set_stage(id, Stage::Executed, Time::NEVER);
             }
             Failure::SessionEnded => {
+                // Without a serial number, the command enters another session before its next attempt.
                 if let Some(serial) = ask.serial.take() {
                     group.sessions.ended(ask.cluster, serial.session);
                 }
-                if let Cause::OtherCluster { expected, .. } = failed.1 {
+                if let Cause::OtherCluster { expected, .. } = failed.cause {
                     group.sessions.leave(expected);
                     // The next session has to begin in the cluster that gets the command.
                     group.server = ask.server;
@@ -201,8 +216,11 @@ impl Client {
                 self.end(id, Err(TaskError::Refused(why)));
             }
             Failure::NotDone | Failure::NotHere | Failure::Unknown | Failure::Stopped => {
-                ask.turn_to_next(group, failed, why);
+                let server = ask.server;
+                ask.turn_to_next(group, &failed);
+                ask.keep_error(&mut group.servers[server], failed, why);
                 if ask.has_lasting_gap(self.options.patience, self.now) {
+                    // No server has the events of this poll. It ends with that gap as its reply.
                     failure = Failure::Refused;
                 } else if failure == Failure::NotHere && ask.may_succeed {
                     // The order differs between rounds, so only a whole round of refusals may end the request.
@@ -213,74 +231,88 @@ impl Client {
         }
     }
 
-    /// Ends a request, or sets the time of its next attempt. Without a reason, its error is the most useful one of all servers.
+    /// Ends a request after a failed attempt, or pauses it until the next one. `why` is the text of its error. Without one, the
+    /// text is the most useful error of all servers.
     pub(super) fn end_unless_again(
         &mut self,
         id: RequestId,
         failure: Failure,
         why: Option<String>,
     ) {
-        let half = self.half_patience();
+        let half_patience = self.half_patience();
         let Some(ask) = self.asks.get_mut(&id) else {
             return;
         };
         let random = self.random.next_u64();
         let next = ask.attempts.failed(failure, self.now, random);
-        match next.pause_or(failure, || {
-            why.unwrap_or_else(|| ask.cause(&self.groups[&ask.group]))
-        }) {
-            Ok(mut pause) => {
-                if !ask.kind.is_roster() {
-                    self.retries += 1;
-                } else if pause > Span(0) {
-                    // The client may be idle, and all servers down for long.
-                    pause = half;
-                }
-                if ask.group.is_some() && pause > Span(0) {
-                    let until = ask.attempts.until();
-                    pause = pause.max(self.pacing.pause(id, self.now, until, random));
-                }
-                self.set_stage(id, Stage::Paused, self.now + pause);
-            }
-            Err(error) => self.end(id, Err(error)),
+        let describe = || why.unwrap_or_else(|| ask.cause(&self.groups[&ask.group]));
+        let mut pause = match next.pause_or(failure, describe) {
+            Ok(pause) => pause,
+            Err(error) => return self.end(id, Err(error)),
+        };
+
+        // There is a pause only after all servers were tried.
+        let has_tried_all = pause > Span(0);
+        if !ask.kind.is_roster() {
+            self.retries += 1;
+        } else if has_tried_all {
+            // No caller waits for the members. The client may be idle, and all servers down for long.
+            pause = half_patience;
         }
+        if ask.group.is_some() && has_tried_all {
+            // Hosts may have thousands of failing groups, whose retries together must leave them time for elections.
+            let until = ask.attempts.until();
+            pause = pause.max(self.pacing.pause(id, self.now, until, random));
+        }
+        self.set_stage(id, Stage::Paused, self.now + pause);
     }
 
+    /// Removes a request, and passes its result to its owner. Does nothing if it has ended before.
     pub(super) fn end(&mut self, id: RequestId, result: Result<Bytes, TaskError>) {
         self.dequeue(id);
         let Some(ask) = self.asks.remove(&id) else {
             return;
         };
-        self.timers.remove(&(ask.due, id));
+        self.timers.remove(ask.due, id);
         self.pacing.ended(id);
+
         let group = group_of(&mut self.groups, ask.group);
         group.asks -= 1;
         group.used = self.now;
         if let Some(serial) = ask.serial {
             group.sessions.answered(ask.cluster, serial);
         }
+        // A place in a session may be free now, or the opening of a session has ended.
         if !group.without_session.is_empty() {
             self.with_room.insert(ask.group);
         }
+
         match ask.owner {
             Owner::Caller => {
                 self.awaited -= 1;
                 let has_effect = ask.kind.is_command();
-                let result = result.or_else(|error| ask.gap.map(|gap| gap.reply).ok_or(error));
-                self.outputs.push(ClientOutput::Done(
-                    id,
-                    result.map(|bytes| Reply { bytes, has_effect }),
-                ));
+                let result = match (result, ask.gap) {
+                    (Ok(bytes), _) => Ok(Reply { bytes, has_effect }),
+                    // If a server has reported a gap to a poll and no other has filled it, the subscriber gets the gap.
+                    (Err(_), Some(gap)) => Ok(Reply {
+                        bytes: gap.reply,
+                        has_effect,
+                    }),
+                    (Err(error), None) => Err(error),
+                };
+                self.outputs.push(ClientOutput::Done(id, result));
             }
             Owner::Sessions if matches!(ask.kind, Kind::Register) => {
                 self.session_opened(ask.group, result.err())
             }
+            // A session that could not be ended expires.
             Owner::Sessions => {}
             Owner::Members => self.roster_arrived(result.unwrap_or_default()),
             Owner::Search => group.search_at = self.now + self.options.patience,
         }
     }
 
+    /// Removes a request from the queue of its link, if it waits in one.
     fn dequeue(&mut self, id: RequestId) {
         if let Some(ask) = self.asks.get(&id)
             && let Stage::Queued(link) = ask.stage
@@ -291,7 +323,8 @@ impl Client {
         }
     }
 
-    /// Continues after a session was opened, or could not be.
+    /// Notes that the opening of a session has ended. If it was refused, the commands that wait for it end with the same error. After
+    /// any other error, they wait on and another session is requested.
     fn session_opened(&mut self, key: Option<GroupId>, error: Option<TaskError>) {
         let group = group_of(&mut self.groups, key);
         group.sessions.is_opening = false;
@@ -305,9 +338,9 @@ impl Client {
 }
 
 impl Ask {
-    /// Gives a command its serial number, unless all sessions are full.
+    /// Gives a command its serial number, and binds it to the cluster of that session. Returns false if all sessions are full.
     fn enter_session(&mut self, group: &mut Group) -> bool {
-        let Some((cluster, serial)) = group.sessions.begin() else {
+        let Some(Place { cluster, serial }) = group.sessions.begin() else {
             return false;
         };
         self.cluster = cluster;
@@ -317,45 +350,64 @@ impl Ask {
         true
     }
 
-    /// Chooses the next server, which may be better for new requests, too, and keeps the error of this one.
-    fn turn_to_next(&mut self, group: &mut Group, failed: Failed, why: String) {
-        let Failed(failure, cause) = &failed;
+    /// Chooses the next server after the present one has failed. New requests of the group move there, too, if they went to the
+    /// failed server.
+    fn turn_to_next(&mut self, group: &mut Group, failed: &Failed) {
         let server = self.server;
-        self.may_succeed =
-            *failure != Failure::NotHere || (self.may_succeed && !self.tried.is_empty());
-        self.server = group.servers.next(server, &mut self.tried);
-        self.attempts.nodes = group.servers.after(server).count();
-        // A poll for the members moves other requests only from a lost server to one that may answer.
-        let is_lost = !matches!(cause, Cause::Refusal(_));
-        let moves =
-            !self.kind.is_roster() || (is_lost && !group.servers[self.server].is_unreachable);
-        if group.server == server && moves {
-            group.server = self.server;
+        let is_new_round = self.tried.is_empty();
+        if failed.failure != Failure::NotHere {
+            self.may_succeed = true;
+        } else if is_new_round {
+            self.may_succeed = false;
         }
-        if let Cause::OtherNode(_) = cause {
-            self.refusal.get_or_insert(cause.to_string());
-        } else if matches!(self.kind, Kind::Call(..)) && failed.weight() >= Weight::WrongServer {
-            self.refusal = Some(why);
-            group.servers[server].failed = None;
-        } else {
-            group.servers[server].failed = Some(failed);
+        self.server = group.servers.next(server, &mut self.tried);
+        // The client may have learned or forgotten servers since the last attempt.
+        self.attempts.nodes = group.servers.after(server).count();
+
+        // A poll for the members moves other requests only from a lost server to one that may answer.
+        let is_lost = !matches!(failed.cause, Cause::Refusal(_) | Cause::NoReplica(_));
+        let moves_others =
+            !self.kind.is_roster() || (is_lost && !group.servers[self.server].is_unreachable);
+        if group.server == server && moves_others {
+            group.server = self.server;
         }
     }
 
-    /// Returns the most useful of the servers' latest errors, after the obstacle of the request itself. Among equal ones, it
-    /// prefers that of the request's server.
+    /// Keeps the error of a failed attempt for [`Ask::cause`]: in this request if it concerns only this one, and otherwise in the
+    /// server, where it also explains other requests. `why` is its text with the server's address.
+    fn keep_error(&mut self, server: &mut Server, failed: Failed, why: String) {
+        if let Cause::OtherNode(_) = failed.cause {
+            // All servers but the named node fail so. That must not replace an error of the node itself.
+            self.refusal.get_or_insert(failed.cause.to_string());
+        } else if matches!(self.kind, Kind::Call(..)) && failed.weight() >= Weight::WrongServer {
+            // A server that always refuses a call, for example for lack of the administrator's password, may serve other requests.
+            self.refusal = Some(why);
+            server.failed = None;
+        } else {
+            server.failed = Some(failed);
+        }
+    }
+
+    /// Returns the text for the error of this request: its own obstacle, followed by the most useful of the servers' latest errors.
     fn cause(&self, group: &Group) -> String {
-        let servers = group
-            .servers
-            .after(self.server)
-            .map(|index| &group.servers[index]);
-        let failures =
-            servers.filter_map(|server| Some((&server.address, server.failed.as_ref()?)));
-        let worst = failures.max_by_key(|(_, failed)| failed.weight());
-        let worst = worst.map(|(address, Failed(_, cause))| format!("{address}: {cause}"));
-        match (self.refusal.clone(), worst) {
-            (Some(own), Some(other)) => format!("{own}; {other}"),
-            (own, other) => own.or(other).unwrap_or_else(|| Cause::Silence.to_string()),
+        // The request's own server comes last, so it wins among errors of equal weight.
+        let mut most_useful: Option<(&String, &Failed)> = None;
+        for index in group.servers.after(self.server) {
+            let server = &group.servers[index];
+            if let Some(failed) = &server.failed
+                && most_useful.is_none_or(|(_, best)| failed.weight() >= best.weight())
+            {
+                most_useful = Some((&server.address, failed));
+            }
+        }
+
+        let of_servers =
+            most_useful.map(|(address, failed)| format!("{address}: {}", failed.cause));
+        match (&self.refusal, of_servers) {
+            (Some(own), Some(of_servers)) => format!("{own}; {of_servers}"),
+            (Some(own), None) => own.clone(),
+            (None, Some(of_servers)) => of_servers,
+            (None, None) => Cause::Silence.to_string(),
         }
     }
 }

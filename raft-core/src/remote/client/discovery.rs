@@ -10,30 +10,38 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::Client;
-use super::links::Host;
+use super::links::{Host, NamedPort};
 use super::servers::is_loopback;
 use crate::NodeId;
 use crate::remote::format::calls::take;
 
 impl Client {
-    /// Handles the list of ports that the host with this index has sent. A mere sign of life has none.
-    pub(super) fn learn_hosts(&mut self, teller: usize, mut list: Bytes) {
-        let list =
-            take::<Vec<(NodeId, String)>>(&mut list).filter(|_| self.options.follows_members);
-        let Some(mut list) = list else {
+    /// Handles the list of ports that the host with the index `sender` has sent. Adds the hosts that are new, and forgets the learned
+    /// ones that no host names any more.
+    pub(super) fn learn_hosts(&mut self, sender: usize, mut list: Bytes) {
+        if !self.options.follows_members {
+            return;
+        }
+        // A mere sign of life has no list.
+        let Some(list) = take::<Vec<(NodeId, String)>>(&mut list) else {
             return;
         };
-        let given = self.options.nodes.len();
+
         // The loopback address of another machine would lead to some program on this one, which would get the password.
         let allows_loopback = self.options.nodes.iter().any(|given| is_loopback(given));
-        list.retain(|(_, address)| allows_loopback || !is_loopback(address));
-        self.hosts[teller].named = list;
+        self.hosts[sender].named = list
+            .into_iter()
+            .map(|(node, address)| NamedPort { node, address })
+            .filter(|port| allows_loopback || !is_loopback(&port.address))
+            .collect();
 
+        // The learned hosts follow those from the options. After this loop, only the addresses of new hosts are left.
         let mut named = self.named_addresses();
-        for index in given..self.hosts.len() {
+        for index in self.options.nodes.len()..self.hosts.len() {
             let host = &mut self.hosts[index];
             let is_forgotten = !named.remove(&host.address);
-            if core::mem::replace(&mut host.is_forgotten, is_forgotten) != is_forgotten {
+            if host.is_forgotten != is_forgotten {
+                host.is_forgotten = is_forgotten;
                 self.update_groups(index);
             }
         }
@@ -45,18 +53,23 @@ impl Client {
     /// Returns the addresses that the hosts with a link name, apart from those of the hosts in the options.
     fn named_addresses(&self) -> BTreeSet<String> {
         let given = &self.hosts[..self.options.nodes.len()];
-        // A host in the options may advertise another spelling of its address.
-        let is_given = |node: NodeId, address: &String| {
-            let mut hosts = given.iter();
-            hosts.any(|host| host.id == Some(node) || host.address == *address)
-        };
-        let tellers = self.hosts.iter().filter(|host| host.has_link());
-        let named = tellers.flat_map(|host| &host.named);
-        let others = named.filter(|(node, address)| !is_given(*node, address));
-        others.map(|(_, address)| address.clone()).collect()
+        let mut addresses = BTreeSet::new();
+        for sender in self.hosts.iter().filter(|host| host.has_link()) {
+            for port in &sender.named {
+                // The id counts, too: a host in the options may advertise another spelling of its address.
+                let is_given = given
+                    .iter()
+                    .any(|host| host.id == Some(port.node) || host.address == port.address);
+                if !is_given {
+                    addresses.insert(port.address.clone());
+                }
+            }
+        }
+        addresses
     }
 
-    /// Handles a host that cannot be reached. Another address that is named for its id may then be a new one.
+    /// Forgets the id of a host that cannot be reached, and adds the addresses that were left out for that id. They counted as other
+    /// spellings of its address, but the host may have moved there.
     pub(super) fn look_elsewhere(&mut self, index: usize) {
         if self.hosts[index].id.take().is_none() {
             return;
@@ -65,30 +78,39 @@ impl Client {
         for host in self.hosts.iter().filter(|host| !host.is_forgotten) {
             named.remove(&host.address);
         }
-        named.into_iter().for_each(|address| self.add_host(address));
+        for address in named {
+            self.add_host(address);
+        }
     }
 
     /// Adds a host, in the place of a forgotten one if there is any.
     fn add_host(&mut self, address: String) {
+        // A link names its host by the index, so the place is free only after the last link has ended.
         let is_free = |index: &usize| {
             self.hosts[*index].is_forgotten && self.links.values().all(|link| link.server != *index)
         };
-        let index = (0..self.hosts.len())
-            .find(is_free)
-            .unwrap_or(self.hosts.len());
-        match self.hosts.get_mut(index) {
-            Some(forgotten) => *forgotten = Host::at(address),
-            None => self.hosts.push(Host::at(address)),
-        }
+        let index = match (0..self.hosts.len()).find(is_free) {
+            Some(free) => {
+                self.hosts[free] = Host::at(address);
+                free
+            }
+            None => {
+                self.hosts.push(Host::at(address));
+                self.hosts.len() - 1
+            }
+        };
         self.update_groups(index);
     }
 
+    /// Copies the host with this index into the servers of each group. A cluster of servers, whose key is `None`, has no hosts.
     fn update_groups(&mut self, index: usize) {
         let host = &self.hosts[index];
-        for (_, group) in self.groups.iter_mut().filter(|(key, _)| key.is_some()) {
-            group
-                .servers
-                .set_host(index, &host.address, host.is_forgotten);
+        for (key, group) in &mut self.groups {
+            if key.is_some() {
+                group
+                    .servers
+                    .set_host(index, &host.address, host.is_forgotten);
+            }
         }
     }
 }

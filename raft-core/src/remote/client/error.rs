@@ -1,6 +1,6 @@
 //! Why attempts and requests fail, and which of several causes helps the user most.
 
-use alloc::string::String;
+use alloc::string::{String, ToString};
 
 use crate::remote::format::messages::NO_REPLICA;
 use crate::remote::retry::{Failure, Next};
@@ -27,7 +27,12 @@ pub enum TaskError {
 
 /// A failed attempt.
 #[derive(Clone, Debug)]
-pub(super) struct Failed(pub(super) Failure, pub(super) Cause);
+pub(super) struct Failed {
+    /// The meaning for the next attempt.
+    pub(super) failure: Failure,
+    /// The explanation for the user.
+    pub(super) cause: Cause,
+}
 
 /// Why an attempt failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -40,6 +45,9 @@ pub(super) enum Cause {
     /// The answer of a server, or a setting, rules the request out.
     #[error("{0}")]
     Refusal(String),
+    /// The server is a host that does not have the group.
+    #[error("{0}")]
+    NoReplica(String),
     /// The request is for this node, and the server is another one.
     #[error(
         "cannot reach node {0}, which has to be a member with a client port, or be named in the options"
@@ -58,19 +66,52 @@ pub(super) enum Cause {
 pub(super) enum Weight {
     /// Most hosts have no replica of a group. That is the cause only if all say so.
     NoReplica,
+    /// The server did not answer, or the connection failed.
     Unreachable,
+    /// The server gave a reason that may pass.
     Answer,
     /// Another program is at the address.
     WrongServer,
+    /// The server gave a reason that lasts until a setting changes.
     WrongSetting,
 }
 
+impl Cause {
+    /// Returns the cause that a server has sent. No version of the format has a code for a missing replica, only fixed words.
+    pub(super) fn from_server(why: String) -> Self {
+        if why.starts_with(NO_REPLICA) {
+            Self::NoReplica(why)
+        } else {
+            Self::Refusal(why)
+        }
+    }
+}
+
 impl Failed {
+    /// The server did not answer in time, and does not have the request.
+    pub(super) const NOT_SENT: Self = Self::new(Failure::NotDone, Cause::Silence);
+    /// The server did not answer in time, and may have the request.
+    pub(super) const NO_ANSWER: Self = Self::new(Failure::Unknown, Cause::Silence);
+
+    pub(super) const fn new(failure: Failure, cause: Cause) -> Self {
+        Self { failure, cause }
+    }
+
+    /// Returns a failure for a reason that rules the request out at this server.
+    pub(super) fn refusal(failure: Failure, why: impl ToString) -> Self {
+        Self::new(failure, Cause::Refusal(why.to_string()))
+    }
+
+    /// Returns the failure of a connection, for the requests that were not sent on it.
+    pub(super) const fn broken(why: String) -> Self {
+        Self::new(Failure::NotDone, Cause::Broken(why))
+    }
+
+    /// Returns how much this error helps the user. An error that lasts outranks those that may pass by themselves.
     pub(super) fn weight(&self) -> Weight {
-        let Self(failure, cause) = self;
-        let is_lasting = *failure == Failure::NotHere;
-        match cause {
-            Cause::Refusal(why) if why.starts_with(NO_REPLICA) => Weight::NoReplica,
+        let is_lasting = self.failure == Failure::NotHere;
+        match self.cause {
+            Cause::NoReplica(_) => Weight::NoReplica,
             Cause::Refusal(_) | Cause::OtherCluster { .. } if is_lasting => Weight::WrongSetting,
             Cause::Refusal(_) | Cause::OtherCluster { .. } => Weight::Answer,
             Cause::Silence | Cause::Broken(_) | Cause::OtherNode(_) if is_lasting => {
@@ -82,7 +123,7 @@ impl Failed {
 }
 
 impl Next {
-    /// Returns the pause before the next attempt.
+    /// Returns the pause before the next attempt. `failure` is that of the last one, and `why` gives the text for an error.
     ///
     /// # Errors
     ///
@@ -92,12 +133,12 @@ impl Next {
         failure: Failure,
         why: impl FnOnce() -> String,
     ) -> Result<Span, TaskError> {
-        Err(match self {
-            Self::Again(pause) => return Ok(pause),
-            Self::Unknown => TaskError::Unknown(why()),
-            Self::NotDone => TaskError::NotDone(why()),
-            Self::Fail if failure == Failure::ReplyLost => TaskError::ReplyLost(why()),
-            Self::Fail => TaskError::Refused(why()),
-        })
+        match self {
+            Self::Again(pause) => Ok(pause),
+            Self::Unknown => Err(TaskError::Unknown(why())),
+            Self::NotDone => Err(TaskError::NotDone(why())),
+            Self::Fail if failure == Failure::ReplyLost => Err(TaskError::ReplyLost(why())),
+            Self::Fail => Err(TaskError::Refused(why())),
+        }
     }
 }

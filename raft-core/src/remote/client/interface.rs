@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::error::TaskError;
 use super::task::Reply;
-use crate::remote::format::messages::VERSION;
+use crate::remote::format::messages::MINOR;
 use crate::remote::link_id::LinkId;
 use crate::{RequestId, Span};
 
@@ -17,7 +17,7 @@ use crate::{RequestId, Span};
 pub struct ClientOptions {
     /// The addresses of the client ports. For groups, name all hosts to which a replica may move.
     pub nodes: Vec<String>,
-    /// Whether the client learns the addresses of all members from servers. Hosts do not tell them.
+    /// Whether the client learns the addresses of all members from servers, and those of all hosts from hosts with format 1.4.
     ///
     /// Default: true.
     pub follows_members: bool,
@@ -42,7 +42,7 @@ impl ClientOptions {
             follows_members: true,
             spreads_groups: false,
             patience: Span::from_millis(2_000),
-            minor: VERSION.1,
+            minor: MINOR,
         }
     }
 }

@@ -13,6 +13,7 @@ use crate::{ClusterId, GroupId, RequestId, Span, Time};
 /// Unsent output from which no more requests are added to it.
 const OUTPUT_BYTES_MAX: usize = 256 << 10;
 
+/// A connection to one server, from the moment at which the driver is asked to open it.
 #[derive(Debug, Default)]
 pub(super) struct Link {
     pub(super) address: String,
@@ -28,6 +29,7 @@ pub(super) struct Link {
     pub(super) output: SendBuffer,
     /// Whether the driver knows that there is output.
     pub(super) is_writing: bool,
+    /// The channel of each group; under `None` that of a cluster of servers.
     pub(super) channels: BTreeMap<Option<GroupId>, Channel>,
     /// The channels that may have a request to send. Each sends one in its turn.
     pub(super) turns: VecDeque<Option<GroupId>>,
@@ -48,11 +50,13 @@ pub(super) struct Channel {
     pub(super) cluster: ClusterId,
     /// Requests that wait for the connection, or for the answers to others.
     pub(super) queue: BTreeSet<RequestId>,
+    /// Whether it is in the `turns` of its link.
     pub(super) has_turn: bool,
     /// The number of attempts without an answer.
     pub(super) attempts: usize,
-    /// The number and size of those that count for the server's limits: all but polls.
+    /// The number of those that count for the server's limits: all but polls.
     pub(super) requests: u32,
+    /// The size of these.
     pub(super) bytes: u64,
     /// When the last of these succeeded. Failures also free places, but are no reason to stay in the queue.
     pub(super) served: Time,
@@ -65,25 +69,28 @@ pub(super) struct Attempt {
     pub(super) group: Option<GroupId>,
     /// The cluster of its channel when it was sent.
     pub(super) cluster: ClusterId,
-    /// Its size; `None` for a poll.
+    /// Its size; `None` for a poll, which does not count for the server's limits.
     pub(super) bytes: Option<u64>,
+    /// Whether it only asks the server for its cluster, and does not carry the request.
     pub(super) asks_cluster: bool,
 }
 
 impl Channel {
+    /// Returns whether the limits in the server's welcome allow another request of this group.
     pub(super) const fn has_room(&self, terms: &Terms) -> bool {
         self.requests < terms.requests_max && self.bytes <= terms.waiting_bytes_max
     }
 }
 
 impl Link {
-    /// Returns whether both ends have format 1.4.
+    /// Returns whether both ends have format 1.4, in which requests name their groups and can be withdrawn. False before the welcome.
     pub(super) fn is_recent(&self) -> bool {
         self.terms
             .as_ref()
             .is_some_and(|terms| terms.minor >= WITHDRAW_MINOR)
     }
 
+    /// Returns whether the link is open, and no request waits for it or for an answer on it.
     pub(super) fn is_unused(&self) -> bool {
         self.terms.is_some()
             && self.attempts.is_empty()
@@ -93,7 +100,7 @@ impl Link {
                 .all(|channel| channel.queue.is_empty())
     }
 
-    /// Lets a channel send, if it has requests.
+    /// Puts a channel at the end of the turns, unless it has no queued request or is there already.
     pub(super) fn give_turn(&mut self, group: Option<GroupId>) {
         if let Some(channel) = self.channels.get_mut(&group)
             && !channel.queue.is_empty()
@@ -104,17 +111,17 @@ impl Link {
         }
     }
 
-    /// Removes the next request that may be sent now.
+    /// Removes the next request that may be sent now. The channels take turns, with one request each.
     pub(super) fn next_request(&mut self) -> Option<RequestId> {
-        let terms = self
-            .terms
-            .as_ref()
-            .filter(|_| self.output.len() < OUTPUT_BYTES_MAX)?;
-        loop {
-            let group = self.turns.pop_front()?;
+        let terms = self.terms.as_ref()?;
+        if self.output.len() >= OUTPUT_BYTES_MAX {
+            return None;
+        }
+        while let Some(group) = self.turns.pop_front() {
             let Some(channel) = self.channels.get_mut(&group) else {
                 continue;
             };
+            // A channel at the server's limits loses its turn. It gets another one with its next answer.
             channel.has_turn = false;
             if channel.has_room(terms)
                 && let Some(request) = channel.queue.pop_first()
@@ -123,24 +130,35 @@ impl Link {
                 return Some(request);
             }
         }
+        None
     }
 
+    /// Appends a request to the output.
     pub(super) fn put(&mut self, id: u64, request: &Request) {
         put_frame(&mut self.output.bytes, |out| request.put(id, out));
     }
 
+    /// Appends an attempt to the output, and counts it until its answer arrives. `number` is its id on the wire.
     pub(super) fn begin_attempt(&mut self, number: u64, attempt: Attempt, mut request: Request) {
-        if let Some(group) = attempt.group.filter(|_| self.is_recent()) {
+        // An older host takes the group from the hello.
+        if let Some(group) = attempt.group
+            && self.is_recent()
+        {
             request = Request::InGroup(group, attempt.cluster, request.into());
         }
         self.put(number, &request);
         self.attempts.insert(number, attempt);
+
         let channel = self.channels.entry(attempt.group).or_default();
         channel.attempts += 1;
-        channel.requests += u32::from(attempt.bytes.is_some());
-        channel.bytes += attempt.bytes.unwrap_or(0);
+        if let Some(bytes) = attempt.bytes {
+            channel.requests += 1;
+            channel.bytes += bytes;
+        }
     }
 
+    /// Removes the attempt that an answer ends, and frees its place in the server's limits. Returns `None` for an unknown number, such
+    /// as that of a ping.
     pub(super) fn end_attempt(
         &mut self,
         number: u64,
@@ -161,21 +179,26 @@ impl Link {
         Some(attempt)
     }
 
-    /// Asks for a sign of life, unless there was one within this time.
+    /// Asks for a sign of life, unless anything was received within this time, a ping is under way, or the welcome has not arrived.
     pub(super) fn ping(&mut self, within: Span, now: Time) {
         if self.terms.is_some() && self.pinged.is_none() && self.heard + within <= now {
             self.pinged = Some(now);
+            // A port of any version answers this by itself: an older one refuses the unknown kind.
             self.put(PING, &Request::Withdraw(Span(0)));
         }
     }
 
-    /// Returns whether a ping has had no answer for this time. It cannot have one while it waits behind an upload.
+    /// Returns whether a ping has had no answer for `span`.
     pub(super) fn is_silent(&self, span: Span, now: Time) -> bool {
-        self.pinged
-            .is_some_and(|pinged| pinged.max(self.uploaded + span) + span <= now)
+        let Some(pinged) = self.pinged else {
+            return false;
+        };
+        // A ping cannot have an answer while it waits behind an upload. So its time begins only `span` after the last progress of one.
+        let counts_from = pinged.max(self.uploaded + span);
+        counts_from + span <= now
     }
 
-    /// Returns whether a large message is on its way, in either direction.
+    /// Returns whether a large message is on its way, in either direction, and has made progress within this time.
     pub(super) fn is_moving(&self, within: Span, now: Time) -> bool {
         let uploads = !self.output.is_empty() && now < self.uploaded + within;
         let downloads = !self.input.is_empty() && now < self.heard + within;

@@ -15,7 +15,10 @@ use bytes::Bytes;
 use super::error::{Cause, Failed};
 use super::interface::{ClientOutput, LinkError};
 use super::link::Link;
+use super::polls::NO_CHECKSUM;
+use super::servers::Reach;
 use super::{Client, group_of};
+use crate::remote::format::calls::Roster;
 use crate::remote::format::frame::{put_frame, take_frame};
 use crate::remote::format::messages::{
     HELLO_BYTES_MAX, Hello, Refusal, Terms, WITHDRAW_MINOR, Welcome, minor_for,
@@ -28,6 +31,8 @@ use crate::{GroupId, NodeId, RequestId, Span, Time};
 const SILENT_MAX: usize = 4;
 /// The multiple of the patience for which new requests avoid a host that could not be reached.
 const AVOIDED_FOR: u64 = 15;
+/// The longest text at the start of a stream that says nothing: the length of a welcome that was cut short may look like letters.
+const ACCIDENTAL_TEXT_BYTES_MAX: usize = 2;
 
 /// The state of one host, which all groups share.
 #[derive(Debug, Default)]
@@ -36,13 +41,22 @@ pub(super) struct Host {
     /// The id in its last welcome, unless a connection has failed since.
     pub(super) id: Option<NodeId>,
     /// The ports that it has last named.
-    pub(super) named: Vec<(NodeId, String)>,
+    pub(super) named: Vec<NamedPort>,
     /// Whether it was learned, and no host names it any more.
     pub(super) is_forgotten: bool,
+    /// The link that all groups use. An old host has none.
     shared: Option<LinkId>,
     /// Whether its last answer to a hello had a format before 1.4.
     is_old: bool,
+    /// The time until which new requests prefer other hosts, because this one could not be reached.
     avoided_until: Time,
+}
+
+/// An entry in a host's list of the client ports of all hosts.
+#[derive(Debug)]
+pub(super) struct NamedPort {
+    pub(super) node: NodeId,
+    pub(super) address: String,
 }
 
 impl Host {
@@ -59,16 +73,20 @@ impl Host {
 }
 
 impl Client {
-    /// Skips the hosts that any group has found dead, and those that have left.
+    /// Moves the new requests of a group on from a host that any group has found dead, or that has left. They stay if all hosts are so.
     pub(super) fn avoid_dead_host(&mut self, key: Option<GroupId>) {
-        if key.is_some() {
-            let group = group_of(&mut self.groups, key);
-            let mut hosts = (group.server..self.hosts.len()).chain(0..group.server);
-            group.server = hosts
-                .find(|host| {
-                    !self.hosts[*host].is_forgotten && self.hosts[*host].avoided_until <= self.now
-                })
-                .unwrap_or(group.server);
+        // A cluster of servers has no hosts.
+        if key.is_none() {
+            return;
+        }
+        let group = group_of(&mut self.groups, key);
+        let present = group.server;
+        for index in (present..self.hosts.len()).chain(0..present) {
+            let host = &self.hosts[index];
+            if !host.is_forgotten && host.avoided_until <= self.now {
+                group.server = index;
+                return;
+            }
         }
     }
 
@@ -79,80 +97,95 @@ impl Client {
         key: Option<GroupId>,
         server: usize,
     ) -> LinkId {
-        let shared = key.and_then(|_| self.hosts[server].shared);
+        // The group uses the link that it has to this server, or else the link that the groups of a host share.
+        let shared = if key.is_some() {
+            self.hosts[server].shared
+        } else {
+            None
+        };
         let known = group_of(&mut self.groups, key).servers[server].link;
         let id = known.or(shared).unwrap_or_else(|| self.open(key, server));
         let link = self.links.get_mut(&id).expect("a server's link exists");
         if known.is_none() {
             let server = &mut group_of(&mut self.groups, key).servers[server];
             server.link = Some(id);
-            server.is_unreachable &= link.terms.is_none();
+            // Another group has reached the host.
+            if link.terms.is_some() {
+                server.is_unreachable = false;
+            }
         }
+
         link.channels.entry(key).or_default().queue.insert(request);
         link.give_turn(key);
         self.sending.insert(id);
         id
     }
 
+    /// Sends the hello on a link that the driver has opened, and restarts the deadline for the welcome.
     pub(super) fn connected(&mut self, id: LinkId, password: Bytes) {
-        if let Some(link) = self.links.get_mut(&id)
-            && self.opening.remove(&(link.opens_by, id))
-        {
-            link.opens_by = self.now + self.options.patience;
-            self.opening.insert((link.opens_by, id));
-            let hello = Hello {
-                minor: minor_for(self.options.minor, link.group),
-                password,
-                group: link.group,
-            };
-            put_frame(&mut link.output.bytes, |out| hello.put(out));
-            self.sending.insert(id);
+        let Some(link) = self.links.get_mut(&id) else {
+            return;
+        };
+        let was_opening = self.opening.remove(link.opens_by, id);
+        if !was_opening {
+            return;
         }
+        link.opens_by = self.now + self.options.patience;
+        self.opening.insert(link.opens_by, id);
+
+        let hello = Hello {
+            minor: minor_for(self.options.minor, link.group),
+            password,
+            group: link.group,
+        };
+        put_frame(&mut link.output.bytes, |out| hello.put(out));
+        self.sending.insert(id);
     }
 
-    /// Handles the first message of a server, if it has arrived.
+    /// Handles the first message of a server, if it has arrived. An error means that the link cannot be used, and has to be closed.
     pub(super) fn take_welcome(&mut self, id: LinkId) -> Result<(), Failed> {
         let Some(link) = self.links.get_mut(&id) else {
             return Ok(());
         };
-        let Some(body) =
-            take_frame(&mut link.input, HELLO_BYTES_MAX).map_err(|_| foreign(&link.input))?
-        else {
-            return Ok(());
+        let body = match take_frame(&mut link.input, HELLO_BYTES_MAX) {
+            Ok(Some(body)) => body,
+            Ok(None) => return Ok(()),
+            Err(_) => return Err(foreign(&link.input)),
         };
-        let unfit =
-            |refusal: Refusal| Failed(Failure::NotHere, Cause::Refusal(refusal.to_string()));
-        match Welcome::decode(body).map_err(unfit)? {
+        match Welcome::decode(body) {
+            Err(refusal) => Err(Failed::refusal(Failure::NotHere, refusal)),
             // An older server ignores the group, and would apply the commands to its own state.
-            Welcome::Accepted(terms) if terms.group() != link.group => Err(unfit(Refusal::NoHost)),
-            Welcome::Accepted(terms) => {
+            Ok(Welcome::Accepted(terms)) if terms.group() != link.group => {
+                Err(Failed::refusal(Failure::NotHere, Refusal::NoHost))
+            }
+            Ok(Welcome::Accepted(terms)) => {
                 self.note_format(id, terms.minor);
                 self.accepted(id, terms)
             }
-            Welcome::Refused {
+            Ok(Welcome::Refused {
                 minor,
                 failure,
                 why,
-            } => {
+            }) => {
+                // An old host may refuse only the group in the hello, so the other groups first move to links of their own.
                 self.note_format(id, minor);
-                Err(Failed(failure, Cause::Refusal(why)))
+                Err(Failed::new(failure, Cause::from_server(why)))
             }
         }
     }
 
+    /// Handles the end of a link that the driver reports, and fails the requests on it.
     pub(super) fn closed(&mut self, id: LinkId, error: LinkError) {
         let Some(link) = self.links.get(&id) else {
             return;
         };
         let failed = match error {
+            // Another kind of server may have sent an error in its own protocol before it closed the connection.
             LinkError::Ended if link.terms.is_none() => foreign(&link.input),
-            LinkError::Ended => Failed(
-                Failure::NotDone,
-                Cause::Broken("the connection was closed".into()),
-            ),
-            LinkError::TimedOut => Failed(Failure::NotDone, Cause::Silence),
-            LinkError::Failed(why) => Failed(Failure::NotDone, Cause::Broken(why)),
-            LinkError::Refused(why) => Failed(Failure::NotHere, Cause::Refusal(why)),
+            LinkError::Ended => Failed::broken("the connection was closed".into()),
+            LinkError::TimedOut => Failed::NOT_SENT,
+            LinkError::Failed(why) => Failed::broken(why),
+            LinkError::Refused(why) => Failed::new(Failure::NotHere, Cause::Refusal(why)),
         };
         self.disconnect(id, &failed);
     }
@@ -163,36 +196,35 @@ impl Client {
         self.remove_link(id);
     }
 
-    /// Leaves a link, but keeps it for late replies: the server may only be slow, and sends a large reply once.
+    /// Stops using a link, but keeps it for late replies: the server may only be slow, and sends a large reply once. Closes it instead
+    /// if [`SILENT_MAX`] links to the same target are kept already.
     pub(super) fn leave_silent(&mut self, id: LinkId) {
-        self.leave(id, &Failed(Failure::NotDone, Cause::Silence));
-        let target = |id| {
-            self.links
-                .get(id)
-                .map(|link| (&link.address, link.group.filter(|_| !link.is_recent())))
-        };
-        if self
+        self.leave(id, &Failed::NOT_SENT);
+        let kept = self
             .silent
             .iter()
-            .filter(|other| target(other) == target(&id))
-            .count()
-            < SILENT_MAX
-        {
+            .filter(|other| self.have_same_target(id, **other));
+        if kept.count() < SILENT_MAX {
             self.silent.push(id);
         } else {
             self.remove_link(id);
         }
     }
 
+    /// Returns whether two links exist, lead to the same address, and serve the same groups there.
+    fn have_same_target(&self, first: LinkId, second: LinkId) -> bool {
+        let (Some(first), Some(second)) = (self.links.get(&first), self.links.get(&second)) else {
+            return false;
+        };
+        // With format 1.4, a link serves all groups, whichever its hello has named.
+        let only_group = |link: &Link| if link.is_recent() { None } else { link.group };
+        first.address == second.address && only_group(first) == only_group(second)
+    }
+
     /// Closes the silent links for which no request waits.
     pub(super) fn close_unneeded_links(&mut self) {
         for id in core::mem::take(&mut self.silent) {
-            let mut attempts = self
-                .links
-                .get(&id)
-                .into_iter()
-                .flat_map(|link| link.attempts.values().rev());
-            if attempts.any(|attempt| self.asks.contains_key(&attempt.request)) {
+            if self.is_awaited(id) {
                 self.silent.push(id);
             } else {
                 self.remove_link(id);
@@ -200,141 +232,185 @@ impl Client {
         }
     }
 
+    /// Returns whether a link has an attempt at a request that has not ended.
+    fn is_awaited(&self, id: LinkId) -> bool {
+        let Some(link) = self.links.get(&id) else {
+            return false;
+        };
+        // The latest attempts are the most likely ones.
+        let mut attempts = link.attempts.values().rev();
+        attempts.any(|attempt| self.asks.contains_key(&attempt.request))
+    }
+
+    /// Adds a link to a server of a group, and asks the driver to connect it.
     fn open(&mut self, group: Option<GroupId>, server: usize) -> LinkId {
         let id = LinkId(self.next_number());
-        let address = group_of(&mut self.groups, group).servers[server]
-            .address
-            .clone();
-        let opens_by = self.now + self.options.patience;
+        let servers = &group_of(&mut self.groups, group).servers;
+        let link = Link {
+            address: servers[server].address.clone(),
+            server,
+            group,
+            opens_by: self.now + self.options.patience,
+            ..Link::default()
+        };
         self.outputs
-            .push(ClientOutput::Connect(id, address.clone()));
-        self.opening.insert((opens_by, id));
-        self.links.insert(
-            id,
-            Box::new(Link {
-                address,
-                server,
-                group,
-                opens_by,
-                ..Link::default()
-            }),
-        );
+            .push(ClientOutput::Connect(id, link.address.clone()));
+        self.opening.insert(link.opens_by, id);
+        self.links.insert(id, Box::new(link));
+
+        // Other groups queue on this link even before its welcome. `note_format` moves them if the host turns out to be old.
         if group.is_some() && !self.hosts[server].is_old {
             self.hosts[server].shared = Some(id);
         }
         id
     }
 
-    /// Notes the format of a host, and moves the groups that a new link does not serve to other links.
+    /// Notes the format in which a host has answered a hello, and moves the groups that this link does not serve to other links.
     fn note_format(&mut self, id: LinkId, minor: u16) {
-        let Some(link) = self.links.get(&id).filter(|link| link.group.is_some()) else {
+        let Some(link) = self.links.get(&id) else {
             return;
         };
-        let own = link.group;
+        // A link without a group leads to a server, not to a host.
+        let Some(own_group) = link.group else {
+            return;
+        };
         let host = &mut self.hosts[link.server];
         host.is_old = minor < WITHDRAW_MINOR;
         host.avoided_until = Time(0);
-        let mut moved = Vec::new();
-        if host.is_old {
-            host.shared.take_if(|shared| *shared == id);
-            moved = self.detach(id, |group| group != own);
-        } else if *host.shared.get_or_insert(id) != id {
-            // The host was upgraded, and another group has found that out first.
-            moved = self.detach(id, |_| true);
+
+        let moved = if host.is_old {
+            // The link serves only the group in its hello.
+            if host.shared == Some(id) {
+                host.shared = None;
+            }
+            self.detach(id, |group| group != Some(own_group))
+        } else if host.shared.is_some_and(|shared| shared != id) {
+            // The host was upgraded, and another group has found that out first. All groups use its link.
+            let queued = self.detach(id, |_| true);
             self.remove_link(id);
+            queued
+        } else {
+            host.shared = Some(id);
+            Vec::new()
+        };
+        for request in moved {
+            self.advance(request);
         }
-        moved.into_iter().for_each(|request| self.advance(request));
     }
 
+    /// Opens a link for requests after its welcome, and learns the server's id, cluster and members. Returns an error if the server
+    /// belongs to a cluster that the client must not use.
     fn accepted(&mut self, id: LinkId, terms: Terms) -> Result<(), Failed> {
         let Some(link) = self.links.get_mut(&id) else {
             return Ok(());
         };
         let cluster = terms.cluster();
-        if link.channels.contains_key(&None)
-            && let Err(failed) = group_of(&mut self.groups, None)
-                .servers
-                .check(link.server, cluster)
-        {
-            self.note_other_cluster(id, cluster);
-            return Err(failed);
+        // The channel without a group is that for a cluster of servers. The welcome of a host names no cluster and no members.
+        let is_server = link.channels.contains_key(&None);
+        if is_server {
+            let servers = &mut group_of(&mut self.groups, None).servers;
+            if let Err(failed) = servers.check(link.server, cluster) {
+                self.note_other_cluster(id, cluster);
+                return Err(failed);
+            }
         }
+
         for (key, channel) in &mut link.channels {
             let servers = &mut group_of(&mut self.groups, *key).servers;
-            servers.note_attempt(link.server, false);
+            servers.note_attempt(link.server, Reach::Connected);
             servers[link.server].id = terms.node();
             channel.cluster = cluster;
         }
         if link.group.is_some() {
             self.hosts[link.server].id = terms.node();
         }
-        let follows = link.channels.contains_key(&None) && self.options.follows_members;
-        let member = terms.member.clone().filter(|_| follows);
+        let roster = terms.member.as_ref().map(|member| member.roster.clone());
         link.terms = Some(terms);
-        self.opening.remove(&(link.opens_by, id));
-        if let Some((_, mut roster, _)) = member {
-            // It may be incomplete, or older than the reply to the last poll.
-            roster.is_current = false;
-            let group = group_of(&mut self.groups, None);
-            group.servers.learn(roster);
-            if !core::mem::replace(&mut group.is_following, true) {
-                self.follow(0, Span(0));
-            }
+        self.opening.remove(link.opens_by, id);
+
+        if is_server
+            && self.options.follows_members
+            && let Some(roster) = roster
+        {
+            self.learn_from_welcome(roster);
         }
         Ok(())
     }
 
-    /// Takes groups off a link, and returns their queued requests.
+    /// Learns the members in a server's welcome. The first welcome also starts the poll that follows them.
+    fn learn_from_welcome(&mut self, mut roster: Roster) {
+        // It may be incomplete, or older than the reply to the last poll. So it must not remove any member.
+        roster.is_current = false;
+        let group = group_of(&mut self.groups, None);
+        group.servers.learn(roster);
+        if !group.is_following {
+            group.is_following = true;
+            self.follow(NO_CHECKSUM, Span(0));
+        }
+    }
+
+    /// Takes the chosen groups off a link, and returns their queued requests. The caller has to queue these elsewhere, or fail them.
     fn detach(
         &mut self,
         id: LinkId,
         is_chosen: impl Fn(Option<GroupId>) -> bool,
     ) -> Vec<RequestId> {
         let mut queued = Vec::new();
-        if let Some(link) = self.links.get_mut(&id) {
-            for (key, channel) in link.channels.iter_mut().filter(|(key, _)| is_chosen(**key)) {
-                group_of(&mut self.groups, *key).servers[link.server]
-                    .link
-                    .take_if(|known| *known == id);
-                queued.extend(core::mem::take(&mut channel.queue));
+        let Some(link) = self.links.get_mut(&id) else {
+            return queued;
+        };
+        for (key, channel) in &mut link.channels {
+            if !is_chosen(*key) {
+                continue;
             }
-            link.channels
-                .retain(|key, channel| !is_chosen(*key) || channel.attempts > 0);
+            let server = &mut group_of(&mut self.groups, *key).servers[link.server];
+            if server.link == Some(id) {
+                server.link = None;
+            }
+            queued.extend(core::mem::take(&mut channel.queue));
         }
+        // A channel stays while answers may arrive for it.
+        link.channels
+            .retain(|key, channel| !is_chosen(*key) || channel.attempts > 0);
         queued
     }
 
-    /// Stops using a link.
+    /// Stops using a link without closing it. Its queued requests fail with `failed`, and its sent ones with an unknown outcome.
     fn leave(&mut self, id: LinkId, failed: &Failed) {
         let Some(link) = self.links.get(&id) else {
             return;
         };
-        if link.terms.is_none() {
+        let was_welcomed = link.terms.is_some();
+        if !was_welcomed {
             for key in link.channels.keys() {
-                group_of(&mut self.groups, *key)
-                    .servers
-                    .note_attempt(link.server, true);
+                let servers = &mut group_of(&mut self.groups, *key).servers;
+                servers.note_attempt(link.server, Reach::Failed);
             }
         }
-        let attempts = Vec::from_iter(
-            link.attempts
-                .iter()
-                .map(|(number, attempt)| (attempt.request, *number)),
-        );
+        let sent: Vec<_> = link
+            .attempts
+            .iter()
+            .map(|(number, attempt)| (attempt.request, *number))
+            .collect();
+
         if link.group.is_some() {
             let host = &mut self.hosts[link.server];
-            host.shared.take_if(|shared| *shared == id);
-            if failed.1 == Cause::Silence
-                || (link.terms.is_none() && matches!(failed.1, Cause::Broken(_)))
-            {
+            if host.shared == Some(id) {
+                host.shared = None;
+            }
+            // A host that refuses a client, or closes a connection that has worked, may well be alive.
+            let cannot_connect = !was_welcomed && matches!(failed.cause, Cause::Broken(_));
+            if failed.cause == Cause::Silence || cannot_connect {
                 host.avoided_until = self.now + self.options.patience.times(AVOIDED_FOR);
                 self.look_elsewhere(link.server);
             }
         }
+
         let queued = self.detach(id, |_| true);
-        for (request, number) in attempts {
+        for (request, number) in sent {
+            // A request that has ended, or has gone on to another server, is not affected.
             if self.latest(request, number).is_some() {
-                self.failed(request, Failed(Failure::Unknown, failed.1.clone()));
+                self.failed(request, Failed::new(Failure::Unknown, failed.cause.clone()));
             }
         }
         for request in queued {
@@ -342,29 +418,31 @@ impl Client {
         }
     }
 
+    /// Asks the driver to close a link that no group uses any more. The attempts on it will get no answer.
     fn remove_link(&mut self, id: LinkId) {
-        if let Some(link) = self.links.remove(&id) {
-            self.opening.remove(&(link.opens_by, id));
-            self.outputs.push(ClientOutput::Close(id));
-            link.attempts
-                .values()
-                .for_each(|attempt| self.attempt_over(attempt.request));
+        let Some(link) = self.links.remove(&id) else {
+            return;
+        };
+        self.opening.remove(link.opens_by, id);
+        self.outputs.push(ClientOutput::Close(id));
+        for attempt in link.attempts.values() {
+            self.attempt_over(attempt.request);
         }
     }
 }
 
-/// Describes a server that does not answer like a client port.
+/// Returns the failure of a server that has sent these bytes instead of a welcome. If they begin with a line of text, it is another
+/// kind of server. Otherwise only the connection has failed.
 fn foreign(answer: &[u8]) -> Failed {
     let line = answer
         .split(u8::is_ascii_control)
         .next()
         .unwrap_or_default();
-    // The length of a welcome that was cut short may look like a letter.
-    if line.len() <= 2 {
+    if line.len() <= ACCIDENTAL_TEXT_BYTES_MAX {
         let why = "the connection was closed without an answer".to_string();
-        return Failed(Failure::NotDone, Cause::Broken(why));
+        return Failed::broken(why);
     }
     let line = String::from_utf8_lossy(line);
     let why = format!("this is not a port for `RemoteClient`: it answered '{line:.200}'");
-    Failed(Failure::NotHere, Cause::Refusal(why))
+    Failed::new(Failure::NotHere, Cause::Refusal(why))
 }

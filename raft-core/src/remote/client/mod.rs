@@ -35,11 +35,12 @@ use self::links::Host;
 use self::pacing::Pacing;
 use self::polls::Gap;
 use self::servers::Servers;
-use self::sessions::Sessions;
+use self::sessions::{SessionKey, Sessions};
 use self::task::{Kind, Task};
 use crate::remote::format::calls::{Call, WAIT_MAX};
 use crate::remote::link_id::LinkId;
 use crate::remote::retry::Attempts;
+use crate::remote::timers::Timers;
 use crate::replica::Serial;
 use crate::{ClusterId, GroupId, RequestId, Span, Time};
 
@@ -58,20 +59,23 @@ pub struct Client {
     random: ChaCha8Rng,
     /// The state of each group; under `None` that of a cluster of servers.
     groups: BTreeMap<Option<GroupId>, Group>,
+    /// The earliest time of the next search for unused groups.
     forget_at: Time,
     /// The host at each address in the options, and then those that were learned.
     hosts: Vec<Host>,
     links: BTreeMap<LinkId, Box<Link>>,
     /// The deadlines of the links without a welcome.
-    opening: BTreeSet<(Time, LinkId)>,
+    opening: Timers<LinkId>,
     /// Links that may have something to send.
     sending: BTreeSet<LinkId>,
     /// Links that were silent for too long. They get no more requests, but may still deliver replies.
     silent: Vec<LinkId>,
+    /// The requests that have not ended.
     asks: BTreeMap<RequestId, Box<Ask>>,
     /// The number of these that the caller has made.
     awaited: usize,
-    timers: BTreeSet<(Time, RequestId)>,
+    /// One timer for each request.
+    timers: Timers<RequestId>,
     /// Groups whose sessions may have room for commands that wait.
     with_room: BTreeSet<Option<GroupId>>,
     /// The last number of a request, a link or an attempt.
@@ -82,6 +86,7 @@ pub struct Client {
     outputs: Vec<ClientOutput>,
 }
 
+/// The client's state for one group of hosts, or for a cluster of servers.
 #[derive(Debug)]
 struct Group {
     servers: Servers,
@@ -94,17 +99,20 @@ struct Group {
     is_following: bool,
     /// The earliest time of the next search for a server that has a leader.
     search_at: Time,
-    /// The number of its requests, and when the last one ended.
+    /// The number of its requests.
     asks: usize,
+    /// When its last request ended.
     used: Time,
 }
 
+/// A request in progress, with all its attempts.
 #[derive(Debug)]
 struct Ask {
     kind: Kind,
     group: Option<GroupId>,
     owner: Owner,
     timeout: Span,
+    /// The serial number of a command, once it has a place in a session.
     serial: Option<Serial>,
     /// The cluster to which it is bound: by its session, its caller, or its first attempt. Otherwise [`ClusterId::NONE`].
     cluster: ClusterId,
@@ -126,6 +134,7 @@ struct Ask {
     may_succeed: bool,
     /// The latest obstacle that says nothing about other requests to that server.
     refusal: Option<String>,
+    /// For a poll: the refusals of servers that lack its events.
     gap: Option<Box<Gap>>,
     /// When something has to happen even without an answer.
     due: Time,
@@ -135,6 +144,7 @@ struct Ask {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Owner {
     Caller,
+    /// The opening or the end of a session.
     Sessions,
     /// The poll that follows the members.
     Members,
@@ -142,6 +152,7 @@ enum Owner {
     Search,
 }
 
+/// The event for which a request waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     /// Waits for a session with room for another command.
@@ -150,6 +161,7 @@ enum Stage {
     Paused,
     /// Waits in a queue of this link.
     Queued(LinkId),
+    /// Waits for the answer to its latest attempt.
     Sent(Sent),
     /// Took effect, and waits for the answers to earlier attempts.
     Executed,
@@ -159,7 +171,9 @@ enum Stage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Sent {
     link: LinkId,
+    /// The number of the attempt, which is its id on the link.
     attempt: u64,
+    /// When the attempt is withdrawn or given up.
     overdue: Time,
     /// Whether it only asks the server for its cluster.
     asks_cluster: bool,
@@ -188,12 +202,12 @@ impl Client {
             groups: BTreeMap::new(),
             forget_at: Time(0),
             links: BTreeMap::new(),
-            opening: BTreeSet::new(),
+            opening: Timers::default(),
             sending: BTreeSet::new(),
             silent: Vec::new(),
             asks: BTreeMap::new(),
             awaited: 0,
-            timers: BTreeSet::new(),
+            timers: Timers::default(),
             with_room: BTreeSet::new(),
             last_number: 0,
             retries: 0,
@@ -212,6 +226,7 @@ impl Client {
         timeout: Span,
     ) -> RequestId {
         self.now = self.now.max(at);
+        // The server keeps a poll for this long if it has no events.
         if let Kind::Call(Call::Events { wait, .. }, _) = &mut task.kind {
             *wait = self.half_patience().min(WAIT_MAX);
         }
@@ -235,6 +250,7 @@ impl Client {
 
     /// Appends all pending work for the driver to `outputs`.
     pub fn drain(&mut self, outputs: &mut Vec<ClientOutput>) {
+        // Each step can cause work for an earlier one: a request that cannot be sent fails, and its next attempt may be due at once.
         loop {
             self.run_timers();
             while let Some(group) = self.with_room.pop_first() {
@@ -289,46 +305,54 @@ impl Client {
             && self.groups.values().all(|group| group.sessions.is_empty())
     }
 
+    /// Returns the earliest deadline of any request or link, unless there is none or it never comes.
     fn next_timer(&self) -> Option<Time> {
-        let request = self.timers.first().map(|(due, _)| *due);
-        let link = self.opening.first().map(|(due, _)| *due);
-        request
-            .into_iter()
-            .chain(link)
-            .min()
-            .filter(|due| *due != Time::NEVER)
+        let request = self.timers.next_deadline().unwrap_or(Time::NEVER);
+        let link = self.opening.next_deadline().unwrap_or(Time::NEVER);
+        let earliest = request.min(link);
+        (earliest != Time::NEVER).then_some(earliest)
     }
 
+    /// Returns whether a drain has anything to do now: to send, to give sessions to commands, or to run a timer.
     fn has_work(&self) -> bool {
         !self.sending.is_empty()
             || !self.with_room.is_empty()
             || self.next_timer().is_some_and(|due| due <= self.now)
     }
 
+    /// Returns half the patience, rounded up so that it is never zero.
     const fn half_patience(&self) -> Span {
         Span(self.options.patience.0.div_ceil(2))
     }
 
+    /// Returns a new number for a request, a link or an attempt. The first is 1, because 0 is the id of pings.
     const fn next_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
     }
 
+    /// Creates the state of a group with its first request. Only new groups take more memory, so unused ones are forgotten here.
     fn add_group(&mut self, key: Option<GroupId>) {
         if self.groups.contains_key(&key) {
             return;
         }
         self.forget_groups();
-        let number = key
-            .filter(|_| self.options.spreads_groups)
-            .map_or(0, |group| group.0);
+
         let mut servers = Servers::new(&self.options.nodes);
-        let learned = self.hosts.iter().enumerate().skip(servers.len());
-        for (index, host) in learned.filter(|_| key.is_some()) {
-            servers.set_host(index, &host.address, host.is_forgotten);
+        // A group of hosts also gets the hosts that the client has learned, at the same indexes.
+        if key.is_some() {
+            for index in self.options.nodes.len()..self.hosts.len() {
+                let host = &self.hosts[index];
+                servers.set_host(index, &host.address, host.is_forgotten);
+            }
         }
+        let first_server = match key {
+            Some(group) if self.options.spreads_groups => group.0 % servers.len() as u64,
+            Some(_) | None => 0,
+        };
+
         let group = Group {
-            server: usize::try_from(number % servers.len() as u64).unwrap_or(0),
+            server: usize::try_from(first_server).unwrap_or(0),
             servers,
             sessions: Sessions::default(),
             without_session: VecDeque::new(),
@@ -340,53 +364,60 @@ impl Client {
         self.groups.insert(key, group);
     }
 
-    /// Forgets the groups that were not used for long, which may have been deleted.
+    /// Forgets the groups that were not used for [`FORGET_AFTER`], which may have been deleted. Looks for them only once in that time.
     fn forget_groups(&mut self) {
         if self.now < self.forget_at {
             return;
         }
         self.forget_at = self.now + FORGET_AFTER;
-        let is_unused = |group: &Group| group.asks == 0 && group.used + FORGET_AFTER <= self.now;
-        let is_awaited = |key| {
-            self.links.values().any(|link| {
-                link.channels
-                    .get(key)
-                    .is_some_and(|channel| channel.attempts > 0)
-            })
-        };
-        let unused = self
-            .groups
-            .iter()
-            .filter(|(key, group)| is_unused(group) && !is_awaited(*key));
-        for key in Vec::from_iter(unused.map(|(key, _)| *key)) {
-            self.groups.remove(&key);
-            self.links
-                .values_mut()
-                .for_each(|link| _ = link.channels.remove(&key));
-        }
-    }
 
-    fn end_sessions(&mut self) {
-        if self
-            .asks
-            .values()
-            .any(|ask| matches!(ask.kind, Kind::End(_)))
-        {
-            return;
+        let mut unused = Vec::new();
+        for (key, group) in &self.groups {
+            let is_idle = group.asks == 0 && group.used + FORGET_AFTER <= self.now;
+            // A late answer needs its group, even if its request has ended.
+            if is_idle && !self.expects_answers(*key) {
+                unused.push(*key);
+            }
         }
-        self.end_all(|_| true);
-        for key in Vec::from_iter(self.groups.keys().copied()) {
-            for (cluster, session) in group_of(&mut self.groups, key).sessions.take() {
-                self.begin(
-                    key,
-                    Task::new(Kind::End(session)).only_in(cluster),
-                    END_TIMEOUT,
-                    Owner::Sessions,
-                );
+        for key in unused {
+            self.groups.remove(&key);
+            for link in self.links.values_mut() {
+                link.channels.remove(&key);
             }
         }
     }
 
+    /// Returns whether any link has an attempt of this group without an answer.
+    fn expects_answers(&self, key: Option<GroupId>) -> bool {
+        let mut channels = self
+            .links
+            .values()
+            .filter_map(|link| link.channels.get(&key));
+        channels.any(|channel| channel.attempts > 0)
+    }
+
+    /// Takes the last step of closing, after the caller's requests have ended: gives up the client's own requests, and asks the
+    /// servers to end all sessions.
+    fn end_sessions(&mut self) {
+        // Each drain comes here, and must not give up the requests that an earlier one has begun.
+        let is_under_way = self
+            .asks
+            .values()
+            .any(|ask| matches!(ask.kind, Kind::End(_)));
+        if is_under_way {
+            return;
+        }
+        self.end_all(|_| true);
+
+        for key in Vec::from_iter(self.groups.keys().copied()) {
+            for SessionKey { cluster, session } in group_of(&mut self.groups, key).sessions.take() {
+                let task = Task::new(Kind::End(session)).only_in(cluster);
+                self.begin(key, task, END_TIMEOUT, Owner::Sessions);
+            }
+        }
+    }
+
+    /// Ends all requests of the chosen kinds as not done, because the client is closing.
     fn end_all(&mut self, is_chosen: fn(&Kind) -> bool) {
         let chosen = self.asks.iter().filter(|(_, ask)| is_chosen(&ask.kind));
         for id in Vec::from_iter(chosen.map(|(id, _)| *id)) {

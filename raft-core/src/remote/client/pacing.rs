@@ -10,7 +10,7 @@ use alloc::collections::BTreeMap;
 
 use crate::{RequestId, Span, Time};
 
-/// The longest pause grows by this time for each failing request.
+/// The longest pause grows by this time for each failing request. So all together make one to two thousand rounds a second.
 const PAUSE_EACH: Span = Span::from_millis(1);
 
 #[derive(Debug, Default)]
@@ -24,11 +24,15 @@ impl Pacing {
     pub(super) fn pause(&mut self, id: RequestId, now: Time, until: Time, random: u64) -> Span {
         let since = *self.failing.entry(id).or_insert(now);
         let for_all = PAUSE_EACH.times(self.failing.len() as u64).0;
-        let left = until.0.saturating_sub(now.0);
-        let longest = for_all.min(now.0 - since.0).min(left / 2);
+        let failing_for = now.0 - since.0;
+        let time_left = until.0.saturating_sub(now.0);
+        let longest = for_all.min(failing_for).min(time_left / 2);
+
+        // The pause lies between half of that and all of it, so that requests which failed together do not return together.
         Span(longest - random % (longest / 2 + 1))
     }
 
+    /// Stops counting a request as failing.
     pub(super) fn ended(&mut self, id: RequestId) {
         self.failing.remove(&id);
     }

@@ -2,27 +2,29 @@
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
-use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::error::{Cause, Failed};
+use super::error::Failed;
 use super::servers::Servers;
 use super::task::{Kind, Task};
-use super::{Ask, Client, Owner, Stage, group_of};
+use super::{Ask, Client, Group, Owner, Stage, group_of};
 use crate::remote::format::calls::{Call, Roster, WAIT_MAX, encode_events, take};
 use crate::remote::link_id::LinkId;
 use crate::remote::retry::Failure;
 use crate::replica::{Position, WatchRefusal};
-use crate::{ClusterId, NodeId, RequestId, Span, Time};
+use crate::{ClusterId, GroupId, NodeId, RequestId, Span, Time};
 
 /// The multiple of the patience for which a server keeps a poll for the members, and which a search may take.
 const POLL_FACTOR: u64 = 5;
+/// The checksum in a poll of a client that knows no roster. The server answers at once, because its own checksum differs.
+pub(super) const NO_CHECKSUM: u32 = 0;
 
 /// The refusals of servers that lack the events for a poll.
 #[derive(Debug)]
 pub(super) struct Gap {
+    /// The nodes that have refused.
     nodes: BTreeSet<NodeId>,
     /// The result of the poll, unless another node has the events.
     pub(super) reply: Bytes,
@@ -31,108 +33,140 @@ pub(super) struct Gap {
 }
 
 impl Client {
-    /// Polls for other members than those with this checksum, after a pause.
+    /// Starts a poll for the members after a pause, unless the client is closing. The server answers when the checksum of its roster
+    /// differs from `known`, or when the poll's time is over. The poll is retried without a deadline.
     pub(super) fn follow(&mut self, known: u32, pause: Span) {
-        if !self.is_closing {
-            let wait = self.options.patience.times(POLL_FACTOR).min(WAIT_MAX);
-            let id = self.insert(
-                None,
-                roster_task(known, wait),
-                Span(u64::MAX),
-                Owner::Members,
-            );
-            self.set_stage(id, Stage::Paused, self.now + pause);
+        if self.is_closing {
+            return;
         }
+        let wait = self.options.patience.times(POLL_FACTOR).min(WAIT_MAX);
+        let id = self.insert(
+            None,
+            roster_task(known, wait),
+            Span(u64::MAX),
+            Owner::Members,
+        );
+        self.set_stage(id, Stage::Paused, self.now + pause);
     }
 
-    /// Learns from a reply. It counts as a failed attempt if the server lacks the events, or may lack the present members.
+    /// Learns from the reply to a call, before it becomes the result. Returns an error if the reply counts as a failed attempt: the
+    /// server lacks the events, or may lack the present members.
     pub(super) fn screen(
         &mut self,
         server: usize,
         id: RequestId,
         reply: &Bytes,
     ) -> Result<(), Failed> {
-        let half = self.half_patience();
-        let Some(ask) = self
-            .asks
-            .get_mut(&id)
-            .filter(|ask| matches!(ask.kind, Kind::Call(..)))
-        else {
+        let Some(ask) = self.asks.get_mut(&id) else {
+            return Ok(());
+        };
+        let Kind::Call(call, _) = &ask.kind else {
             return Ok(());
         };
         let group = group_of(&mut self.groups, ask.group);
+        // A reply that cannot be decoded passes. Its receiver decodes it again, and handles the error.
         let mut value = reply.clone();
-        if ask.kind.is_roster()
-            && let Some(roster) = take::<Roster>(&mut value)
-        {
-            if !roster.is_current {
-                if ask.owner == Owner::Members {
-                    group.servers.learn(roster);
+        match call {
+            Call::Roster { .. } => {
+                if let Some(roster) = take::<Roster>(&mut value) {
+                    return group.screen_roster(server, ask.owner, roster);
                 }
-                return Err(Failed(
-                    Failure::NotDone,
-                    Cause::Refusal(WatchRefusal::CutOff.to_string()),
-                ));
-            } else if ask.owner == Owner::Search {
-                group.server = server;
             }
-        } else if let Kind::Call(Call::Events { .. }, _) = ask.kind
-            && let Some(Err(refusal)) = take::<Result<Position, _>>(&mut value)
-        {
-            let failure = ask.note_gap(&group.servers, server, refusal, self.now);
-            return Err(Failed(failure, Cause::Refusal(refusal.to_string())));
-        } else if let Kind::Call(Call::Stale, _) = ask.kind
-            && let Some(age) = take::<Option<Span>>(&mut value)
-        {
-            // The state of an idle group may be old, too. So its server is asked first, and keeps the reads if it has a leader.
-            let is_old = age.is_none_or(|age| age > self.options.patience);
-            if is_old && group.search_at <= self.now && group.servers.len() > 1 {
-                group.search_at = Time::NEVER;
-                let key = ask.group;
-                self.begin(
-                    key,
-                    roster_task(0, half.min(WAIT_MAX)),
-                    self.options.patience.times(POLL_FACTOR),
-                    Owner::Search,
-                );
+            Call::Events { .. } => {
+                if let Some(Err(refusal)) = take::<Result<Position, WatchRefusal>>(&mut value) {
+                    let failure = ask.note_gap(&group.servers, server, refusal, self.now);
+                    return Err(Failed::refusal(failure, refusal));
+                }
             }
+            Call::Stale => {
+                // A server whose state is old, or of unknown age, may be cut off from its leader.
+                if let Some(age) = take::<Option<Span>>(&mut value)
+                    && age.is_none_or(|age| age > self.options.patience)
+                {
+                    let key = ask.group;
+                    self.search_for_leader(key);
+                }
+            }
+            Call::Read | Call::Position | Call::Order(..) => {}
         }
         Ok(())
     }
 
-    /// Notes for the polls that wait for a link that its server belongs to another cluster, for example after a restore.
+    /// Starts a search for a server that has a leader, which then gets the new requests of the group. Does nothing if a search is
+    /// under way or has just ended, or if there is no other server.
+    ///
+    /// The state of an idle group may be old, too. So its server is asked first, and keeps the reads if it has a leader.
+    fn search_for_leader(&mut self, key: Option<GroupId>) {
+        let group = group_of(&mut self.groups, key);
+        if self.now < group.search_at || group.servers.len() <= 1 {
+            return;
+        }
+        // The end of the search sets the time of the next one.
+        group.search_at = Time::NEVER;
+        let task = roster_task(NO_CHECKSUM, self.half_patience().min(WAIT_MAX));
+        let timeout = self.options.patience.times(POLL_FACTOR);
+        self.begin(key, task, timeout, Owner::Search);
+    }
+
+    /// Notes for the polls that wait for a link that its server belongs to another cluster, for example after a restore. That gap is
+    /// their result unless another server serves them.
     pub(super) fn note_other_cluster(&mut self, link: LinkId, cluster: ClusterId) {
-        for id in self.links[&link]
-            .channels
-            .values()
-            .flat_map(|channel| &channel.queue)
-        {
-            if let Some(ask) = self.asks.get_mut(id).filter(|_| cluster != ClusterId::NONE)
-                && let Kind::Call(Call::Events { after, .. }, _) = ask.kind
-            {
-                let start = Position { cluster, ..after };
-                ask.gap_with(WatchRefusal::OtherCluster { after, start });
+        // A server that names no cluster says nothing about the events.
+        if cluster == ClusterId::NONE {
+            return;
+        }
+        for channel in self.links[&link].channels.values() {
+            for id in &channel.queue {
+                if let Some(ask) = self.asks.get_mut(id)
+                    && let Kind::Call(Call::Events { after, .. }, _) = ask.kind
+                {
+                    let start = Position { cluster, ..after };
+                    ask.open_gap(WatchRefusal::OtherCluster { after, start });
+                }
             }
         }
     }
 
-    /// Learns the members from a reply, and polls again. After a refusal by all servers, the reply is empty.
+    /// Learns the members from the reply to a poll, closes idle links, and polls again. After a refusal by all servers, the reply is
+    /// empty, and the next poll follows after the patience.
     pub(super) fn roster_arrived(&mut self, mut reply: Bytes) {
         let checksum = crc32fast::hash(&reply);
         let Some(roster) = take(&mut reply) else {
-            return self.follow(0, self.options.patience);
+            self.follow(NO_CHECKSUM, self.options.patience);
+            return;
         };
         let group = group_of(&mut self.groups, None);
         group.servers.learn(roster);
-        // Connections that earlier attempts have left occupy places at their servers.
+
+        // Connections that earlier attempts have left occupy places at their servers. Only the link for new requests stays.
         let kept = group.servers[group.server].link;
         let links = group.servers.iter().filter_map(|server| server.link);
-        for link in
-            Vec::from_iter(links.filter(|link| Some(*link) != kept && self.links[link].is_unused()))
-        {
-            self.disconnect(link, &Failed(Failure::NotDone, Cause::Silence));
+        let unused: Vec<_> = links
+            .filter(|link| Some(*link) != kept && self.links[link].is_unused())
+            .collect();
+        for link in unused {
+            self.disconnect(link, &Failed::NOT_SENT);
         }
+
         self.follow(checksum, Span(0));
+    }
+}
+
+impl Group {
+    /// Checks the roster with which a server has answered a poll of `owner`. Returns an error if the server has no leader, so that the
+    /// poll goes on to the next one.
+    fn screen_roster(&mut self, server: usize, owner: Owner, roster: Roster) -> Result<(), Failed> {
+        if !roster.is_current {
+            // It may still name members that the client does not know, and that have a leader.
+            if owner == Owner::Members {
+                self.servers.learn(roster);
+            }
+            return Err(Failed::refusal(Failure::NotDone, WatchRefusal::CutOff));
+        }
+        if owner == Owner::Search {
+            self.server = server;
+        }
+        Ok(())
     }
 }
 
@@ -140,14 +174,15 @@ impl Ask {
     /// Returns whether a round of attempts has ended, and the other members have had their time to fill the gap of a poll. Reading
     /// the state again costs less than waiting for a dead one, which would have few events after its start.
     pub(super) fn has_lasting_gap(&self, patience: Span, now: Time) -> bool {
-        self.tried.is_empty()
-            && self
-                .gap
-                .as_ref()
-                .is_some_and(|gap| gap.since + patience <= now)
+        let Some(gap) = &self.gap else {
+            return false;
+        };
+        let has_round_ended = self.tried.is_empty();
+        has_round_ended && gap.since + patience <= now
     }
 
-    fn gap_with(&mut self, refusal: WatchRefusal) -> &mut Gap {
+    /// Returns the gap of this poll. If it has none yet, it gets one with this refusal as the reply.
+    fn open_gap(&mut self, refusal: WatchRefusal) -> &mut Gap {
         let new = || {
             Box::new(Gap {
                 nodes: BTreeSet::new(),
@@ -158,7 +193,8 @@ impl Ask {
         self.gap.get_or_insert_with(new)
     }
 
-    /// Records a server's refusal of a poll, and returns what it means for the next attempt.
+    /// Records a server's refusal of a poll. Returns [`Failure::NotHere`] if another server may have the events, and
+    /// [`Failure::Refused`] if the gap is final.
     fn note_gap(
         &mut self,
         servers: &Servers,
@@ -166,10 +202,14 @@ impl Ask {
         refusal: WatchRefusal,
         now: Time,
     ) -> Failure {
-        let gap = self.gap_with(refusal);
-        gap.nodes.extend(servers[server].id);
+        let gap = self.open_gap(refusal);
+        if let Some(node) = servers[server].id {
+            gap.nodes.insert(node);
+        }
         gap.since = gap.since.min(now);
-        // An address from the options may belong to another cluster by now, so this refusal says more.
+
+        // An address from the options may belong to another cluster by now. So a refusal by the poll's own cluster says more, and
+        // replaces an earlier one.
         if let WatchRefusal::Behind { after, start } = refusal {
             gap.reply = encode_events(&Err(refusal));
             if after > start {
@@ -185,6 +225,7 @@ impl Ask {
     }
 }
 
+/// Returns a poll that a server answers when the checksum of its roster differs from `known`, or after `wait`.
 const fn roster_task(known: u32, wait: Span) -> Task {
     Task::new(Kind::Call(Call::Roster { known, wait }, Bytes::new()))
 }

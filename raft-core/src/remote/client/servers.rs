@@ -34,6 +34,14 @@ pub(super) struct Server {
     is_named_host: bool,
 }
 
+/// The outcome of an attempt to connect to a server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reach {
+    /// The server has sent its welcome, and the client has accepted it.
+    Connected,
+    Failed,
+}
+
 impl Server {
     fn at(address: &str) -> Self {
         Self {
@@ -82,7 +90,7 @@ impl Servers {
         }
     }
 
-    /// Returns the servers that may be asked, beginning after one of them.
+    /// Returns the indexes of the servers that may be asked, in a circle that begins after `server` and ends with it.
     pub(super) fn after(&self, server: usize) -> impl Iterator<Item = usize> {
         let all = (server + 1..self.len()).chain(0..=server);
         all.filter(|server| self.is_in_use(*server))
@@ -90,96 +98,156 @@ impl Servers {
 
     /// Returns the server for the next attempt at a request, after `failed`. Each has its turn once in a round. Those that were
     /// unreachable or have left the cluster come last.
+    ///
+    /// Adds `failed` to `tried`, and empties that set when the round is complete.
     pub(super) fn next(&self, failed: usize, tried: &mut BTreeSet<usize>) -> usize {
         tried.insert(failed);
         if self.after(failed).all(|server| tried.contains(&server)) {
             tried.clear();
         }
-        let is_doubtful = |server: &usize| {
-            let node = &self[*server];
-            let has_left = |id| self.roster.members.iter().all(|member| member.0 != id);
-            node.is_unreachable || node.id.is_some_and(has_left)
-        };
-        let untried = self.after(failed).filter(|server| !tried.contains(server));
-        untried.min_by_key(is_doubtful).unwrap_or(0)
+
+        let mut first_doubtful = None;
+        for server in self.after(failed).filter(|server| !tried.contains(server)) {
+            if !self.is_doubtful(server) {
+                return server;
+            }
+            first_doubtful = first_doubtful.or(Some(server));
+        }
+        first_doubtful.unwrap_or(0)
     }
 
-    /// Returns whether all members are among these nodes. One without a known address may still serve clients.
+    /// Returns whether a server was unreachable, or has told an id that is not in the roster.
+    fn is_doubtful(&self, server: usize) -> bool {
+        let server = &self[server];
+        let has_left = |id| self.roster.members.iter().all(|(member, _)| *member != id);
+        server.is_unreachable || server.id.is_some_and(has_left)
+    }
+
+    /// Returns whether members are known, and all are among these nodes. One without a known address counts: it may still serve clients.
     pub(super) fn are_all(&self, nodes: &BTreeSet<NodeId>) -> bool {
         let members = &self.roster.members;
         !members.is_empty() && members.iter().all(|(node, _)| nodes.contains(node))
     }
 
-    /// Notes the outcome of an attempt to connect.
-    pub(super) fn note_attempt(&mut self, server: usize, has_failed: bool) {
-        let had_failed = core::mem::replace(&mut self[server].is_unreachable, has_failed);
-        self.gone.take_if(|_| !has_failed);
-        if let Some(gone) = &mut self.gone {
-            // The others were not tried while this one served the client.
-            gone.retain(|_| had_failed);
+    /// Notes the outcome of an attempt to connect. While another cluster answers at a given address, also collects the servers that
+    /// count as gone.
+    pub(super) fn note_attempt(&mut self, server: usize, reach: Reach) {
+        let had_failed_before = self[server].is_unreachable;
+        self[server].is_unreachable = reach == Reach::Failed;
+        if reach == Reach::Connected {
+            // The client has a server to use, so the failures so far must not count towards a later change of the cluster.
+            self.gone = None;
+        } else if let Some(gone) = &mut self.gone {
+            // The others were not tried while this one served the client. They may be back.
+            if !had_failed_before {
+                gone.clear();
+            }
             gone.insert(server);
         }
     }
 
-    /// Checks the cluster of a server that was just connected. Servers of earlier releases do not tell it.
+    /// Checks that the client may use a server that was just connected, and belongs to the cluster `found`. That is
+    /// [`ClusterId::NONE`] if the server names none, as those of earlier releases do.
     pub(super) fn check(&mut self, server: usize, found: ClusterId) -> Result<(), Failed> {
         let expected = self.roster.cluster;
         self[server].cluster = found;
-        let may_remain = |other: usize| {
-            let node = &self[other];
-            let is_gone = node.is_unreachable && self.gone.iter().any(|gone| gone.contains(&other));
-            let is_node = |(id, address): &(_, Option<_>)| {
-                node.id == Some(*id) || address.as_ref() == Some(&node.address)
-            };
-            // The client keeps its roster until it finds a leader of the new cluster, and has to reach all nodes for that.
-            node.cluster != found && !is_gone && self.roster.members.iter().any(is_node)
-        };
-        let (failure, advice) = if found == expected {
+        if found == expected {
             return Ok(());
-        } else if server >= self.given {
+        }
+        let mismatch = |failure, advice| {
+            let why = format!(
+                "expected a member of cluster {expected}, but another server answers there: {advice}"
+            );
+            Failed::new(failure, Cause::Broken(why))
+        };
+
+        // A learned address is valid only for the cluster that has named it.
+        if server >= self.given {
             let advice = "if the cluster was restored there, create a client with its addresses";
-            (Failure::NotHere, advice)
-        } else if found != ClusterId::NONE && self.after(server).any(may_remain) {
-            self.gone.get_or_insert_default();
+            return Err(mismatch(Failure::NotHere, advice));
+        }
+        // An address from the options may lead to a new cluster, but only after the known one is gone.
+        if found != ClusterId::NONE
+            && self
+                .after(server)
+                .any(|other| self.may_remain(other, found))
+        {
+            if self.gone.is_none() {
+                self.gone = Some(BTreeSet::new());
+            }
             let advice = "give the client the addresses of one cluster";
-            (Failure::NotDone, advice)
-        } else {
-            return Ok(());
-        };
-        let why = format!(
-            "expected a member of cluster {expected}, but another server answers there: {advice}"
-        );
-        Err(Failed(failure, Cause::Broken(why)))
+            return Err(mismatch(Failure::NotDone, advice));
+        }
+        Ok(())
     }
 
-    /// Learns the members from a server. One that is cut off may know former members only, so it removes none.
+    /// Returns whether a server may still be a working member of the known cluster, now that the cluster `found` answers elsewhere.
+    fn may_remain(&self, server: usize, found: ClusterId) -> bool {
+        let node = &self[server];
+        // The client keeps its roster until it finds a leader of the new cluster, and has to reach all nodes for that. So a node that
+        // has answered for the new cluster does not count, even if the old roster has its address.
+        if node.cluster == found {
+            return false;
+        }
+        let has_failed_since = self
+            .gone
+            .as_ref()
+            .is_some_and(|gone| gone.contains(&server));
+        if node.is_unreachable && has_failed_since {
+            return false;
+        }
+        let mut members = self.roster.members.iter();
+        members.any(|(id, address)| node.id == Some(*id) || address.as_ref() == Some(&node.address))
+    }
+
+    /// Takes the roster of a server, and adds a server for each new address in it. A roster that is not current may name former
+    /// members only. So it removes no member, and does not replace the roster of another cluster.
     pub(super) fn learn(&mut self, mut roster: Roster) {
         // The loopback address of another machine would lead to some program on this one, which would get the password.
-        let mut given = self.nodes[..self.given].iter();
-        if !given.any(|node| is_loopback(&node.address)) {
+        let given = &self.nodes[..self.given];
+        let allows_loopback = given.iter().any(|node| is_loopback(&node.address));
+        if !allows_loopback {
             for (_, address) in &mut roster.members {
-                address.take_if(|address| is_loopback(address));
-            }
-        }
-        if roster.cluster == self.roster.cluster {
-            for (node, address) in &self.roster.members {
-                let is_kept = !roster.is_current && address.is_some();
-                match roster.members.iter_mut().find(|member| member.0 == *node) {
-                    Some((_, told)) if told.is_none() || is_kept => told.clone_from(address),
-                    None if !roster.is_current => roster.members.push((*node, address.clone())),
-                    Some(_) | None => {}
+                if address.as_deref().is_some_and(is_loopback) {
+                    *address = None;
                 }
             }
+        }
+
+        if roster.cluster == self.roster.cluster {
+            self.complete(&mut roster);
         } else if !roster.is_current && !self.roster.members.is_empty() {
             return;
         }
+
         self.roster = roster.clone();
-        for address in roster.members.into_iter().filter_map(|member| member.1) {
-            self.add(&address);
+        for (_, address) in roster.members {
+            if let Some(address) = address {
+                self.add(&address);
+            }
         }
     }
 
-    /// Sets a host that the client has learned. Its index is that of an earlier one, or the next.
+    /// Adds to a new roster of the known cluster the members and addresses that the client has to keep from the previous one.
+    fn complete(&self, roster: &mut Roster) {
+        for (node, known) in &self.roster.members {
+            match roster.members.iter_mut().find(|(member, _)| member == node) {
+                Some((_, told)) => {
+                    // Only a current roster may change an address, and none removes it.
+                    let may_be_outdated = !roster.is_current && known.is_some();
+                    if told.is_none() || may_be_outdated {
+                        told.clone_from(known);
+                    }
+                }
+                // Only a current roster may remove a member.
+                None if roster.is_current => {}
+                None => roster.members.push((*node, known.clone())),
+            }
+        }
+    }
+
+    /// Sets a host that the client has learned. Its index is that of an earlier one, or the next. The state of a server is kept if its
+    /// address stays the same. A forgotten host keeps its index, and is no longer asked.
     pub(super) fn set_host(&mut self, index: usize, address: &str, is_forgotten: bool) {
         match self.nodes.get_mut(index) {
             Some(known) if known.address == address => {}
@@ -189,7 +257,7 @@ impl Servers {
         self[index].is_named_host = !is_forgotten;
     }
 
-    /// Adds a server, in the place of a former member if there is one.
+    /// Adds a server unless its address is known. It takes the place of a former member without a link, if there is one.
     fn add(&mut self, address: &str) {
         if self.iter().any(|node| node.address == address) {
             return;
@@ -201,14 +269,17 @@ impl Servers {
         }
     }
 
+    /// Returns whether a server may be asked: its address is in the options, in a list of hosts, or in the roster.
     fn is_in_use(&self, server: usize) -> bool {
-        let (address, members) = (Some(&self[server].address), &self.roster.members);
-        server < self.given
-            || self[server].is_named_host
-            || members.iter().any(|member| member.1.as_ref() == address)
+        if server < self.given || self[server].is_named_host {
+            return true;
+        }
+        let mut members = self.roster.members.iter();
+        members.any(|(_, address)| address.as_ref() == Some(&self[server].address))
     }
 }
 
+/// Returns whether `host:port` names this machine: by a loopback IP address, or as `localhost`. It resolves no other name.
 pub(super) fn is_loopback(address: &str) -> bool {
     match address.parse::<SocketAddr>() {
         Ok(address) => address.ip().to_canonical().is_loopback(),
@@ -221,6 +292,14 @@ mod tests {
     use alloc::vec;
 
     use super::*;
+
+    fn reach(is_accepted: bool) -> Reach {
+        if is_accepted {
+            Reach::Connected
+        } else {
+            Reach::Failed
+        }
+    }
 
     /// Returns whether a client with one address in its options would connect to another one that a member advertises.
     fn learns(given: &str, advertised: &str) -> bool {
@@ -256,7 +335,7 @@ mod tests {
         });
         let accepted = [0, 1, 2, 0, 1].map(|server| {
             let is_accepted = servers.check(server, ClusterId(2)).is_ok();
-            servers.note_attempt(server, !is_accepted);
+            servers.note_attempt(server, reach(is_accepted));
             is_accepted
         });
         assert_eq!(accepted, [false, false, true, true, true]);
@@ -275,10 +354,10 @@ mod tests {
         });
         let mut moves_after = |failures: &[usize]| {
             for server in failures {
-                servers.note_attempt(*server, true);
+                servers.note_attempt(*server, Reach::Failed);
             }
             let moves = servers.check(other, ClusterId(2)).is_ok();
-            servers.note_attempt(other, !moves);
+            servers.note_attempt(other, reach(moves));
             moves
         };
         assert!(!moves_after(&[second]));

@@ -13,33 +13,56 @@ const SESSIONS_MAX: usize = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
-    open: BTreeMap<(ClusterId, SessionId), ClientSession>,
+    open: BTreeMap<SessionKey, ClientSession>,
     /// Whether another session was requested.
     pub(super) is_opening: bool,
 }
 
+/// A session, and the cluster in which its id is valid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct SessionKey {
+    pub(super) cluster: ClusterId,
+    pub(super) session: SessionId,
+}
+
+/// The place of a command in a session.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Place {
+    pub(super) cluster: ClusterId,
+    pub(super) serial: Serial,
+}
+
 impl Sessions {
-    /// Returns the cluster and the serial number of a new command, or `None` if all sessions are full.
+    /// Takes a place for a new command, or returns `None` if all sessions are full.
     ///
-    /// The oldest session is used first, so a client with one command at a time uses one session.
-    pub(super) fn begin(&mut self) -> Option<(ClusterId, Serial)> {
-        let mut sessions = self.open.iter_mut();
-        sessions.find_map(|((cluster, _), session)| Some((*cluster, session.begin()?)))
+    /// The first session with room is used, so a client with one command at a time uses one session.
+    pub(super) fn begin(&mut self) -> Option<Place> {
+        for (key, session) in &mut self.open {
+            if let Some(serial) = session.begin() {
+                let cluster = key.cluster;
+                return Some(Place { cluster, serial });
+            }
+        }
+        None
     }
 
-    /// Returns whether another session would allow more commands.
+    /// Returns whether the client may request another session: no such request is under way, and the limit is not reached.
     pub(super) fn may_open(&self) -> bool {
         !self.is_opening && self.open.len() < SESSIONS_MAX
     }
 
     pub(super) fn opened(&mut self, cluster: ClusterId, session: SessionId) {
         self.open
-            .insert((cluster, session), ClientSession::new(session));
+            .insert(SessionKey { cluster, session }, ClientSession::new(session));
     }
 
-    /// Returns the serial number with which to send a command again.
+    /// Returns the serial number with which to send a command now. Its `lowest` is brought up to date, so that the cluster can drop the
+    /// replies that have arrived since.
     pub(super) fn again(&self, cluster: ClusterId, serial: Serial) -> Serial {
-        let session = self.open.get(&(cluster, serial.session));
+        let session = self.open.get(&SessionKey {
+            cluster,
+            session: serial.session,
+        });
         // A session that has ended refuses the command, whatever is lowest.
         let again = session.and_then(|session| session.again(serial.sequence));
         again.unwrap_or(serial)
@@ -47,7 +70,10 @@ impl Sessions {
 
     /// Notes that a command is complete, or is not sent again.
     pub(super) fn answered(&mut self, cluster: ClusterId, serial: Serial) {
-        if let Some(session) = self.open.get_mut(&(cluster, serial.session)) {
+        if let Some(session) = self.open.get_mut(&SessionKey {
+            cluster,
+            session: serial.session,
+        }) {
             session.answered(serial.sequence);
         }
     }
@@ -57,17 +83,17 @@ impl Sessions {
     }
 
     /// Removes all sessions, and returns them.
-    pub(super) fn take(&mut self) -> Vec<(ClusterId, SessionId)> {
+    pub(super) fn take(&mut self) -> Vec<SessionKey> {
         core::mem::take(&mut self.open).into_keys().collect()
     }
 
     /// Removes a session that has ended.
     pub(super) fn ended(&mut self, cluster: ClusterId, session: SessionId) {
-        self.open.remove(&(cluster, session));
+        self.open.remove(&SessionKey { cluster, session });
     }
 
     /// Removes the sessions of a cluster that the client has left. They expire there.
     pub(super) fn leave(&mut self, cluster: ClusterId) {
-        self.open.retain(|(own, _), _| *own != cluster);
+        self.open.retain(|key, _| key.cluster != cluster);
     }
 }

@@ -18,9 +18,11 @@ use crate::{ClusterId, Consistency, NodeId, Span, Time};
 #[derive(Clone, Debug)]
 pub struct Task {
     pub(super) kind: Kind,
+    /// The only cluster that may get it; [`ClusterId::NONE`] for any.
     pub(super) cluster: ClusterId,
 }
 
+/// The content of a request, already encoded.
 #[derive(Clone, Debug)]
 pub(crate) enum Kind {
     /// Begin a session, for the client itself.
@@ -29,6 +31,7 @@ pub(crate) enum Kind {
     End(SessionId),
     Command(Bytes),
     Query(Consistency, Bytes),
+    /// A call, and the bytes that follow it: a query, or the key of a filter.
     Call(Call, Bytes),
 }
 
@@ -36,6 +39,7 @@ pub(crate) enum Kind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reply {
     pub(in crate::remote) bytes: Bytes,
+    /// Whether it is the reply to a command, which has taken effect even if the reply cannot be read.
     pub(in crate::remote) has_effect: bool,
 }
 
@@ -96,10 +100,12 @@ impl Kind {
         )
     }
 
+    /// Returns whether it is a poll for the members.
     pub(super) const fn is_roster(&self) -> bool {
         matches!(self, Self::Call(Call::Roster { .. }, _))
     }
 
+    /// Returns whether the state machine answers it as a query, with any consistency.
     pub(super) const fn is_query(&self) -> bool {
         matches!(
             self,
@@ -113,15 +119,12 @@ impl Kind {
 
     /// Returns whether the request changes the members or their agreement, which no other cluster must do in its place.
     pub(super) const fn is_change(&self) -> bool {
+        let Self::Call(Call::Order(_, order), _) = self else {
+            return false;
+        };
         matches!(
-            self,
-            Self::Call(
-                Call::Order(
-                    _,
-                    Order::Attach(_) | Order::Change(_) | Order::AgreeVersion(_)
-                ),
-                _
-            )
+            order,
+            Order::Attach(_) | Order::Change(_) | Order::AgreeVersion(_)
         )
     }
 
@@ -134,16 +137,20 @@ impl Kind {
         }
     }
 
-    /// Returns the attempts at this request, which end at a deadline.
+    /// Returns the rules for the attempts at this request, which end at a deadline.
     pub(super) fn attempts(&self, until: Time) -> Attempts {
+        // The client sets the true number of servers after each failure.
+        let nodes = 1;
         match self {
-            Self::Command(_) => Attempts::at_command(1, until),
+            // The outcome of each attempt at these matters.
+            Self::Command(_) => Attempts::at_command(nodes, until),
             Self::Call(Call::Order(_, order), _) if order.has_effect() => {
-                Attempts::at_command(1, until)
+                Attempts::at_command(nodes, until)
             }
-            Self::Call(call, _) if self.is_poll() => Attempts::at_query(1, until + call.wait()),
+            // The time for which a server keeps a poll does not count for its timeout.
+            Self::Call(call, _) if self.is_poll() => Attempts::at_query(nodes, until + call.wait()),
             Self::Register | Self::End(_) | Self::Query(..) | Self::Call(..) => {
-                Attempts::at_query(1, until)
+                Attempts::at_query(nodes, until)
             }
         }
     }
@@ -174,17 +181,17 @@ impl Reply {
     ///
     /// As [`Reply::decode`].
     pub fn decode_with<R>(&self, decode: impl FnOnce(&Bytes) -> Option<R>) -> Result<R, TaskError> {
-        let why = match MachineFailure::catch("StateMachine::decode_reply", || decode(&self.bytes))
-        {
+        let decoded = MachineFailure::catch("StateMachine::decode_reply", || decode(&self.bytes));
+        let why = match decoded {
             Ok(Some(reply)) => return Ok(reply),
             Ok(None) => self.why_unreadable(),
             Err(panic) => panic.to_string(),
         };
-        Err(if self.has_effect {
-            TaskError::ReplyLost(why)
+        if self.has_effect {
+            Err(TaskError::ReplyLost(why))
         } else {
-            TaskError::Refused(why)
-        })
+            Err(TaskError::Refused(why))
+        }
     }
 
     /// Returns the bytes that are left.
@@ -193,6 +200,7 @@ impl Reply {
         self.bytes
     }
 
+    /// Explains why the decoder has rejected this reply. A server that could not encode one sends the cause in its place.
     fn why_unreadable(&self) -> String {
         match refusal_in(&self.bytes) {
             Some(cause) => format!("the server could not encode the reply: {cause}"),

@@ -26,7 +26,7 @@ use crate::{ClusterId, RequestId};
 const SERIAL_BYTES: usize = 32;
 
 impl Client {
-    /// Sends queued requests, up to the limits of the server.
+    /// Moves queued requests into the output of a link, up to the limits of the server, and tells the driver if there is new output.
     pub(super) fn send(&mut self, id: LinkId) {
         while let Some(request) = self.links.get_mut(&id).and_then(|link| link.next_request()) {
             if let Err(failed) = self.send_attempt(id, request) {
@@ -35,54 +35,72 @@ impl Client {
         }
         if let Some(link) = self.links.get_mut(&id)
             && !link.output.is_empty()
-            && !core::mem::replace(&mut link.is_writing, true)
+            && !link.is_writing
         {
+            link.is_writing = true;
             self.outputs.push(ClientOutput::Write(id));
         }
     }
 
+    /// Removes the bytes that the driver has written from the output of a link.
     pub(super) fn written(&mut self, id: LinkId, count: usize) {
-        let Some(link) = self.links.get_mut(&id).filter(|_| count > 0) else {
+        if count == 0 {
+            return;
+        }
+        let Some(link) = self.links.get_mut(&id) else {
             return;
         };
         link.output.advance(count);
         if link.output.is_empty() {
             link.is_writing = false;
         } else {
+            // A large upload makes progress, so a late answer is no sign of a dead server.
             link.uploaded = self.now;
         }
+        // Requests may have waited for room in the output.
         if !link.turns.is_empty() {
             self.sending.insert(id);
         }
     }
 
+    /// Handles bytes from a server: first its welcome, then all complete answers. Closes the link after a refusal or an invalid message.
     pub(super) fn received(&mut self, id: LinkId, bytes: &[u8]) {
-        let Some(link) = self.links.get_mut(&id).filter(|_| !bytes.is_empty()) else {
+        if bytes.is_empty() {
+            return;
+        }
+        let Some(link) = self.links.get_mut(&id) else {
             return;
         };
         link.input.extend_from_slice(bytes);
+        // Any bytes are a sign of life.
         link.heard = self.now;
         link.pinged = None;
+        // A welcome or an answer may allow queued requests to be sent.
         self.sending.insert(id);
+
         if link.terms.is_none()
             && let Err(failed) = self.take_welcome(id)
         {
             return self.disconnect(id, &failed);
         }
-        while let Some(link) = self.links.get_mut(&id).filter(|link| link.terms.is_some()) {
+
+        // Each message may close the link, so it is looked up again.
+        while let Some(link) = self.links.get_mut(&id)
+            && link.terms.is_some()
+        {
             match next_answer(&mut link.input) {
                 Ok(Some((number, answer))) => self.take_answer(id, number, answer),
                 Ok(None) => return,
-                Err(why) => {
-                    return self.disconnect(id, &Failed(Failure::NotDone, Cause::Broken(why)));
-                }
+                Err(why) => return self.disconnect(id, &Failed::broken(why)),
             }
         }
     }
 
+    /// Puts an attempt at a request into the output of a link, and starts its timer. If the request needs the server's cluster and that
+    /// is not known, the attempt only asks for it. An error means that this server must not get the request; nothing was sent.
     fn send_attempt(&mut self, id: LinkId, request: RequestId) -> Result<(), Failed> {
         let number = self.next_number();
-        let half = self.half_patience();
+        let half_patience = self.half_patience();
         let ask = self
             .asks
             .get_mut(&request)
@@ -94,6 +112,7 @@ impl Client {
         let terms = link.terms.as_ref().expect("requests wait for the welcome");
         let cluster = link.channels[&ask.group].cluster;
         ask.check_server(terms, cluster)?;
+
         // Hosts name no cluster in their welcome, and servers that have just started. Those before format 1.2 cannot be asked.
         let asks_cluster =
             ask.needs_cluster() && cluster == ClusterId::NONE && terms.member.is_some();
@@ -103,52 +122,53 @@ impl Client {
             ask.message(&group_of(&mut self.groups, ask.group).sessions)
         };
         check_size(&message, terms)?;
-        let bytes = (asks_cluster || !ask.kind.is_poll()).then_some(message.bytes() as u64);
-        link.begin_attempt(
-            number,
-            Attempt {
-                request,
-                group: ask.group,
-                cluster,
-                bytes,
-                asks_cluster,
-            },
-            message,
-        );
+
+        let counts_for_limits = asks_cluster || !ask.kind.is_poll();
+        let attempt = Attempt {
+            request,
+            group: ask.group,
+            cluster,
+            bytes: counts_for_limits.then_some(message.bytes() as u64),
+            asks_cluster,
+        };
+        link.begin_attempt(number, attempt, message);
+        ask.unanswered += 1;
+        // The first cluster that gets a change of the members is the only one that may get it again.
         if ask.kind.is_change() && !asks_cluster {
             ask.cluster = cluster;
         }
+
+        // The patience begins after the time for which a server may keep a poll or an order.
         let expected = if asks_cluster {
             self.now
         } else {
             self.now + ask.kind.wait()
         };
-        let overdue = expected + ask.patience;
-        ask.unanswered += 1;
-        self.set_stage(
-            request,
-            Stage::Sent(Sent {
-                link: id,
-                attempt: number,
-                overdue,
-                asks_cluster,
-                is_withdrawn: false,
-            }),
-            expected + half,
-        );
+        let sent = Sent {
+            link: id,
+            attempt: number,
+            overdue: expected + ask.patience,
+            asks_cluster,
+            is_withdrawn: false,
+        };
+        self.set_stage(request, Stage::Sent(sent), expected + half_patience);
         Ok(())
     }
 
+    /// Handles the answer to the attempt with this number. A reply ends the request, whichever of its attempts it belongs to. A failure
+    /// counts only for the latest attempt.
     fn take_answer(&mut self, id: LinkId, number: u64, answer: Answer) {
         let Some(link) = self.links.get_mut(&id) else {
             return;
         };
+        // The result of a withdrawal does not end the attempt, which still gets its own answer.
         if let Answer::Withdrawn(withdrawal) = answer {
             if let Some(attempt) = link.attempts.get(&number).copied() {
                 self.withdrawn(attempt.request, number, withdrawal);
             }
             return;
         }
+        // A host sends the ports of all hosts unasked, with the id of a ping.
         let server = link.server;
         if number == PING
             && link.group.is_some()
@@ -156,6 +176,7 @@ impl Client {
         {
             return self.learn_hosts(server, list);
         }
+
         let Some(attempt) = link.end_attempt(number, &answer, self.now) else {
             return;
         };
@@ -165,32 +186,28 @@ impl Client {
             }
             Answer::Reply(reply) => self.replied(server, attempt, reply),
             Answer::Registered(session) => {
-                group_of(&mut self.groups, attempt.group)
-                    .sessions
-                    .opened(attempt.cluster, session);
+                let group = group_of(&mut self.groups, attempt.group);
+                group.sessions.opened(attempt.cluster, session);
                 self.with_room.insert(attempt.group);
                 self.replied(server, attempt, Bytes::new())
             }
             Answer::Failed(failure, why) => {
                 // The cause may explain another request, whose outcome is known.
-                let cause = why.trim_start_matches("the outcome is not known: ");
-                Err(Failed(failure, Cause::Refusal(cause.to_string())))
+                let why = why.trim_start_matches("the outcome is not known: ");
+                Err(Failed::new(failure, Cause::from_server(why.to_string())))
             }
             Answer::OtherCluster => {
-                if let Some(channel) = link
-                    .channels
-                    .get_mut(&attempt.group)
-                    .filter(|channel| channel.cluster == attempt.cluster)
+                // The next request that needs the cluster asks for it again, unless the channel has learned the new one meanwhile.
+                if let Some(channel) = link.channels.get_mut(&attempt.group)
+                    && channel.cluster == attempt.cluster
                 {
                     channel.cluster = ClusterId::NONE;
                 }
-                Err(Failed(
-                    Failure::NotDone,
-                    Cause::Refusal(Refusal::LeftCluster.to_string()),
-                ))
+                Err(Failed::refusal(Failure::NotDone, Refusal::LeftCluster))
             }
             Answer::Withdrawn(_) => unreachable!("it ends no attempt"),
         };
+
         if let Err(failed) = outcome
             && self.latest(attempt.request, number).is_some()
         {
@@ -199,7 +216,8 @@ impl Client {
         self.attempt_over(attempt.request);
     }
 
-    /// Takes the cluster of a server from its position, and queues the request that has waited for it.
+    /// Handles the reply to an attempt that only asked for a server's cluster: stores the cluster in the channel, and queues the request
+    /// that has waited for it. Returns an error if the reply is no position in a cluster.
     fn cluster_named(
         &mut self,
         id: LinkId,
@@ -207,20 +225,16 @@ impl Client {
         attempt: Attempt,
         mut reply: Bytes,
     ) -> Result<(), Failed> {
-        let position =
-            take::<Position>(&mut reply).filter(|position| position.cluster != ClusterId::NONE);
-        let position = position.ok_or_else(|| {
-            Failed(
-                Failure::NotHere,
-                Cause::Refusal(invalid_reply().to_string()),
-            )
-        })?;
-        let channel = self
-            .links
-            .get_mut(&id)
-            .and_then(|link| link.channels.get_mut(&attempt.group));
-        if let Some(channel) = channel.filter(|channel| channel.cluster == ClusterId::NONE) {
-            channel.cluster = position.cluster;
+        let cluster = match take::<Position>(&mut reply) {
+            Some(position) if position.cluster != ClusterId::NONE => position.cluster,
+            Some(_) | None => return Err(Failed::refusal(Failure::NotHere, invalid_reply())),
+        };
+        // Several requests may have asked. The first answer counts, until the server reports another cluster.
+        if let Some(link) = self.links.get_mut(&id)
+            && let Some(channel) = link.channels.get_mut(&attempt.group)
+            && channel.cluster == ClusterId::NONE
+        {
+            channel.cluster = cluster;
         }
         if self.latest(attempt.request, number).is_some() {
             self.advance(attempt.request);
@@ -230,18 +244,21 @@ impl Client {
 }
 
 impl Ask {
-    /// Returns whether the client has to know the cluster of a server before it sends this request there.
+    /// Returns whether the client has to know the cluster of a server before it sends this request there. A new session and a change of
+    /// the members become bound to that cluster, and a request that is bound already must be checked against it.
     fn needs_cluster(&self) -> bool {
         matches!(self.kind, Kind::Register)
             || self.kind.is_change()
             || self.cluster != ClusterId::NONE
     }
 
+    /// Returns the message for an attempt at this request.
     fn message(&self, sessions: &Sessions) -> Request {
         match &self.kind {
             Kind::Register => Request::Register,
             Kind::End(session) => Request::End(*session),
             Kind::Query(consistency, query) => Request::Query(*consistency, query.clone()),
+            // An order for a host carries its bytes itself. They are not encoded with the call, and follow it like those of other calls.
             Kind::Call(call @ Call::Order(_, Order::Host(rest)), _) | Kind::Call(call, rest) => {
                 Request::Call(encode(call, rest))
             }
@@ -256,15 +273,18 @@ impl Ask {
 
     /// Checks that this request may be sent to a server, which belongs to the cluster `found`.
     fn check_server(&self, terms: &Terms, found: ClusterId) -> Result<(), Failed> {
+        // A server that does not introduce itself has a format before 1.2.
         if matches!(self.kind, Kind::Call(..)) && terms.member.is_none() {
             let why = "the server runs an earlier release of this library, which lacks this call: upgrade it";
-            return Err(Failed(Failure::NotHere, Cause::Refusal(why.to_string())));
+            return Err(Failed::refusal(Failure::NotHere, why));
         }
+        // An order that names a node goes only to that node.
         if let Kind::Call(Call::Order(Some(node), _), _) = self.kind
             && terms.node() != Some(node)
         {
-            return Err(Failed(Failure::NotHere, Cause::OtherNode(node)));
+            return Err(Failed::new(Failure::NotHere, Cause::OtherNode(node)));
         }
+
         // Servers before format 1.2 name no cluster, and may be members of the same one as later servers.
         let expected = self.cluster;
         if expected == found || expected == ClusterId::NONE || found == ClusterId::NONE {
@@ -276,10 +296,14 @@ impl Ask {
         } else {
             Failure::NotHere
         };
-        Err(Failed(failure, Cause::OtherCluster { expected, found }))
+        Err(Failed::new(
+            failure,
+            Cause::OtherCluster { expected, found },
+        ))
     }
 }
 
+/// Refuses a request for good if it exceeds the limit in the server's welcome. The server would close the connection for it.
 fn check_size(request: &Request, terms: &Terms) -> Result<(), Failed> {
     let spare = if matches!(request, Request::Call(_)) {
         SERIAL_BYTES
@@ -290,24 +314,26 @@ fn check_size(request: &Request, terms: &Terms) -> Result<(), Failed> {
     let limit = terms.request_bytes_max;
     if bytes as u64 > limit {
         let why = format!("a request of {bytes} bytes exceeds the server's limit of {limit}");
-        return Err(Failed(Failure::Refused, Cause::Refusal(why)));
+        return Err(Failed::new(Failure::Refused, Cause::Refusal(why)));
     }
     Ok(())
 }
 
-/// Removes the next complete answer. An error says why the connection ends.
+/// Removes the next complete answer, and returns it with the number of its attempt. An error says why the connection ends.
 fn next_answer(input: &mut BytesMut) -> Result<Option<(u64, Answer)>, String> {
     fn invalid(error: impl Display) -> String {
         format!("the server sent an invalid answer: {error}")
     }
-    match take_frame(input, ANSWER_BYTES_MAX).map_err(invalid)? {
-        Some(body) if Welcome::is_one(&body) => {
-            Err(match Welcome::decode(body).map_err(invalid)? {
-                Welcome::Refused { why, .. } => why,
-                Welcome::Accepted(_) => "the server began again".to_string(),
-            })
-        }
-        Some(body) => Answer::decode(body).map(Some).map_err(invalid),
-        None => Ok(None),
+
+    let Some(body) = take_frame(input, ANSWER_BYTES_MAX).map_err(invalid)? else {
+        return Ok(None);
+    };
+    // A server that ends a connection gives its reason in the form of a welcome.
+    if Welcome::is_one(&body) {
+        return match Welcome::decode(body).map_err(invalid)? {
+            Welcome::Refused { why, .. } => Err(why),
+            Welcome::Accepted(_) => Err("the server began again".to_string()),
+        };
     }
+    Answer::decode(body).map(Some).map_err(invalid)
 }

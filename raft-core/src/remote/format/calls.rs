@@ -31,8 +31,10 @@ pub(crate) const CALLS_MINOR: u16 = 2;
 pub(crate) const FILTER_BYTES_MAX: usize = 4 << 10;
 /// The longest time for which a server keeps a poll.
 pub(crate) const WAIT_MAX: Span = Span::from_millis(30_000);
+/// The longest call or value. The limit keeps a forged length from making the decoder allocate much memory.
 const VALUE_BYTES_MAX: usize = 128 << 10;
 
+/// A request of the kind "call". The module's table has the bytes that follow it, and its reply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Call {
     /// Answer a query from the state of this node.
@@ -41,6 +43,7 @@ pub(crate) enum Call {
     Read,
     /// Return a position at or after all acknowledged commands.
     Position,
+    /// Return the events after a position, or none after `wait`. The bytes after the call are a key, or a prefix of keys.
     Events {
         after: Position,
         is_prefix: bool,
@@ -161,7 +164,7 @@ pub(crate) fn encode(value: &impl Serialize, rest: &[u8]) -> Bytes {
     out.into()
 }
 
-/// Removes the value at the start of a message.
+/// Removes the value at the start of a message. Returns `None`, and removes nothing, if it does not begin with a `T`.
 pub(crate) fn take<T: DeserializeOwned>(message: &mut Bytes) -> Option<T> {
     let config = bincode::config::standard().with_limit::<VALUE_BYTES_MAX>();
     let (value, length) = bincode::serde::decode_from_slice(message, config).ok()?;
@@ -169,14 +172,18 @@ pub(crate) fn take<T: DeserializeOwned>(message: &mut Bytes) -> Option<T> {
     Some(value)
 }
 
-/// Returns the reply to [`Call::Events`].
+/// Returns the reply to [`Call::Events`]: the end of the batch and its events, or only the refusal.
 pub(crate) fn encode_events(batch: &Result<Batch, WatchRefusal>) -> Bytes {
-    let mut out = BytesMut::from(encode(&batch.as_ref().map(|batch| batch.end), &[]));
-    for event in batch.iter().flat_map(|batch| &batch.events) {
+    let end = batch.as_ref().map(|batch| batch.end);
+    let mut out = BytesMut::from(encode(&end, &[]));
+    let Ok(batch) = batch else {
+        return out.freeze();
+    };
+    for event in &batch.events {
         out.put_u64_le(event.position.index.0);
         out.put_u32_le(event.position.events);
         for part in [&event.key, &event.value] {
-            // A reply that long is not sent.
+            // A length that does not fit does no harm: a reply that long is not sent.
             out.put_u32_le(u32::try_from(part.len()).unwrap_or(u32::MAX));
         }
         out.put_slice(&event.key);
@@ -185,7 +192,7 @@ pub(crate) fn encode_events(batch: &Result<Batch, WatchRefusal>) -> Bytes {
     out.freeze()
 }
 
-/// Decodes the reply to [`Call::Events`].
+/// Decodes the reply to [`Call::Events`]. Returns `None` if it does not have the format.
 pub(crate) fn decode_events(mut reply: Bytes) -> Option<Result<Batch, WatchRefusal>> {
     let end: Position = match take(&mut reply)? {
         Ok(end) => end,
@@ -202,15 +209,21 @@ pub(crate) fn decode_events(mut reply: Bytes) -> Option<Result<Batch, WatchRefus
     }))
 }
 
+/// Removes one event from a reply, or returns `None` if it is incomplete. Its cluster and group are those of the batch's `end`.
 fn take_event(reply: &mut Bytes, end: Position) -> Option<Emitted> {
     let mut position = end;
     position.index = Index(reply.try_get_u64_le().ok()?);
     position.events = reply.try_get_u32_le().ok()?;
-    let lengths = [reply.try_get_u32_le().ok()?, reply.try_get_u32_le().ok()?];
-    let mut take = |length| (length <= reply.len()).then(|| reply.split_to(length));
+    let key_bytes = reply.try_get_u32_le().ok()? as usize;
+    let value_bytes = reply.try_get_u32_le().ok()? as usize;
     Some(Emitted {
         position,
-        key: take(lengths[0] as usize)?,
-        value: take(lengths[1] as usize)?,
+        key: take_bytes(reply, key_bytes)?,
+        value: take_bytes(reply, value_bytes)?,
     })
+}
+
+/// Removes so many bytes from the start of a reply, unless it is shorter.
+fn take_bytes(reply: &mut Bytes, length: usize) -> Option<Bytes> {
+    (length <= reply.len()).then(|| reply.split_to(length))
 }

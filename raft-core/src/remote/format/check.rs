@@ -28,6 +28,8 @@ pub(crate) fn check_client_frames(bytes: &[u8], piece: usize) {
         let whole = read(stream, stream.len());
         assert_eq!(read(stream, piece), whole, "in pieces of {piece} bytes");
     }
+
+    // If the bytes decode as any kind of message, encoding and decoding that message must give it back.
     let body = Bytes::copy_from_slice(bytes);
     let written = |put: &dyn Fn(&mut BytesMut)| {
         let mut out = BytesMut::new();

@@ -41,7 +41,8 @@ pub fn first_length(stream: &[u8]) -> Option<u32> {
     stream.get(..4).map(|mut length| length.get_u32_le())
 }
 
-/// Removes the next complete frame from the buffer and returns its body.
+/// Removes the next frame from the buffer and returns its body, which may have up to `limit` bytes. Returns `None` while the frame
+/// is incomplete.
 ///
 /// # Errors
 ///
@@ -58,6 +59,7 @@ pub fn take_frame(buffer: &mut BytesMut, limit: u64) -> Result<Option<Bytes>, Fr
             limit,
         });
     }
+
     let whole = FRAME_HEADER_BYTES + length as usize;
     if buffer.len() < whole {
         if length as usize > COPIED_BYTES_MAX {
@@ -65,6 +67,7 @@ pub fn take_frame(buffer: &mut BytesMut, limit: u64) -> Result<Option<Bytes>, Fr
         }
         return Ok(None);
     }
+
     let body = if length as usize <= COPIED_BYTES_MAX {
         // A slice would keep the whole read buffer in memory for as long as any entry in it exists.
         let body = Bytes::copy_from_slice(&buffer[FRAME_HEADER_BYTES..whole]);
@@ -75,6 +78,7 @@ pub fn take_frame(buffer: &mut BytesMut, limit: u64) -> Result<Option<Bytes>, Fr
         frame.advance(FRAME_HEADER_BYTES);
         frame.freeze()
     };
+
     let expected = crc32fast::hash(&body);
     if found != expected {
         return Err(FrameError::Checksum { expected, found });
@@ -92,6 +96,7 @@ pub(crate) fn frame(put: impl FnOnce(&mut BytesMut)) -> BytesMut {
 /// Appends a frame with the body that `put` appends.
 pub(crate) fn put_frame(out: &mut BytesMut, put: impl FnOnce(&mut BytesMut)) {
     let start = out.len();
+    // The header is filled in afterwards, when the body is known.
     out.put_bytes(0, FRAME_HEADER_BYTES);
     put(out);
     let (header, body) = out[start..].split_at_mut(FRAME_HEADER_BYTES);

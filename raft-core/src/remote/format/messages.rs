@@ -13,9 +13,12 @@ use crate::remote::retry::Failure;
 use crate::replica::{Sequence, Serial, SessionId};
 use crate::{ClusterId, Consistency, EntryId, GroupId, Index, NodeId, Span, Term};
 
+/// The first bytes of each hello, welcome and refusal.
 pub(super) const MAGIC: [u8; 8] = *b"raft-cli";
-/// The major and the minor version of the format.
-pub(crate) const VERSION: (u16, u16) = (1, 4);
+/// The major version of the format. Both ends must have the same one.
+pub(crate) const MAJOR: u16 = 1;
+/// The latest minor version of the format.
+pub(crate) const MINOR: u16 = 4;
 /// The minor version in which requests can be withdrawn, and name their groups.
 pub(crate) const WITHDRAW_MINOR: u16 = 4;
 /// The id of a ping, and of its answer.
@@ -25,10 +28,34 @@ pub(crate) const NO_REPLICA: &str = "this host has no replica of group";
 
 /// The longest hello or welcome: a hello with the longest password and a group.
 pub(crate) const HELLO_BYTES_MAX: u64 = 24 + u16::MAX as u64;
-/// The length of a request besides its command or query.
+/// The length of a request besides its command or query, at most: id (8), kind, group and cluster (25), kind and serial number (33).
 pub(crate) const REQUEST_HEADER_BYTES: u64 = 66;
 /// The longest answer.
 pub(crate) const ANSWER_BYTES_MAX: u64 = 1 << 30;
+/// The longest reply that a server sends. The answer around it stays well below the limit of clients.
+const REPLY_BYTES_MAX: u64 = ANSWER_BYTES_MAX / 2;
+
+/// The code in a welcome. A refusal has the code of its failure in that place.
+const ACCEPTED: u8 = 0;
+
+/// The byte that tells the kind of a request.
+mod request_kind {
+    pub(super) const REGISTER: u8 = 0;
+    pub(super) const COMMAND: u8 = 1;
+    pub(super) const QUERY: u8 = 2;
+    pub(super) const END: u8 = 3;
+    pub(super) const CALL: u8 = 4;
+    pub(super) const WITHDRAW: u8 = 5;
+    pub(super) const IN_GROUP: u8 = 6;
+}
+
+/// The byte that tells the kind of an answer. The kinds from 2 to 7 are the codes of failures.
+mod answer_kind {
+    pub(super) const REPLY: u8 = 0;
+    pub(super) const REGISTERED: u8 = 1;
+    pub(super) const OTHER_CLUSTER: u8 = 8;
+    pub(super) const WITHDRAWN: u8 = 9;
+}
 
 /// The first message of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,30 +88,48 @@ pub(crate) struct Terms {
     pub(crate) requests_max: u32,
     /// The size of these requests from which no more are read.
     pub(crate) waiting_bytes_max: u64,
-    /// The node, its members and, at a host, their group; `None` for a server before 1.2, which knows no calls.
-    pub(crate) member: Option<(NodeId, Roster, Option<GroupId>)>,
+    /// `None` for a server before 1.2, which knows no calls.
+    pub(crate) member: Option<Introduction>,
 }
+
+/// The part of a welcome in which a server tells its place in the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Introduction {
+    pub(crate) node: NodeId,
+    pub(crate) roster: Roster,
+    /// At a host, the group of the hello.
+    pub(crate) group: Option<GroupId>,
+}
+
+/// A message of a client after its hello.
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Request {
+    /// Begins a session.
     Register,
     Command(Serial, Bytes),
     Query(Consistency, Bytes),
+    /// Ends a session.
     End(SessionId),
+    /// An encoded [`calls::Call`], and the bytes after it.
     Call(Bytes),
     /// Withdraws a request that the port has had for at least this long.
     Withdraw(Span),
+    /// A request to one group of a host. With [`ClusterId::NONE`], the group may belong to any cluster.
     InGroup(GroupId, ClusterId, Box<Self>),
-    /// A request of a later minor version.
+    /// A request of a later minor version, with its kind.
     Other(u8),
 }
 
+/// A message of a server after its welcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
     Reply(Bytes),
     Registered(SessionId),
     Failed(Failure, String),
+    /// The group belongs to another cluster than the request names. The request had no effect.
     OtherCluster,
+    /// The result of a withdrawal. The request still gets its own answer.
     Withdrawn(Withdrawal),
 }
 
@@ -103,13 +148,13 @@ pub(crate) enum Withdrawal {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refusal {
     #[error("this port is for `RemoteClient`, and received {0}")]
-    Foreign(&'static str),
+    Foreign(Protocol),
     #[error("this port is not encrypted: connect without an authority")]
     Encrypted,
     #[error("this port is encrypted, or the certificate is refused: {0}")]
     Tls(String),
-    #[error("the other end has format {}.{}, expected {}.x: run the same version", .0.0, .0.1, VERSION.0)]
-    Version((u16, u16)),
+    #[error("the other end has format {major}.{minor}, expected {MAJOR}.x: run the same version")]
+    Version { major: u16, minor: u16 },
     #[error("{0}")]
     Frame(#[from] FrameError),
     #[error("a message is incomplete or has an invalid field")]
@@ -134,6 +179,17 @@ pub(crate) enum Refusal {
     Excess(String),
 }
 
+/// The protocol of a program that has connected to a client port by mistake.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Protocol {
+    #[error("an HTTP request")]
+    Http,
+    #[error("the first message of a node: nodes connect to each other's peer port")]
+    Peer,
+    #[error("another protocol")]
+    Other,
+}
+
 impl From<TryGetError> for Refusal {
     fn from(_: TryGetError) -> Self {
         Self::Malformed
@@ -145,17 +201,24 @@ impl Refusal {
     pub(crate) fn answer(&self, minor: u16) -> BytesMut {
         let sentence = self.to_string();
         let failure = match self {
-            Self::Foreign(HTTP) => return refuse_http(&sentence).as_bytes().into(),
-            Self::Foreign(PEER) => return frame(|out| out.put_slice(sentence.as_bytes())),
-            Self::Foreign(_) => return format!("-ERR {sentence}\r\n").as_bytes().into(),
+            Self::Foreign(Protocol::Http) => return refuse_http(&sentence).as_bytes().into(),
+            Self::Foreign(Protocol::Peer) => {
+                return frame(|out| out.put_slice(sentence.as_bytes()));
+            }
+            // This is an error in the protocol of Redis, and readable text for any other program.
+            Self::Foreign(Protocol::Other) => {
+                return format!("-ERR {sentence}\r\n").as_bytes().into();
+            }
+            // A later connection to this server may succeed.
             Self::Full(_)
             | Self::LeftCluster
             | Self::Frame(_)
             | Self::Malformed
             | Self::Excess(_) => Failure::NotDone,
+            // These last until a setting or the placement of the group changes.
             Self::Encrypted
             | Self::Tls(_)
-            | Self::Version(_)
+            | Self::Version { .. }
             | Self::WrongPassword
             | Self::NoPassword
             | Self::NoGroup
@@ -163,23 +226,17 @@ impl Refusal {
             | Self::NoReplica(_)
             | Self::RemovedPassword => Failure::NotHere,
         };
-        frame(|out| {
-            Welcome::Refused {
-                minor,
-                failure,
-                why: sentence,
-            }
-            .put(out)
-        })
+        let refused = Welcome::Refused {
+            minor,
+            failure,
+            why: sentence,
+        };
+        frame(|out| refused.put(out))
     }
 }
 
-pub(super) const HTTP: &str = "an HTTP request";
-pub(super) const PEER: &str =
-    "the first message of a node: nodes connect to each other's peer port";
-pub(super) const OTHER: &str = "another protocol";
-
-/// Returns the minor version of a hello or welcome, if `latest` is the latest that may be used.
+/// Returns the minor version of a hello or welcome, if `latest` is the latest that may be used. Version 1.3 added only the group, so
+/// before 1.4 a message without one has the version 1.2.
 pub(crate) const fn minor_for(latest: u16, group: Option<GroupId>) -> u16 {
     match group {
         None if latest < WITHDRAW_MINOR => CALLS_MINOR,
@@ -190,22 +247,28 @@ pub(crate) const fn minor_for(latest: u16, group: Option<GroupId>) -> u16 {
 /// Appends the magic and the version.
 fn put_prefix(minor: u16, out: &mut BytesMut) {
     out.put_slice(&MAGIC);
-    out.put_u16_le(VERSION.0);
+    out.put_u16_le(MAJOR);
     out.put_u16_le(minor);
 }
 
-/// Removes the magic and the version, and returns the minor version.
+/// Removes the magic and the version, and returns the minor version. Refuses another magic or major version.
 fn take_prefix(body: &mut Bytes) -> Result<u16, Refusal> {
     if !body.starts_with(&MAGIC) {
-        return Err(Refusal::Foreign(OTHER));
+        return Err(Refusal::Foreign(Protocol::Other));
     }
     body.advance(MAGIC.len());
-    let version = (body.try_get_u16_le()?, body.try_get_u16_le()?);
-    if version.0 == VERSION.0 {
-        Ok(version.1)
+    let major = body.try_get_u16_le()?;
+    let minor = body.try_get_u16_le()?;
+    if major == MAJOR {
+        Ok(minor)
     } else {
-        Err(Refusal::Version(version))
+        Err(Refusal::Version { major, minor })
     }
+}
+
+/// Removes the optional group of a hello or welcome. A message of a version before 1.3 ends before it, and has none.
+fn take_group(body: &mut Bytes) -> Option<GroupId> {
+    calls::take::<Option<GroupId>>(body).flatten()
 }
 
 fn put_session(SessionId(session): SessionId, out: &mut BytesMut) {
@@ -214,7 +277,8 @@ fn put_session(SessionId(session): SessionId, out: &mut BytesMut) {
 }
 
 fn take_session(body: &mut Bytes) -> Result<SessionId, TryGetError> {
-    let (term, index) = (Term(body.try_get_u64_le()?), Index(body.try_get_u64_le()?));
+    let term = Term(body.try_get_u64_le()?);
+    let index = Index(body.try_get_u64_le()?);
     Ok(SessionId(EntryId { term, index }))
 }
 
@@ -222,6 +286,7 @@ fn text(body: &Bytes) -> String {
     String::from_utf8_lossy(body).into_owned()
 }
 
+/// Returns the byte that stands for a failure in an answer or a refusal.
 const fn code(failure: Failure) -> u8 {
     match failure {
         Failure::NotDone => 2,
@@ -234,6 +299,7 @@ const fn code(failure: Failure) -> u8 {
     }
 }
 
+/// Returns the failure for which a byte stands: the inverse of [`code`].
 pub(super) const fn failure(code: u8) -> Result<Failure, Refusal> {
     Ok(match code {
         2 => Failure::NotDone,
@@ -256,15 +322,20 @@ impl Hello {
         }
     }
 
+    /// Appends the body of the hello's frame.
     pub(crate) fn put(&self, out: &mut BytesMut) {
         put_prefix(self.minor, out);
         // A longer password than fits is refused by the server.
         let password = &self.password[..self.password.len().min(u16::MAX.into())];
         out.put_u16_le(u16::try_from(password.len()).unwrap_or(u16::MAX));
         out.put_slice(password);
-        out.extend(self.group.map(|_| calls::encode(&self.group, &[])));
+        // Without a group, the hello ends here, as before version 1.3.
+        if self.group.is_some() {
+            out.put_slice(&calls::encode(&self.group, &[]));
+        }
     }
 
+    /// Decodes the body of a client's first frame. Ignores further fields, which a later minor version may append.
     pub(crate) fn decode(mut body: Bytes) -> Result<Self, Refusal> {
         let minor = take_prefix(&mut body)?;
         let length = usize::from(body.try_get_u16_le()?);
@@ -274,41 +345,73 @@ impl Hello {
         Ok(Self {
             minor,
             password: body.split_to(length),
-            group: calls::take(&mut body).flatten(),
+            group: take_group(&mut body),
         })
     }
 }
 
 impl Terms {
+    /// Appends the fields of a welcome after its code, as far as its minor version has them.
+    fn put(&self, out: &mut BytesMut) {
+        out.put_u64_le(self.request_bytes_max);
+        out.put_u32_le(self.requests_max);
+        let Some(Introduction {
+            node,
+            roster,
+            group,
+        }) = &self.member
+        else {
+            return;
+        };
+        out.put_slice(&calls::encode(&(node, roster), &[]));
+        if self.minor >= WITHDRAW_MINOR {
+            out.put_slice(&calls::encode(&(group, self.waiting_bytes_max), &[]));
+        } else if group.is_some() {
+            out.put_slice(&calls::encode(group, &[]));
+        }
+    }
+
+    /// Decodes the fields of a welcome after its code. Without those of later versions, it has no member and no limit on waiting bytes.
     fn decode(minor: u16, mut body: Bytes) -> Result<Self, Refusal> {
-        let request_bytes_max = body.try_get_u64_le()?;
-        let requests_max = body.try_get_u32_le()?;
-        let member = calls::take(&mut body).filter(|_| minor >= CALLS_MINOR);
-        let member = member.map(|(node, roster)| (node, roster, calls::take(&mut body).flatten()));
-        let waiting_bytes_max =
-            calls::take(&mut body).filter(|_| minor >= WITHDRAW_MINOR && member.is_some());
-        Ok(Self {
+        let mut terms = Self {
             minor,
-            request_bytes_max,
-            requests_max,
-            waiting_bytes_max: waiting_bytes_max.unwrap_or(u64::MAX),
-            member,
-        })
+            request_bytes_max: body.try_get_u64_le()?,
+            requests_max: body.try_get_u32_le()?,
+            waiting_bytes_max: u64::MAX,
+            member: None,
+        };
+        if minor >= CALLS_MINOR
+            && let Some((node, roster)) = calls::take(&mut body)
+        {
+            let group = take_group(&mut body);
+            terms.member = Some(Introduction {
+                node,
+                roster,
+                group,
+            });
+            if minor >= WITHDRAW_MINOR
+                && let Some(limit) = calls::take(&mut body)
+            {
+                terms.waiting_bytes_max = limit;
+            }
+        }
+        Ok(terms)
     }
 
     /// Returns the node, if the welcome names it.
     pub(crate) fn node(&self) -> Option<NodeId> {
-        self.member.as_ref().map(|(node, ..)| *node)
+        self.member.as_ref().map(|member| member.node)
     }
 
+    /// Returns the group, if the welcome names one. Only a host does.
     pub(crate) fn group(&self) -> Option<GroupId> {
-        self.member.as_ref().and_then(|(.., group)| *group)
+        self.member.as_ref().and_then(|member| member.group)
     }
 
     /// Returns the cluster that the welcome names, or [`ClusterId::NONE`].
     pub(crate) fn cluster(&self) -> ClusterId {
         let member = self.member.as_ref();
-        member.map_or(ClusterId::NONE, |(_, roster, _)| roster.cluster)
+        member.map_or(ClusterId::NONE, |member| member.roster.cluster)
     }
 }
 
@@ -318,21 +421,13 @@ impl Welcome {
         body.starts_with(&MAGIC)
     }
 
+    /// Appends the body of the welcome's frame.
     pub(crate) fn put(&self, out: &mut BytesMut) {
         match self {
             Self::Accepted(terms) => {
                 put_prefix(terms.minor, out);
-                out.put_u8(0);
-                out.put_u64_le(terms.request_bytes_max);
-                out.put_u32_le(terms.requests_max);
-                if let Some((node, roster, group)) = &terms.member {
-                    out.put_slice(&calls::encode(&(node, roster), &[]));
-                    if terms.minor >= WITHDRAW_MINOR {
-                        out.put_slice(&calls::encode(&(group, terms.waiting_bytes_max), &[]));
-                    } else {
-                        out.extend(group.map(|_| calls::encode(group, &[])));
-                    }
-                }
+                out.put_u8(ACCEPTED);
+                terms.put(out);
             }
             Self::Refused {
                 minor,
@@ -346,10 +441,11 @@ impl Welcome {
         }
     }
 
+    /// Decodes the body of a frame. An error means that it is no valid welcome; a server's refusal is `Ok(Self::Refused)`.
     pub(crate) fn decode(mut body: Bytes) -> Result<Self, Refusal> {
         let minor = take_prefix(&mut body)?;
         match body.try_get_u8()? {
-            0 => Terms::decode(minor, body).map(Self::Accepted),
+            ACCEPTED => Terms::decode(minor, body).map(Self::Accepted),
             code => Ok(Self::Refused {
                 minor,
                 failure: failure(code)?,
@@ -369,23 +465,25 @@ impl Request {
         }
     }
 
+    /// Appends the body of the request's frame.
     pub(crate) fn put(&self, id: u64, out: &mut BytesMut) {
         out.put_u64_le(id);
         self.put_fields(out);
     }
 
+    /// Appends the kind and the fields of the request, without an id.
     fn put_fields(&self, out: &mut BytesMut) {
         match self {
-            Self::Register => out.put_u8(0),
+            Self::Register => out.put_u8(request_kind::REGISTER),
             Self::Command(serial, command) => {
-                out.put_u8(1);
+                out.put_u8(request_kind::COMMAND);
                 put_session(serial.session, out);
                 out.put_u64_le(serial.sequence.0);
                 out.put_u64_le(serial.lowest.0);
                 out.put_slice(command);
             }
             Self::Query(consistency, query) => {
-                out.put_u8(2);
+                out.put_u8(request_kind::QUERY);
                 out.put_u8(match consistency {
                     Consistency::Linearizable => 0,
                     Consistency::Lease => 1,
@@ -393,19 +491,19 @@ impl Request {
                 out.put_slice(query);
             }
             Self::End(session) => {
-                out.put_u8(3);
+                out.put_u8(request_kind::END);
                 put_session(*session, out);
             }
             Self::Call(call) => {
-                out.put_u8(4);
+                out.put_u8(request_kind::CALL);
                 out.put_slice(call);
             }
             Self::Withdraw(age) => {
-                out.put_u8(5);
+                out.put_u8(request_kind::WITHDRAW);
                 out.put_u64_le(age.0);
             }
             Self::InGroup(group, cluster, request) => {
-                out.put_u8(6);
+                out.put_u8(request_kind::IN_GROUP);
                 out.put_u64_le(group.0);
                 out.put_u128_le(cluster.0);
                 request.put_fields(out);
@@ -414,13 +512,15 @@ impl Request {
         }
     }
 
+    /// Decodes the body of a frame into the id and the request.
     pub(crate) fn decode(mut body: Bytes) -> Result<(u64, Self), Refusal> {
         let id = body.try_get_u64_le()?;
         let request = match body.try_get_u8()? {
-            5 => Self::Withdraw(Span(body.try_get_u64_le()?)),
-            6 => {
+            request_kind::WITHDRAW => Self::Withdraw(Span(body.try_get_u64_le()?)),
+            request_kind::IN_GROUP => {
                 let group = GroupId(body.try_get_u64_le()?);
                 let cluster = ClusterId(body.try_get_u128_le()?);
+                // Requests to groups do not nest. Otherwise one frame could overflow the stack.
                 let request = Self::decode_fields(body.try_get_u8()?, body)?;
                 Self::InGroup(group, cluster, Box::new(request))
             }
@@ -429,11 +529,11 @@ impl Request {
         Ok((id, request))
     }
 
-    /// Decodes a request for a replica.
+    /// Decodes a request for a replica. Any other kind becomes [`Request::Other`], which a port refuses without closing the connection.
     fn decode_fields(kind: u8, mut body: Bytes) -> Result<Self, Refusal> {
         Ok(match kind {
-            0 => Self::Register,
-            1 => {
+            request_kind::REGISTER => Self::Register,
+            request_kind::COMMAND => {
                 let serial = Serial {
                     session: take_session(&mut body)?,
                     sequence: Sequence(body.try_get_u64_le()?),
@@ -441,7 +541,7 @@ impl Request {
                 };
                 Self::Command(serial, body)
             }
-            2 => {
+            request_kind::QUERY => {
                 let consistency = match body.try_get_u8()? {
                     0 => Consistency::Linearizable,
                     1 => Consistency::Lease,
@@ -449,8 +549,8 @@ impl Request {
                 };
                 Self::Query(consistency, body)
             }
-            3 => Self::End(take_session(&mut body)?),
-            4 => Self::Call(body),
+            request_kind::END => Self::End(take_session(&mut body)?),
+            request_kind::CALL => Self::Call(body),
             kind => Self::Other(kind),
         })
     }
@@ -459,26 +559,29 @@ impl Request {
 impl Answer {
     /// Returns the answer with a reply, or with `failure` if that is too long.
     pub(crate) fn reply(reply: Bytes, failure: Failure) -> Self {
-        if reply.len() as u64 <= ANSWER_BYTES_MAX / 2 {
+        if reply.len() as u64 <= REPLY_BYTES_MAX {
             return Self::Reply(reply);
         }
         let why = format!("a reply of {} bytes is too long to be sent", reply.len());
         Self::Failed(failure, why)
     }
 
+    /// Appends the body of the answer's frame. `id` is that of the request.
     pub(crate) fn put(&self, id: u64, out: &mut BytesMut) {
         out.put_u64_le(id);
         match self {
             Self::Reply(reply) => {
-                out.put_u8(0);
+                out.put_u8(answer_kind::REPLY);
                 out.put_slice(reply);
             }
             Self::Registered(session) => {
-                out.put_u8(1);
+                out.put_u8(answer_kind::REGISTERED);
                 put_session(*session, out);
             }
-            Self::OtherCluster => out.put_u8(8),
-            Self::Withdrawn(withdrawal) => out.put_slice(&[9, *withdrawal as u8]),
+            Self::OtherCluster => out.put_u8(answer_kind::OTHER_CLUSTER),
+            Self::Withdrawn(withdrawal) => {
+                out.put_slice(&[answer_kind::WITHDRAWN, *withdrawal as u8])
+            }
             Self::Failed(failure, why) => {
                 out.put_u8(code(*failure));
                 out.put_slice(why.as_bytes());
@@ -486,13 +589,14 @@ impl Answer {
         }
     }
 
+    /// Decodes the body of a frame into the id of a request and its answer.
     pub(crate) fn decode(mut body: Bytes) -> Result<(u64, Self), Refusal> {
         let id = body.try_get_u64_le()?;
         let answer = match body.try_get_u8()? {
-            0 => Self::Reply(body),
-            1 => Self::Registered(take_session(&mut body)?),
-            8 => Self::OtherCluster,
-            9 => Self::Withdrawn(match body.try_get_u8()? {
+            answer_kind::REPLY => Self::Reply(body),
+            answer_kind::REGISTERED => Self::Registered(take_session(&mut body)?),
+            answer_kind::OTHER_CLUSTER => Self::OtherCluster,
+            answer_kind::WITHDRAWN => Self::Withdrawn(match body.try_get_u8()? {
                 0 => Withdrawal::Released,
                 1 => Withdrawal::Executing,
                 2 => Withdrawal::Delayed,

@@ -7,6 +7,7 @@ use super::frame::{FRAME_HEADER_BYTES, first_length};
 /// The largest buffer that is kept for later.
 const KEPT_BYTES: usize = 64 << 10;
 
+/// The output of a connection. It knows where a frame ends, so that unsent frames can be dropped without damage to the stream.
 #[derive(Debug, Default)]
 pub(crate) struct SendBuffer {
     pub(crate) bytes: BytesMut,
@@ -25,9 +26,13 @@ impl SendBuffer {
         self.bytes.is_empty()
     }
 
-    /// Removes bytes that were written.
+    /// Removes bytes that were written, and notes how much is left of a frame in which they end. Frees a large buffer once it is empty.
     pub(crate) fn advance(&mut self, written: usize) {
-        self.is_large |= self.bytes.capacity() > KEPT_BYTES;
+        if self.bytes.capacity() > KEPT_BYTES {
+            self.is_large = true;
+        }
+
+        // Step from frame to frame: only its header tells where each ends.
         let mut left = written.min(self.len());
         while left > 0 {
             if self.begun == 0 {
@@ -40,6 +45,7 @@ impl SendBuffer {
             self.begun -= step;
             left -= step;
         }
+
         if self.is_empty() && self.is_large {
             *self = Self::default();
         }

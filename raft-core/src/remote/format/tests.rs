@@ -80,7 +80,10 @@ fn messages_decode_to_themselves_from_any_split_of_the_stream() {
 fn a_first_frame_that_is_too_short_is_of_another_protocol() {
     let stream = b"\0\0\0\0\0\0\x02\0GET a";
     for piece in [1, stream.len()] {
-        assert_eq!(read(stream, piece).1, Some(Refusal::Foreign(OTHER)));
+        assert_eq!(
+            read(stream, piece).1,
+            Some(Refusal::Foreign(Protocol::Other))
+        );
     }
 }
 
@@ -103,14 +106,22 @@ fn a_password_may_have_any_length() {
 fn clients_of_other_protocols_get_an_error_in_theirs() {
     let peer = frame(|out| out.put_slice(b"raft-tcp\x01\0"));
     for (stream, found, answer) in [
-        (&b"GET / HTTP/1.1\r\n\r\n"[..], HTTP, &b"HTTP/1.1 400 "[..]),
-        (b"*1\r\n$4\r\nPING\r\n", OTHER, b"-ERR this port is for"),
-        (b"PING\r\n", OTHER, b"-ERR "),
-        (&peer, PEER, b""),
+        (
+            &b"GET / HTTP/1.1\r\n\r\n"[..],
+            Protocol::Http,
+            &b"HTTP/1.1 400 "[..],
+        ),
+        (
+            b"*1\r\n$4\r\nPING\r\n",
+            Protocol::Other,
+            b"-ERR this port is for",
+        ),
+        (b"PING\r\n", Protocol::Other, b"-ERR "),
+        (&peer, Protocol::Peer, b""),
     ] {
         let refusal = read(stream, stream.len()).1.unwrap();
         assert_eq!(refusal, Refusal::Foreign(found));
-        assert!(refusal.answer(VERSION.1).starts_with(answer), "{refusal}");
+        assert!(refusal.answer(MINOR).starts_with(answer), "{refusal}");
     }
     let tls = [22, 3, 1, 2, 0, 1, 0, 1];
     assert_eq!(read(&tls, 8).1, Some(Refusal::Encrypted));
@@ -118,24 +129,25 @@ fn clients_of_other_protocols_get_an_error_in_theirs() {
 
 #[test]
 fn later_minor_versions_are_accepted_and_major_ones_refused() {
-    let later = |version: (u16, u16)| {
+    let later = |major: u16, minor: u16| {
         let mut body = BytesMut::new();
         hello().put(&mut body);
-        body[8..10].copy_from_slice(&version.0.to_le_bytes());
-        body[10..12].copy_from_slice(&version.1.to_le_bytes());
+        body[8..10].copy_from_slice(&major.to_le_bytes());
+        body[10..12].copy_from_slice(&minor.to_le_bytes());
         body.put_slice(b"a field that this version does not know");
         let mut stream = frame(|out| out.put_slice(&body));
         stream.unsplit(frame(|out| Request::Other(99).put(7, out)));
         read(&stream, stream.len())
     };
-    let minor = VERSION.1 + 1;
+    let minor = MINOR + 1;
     let expected = vec![
         Received::Hello(Hello { minor, ..hello() }),
         Received::Request(7, Request::Other(99)),
     ];
-    assert_eq!(later((VERSION.0, minor)), (expected, None));
-    let version = (VERSION.0 + 1, 0);
-    assert_eq!(later(version), (vec![], Some(Refusal::Version(version))));
+    assert_eq!(later(MAJOR, minor), (expected, None));
+    let major = MAJOR + 1;
+    let refusal = Refusal::Version { major, minor: 0 };
+    assert_eq!(later(major, 0), (vec![], Some(refusal)));
 }
 
 /// Clients and servers of different releases talk to each other.
@@ -265,7 +277,11 @@ fn the_encoding_of_version_1_4_is_stable() {
         request_bytes_max: 5,
         requests_max: 6,
         waiting_bytes_max: 7,
-        member: Some((NodeId(1), Roster::default(), None)),
+        member: Some(Introduction {
+            node: NodeId(1),
+            roster: Roster::default(),
+            group: None,
+        }),
     });
     let bytes = body(&|out| welcome.put(out));
     assert_eq!(

@@ -16,11 +16,13 @@ pub fn is_http(stream: &[u8]) -> bool {
 
 /// Returns whether a stream begins with a TLS handshake. As a length, these bytes would exceed the limit of every port.
 pub const fn is_tls(stream: &[u8]) -> bool {
+    // A record of type 22 (handshake), with the version 3.1 (TLS 1.0) or a later one.
     matches!(stream, [22, 3, minor, ..] if *minor > 0)
 }
 
 /// Returns the response to an HTTP request at a port for another protocol.
 pub fn refuse_http(sentence: &str) -> String {
+    // The body ends with a newline.
     let length = sentence.len() + 1;
     format!(
         "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n\

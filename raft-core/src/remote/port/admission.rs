@@ -12,8 +12,9 @@ use super::interface::{Access, Backend, PortOutput};
 use crate::remote::format::calls::Roster;
 use crate::remote::format::frame::put_frame;
 use crate::remote::format::messages::{
-    Answer, Hello, PING, Refusal, Terms, WITHDRAW_MINOR, Welcome, minor_for,
+    Answer, Hello, Introduction, PING, Refusal, Terms, WITHDRAW_MINOR, Welcome, minor_for,
 };
+use crate::remote::format::send_buffer::SendBuffer;
 use crate::remote::retry::Failure;
 use crate::{Span, Time};
 
@@ -25,6 +26,8 @@ const WELCOME_MEMBERS_MAX: usize = 60;
 const PASSWORD_CHECK: Span = Span::from_millis(1_000);
 
 impl Connection {
+    /// Answers a hello: checks its password, the limit for clients and its group, and sends the welcome. An error is the reason to
+    /// refuse the client.
     pub(super) fn admit(
         &mut self,
         hello: Hello,
@@ -34,6 +37,7 @@ impl Connection {
         self.minor = minor_for(hello.minor.min(shared.options.minor), hello.group);
         self.group = hello.group;
         self.password = hello.password;
+
         let access = backend.access(&self.password);
         let clients_max = shared.options.clients_max;
         let places = match access {
@@ -46,6 +50,7 @@ impl Connection {
             return Err(Refusal::Full(clients_max));
         }
         let roster = self.first_roster(shared, backend)?;
+
         if access == Access::Open && !self.password.is_empty() {
             shared.outputs.push(PortOutput::UnusedPassword(self.link));
         }
@@ -53,13 +58,18 @@ impl Connection {
         self.cluster = roster.cluster;
         self.check_password_at = next_check(shared.now);
         shared.clients += 1;
+
         let options = &shared.options;
         let welcome = Welcome::Accepted(Terms {
             minor: self.minor,
             request_bytes_max: options.request_bytes_max,
             requests_max: options.requests_max,
             waiting_bytes_max: options.waiting_bytes_max as u64,
-            member: Some((options.node, roster, self.group)),
+            member: Some(Introduction {
+                node: options.node,
+                roster,
+                group: self.group,
+            }),
         });
         put_frame(&mut self.output.bytes, |out| welcome.put(out));
         self.tell_hosts(shared);
@@ -69,12 +79,13 @@ impl Connection {
     /// Sends the client ports of all hosts if they are news. The client then knows them before any refusal for a group that has moved.
     pub(super) fn tell_hosts(&mut self, shared: &Shared) {
         let can_learn = self.stage == Stage::Client && self.minor >= WITHDRAW_MINOR;
-        if can_learn && !shared.hosts.is_empty() && !core::mem::replace(&mut self.knows_hosts, true)
-        {
+        if can_learn && !shared.hosts.is_empty() && !self.knows_hosts {
+            self.knows_hosts = true;
             self.answer(PING, &Answer::Reply(shared.hosts.clone()));
         }
     }
 
+    /// Refuses the client if its check is due, and the backend no longer accepts its password.
     pub(super) fn check_password_again(&mut self, shared: &mut Shared, backend: &impl Backend) {
         if self.check_password_at <= shared.now {
             self.check_password_at = next_check(shared.now);
@@ -84,17 +95,20 @@ impl Connection {
         }
     }
 
-    /// Tells the client why the connection ends.
+    /// Gives up the client's requests, and tells it why the connection ends. The connection stays open, so that it can read that.
+    /// Only the first refusal is sent.
     pub(super) fn refuse(&mut self, refusal: &Refusal, shared: &mut Shared) {
         if matches!(self.stage, Stage::Refused { .. }) {
             return;
         }
         self.abandon(shared);
         if matches!(refusal, Refusal::Excess(_)) {
+            // The unread answers are the memory that has to be freed. A frame that was sent in part stays, or the refusal would be
+            // unreadable.
             self.output.drop_whole_frames();
         } else if matches!(refusal, Refusal::Tls(_)) {
             // This refusal is sent without encryption, and no answer may go with it.
-            self.output = Default::default();
+            self.output = SendBuffer::default();
         }
         self.output
             .bytes
@@ -104,9 +118,12 @@ impl Connection {
             .push(PortOutput::Refused(self.link, refusal.to_string()));
     }
 
-    /// Gives up all requests of the client.
+    /// Gives up all requests of the client, frees their memory and the client's place, and marks the connection as refused. Commands
+    /// that a replica has go on, and get no answer.
     pub(super) fn abandon(&mut self, shared: &mut Shared) {
-        shared.clients -= usize::from(self.stage == Stage::Client);
+        if self.stage == Stage::Client {
+            shared.clients -= 1;
+        }
         shared.set_lack(self.link, None);
         if self.poll_bytes > 0 {
             shared.topics.forget(self.link);
@@ -114,6 +131,7 @@ impl Connection {
         for pending in core::mem::take(&mut self.pending).values() {
             pending.cancel_query();
         }
+
         self.stage = Stage::Refused { since: shared.now };
         self.check_password_at = Time::NEVER;
         self.intake.buffer = BytesMut::new();
@@ -124,36 +142,40 @@ impl Connection {
         self.poll_bytes = 0;
     }
 
-    /// Returns the roster for the welcome. That of a host is empty.
+    /// Returns the roster for the welcome, which is empty at a host. Refuses a client that mistakes a host for a server or the other
+    /// way round, and an old client whose only group this host cannot serve.
     fn first_roster(
         &self,
         shared: &mut Shared,
         backend: &mut impl Backend,
     ) -> Result<Roster, Refusal> {
-        if shared.options.is_host != self.group.is_some() {
-            return Err(if shared.options.is_host {
-                Refusal::NoGroup
-            } else {
-                Refusal::NoHost
-            });
+        let is_host = shared.options.is_host;
+        match self.group {
+            None if is_host => return Err(Refusal::NoGroup),
+            Some(_) if !is_host => return Err(Refusal::NoHost),
+            None | Some(_) => {}
         }
-        if shared.options.is_host && self.minor >= WITHDRAW_MINOR {
+        // Since format 1.4, the connection serves all groups, so it does not depend on the one in the hello.
+        if is_host && self.minor >= WITHDRAW_MINOR {
             return Ok(Roster::default());
         }
+
         match shared.topic(self.group, backend).roster.clone() {
-            Ok(Some(mut roster)) if self.group.is_none() => {
+            Ok(Some(mut roster)) if !is_host => {
                 roster.members.truncate(WELCOME_MEMBERS_MAX);
                 Ok(roster)
             }
             Err(absence) if absence.failure() == Failure::NotHere => {
                 Err(Refusal::NoReplica(absence.to_string()))
             }
+            // A replica that is starting or restarting is no reason to refuse the client.
             Ok(_) | Err(_) => Ok(Roster::default()),
         }
     }
 }
 
-/// All connections are checked at the same time, so that the port wakes up once for them.
+/// Returns the next multiple of [`PASSWORD_CHECK`] after now. All connections are checked at the same time, so that the port wakes
+/// up once for them.
 fn next_check(now: Time) -> Time {
     Time(now.0 - now.0 % PASSWORD_CHECK.0) + PASSWORD_CHECK
 }

@@ -34,6 +34,7 @@ pub struct Budget {
     bytes_max: usize,
     /// The memory in use.
     bytes: usize,
+    /// When to check all connections; `None` while there is no reason.
     check_at: Option<Time>,
     /// The least memory for which any connection has waited since the last check.
     wanted: Option<usize>,
@@ -67,6 +68,26 @@ pub enum Excess {
     Farewell,
 }
 
+/// A connection that may be ended to free its memory.
+struct Idle<T> {
+    name: T,
+    bytes: usize,
+}
+
+impl Use {
+    /// Returns the reason to end a connection that has not been ended yet, if its client has left replies unread for too long.
+    fn unread_excess(&self, now: Time) -> Option<Excess> {
+        let unread_for = now - self.unread?;
+        if unread_for >= UNREAD_MAX {
+            Some(Excess::Unread)
+        } else if self.is_blocked && unread_for >= BLOCKED_MAX {
+            Some(Excess::Pipeline)
+        } else {
+            None
+        }
+    }
+}
+
 impl Excess {
     /// Returns the words for the client and for the log. `option` names the setting for the memory.
     pub fn describe(self, option: impl Display) -> String {
@@ -97,7 +118,7 @@ impl Budget {
         }
     }
 
-    /// Returns how much memory a connection may occupy.
+    /// Returns how much memory a connection may occupy: as much as is still free.
     pub const fn share(&self) -> usize {
         self.bytes_max.saturating_sub(self.bytes)
     }
@@ -107,9 +128,9 @@ impl Budget {
         [self.bytes as u64, self.bytes_max as u64]
     }
 
-    /// Notes that a connection occupies `bytes` instead of `counted`. Returns how much it may occupy.
+    /// Notes that a connection occupies `bytes` instead of `counted`, and updates `counted`. Returns how much it may occupy.
     ///
-    /// `needs_watch` tells whether its client leaves replies unread.
+    /// `needs_watch` tells whether its client leaves replies unread. That, or an exceeded budget, schedules a check.
     pub fn count(
         &mut self,
         counted: &mut usize,
@@ -117,7 +138,8 @@ impl Budget {
         needs_watch: bool,
         now: Time,
     ) -> usize {
-        self.bytes = self.bytes - core::mem::replace(counted, bytes) + bytes;
+        self.bytes = self.bytes - *counted + bytes;
+        *counted = bytes;
         if needs_watch || self.bytes > self.bytes_max {
             self.check_at.get_or_insert(now + CHECK);
         }
@@ -145,7 +167,8 @@ impl Budget {
         self.check_at
     }
 
-    /// Whether it is time to check all connections. The next check follows only if `count` finds a reason.
+    /// Returns whether it is time to check all connections, and then clears that time. The next check follows only if
+    /// [`Budget::count`] or [`Budget::lack`] finds a reason.
     pub fn is_due(&mut self, now: Time) -> bool {
         let due = self.check_at.is_some_and(|at| now >= at);
         if due {
@@ -154,44 +177,49 @@ impl Budget {
         due
     }
 
-    /// Returns the connections to end, with the reason.
+    /// Returns the connections to end, with the reason: first those whose time to read is over, then the largest idle ones while
+    /// memory is scarce. `uses` has the name and the state of each connection.
     pub fn over<T: Copy>(&mut self, now: Time, uses: &[(T, Use)]) -> Vec<(T, Excess)> {
+        // The memory for which a connection waits has to become free, too.
         let wanted = self.wanted.take().unwrap_or(0);
-        let bytes_max = self.bytes_max.saturating_sub(wanted);
+        let target = self.bytes_max.saturating_sub(wanted);
         let idle_min = if self.bytes > self.bytes_max {
             IDLE_MIN
         } else {
             STALLED_MIN
         };
+
         let mut over = Vec::new();
         let mut idle = Vec::new();
-        let mut bytes = self.bytes;
+        // The memory in use after the connections in `over` have ended.
+        let mut remaining = self.bytes;
         for (name, used) in uses {
-            let since = |time: Time| now - time;
-            let excess = match (used.ended, used.unread) {
-                (Some(ended), _) if since(ended) >= FAREWELL => Some(Excess::Farewell),
-                (Some(_), _) => continue,
-                (None, Some(unread)) if since(unread) >= UNREAD_MAX => Some(Excess::Unread),
-                (None, Some(unread)) if used.is_blocked && since(unread) >= BLOCKED_MAX => {
-                    Some(Excess::Pipeline)
-                }
-                (None, _) => None,
+            let excess = match used.ended {
+                Some(ended) if now - ended >= FAREWELL => Some(Excess::Farewell),
+                // Its client still has time to read the error.
+                Some(_) => continue,
+                None => used.unread_excess(now),
             };
             if let Some(excess) = excess {
-                bytes -= used.bytes;
+                remaining -= used.bytes;
                 over.push((*name, excess));
-            } else if since(used.active) >= idle_min {
-                idle.push((used.bytes, *name));
+            } else if now - used.active >= idle_min {
+                idle.push(Idle {
+                    name: *name,
+                    bytes: used.bytes,
+                });
             }
         }
-        idle.sort_by_key(|(bytes, _)| core::cmp::Reverse(*bytes));
+
+        // A connection with no more than an equal part is not the cause of the shortage.
         let equal_part = self.bytes_max / uses.len().max(1);
-        for (freed, name) in idle {
-            if bytes <= bytes_max || freed <= equal_part {
+        idle.sort_by_key(|connection| core::cmp::Reverse(connection.bytes));
+        for connection in idle {
+            if remaining <= target || connection.bytes <= equal_part {
                 break;
             }
-            bytes -= freed;
-            over.push((name, Excess::Memory));
+            remaining -= connection.bytes;
+            over.push((connection.name, Excess::Memory));
         }
         over
     }

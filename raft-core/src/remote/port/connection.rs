@@ -7,11 +7,11 @@ use alloc::collections::{BTreeMap, VecDeque};
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::Shared;
 use super::budget::{FAREWELL, Use};
 use super::interface::{Backend, PortOutput};
 use super::replies::{Estimate, GroupLoad, Pending, QueryWindow, Turn};
 use super::throughput::Throughput;
+use super::{Lack, Shared};
 use crate::remote::format::frame::{FRAME_HEADER_BYTES, put_frame};
 use crate::remote::format::intake::{Intake, Received};
 use crate::remote::format::messages::{Answer, PING, Refusal, Request};
@@ -29,13 +29,14 @@ const KEPT_BYTES: usize = 16 << 10;
 /// The longest silence towards a client whose pings may wait behind other input.
 const KEEPALIVE: Span = Span::from_millis(250);
 
+/// The state of one connection. Other files of this folder add the methods for admission, requests, replies and polls.
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) link: LinkId,
     pub(super) stage: Stage,
     pub(super) intake: Intake,
     /// The request that was read, and waits for a limit.
-    pub(super) next: Option<(u64, Request)>,
+    pub(super) next: Option<Incoming>,
     pub(super) output: SendBuffer,
     throughput: Throughput,
     /// The minor version that both ends know.
@@ -48,16 +49,20 @@ pub(super) struct Connection {
     pub(super) group: Option<GroupId>,
     /// The cluster that the client was told, in the welcome or in its first position. No other cluster gets these requests.
     pub(super) cluster: ClusterId,
-    /// The requests without an answer by their ids, and their memory.
+    /// The requests without an answer, by their ids. Polls are not among them, unless their position is being checked.
     pub(super) pending: BTreeMap<u64, Pending>,
+    /// The memory of these requests.
     pub(super) pending_bytes: usize,
+    /// The part of each group in them.
     pub(super) loads: BTreeMap<Option<GroupId>, GroupLoad>,
     /// Queries and polls that wait for room in the output, in the order of their arrival.
     pub(super) turns: VecDeque<Turn>,
     pub(super) window: QueryWindow,
     /// The pending requests that are no queries. Their replies cannot be dropped.
     pub(super) commands: usize,
+    /// The expected size of the reply to each of these.
     pub(super) command_reply: Estimate,
+    /// The memory of the polls without an answer.
     pub(super) poll_bytes: usize,
     /// The length of the large request that may be read as a whole.
     pub(super) admitted: usize,
@@ -75,6 +80,13 @@ pub(super) struct Connection {
     is_writing: bool,
     /// Whether the driver waits for [`PortOutput::Read`].
     is_paused: bool,
+}
+
+/// A request that was read, and has not begun.
+#[derive(Debug)]
+pub(super) struct Incoming {
+    id: u64,
+    request: Request,
 }
 
 /// The progress of a connection.
@@ -125,7 +137,9 @@ impl Connection {
         }
     }
 
+    /// Returns how many more bytes the input may take.
     pub(super) fn readable(&self) -> usize {
+        // Once a large request has left the input and waits in `next`, its reservation must not make room for further input.
         let large = if self.next.is_some() {
             0
         } else {
@@ -134,15 +148,21 @@ impl Connection {
         (large + INPUT_BYTES).saturating_sub(self.intake.buffer.len())
     }
 
+    /// Appends bytes to the input. [`Connection::serve`] takes the messages from there.
     pub(super) fn received(&mut self, bytes: &[u8], now: Time) {
-        // Such input is still read: closing a socket with unread input can destroy what the client has not received yet.
-        if !matches!(self.stage, Stage::Refused { .. }) {
-            self.intake.buffer.extend_from_slice(bytes);
-            self.active = now;
-            self.is_paused |= self.readable() == 0;
+        // The input of a refused client is read and dropped: closing a socket with unread input can destroy output that the client
+        // has not received yet.
+        if matches!(self.stage, Stage::Refused { .. }) {
+            return;
+        }
+        self.intake.buffer.extend_from_slice(bytes);
+        self.active = now;
+        if self.readable() == 0 {
+            self.is_paused = true;
         }
     }
 
+    /// Removes the bytes that the driver has written from the output. After the last bytes of a refusal, asks it to close the sending side.
     pub(super) fn written(&mut self, count: usize, shared: &mut Shared) {
         if count == 0 {
             return;
@@ -152,13 +172,15 @@ impl Connection {
         self.active = shared.now;
         self.sent = shared.now;
         self.unread = None;
-        self.is_writing &= !self.output.is_empty();
-        if self.output.is_empty() && matches!(self.stage, Stage::Refused { .. }) {
-            shared.outputs.push(PortOutput::Finish(self.link));
+        if self.output.is_empty() {
+            self.is_writing = false;
+            if matches!(self.stage, Stage::Refused { .. }) {
+                shared.outputs.push(PortOutput::Finish(self.link));
+            }
         }
     }
 
-    /// Takes the client's messages, starts what has room, and tells the driver what to read and write.
+    /// Takes the client's messages, starts the queries and polls that have room, and tells the driver when to read and write.
     pub(super) fn serve(&mut self, shared: &mut Shared, backend: &mut impl Backend) {
         self.tell_hosts(shared);
         // Input comes first, or queries that keep the output full would keep all commands out.
@@ -170,49 +192,58 @@ impl Connection {
         if self.keepalive_at() <= shared.now {
             self.answer(PING, &Answer::Reply(Bytes::new()));
         }
+
         if !self.output.is_empty() {
             self.unread.get_or_insert(shared.now);
-            if !core::mem::replace(&mut self.is_writing, true) {
+            if !self.is_writing {
+                self.is_writing = true;
                 shared.outputs.push(PortOutput::Write(self.link));
             }
         }
         let is_full = self.readable() == 0;
-        if core::mem::replace(&mut self.is_paused, is_full) && !is_full {
+        if self.is_paused && !is_full {
             shared.outputs.push(PortOutput::Read(self.link));
         }
+        self.is_paused = is_full;
         self.count(shared);
     }
 
-    /// Returns the output up to which further queries and polls are served.
+    /// Returns the output up to which further queries and polls are served: the memory allows it, and the link carries it soon.
     pub(super) fn room(&self, shared: &Shared) -> usize {
         shared.room().min(self.throughput.bytes_max())
     }
 
+    /// Appends the answer to a request to the output.
     pub(super) fn answer(&mut self, id: u64, answer: &Answer) {
         put_frame(&mut self.output.bytes, |out| answer.put(id, out));
     }
 
-    /// Tells the budget the memory of this connection.
+    /// Tells the budget the memory of this connection, and whether its client leaves answers unread.
     pub(super) fn count(&mut self, shared: &mut Shared) {
         let bytes = self.bytes();
-        shared.has_freed |= bytes < self.counted;
+        if bytes < self.counted {
+            shared.has_freed = true;
+        }
+        let has_unread = self.unread.is_some();
         shared
             .budget
-            .count(&mut self.counted, bytes, self.unread.is_some(), shared.now);
+            .count(&mut self.counted, bytes, has_unread, shared.now);
     }
 
     /// Returns the state that decides whether the connection of a client must end.
     pub(super) fn usage(&self, now: Time) -> Use {
         // A client that waits for the server is not idle. One that leaves its answers unread waits for nobody.
-        let waits = !self.pending.is_empty() && self.turns.is_empty();
+        let waits_for_server = !self.pending.is_empty() && self.turns.is_empty();
+        // The client itself adds withdrawals and pings when answers are late, so those do not show that it sends too much.
+        let is_blocked = match &self.next {
+            Some(next) => !matches!(next.request, Request::Withdraw(_)),
+            None => false,
+        };
         Use {
             bytes: self.bytes(),
             unread: self.unread,
-            is_blocked: self
-                .next
-                .as_ref()
-                .is_some_and(|(_, request)| !matches!(request, Request::Withdraw(_))),
-            active: if waits { now } else { self.active },
+            is_blocked,
+            active: if waits_for_server { now } else { self.active },
             ended: None,
         }
     }
@@ -222,15 +253,18 @@ impl Connection {
         match self.stage {
             Stage::Stranger { since } => since + shared.options.handshake_timeout,
             Stage::Refused { since } => since + FAREWELL,
-            Stage::Client
-                if !self.pending.is_empty() || self.poll_bytes > 0 || !self.output.is_empty() =>
-            {
-                Time::NEVER
-            }
+            Stage::Client if self.owes_answers() => Time::NEVER,
             Stage::Client => self.active + shared.options.idle_timeout,
         }
     }
 
+    /// Returns whether a request or poll has no answer yet, or an answer has not been written.
+    fn owes_answers(&self) -> bool {
+        !self.pending.is_empty() || self.poll_bytes > 0 || !self.output.is_empty()
+    }
+
+    /// Returns the earliest timer of this connection: its end, the check of its password, a sign of life, or the expiry of a reservation
+    /// for which queries or polls wait.
     pub(super) fn next_deadline(&self, shared: &Shared) -> Time {
         let turn = if self.turns.is_empty() {
             Time::NEVER
@@ -246,60 +280,88 @@ impl Connection {
     /// Returns when to show the client that this port is alive. It would otherwise send a hanging request to the next node, or give
     /// up an upload that buffers on the way have taken.
     fn keepalive_at(&self) -> Time {
+        // The client's pings get no answer while they wait behind input that the port has not handled.
         let is_behind = self.next.is_some() || self.skipped > 0 || !self.intake.buffer.is_empty();
         let is_uploading = self.stage == Stage::Client && self.active > self.sent;
-        if is_behind && (is_uploading || !self.pending.is_empty()) && self.output.is_empty() {
+        let client_waits = is_uploading || !self.pending.is_empty();
+        // Any other output is a sign of life, too.
+        if is_behind && client_waits && self.output.is_empty() {
             self.sent + KEEPALIVE
         } else {
             Time::NEVER
         }
     }
 
+    /// Returns the memory that counts for the budget. The first [`INPUT_BYTES`] of the input do not.
     fn bytes(&self) -> usize {
         self.admitted + self.pending_bytes + self.poll_bytes + self.output.len()
     }
 
-    /// Handles messages up to a limit. If that is the budget, returns the memory that others have to leave free.
+    /// Handles messages until the input has no complete one, or a request has to wait for a limit. Returns a [`Lack`] if that limit
+    /// is the budget, and an error if the connection has to end.
     fn take_messages(
         &mut self,
         shared: &mut Shared,
         backend: &mut impl Backend,
-    ) -> Result<Option<usize>, Refusal> {
+    ) -> Result<Option<Lack>, Refusal> {
         loop {
-            let count = self.skipped.min(self.intake.buffer.len());
-            self.intake.buffer.advance(count);
-            self.skipped -= count;
-            let (id, request) = match self.next.take() {
-                Some(next) => next,
-                None => match self.intake.take()? {
-                    Some(Received::Hello(hello)) => {
-                        self.admitted = 0;
-                        self.admit(hello, shared, backend)?;
-                        continue;
-                    }
-                    Some(Received::Request(id, request)) => (id, request),
-                    None => {
-                        let lack = self.admit_rest(shared);
-                        let may_fail = self.takes_answers(shared) && self.is_stuck(shared.now);
-                        if lack.is_some() && may_fail && self.skip_request()? {
-                            continue;
-                        }
-                        return Ok(lack);
-                    }
-                },
+            let Some(Incoming { id, request }) = self.next_request(shared, backend)? else {
+                // The next message is incomplete. If it is large, it needs memory before more of it is read.
+                let lack = self.admit_rest(shared);
+                let must_fail =
+                    lack.is_some() && self.takes_answers(shared) && self.is_stuck(shared.now);
+                if must_fail && self.skip_request()? {
+                    continue;
+                }
+                return Ok(lack);
             };
-            let is_within_limits = self.is_within_limits(&request, shared);
-            if !is_within_limits || !self.has_memory_for(&request, shared) {
-                if is_within_limits && self.is_stuck(shared.now) {
+
+            if !self.is_within_limits(&request, shared) {
+                self.next = Some(Incoming { id, request });
+                return Ok(None);
+            }
+            if !self.has_memory_for(&request, shared) {
+                // Stuck requests may never free their memory, and withdrawals and other groups would wait behind this one.
+                if self.is_stuck(shared.now) {
                     self.fail_without_memory(id)?;
                     continue;
                 }
-                self.next = Some((id, request));
-                return Ok(is_within_limits.then_some(0));
+                // This client's own requests will free memory, so other clients need not leave any.
+                self.next = Some(Incoming { id, request });
+                return Ok(Some(Lack { keep_free: 0 }));
             }
+
+            // From here on, the request counts as pending instead of as reserved input.
             self.admitted = 0;
             self.take_request(id, request, shared, backend)?;
             self.count(shared);
+        }
+    }
+
+    /// Removes the request that has waited for a limit, or else the next one in the input. Admits the client if its hello comes first.
+    /// Returns `None` if no request is complete.
+    fn next_request(
+        &mut self,
+        shared: &mut Shared,
+        backend: &mut impl Backend,
+    ) -> Result<Option<Incoming>, Refusal> {
+        // The rest of a large request that has failed is discarded as it arrives.
+        let discarded = self.skipped.min(self.intake.buffer.len());
+        self.intake.buffer.advance(discarded);
+        self.skipped -= discarded;
+
+        if let Some(waiting) = self.next.take() {
+            return Ok(Some(waiting));
+        }
+        loop {
+            match self.intake.take()? {
+                Some(Received::Hello(hello)) => {
+                    self.admitted = 0;
+                    self.admit(hello, shared, backend)?;
+                }
+                Some(Received::Request(id, request)) => return Ok(Some(Incoming { id, request })),
+                None => return Ok(None),
+            }
         }
     }
 
@@ -318,6 +380,8 @@ impl Connection {
         Ok(true)
     }
 
+    /// Answers a request that has not begun as not done. Refuses the client if a pending request has the same id: the answer would be
+    /// taken for that request's.
     fn fail_without_memory(&mut self, id: u64) -> Result<(), Refusal> {
         if self.pending.contains_key(&id) {
             return Err(Refusal::Malformed);
@@ -328,6 +392,7 @@ impl Connection {
         Ok(())
     }
 
+    /// Returns the pending requests to the group of a request, if there are any.
     fn load_of(&self, request: &Request) -> Option<&GroupLoad> {
         let group = if let Request::InGroup(group, ..) = request {
             Some(*group)
@@ -337,57 +402,68 @@ impl Connection {
         self.loads.get(&group)
     }
 
-    /// Returns whether the client has few enough answers to read, and to wait for.
+    /// Returns whether the client has few enough answers to read, and to wait for, so that this request may begin.
     fn is_within_limits(&self, request: &Request, shared: &Shared) -> bool {
         let options = &shared.options;
         let is_full = |load: &GroupLoad| {
             load.requests >= options.requests_max || load.bytes > options.waiting_bytes_max
         };
+        // A withdrawal takes no place, and is needed most when all are taken.
         let has_place =
             matches!(request, Request::Withdraw(_)) || !self.load_of(request).is_some_and(is_full);
         has_place && self.takes_answers(shared)
     }
 
+    /// Returns whether the client's unread answers are few enough to add another one. A few short ones are always allowed.
     fn takes_answers(&self, shared: &Shared) -> bool {
         self.output.len() <= shared.room().max(SMALL_BYTES)
     }
 
-    /// Returns whether the budget allows another request. Each client may have one, whatever others occupy.
+    /// Returns whether the budget allows another request, besides the pending ones and the expected replies to commands.
     fn has_memory_for(&self, request: &Request, shared: &Shared) -> bool {
+        // Each client may have one request, whatever others occupy. A large one has its reservation, and a withdrawal needs none.
+        if self.pending.is_empty() || self.admitted > 0 || matches!(request, Request::Withdraw(_)) {
+            return true;
+        }
+
         let mut commands = self.commands;
         if self.is_stuck(shared.now) {
-            // The replies of other groups may never come.
-            commands = commands.min(
-                self.load_of(request)
-                    .map_or(0, |load| load.requests as usize),
-            );
+            // The replies of other groups may never come, so only those of this request's group count.
+            let in_group = self
+                .load_of(request)
+                .map_or(0, |load| load.requests as usize);
+            commands = commands.min(in_group);
         }
-        let replies = commands.saturating_mul(self.command_reply.bytes());
-        let is_free =
-            self.pending.is_empty() || self.admitted > 0 || matches!(request, Request::Withdraw(_));
-        is_free
-            || self.pending_bytes.saturating_add(replies) <= shared.budget.share().max(SMALL_BYTES)
+        let reply_bytes = commands.saturating_mul(self.command_reply.bytes());
+        self.pending_bytes.saturating_add(reply_bytes) <= shared.budget.share().max(SMALL_BYTES)
     }
 
     /// Reserves the memory for the rest of a large message. It is admitted as a whole: otherwise, parts of several could use up
-    /// the memory. If there is too little, returns the memory that others have to leave free.
-    fn admit_rest(&mut self, shared: &mut Shared) -> Option<usize> {
+    /// the memory. Returns a [`Lack`] if there is too little. Also frees a large input buffer that is empty.
+    fn admit_rest(&mut self, shared: &mut Shared) -> Option<Lack> {
         let input = &mut self.intake.buffer;
         if input.is_empty() && input.capacity() > KEPT_BYTES {
             *input = BytesMut::new();
         }
-        // The length of a frame is checked with its complete header.
+
         let wanted = self.intake.begun();
-        if wanted <= INPUT_BYTES.max(self.admitted) || wanted as u64 > self.intake.frame_bytes_max()
-        {
+        let fits_already = wanted <= INPUT_BYTES.max(self.admitted);
+        // A frame that is too long is refused once its header is complete.
+        let is_too_long = wanted as u64 > self.intake.frame_bytes_max();
+        if fits_already || is_too_long {
             return None;
         }
+
+        // Before the welcome, the message is a hello, which is hardly larger than the input that does not count.
         let needed = wanted + self.pending_bytes + self.output.len();
         if needed <= shared.budget.share() || self.stage != Stage::Client {
             self.admitted = wanted;
             return None;
         }
+
         shared.budget.lack(needed, shared.now);
-        Some(if self.pending.is_empty() { wanted } else { 0 })
+        // Other clients have to make room only if this one has no requests whose end will free memory.
+        let keep_free = if self.pending.is_empty() { wanted } else { 0 };
+        Some(Lack { keep_free })
     }
 }

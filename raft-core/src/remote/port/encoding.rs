@@ -14,11 +14,13 @@ const REFUSAL: Span = Span::from_millis(10_000);
 pub(super) enum Encoding {
     /// No reply was encoded yet. The commands of these groups are refused until these times.
     Unproven(BTreeMap<Option<GroupId>, Time>),
+    /// Some reply was encoded, so no command is refused any more.
     Implemented,
 }
 
 impl Encoding {
-    /// Notes that the reply to a command had no encoding.
+    /// Notes that the reply to a command had no encoding. Unless any reply was encoded before, the commands of its group are refused for
+    /// [`REFUSAL`]. Forgets the refusals that have ended.
     pub(super) fn note_missing(&mut self, group: Option<GroupId>, now: Time) {
         if let Self::Unproven(refused) = self {
             refused.retain(|_, until| now < *until);
@@ -26,6 +28,7 @@ impl Encoding {
         }
     }
 
+    /// Returns whether the commands of a group are refused now.
     pub(super) fn refuses(&self, group: Option<GroupId>, now: Time) -> bool {
         match self {
             Self::Unproven(refused) => refused.get(&group).is_some_and(|until| now < *until),

@@ -4,7 +4,7 @@ use alloc::string::String;
 
 use super::work::{Response, Work, WorkId};
 use crate::remote::format::calls::Roster;
-use crate::remote::format::messages::{NO_REPLICA, VERSION};
+use crate::remote::format::messages::{MINOR, NO_REPLICA};
 use crate::remote::link_id::LinkId;
 use crate::remote::retry::Failure;
 use crate::replica::{EventLog, WatchRefusal};
@@ -54,7 +54,7 @@ impl PortOptions {
             memory_bytes_max: 256 << 20,
             handshake_timeout: Span::from_millis(10_000),
             idle_timeout: Span::from_millis(600_000),
-            minor: VERSION.1,
+            minor: MINOR,
         }
     }
 }

@@ -34,7 +34,8 @@ use crate::remote::format::messages::Refusal;
 use crate::remote::link_id::LinkId;
 use crate::{NodeId, Time};
 
-/// The number of connections of strangers beside those of clients. The oldest of them makes room for another.
+/// The number of connections beside those of clients, for strangers: these have not sent a valid hello, or were refused. The oldest of
+/// them makes room for another.
 const STRANGERS_MAX: usize = 256;
 /// The largest limit for requests. No larger command can be replicated.
 const REQUEST_BYTES_MAX: u64 = 256 << 20;
@@ -57,9 +58,9 @@ struct Shared {
     options: PortOptions,
     now: Time,
     budget: Budget,
-    /// Connections that wait for memory, with the amount that replies to others have to leave free.
-    without_memory: BTreeMap<LinkId, usize>,
-    /// The largest of these amounts.
+    /// Connections that wait for memory.
+    without_memory: BTreeMap<LinkId, Lack>,
+    /// The most memory that has to be left free for any of them.
     wanted_bytes: usize,
     /// Whether memory was released since these began to wait.
     has_freed: bool,
@@ -67,9 +68,18 @@ struct Shared {
     encoding: Encoding,
     /// The encoded list of the client ports of all hosts; empty on a server.
     hosts: Bytes,
+    /// The number of connections that were welcomed, and not refused since.
     clients: usize,
+    /// The number of requests so far, without polls and withdrawals.
     requests: u64,
     outputs: Vec<PortOutput>,
+}
+
+/// The need of a connection that waits for memory.
+#[derive(Clone, Copy, Debug)]
+struct Lack {
+    /// The memory that replies to other connections have to leave free for it. Zero if its own requests will free some.
+    keep_free: usize,
 }
 
 impl Port {
@@ -109,11 +119,13 @@ impl Port {
     /// clients of this host learn them with the next drain.
     pub fn set_hosts(&mut self, hosts: &[(NodeId, String)]) {
         let hosts = encode(&hosts, &[]);
-        if core::mem::replace(&mut self.shared.hosts, hosts) != self.shared.hosts {
-            for (link, connection) in &mut self.connections {
-                connection.knows_hosts = false;
-                self.ready.insert(*link);
-            }
+        if hosts == self.shared.hosts {
+            return;
+        }
+        self.shared.hosts = hosts;
+        for (link, connection) in &mut self.connections {
+            connection.knows_hosts = false;
+            self.ready.insert(*link);
         }
     }
 
@@ -133,19 +145,19 @@ impl Port {
     pub fn handle(&mut self, at: Time, input: PortInput<'_>) {
         self.shared.now = self.shared.now.max(at);
         match input {
-            PortInput::Received(link, bytes) => self.with(link, |connection, shared| {
+            PortInput::Received(link, bytes) => self.change(link, |connection, shared| {
                 connection.received(bytes, shared.now)
             }),
             PortInput::Written(link, count) => {
-                self.with(link, |connection, shared| connection.written(count, shared))
+                self.change(link, |connection, shared| connection.written(count, shared))
             }
             PortInput::TlsFailed(link, why) => {
-                self.with(link, |connection, shared| {
+                self.change(link, |connection, shared| {
                     connection.refuse(&Refusal::Tls(why.into()), shared)
                 });
             }
             PortInput::Closed(link) => self.remove(link),
-            PortInput::Done(id, response) => self.with(id.link, |connection, shared| {
+            PortInput::Done(id, response) => self.change(id.link, |connection, shared| {
                 connection.done(id.request, response, shared)
             }),
             PortInput::Changed(group) => self.shared.topics.changed(group),
@@ -158,10 +170,12 @@ impl Port {
         self.run_timers(backend);
         self.end_excessive();
         for poll in self.shared.take_due_polls(backend) {
-            self.with(poll.link, |connection, shared| {
+            self.change(poll.link, |connection, shared| {
                 connection.resume_poll(poll, shared, backend)
             });
         }
+
+        // The connections that wait for memory try again if any was released.
         if core::mem::take(&mut self.shared.has_freed) {
             self.ready.extend(self.shared.without_memory.keys());
         }
@@ -178,19 +192,14 @@ impl Port {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Time> {
         let shared = &self.shared;
-        if !self.ready.is_empty() || (shared.has_freed && !shared.without_memory.is_empty()) {
+        let may_get_memory = shared.has_freed && !shared.without_memory.is_empty();
+        if !self.ready.is_empty() || may_get_memory {
             return Some(shared.now);
         }
-        let deadlines = [
-            Some(self.look_at),
-            shared.budget.next_check(),
-            shared.topics.next_deadline(),
-        ];
-        deadlines
-            .into_iter()
-            .flatten()
-            .min()
-            .filter(|due| *due != Time::NEVER)
+        let budget = shared.budget.next_check().unwrap_or(Time::NEVER);
+        let polls = shared.topics.next_deadline().unwrap_or(Time::NEVER);
+        let earliest = self.look_at.min(budget).min(polls);
+        (earliest != Time::NEVER).then_some(earliest)
     }
 
     /// Returns how many bytes the driver may read from a connection.
@@ -224,7 +233,8 @@ impl Port {
     /// Returns the memory of requests without an answer, and of unread answers.
     #[must_use]
     pub const fn memory_bytes(&self) -> u64 {
-        self.shared.budget.in_use()[0]
+        let [used, _limit] = self.shared.budget.in_use();
+        used
     }
 
     /// Returns the options, with the limits that apply.
@@ -233,8 +243,8 @@ impl Port {
         &self.shared.options
     }
 
-    /// Changes a connection, unless it has ended.
-    fn with(&mut self, link: LinkId, change: impl FnOnce(&mut Connection, &mut Shared)) {
+    /// Changes a connection, unless it has ended. Then counts its memory again, and lets the next drain serve it.
+    fn change(&mut self, link: LinkId, change: impl FnOnce(&mut Connection, &mut Shared)) {
         if let Some(connection) = self.connections.get_mut(&link) {
             change(connection, &mut self.shared);
             connection.count(&mut self.shared);
@@ -244,13 +254,12 @@ impl Port {
 
     /// Ends the oldest connection of a stranger if there are too many connections.
     fn make_room(&mut self) {
-        if self.connections.len()
-            < self
-                .shared
-                .options
-                .clients_max
-                .saturating_add(STRANGERS_MAX)
-        {
+        let connections_max = self
+            .shared
+            .options
+            .clients_max
+            .saturating_add(STRANGERS_MAX);
+        if self.connections.len() < connections_max {
             return;
         }
         // Ids ascend with time.
@@ -263,11 +272,13 @@ impl Port {
         }
     }
 
+    /// Removes a connection, and asks the driver to close it.
     fn close(&mut self, link: LinkId) {
         self.remove(link);
         self.shared.outputs.push(PortOutput::Close(link));
     }
 
+    /// Removes a connection with its requests, and releases its memory.
     fn remove(&mut self, link: LinkId) {
         if let Some(mut connection) = self.connections.remove(&link) {
             connection.abandon(&mut self.shared);
@@ -276,15 +287,17 @@ impl Port {
         }
     }
 
-    /// Ends the connections of clients that do not read, or that occupy too much memory.
+    /// Refuses the clients that do not read, or that occupy too much memory, if the budget's check is due.
     fn end_excessive(&mut self) {
         let now = self.shared.now;
         if !self.shared.budget.is_due(now) {
             return;
         }
+        // No client has to end for a connection that has got its memory meanwhile.
         if self.shared.without_memory.is_empty() {
             self.shared.budget.lack_nothing();
         }
+
         let clients = self
             .connections
             .values()
@@ -293,16 +306,19 @@ impl Port {
             Vec::from_iter(clients.map(|connection| (connection.link, connection.usage(now))));
         for (link, excess) in self.shared.budget.over(now, &uses) {
             let refusal = Refusal::Excess(excess.describe("`memory_bytes_max`"));
-            self.with(link, |connection, shared| {
+            self.change(link, |connection, shared| {
                 connection.refuse(&refusal, shared)
             });
         }
-        // The next check follows if one of them still does not read, or still has no memory.
+
+        // Serving these connections schedules the next check if one of them still does not read, or still has no memory.
         let unread = uses.iter().filter(|(_, used)| used.unread.is_some());
         self.ready.extend(unread.map(|(link, _)| *link));
         self.ready.extend(self.shared.without_memory.keys());
     }
 
+    /// Looks at all connections if any timer may have expired. Closes those whose time is over, lets the drain serve those with another
+    /// expired timer, and finds the time of the next look.
     fn run_timers(&mut self, backend: &impl Backend) {
         if self.shared.now < self.look_at {
             return;
@@ -314,13 +330,16 @@ impl Port {
             if connection.ends_at(&self.shared) <= self.shared.now {
                 overdue.push(*link);
             } else if due <= self.shared.now {
+                // The drain adds its next deadline to `look_at` after it has served it.
                 connection.check_password_again(&mut self.shared, backend);
                 self.ready.insert(*link);
             } else {
                 self.look_at = self.look_at.min(due);
             }
         }
-        overdue.into_iter().for_each(|link| self.close(link));
+        for link in overdue {
+            self.close(link);
+        }
     }
 }
 
@@ -332,13 +351,16 @@ impl Shared {
     }
 
     /// Records whether a connection waits for memory, and how much replies to others have to leave free for it.
-    fn set_lack(&mut self, link: LinkId, lack: Option<usize>) {
+    fn set_lack(&mut self, link: LinkId, lack: Option<Lack>) {
         let before = match lack {
-            Some(bytes) => self.without_memory.insert(link, bytes),
+            Some(lack) => self.without_memory.insert(link, lack),
             None => self.without_memory.remove(&link),
         };
-        if before.unwrap_or(0) != lack.unwrap_or(0) {
-            self.wanted_bytes = self.without_memory.values().copied().max().unwrap_or(0);
+        // This runs whenever a connection is served, so all are searched only after a change.
+        let keep_free = |lack: Option<Lack>| lack.map_or(0, |lack| lack.keep_free);
+        if keep_free(before) != keep_free(lack) {
+            let amounts = self.without_memory.values().map(|lack| lack.keep_free);
+            self.wanted_bytes = amounts.max().unwrap_or(0);
         }
     }
 }

@@ -13,7 +13,7 @@ use super::polls::{Poll, Wanted};
 use super::replies::Target;
 use super::work::{NO_ENCODING, Operation, Read};
 use crate::remote::format::calls::{self, Call, FILTER_BYTES_MAX, Order};
-use crate::remote::format::messages::{Answer, Refusal, Request, VERSION, WITHDRAW_MINOR};
+use crate::remote::format::messages::{Answer, MAJOR, Refusal, Request, WITHDRAW_MINOR};
 use crate::remote::retry::Failure;
 use crate::replica::{Filter, WatchRefusal};
 use crate::{GroupId, Span};
@@ -21,10 +21,13 @@ use crate::{GroupId, Span};
 /// A valid request.
 enum Parsed {
     Work(Operation),
+    /// A poll, and the time for which it may wait for news.
     Poll(Wanted, Span),
 }
 
 impl Connection {
+    /// Handles a request for which there is memory: begins it, or answers it at once if it is a withdrawal or is refused. An error means
+    /// that the client violates the format, and ends the connection.
     pub(super) fn take_request(
         &mut self,
         id: u64,
@@ -37,12 +40,14 @@ impl Connection {
             cluster: self.cluster,
             is_named: false,
         };
+        // On a connection with an earlier format, `parse` refuses these two kinds.
         if self.minor >= WITHDRAW_MINOR {
             if let Request::Withdraw(age) = request {
                 let withdrawal = self.withdraw(id, age, shared);
                 self.answer(id, &Answer::Withdrawn(withdrawal));
                 return Ok(());
-            } else if let Request::InGroup(group, cluster, inner) = request {
+            }
+            if let Request::InGroup(group, cluster, inner) = request {
                 if !shared.options.is_host {
                     return Err(Refusal::NoHost);
                 }
@@ -54,15 +59,19 @@ impl Connection {
                 request = *inner;
             }
         }
+        // The answers to two requests with the same id could not be told apart.
         if self.pending.contains_key(&id) {
             return Err(Refusal::Malformed);
         }
+
         let bytes = request.bytes();
         let parsed = parse(request, shared.options.minor);
-        shared.requests += u64::from(!matches!(parsed, Ok(Parsed::Poll(..))));
+        if !matches!(parsed, Ok(Parsed::Poll(..))) {
+            shared.requests += 1;
+        }
         let checked = parsed.and_then(|parsed| {
-            self.check(&parsed, target.group, shared, backend)
-                .map(|()| parsed)
+            self.check(&parsed, target.group, shared, backend)?;
+            Ok(parsed)
         });
         match checked {
             Ok(Parsed::Work(operation)) => self.begin(id, target, operation, bytes, shared),
@@ -76,6 +85,7 @@ impl Connection {
         Ok(())
     }
 
+    /// Checks that the port serves a valid request now. An error is the answer to it.
     fn check(
         &self,
         parsed: &Parsed,
@@ -83,41 +93,62 @@ impl Connection {
         shared: &mut Shared,
         backend: &mut impl Backend,
     ) -> Result<(), Answer> {
-        let limit = shared
-            .options
-            .waiting_bytes_max
-            .min(shared.budget.share() / 2)
-            .max(SMALL_BYTES);
         match parsed {
-            Parsed::Poll(..) if self.poll_bytes > limit => {
-                let why = format!(
-                    "the subscribers of this client exceed its {limit} bytes of memory at the server"
-                );
-                Err(Answer::Failed(Failure::NotDone, why))
-            }
+            Parsed::Poll(..) => self.check_poll_memory(shared),
+            // The command would take effect, and then fail for lack of an encoding of its reply.
             Parsed::Work(Operation::Command(..)) if shared.encoding.refuses(group, shared.now) => {
                 Err(refused(NO_ENCODING))
             }
-            Parsed::Work(Operation::Order(_))
-                if backend.access(&self.password) != Access::Admin =>
-            {
-                let why = if shared.options.has_administration {
-                    "the password is not the one for administration"
-                } else {
-                    "remote administration is off: the server needs a `ClientPort::admin_password`"
-                };
-                shared
-                    .outputs
-                    .push(PortOutput::OrderRefused(self.link, why.to_string()));
-                Err(Answer::Failed(Failure::NotHere, why.to_string()))
+            Parsed::Work(Operation::Order(order)) => {
+                self.check_administrator(shared, backend)?;
+                if matches!(order, Order::Members) {
+                    check_members(group, shared, backend)?;
+                }
+                Ok(())
             }
-            Parsed::Work(Operation::Order(Order::Members)) => check_members(group, shared, backend),
-            Parsed::Work(_) | Parsed::Poll(..) => Ok(()),
+            Parsed::Work(_) => Ok(()),
         }
+    }
+
+    /// Checks that the client may have another poll. Its polls may occupy half of the free memory, and a few are always allowed.
+    fn check_poll_memory(&self, shared: &Shared) -> Result<(), Answer> {
+        let half_free = shared.budget.share() / 2;
+        let limit = shared
+            .options
+            .waiting_bytes_max
+            .min(half_free)
+            .max(SMALL_BYTES);
+        if self.poll_bytes <= limit {
+            return Ok(());
+        }
+        let why = format!(
+            "the subscribers of this client exceed its {limit} bytes of memory at the server"
+        );
+        Err(Answer::Failed(Failure::NotDone, why))
+    }
+
+    /// Checks that the client's password allows orders at present. Tells the driver of a refusal, for its log.
+    fn check_administrator(
+        &self,
+        shared: &mut Shared,
+        backend: &impl Backend,
+    ) -> Result<(), Answer> {
+        if backend.access(&self.password) == Access::Admin {
+            return Ok(());
+        }
+        let why = if shared.options.has_administration {
+            "the password is not the one for administration"
+        } else {
+            "remote administration is off: the server needs a `ClientPort::admin_password`"
+        };
+        shared
+            .outputs
+            .push(PortOutput::OrderRefused(self.link, why.to_string()));
+        Err(Answer::Failed(Failure::NotHere, why.to_string()))
     }
 }
 
-/// Checks that a node knows the present members.
+/// Checks that a node knows the present members, which it does while it has contact with a leader. An error is the answer to the order.
 fn check_members(
     group: Option<GroupId>,
     shared: &mut Shared,
@@ -138,30 +169,37 @@ fn check_members(
     Err(Answer::Failed(Failure::NotDone, why))
 }
 
+/// Turns a request into work or a poll. An error is the answer to one that this port cannot serve. `minor` is the port's version, for
+/// the text of that answer.
 fn parse(request: Request, minor: u16) -> Result<Parsed, Answer> {
-    Ok(Parsed::Work(match request {
+    let operation = match request {
         Request::Register => Operation::Register,
         Request::End(session) => Operation::End(session),
         Request::Command(serial, bytes) => Operation::Command(serial, bytes),
         Request::Query(consistency, bytes) => Operation::Query(Read::Plain(consistency), bytes),
         Request::Call(bytes) => return parse_call(bytes, minor),
         Request::Withdraw(_) | Request::InGroup(..) => {
-            return Err(refused(
-                "this request needs a connection with format client 1.4",
-            ));
+            let why = "this request needs a connection with format client 1.4";
+            return Err(refused(why));
         }
         Request::Other(kind) => {
-            return Err(refused(unknown(
-                minor,
-                format_args!("request of kind {kind}"),
-            )));
+            let why = unknown(minor, format_args!("request of kind {kind}"));
+            return Err(refused(why));
         }
-    }))
+    };
+    Ok(Parsed::Work(operation))
 }
 
+/// Decodes a call and the bytes after it into work or a poll. An error is the answer to an unknown call, or to a filter that is too long.
 fn parse_call(mut bytes: Bytes, minor: u16) -> Result<Parsed, Answer> {
-    let no_call = || Answer::Failed(Failure::NotHere, unknown(minor, "such call"));
-    Ok(match calls::take(&mut bytes).ok_or_else(no_call)? {
+    let Some(call) = calls::take(&mut bytes) else {
+        // A server with a later release may know the call.
+        return Err(Answer::Failed(
+            Failure::NotHere,
+            unknown(minor, "such call"),
+        ));
+    };
+    Ok(match call {
         Call::Stale => Parsed::Work(Operation::Query(Read::Stale, bytes)),
         Call::Read => Parsed::Work(Operation::Query(Read::WithPosition, bytes)),
         Call::Position => Parsed::Work(Operation::Position),
@@ -190,15 +228,14 @@ fn parse_call(mut bytes: Bytes, minor: u16) -> Result<Parsed, Answer> {
     })
 }
 
+/// Returns the answer to a request that no other server would serve either.
 fn refused(why: impl Display) -> Answer {
     Answer::Failed(Failure::Refused, why.to_string())
 }
 
+/// Returns the text for a kind of request or a call that the server's version lacks.
 fn unknown(minor: u16, what: impl Display) -> String {
-    format!(
-        "the server has format client {}.{minor}, which has no {what}",
-        VERSION.0
-    )
+    format!("the server has format client {MAJOR}.{minor}, which has no {what}")
 }
 
 #[cfg(test)]
@@ -254,7 +291,7 @@ mod tests {
             Failure::Refused
         };
         let link = port.accept(now);
-        port.with(link, |connection, shared| {
+        port.change(link, |connection, shared| {
             connection.group = Some(GroupId(group));
             assert!(
                 connection

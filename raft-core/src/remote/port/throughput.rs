@@ -5,6 +5,7 @@
 
 use crate::{Span, Time};
 
+/// The present period and the one before together cover between half a second and a second.
 const PERIOD: Span = Span::from_millis(500);
 /// The output that any link may have.
 const BYTES_MIN: usize = 256 << 10;
@@ -14,12 +15,15 @@ pub(super) struct Throughput {
     /// The bytes of the present period, and of the one before.
     present: usize,
     before: usize,
+    /// The end of the present period.
     ends: Time,
 }
 
 impl Throughput {
+    /// Counts bytes that were written. Begins a new period if the present one is over.
     pub(super) fn note(&mut self, bytes: usize, now: Time) {
         if self.ends <= now {
+            // After a whole period without output, the old count says nothing about the link any more.
             self.before = if now < self.ends + PERIOD {
                 self.present
             } else {

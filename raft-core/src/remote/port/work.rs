@@ -38,6 +38,7 @@ pub struct Work<Q = Bytes> {
     pub(super) token: CancelToken,
 }
 
+/// The content of a [`Work`].
 #[derive(Clone, Debug)]
 pub(super) enum Operation<Q = Bytes> {
     Register,
@@ -61,10 +62,12 @@ pub(super) enum Read {
 #[must_use = "the port waits for a response"]
 pub struct Receipt(Expected);
 
+/// The kind of the submitted request, as far as its response depends on it.
 #[derive(Clone, Copy, Debug)]
 enum Expected {
-    /// The output says all.
+    /// A command, a new session, a position or a snapshot: the output says all.
     Any,
+    /// The end of a session, whose output looks like that of a new one.
     End,
     Query,
     QueryWithPosition,
@@ -84,8 +87,10 @@ pub(super) enum Content<R> {
         reply: R,
         loss: Failure,
     },
+    /// The state machine has not encoded its reply, with the meaning of that loss.
     NoEncoding(Failure),
     Position(Position),
+    /// An answer that is ready to be sent.
     Other(Answer),
 }
 
@@ -118,23 +123,28 @@ impl Work {
         self,
         decode: impl FnOnce(&Bytes) -> Option<S::Query>,
     ) -> Result<Work<S::Query>, Response> {
-        let refused = |panic| Response::failed(Failure::Refused, panic);
         let operation = match self.operation {
             Operation::Command(serial, bytes) => {
                 // The replica checks the bytes too, but its error cannot name the cause.
                 let decoded = MachineFailure::catch("Command::decode", || {
                     S::Command::decode(&bytes).map(drop)
                 });
-                decoded
-                    .map_err(refused)?
-                    .map_err(|error| unreadable("command", error))?;
-                Operation::Command(serial, bytes)
+                match decoded {
+                    // The log gets the client's bytes, not the decoded command.
+                    Ok(Ok(())) => Operation::Command(serial, bytes),
+                    Ok(Err(error)) => return Err(unreadable("command", error)),
+                    Err(panic) => return Err(Response::failed(Failure::Refused, panic)),
+                }
             }
             Operation::Query(read, bytes) => {
-                let query = MachineFailure::catch("Query::deserialize", || decode(&bytes))
-                    .map_err(refused)?;
-                let why = "it is of another type, or does not survive its encoding";
-                Operation::Query(read, query.ok_or_else(|| unreadable("query", why))?)
+                match MachineFailure::catch("Query::deserialize", || decode(&bytes)) {
+                    Ok(Some(query)) => Operation::Query(read, query),
+                    Ok(None) => {
+                        let why = "it is of another type, or does not survive its encoding";
+                        return Err(unreadable("query", why));
+                    }
+                    Err(panic) => return Err(Response::failed(Failure::Refused, panic)),
+                }
             }
             Operation::Register => Operation::Register,
             Operation::End(session) => Operation::End(session),
@@ -209,9 +219,9 @@ impl<Q> Work<Q> {
         request: RequestId,
         replica: &mut Replica<S>,
     ) -> Result<Receipt, Response<S::Reply>> {
-        if self
-            .cluster()
-            .is_some_and(|cluster| cluster != replica.identity().cluster)
+        // The ids of sessions and the indexes of entries have another meaning in another cluster.
+        if let Some(cluster) = self.cluster()
+            && cluster != replica.identity().cluster
         {
             return Err(Response::other_cluster());
         }
@@ -219,9 +229,11 @@ impl<Q> Work<Q> {
             Operation::Register => replica.register(at, request),
             Operation::End(session) => {
                 let is_sent = replica.end_session(at, request, session);
-                return is_sent
-                    .then_some(Receipt(Expected::End))
-                    .ok_or_else(Response::empty);
+                if is_sent {
+                    return Ok(Receipt(Expected::End));
+                }
+                // The members have not agreed on a release that can end sessions. No output follows, and the session expires.
+                return Err(Response::empty());
             }
             Operation::Command(serial, bytes) => {
                 replica.propose_cancellable(at, request, serial, &bytes, self.token)
@@ -244,6 +256,7 @@ impl<Q> Work<Q> {
 }
 
 impl Read {
+    /// Passes a query to a replica in the way that its kind needs.
     fn submit<S: StateMachine>(
         self,
         at: Time,
@@ -287,6 +300,7 @@ impl Receipt {
                 result: Ok(reply),
             } => {
                 let prefix = self.prefix(at, request, replica);
+                // If the reply cannot be sent, a command has taken effect all the same. A query has none.
                 let loss = if matches!(self.0, Expected::Any) {
                     Failure::ReplyLost
                 } else {
@@ -321,16 +335,20 @@ impl Receipt {
         }
     }
 
-    /// Returns the value before a reply.
+    /// Returns the encoded value before the reply to a query: the position or the age of the state. Other replies have none.
     fn prefix<S: StateMachine>(self, at: Time, request: RequestId, replica: &Replica<S>) -> Bytes {
         match self.0 {
-            Expected::QueryWithPosition => encode(
-                &replica
+            Expected::QueryWithPosition => {
+                let position = replica
                     .position_of(request)
-                    .expect("the last drain has answered the query"),
-                &[],
-            ),
-            Expected::Stale(age, then) => encode(&age.map(|age| (at + age) - then), &[]),
+                    .expect("the last drain has answered the query");
+                encode(&position, &[])
+            }
+            Expected::Stale(age_then, submitted) => {
+                // The state is at most as much older as the time that has passed since.
+                let age_now = age_then.map(|age| (at + age) - submitted);
+                encode(&age_now, &[])
+            }
             Expected::Any | Expected::End | Expected::Query => Bytes::new(),
         }
     }
@@ -387,6 +405,7 @@ impl<R> Response<R> {
         })
     }
 
+    /// Returns a reply without bytes, which confirms the end of a session.
     fn empty() -> Self {
         Self(Content::Other(Answer::Reply(Bytes::new())))
     }
@@ -396,6 +415,7 @@ impl<R> Response<R> {
 pub(super) const NO_ENCODING: &str = "`StateMachine::encode_reply` is not implemented or has returned `None`; remote clients need it for every reply";
 
 impl Response {
+    /// Returns the answer for the client. A reply that is too long, or has no encoding, becomes a failure.
     pub(super) fn into_answer(self) -> Answer {
         match self.0 {
             Content::Reply {
@@ -415,6 +435,7 @@ impl Response {
     }
 }
 
+/// Returns the response to a command or query that this program cannot decode.
 fn unreadable(what: &str, error: impl Display) -> Response {
     let why = format!(
         "the server's program cannot read the {what}: {error}; run the same version on clients and servers"
