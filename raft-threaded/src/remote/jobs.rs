@@ -12,8 +12,10 @@ use raft_core::groups::{Obstacle, Procedure, Report};
 use raft_core::{ClusterId, GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 
+/// A message of the client: it announces a job, or asks for its state.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Request {
+    /// The random number that names the job.
     pub(super) ticket: u128,
     /// The job, in the first request. It begins with the second.
     pub(super) job: Option<Job>,
@@ -21,10 +23,13 @@ pub(super) struct Request {
     pub(super) offset: u64,
 }
 
+/// The work that an administrator asks of a host.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Job {
     Run(Procedure),
+    /// Creates groups, each on these hosts.
     Create(Vec<(GroupId, Vec<NodeId>)>),
+    /// Replaces the host's list of the ids and addresses of all hosts.
     SetHosts(Vec<(NodeId, String)>),
     Status,
     /// Hands over and stops. A repetition must not stop the next process of the host, so it names the boot.
@@ -40,6 +45,7 @@ pub(super) enum Job {
     },
 }
 
+/// The host's answer to each request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum State {
     /// The host does not know the ticket: it is another host, has restarted, or has given the job up.
@@ -52,6 +58,7 @@ pub(super) enum State {
     Ended(Result<Outcome, JobError>),
 }
 
+/// The result of a job that has succeeded.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Outcome {
     Done,
@@ -59,6 +66,7 @@ pub(super) enum Outcome {
     Status { boot: u64, json: String },
 }
 
+/// The reason why a job has failed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum JobError {
     Obstacle(Obstacle),
@@ -66,6 +74,7 @@ pub(super) enum JobError {
 }
 
 impl Request {
+    /// Returns the bytes of the order: this request, and a part of the upload, which may be empty.
     pub(super) fn encode(&self, upload: &[u8]) -> Bytes {
         let mut bytes = serde_json::to_vec(self).expect("a request has an encoding");
         bytes.push(0);
@@ -75,11 +84,11 @@ impl Request {
 
     /// Returns the request, and the part of the upload.
     pub(super) fn decode(bytes: &Bytes) -> Result<(Self, Bytes), serde_json::Error> {
-        let end = bytes.iter().position(|byte| *byte == 0);
-        let request = serde_json::from_slice(&bytes[..end.unwrap_or(bytes.len())])?;
-        Ok((
-            request,
-            end.map_or_else(Bytes::new, |end| bytes.slice(end + 1..)),
-        ))
+        // JSON contains no zero byte, so the first one ends the request.
+        let Some(end) = bytes.iter().position(|byte| *byte == 0) else {
+            return Ok((serde_json::from_slice(bytes)?, Bytes::new()));
+        };
+        let request = serde_json::from_slice(&bytes[..end])?;
+        Ok((request, bytes.slice(end + 1..)))
     }
 }

@@ -12,6 +12,9 @@ use crate::base::clock::span;
 use crate::net::password::Password;
 use crate::types::address::parse_address;
 
+/// The longest patience: a year, which can be added to any time without an overflow.
+const PATIENCE_MAX: Duration = Duration::from_secs(365 * 86_400);
+
 /// The options of a port for [`RemoteClient`](crate::RemoteClient), see
 /// [`Server::serve_clients`](crate::Server::serve_clients).
 ///
@@ -100,6 +103,7 @@ impl ClientPort {
         }
     }
 
+    /// Returns the options for the sans-IO port of this node.
     pub(super) fn limits(&self, node: NodeId) -> PortOptions {
         let mut options = PortOptions::new(node);
         options.has_administration = self.admin_password.is_some();
@@ -127,6 +131,7 @@ impl ClientPort {
                 "`admin_password` must differ from `password`, or every client could administer";
             return Err(why.to_string());
         }
+
         let Some(text) = &self.advertise else {
             return Ok(());
         };
@@ -140,13 +145,16 @@ impl ClientPort {
         }
     }
 
-    /// Returns whether this is the password for administration. Its file may have become equal to that for clients.
+    /// Returns whether a client has shown the password for administration.
     pub(super) fn is_admin(&self, shown: &[u8]) -> bool {
-        let is = |password: &Option<Password>| password.as_ref().is_some_and(|it| it.is(shown));
-        is(&self.admin_password) && !is(&self.password)
+        let is_shown = |password: &Password| password.is(shown);
+        // The files of both passwords may have become equal since the start, which must not make every client an administrator.
+        self.admin_password.as_ref().is_some_and(is_shown)
+            && !self.password.as_ref().is_some_and(is_shown)
     }
 
-    /// Returns the address for the other members of a port that listens at `bound`. Without a host, it is that for peers.
+    /// Returns the address that the members tell clients for a port that listens at `bound`. For a port that listens on all interfaces,
+    /// it is only `:port`, which stands for the host at which peers reach this node.
     pub(super) fn advertised(&self, bound: SocketAddr) -> String {
         match &self.advertise {
             Some(address) => address.clone(),
@@ -223,7 +231,7 @@ impl RemoteOptions {
 
     /// Returns why no request can succeed with these options, if so. Limits the patience to what timers accept.
     pub(super) fn check(&mut self) -> Result<(), String> {
-        self.patience = self.patience.min(Duration::from_secs(365 * 86_400));
+        self.patience = self.patience.min(PATIENCE_MAX);
         if self.requests_max == 0 {
             return Err("`requests_max` must be above zero".to_string());
         }

@@ -14,6 +14,7 @@ pub(super) const READ_BYTES: usize = 64 << 10;
 /// Links have their numbers as tokens, which never get so high.
 pub(super) const WAKER: Token = Token(usize::MAX - 1);
 
+/// A connection in a poller. The poller reports only changes, so the socket counts as ready until a call would block.
 #[derive(Debug)]
 pub(super) struct Socket {
     stream: Stream<TcpStream>,
@@ -23,11 +24,13 @@ pub(super) struct Socket {
     pub(super) is_finishing: bool,
 }
 
+/// Returns the link whose socket has caused an event.
 pub(super) fn link_of(event: &Event) -> LinkId {
     LinkId(event.token().0 as u64)
 }
 
 impl Socket {
+    /// Registers a connection with the poller, under the number of its link.
     pub(super) fn new(
         mut stream: Stream<TcpStream>,
         registry: &Registry,
@@ -48,6 +51,7 @@ impl Socket {
         })
     }
 
+    /// Notes the readiness that the poller reports. An error or the end counts as ready, so that the next call finds it.
     pub(super) fn on_ready(&mut self, event: &Event) {
         self.is_readable |= event.is_readable() || event.is_read_closed() || event.is_error();
         self.is_writable |= event.is_writable() || event.is_error();
@@ -63,11 +67,13 @@ impl Socket {
         Ok(count)
     }
 
-    /// Writes until the socket is full. Returns the number of bytes.
+    /// Writes until all is sent or the socket is full. Returns how many of the bytes were taken. Closes the sending side if the socket
+    /// is finishing, and TLS has nothing left to send.
     pub(super) fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let mut written = 0;
         while self.is_writable && (written < bytes.len() || self.stream.has_unsent()) {
             let count = match &bytes[written..] {
+                // All bytes were taken, and TLS still holds some of them.
                 [] => non_blocking(|| self.stream.flush().map(|()| 0))?,
                 rest => non_blocking(|| self.stream.write(rest))?,
             };
@@ -82,7 +88,7 @@ impl Socket {
         Ok(written)
     }
 
-    /// Writes a few bytes without encryption, for a client that does not use it.
+    /// Writes a few bytes without encryption, for a client that does not use it. The connection is closed next, so errors are ignored.
     pub(super) fn write_plain(&mut self, bytes: &[u8]) {
         let _ = self.stream.socket_mut().write(bytes);
     }

@@ -10,14 +10,21 @@ use tracing::error;
 use crate::base::clock;
 use crate::base::inbox::Wakeup;
 
-/// Waits for a socket, another thread or a deadline.
+/// The most events from a single poll. Further ones follow with the next poll.
+pub(super) const EVENTS_MAX: usize = 1_024;
+/// The poller counts in milliseconds. Without this addition, it could wake up just before the deadline again and again.
+const ROUNDING: Duration = Duration::from_millis(1);
+
+/// Waits for a socket, another thread or the deadline `due`, and stores the events of the sockets. Without a deadline, it may wait
+/// for ever.
 pub(super) fn wait(poll: &mut Poll, events: &mut Events, wakeup: &Wakeup, due: Option<Time>) {
     let left = due.map(clock::until);
-    let timeout = if left == Some(Duration::ZERO) || !wakeup.sleep() {
-        Some(Duration::ZERO)
+    // `sleep` announces the sleep to other threads, and returns false if one of them has work for this thread already.
+    let may_sleep = left != Some(Duration::ZERO) && wakeup.sleep();
+    let timeout = if may_sleep {
+        left.map(|left| left + ROUNDING)
     } else {
-        // The poller counts in milliseconds, and must not wake up too early again and again.
-        left.map(|left| left + Duration::from_millis(1))
+        Some(Duration::ZERO)
     };
     if let Err(error) = poll.poll(events, timeout)
         && error.kind() != ErrorKind::Interrupted

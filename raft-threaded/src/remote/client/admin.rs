@@ -66,6 +66,12 @@ pub struct RemoteMember {
 #[derive(Clone, Debug)]
 pub struct RemoteAdmin(pub(super) RemoteClient<()>);
 
+/// The reply to an order: its value, and the bytes after it.
+struct OrderReply<T> {
+    value: T,
+    bytes: Bytes,
+}
+
 #[expect(
     clippy::missing_errors_doc,
     reason = "the type describes the errors of all its calls"
@@ -94,17 +100,13 @@ impl RemoteAdmin {
 
     /// Creates a cluster with one node, as [`Client::init`](crate::Client::init). `address` is that for its peers.
     pub fn init(&self, node: NodeId, address: impl Into<String>) -> Result<bool, RemoteError> {
-        Ok(self.order(Some(node), Order::Init(node, address.into()))?.0)
+        self.order_value(Some(node), Order::Init(node, address.into()))
     }
 
     /// Adds nodes, as [`Client::attach`](crate::Client::attach).
     pub fn attach(&self, joiners: Vec<Joiner>) -> Result<EntryId, RemoteError> {
-        Ok(self
-            .order(
-                None,
-                Order::Attach(joiners.into_iter().map(to_remote).collect()),
-            )?
-            .0)
+        let joiners = joiners.into_iter().map(to_remote).collect();
+        self.order_value(None, Order::Attach(joiners))
     }
 
     /// Removes nodes, as [`Client::detach`](crate::Client::detach).
@@ -115,17 +117,17 @@ impl RemoteAdmin {
 
     /// Promotes, demotes or moves members, as [`Client::change_membership`](crate::Client::change_membership).
     pub fn change_membership(&self, change: MembershipChange) -> Result<EntryId, RemoteError> {
-        Ok(self.order(None, Order::Change(change))?.0)
+        self.order_value(None, Order::Change(change))
     }
 
     /// Lets the members agree on a version, as [`Client::agree_version`](crate::Client::agree_version).
     pub fn agree_version(&self, version: u32) -> Result<EntryId, RemoteError> {
-        Ok(self.order(None, Order::AgreeVersion(version))?.0)
+        self.order_value(None, Order::AgreeVersion(version))
     }
 
     /// Transfers leadership, as [`Client::transfer_leadership`](crate::Client::transfer_leadership).
     pub fn transfer_leadership(&self, to: Option<NodeId>) -> Result<Term, RemoteError> {
-        Ok(self.order(None, Order::Transfer(to))?.0)
+        self.order_value(None, Order::Transfer(to))
     }
 
     /// Writes a backup of a node's state to a new file on this machine, and returns the last entry in it. It has all writes
@@ -135,11 +137,8 @@ impl RemoteAdmin {
         let until = after(self.0.timeout);
         let position = self.0.position()?;
         let applied_of = |json: &[u8]| {
-            Some(Index(
-                serde_json::from_slice::<RemoteStatus>(json)
-                    .ok()?
-                    .applied_index,
-            ))
+            let status: RemoteStatus = serde_json::from_slice(json).ok()?;
+            Some(Index(status.applied_index))
         };
         let snapshot = self.take_snapshot(Backup::new(node, position, until, applied_of));
         self.download(node, snapshot, Some(position), to)
@@ -147,38 +146,44 @@ impl RemoteAdmin {
 
     /// Writes a backup of what a node has applied, even without a leader. Acknowledged writes may be missing.
     pub fn backup_stale(&self, node: NodeId, to: &Path) -> Result<EntryId, BackupError> {
-        let snapshot = self.order(Some(node), Order::Snapshot).map(|(id, _)| id);
+        let snapshot = self.order_value(Some(node), Order::Snapshot);
         self.download(node, snapshot, None, to)
     }
 
     /// Saves the recording of a node to a new file on this machine, as [`Server::record`](crate::Server::record).
     pub fn record(&self, node: NodeId, to: &Path) -> Result<(), RecordError> {
+        let fetch = |attachment| self.order::<()>(Some(node), Order::Record(attachment));
         let mut pieces = Vec::new();
-        for attachment in [None].into_iter().chain((0..).map(Some)) {
-            let ((), piece) = self.order(Some(node), Order::Record(attachment))?;
-            if !piece.is_empty() {
-                pieces.push(piece);
-            } else if attachment.is_some() {
+        let recording = fetch(None)?.bytes;
+        if !recording.is_empty() {
+            pieces.push(recording);
+        }
+        // The attachments follow by their numbers. The reply after the last one is empty.
+        for number in 0.. {
+            let attachment = fetch(Some(number))?.bytes;
+            if attachment.is_empty() {
                 break;
             }
+            pieces.push(attachment);
         }
         save_recording(to, &pieces)
     }
 
+    /// Asks a node until it has caught up and taken the snapshot for a backup. Returns the last entry in that snapshot.
     fn take_snapshot(&self, mut backup: Backup) -> Result<EntryId, RemoteError> {
         loop {
             let reply = self.0.wait(backup.task(), Ok)?;
-            match backup
-                .advance(clock::now(), reply)
-                .map_err(|error| RemoteError::of(error, self.0.timeout))?
-            {
+            let step = backup.advance(clock::now(), reply);
+            match step.map_err(|error| RemoteError::of(error, self.0.timeout))? {
                 ControlFlow::Break(snapshot) => return Ok(snapshot),
                 ControlFlow::Continue(pause) => clock::sleep(Duration::from_nanos(pause.0)),
             }
         }
     }
 
-    /// Copies a snapshot of a node to a new file, or else an export with the entry at `least`. Returns the last entry in it.
+    /// Copies a snapshot of a node to a new file, and returns the last entry in it. If the node has refused to take the snapshot or
+    /// refuses to read it, copies an export of its state instead. With `least`, only the cluster of that position is asked, and an
+    /// export has to contain its entry.
     fn download(
         &self,
         node: NodeId,
@@ -188,58 +193,81 @@ impl RemoteAdmin {
     ) -> Result<EntryId, BackupError> {
         let cluster = least.map_or(ClusterId::NONE, |position| position.cluster);
         let least = least.map_or(Index(0), |position| position.index);
-        let has_begun = Cell::new(false);
-        let read = |id, offset| {
-            let (total, bytes) = self.0.wait(
-                Task::order(Some(node), Order::ReadSnapshot(id, offset)).only_in(cluster),
-                split,
-            )?;
-            has_begun.set(true);
-            Ok::<_, BackupError>(Chunk { total, bytes })
+        let has_read_chunk = Cell::new(false);
+        let read = |id, offset| -> Result<Chunk, BackupError> {
+            let task = Task::order(Some(node), Order::ReadSnapshot(id, offset)).only_in(cluster);
+            let reply = self.0.wait(task, split)?;
+            has_read_chunk.set(true);
+            Ok(Chunk {
+                total: reply.value,
+                bytes: reply.bytes,
+            })
         };
-        let copied = snapshot
-            .map_err(BackupError::from)
-            .and_then(|id| save_backup(to, |offset| read(id, offset)).map(|()| id));
-        // A node without space takes no snapshot, or removes it during the copy. The refusal has only a text.
+
+        let copied = match snapshot {
+            Ok(id) => save_backup(to, |offset| read(id, offset)).map(|()| id),
+            Err(error) => Err(BackupError::from(error)),
+        };
+        // A node without space takes no snapshot, or removes it during the copy. Refusals have only a text, so any of them leads to
+        // the export.
         let Err(BackupError::Remote(refusal @ RemoteError::Refused(_))) = copied else {
             return copied;
         };
-        has_begun.set(false);
+
+        has_read_chunk.set(false);
         match save_export(to, least, read) {
-            // It says more than the refusal of a release without exports.
-            Err(BackupError::Remote(RemoteError::Refused(_))) if !has_begun.get() => {
+            // A release without exports refuses the first chunk. The refusal of the snapshot then says more.
+            Err(BackupError::Remote(RemoteError::Refused(_))) if !has_read_chunk.get() => {
                 Err(refusal.into())
             }
             saved => saved,
         }
     }
 
+    /// Gives an order whose reply is a status, and adds to its members the client addresses from the node's roster.
     fn read_status(&self, node: Option<NodeId>, order: Order) -> Result<RemoteStatus, RemoteError> {
-        let (roster, json): (Roster, _) = self.order(node, order)?;
+        let OrderReply {
+            value: roster,
+            bytes: json,
+        } = self.order::<Roster>(node, order)?;
         let mut status: RemoteStatus = serde_json::from_slice(&json)
             .map_err(|error| RemoteError::Refused(format!("cannot read the status: {error}")))?;
         for member in &mut status.members {
-            let known = roster.members.iter().find(|it| it.0 == member.id);
-            member.client_address = known.and_then(|it| it.1.clone());
+            if let Some((_, address)) = roster.members.iter().find(|(id, _)| *id == member.id) {
+                member.client_address.clone_from(address);
+            }
         }
         status.json = String::from_utf8_lossy(&json).into_owned();
         Ok(status)
     }
 
+    /// Gives an order to this node, or to any, and waits for the reply.
     fn order<T: DeserializeOwned>(
         &self,
         node: Option<NodeId>,
         order: Order,
-    ) -> Result<(T, Bytes), RemoteError> {
+    ) -> Result<OrderReply<T>, RemoteError> {
         self.0.wait(Task::order(node, order), split)
+    }
+
+    /// Does the same for an order whose reply is only a value.
+    fn order_value<T: DeserializeOwned>(
+        &self,
+        node: Option<NodeId>,
+        order: Order,
+    ) -> Result<T, RemoteError> {
+        Ok(self.order(node, order)?.value)
     }
 }
 
-/// Returns the value in the reply to an order, and the bytes after it.
-fn split<T: DeserializeOwned>(mut reply: Reply) -> Result<(T, Bytes), TaskError> {
-    Ok((reply.take_value()?, reply.into_bytes()))
+/// Splits the reply to an order into its value and the bytes after it.
+fn split<T: DeserializeOwned>(mut reply: Reply) -> Result<OrderReply<T>, TaskError> {
+    let value = reply.take_value()?;
+    let bytes = reply.into_bytes();
+    Ok(OrderReply { value, bytes })
 }
 
+/// Converts a joiner to the type on the wire.
 fn to_remote(joiner: Joiner) -> remote::Joiner {
     let mut sent = remote::Joiner::new(joiner.node, joiner.address);
     sent.is_learner = joiner.part == Part::Learner;

@@ -6,7 +6,8 @@
 //! Invariant: a file has its name only once it is complete, so a repeated call goes on where the last one has ended.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::{self, DirEntry, File};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::thread;
 
@@ -17,8 +18,9 @@ use serde::{Deserialize, Serialize};
 
 use super::admin::RemoteAdmin;
 use super::hosts::RemoteHosts;
+use super::jobs::Upload;
 use crate::base::random::random;
-use crate::host::admin::require_complete;
+use crate::host::admin::{Operator, require_complete};
 use crate::remote::jobs::Job;
 use crate::storage::disk::file::FileDisk;
 use crate::storage::disk::new_file::NewFile;
@@ -30,19 +32,31 @@ const MANIFEST: &str = "groups.json";
 const PARTIAL_MANIFEST: &str = "groups.partial.json";
 /// The name of a list that is about to replace the partial one.
 const NEXT_MANIFEST: &str = "groups.next.json";
+/// The version of the list's format.
 const FORMAT: u32 = 1;
 /// The number of groups that are copied at the same time. A host takes only a few snapshots at once.
 const WORKERS: usize = 8;
 /// The upper half of the id of a restored cluster is that of its backup, and the lower half is random. So a repeated restore
 /// recognizes its groups, and no two restores make the same cluster.
 const RANDOM_BITS: u32 = 64;
+/// The bits of the id of a backup. Any program for JSON reads numbers of this size exactly.
+const ID_BITS: u32 = 53;
 
+/// The list of the groups in a backup, with their hosts at that time.
 #[derive(Debug, Serialize, Deserialize)]
 struct Manifest {
     format: u32,
-    /// A random number below 2^53, which any program for JSON can read.
+    /// A random number above 0, which names the backup.
     id: u64,
     groups: BTreeMap<GroupId, GroupHosts>,
+}
+
+/// The result of some work for each of many groups.
+struct Results {
+    /// The number of all groups, and of those that have succeeded.
+    report: Report,
+    /// The others, in ascending order, each with the cause.
+    failed: Vec<(GroupId, String)>,
 }
 
 impl RemoteHosts {
@@ -61,14 +75,17 @@ impl RemoteHosts {
     ) -> Result<Report, AdminError> {
         let listed = self.admin().list()?;
         let found = BTreeMap::from_iter(listed.groups.iter().map(|info| (info.group, info)));
+        // A complete list stays as it is. A partial one is made again, because the silent hosts may answer now.
         let has_all_groups = folder.join(MANIFEST).exists();
         let manifest = if has_all_groups {
             Manifest::resume(folder)?
         } else {
             Manifest::begin(folder, &listed)?
         };
+
         let save = |group| {
             let file = file_of(folder, group);
+            // An earlier call has saved this group.
             if file.exists() {
                 return Ok(());
             }
@@ -77,10 +94,12 @@ impl RemoteHosts {
             )?;
             self.back_up(info, &file)
         };
-        let (mut report, failed) = in_parallel(manifest.groups.keys().copied(), save, progress);
+        let Results { mut report, failed } =
+            in_parallel(manifest.groups.keys().copied(), save, progress);
         if !failed.is_empty() {
             return Err(AdminError::Groups(failed));
         }
+        // Silent hosts matter only for a list that this call has made: they may have further groups.
         if !has_all_groups {
             report.silent = listed.silent;
         }
@@ -102,23 +121,29 @@ impl RemoteHosts {
         mut progress: impl FnMut(&Report),
     ) -> Result<Report, AdminError> {
         let Manifest { id, groups, .. } = Manifest::read(folder)?;
-        let groups = groups.into_iter();
-        let mut wanted =
-            BTreeMap::from_iter(groups.map(|(group, former)| (group, hosts(group, former))));
+        let mut wanted = BTreeMap::new();
+        for (group, former) in groups {
+            wanted.insert(group, hosts(group, former));
+        }
+
         // A silent host may have a group of an earlier attempt, which would get a twin.
         let listed = require_complete(self.admin().list()?)?;
         let existing = BTreeMap::from_iter(listed.groups.iter().map(|info| (info.group, info)));
-        let is_restored = |info: &GroupInfo| info.cluster.0 >> RANDOM_BITS == id.into();
+        let is_restored = |info: &GroupInfo| backup_of(info.cluster) == u128::from(id);
         for (group, hosts) in &mut wanted {
             // A restore gives a group one voter, and then all of its members in one change. An operator may have moved it since.
-            let present = existing.get(group).filter(|info| is_restored(info));
-            if let Some(info) = present.filter(|info| info.hosts.voters.len() > 1) {
+            if let Some(info) = existing.get(group)
+                && is_restored(info)
+                && info.hosts.voters.len() > 1
+            {
                 hosts.clone_from(&info.hosts);
             }
             if let Some(host) = hosts.iter().find(|host| !listed.answered.contains(host)) {
                 return Err(Obstacle::UnknownHost(host).into());
             }
         }
+
+        // The first step creates each group from its file, on one host.
         let restore = |group| match existing.get(&group) {
             Some(info) if is_restored(info) => Ok(()),
             Some(_) => Err(
@@ -131,28 +156,27 @@ impl RemoteHosts {
                 restored.map_err(|error| error.to_string())
             }
         };
-        let (_, mut failed) = in_parallel(wanted.keys().copied(), restore, &mut progress);
+        let mut failed = in_parallel(wanted.keys().copied(), restore, &mut progress).failed;
+
+        // The second step gives these groups their other hosts.
         for (group, _) in &failed {
             wanted.remove(group);
         }
         let report = self
-            .admin()
-            .0
+            .jobs()
             .run(Procedure::SetHosts(wanted), &mut progress)?;
         if failed.is_empty() {
             return require_complete(report);
         }
-        failed.extend(
-            report
-                .unfinished
-                .iter()
-                .map(|(group, obstacle)| (*group, obstacle.to_string())),
-        );
+        for (group, obstacle) in &report.unfinished {
+            failed.push((*group, obstacle.to_string()));
+        }
         failed.sort();
         Err(AdminError::Groups(failed))
     }
 
-    /// Takes the backup of one group from its leader, or else from another voter.
+    /// Takes the backup of one group from its leader, or else from one other voter that has a store. If both fail, returns the error of the
+    /// leader.
     fn back_up(&self, info: &GroupInfo, file: &Path) -> Result<(), String> {
         // Each attempt at a group without a leader would take the whole timeout.
         let leader = info.leader.ok_or_else(|| Obstacle::NoLeader.to_string())?;
@@ -168,7 +192,7 @@ impl RemoteHosts {
         Err(error.to_string())
     }
 
-    /// Creates a group from its file on one of its voters.
+    /// Uploads the file of a group to one of its voters, which creates the group from it as a new cluster. `id` is that of the backup.
     fn restore(
         &self,
         group: GroupId,
@@ -178,63 +202,76 @@ impl RemoteHosts {
     ) -> Result<(), AdminError> {
         let host = first_host(group, voters).ok_or(Obstacle::InvalidHosts)?;
         let file = File::open(path).map_err(|error| unusable(path, error))?;
-        let bytes = file
-            .metadata()
-            .map_err(|error| unusable(path, error))?
-            .len();
-        let cluster = ClusterId(u128::from(id) << RANDOM_BITS | draw()? >> RANDOM_BITS);
+        let metadata = file.metadata().map_err(|error| unusable(path, error))?;
+        let bytes = metadata.len();
+
+        let random_half = draw()? >> RANDOM_BITS;
+        let cluster = ClusterId((u128::from(id) << RANDOM_BITS) | random_half);
         let job = Job::Restore {
             group,
             cluster,
             bytes,
         };
-        self.jobs()
-            .follow(Some(host), &job, Some((&file, bytes)), &mut |_| {})
-            .map(drop)
-            .map_err(|error| unusable(path, format_args!("on host {host}: {error}")))
+        let upload = Upload { file: &file, bytes };
+        match self
+            .jobs()
+            .follow(Some(host), &job, Some(upload), &mut |_| {})
+        {
+            Ok(_) => Ok(()),
+            Err(error) => Err(unusable(path, format_args!("on host {host}: {error}"))),
+        }
     }
 }
 
 impl Manifest {
-    /// Writes the list of the groups into a folder that is new or empty, or has only a partial list.
+    /// Writes the list of the groups into a folder that is new or empty, or has only a partial list. The list is partial again if a
+    /// host was silent.
     fn begin(folder: &Path, listed: &Report) -> Result<Self, AdminError> {
         FileDisk::create_directory(folder).map_err(|error| unusable(folder, error))?;
         let mut entries = fs::read_dir(folder).map_err(|error| unusable(folder, error))?;
         let partial = folder.join(PARTIAL_MANIFEST);
         let has_begun = partial.exists();
-        if !has_begun
-            && entries.any(|entry| entry.is_ok_and(|entry| entry.file_name() != "lost+found"))
-        {
+        // The root of a new file system has the folder `lost+found`, and counts as empty.
+        let is_foreign = |entry: io::Result<DirEntry>| {
+            entry.is_ok_and(|entry| entry.file_name() != "lost+found")
+        };
+        if !has_begun && entries.any(is_foreign) {
             return Err(unusable(
                 folder,
                 "expected a new or empty folder, found files in it",
             ));
         }
-        // A group with only blank stores has no contents yet.
-        let groups = listed
-            .groups
-            .iter()
-            .filter(|info| info.cluster != ClusterId::NONE);
-        let mut groups = BTreeMap::from_iter(groups.map(|info| (info.group, info.hosts.clone())));
-        if has_begun {
-            // The hosts of a group may be gone for good, and its file the only copy.
-            let earlier = Self::parse(&partial)?.groups.into_iter();
-            for (group, hosts) in earlier.filter(|(group, _)| file_of(folder, *group).exists()) {
-                groups.entry(group).or_insert(hosts);
+
+        let mut groups = BTreeMap::new();
+        for info in &listed.groups {
+            // A group with only blank stores has no contents yet.
+            if info.cluster != ClusterId::NONE {
+                groups.insert(info.group, info.hosts.clone());
             }
         }
-        let id = u64::try_from(draw()? % (1 << 53)).expect("it has 53 bits");
+        if has_begun {
+            for (group, hosts) in Self::parse(&partial)?.groups {
+                // The hosts of a group may be gone for good, and its file the only copy.
+                if file_of(folder, group).exists() {
+                    groups.entry(group).or_insert(hosts);
+                }
+            }
+        }
+
+        let id = u64::try_from(draw()? % (1 << ID_BITS)).expect("it has 53 bits");
         let manifest = Self {
             format: FORMAT,
             id: id.max(1),
             groups,
         };
-        // The list has the partial name at any moment before it has the final one.
-        let next = folder.join(NEXT_MANIFEST);
         let write = || {
+            // An interrupted call may have left this file.
+            let next = folder.join(NEXT_MANIFEST);
             if next.exists() {
                 fs::remove_file(&next)?;
             }
+            // The list has the partial name at any moment before it has the final one. A new file cannot replace an earlier list, so
+            // it is then written under another name first.
             let mut file = NewFile::create(if has_begun { &next } else { &partial })?;
             file.append(&serde_json::to_vec(&manifest)?)?;
             file.publish()?;
@@ -253,11 +290,8 @@ impl Manifest {
     /// Reads the list of a backup that was interrupted. A complete one may be old, so it must not pass for the result of this call.
     fn resume(folder: &Path) -> Result<Self, AdminError> {
         let manifest = Self::read(folder)?;
-        if manifest
-            .groups
-            .keys()
-            .all(|group| file_of(folder, *group).exists())
-        {
+        let is_saved = |group: &GroupId| file_of(folder, *group).exists();
+        if manifest.groups.keys().all(is_saved) {
             return Err(unusable(
                 folder,
                 "it holds a finished backup; choose another folder",
@@ -266,6 +300,7 @@ impl Manifest {
         Ok(manifest)
     }
 
+    /// Reads the complete list in a folder. Refuses a partial one, with advice.
     fn read(folder: &Path) -> Result<Self, AdminError> {
         let path = folder.join(MANIFEST);
         if !path.exists() && folder.join(PARTIAL_MANIFEST).exists() {
@@ -277,13 +312,14 @@ impl Manifest {
         Self::parse(&path)
     }
 
+    /// Reads a list from a file, and checks its format and id.
     fn parse(path: &Path) -> Result<Self, AdminError> {
         let text = fs::read_to_string(path).map_err(|error| unusable(path, error))?;
-        // An operator may have removed groups from the list in an editor.
-        let manifest: Self =
-            serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| {
-                unusable(path, format_args!("expected the list of a backup: {error}"))
-            })?;
+        // An operator may have removed groups from the list, in an editor that adds a byte order mark.
+        let json = text.trim_start_matches('\u{feff}');
+        let manifest: Self = serde_json::from_str(json).map_err(|error| {
+            unusable(path, format_args!("expected the list of a backup: {error}"))
+        })?;
         if manifest.format != FORMAT || manifest.id == 0 {
             let Self { format, id, .. } = manifest;
             let cause = format!(
@@ -295,14 +331,16 @@ impl Manifest {
     }
 }
 
-/// Does some work for each group on a few threads. Returns the counts, and the groups for which it has failed.
+/// Does some work for each group on [`WORKERS`] threads. Calls `progress` on this thread after each group.
 fn in_parallel(
     groups: impl Iterator<Item = GroupId>,
     work: impl Fn(GroupId) -> Result<(), String> + Sync,
     mut progress: impl FnMut(&Report),
-) -> (Report, Vec<(GroupId, String)>) {
+) -> Results {
     let (queue, queued) = unbounded();
-    groups.for_each(|group| queue.send(group).expect("the receiver is here"));
+    for group in groups {
+        queue.send(group).expect("the receiver is here");
+    }
     let mut report = Report::default();
     report.total = queued.len();
     let mut failed = Vec::new();
@@ -312,13 +350,16 @@ fn in_parallel(
             let results = results.clone();
             let queued = &queued;
             let work = &work;
-            // The sending fails only if `progress` has panicked.
             scope.spawn(move || {
-                queued
-                    .try_iter()
-                    .all(|group| results.send((group, work(group))).is_ok())
+                for group in queued.try_iter() {
+                    // The sending fails only if `progress` has panicked.
+                    if results.send((group, work(group))).is_err() {
+                        return;
+                    }
+                }
             });
         }
+        // The loop below ends when the last sender is gone, so only the workers may have one.
         drop(results);
         for (group, result) in finished {
             match result {
@@ -329,7 +370,7 @@ fn in_parallel(
         }
     });
     failed.sort();
-    (report, failed)
+    Results { report, failed }
 }
 
 /// Returns the voter that gets the file of a group. Each attempt chooses the same one, so two cannot both succeed.
@@ -338,14 +379,22 @@ fn first_host(group: GroupId, voters: &[NodeId]) -> Option<NodeId> {
     voters.get(usize::try_from(position).ok()?).copied()
 }
 
+/// Returns the id of the backup from which a cluster was restored. For any other cluster, it is a number without meaning.
+const fn backup_of(cluster: ClusterId) -> u128 {
+    cluster.0 >> RANDOM_BITS
+}
+
+/// Returns the path of a group's backup in a folder.
 fn file_of(folder: &Path, group: GroupId) -> PathBuf {
     folder.join(format!("{}.backup", group.0))
 }
 
+/// Returns random bits from the operating system.
 fn draw() -> Result<u128, HostError> {
     Ok(random().map_err(|_| ClientError::NoRandomness)?)
 }
 
+/// Returns the error for a file or folder of a backup.
 fn unusable(path: &Path, cause: impl ToString) -> AdminError {
     AdminError::Folder {
         path: path.to_path_buf(),

@@ -23,10 +23,24 @@ use crate::net::socket_options::{give_up, keep_alive};
 use crate::net::stream::Stream;
 use crate::remote::options::RemoteOptions;
 use crate::remote::socket::{READ_BYTES, Socket, link_of};
-use crate::remote::waiting::wait;
+use crate::remote::waiting::{EVENTS_MAX, wait};
 
-type Dialed = (LinkId, io::Result<Stream<TcpStream>>);
+/// The reads from one socket in a turn. The second usually finds nothing, which saves another turn.
+const READS: usize = 2;
+/// The shortest interval of TCP keepalives: the system counts in seconds.
+const KEEPALIVE_MIN: Duration = Duration::from_secs(1);
+/// The longest one: the system accepts only some hours.
+const KEEPALIVE_MAX: Duration = Duration::from_secs(3_600);
+/// The number of these intervals without an acknowledgment after which the system gives a connection up.
+const GIVE_UP_AFTER: u32 = 3;
 
+/// The end of an attempt to connect.
+struct Dialed {
+    link: LinkId,
+    result: io::Result<Stream<TcpStream>>,
+}
+
+/// The state of the thread of a client.
 pub(super) struct Driver {
     client: Client,
     options: Arc<RemoteOptions>,
@@ -35,6 +49,7 @@ pub(super) struct Driver {
     /// `None` after the last handle was dropped.
     submissions: Option<Receiver<Submission>>,
     callers: BTreeMap<RequestId, Caller>,
+    /// The links that other threads are connecting, and that the client still wants.
     dialing: BTreeSet<LinkId>,
     to_dialed: Sender<Dialed>,
     dialed: Receiver<Dialed>,
@@ -69,9 +84,9 @@ impl Driver {
         }
     }
 
-    /// Serves the callers until all are dropped and have their replies.
+    /// Serves the callers until all are dropped and have their replies, and the sessions have ended. Publishes the number of retries.
     pub(super) fn run(mut self, retries: &AtomicU64) {
-        let mut events = Events::with_capacity(1_024);
+        let mut events = Events::with_capacity(EVENTS_MAX);
         let mut buffer = vec![0; READ_BYTES];
         let mut outputs = Vec::new();
         loop {
@@ -83,7 +98,7 @@ impl Driver {
                     self.ready.insert(link_of(event));
                 }
             }
-            while let Ok((link, result)) = self.dialed.try_recv() {
+            while let Ok(Dialed { link, result }) = self.dialed.try_recv() {
                 self.connected(link, result);
             }
             for link in core::mem::take(&mut self.ready) {
@@ -91,13 +106,18 @@ impl Driver {
                 self.write(link);
             }
             self.take_submissions();
+
             self.client.handle(self.now, ClientInput::Tick);
             self.client.drain(&mut outputs);
             retries.store(self.client.retries(), Ordering::Relaxed);
-            outputs.drain(..).for_each(|output| self.carry_out(output));
+            for output in outputs.drain(..) {
+                self.carry_out(output);
+            }
             if self.client.is_closed() {
                 return;
             }
+
+            // The poller reports no socket again that still has input.
             let due = if self.ready.is_empty() {
                 self.client.next_deadline()
             } else {
@@ -107,6 +127,7 @@ impl Driver {
         }
     }
 
+    /// Passes all new requests to the client. Begins to close it once the last handle was dropped.
     fn take_submissions(&mut self) {
         while let Some(submissions) = &self.submissions {
             match submissions.try_recv() {
@@ -127,6 +148,7 @@ impl Driver {
         }
     }
 
+    /// Carries out one output of the client.
     fn carry_out(&mut self, output: ClientOutput) {
         match output {
             ClientOutput::Connect(link, address) => self.connect(link, address),
@@ -137,11 +159,13 @@ impl Driver {
                     socket.close(self.poll.registry());
                 }
             }
-            ClientOutput::Done(request, result) => self
-                .callers
-                .remove(&request)
-                .expect("each request ends once")
-                .end(result),
+            ClientOutput::Done(request, result) => {
+                let caller = self
+                    .callers
+                    .remove(&request)
+                    .expect("each request ends once");
+                caller.end(result);
+            }
             _ => {}
         }
     }
@@ -153,8 +177,9 @@ impl Driver {
         let wakeup = Arc::clone(&self.wakeup);
         let dialed = self.to_dialed.clone();
         let started = spawn("raft-connect", move || {
+            let result = open(&address, &options);
             // The driver may have ended.
-            let _ = dialed.send((link, open(&address, &options)));
+            let _ = dialed.send(Dialed { link, result });
             wakeup.notify();
         });
         if let Err(error) = started {
@@ -162,59 +187,57 @@ impl Driver {
         }
     }
 
+    /// Tells the client the result of an attempt to connect, and gives it the present password. Drops the connection if the client has
+    /// given the link up meanwhile.
     fn connected(&mut self, link: LinkId, result: io::Result<Stream<TcpStream>>) {
-        if !self.dialing.remove(&link) {
+        let is_wanted = self.dialing.remove(&link);
+        if !is_wanted {
             return;
         }
-        let input = match result.and_then(|stream| Socket::new(stream, self.poll.registry(), link))
-        {
+        let socket = result.and_then(|stream| Socket::new(stream, self.poll.registry(), link));
+        let input = match socket {
             Ok(socket) => {
                 self.sockets.insert(link, socket);
-                ClientInput::Connected(
-                    link,
-                    self.options
-                        .password
-                        .as_ref()
-                        .map_or_else(Bytes::new, Password::first),
-                )
+                let password = self.options.password.as_ref();
+                ClientInput::Connected(link, password.map_or_else(Bytes::new, Password::first))
             }
             Err(error) => closed(link, &error),
         };
         self.client.handle(self.now, input);
     }
 
+    /// Passes the input of a socket to the client, or its end. The socket stays ready if it may have more after [`READS`] reads.
     fn read(&mut self, link: LinkId, buffer: &mut [u8]) {
-        // The second read usually finds nothing, and saves a turn.
-        for _ in 0..2 {
-            match self
-                .sockets
-                .get_mut(&link)
-                .map_or(Ok(None), |socket| socket.read(buffer))
-            {
+        let Some(socket) = self.sockets.get_mut(&link) else {
+            return;
+        };
+        for _ in 0..READS {
+            match socket.read(buffer) {
                 Ok(None) => return,
                 Ok(Some(0)) => {
-                    return self
-                        .client
-                        .handle(self.now, ClientInput::Closed(link, LinkError::Ended));
+                    let input = ClientInput::Closed(link, LinkError::Ended);
+                    return self.client.handle(self.now, input);
                 }
-                Ok(Some(count)) => self
-                    .client
-                    .handle(self.now, ClientInput::Received(link, &buffer[..count])),
+                Ok(Some(count)) => {
+                    let input = ClientInput::Received(link, &buffer[..count]);
+                    self.client.handle(self.now, input);
+                }
                 Err(error) => return self.client.handle(self.now, closed(link, &error)),
             }
         }
         self.ready.insert(link);
     }
 
+    /// Writes as much of a link's output as its socket takes, and tells the client the result.
     fn write(&mut self, link: LinkId) {
-        if let Some(socket) = self.sockets.get_mut(&link) {
-            let written = socket.write(self.client.unsent(link));
-            let input = written.map_or_else(
-                |error| closed(link, &error),
-                |count| ClientInput::Written(link, count),
-            );
-            self.client.handle(self.now, input);
-        }
+        let Some(socket) = self.sockets.get_mut(&link) else {
+            return;
+        };
+        let input = match socket.write(self.client.unsent(link)) {
+            Ok(count) => ClientInput::Written(link, count),
+            Err(error) => closed(link, &error),
+        };
+        self.client.handle(self.now, input);
     }
 }
 
@@ -228,16 +251,14 @@ fn open(address: &str, options: &RemoteOptions) -> io::Result<Stream<TcpStream>>
         socket.set_nonblocking(true)?;
         let socket = TcpStream::from_std(socket);
         // A machine that disappeared must not look like one that has nothing to say.
-        // The system counts in seconds, and only up to some hours.
-        let patience = options
-            .patience
-            .clamp(Duration::from_secs(1), Duration::from_secs(3_600));
-        keep_alive(&socket, patience, patience)?;
-        give_up(&socket, patience * 3)?;
+        let interval = options.patience.clamp(KEEPALIVE_MIN, KEEPALIVE_MAX);
+        keep_alive(&socket, interval, interval)?;
+        give_up(&socket, interval * GIVE_UP_AFTER)?;
         Ok(socket)
     })
 }
 
+/// Returns the input that ends a link after an error. The kind of the error tells whether another attempt may succeed.
 fn closed(link: LinkId, error: &io::Error) -> ClientInput<'static> {
     use ErrorKind::{InvalidData, InvalidInput, TimedOut, Unsupported, WouldBlock};
     let error = if matches!(error.kind(), WouldBlock | TimedOut) {

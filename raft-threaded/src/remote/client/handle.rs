@@ -36,6 +36,7 @@ pub(super) struct Answered<T> {
 }
 
 impl<T> Answered<T> {
+    /// Stores the result for the waiting caller. Only the first call has an effect.
     pub(super) fn with(&mut self, result: Result<T, RemoteError>) {
         if let Some(outcome) = self.outcome.take() {
             outcome.change(|slot| *slot = Some(result));
@@ -47,8 +48,10 @@ impl<T> Drop for Answered<T> {
     /// The thread or the code that decodes the reply panicked, unless the request was refused.
     fn drop(&mut self) {
         if self.outcome.is_some() {
-            let (timeout, last) = (self.timeout, "the client panicked".to_string());
-            self.with(Err(RemoteError::Unknown { timeout, last }));
+            self.with(Err(RemoteError::Unknown {
+                timeout: self.timeout,
+                last: "the client panicked".to_string(),
+            }));
         }
     }
 }
@@ -69,13 +72,18 @@ pub(super) struct Caller {
 }
 
 /// Counts a request without a reply, for its client and for the driver, until it is dropped.
-pub(super) struct Place([Arc<AtomicUsize>; 2]);
+pub(super) struct Place {
+    in_client: Arc<AtomicUsize>,
+    in_driver: Arc<AtomicUsize>,
+}
 
 /// The clients' side of a driver. The driver ends after the last client was dropped and all its requests are complete.
 #[derive(Debug)]
 pub(super) struct Handle {
+    /// `None` only during the drop, which closes the channel to tell the driver.
     submissions: Option<Sender<Submission>>,
     wakeup: Arc<Wakeup>,
+    /// The requests of all clients without a reply, apart from polls.
     waiting: Arc<AtomicUsize>,
     retries: Arc<AtomicU64>,
     requests_max: usize,
@@ -85,8 +93,9 @@ pub(super) struct Handle {
 }
 
 impl Caller {
+    /// Passes the result to the caller's function. A panic in it is logged, and does not end the thread that serves all clients.
     pub(super) fn end(self, result: Result<Reply, TaskError>) {
-        // The callback may submit the next request.
+        // The place is freed first, because the callback may submit the next request.
         drop(self.place);
         if let Err(panic) = MachineFailure::catch("callback", || (self.done)(result)) {
             error!("cannot pass a result to a client: {panic}");
@@ -96,24 +105,27 @@ impl Caller {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        for count in &self.0 {
-            count.fetch_sub(1, Ordering::Relaxed);
-        }
+        self.in_client.fetch_sub(1, Ordering::Relaxed);
+        self.in_driver.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 impl Handle {
+    /// Starts the thread that drives a client.
     pub(super) fn start(client: Client, options: RemoteOptions) -> Result<Self, io::Error> {
         let poll = Poll::new()?;
         let wakeup = Wakeup::new(poll.registry(), WAKER)?;
         let (sender, submissions) = unbounded();
         let requests_max = options.requests_max;
         let driver = Driver::new(client, options, poll, wakeup.clone(), submissions);
+
+        // Nothing is sent on this channel. The thread drops `runs` when it ends, and so closes it.
         let (runs, ended) = bounded(0);
         let service = Service::of(&wakeup);
         let retries = Arc::<AtomicU64>::default();
         let counter = Arc::clone(&retries);
         let thread = spawn("raft-remote", move || {
+            // This marks the thread, so that a callback which would wait for its own client gets an error instead of a deadlock.
             let _serving = service.serve();
             driver.run(&counter);
             drop(runs);
@@ -129,15 +141,20 @@ impl Handle {
         })
     }
 
+    /// Returns the identity of the driver, by which a caller can tell whether waiting for it would block the driver's own thread.
     pub(super) fn service(&self) -> Service {
         Service::of(&self.wakeup)
     }
 
-    /// Counts a request of the client with this counter, unless it has too many.
+    /// Counts a new request in the counter `own` of its client, and in that of the driver. Refuses it if that client has too many.
     pub(super) fn take_place(&self, own: &Arc<AtomicUsize>) -> Result<Place, RemoteError> {
         self.waiting.fetch_add(1, Ordering::Relaxed);
         let waiting = own.fetch_add(1, Ordering::Relaxed);
-        let place = Place([Arc::clone(own), Arc::clone(&self.waiting)]);
+        // After a refusal, the drop of the place takes both counts back.
+        let place = Place {
+            in_client: Arc::clone(own),
+            in_driver: Arc::clone(&self.waiting),
+        };
         if waiting >= self.requests_max {
             return Err(not_sent(format!(
                 "{waiting} requests of this client wait already"
@@ -148,11 +165,11 @@ impl Handle {
 
     /// Starts a request. Its caller gets the result on the thread of the driver.
     pub(super) fn ask(&self, submission: Submission) -> Result<(), RemoteError> {
-        if self
-            .submissions
-            .as_ref()
-            .is_none_or(|sender| sender.send(submission).is_err())
-        {
+        let is_sent = match &self.submissions {
+            Some(sender) => sender.send(submission).is_ok(),
+            None => false,
+        };
+        if !is_sent {
             return Err(not_sent("the thread of this client has ended".to_string()));
         }
         self.wakeup.notify();
@@ -165,16 +182,20 @@ impl Handle {
 }
 
 impl Drop for Handle {
+    /// Lets the driver close its client, and waits briefly until the sessions have ended.
     fn drop(&mut self) {
         self.submissions = None;
         self.wakeup.notify();
         // The process may exit next. With requests in flight it does not, and the driver ends the sessions after them.
-        if self.waiting.load(Ordering::Relaxed) == 0 && thread::current().id() != self.thread {
+        let is_idle = self.waiting.load(Ordering::Relaxed) == 0;
+        // A callback may drop the last client, and the driver cannot wait for itself.
+        if is_idle && thread::current().id() != self.thread {
             let _ = self.ended.recv_timeout(DROP_WAIT);
         }
     }
 }
 
+/// Returns the error for a request that has not left this process.
 const fn not_sent(last: String) -> RemoteError {
     RemoteError::NotDone {
         timeout: Duration::ZERO,

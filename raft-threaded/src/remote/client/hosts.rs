@@ -6,8 +6,8 @@ use std::time::Duration;
 use raft_core::groups::Report;
 use raft_core::{GroupId, NodeId};
 
-use super::RemoteClient;
 use super::jobs::{JobClient, unexpected};
+use super::{FirstHost, RemoteClient};
 use crate::host::admin::HostAdmin;
 use crate::remote::jobs::{Job, Outcome};
 use crate::remote::options::RemoteOptions;
@@ -22,6 +22,13 @@ use crate::types::remote_error::RemoteError;
 #[derive(Clone, Debug)]
 pub struct RemoteHosts(RemoteClient<()>);
 
+/// The answer of a host to [`Job::Status`].
+struct Status {
+    /// The number that names the host's present process.
+    boot: u64,
+    json: String,
+}
+
 impl RemoteHosts {
     /// Creates a client of the hosts in the options, which connects when it has a request.
     ///
@@ -34,7 +41,7 @@ impl RemoteHosts {
                 "unset `RemoteOptions::group`, and name each group in `RemoteHosts::group`".into(),
             ));
         }
-        RemoteClient::open(options, true).map(Self)
+        RemoteClient::open(options, FirstHost::ByGroup).map(Self)
     }
 
     /// Returns a client of one group, without any I/O. [`RemoteOptions::requests_max`] applies to it and its clones, so a group
@@ -61,7 +68,7 @@ impl RemoteHosts {
     ///
     /// If that host does not answer, or this client has not learned its address.
     pub fn status(&self, host: NodeId) -> Result<String, AdminError> {
-        Ok(self.boot_and_status(host)?.1)
+        Ok(self.ask_status(host)?.json)
     }
 
     /// Replaces a host's list of hosts until its next start, as [`Host::set_hosts`](crate::Host::set_hosts) does.
@@ -85,19 +92,22 @@ impl RemoteHosts {
     ///
     /// As [`RemoteHosts::status`]. The host may have stopped all the same.
     pub fn stop(&self, host: NodeId, limit: Duration) -> Result<Report, AdminError> {
-        let (boot, _) = self.boot_and_status(host)?;
+        // The job names the present process of the host, so that a repetition does not stop the next one.
+        let boot = self.ask_status(host)?.boot;
         self.jobs()
             .run_on(Some(host), &Job::Stop { boot, limit })?
             .into_report()
     }
 
-    fn boot_and_status(&self, host: NodeId) -> Result<(u64, String), AdminError> {
+    /// Asks a host for its status.
+    fn ask_status(&self, host: NodeId) -> Result<Status, AdminError> {
         match self.jobs().run_on(Some(host), &Job::Status)? {
-            Outcome::Status { boot, json } => Ok((boot, json)),
+            Outcome::Status { boot, json } => Ok(Status { boot, json }),
             Outcome::Done | Outcome::Report(_) => Err(unexpected("a status")),
         }
     }
 
+    /// Returns a client for the jobs of hosts, which shares the connections of this one.
     pub(super) fn jobs(&self) -> JobClient {
         JobClient::new(&self.0)
     }

@@ -22,11 +22,13 @@ use crate::types::remote_error::RemoteError;
 
 /// Each request to a host names a group. Those for the host itself name this one, whether or not it exists.
 const NO_GROUP: GroupId = GroupId(u64::MAX);
-/// The first and the longest pause between two requests.
+/// The first pause between two requests, so that a short job ends soon. It doubles while the job goes on.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
+/// The longest pause. A host gives a job up if its client does not ask for ten seconds.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// The size of a part of an upload. It is halved while the port refuses it, whose `request_bytes_max` may be lower.
 const PART_BYTES_MAX: u64 = 256 << 10;
+/// The size at which the halving ends, and a refusal counts as the result.
 const PART_BYTES_MIN: usize = 1 << 10;
 /// The number of times that a job is begun. It may be the cause for which its hosts fail.
 const BEGINNINGS_MAX: u32 = 16;
@@ -35,7 +37,25 @@ const BEGINNINGS_MAX: u32 = 16;
 #[derive(Clone, Debug)]
 pub(super) struct JobClient(RemoteClient<()>);
 
+/// A file that a job sends to its host.
+#[derive(Clone, Copy)]
+pub(super) struct Upload<'a> {
+    pub(super) file: &'a File,
+    pub(super) bytes: u64,
+}
+
+/// A job that the client follows, however often it has to be begun.
+struct FollowedJob<'a> {
+    /// The host that has to run it; `None` for any.
+    host: Option<NodeId>,
+    job: &'a Job,
+    upload: Option<Upload<'a>>,
+    /// The present size of the parts of the upload.
+    part_bytes: u64,
+}
+
 impl JobClient {
+    /// Creates a client for jobs, which shares the connections of `client` and has its own limit for requests.
     pub(super) fn new(client: &RemoteClient<()>) -> Self {
         Self(RemoteClient {
             group: Some(NO_GROUP),
@@ -49,56 +69,24 @@ impl JobClient {
         self.follow(host, job, None, &mut |_| {})
     }
 
-    /// Runs a job with an upload, and reports its progress.
+    /// Runs a job on this host or on any, sends its upload, and reports its progress. Begins it again if the host loses it, up to
+    /// [`BEGINNINGS_MAX`] times in all.
     pub(super) fn follow(
         &self,
         host: Option<NodeId>,
         job: &Job,
-        upload: Option<(&File, u64)>,
+        upload: Option<Upload<'_>>,
         progress: &mut dyn FnMut(&Report),
     ) -> Result<Outcome, AdminError> {
-        let mut part_bytes = PART_BYTES_MAX;
+        let mut followed = FollowedJob {
+            host,
+            job,
+            upload,
+            part_bytes: PART_BYTES_MAX,
+        };
         for _ in 0..BEGINNINGS_MAX {
-            let mut request = Request {
-                ticket: random().map_err(|_| HostError::from(ClientError::NoRandomness))?,
-                job: Some(job.clone()),
-                offset: 0,
-            };
-            let mut pause = PAUSE_MIN;
-            loop {
-                let has_begun = request.job.is_none();
-                let part = read_part(upload.filter(|_| has_begun), request.offset, part_bytes)?;
-                let state = self.ask(host, &request, &part);
-                if matches!(state, Err(AdminError::Remote(RemoteError::Refused(_))))
-                    && part.len() > PART_BYTES_MIN
-                {
-                    part_bytes = part.len() as u64 / 2;
-                    continue;
-                }
-                match state? {
-                    // A host gives a job up while this process is paused.
-                    State::Unknown | State::Ended(Err(JobError::Obstacle(Obstacle::Cancelled))) => {
-                        break;
-                    }
-                    State::Ended(Ok(outcome)) => return Ok(outcome),
-                    State::Ended(Err(JobError::Obstacle(obstacle))) => return Err(obstacle.into()),
-                    State::Ended(Err(JobError::Other(cause))) => {
-                        return Err(AdminError::Failed(cause));
-                    }
-                    State::Running {
-                        progress: report,
-                        received,
-                    } => {
-                        report.iter().for_each(&mut *progress);
-                        request.job = None;
-                        if core::mem::replace(&mut request.offset, received) < received {
-                            pause = PAUSE_MIN;
-                        } else {
-                            clock::sleep(pause);
-                            pause = PAUSE_MAX.min(2 * pause);
-                        }
-                    }
-                }
+            if let Some(outcome) = self.run_once(&mut followed, progress)? {
+                return Ok(outcome);
             }
         }
         Err(AdminError::Failed(format!(
@@ -106,6 +94,76 @@ impl JobClient {
         )))
     }
 
+    /// Begins a job under a new ticket, and asks for its state until it has ended. Returns `None` if its host has lost it.
+    fn run_once(
+        &self,
+        followed: &mut FollowedJob<'_>,
+        progress: &mut dyn FnMut(&Report),
+    ) -> Result<Option<Outcome>, AdminError> {
+        let mut request = Request {
+            ticket: random().map_err(|_| HostError::from(ClientError::NoRandomness))?,
+            job: Some(followed.job.clone()),
+            offset: 0,
+        };
+        let mut pause = PAUSE_MIN;
+        loop {
+            match self.ask_with_part(followed, &request)? {
+                // A host also gives a job up, and cancels it, while this process is paused.
+                State::Unknown | State::Ended(Err(JobError::Obstacle(Obstacle::Cancelled))) => {
+                    return Ok(None);
+                }
+                State::Ended(Ok(outcome)) => return Ok(Some(outcome)),
+                State::Ended(Err(JobError::Obstacle(obstacle))) => return Err(obstacle.into()),
+                State::Ended(Err(JobError::Other(cause))) => return Err(AdminError::Failed(cause)),
+                State::Running {
+                    progress: report,
+                    received,
+                } => {
+                    if let Some(report) = &report {
+                        progress(report);
+                    }
+                    // Only the first request has the job.
+                    request.job = None;
+
+                    // While the host takes parts of the upload, the next one follows at once.
+                    let has_taken_part = request.offset < received;
+                    request.offset = received;
+                    if has_taken_part {
+                        pause = PAUSE_MIN;
+                    } else {
+                        clock::sleep(pause);
+                        pause = PAUSE_MAX.min(2 * pause);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Sends a request with the part of the upload at its offset, and returns the state of the job. Halves the size of the parts
+    /// while the port refuses them.
+    fn ask_with_part(
+        &self,
+        followed: &mut FollowedJob<'_>,
+        request: &Request,
+    ) -> Result<State, AdminError> {
+        loop {
+            // The first request only announces the job, which takes no upload before it has begun.
+            let part = match followed.upload {
+                Some(upload) if request.job.is_none() => {
+                    upload.read_part(request.offset, followed.part_bytes)?
+                }
+                Some(_) | None => Vec::new(),
+            };
+            let state = self.ask(followed.host, request, &part);
+            let is_refused = matches!(state, Err(AdminError::Remote(RemoteError::Refused(_))));
+            if !is_refused || part.len() <= PART_BYTES_MIN {
+                return state;
+            }
+            followed.part_bytes = part.len() as u64 / 2;
+        }
+    }
+
+    /// Sends one request with a part of the upload, and waits for the state of the job.
     fn ask(
         &self,
         host: Option<NodeId>,
@@ -141,6 +199,7 @@ impl Operator for JobClient {
 }
 
 impl Outcome {
+    /// Returns the report, or an error if the host has answered with another kind of outcome.
     pub(super) fn into_report(self) -> Result<Report, AdminError> {
         match self {
             Self::Report(report) => Ok(report),
@@ -149,29 +208,27 @@ impl Outcome {
     }
 }
 
+/// Returns the error for an outcome that does not belong to the job.
 pub(super) fn unexpected(expected: &str) -> AdminError {
     AdminError::Failed(format!(
         "expected {expected} from the host, found another answer"
     ))
 }
 
-/// Returns the part of an upload that begins at an offset.
-fn read_part(
-    upload: Option<(&File, u64)>,
-    offset: u64,
-    bytes_max: u64,
-) -> Result<Vec<u8>, AdminError> {
-    let Some((file, length)) = upload else {
-        return Ok(Vec::new());
-    };
-    let size = length.saturating_sub(offset).min(bytes_max);
-    let mut part = vec![0; usize::try_from(size).expect("a part fits into memory")];
-    file.read_exact_at(&mut part, offset)
-        .map_err(|error| AdminError::Failed(format!("cannot read the backup: {error}")))?;
-    Ok(part)
+impl Upload<'_> {
+    /// Returns the part that begins at an offset. It is empty at the end of the file.
+    fn read_part(self, offset: u64, bytes_max: u64) -> Result<Vec<u8>, AdminError> {
+        let size = self.bytes.saturating_sub(offset).min(bytes_max);
+        let mut part = vec![0; usize::try_from(size).expect("a part fits into memory")];
+        self.file
+            .read_exact_at(&mut part, offset)
+            .map_err(|error| AdminError::Failed(format!("cannot read the backup: {error}")))?;
+        Ok(part)
+    }
 }
 
-/// Release 951e40cc refuses the connection for lack of the group, which the caller has never named.
+/// Replaces a refusal that names [`NO_GROUP`] by advice, and returns any other error as it is. Release 951e40cc refuses the connection
+/// for lack of that group, which the caller has never named. Its refusal has no code, so only the text shows this.
 fn explain(error: RemoteError) -> RemoteError {
     if let RemoteError::Refused(why) = &error
         && why.contains(&NO_GROUP.to_string())

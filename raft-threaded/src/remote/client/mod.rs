@@ -72,6 +72,15 @@ pub struct RemoteClient<S> {
     machine: PhantomData<fn() -> S>,
 }
 
+/// The choice of the host to which a group sends its first request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FirstHost {
+    /// The first address in the options.
+    AsListed,
+    /// An address that depends on the group's id, so that many groups spread over the hosts.
+    ByGroup,
+}
+
 impl<S> Clone for RemoteClient<S> {
     fn clone(&self) -> Self {
         self.with_timeout(self.timeout)
@@ -93,10 +102,11 @@ impl<S> RemoteClient<S> {
     ///
     /// If an address is invalid, an option allows no request, or the operating system provides no thread.
     pub fn new(options: RemoteOptions) -> Result<Self, RemoteError> {
-        Self::open(options, false)
+        Self::open(options, FirstHost::AsListed)
     }
 
-    fn open(mut options: RemoteOptions, spreads_groups: bool) -> Result<Self, RemoteError> {
+    /// Checks the options, and starts the thread that serves this client and its clones.
+    fn open(mut options: RemoteOptions, first_host: FirstHost) -> Result<Self, RemoteError> {
         options.check().map_err(RemoteError::Refused)?;
         for address in &options.nodes {
             parse_address(address).map_err(|error| RemoteError::Address {
@@ -104,14 +114,15 @@ impl<S> RemoteClient<S> {
                 error,
             })?;
         }
+
         let timeout = options.timeout;
         let group = options.group;
-        let mut decisions = ClientOptions::new(&options.nodes);
-        decisions.follows_members = options.follows_members;
-        decisions.spreads_groups = spreads_groups;
-        decisions.patience = span(options.patience);
+        let mut core_options = ClientOptions::new(&options.nodes);
+        core_options.follows_members = options.follows_members;
+        core_options.spreads_groups = first_host == FirstHost::ByGroup;
+        core_options.patience = span(options.patience);
         let client =
-            Client::new(decisions, jitter()).map_err(|error| RemoteError::of(error, timeout))?;
+            Client::new(core_options, jitter()).map_err(|error| RemoteError::of(error, timeout))?;
         let driver = Handle::start(client, options).map_err(|error| {
             RemoteError::Refused(format!("cannot start the thread of a client: {error}"))
         })?;
@@ -158,14 +169,10 @@ impl<S> RemoteClient<S> {
     /// The subscriber continues at another server if its own fails, is cut off, or no longer has the events. It gets an error
     /// if none serves it within the timeout.
     pub fn watch<E: Command>(&self, after: Position, filter: Filter) -> Watch<E> {
-        let source = Remote {
-            client: RemoteClient {
-                is_subscriber: true,
-                ..self.share(self.timeout)
-            },
-            polled: None,
-            is_ahead: false,
-        };
+        let source = Remote::new(RemoteClient {
+            is_subscriber: true,
+            ..self.share(self.timeout)
+        });
         Watch::new((Box::new(source), self.driver.service()), after, filter)
     }
 
@@ -181,11 +188,14 @@ impl<S> RemoteClient<S> {
         }
     }
 
-    /// Passes a request to the thread that serves all clones.
+    /// Passes a request to the thread that serves all clones, which calls `done` with its result. After an error, the request was not sent,
+    /// and `done` is not called.
     fn ask(&self, task: Task, done: Done) -> Result<(), RemoteError> {
-        let place = (!self.is_subscriber)
-            .then(|| self.driver.take_place(&self.waiting))
-            .transpose()?;
+        let place = if self.is_subscriber {
+            None
+        } else {
+            Some(self.driver.take_place(&self.waiting)?)
+        };
         let caller = Caller {
             timeout: self.timeout,
             done,
@@ -200,10 +210,12 @@ impl<S> RemoteClient<S> {
 
     /// Waits for the reply to a request, and decodes it on this thread.
     fn wait<T>(&self, task: Task, read: Read<T>) -> Result<T, RemoteError> {
+        // A callback runs on the thread that would have to deliver this reply.
         if self.driver.service().would_deadlock() {
             return Err(RemoteError::Refused(WOULD_DEADLOCK.to_string()));
         }
-        finish(Ok(self.pend(task, Ok).wait()?), read, self.timeout)
+        let reply = self.pend(task, Ok).wait()?;
+        finish(Ok(reply), read, self.timeout)
     }
 
     /// Starts a request whose reply can be awaited. `read` decodes it on the thread that serves all clones.
@@ -216,8 +228,11 @@ impl<S> RemoteClient<S> {
         let timeout = self.timeout;
         let done = move |result| answered.with(finish(result, read, timeout));
         if let Err(error) = self.ask(task, Box::new(done)) {
+            // The drop of `answered` has stored its own error, which the true one replaces.
             outcome.change(|slot| *slot = Some(Err(error)));
         }
+
+        // This is the result of a wait on the driver's own thread. The request is under way by then, so its outcome is unknown.
         let refuse = || RemoteError::Unknown {
             timeout: Duration::ZERO,
             last: WOULD_DEADLOCK.to_string(),
@@ -325,6 +340,7 @@ impl<S: StateMachine> RemoteClient<S> {
         self.start(Task::query(consistency, query), plain::<S>, done)
     }
 
+    /// Starts a request. The thread that serves all clones decodes the reply with `read`, and calls `done`.
     fn start<F>(&self, task: Task, read: Read<S::Reply>, done: F) -> Result<(), RemoteError>
     where
         S: 'static,
@@ -339,20 +355,24 @@ impl<S: StateMachine> RemoteClient<S> {
 /// Decodes the reply to a request.
 type Read<T> = fn(Reply) -> Result<T, TaskError>;
 
+/// Decodes a reply that has only the reply of the state machine.
 fn plain<S: StateMachine>(reply: Reply) -> Result<S::Reply, TaskError> {
     reply.decode::<S>()
 }
 
+/// Decodes the reply to a stale query: the age of the state, and the reply of the state machine.
 fn stale<S: StateMachine>(mut reply: Reply) -> Result<Stale<S::Reply>, TaskError> {
     let age = reply.take_value()?;
     reply.decode::<S>().map(|reply| Stale { reply, age })
 }
 
+/// Decodes the reply to a query with a position: that position, and the reply of the state machine.
 fn positioned<S: StateMachine>(mut reply: Reply) -> Result<(S::Reply, Position), TaskError> {
     let position = reply.take_value()?;
     Ok((reply.decode::<S>()?, position))
 }
 
+/// Decodes the result of a request with `read`, and converts its error. `timeout` is only for the text of that error.
 fn finish<T>(
     result: Result<Reply, TaskError>,
     read: Read<T>,

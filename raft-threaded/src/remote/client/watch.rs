@@ -11,33 +11,51 @@ use crate::server::client::pending::Pending;
 use crate::server::client::watch::{Fetched, Source, WatchError};
 use crate::types::remote_error::RemoteError;
 
-type Polled = (Subscriber, Pending<Reply, RemoteError>);
+/// A poll that is under way.
+struct Polled {
+    /// The state of the subscriber that has sent it.
+    subscriber: Subscriber,
+    reply: Pending<Reply, RemoteError>,
+}
 
 /// A cluster in other processes.
 pub(super) struct Remote {
-    pub(super) client: RemoteClient<()>,
-    /// The poll that is under way.
-    pub(super) polled: Option<Polled>,
-    /// Whether the subscriber has not waited for that poll yet.
-    pub(super) is_ahead: bool,
+    client: RemoteClient<()>,
+    polled: Option<Polled>,
+    /// Whether that poll was sent in advance, and the subscriber has not waited for it yet.
+    is_ahead: bool,
 }
 
 impl Remote {
+    /// Creates a source that sends its first poll when it is asked for events.
+    pub(super) const fn new(client: RemoteClient<()>) -> Self {
+        Self {
+            client,
+            polled: None,
+            is_ahead: false,
+        }
+    }
+
+    /// Sends the next poll of a subscriber.
     fn ask(&self, subscriber: Subscriber) -> Polled {
-        let pending = self.client.pend(subscriber.poll(), Ok);
-        (subscriber, pending)
+        let reply = self.client.pend(subscriber.poll(), Ok);
+        Polled { subscriber, reply }
     }
 }
 
 impl Source for Remote {
+    /// Returns the next batch of events after a position, once the reply to its poll has arrived. Then sends the next poll in advance.
     fn poll(&mut self, context: &mut Context<'_>, after: Position, filter: &Filter) -> Fetched {
         let mut subscriber = Subscriber::new(after, filter.clone());
-        // The source may come from another subscriber.
-        let polled = self.polled.take();
-        let polled = polled.filter(|(asker, _)| *asker == subscriber);
-        let polled = polled.unwrap_or_else(|| self.ask(subscriber.clone()));
-        let is_ahead = core::mem::take(&mut self.is_ahead);
-        let result = ready!(Pin::new(&mut self.polled.insert(polled).1).poll(context));
+        // The source may come from another subscriber, whose poll has another position or filter.
+        let polled = match self.polled.take() {
+            Some(polled) if polled.subscriber == subscriber => polled,
+            Some(_) | None => self.ask(subscriber.clone()),
+        };
+        let polled = self.polled.insert(polled);
+        let was_ahead = core::mem::take(&mut self.is_ahead);
+        let result = ready!(Pin::new(&mut polled.reply).poll(context));
+
         let advance = |reply| {
             subscriber
                 .advance(reply)
@@ -45,17 +63,22 @@ impl Source for Remote {
         };
         let batch = match result.and_then(advance) {
             Ok(batch) => batch.map_err(WatchError::from),
-            // It may have failed long ago.
-            Err(RemoteError::NotDone { .. }) if is_ahead => {
+            // A poll that was sent in advance may have failed long ago. A new one tells whether the cluster is still unavailable.
+            Err(RemoteError::NotDone { .. }) if was_ahead => {
                 self.polled = None;
                 return self.poll(context, after, filter);
             }
             Err(RemoteError::NotDone { last, .. }) => Err(WatchError::Unavailable(last)),
             Err(error) => Err(WatchError::Refused(error.to_string())),
         };
-        // The next events can arrive while the program handles these.
-        self.polled = batch.is_ok().then(|| self.ask(subscriber));
-        self.is_ahead = batch.is_ok();
+
+        if batch.is_ok() {
+            // The next events can arrive while the program handles these.
+            self.polled = Some(self.ask(subscriber));
+            self.is_ahead = true;
+        } else {
+            self.polled = None;
+        }
         Poll::Ready(batch)
     }
 }

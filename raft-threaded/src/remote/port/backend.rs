@@ -23,14 +23,18 @@ pub(super) enum Owner<S: StateMachine> {
     Host(HostHandle<S>),
 }
 
+/// The [`Backend`] of a port.
 pub(super) struct Replicas<S: StateMachine> {
     pub(super) options: ClientPort,
     pub(super) owner: Owner<S>,
+    /// The replicas whose rosters and events the port needs.
     pub(super) followed: BTreeMap<Option<GroupId>, Followed>,
+    /// Takes the groups of those that have changed to the thread of the port.
     pub(super) changes: Sender<Option<GroupId>>,
     pub(super) wakeup: Arc<Wakeup>,
 }
 
+/// The subscription to the roster and the events of one replica, and the waker that reports their changes.
 pub(super) struct Followed {
     pub(super) subscription: Subscription,
     waker: Waker,
@@ -52,14 +56,15 @@ impl Wake for Changed {
 }
 
 impl<S: SendMachine> Owner<S> {
+    /// Returns a client of the replica that takes the requests for a group, or the reason why there is none.
     pub(super) fn client(&self, group: Option<GroupId>) -> Result<AsyncClient<S>, Absence> {
         match (self, group) {
             (Self::Server(client), _) => Ok(client.clone()),
             (Self::Host(host), Some(group)) if host.has_halted(group) => Err(Absence::Halted),
-            (Self::Host(host), Some(group)) => Ok(host
-                .client(group)
-                .map_err(|_| Absence::NoReplica(group))?
-                .to_async()),
+            (Self::Host(host), Some(group)) => match host.client(group) {
+                Ok(client) => Ok(client.to_async()),
+                Err(_) => Err(Absence::NoReplica(group)),
+            },
             (Self::Host(_), None) => {
                 unreachable!("the port of a host refuses clients without a group")
             }
@@ -69,23 +74,23 @@ impl<S: SendMachine> Owner<S> {
 
 impl<S: SendMachine> Backend for Replicas<S> {
     fn access(&self, password: &[u8]) -> Access {
+        if self.options.is_admin(password) {
+            return Access::Admin;
+        }
         match &self.options.password {
-            _ if self.options.is_admin(password) => Access::Admin,
             Some(required) if required.is(password) => Access::Client,
             Some(_) => Access::Denied,
             None => Access::Open,
         }
     }
 
+    /// Returns the roster of a replica, and subscribes to its changes with the first call.
     fn roster(&mut self, group: Option<GroupId>) -> Result<Option<Roster>, Absence> {
         let followed = match self.followed.entry(group) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => {
-                let subscription = self
-                    .owner
-                    .client(group)?
-                    .subscribe()
-                    .map_err(|_| Absence::Stopping)?;
+                let client = self.owner.client(group)?;
+                let subscription = client.subscribe().map_err(|_| Absence::Stopping)?;
                 let changed = Changed {
                     group,
                     changes: self.changes.clone(),
@@ -97,18 +102,27 @@ impl<S: SendMachine> Backend for Replicas<S> {
                 })
             }
         };
+
+        // The waker comes first, so that no change after the following look is missed.
         followed.subscription.register(&followed.waker);
         let state = followed.subscription.state();
-        if !state.has_stopped || group.is_none() {
+        // A server has one replica for as long as it has its port. A host may remove a replica, or start another one for the group.
+        let is_gone = state.has_stopped && group.is_some();
+        if !is_gone {
             return Ok(state.is_known().then(|| Roster::clone(&state.roster)));
         }
+
+        // The next call subscribes again, in case the group has a new replica by then.
         drop(state);
         self.release(group);
-        Err(self.owner.client(group).err().unwrap_or(Absence::Stopping))
+        match self.owner.client(group) {
+            Ok(_) => Err(Absence::Stopping),
+            Err(absence) => Err(absence),
+        }
     }
 
     fn release(&mut self, group: Option<GroupId>) {
-        // Each welcome of a server has its roster.
+        // The subscription of a server stays, because each welcome needs its roster.
         if group.is_some() {
             self.followed.remove(&group);
         }

@@ -29,7 +29,7 @@ use crate::net::socket_options::{limit_unsent, prepare_client};
 use crate::net::stream::Security;
 use crate::remote::options::ClientPort;
 use crate::remote::socket::{READ_BYTES, Socket, WAKER, link_of};
-use crate::remote::waiting::wait;
+use crate::remote::waiting::{EVENTS_MAX, wait};
 use crate::runtime::group::SendMachine;
 use crate::server::client::futures::AsyncClient;
 use crate::server::ports::{Counts, Open, Ports};
@@ -41,31 +41,43 @@ const PAUSE: Span = Span::from_millis(200);
 /// The unsent output that the kernel takes. It would take megabytes, which the replies of other groups cannot pass.
 const UNSENT_BYTES: u32 = 128 << 10;
 
-/// Work that has ended, and a function that encodes its response.
-type Done = (WorkId, Box<dyn FnOnce() -> Response + Send>);
+/// The drains in one turn of the loop. Writes and refusals are inputs of the port, whose drain would otherwise cost another poll.
+const DRAINS: usize = 2;
 
+/// Work that has ended.
+pub(super) struct Done {
+    pub(super) id: WorkId,
+    /// Returns its encoded response.
+    pub(super) encode: Box<dyn FnOnce() -> Response + Send>,
+}
+
+/// The connection of one client.
 pub(super) struct Peer {
     socket: Socket,
     pub(super) from: SocketAddr,
+    /// Whether its TLS handshake has failed, so that only an unencrypted refusal can follow.
     has_tls_failed: bool,
 }
 
+/// The state of the thread of a port.
 pub(super) struct Driver<S: StateMachine> {
     port: Port,
     pub(super) replicas: Replicas<S>,
     security: Security,
     poll: Poll,
     listener: TcpListener,
-    /// When to accept connections, unless there are none.
+    /// When to accept connections next; `None` while none is waiting.
     accept_at: Option<Time>,
     pub(super) peers: BTreeMap<LinkId, Peer>,
     /// The sockets that may have input.
     ready: BTreeSet<LinkId>,
     results: Receiver<Done>,
     pub(super) to_results: Sender<Done>,
+    /// The replicas whose roster or events have changed.
     changes: Receiver<Option<GroupId>>,
-    /// On a host: each new list of the client ports of all hosts, and the jobs of administrators.
+    /// On a host: each new list of the client ports of all hosts.
     hosts: Receiver<Vec<(NodeId, String)>>,
+    /// On a host: the jobs of administrators.
     pub(super) jobs: Jobs,
     /// A client whose server has to be woken for requests. One wake-up serves all replicas of a host.
     pub(super) to_wake: Option<AsyncClient<S>>,
@@ -87,10 +99,11 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
             ports.warn_of_open_peer_port();
         }
         counts.exist.store(true, Ordering::Relaxed);
-        let checked = options
-            .check()
-            .map_err(|why| io::Error::new(ErrorKind::InvalidInput, why));
-        checked.map_err(StartError::system("cannot open the client port"))?;
+        if let Err(why) = options.check() {
+            let error = io::Error::new(ErrorKind::InvalidInput, why);
+            return Err(StartError::system("cannot open the client port")(error));
+        }
+
         let mut listener = listen(options.listen, "clients")?;
         let system = StartError::system("cannot poll the client port");
         let poll = Poll::new().map_err(system)?;
@@ -99,6 +112,7 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
             .register(&mut listener, LISTENER, Interest::READABLE)
             .map_err(system)?;
         let address = listener.local_addr().map_err(system)?;
+
         let mut limits = options.limits(node);
         limits.is_host = matches!(owner, Owner::Host(_));
         let (to_results, results) = unbounded();
@@ -111,25 +125,9 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
             wakeup: Arc::clone(&wakeup),
         };
         let system = StartError::system("cannot start the threads of the client port");
-        let advertised = replicas.options.advertised(address);
         let (to_hosts, hosts) = unbounded();
-        match &replicas.owner {
-            Owner::Server(client) => {
-                client.advertise(advertised);
-                let _running = client.subscribe().map_err(system)?;
-                // The first client already needs the roster.
-                let _ = replicas.roster(None);
-            }
-            Owner::Host(host) => {
-                let wakeup = Arc::clone(&wakeup);
-                let listener = move |list| {
-                    // The port may be closed.
-                    let _ = to_hosts.send(list);
-                    wakeup.notify();
-                };
-                host.advertise(advertised, Box::new(listener));
-            }
-        }
+        Self::announce(&mut replicas, address, to_hosts).map_err(system)?;
+
         let driver = Self {
             port: Port::new(limits),
             replicas,
@@ -160,22 +158,53 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
         Ok(address)
     }
 
+    /// Tells the owner the address of a new port, so that the members can name it to clients. A server's roster is followed from now
+    /// on, and a host sends each new list of the ports of all hosts to `to_hosts`.
+    fn announce(
+        replicas: &mut Replicas<S>,
+        address: SocketAddr,
+        to_hosts: Sender<Vec<(NodeId, String)>>,
+    ) -> io::Result<()> {
+        let advertised = replicas.options.advertised(address);
+        match &replicas.owner {
+            Owner::Server(client) => {
+                client.advertise(advertised);
+                // `roster` subscribes, too, but its error would not name the cause.
+                let _subscription = client.subscribe()?;
+                // The first client already needs the roster. This call keeps a subscription to it.
+                let _ = replicas.roster(None);
+            }
+            Owner::Host(host) => {
+                let wakeup = Arc::clone(&replicas.wakeup);
+                let listener = move |list| {
+                    // The port may be closed.
+                    let _ = to_hosts.send(list);
+                    wakeup.notify();
+                };
+                host.advertise(advertised, Box::new(listener));
+            }
+        }
+        Ok(())
+    }
+
     /// Serves clients until `stopping` is set, which happens after the server has completed all requests.
     fn run(mut self, stopping: &AtomicBool) {
-        let mut events = Events::with_capacity(1_024);
+        let mut events = Events::with_capacity(EVENTS_MAX);
         let mut buffer = vec![0; READ_BYTES];
         let mut outputs = Vec::new();
         let mut published = Default::default();
         loop {
             self.replicas.wakeup.clear();
+            // The flag is read before the inputs, so that the last turn has the results of all requests.
             let is_last = stopping.load(Ordering::SeqCst);
             self.now = clock::now();
             self.take_inputs(&events, &mut buffer);
-            // Writes and refusals are inputs, whose drain would otherwise cost another poll.
-            for _ in 0..2 {
+            for _ in 0..DRAINS {
                 self.port.drain(&mut self.replicas, &mut outputs);
                 self.counts.publish(&mut published, &self.port);
-                outputs.drain(..).for_each(|output| self.carry_out(output));
+                for output in outputs.drain(..) {
+                    self.carry_out(output);
+                }
                 if let Some(client) = self.to_wake.take() {
                     client.notify();
                 }
@@ -183,20 +212,19 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
             if is_last {
                 return;
             }
-            let dues = [
-                self.port.next_deadline(),
-                self.accept_at,
-                self.ready.first().map(|_| self.now),
-            ];
-            wait(
-                &mut self.poll,
-                &mut events,
-                &self.replicas.wakeup,
-                dues.into_iter().flatten().min(),
-            );
+            let due = self.next_deadline();
+            wait(&mut self.poll, &mut events, &self.replicas.wakeup, due);
         }
     }
 
+    /// Returns when the next turn has to begin even without an event. That is now if a socket may have more input.
+    fn next_deadline(&self) -> Option<Time> {
+        let read_at = (!self.ready.is_empty()).then_some(self.now);
+        let deadlines = [self.port.next_deadline(), self.accept_at, read_at];
+        deadlines.into_iter().flatten().min()
+    }
+
+    /// Gives the port all that has happened since the last turn: new connections, bytes, results and changes of replicas.
     fn take_inputs(&mut self, events: &Events, buffer: &mut [u8]) {
         self.port.handle(self.now, PortInput::Tick);
         for event in events {
@@ -207,6 +235,7 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
                 self.ready.insert(link_of(event));
             }
         }
+        // Each list replaces the earlier ones.
         if let Some(hosts) = self.hosts.try_iter().last() {
             self.port.set_hosts(&hosts);
         }
@@ -214,7 +243,7 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
         for link in core::mem::take(&mut self.ready) {
             self.read(link, buffer);
         }
-        for (id, encode) in self.results.try_iter() {
+        for Done { id, encode } in self.results.try_iter() {
             self.port.handle(self.now, PortInput::Done(id, encode()));
         }
         for group in self.changes.try_iter() {
@@ -222,14 +251,18 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
         }
     }
 
+    /// Carries out one output of the port.
     fn carry_out(&mut self, output: PortOutput) {
         match output {
             PortOutput::Write(link) => self.write(link),
-            PortOutput::Read(link) => _ = self.ready.insert(link),
+            PortOutput::Read(link) => {
+                self.ready.insert(link);
+            }
             PortOutput::Finish(link) => {
-                self.peers
-                    .entry(link)
-                    .and_modify(|peer| peer.socket.is_finishing = true);
+                if let Some(peer) = self.peers.get_mut(&link) {
+                    peer.socket.is_finishing = true;
+                }
+                // The write closes the sending side, once TLS has sent all that it holds.
                 self.write(link);
             }
             PortOutput::Close(link) => self.close(link),
@@ -242,10 +275,9 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
             PortOutput::Refused(link, why) => {
                 self.counts.refused();
                 self.warn(link, &format!("refused a client: {why}"));
-                if self
-                    .peers
-                    .get(&link)
-                    .is_some_and(|peer| peer.has_tls_failed)
+                // After a failed handshake, the refusal is written at once, and that closes the connection.
+                if let Some(peer) = self.peers.get(&link)
+                    && peer.has_tls_failed
                 {
                     self.write(link);
                 }
@@ -263,6 +295,7 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
         }
     }
 
+    /// Logs a warning about a client, unless the log has had enough of it.
     fn warn(&mut self, link: LinkId, text: &str) {
         if let Some(from) = self.may_warn(link, text) {
             warn!(client = %from, "{text}");
@@ -277,6 +310,7 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
             .then_some(from)
     }
 
+    /// Accepts all waiting connections, unless the pause after an error lasts.
     fn accept(&mut self) {
         while self.accept_at.is_some_and(|at| at <= self.now) {
             match accept(&self.listener) {
@@ -288,6 +322,7 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
                     }
                 }
                 Ok(None) => self.accept_at = None,
+                // This concerns only one connection, which its client has given up.
                 Err(error) if error.kind() == ErrorKind::ConnectionAborted => {}
                 Err(error) => {
                     if self.warnings.allows(None, error.to_string(), self.now) {
@@ -299,55 +334,51 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
         }
     }
 
+    /// Sets the options of a new connection, prepares its TLS handshake if the port encrypts, and registers it with the poller.
     fn set_up(&mut self, link: LinkId, socket: TcpStream, from: SocketAddr) -> io::Result<()> {
         prepare_client(&socket)?;
         // The connection also works without the limit.
         let _ = limit_unsent(&socket, UNSENT_BYTES);
-        let socket = Socket::new(
-            self.security.accept_client(socket)?,
-            self.poll.registry(),
-            link,
-        )?;
-        self.peers.insert(
-            link,
-            Peer {
-                socket,
-                from,
-                has_tls_failed: false,
-            },
-        );
+        let stream = self.security.accept_client(socket)?;
+        let peer = Peer {
+            socket: Socket::new(stream, self.poll.registry(), link)?,
+            from,
+            has_tls_failed: false,
+        };
+        self.peers.insert(link, peer);
         self.ready.insert(link);
         Ok(())
     }
 
-    /// Reads once, and goes on with a write for which the socket had no room.
+    /// Reads once, as much as the port allows. Then goes on with any write for which the socket had no room.
     fn read(&mut self, link: LinkId, buffer: &mut [u8]) {
         let Some(peer) = self.peers.get_mut(&link) else {
             return;
         };
-        match peer
-            .socket
-            .read(&mut buffer[..self.port.readable(link).min(READ_BYTES)])
-        {
+        let allowed = self.port.readable(link).min(READ_BYTES);
+        match peer.socket.read(&mut buffer[..allowed]) {
             Ok(None) => {}
             Ok(Some(count @ 1..)) => {
                 self.port
                     .handle(self.now, PortInput::Received(link, &buffer[..count]));
+                // More input may wait. It is read in the next turn, so that other connections get theirs.
                 self.ready.insert(link);
             }
+            // TLS has failed. The refusal is sent without encryption, so it must not go with any other output.
             Err(error)
                 if error.kind() == ErrorKind::InvalidData && self.port.unsent(link).is_empty() =>
             {
                 peer.has_tls_failed = true;
-                return self
-                    .port
-                    .handle(self.now, PortInput::TlsFailed(link, &error.to_string()));
+                let why = error.to_string();
+                self.port.handle(self.now, PortInput::TlsFailed(link, &why));
+                return;
             }
             Ok(Some(0)) | Err(_) => return self.close(link),
         }
         self.write(link);
     }
 
+    /// Writes as much of a connection's output as its socket takes. Closes the connection after an error, or after a failed TLS handshake.
     fn write(&mut self, link: LinkId) {
         let Some(peer) = self.peers.get_mut(&link) else {
             return;
@@ -364,6 +395,7 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
         }
     }
 
+    /// Removes a connection from the port and from the poller, and closes its socket.
     fn close(&mut self, link: LinkId) {
         self.port.handle(self.now, PortInput::Closed(link));
         if let Some(peer) = self.peers.remove(&link) {

@@ -33,23 +33,35 @@ const PARTS_MAX: usize = 4;
 /// The time for which a stopping host waits for its client to fetch the result.
 const LAST_ANSWER: Duration = Duration::from_millis(2_000);
 
+/// The jobs of one port, by their tickets.
 #[derive(Default)]
 pub(super) struct Jobs {
-    /// The jobs that were asked for once, each with that time. A job begins with the second request: the first may be a late one,
-    /// of a client that has done the job elsewhere.
-    announced: BTreeMap<u128, (Job, Time)>,
+    /// The jobs that were asked for once. A job begins with the second request: the first may be a late one, of a client that has
+    /// done the job elsewhere.
+    announced: BTreeMap<u128, Announced>,
+    /// The jobs that have begun, until their client has fetched the result.
     running: BTreeMap<u128, Running>,
+}
+
+/// A job that waits for its second request.
+struct Announced {
+    job: Job,
+    at: Time,
 }
 
 /// The port's side of a job.
 struct Running {
     shared: Arc<Mutex<Shared>>,
     upload: Sender<Bytes>,
+    /// The bytes of the upload that were passed to the thread.
     received: u64,
 }
 
+/// The state that the port and the thread of a job share.
 struct Shared {
+    /// When the client last asked for the state.
     asked_at: Time,
+    /// The latest report, unless the client has it already.
     progress: Option<Report>,
     result: Option<Result<Outcome, JobError>>,
 }
@@ -63,68 +75,106 @@ struct Worker<S: SendMachine> {
 }
 
 impl Shared {
+    /// Returns whether the client has stopped asking.
     fn is_abandoned(&self) -> bool {
         self.asked_at + ABANDONED_AFTER <= clock::now()
     }
 }
 
 impl Jobs {
-    /// Begins or continues a job, and returns its state.
+    /// Announces, begins or continues a job, and returns its state. `part` is a part of its upload, or empty.
     pub(super) fn answer<S: SendMachine>(
         &mut self,
         host: &HostHandle<S>,
         request: Request,
         part: Bytes,
     ) -> State {
+        self.forget_abandoned();
+        let Request {
+            ticket,
+            job,
+            offset,
+        } = request;
+
+        // The first request has the job. A late repetition of it must not begin a running job again.
+        if let Some(job) = job
+            && !self.running.contains_key(&ticket)
+        {
+            return self.announce(ticket, job);
+        }
+
+        // The second request begins the job.
+        if let Some(announced) = self.announced.remove(&ticket) {
+            let running = match Running::begin(host, announced.job) {
+                Ok(running) => running,
+                Err(error) => return State::Ended(Err(error)),
+            };
+            self.running.insert(ticket, running);
+        }
+
+        let Some(running) = self.running.get_mut(&ticket) else {
+            return State::Unknown;
+        };
+        running.take_part(offset, part);
+        let state = running.take_state();
+        if matches!(state, State::Ended(_)) {
+            // A client that misses this answer begins the job again.
+            self.running.remove(&ticket);
+        }
+        state
+    }
+
+    /// Forgets the jobs whose clients are gone, if they have not begun or have ended. One that still runs counts until its end.
+    fn forget_abandoned(&mut self) {
         self.running.retain(|_, running| {
             let shared = lock(&running.shared);
             shared.result.is_none() || !shared.is_abandoned()
         });
         self.announced
-            .retain(|_, (_, at)| clock::now() < *at + ABANDONED_AFTER);
-        if let Some(job) = request
-            .job
-            .filter(|_| !self.running.contains_key(&request.ticket))
-        {
-            if self.announced.len() + self.running.len() >= JOBS_MAX {
-                return State::Ended(Err(JobError::Obstacle(Obstacle::Busy)));
-            }
-            self.announced.insert(request.ticket, (job, clock::now()));
-            return State::Running {
-                progress: None,
-                received: 0,
-            };
+            .retain(|_, announced| clock::now() < announced.at + ABANDONED_AFTER);
+    }
+
+    /// Keeps a job for its second request, unless the port has too many. Returns the state for the client.
+    fn announce(&mut self, ticket: u128, job: Job) -> State {
+        if self.announced.len() + self.running.len() >= JOBS_MAX {
+            return State::Ended(Err(JobError::Obstacle(Obstacle::Busy)));
         }
-        if let Some((job, _)) = self.announced.remove(&request.ticket) {
-            match Running::begin(host, job) {
-                Ok(running) => _ = self.running.insert(request.ticket, running),
-                Err(error) => return State::Ended(Err(error)),
-            }
+        let at = clock::now();
+        self.announced.insert(ticket, Announced { job, at });
+        State::Running {
+            progress: None,
+            received: 0,
         }
-        let Some(running) = self.running.get_mut(&request.ticket) else {
-            return State::Unknown;
-        };
-        let length = part.len() as u64;
-        if length > 0 && request.offset == running.received && running.upload.try_send(part).is_ok()
-        {
-            running.received += length;
-        }
-        let mut shared = lock(&running.shared);
-        shared.asked_at = clock::now();
-        let Some(result) = shared.result.take() else {
-            return State::Running {
-                progress: shared.progress.take(),
-                received: running.received,
-            };
-        };
-        drop(shared);
-        // A client that misses this answer begins the job again.
-        self.running.remove(&request.ticket);
-        State::Ended(result)
     }
 }
 
 impl Running {
+    /// Passes a part of the upload to the thread, if it is the next one and the thread has room for it. Otherwise it is dropped: the
+    /// client sees from `received` what to send next.
+    fn take_part(&mut self, offset: u64, part: Bytes) {
+        let length = part.len() as u64;
+        if length == 0 || offset != self.received {
+            return;
+        }
+        if self.upload.try_send(part).is_ok() {
+            self.received += length;
+        }
+    }
+
+    /// Notes that the client has asked, and removes the result or the latest progress for it.
+    fn take_state(&self) -> State {
+        let mut shared = lock(&self.shared);
+        shared.asked_at = clock::now();
+        match shared.result.take() {
+            Some(result) => State::Ended(result),
+            None => State::Running {
+                progress: shared.progress.take(),
+                received: self.received,
+            },
+        }
+    }
+
+    /// Starts the thread of a job.
     fn begin<S: SendMachine>(host: &HostHandle<S>, job: Job) -> Result<Self, JobError> {
         let (upload, parts) = bounded(PARTS_MAX);
         let shared = Arc::new(Mutex::new(Shared {
@@ -148,12 +198,14 @@ impl Running {
 }
 
 impl<S: SendMachine> Worker<S> {
+    /// Carries out a job, and stores its result for the port.
     fn run(self, job: Job) {
         let result = match job {
             Job::Run(procedure) => self.run_procedure(procedure),
             Job::Create(groups) => done(self.host.create_groups(groups)),
             Job::SetHosts(hosts) => done(self.host.set_hosts(hosts)),
             Job::Status => self.status(),
+            // It stores its result itself, before the host stops.
             Job::Stop { boot, limit } => return self.stop(boot, limit),
             Job::Restore {
                 group,
@@ -164,6 +216,7 @@ impl<S: SendMachine> Worker<S> {
         lock(&self.shared).result = Some(result);
     }
 
+    /// Runs a procedure, and stores each report of its progress. Gives it up if the client has stopped asking.
     fn run_procedure(&self, procedure: Procedure) -> Result<Outcome, JobError> {
         let result = self.host.run_procedure(procedure, |report| {
             let mut shared = lock(&self.shared);
@@ -177,6 +230,7 @@ impl<S: SendMachine> Worker<S> {
         reported(result)
     }
 
+    /// Returns the status of the host in JSON, and the boot that a later stop has to name.
     fn status(&self) -> Result<Outcome, JobError> {
         let status = self
             .host
@@ -188,6 +242,8 @@ impl<S: SendMachine> Worker<S> {
         })
     }
 
+    /// Hands the host's leadership over for at most `limit`, stores the result, and stops the host. Refuses if `boot` names another process
+    /// of the host.
     fn stop(&self, boot: u64, limit: Duration) {
         if boot != self.host.boot.0 {
             // That process has ended, and nothing is known of its hand-over.
@@ -196,25 +252,30 @@ impl<S: SendMachine> Worker<S> {
         }
         let result = reported(self.host.hand_over(limit));
         lock(&self.shared).result = Some(result);
+
+        // Nothing is uploaded. The channel closes when the client has fetched the result, which the stop must not prevent.
         let _ = self.upload.recv_timeout(LAST_ANSWER);
         self.host.stop_soon();
     }
 
+    /// Stores an upload of so many bytes in a temporary file, and restores a group from it as this cluster.
     fn restore(&self, group: GroupId, cluster: ClusterId, bytes: u64) -> Result<Outcome, JobError> {
         if cluster == ClusterId::NONE {
             return Err(other("expected a cluster id above 0"));
         }
         let cannot_store =
             |error| other(format_args!("cannot store the backup on the host: {error}"));
-        // The file never gets this name.
+        // The file is never published under this name, so it stays a temporary one.
         let name = self.host.data.join("upload");
         let mut file = NewFile::create(&name).map_err(cannot_store)?;
         let mut stored = 0;
         while stored < bytes {
-            let part = self
+            let Ok(part) = self
                 .upload
-                .recv_timeout(Duration::from_nanos(ABANDONED_AFTER.0));
-            let part = part.map_err(|_| other("the upload of the backup was interrupted"))?;
+                .recv_timeout(Duration::from_nanos(ABANDONED_AFTER.0))
+            else {
+                return Err(other("the upload of the backup was interrupted"));
+            };
             file.append(&part).map_err(cannot_store)?;
             stored += part.len() as u64;
         }
@@ -242,21 +303,26 @@ pub(super) fn log(job: &Job, client: SocketAddr) {
 
 /// Describes any number of groups in a few words.
 fn named<'a>(mut groups: impl Iterator<Item = &'a GroupId>) -> String {
-    match (groups.next(), groups.count()) {
-        (None, _) => "no group".to_string(),
-        (Some(first), 0) => format!("group {first}"),
-        (Some(first), others) => format!("group {first} and {others} others"),
+    let Some(first) = groups.next() else {
+        return "no group".to_string();
+    };
+    match groups.count() {
+        0 => format!("group {first}"),
+        others => format!("group {first} and {others} others"),
     }
 }
 
+/// Returns an error that reaches the client only as text.
 fn other(error: impl ToString) -> JobError {
     JobError::Other(error.to_string())
 }
 
+/// Converts the result of a job that has no report.
 fn done(result: Result<(), impl ToString>) -> Result<Outcome, JobError> {
     result.map(|()| Outcome::Done).map_err(other)
 }
 
+/// Converts the result of a job with a report. An obstacle keeps its type, so that the client can act on it.
 fn reported(result: Result<Report, AdminError>) -> Result<Outcome, JobError> {
     match result {
         Ok(report) => Ok(Outcome::Report(report)),

@@ -35,7 +35,7 @@ where
     /// certificate, which must be valid for the host name that they use.
     ///
     /// Clients get replies in the form of [`StateMachine::encode_reply`], which the state machine has to implement.
-    /// If it does not, the first reply shows that, and the port refuses all commands from then on.
+    /// If it does not, the first reply shows that, and the port then refuses commands for ten seconds at a time.
     /// Queries can have any type that implements the traits of `serde`.
     ///
     /// ```
@@ -67,7 +67,8 @@ where
     where
         S::Query: Serialize + DeserializeOwned,
     {
-        let (node, client) = (self.identity().member.node, self.client().to_async());
+        let node = self.identity().member.node;
+        let client = self.client().to_async();
         let counts = client.counts();
         Driver::start(port, node, Owner::Server(client), counts, &self.ports)
     }

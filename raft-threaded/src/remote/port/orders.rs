@@ -9,10 +9,17 @@ use crate::types::error::ClientError;
 use crate::types::membership::{Joiner, Part};
 use crate::types::retry::Failure;
 
-/// Returns the request for the node; `None` for its status.
-pub(super) fn operation(order: Order) -> Result<Option<AdminOp>, Response> {
-    Ok(Some(match order {
-        Order::Status | Order::Members => return Ok(None),
+/// The way in which a node carries out an order.
+pub(super) enum Execution {
+    /// It reports its status.
+    Status,
+    Operation(AdminOp),
+}
+
+/// Returns how the node carries out an order. An error is the response to an order that this release does not know.
+pub(super) fn execution(order: Order) -> Result<Execution, Response> {
+    let operation = match order {
+        Order::Status | Order::Members => return Ok(Execution::Status),
         Order::Init(node, address) => AdminOp::Local(LocalOp::Init { node, address }),
         Order::Attach(joiners) => AdminOp::Members(MemberOp::Attach {
             joiners: joiners.into_iter().map(joiner).collect(),
@@ -23,18 +30,20 @@ pub(super) fn operation(order: Order) -> Result<Option<AdminOp>, Response> {
         Order::Transfer(to) => AdminOp::Leader(LeaderOp::Transfer(to)),
         Order::Snapshot => AdminOp::Local(LocalOp::Snapshot),
         Order::ReadSnapshot(id, offset) => AdminOp::Local(LocalOp::ReadSnapshot(id, offset)),
-        Order::Record(attachment) => AdminOp::Local(
-            attachment.map_or(LocalOp::Record, |number| LocalOp::History(number as usize)),
-        ),
+        Order::Record(None) => AdminOp::Local(LocalOp::Record),
+        Order::Record(Some(attachment)) => AdminOp::Local(LocalOp::History(attachment as usize)),
+        // The port answers the orders for a host before it gets here.
         Order::Host(_) | _ => {
             return Err(Response::failed(
                 Failure::NotHere,
                 "this server does not know the order: upgrade it",
             ));
         }
-    }))
+    };
+    Ok(Execution::Operation(operation))
 }
 
+/// Converts a joiner from the type on the wire to that of this crate.
 fn joiner(joiner: remote::Joiner) -> Joiner {
     let part = if joiner.is_learner {
         Part::Learner
@@ -55,6 +64,7 @@ pub(super) fn response<R>(outcome: AdminOutcome) -> Response<R> {
             Response::value(&id, &[])
         }
         AdminOutcome::Node(Outcome::Transferred(term)) => Response::value(&term, &[]),
+        // The reply to `Order::Init` tells whether the cluster is new.
         AdminOutcome::Node(Outcome::Alone { .. }) => Response::value(&true, &[]),
         AdminOutcome::Existed => Response::value(&false, &[]),
         AdminOutcome::Position(position) => Response::value(&position, &[]),

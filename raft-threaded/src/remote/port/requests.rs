@@ -9,7 +9,8 @@ use serde::de::DeserializeOwned;
 use tracing::info;
 
 use super::backend::Owner;
-use super::event_loop::Driver;
+use super::event_loop::{Done, Driver};
+use super::orders::Execution;
 use super::{jobs, orders};
 use crate::runtime::group::SendMachine;
 use crate::runtime::group::calls::Call;
@@ -18,11 +19,13 @@ use crate::runtime::request::Request;
 use crate::types::error::ClientError;
 
 impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
-    /// Passes work on, or returns its response if that is impossible or needs no replica.
+    /// Passes work to the thread of its replica. `Err` is the response if there is one at once: a failure, or the answer to an order for
+    /// the host itself. The replica's thread is woken later, once for all work of a drain.
     pub(super) fn pass_on(&mut self, work: Work) -> Result<(), Response> {
         if let Some(Order::Host(request)) = work.order() {
             return Err(self.answer_for_host(&work, request));
         }
+
         let absent = |absence: Absence| Response::failed(absence.failure(), absence);
         let client = self.replicas.owner.client(work.group()).map_err(absent)?;
         let call = if let Some(order) = work.order() {
@@ -32,6 +35,7 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
             let done = self.completion(&work, |response| response);
             Call::Remote(work.into(), done)
         };
+
         // A call that was not accepted has no effect.
         client
             .put(call)
@@ -40,6 +44,7 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
         Ok(())
     }
 
+    /// Answers an order for the host itself with the state of the job that it names. It never waits for that job.
     fn answer_for_host(&mut self, work: &Work, request: &Bytes) -> Response {
         let Owner::Host(host) = &self.replicas.owner else {
             return Response::failed(
@@ -56,46 +61,55 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
                 return Response::failed(Failure::NotHere, why);
             }
         };
+
+        // Only the first request has the job, so it is logged once.
         if let Some(job) = &request.job
             && let Some(peer) = self.peers.get(&work.id().link())
         {
             jobs::log(job, peer.from);
         }
         let state = self.jobs.answer(host, request, part);
-        Response::value(
-            &(),
-            &serde_json::to_vec(&state).expect("a state has an encoding"),
-        )
+        let json = serde_json::to_vec(&state).expect("a state has an encoding");
+        Response::value(&(), &json)
     }
 
+    /// Returns the call that carries out an order at a replica, or the response to an unknown one. Logs the order unless it only
+    /// reads the status, or continues a download.
     fn order(&self, work: &Work, order: &Order) -> Result<Call<S>, Response> {
-        if (order.has_effect() || matches!(order, Order::Snapshot | Order::Record(None)))
-            && let Some(peer) = self.peers.get(&work.id().link())
-        {
+        let is_logged =
+            order.has_effect() || matches!(order, Order::Snapshot | Order::Record(None));
+        if is_logged && let Some(peer) = self.peers.get(&work.id().link()) {
             info!(client = %peer.from, ?order, "a remote administrator gave an order");
         }
-        if let Some(op) = orders::operation(order.clone())? {
-            let waiter = Waiter::Admin(self.completion(work, orders::response));
-            return Ok(match work.cluster() {
-                Some(cluster) => Call::InCluster(cluster, Request::Admin(op), waiter),
-                None => Call::Request(Request::Admin(op), waiter),
-            });
-        }
-        let counts = Arc::clone(&self.counts);
-        let followed = self.replicas.followed.get(&work.group());
-        let roster = followed
-            .map(|followed| Arc::clone(&followed.subscription.state().roster))
-            .unwrap_or_default();
-        let respond = move |status| {
-            Response::value(
-                &*roster,
-                &serde_json::to_vec(&counts.added_to(status)).unwrap_or_default(),
-            )
+
+        let request = match orders::execution(order.clone())? {
+            Execution::Status => return Ok(self.status_call(work)),
+            Execution::Operation(operation) => Request::Admin(operation),
         };
-        Ok(Call::Status(self.completion(work, respond)))
+        let waiter = Waiter::Admin(self.completion(work, orders::response));
+        match work.cluster() {
+            Some(cluster) => Ok(Call::InCluster(cluster, request, waiter)),
+            None => Ok(Call::Request(request, waiter)),
+        }
     }
 
-    /// Returns a completion that passes a result to the thread of this port, which calls `respond`.
+    /// Returns the call for the status of a replica. Its response is the roster, followed by the status in JSON with the counts of
+    /// this port. The roster is empty unless the port follows the replica.
+    fn status_call(&self, work: &Work) -> Call<S> {
+        let counts = Arc::clone(&self.counts);
+        let roster = match self.replicas.followed.get(&work.group()) {
+            Some(followed) => Arc::clone(&followed.subscription.state().roster),
+            None => Arc::default(),
+        };
+        let respond = move |status| {
+            let json = serde_json::to_vec(&counts.added_to(status)).unwrap_or_default();
+            Response::value(&*roster, &json)
+        };
+        Call::Status(self.completion(work, respond))
+    }
+
+    /// Returns a completion that passes the result of some work to the thread of this port. That thread calls `respond` and encodes the
+    /// reply, so neither costs the replica's thread any time.
     fn completion<Q, T: Send + 'static>(
         &self,
         work: &Work<Q>,
@@ -112,7 +126,10 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
                 Err(error) => Response::failed(orders::failure(&error), error),
             };
             // The port may be closed.
-            let _ = results.send((id, Box::new(encode)));
+            let _ = results.send(Done {
+                id,
+                encode: Box::new(encode),
+            });
             wakeup.notify();
         })
     }

@@ -11,7 +11,8 @@ use raft_core::replica::{Applied, Serde, StateMachine, decode_reply, encode_repl
 use raft_core::{Bytes, NodeId};
 
 use crate::net::frame::{small_frame, take_frame};
-use crate::remote::{ClientPort, RemoteClient, RemoteOptions};
+use crate::remote::client::RemoteClient;
+use crate::remote::options::{ClientPort, RemoteOptions};
 use crate::server::Server;
 use crate::server::network::{Network, NetworkOptions};
 use crate::types::status::ServerStatus;
