@@ -80,7 +80,8 @@ impl Node {
     /// Repeats control requests that the leader has not answered.
     pub(super) fn repeat_controls(&mut self) {
         let leader = (self.leader_that_answers(), self.hard_state.term);
-        let (now, next) = (self.now, self.now + self.options.election_timeout);
+        let now = self.now;
+        let next = self.now + self.options.election_timeout;
         let Some(rare) = &mut self.rare else {
             return;
         };
@@ -91,7 +92,8 @@ impl Node {
     }
 
     pub(super) fn on_forward_control(&mut self, envelope: &Envelope, control: &Control) {
-        let (origin, session) = (envelope.from.member, envelope.session);
+        let origin = envelope.from.member;
+        let session = envelope.session;
         let led = self.has_led(session.term);
         if !led || !self.configuration().contains(origin) {
             self.refuse(origin, Refusal::StaleSession);
@@ -193,7 +195,8 @@ impl Node {
         envelope: &Envelope,
         outcome: ControlOutcome,
     ) {
-        let (from, session) = (envelope.from.member, envelope.session);
+        let from = envelope.from.member;
+        let session = envelope.session;
         let outgoing = &self.rare().outgoing;
         let asked = outgoing.asked(Kind::Control, from, session);
         let Some(ticket) = asked.and_then(|sent| sent.tickets.first().copied()) else {

@@ -59,7 +59,8 @@ pub(crate) enum Candidacy {
 /// Returns the random part of an election timeout. A pure function, so that no generator state has to be kept, compared
 /// or restored.
 fn jitter(seed: u64, identity: Identity, term: Term, attempt: u64, below: Span) -> Span {
-    let (node, mut key) = (identity.member.node, [0; 32]);
+    let node = identity.member.node;
+    let mut key = [0; 32];
     for (slot, word) in key.chunks_exact_mut(8).zip([seed, node.0, term.0, attempt]) {
         slot.copy_from_slice(&word.to_le_bytes());
     }
@@ -74,7 +75,8 @@ impl Node {
     pub(super) fn draw_election_deadline(&mut self) -> Time {
         self.attempt += 1;
         let shortest = self.options.election_timeout;
-        let (seed, term) = (self.options.seed, self.hard_state.term);
+        let seed = self.options.seed;
+        let term = self.hard_state.term;
         let chance = jitter(seed, self.identity, term, self.attempt, shortest);
         self.timeout = Span(shortest.0 + chance.0);
         self.now + self.timeout

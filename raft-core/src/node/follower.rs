@@ -108,7 +108,8 @@ impl Follower {
         if let Some(owed) = &mut self.owed {
             (owed.leader, owed.session, owed.waits) = (leader, session, true);
         } else {
-            let (waits, spares) = (true, SpareEnvelopes::default());
+            let waits = true;
+            let spares = SpareEnvelopes::default();
             self.owed = Some(Box::new(Owed {
                 leader,
                 session,
@@ -267,7 +268,8 @@ impl Node {
         // Treat the entries as lost, so that the next heartbeat reply tells the leader. The check of the preceding
         // entry still runs.
         let refused = full && !entries.is_empty();
-        let (nothing, mut entries) = (refused.then(Arc::default), entries);
+        let nothing = refused.then(Arc::default);
+        let mut entries = entries;
         if let Some(nothing) = &nothing {
             entries = nothing;
             self.refuse(leader, Refusal::Undurable);

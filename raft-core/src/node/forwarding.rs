@@ -186,7 +186,9 @@ impl Node {
     }
 
     fn forward_outgoing(&mut self, leader: Member) {
-        let (mut tickets, mut commands, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut tickets = Vec::new();
+        let mut commands = Vec::new();
+        let mut bytes = 0;
         while let Some(unsent) = self.next_outgoing() {
             let size = unsent.command.len() as u64;
             if !commands.is_empty() && bytes + size > self.options.append_bytes_max {
@@ -346,7 +348,8 @@ impl Node {
         let Some(sent) = self.take_answered(Kind::Proposals, envelope, fits) else {
             return;
         };
-        let (from, session) = (envelope.from.member, envelope.session);
+        let from = envelope.from.member;
+        let session = envelope.session;
         // The order is kept only if no later proposal was sent to a newer leader.
         let latest = sent.term >= self.counted().handed_in;
         let takes_back = latest && self.rare().outgoing.takes_back(session.counter);
@@ -356,7 +359,8 @@ impl Node {
             let command = commands.next();
             let rejection = match outcome {
                 ForwardOutcome::Appended(index) => {
-                    let (term, index) = (sent.term, *index);
+                    let term = sent.term;
+                    let index = *index;
                     if let Some((request, deadline)) = self.take_proposal(ticket) {
                         self.place(EntryId { term, index }, request, deadline);
                     }

@@ -181,7 +181,8 @@ impl Node {
             return;
         }
         // A session is named by its entry. With equal terms, a group would take the sessions of others for its own.
-        let (term, index) = (Term(1 + (cluster.0 >> FIRST_TERM_SHIFT) as u64), Index(1));
+        let term = Term(1 + (cluster.0 >> FIRST_TERM_SHIFT) as u64);
+        let index = Index(1);
         self.become_follower(term, None);
         self.identity.cluster = cluster;
         self.persistence.identity_changed(self.identity);
@@ -268,7 +269,8 @@ impl Node {
     /// Returns the address of this node in the configuration. A salvaged store is not a member, and has the address of
     /// the store that it replaces.
     fn address(&self) -> Option<&String> {
-        let (configuration, own) = (self.configuration(), self.me());
+        let configuration = self.configuration();
+        let own = self.me();
         let addresses = &configuration.addresses;
         addresses
             .get(&own)

@@ -52,7 +52,8 @@ impl Node {
         if self.rare().halted.is_some() {
             return;
         }
-        let (old, new) = (before.hard_state, self.hard_state);
+        let old = before.hard_state;
+        let new = self.hard_state;
         if self.is_blank() {
             // A blank store takes the term of the cluster that it joins, which may be lower.
             return;

@@ -98,7 +98,9 @@ impl Node {
         let Some(leader) = self.leader() else {
             return;
         };
-        let (at, from, term) = (self.now, leader.node, self.hard_state.term);
+        let at = self.now;
+        let from = leader.node;
+        let term = self.hard_state.term;
         let reports = self.reports.get_or_insert_default();
         reports.leader_lost.get_or_insert_with(|| {
             Box::new(LeaderChange {
@@ -122,7 +124,8 @@ impl Node {
             && let Some(reports) = &mut self.reports
             && let Some(mut lost) = reports.leader_lost.take()
         {
-            let (to, term) = (leader.node, self.hard_state.term);
+            let to = leader.node;
+            let term = self.hard_state.term;
             if (lost.from, lost.term) != (to, term) {
                 (lost.to, lost.term) = (Some(to), term);
                 reports.leader_change = Some(lost);

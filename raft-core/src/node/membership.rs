@@ -218,7 +218,8 @@ impl Node {
         let me = self.me();
         let added = self.configurations.latest_index();
         let configuration = self.configurations.latest().clone();
-        let (now, term) = (self.now, self.hard_state.term);
+        let now = self.now;
+        let term = self.hard_state.term;
         let until = now + self.options.election_timeout.times(FAREWELL_TIMEOUTS);
         let next = self.log.last().index.next();
         let Role::Leader(leader) = &mut self.role else {
@@ -393,7 +394,8 @@ impl Node {
     ) -> Result<Option<Configuration>, ControlOutcome> {
         self.check_change()?;
         let refused = ControlOutcome::ChangeRefused;
-        let (latest, old) = (self.configurations.latest_id(), self.configuration());
+        let latest = self.configurations.latest_id();
+        let old = self.configuration();
         if change.expect.is_some_and(|expected| expected != latest) {
             return Err(refused(ChangeRefusal::Stale { found: latest }));
         }
@@ -448,7 +450,8 @@ impl Node {
         if leader.change.is_none() || leader.transfer.is_some() {
             return false;
         }
-        let (latest, committed) = (self.configurations.latest_index(), self.commit_index);
+        let latest = self.configurations.latest_index();
+        let committed = self.commit_index;
         // Only one configuration may be uncommitted, and none is appended before the commit index is known.
         if latest > committed || committed < leader.noop {
             return false;
@@ -514,7 +517,8 @@ impl Node {
 
     #[cold]
     fn drive_catch_up(&mut self, asker: Option<Ticket>, mut catch_up: CatchUp) -> bool {
-        let (now, last) = (self.now, self.log.last().index);
+        let now = self.now;
+        let last = self.log.last().index;
         let short = self.options.election_timeout;
         for (member, round) in &mut catch_up.rounds {
             if let Some(peer) = self.peer(*member) {
@@ -554,7 +558,8 @@ impl Node {
 
     /// Returns the first new voter that does not catch up, because it makes no progress, is too slow, or has a full disk.
     fn given_up(&self, catch_up: &CatchUp) -> Option<NodeId> {
-        let (now, options) = (self.now, &self.options);
+        let now = self.now;
+        let options = &self.options;
         let patience = self.change_patience();
         let waiting = catch_up.rounds.iter().filter(|(_, round)| !round.done);
         let mut given_up = waiting.filter(|(member, round)| {

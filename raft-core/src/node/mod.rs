@@ -348,7 +348,8 @@ impl Node {
     }
 
     fn command_too_large(&self, command: &Bytes) -> Option<Rejection> {
-        let (bytes, limit) = (command.len() as u64, self.options.command_bytes_max);
+        let bytes = command.len() as u64;
+        let limit = self.options.command_bytes_max;
         (bytes > limit).then_some(Rejection::TooLarge { bytes, limit })
     }
 }

@@ -109,7 +109,8 @@ impl Node {
         reply: &Envelope,
         fits: impl FnOnce(usize) -> bool,
     ) -> Option<Sent> {
-        let (from, rare) = (reply.from.member, self.rare.as_mut());
+        let from = reply.from.member;
+        let rare = self.rare.as_mut();
         let sent = rare.and_then(|rare| rare.outgoing.answered(kind, from, reply.session, fits));
         if sent.is_none() {
             self.refuse(from, Refusal::StaleSession);
@@ -134,7 +135,8 @@ impl Node {
 
     /// Skips numbers, as if this node had forwarded so many messages of each kind.
     pub(crate) fn skip_numbers(&mut self, count: u64) {
-        let (counted, count) = (self.counted(), count.min(SKIPPED_MAX));
+        let counted = self.counted();
+        let count = count.min(SKIPPED_MAX);
         counted.proposals += count;
         counted.reads += count;
         counted.controls += count;

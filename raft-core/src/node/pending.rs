@@ -102,7 +102,8 @@ impl<'a> Status<'a> {
     /// Returns the kinds of actions whose completion the node waits for. If a node makes no progress, look here first.
     pub fn pending_actions(&self) -> impl Iterator<Item = PendingAction> + use<> {
         let node = self.node.0;
-        let (rare, snapshots) = (node.rare(), node.snapshots());
+        let rare = node.rare();
+        let snapshots = node.snapshots();
         let restores = rare.restoring.is_some();
         let applies = !restores && node.apply.applied < node.apply.handed;
         let kinds = [

@@ -85,10 +85,8 @@ impl Node {
     fn has_room_when_full(&self) -> bool {
         let issued = self.persistence.last_issued();
         let has_first_entry = self.log.term(issued) != Some(self.log.last().term);
-        let (limit, writes_ahead) = (
-            self.options.inflight_persists_max,
-            self.rare().applies_from_memory,
-        );
+        let limit = self.options.inflight_persists_max;
+        let writes_ahead = self.rare().applies_from_memory;
         self.persistence
             .has_room_when_full(limit, writes_ahead, has_first_entry)
     }

@@ -37,7 +37,8 @@ impl Node {
         if !self.has_room_for(request) {
             return;
         }
-        let (expected, found) = (term, self.hard_state.term);
+        let expected = term;
+        let found = self.hard_state.term;
         if let Some(rejection) = self.command_too_large(&command) {
             self.tell(request, Outcome::Rejected(rejection));
         } else if expected != found {
@@ -147,7 +148,8 @@ impl Node {
     /// Handles pending requests when a new leader is known. Reads that an earlier leader received are repeated. All
     /// other requests wait only briefly for replies that may still arrive.
     pub(super) fn redirect_requests(&mut self) {
-        let (term, patience) = (self.hard_state.term, self.options.election_timeout);
+        let term = self.hard_state.term;
+        let patience = self.options.election_timeout;
         self.shorten(Kind::Proposals, term, patience);
         self.shorten(Kind::Control, term, patience);
         self.ask_reads_again(term);

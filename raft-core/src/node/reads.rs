@@ -152,7 +152,8 @@ impl Node {
     }
 
     pub(super) fn on_forward_read(&mut self, envelope: &Envelope, consistency: Consistency) {
-        let (origin, session) = (envelope.from.member, envelope.session);
+        let origin = envelope.from.member;
+        let session = envelope.session;
         if !self.configuration().contains(origin) {
             self.refuse(origin, Refusal::StaleSession);
             return;

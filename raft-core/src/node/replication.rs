@@ -286,7 +286,8 @@ impl Node {
         let Role::Leader(leader) = &self.role else {
             return;
         };
-        let (last, commit) = (self.log.last().index, self.commit_index);
+        let last = self.log.last().index;
+        let commit = self.commit_index;
         if !leader.peers.values().all(|peer| peer.has_all(last, commit)) {
             self.replicate_to_all();
         }

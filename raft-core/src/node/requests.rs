@@ -145,7 +145,8 @@ impl Table {
             }
             Asker::There(exchange) => {
                 self.others += 1;
-                exchange.1.counter
+                let (_, session) = **exchange;
+                session.counter
             }
         };
         let number = self.end();
@@ -212,7 +213,8 @@ impl Table {
     fn set_deadline(&mut self, ticket: Ticket, deadline: impl FnOnce(Time) -> Time) {
         self.ascend_from(ticket.number + 1);
         if let Some(admitted) = self.get_mut(ticket) {
-            let (old, new) = (admitted.deadline, deadline(admitted.deadline));
+            let old = admitted.deadline;
+            let new = deadline(admitted.deadline);
             admitted.deadline = new;
             self.unordered.remove(&(old, ticket.number));
             self.unordered.insert((new, ticket.number));
@@ -351,7 +353,8 @@ impl Node {
         if let Some(((request, _), id)) = placed.committed(committed) {
             return Some((request, Outcome::Committed(id)));
         }
-        let (log, base) = (&self.log, self.log.base());
+        let log = &self.log;
+        let base = self.log.base();
         let ((request, _), id, decided) =
             placed.decided(committed, base, |index| log.term(index))?;
         let outcome = match decided {

@@ -120,7 +120,8 @@ fn check_snapshot(
     terms: &TermRuns,
     snapshot: Option<&SnapshotMeta>,
 ) -> Result<Index, RestoreError> {
-    let (base, last) = (terms.base(), terms.last());
+    let base = terms.base();
+    let last = terms.last();
     match snapshot {
         None if base.index == Index(0) => Ok(Index(0)),
         None => Err(RestoreError::NoSnapshot { base }),

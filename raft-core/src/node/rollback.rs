@@ -41,7 +41,8 @@ fn term_of_loss(vote: Member, index: Index) -> Option<Term> {
 impl Node {
     /// Records the loss that is marked on the disk at a start, if there is one.
     pub(super) fn restore_loss(&mut self) {
-        let (last, index) = (self.log.last(), self.hard_state.commit);
+        let last = self.log.last();
+        let index = self.hard_state.commit;
         if index > last.index {
             let vote = self.hard_state.voted_for;
             let stored = vote.and_then(|vote| term_of_loss(vote, index));
@@ -82,7 +83,8 @@ impl Node {
         let Role::Follower(follower) = &self.role else {
             return;
         };
-        let (term, last) = (self.hard_state.term, self.log.last());
+        let term = self.hard_state.term;
+        let last = self.log.last();
         let conflict = follower.aside.as_ref().and_then(|aside| aside.conflict);
         let lacks = conflict.unwrap_or(last.index.next());
         if committed < lacks {

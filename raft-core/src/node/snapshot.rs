@@ -236,7 +236,8 @@ impl Node {
             return;
         };
         let at_least = awaited.at_least;
-        let (end, configured) = (snapshot.id.index, snapshot.configured.index);
+        let end = snapshot.id.index;
+        let configured = snapshot.configured.index;
         let leaps = self.leaps_to(snapshot.term.max(snapshot.id.term));
         if end < at_least.index || end > INDEX_MAX || configured > end || leaps {
             return;
@@ -299,7 +300,8 @@ impl Node {
         }
         // Only the old log shows the outcome of these proposals.
         self.resolve_decided();
-        let (id, committed) = (snapshot.id, self.commit_index);
+        let id = snapshot.id;
+        let committed = self.commit_index;
         self.log.install(id, committed);
         self.persistence
             .snapshot_installed(snapshot.clone(), committed);
@@ -414,7 +416,8 @@ impl Node {
 
     fn offer_snapshot(&mut self, member: Member, id: EntryId) {
         let holders = self.holders(member, id.index);
-        let (me, now) = (self.me(), self.now);
+        let me = self.me();
+        let now = self.now;
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
@@ -532,7 +535,8 @@ impl Node {
         let overhead = (to.0 - from.0) * OVERHEAD_BYTES;
         // The sizes of a short log are unknown, so count at least the overhead.
         let counted = self.log.sizes().between(from, to).max(overhead);
-        let (entries, payload) = (to.0 - from.0, counted - overhead);
+        let entries = to.0 - from.0;
+        let payload = counted - overhead;
         let on_disk = u128::from(payload + entries * RECORD_BYTES).max(1);
         let wanted = u128::from(self.snapshots().bytes) * u128::from(counted) / on_disk;
         u64::try_from(wanted).unwrap_or(u64::MAX)

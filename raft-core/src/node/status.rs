@@ -337,7 +337,9 @@ impl Node {
 
     /// Keeps the reported term, role and leader before one of them changes.
     pub(super) fn remember_told(&mut self) {
-        let (term, role, leader) = (self.hard_state.term, self.role_kind(), self.leader());
+        let term = self.hard_state.term;
+        let role = self.role_kind();
+        let leader = self.leader();
         let told = &mut self.rare.get_or_insert_default().told;
         told.get_or_insert(Told { term, role, leader });
     }
@@ -349,7 +351,9 @@ impl Node {
             return;
         };
         self.note_leader();
-        let (term, role, leader) = (self.hard_state.term, self.role_kind(), self.leader());
+        let term = self.hard_state.term;
+        let role = self.role_kind();
+        let leader = self.leader();
         if (term, role) != (told.term, told.role) {
             self.outbox
                 .push(Action::Observed(Observation::Role { term, role }));

@@ -261,7 +261,8 @@ impl Node {
             records: agreed.records.max(1),
         };
         let mut records = self.known_versions().records;
-        let (mut lacking, mut silent) = (Vec::new(), false);
+        let mut lacking = Vec::new();
+        let mut silent = false;
         for member in self.configuration().members() {
             let known = self.version_of(member, &survey);
             silent |= known.is_none();

@@ -330,7 +330,8 @@ impl Persistence {
         let Some(under_way) = &self.under_way else {
             return true;
         };
-        let (pending, ahead) = (&under_way.pending, under_way.ahead);
+        let pending = &under_way.pending;
+        let ahead = under_way.ahead;
         let unreported = || pending.iter().filter(|write| write.id > ahead);
         let writes_ahead = writes_ahead || ahead > PersistId(0);
         if self.is_hard_state_changed() || under_way.mark.is_some() {

@@ -161,7 +161,8 @@ mod tests {
                 }
                 queue.push(id, place as u64);
             }
-            let (mut commit, mut base) = (0, EntryId::ZERO);
+            let mut commit = 0;
+            let mut base = EntryId::ZERO;
             let mut decided = BTreeSet::new();
             for (step, compacted) in steps {
                 commit = (commit + usize::from(step % 4)).min(terms.len());
@@ -200,7 +201,8 @@ mod tests {
             let mut queue = ProposalQueue::default();
             let mut seen = BTreeSet::new();
             for (term, index) in entries {
-                let (term, index) = (u64::from(term % 4), u64::from(index));
+                let term = u64::from(term % 4);
+                let index = u64::from(index);
                 if seen.insert((term, index)) {
                     queue.push(EntryId::of(term, index), term << 8 | index);
                 }
