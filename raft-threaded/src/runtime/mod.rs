@@ -3,6 +3,8 @@
 //! [`main_loop`] owns what a process has once. It drives either the [`single`] replica of a server, or the [`hosted`] ones of
 //! a host. [`group`] has what belongs to each replica in both cases, and [`report`] only reports. [`front`] and [`request`]
 //! are the extension point for client protocols.
+//!
+//! Each folder imports only those before it: `report`, `main_loop`, `group`, and then `single` or `hosted`.
 
 pub(crate) mod front;
 pub(crate) mod group;

@@ -103,9 +103,10 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
                 self.answer_admin(io, request, Ok(AdminOutcome::Recorded(pieces)))
             }
             Call::Status(answer) => {
-                let (served, needed) = (self.state.front.served(), self.state.needed_bytes);
+                let served = self.state.front.served();
                 let replica = (&*self.replica).into();
-                answer.end(Ok(self.state.reporter.status(io, replica, served, needed)));
+                let process = io.status(self.state.needed_bytes);
+                answer.end(Ok(self.state.reporter.status(process, replica, served)));
             }
             Call::ReportLeadership(subscriber) => self.state.leadership.add(subscriber),
             Call::Publish(answer) => self.state.publisher.waiting = Some(answer),

@@ -8,8 +8,8 @@ use mio::event::Event;
 use raft_core::{Envelope, Input, Member, Refusal, Status, Time};
 
 use crate::base::clock;
-use crate::runtime::report::View;
 use crate::runtime::report::recorder::Recorder;
+use crate::runtime::report::{ProcessStatus, View};
 use crate::runtime::resources::Resources;
 use crate::storage::log::writer::{LogEvent, LogJob};
 use crate::transport::{Transport, TransportEvent};
@@ -70,6 +70,15 @@ impl Io {
     /// Stops after this round. The first result is kept.
     pub(crate) fn stop(&mut self, result: Result<(), StopError>) {
         self.stopping.get_or_insert(result);
+    }
+
+    /// Returns the part of a status that belongs to the process. `needed_bytes` must be free before a full disk accepts writes.
+    pub(crate) fn status(&self, needed_bytes: Option<u64>) -> ProcessStatus<'_> {
+        ProcessStatus {
+            transport: &*self.transport,
+            log: self.log_stats,
+            measured: self.resources.latest(needed_bytes),
+        }
     }
 
     /// Returns what reports about a node need.

@@ -24,7 +24,7 @@ use self::diagnosis::cause_of_no_leader;
 use self::leader_changes::{Flapping, LeaderChanges, Outage};
 use self::links::LinkReports;
 use self::slow_calls::Busy;
-pub(crate) use self::status::SnapshotFailure;
+pub(crate) use self::status::{ProcessStatus, SnapshotFailure};
 use crate::base::advice::Advised;
 use crate::base::clock;
 use crate::transport::Transport;

@@ -18,13 +18,22 @@ use super::diagnosis::{
 use super::leader_changes::LeaderChanges;
 use crate::base::clock;
 use crate::runtime::front::Served;
-use crate::runtime::main_loop::io::Io;
+use crate::runtime::resources::Measured;
+use crate::transport::Transport;
 use crate::types::error::ClientError;
+use crate::types::log_stats::LogStats;
 use crate::types::standing;
 use crate::types::status::{
     DivergenceStatus, FormatsStatus, LeaderChangeStatus, MachineCallsStatus, MemberStatus,
     NodeStatus, ReceivingStatus, ReplicationStatus, ServerStatus,
 };
+
+/// The state of the process in which a replica runs.
+pub(crate) struct ProcessStatus<'a> {
+    pub(crate) transport: &'a dyn Transport,
+    pub(crate) log: LogStats,
+    pub(crate) measured: Measured,
+}
 
 /// The state of a replica with any state machine.
 pub(crate) struct ReplicaStatus<'a> {
@@ -111,17 +120,21 @@ impl Reporter {
         self.outage.writes_fail().or(no_room).map(str::to_string)
     }
 
-    /// Returns the status. `needed_bytes` must be free before a full disk accepts writes.
+    /// Returns the status of a server, from the states of its process, its replica and its front.
     pub(crate) fn status(
         &self,
-        io: &Io,
+        process: ProcessStatus<'_>,
         replica: ReplicaStatus<'_>,
         served: Served,
-        needed_bytes: Option<u64>,
     ) -> ServerStatus {
-        let (status, now) = (&replica.status, clock::now());
-        let (log, measured) = (io.log_stats, io.resources.latest(needed_bytes));
-        let troubles = troubles(status, &*io.transport, now);
+        let ProcessStatus {
+            transport,
+            log,
+            measured,
+        } = process;
+        let status = &replica.status;
+        let now = clock::now();
+        let troubles = troubles(status, transport, now);
         let data_limit = served.data.map(|[_, limit]| limit);
         ServerStatus {
             node: replica.node,

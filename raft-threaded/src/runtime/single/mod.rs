@@ -323,7 +323,7 @@ impl<S: SendMachine, F: Front<S>> LocalReplicas for Single<S, F> {
         let status = || {
             self.state
                 .reporter
-                .status(io, replica.into(), served, backoff.needed_bytes())
+                .status(io.status(backoff.needed_bytes()), replica.into(), served)
         };
         self.state
             .front
