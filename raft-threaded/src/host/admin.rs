@@ -11,7 +11,7 @@ use raft_core::{GroupId, NodeId};
 
 use crate::types::admin_error::AdminError;
 
-/// The way to a host that carries out the calls.
+/// The way to the host that carries out the calls of a [`HostAdmin`]: directly in this process, or through its client port.
 pub(crate) trait Operator: Send + Sync {
     /// Runs a procedure to its end, and calls `progress` a few times a second.
     fn run(
@@ -20,6 +20,7 @@ pub(crate) trait Operator: Send + Sync {
         progress: &mut dyn FnMut(&Report),
     ) -> Result<Report, AdminError>;
 
+    /// Creates groups with voters on these hosts, and returns once all are durable.
     fn create_all(&self, groups: Vec<(GroupId, Vec<NodeId>)>) -> Result<(), AdminError>;
 }
 
@@ -45,9 +46,13 @@ impl HostAdmin {
     /// Returns the hosts and the leader of a group, or `None` if no host has it. It needs all hosts only for the latter.
     pub fn group(&self, group: GroupId) -> Result<Option<GroupInfo>, AdminError> {
         let mut report = self.0.run(Procedure::List(group..=group), &mut |_| {})?;
-        match (report.groups.pop(), report.silent.first()) {
-            (None, Some(host)) => Err(Obstacle::NoAnswer(*host).into()),
-            (found, _) => Ok(found),
+        if let Some(found) = report.groups.pop() {
+            return Ok(Some(found));
+        }
+        // A host that has not answered may have the group.
+        match report.silent.first() {
+            Some(host) => Err(Obstacle::NoAnswer(*host).into()),
+            None => Ok(None),
         }
     }
 
@@ -63,12 +68,12 @@ impl HostAdmin {
     /// gets a new one. On the way, the group never survives fewer failures than both before and after.
     pub fn set_group_hosts(&self, group: GroupId, voters: &[NodeId]) -> Result<(), AdminError> {
         let hosts = GroupHosts::of_voters(voters.iter().copied());
-        self.finish(Procedure::SetHosts(BTreeMap::from([(group, hosts)])))
+        self.run_without_report(Procedure::SetHosts(BTreeMap::from([(group, hosts)])))
     }
 
     /// Deletes the replicas of a group on all hosts, as [`Host::delete`](crate::Host::delete) does on one.
     pub fn remove_group(&self, group: GroupId) -> Result<(), AdminError> {
-        self.finish(Procedure::Remove(BTreeSet::from([group])))
+        self.run_without_report(Procedure::Remove(BTreeSet::from([group])))
     }
 
     /// Moves all replicas off a host that runs. Each goes to the host in `to` that has the fewest and is no member of its group.
@@ -93,9 +98,10 @@ impl HostAdmin {
         wanted: impl IntoIterator<Item = (GroupId, Vec<NodeId>)>,
         progress: impl FnMut(&Report),
     ) -> Result<Report, AdminError> {
-        let wanted = wanted.into_iter();
-        let wanted = wanted.map(|(group, voters)| (group, GroupHosts::of_voters(voters)));
-        let wanted = wanted.collect();
+        let wanted = wanted
+            .into_iter()
+            .map(|(group, voters)| (group, GroupHosts::of_voters(voters)))
+            .collect();
         self.run(Procedure::Replace { old, new, wanted }, progress)
     }
 
@@ -107,7 +113,7 @@ impl HostAdmin {
     /// Succeeds if a host may be stopped now: in each group in which it votes, a majority of the voters is healthy, up to date and
     /// linked without it. Otherwise [`AdminError::Incomplete`] names the groups. Only that host has to answer.
     pub fn check_stop(&self, host: NodeId) -> Result<(), AdminError> {
-        self.finish(Procedure::CheckStop(host))
+        self.run_without_report(Procedure::CheckStop(host))
     }
 
     /// Runs any procedure, for example one that sets the hosts of many groups, or gives them learners. It calls `progress` a few
@@ -120,11 +126,13 @@ impl HostAdmin {
         require_complete(self.0.run(procedure, &mut progress)?)
     }
 
-    fn finish(&self, procedure: Procedure) -> Result<(), AdminError> {
+    /// Runs a procedure to its end, and returns only whether it has done all of its work.
+    fn run_without_report(&self, procedure: Procedure) -> Result<(), AdminError> {
         self.run(procedure, |_| {}).map(drop)
     }
 }
 
+/// Turns the report of a procedure that has left work undone into an error, which contains the report.
 pub(crate) fn require_complete(report: Report) -> Result<Report, AdminError> {
     if report.is_complete() {
         Ok(report)

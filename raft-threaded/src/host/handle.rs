@@ -1,4 +1,7 @@
 //! The access of other threads to the replicas of a host.
+//!
+//! The driving thread owns all replicas. Other threads send it functions to run, called steps. Only the directory of the replicas is
+//! shared, so that getting a client never waits for that thread.
 
 use std::ops::Bound;
 use std::path::Path;
@@ -14,7 +17,7 @@ use crate::base::slot::Slot;
 use crate::runtime::group::SendMachine;
 use crate::runtime::group::calls::{Addressed, CallOutlet};
 use crate::runtime::group::replies::Completion;
-use crate::runtime::hosted::{Directory, Done, Replicas, Step};
+use crate::runtime::hosted::{Callback, Directory, Replicas, Step};
 use crate::runtime::main_loop::io::Io;
 use crate::server::client::Client;
 use crate::server::client::pending::Pending;
@@ -26,17 +29,21 @@ use crate::types::error::ClientError;
 use crate::types::host_error::HostError;
 use crate::types::host_status::{GroupStatus, HostStatus};
 
-/// The client's side of a host.
+/// The side of a host that other threads use. Clones are cheap.
 pub(crate) struct HostHandle<S: StateMachine> {
     pub(super) node: NodeId,
+    /// The number of this start of the host.
     pub(crate) boot: Boot,
     /// The data folder.
     pub(crate) data: Arc<Path>,
+    /// Sends functions to the driving thread.
     pub(super) steps: Outlet<Step<S>>,
+    /// Sends the calls of clients to their replicas.
     calls: Outlet<Addressed<S>>,
     directory: Directory,
     /// Counters of the ports for clients in other processes.
     pub(crate) counts: Arc<Counts>,
+    /// The thread that the feeds of events of all groups share.
     feeds: Arc<Feeds>,
 }
 
@@ -56,6 +63,7 @@ impl<S: StateMachine> Clone for HostHandle<S> {
 }
 
 impl<S: StateMachine> HostHandle<S> {
+    /// Tells the host to stop after its present turn, and does not wait for that.
     pub(super) fn stop(&self) {
         self.steps.send(Box::new(|_, io| io.stop(Ok(()))));
     }
@@ -67,8 +75,8 @@ impl<S: SendMachine> HostHandle<S> {
             node: own.identity.member.node,
             boot: own.boot,
             data: data.into(),
-            steps: replicas.steps.0.clone(),
-            calls: replicas.calls.0.clone(),
+            steps: replicas.steps.outlet.clone(),
+            calls: replicas.calls.outlet.clone(),
             directory: Arc::clone(&replicas.directory),
             counts: Arc::default(),
             feeds: Arc::default(),
@@ -77,47 +85,60 @@ impl<S: SendMachine> HostHandle<S> {
 
     /// Returns the id of the present replica of a group.
     pub(super) fn id(&self, group: GroupId) -> Result<ReplicaId, HostError> {
-        let id = lock(&self.directory).get(&group).map(|listed| listed.id);
-        id.ok_or(HostError::NoReplica(group))
+        match lock(&self.directory).get(&group) {
+            Some(listed) => Ok(listed.id),
+            None => Err(HostError::NoReplica(group)),
+        }
     }
 
+    /// Returns a client of the present replica of a group. It stays bound to that replica, even if the group gets another one.
     pub(crate) fn client(&self, group: GroupId) -> Result<Client<S>, HostError> {
         let mut directory = lock(&self.directory);
-        let listed = directory
-            .get_mut(&group)
-            .ok_or(HostError::NoReplica(group))?;
+        let Some(listed) = directory.get_mut(&group) else {
+            return Err(HostError::NoReplica(group));
+        };
+
+        // All clients of a replica share one feed of its events. The first client creates it.
         let feed = listed
-            .shared
+            .feed
             .get_or_insert_with(|| Arc::new(Feed::among(&self.feeds)));
-        let (outlet, to) = (self.calls.clone(), listed.id);
+        let feed = Arc::clone(feed).downcast().expect("clients share a feed");
+
         Ok(Client::new(ServerHandle {
-            calls: CallOutlet { outlet, to },
+            calls: CallOutlet {
+                outlet: self.calls.clone(),
+                to: listed.id,
+            },
             shared: None,
             counts: Arc::clone(&self.counts),
-            feed: Arc::clone(feed).downcast().expect("clients share a feed"),
+            feed,
         }))
     }
 
+    /// Returns whether this host has a replica of the group that has halted.
     pub(crate) fn has_halted(&self, group: GroupId) -> bool {
         lock(&self.directory)
             .get(&group)
             .is_some_and(|listed| listed.has_halted)
     }
 
-    /// Runs a function on the driving thread, which completes the request then or later.
+    /// Runs a function on the driving thread, which passes a result to its [`Completion`] then or later. Returns the means to wait
+    /// for that result.
     pub(super) fn send<T: Send + 'static>(
         &self,
         step: impl FnOnce(&mut Replicas<S>, &mut Io, Completion<T>) + Send + 'static,
     ) -> Pending<T> {
-        let (outcome, service) = (Arc::new(Slot::new(None)), self.steps.service());
+        let outcome = Arc::new(Slot::new(None));
+        let service = self.steps.service();
+
+        // A callback or a state machine of this host would wait for itself. Its function is not sent, and its wait fails at once.
+        let deadlock_error = || ClientError::WouldDeadlock { sent: false };
         if !service.would_deadlock() {
             let answer = Completion::pending(Arc::clone(&outcome));
             self.steps
                 .send(Box::new(move |replicas, io| step(replicas, io, answer)));
         }
-        Pending::new(outcome, None, service, || ClientError::WouldDeadlock {
-            sent: false,
-        })
+        Pending::new(outcome, None, service, deadlock_error)
     }
 
     /// Runs a function on the driving thread, and waits for its result.
@@ -129,10 +150,12 @@ impl<S: SendMachine> HostHandle<S> {
             .wait()
     }
 
-    /// Begins a request that ends later.
+    /// Runs `begin` on the driving thread, for a request that ends later with a call of its [`Callback`].
+    ///
+    /// Waiting gives two layers of errors: the outer one if the host has stopped or cannot be awaited, the inner one from the request.
     pub(super) fn request(
         &self,
-        begin: impl FnOnce(&mut Replicas<S>, &Io, Done) + Send + 'static,
+        begin: impl FnOnce(&mut Replicas<S>, &Io, Callback) + Send + 'static,
     ) -> Pending<Result<(), HostError>> {
         self.send(|replicas, io, answer| {
             begin(replicas, io, Box::new(|result| answer.end(Ok(result))))
@@ -143,9 +166,11 @@ impl<S: SendMachine> HostHandle<S> {
     pub(super) fn groups(&self) -> Option<Vec<GroupStatus>> {
         let mut groups: Vec<GroupStatus> = Vec::new();
         loop {
-            let from = groups
-                .last()
-                .map_or(Bound::Unbounded, |it| Bound::Excluded(it.group));
+            // Each page is a step of its own, so that a long list does not delay the groups.
+            let from = match groups.last() {
+                Some(last) => Bound::Excluded(last.group),
+                None => Bound::Unbounded,
+            };
             let page = self
                 .call(move |replicas, io| replicas.page(io, from))
                 .ok()?;
@@ -156,9 +181,11 @@ impl<S: SendMachine> HostHandle<S> {
         }
     }
 
+    /// Returns the status of the host with the counts of its replicas, or `None` once it has stopped.
     pub(crate) fn status(&self) -> Option<HostStatus> {
         let groups = self.groups()?;
         let mut status = self.call(|replicas, io| replicas.status(io)).ok()?;
+        // This thread does the counting, because the driving thread must not look at all replicas in one step.
         for group in &groups {
             status.count(group);
         }

@@ -11,7 +11,7 @@ use raft_core::replica::StateMachine;
 
 use super::Host;
 use crate::server::metrics::prometheus::{encode_expiries, encode_plain, encode_syncs};
-use crate::server::metrics::{Report, readiness::Reads, serve};
+use crate::server::metrics::{Absent, Report, readiness::Reads, serve};
 use crate::types::error::StartError;
 use crate::types::host_status::HostStatus;
 
@@ -28,12 +28,17 @@ impl<S: StateMachine<Command: Send, Query: Send, Reply: Send> + Send + 'static> 
     }
 }
 
+/// The status of a host, as the source of its metrics and health checks.
 #[derive(Clone, Debug)]
 struct Metrics(HostStatus);
 
 impl Report for Metrics {
-    const ABSENT: (&str, bool) = ("the host has stopped\n", false);
+    const ABSENT: Absent = Absent {
+        text: "the host has stopped\n",
+        is_healthy: false,
+    };
 
+    /// A host is ready while any of its replicas serves clients, because one failed group must not keep them from all others.
     fn readiness(&self, _: Option<&mut Reads>) -> Poll<Result<String, String>> {
         let HostStatus {
             replicas,
@@ -43,7 +48,8 @@ impl Report for Metrics {
             halted,
             ..
         } = self.0;
-        Poll::Ready(if troubled == 0 {
+        // A host without replicas has no troubles, so it is ready.
+        let readiness = if troubled == 0 {
             Ok("ok".to_string())
         } else if unavailable < replicas {
             Ok(format!(
@@ -53,14 +59,17 @@ impl Report for Metrics {
             Err(format!(
                 "all {replicas} replicas are in trouble: {leaderless} without a leader, {halted} halted"
             ))
-        })
+        };
+        Poll::Ready(readiness)
     }
 }
 
 impl Collector for Metrics {
+    /// Writes all metrics. Each row of a table has a name, a help text and a value; a metric without a value is left out.
     #[rustfmt::skip]
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
-        let (status, space) = (&self.0, self.0.space.as_ref());
+        let Self(status) = self;
+        let space = status.space.as_ref();
         encode_plain(&mut encoder, Gauge, &[
             ("replicas", "Replicas on this host", Some(status.replicas as u64)),
             ("leaders", "Replicas that lead their group", Some(status.leaders as u64)),
@@ -88,12 +97,15 @@ impl Collector for Metrics {
             ("log_bytes", "Bytes of records in the log since the start", Some(status.log_bytes)),
             ("log_copied_bytes", "Bytes copied out of old segments since the start", Some(status.log_copied_bytes)),
         ])?;
-        let mut to = encoder.encode_descriptor("peer_reachable", "Whether the link to another host is up", None, Gauge)?;
+
+        let mut peers = encoder.encode_descriptor("peer_reachable", "Whether the link to another host is up", None, Gauge)?;
         for link in &status.links {
-            to.encode_family(&[("peer", link.host.0)])?.encode_gauge(&u64::from(link.is_up))?;
+            peers.encode_family(&[("peer", link.host.0)])?.encode_gauge(&u64::from(link.is_up))?;
         }
-        let mut to = encoder.encode_descriptor("build_info", "Always 1; the label is the version of the library", None, Gauge)?;
-        to.encode_family(&[("version", status.version)])?.encode_gauge(&1_u64)?;
+
+        let mut build = encoder.encode_descriptor("build_info", "Always 1; the label is the version of the library", None, Gauge)?;
+        build.encode_family(&[("version", status.version)])?.encode_gauge(&1_u64)?;
+
         encode_expiries(&mut encoder, status.certificates.as_ref())?;
         encode_syncs(&mut encoder, &status.log_sync_times)
     }

@@ -1,4 +1,7 @@
 //! Many groups in one process, with one set of threads, one connection for each peer, and one log.
+//!
+//! Read first: [`Host`]. Its methods use a [`HostHandle`] to send functions to the thread that drives the replicas, whose side is in
+//! `runtime/hosted/`.
 
 pub(crate) mod admin;
 pub(crate) mod handle;
@@ -36,10 +39,66 @@ use crate::types::membership::Force;
 
 /// A process with replicas of many groups. [The guide](crate::guide::hosts) shows how to use and operate it.
 ///
+/// | task | methods |
+/// | --- | --- |
+/// | start | [`init_host`](crate::init_host) once, then [`Host::start`] |
+/// | create groups | [`Host::create`], [`Host::create_all`]; from a backup: [`Host::restore`] |
+/// | send commands and queries | [`Host::client`]; from other processes: [`Host::serve_clients`] |
+/// | act only while leading a group | [`Host::leadership`] |
+/// | move groups, drain or replace hosts, balance leaders | [`Host::admin`] |
+/// | change one group step by step | [`Host::attach`], [`Host::detach`], [`Host::delete`] |
+/// | change the list of hosts | [`Host::set_hosts`] |
+/// | monitor | [`Host::id`], [`Host::status`], [`Host::groups`] |
+#[cfg_attr(
+    feature = "metrics",
+    doc = "| serve metrics and health checks | [`Host::serve_metrics`] |"
+)]
+/// | investigate a failure | [`Host::record`], [`Host::save_recording`] |
+/// | stop | [`Host::shutdown`], [`Host::stopper`], [`Host::wait`], [`Host::is_stopped`] |
+///
 /// Threads can share it. Dropping it shuts it down cleanly, like [`Host::shutdown`].
+///
+/// # Example
+///
+/// One host with two groups. Each has its own `Counter`, the state machine from [the first page](crate).
+///
+/// ```
+/// use raft_core::replica::{Described, Simple};
+/// use raft_core::{ClusterId, GroupId, NodeId};
+/// use raft_threaded::{Host, HostOptions, init_host};
+/// use std::time::Duration;
+/// # use raft_core::replica::{Applied, SimpleMachine};
+/// # struct Counter(u64);
+/// # impl SimpleMachine for Counter {
+/// #     type Command = u64;
+/// #     type Query = ();
+/// #     type Reply = u64;
+/// #     type Image = u64;
+/// #     fn apply(&mut self, entry: Applied<u64>) -> u64 { self.0 += entry.command; self.0 }
+/// #     fn query(&self, (): &()) -> u64 { self.0 }
+/// #     fn image(&self) -> u64 { self.0 }
+/// #     fn restore(&mut self, image: u64) { self.0 = image; }
+/// # }
+/// # let folder = tempfile::tempdir()?;
+/// # let data = folder.path().join("host-1");
+///
+/// init_host(NodeId(1), ClusterId(42), &data)?;
+/// let options = HostOptions::new(data, "127.0.0.1:0".parse()?, []);
+/// let host = Host::start(options, |_group| Some(Simple(Counter(0))))?;
+///
+/// for group in [GroupId(1), GroupId(2)] {
+///     host.create(group, &[host.id()])?;
+///     let client = host.client(group)?;
+///     // There may be no leader yet: a session retries until its timeout.
+///     assert_eq!(client.session(Duration::from_secs(10)).propose(&Described(2))?, 2);
+/// }
+/// host.shutdown()?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 pub struct Host<S: StateMachine> {
     pub(crate) handle: HostHandle<S>,
     pub(crate) ports: Ports,
+    /// `None` once the threads were joined.
     running: Option<Running>,
 }
 
@@ -48,11 +107,13 @@ struct Running {
     /// Receives the result when the main loop has ended.
     ended: Receiver<Result<(), StopError>>,
     stopped: StopFlag,
+    /// The threads that take turns in driving the main loop.
     threads: Threads,
     log: JoinHandle<()>,
-    /// Disconnected when the threads of the pools have ended, and how long to wait for that.
-    pools: Receiver<Infallible>,
-    patience: Duration,
+    /// Disconnected when the threads of the pools have ended.
+    pools_ended: Receiver<Infallible>,
+    /// How long to wait for that. A state machine that hangs keeps its thread for ever.
+    pools_timeout: Duration,
 }
 
 impl<S> Host<S>
@@ -206,9 +267,9 @@ where
     /// If this host has no replica of the group, or has stopped.
     pub fn record(&self, group: GroupId, bytes_max: usize) -> Result<(), HostError> {
         let id = self.handle.id(group)?;
-        Ok(self
-            .handle
-            .call(move |replicas, _| replicas.record(id, bytes_max))?)
+        self.handle
+            .call(move |replicas, _| replicas.record(id, bytes_max))?;
+        Ok(())
     }
 
     /// Saves the [recording](Host::record) of a replica to a new file for `raft-sim incident`, also after the replica has halted.
@@ -218,13 +279,15 @@ where
     /// If the replica is not recorded, or the file exists or cannot be written.
     pub fn save_recording(&self, group: GroupId, to: &Path) -> Result<(), HostError> {
         let id = self.handle.id(group)?;
-        let pieces = self
+        let recording = self
             .handle
             .call(move |replicas, _| replicas.recording(id))?;
-        let missing =
-            || HostError::Recording("call `Host::record` first, with enough memory".into());
-        save_recording(to, &pieces.ok_or_else(missing)?)
-            .map_err(|error| HostError::Recording(error.to_string()))
+        let Some(pieces) = recording else {
+            let advice = "call `Host::record` first, with enough memory";
+            return Err(HostError::Recording(advice.into()));
+        };
+        // This thread writes the file, because the driving thread must not wait for the disk.
+        save_recording(to, &pieces).map_err(|error| HostError::Recording(error.to_string()))
     }
 
     /// Returns whether the host has stopped on its own; [`Host::wait`] returns the reason.
@@ -272,24 +335,31 @@ where
 }
 
 impl<S: StateMachine> Host<S> {
+    /// Waits until the threads of the host have ended, and closes its ports. Returns the reason for the stop, or else the failure of
+    /// a thread to end. A second call returns `Ok`.
     fn join(&mut self) -> Result<(), StopError> {
         let Some(running) = self.running.take() else {
             return Ok(());
         };
         if self.handle.steps.service().would_deadlock() {
-            // The threads end by themselves.
+            // A callback or a state machine of this host would wait for itself. The threads end by themselves.
             self.ports.close();
             return Err(StopError::WouldDeadlock);
         }
+
+        // The main loop always sends a result, unless its thread has panicked.
         let panicked = |thread| StopError::Panicked { thread };
         let result = running.ended.recv().unwrap_or(Err(panicked("replica")));
-        let have_calls_ended = running.threads.join();
+        let have_direct_calls_ended = running.threads.join();
+        // The ports close after the main loop, so that they still send the last answers.
         self.ports.close();
         running.log.join().map_err(|_| panicked("log"))?;
-        if !have_calls_ended {
+
+        // A state machine may hang on a thread that has driven the host, or in a pool. An earlier error takes precedence.
+        if !have_direct_calls_ended {
             return result.and(Err(StopError::MachineHangs));
         }
-        match running.pools.recv_timeout(running.patience) {
+        match running.pools_ended.recv_timeout(running.pools_timeout) {
             Err(RecvTimeoutError::Timeout) => result.and(Err(StopError::MachineHangs)),
             Err(RecvTimeoutError::Disconnected) => result,
         }

@@ -12,7 +12,7 @@ use tracing::info;
 
 use super::admin::Operator;
 use super::handle::HostHandle;
-use super::options::collect_hosts;
+use super::options::{HostList, collect_hosts};
 use super::start::parse_hosts;
 use crate::base::clock;
 use crate::base::random::random;
@@ -24,18 +24,18 @@ use crate::types::admin_error::AdminError;
 use crate::types::error::ClientError;
 use crate::types::host_error::HostError;
 
-/// The number of groups that are created at the same time.
+/// The number of groups that are created at the same time. They share their syncs, and the limit bounds the requests that wait.
 const CREATED_AT_ONCE: usize = 512;
 /// The interval between two reports of progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Cancels a procedure that is no longer awaited, also if the program's callback panics.
-struct Awaited<'a, S: SendMachine> {
+/// Cancels a procedure that is no longer awaited, also if the program's callback panics. That has no effect once it has ended.
+struct CancelOnDrop<'a, S: SendMachine> {
     host: &'a HostHandle<S>,
     request: RequestId,
 }
 
-impl<S: SendMachine> Drop for Awaited<'_, S> {
+impl<S: SendMachine> Drop for CancelOnDrop<'_, S> {
     fn drop(&mut self) {
         let request = self.request;
         self.host.steps.send(Box::new(move |replicas, io| {
@@ -45,16 +45,20 @@ impl<S: SendMachine> Drop for Awaited<'_, S> {
 }
 
 impl<S: SendMachine> HostHandle<S> {
+    /// Checks a new list of hosts, and waits until the driving thread uses it.
     pub(crate) fn set_hosts(
         &self,
         hosts: impl IntoIterator<Item = (NodeId, String)>,
     ) -> Result<(), HostError> {
-        let (hosts, repeated) = collect_hosts(hosts);
-        let hosts = parse_hosts(&hosts, repeated);
-        let hosts = hosts.map_err(|error| HostError::Hosts(error.to_string()))?;
-        Ok(self.call(|replicas, io| replicas.set_hosts(io, hosts))?)
+        let HostList { hosts, repeated } = collect_hosts(hosts);
+        let hosts =
+            parse_hosts(&hosts, repeated).map_err(|error| HostError::Hosts(error.to_string()))?;
+        self.call(|replicas, io| replicas.set_hosts(io, hosts))?;
+        Ok(())
     }
 
+    /// Creates groups with voters on the given hosts, [`CREATED_AT_ONCE`] at a time, and waits for all. It returns at the first error;
+    /// the creations that have begun go on.
     pub(crate) fn create_groups(
         &self,
         groups: impl IntoIterator<Item = (GroupId, Vec<NodeId>)>,
@@ -67,24 +71,33 @@ impl<S: SendMachine> HostHandle<S> {
                 hosts,
             };
             pending.push_back(self.request(|replicas, io, done| replicas.ask(io, done, create)));
+
+            // The oldest creation has to end before another one begins.
             if pending.len() == CREATED_AT_ONCE
                 && let Some(oldest) = pending.pop_front()
             {
                 oldest.wait()??;
             }
         }
-        pending.into_iter().try_for_each(|request| request.wait()?)
+
+        for request in pending {
+            request.wait()??;
+        }
+        Ok(())
     }
 
-    /// Creates a group from a backup, as a new cluster with this id.
+    /// Creates a group from a backup, as a new cluster with the id `cluster` and this host as its only voter. It waits until the
+    /// group is durable.
     pub(crate) fn restore(
         &self,
         group: GroupId,
         cluster: ClusterId,
         backup: &Path,
     ) -> Result<(), HostError> {
+        // Two groups with one id must not exist, so the linked hosts are asked first.
         self.request(move |replicas, io, done| replicas.check_unused(io, group, done))
             .wait()??;
+
         let store = StorageId(random().map_err(|_| ClientError::NoRandomness)?);
         let identity = Identity {
             group,
@@ -94,9 +107,11 @@ impl<S: SendMachine> HostHandle<S> {
                 store,
             },
         };
+
+        // A pool of the host calls `fill`, which copies the backup into the folder of the group.
         let backup = backup.to_path_buf();
         let fill = move |folder| Ok(restore_snapshot(&backup, identity, folder)?);
-        self.request(move |replicas, io, done| replicas.restore(io, (identity, done), fill))
+        self.request(move |replicas, io, done| replicas.restore(io, identity, done, fill))
             .wait()?
     }
 
@@ -107,7 +122,8 @@ impl<S: SendMachine> HostHandle<S> {
         }));
     }
 
-    /// Runs a procedure until it ends, or until `progress` breaks.
+    /// Runs a procedure, and returns its last report, even an incomplete one. `progress` gets a report at each
+    /// [`PROGRESS_INTERVAL`], and cancels the procedure if it breaks.
     pub(crate) fn run_procedure(
         &self,
         procedure: Procedure,
@@ -116,18 +132,22 @@ impl<S: SendMachine> HostHandle<S> {
         let (done, ended) = bounded(1);
         let begun = self.call(move |replicas, io| replicas.begin_procedure(io, procedure, done));
         let request = begun.map_err(HostError::from)?;
-        let _awaited = Awaited {
+        let _cancel_on_drop = CancelOnDrop {
             host: self,
             request,
         };
+
         loop {
             match ended.recv_timeout(PROGRESS_INTERVAL) {
                 Ok(result) => return Ok(result?),
+                // The host drops the sender when it stops.
                 Err(RecvTimeoutError::Disconnected) => {
                     return Err(HostError::from(ClientError::Stopped).into());
                 }
                 Err(RecvTimeoutError::Timeout) => {}
             }
+
+            // There is no report if the procedure has just ended. The next wait then gets its result.
             let report = self.call(move |replicas, _| replicas.progress(request));
             if let Some(report) = report.map_err(HostError::from)?
                 && progress(&report).is_break()
@@ -137,7 +157,8 @@ impl<S: SendMachine> HostHandle<S> {
         }
     }
 
-    /// Transfers the leadership of all groups for at most this time.
+    /// Transfers the leadership of all groups that this host leads, and waits for at most `limit`. Returns the report, also if some
+    /// groups are left.
     pub(crate) fn hand_over(&self, limit: Duration) -> Result<Report, AdminError> {
         info!("this host is stopping, so it transfers leadership first");
         let procedure = Procedure::HandOver(clock::span(limit));
@@ -146,7 +167,7 @@ impl<S: SendMachine> HostHandle<S> {
         Ok(report)
     }
 
-    /// Stops the host after a hand-over.
+    /// Stops the host after a short pause. Call it once its leadership was transferred.
     pub(crate) fn stop_soon(&self) {
         // The new leaders may need the votes of this host, and other hosts get back the requests that they have forwarded.
         clock::sleep(GOODBYE);

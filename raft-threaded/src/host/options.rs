@@ -55,7 +55,7 @@ impl HostOptions {
         listen: SocketAddr,
         hosts: impl IntoIterator<Item = (NodeId, String)>,
     ) -> Self {
-        let (hosts, repeated) = collect_hosts(hosts);
+        let HostList { hosts, repeated } = collect_hosts(hosts);
         Self {
             data: data.into(),
             listen,
@@ -80,15 +80,23 @@ impl HostOptions {
     }
 }
 
-/// Returns the hosts by their ids, and one that has two addresses, if there is any.
-pub(super) fn collect_hosts(
-    list: impl IntoIterator<Item = (NodeId, String)>,
-) -> (BTreeMap<NodeId, String>, Option<NodeId>) {
-    let (mut hosts, mut repeated) = (BTreeMap::new(), None);
+/// A list of hosts that the program has given, before its check.
+pub(super) struct HostList {
+    /// The first address of each host.
+    pub(super) hosts: BTreeMap<NodeId, String>,
+    /// A host that was given with two different addresses, which makes the list invalid.
+    pub(super) repeated: Option<NodeId>,
+}
+
+/// Sorts hosts by their ids. A host with two addresses is only noted, because [`HostOptions::new`] cannot fail.
+pub(super) fn collect_hosts(list: impl IntoIterator<Item = (NodeId, String)>) -> HostList {
+    let mut hosts = BTreeMap::new();
+    let mut repeated = None;
     for (host, address) in list {
-        if *hosts.entry(host).or_insert_with(|| address.clone()) != address {
+        let first_address = hosts.entry(host).or_insert_with(|| address.clone());
+        if *first_address != address {
             repeated = Some(host);
         }
     }
-    (hosts, repeated)
+    HostList { hosts, repeated }
 }

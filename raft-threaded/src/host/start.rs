@@ -42,6 +42,9 @@ use crate::transport::tcp::Tcp;
 use crate::types::address::{is_one_place, parse_address};
 use crate::types::error::StartError;
 
+/// The number of segments that must fit on the disk: the log begins one for entries only if two more fit.
+const SEGMENTS_NEEDED: u64 = 3;
+
 /// Creates the data folder of a [`Host`], without groups. All hosts that work together get the same `cluster`, such as a random
 /// number, and refuse other hosts.
 ///
@@ -80,24 +83,29 @@ where
         mut options: HostOptions,
         machine: impl Fn(GroupId) -> Option<S> + Send + Sync + 'static,
     ) -> Result<Self, StartError> {
-        complete(&mut options)?;
+        complete_options(&mut options)?;
         let data = &options.data;
         let hosts = parse_hosts(&options.hosts, options.repeated)?;
+
+        // Only the identity is read at first, because the checks below need it.
         let mut disk = open_host(data)?;
-        let unusable = |error| unusable(data, error);
+        let unusable = |error| log_error(data, error);
         let (node, cluster) = SharedWal::peek(&mut disk).map_err(unusable)?;
         let groups = Groups::new(clock::now(), node, options.groups, random()?)
             .map_err(RestoreError::from)?;
         let security = security(&options, node)?;
+
         // Listen before opening the log: a start that fails because the port is in use must not consume a boot number.
         let listener = listen(options.listen, "hosts")?;
         let mut ports = Ports::new(security.clone());
         ports.peers = listener.local_addr().ok();
+
         disk.log_sync_method();
         let (wal, stores) = SharedWal::recover(disk.clone(), options.log).map_err(unusable)?;
         info!(node = node.0, %cluster, boot = wal.boot().0, replicas = stores.len(), "recovered");
-        let stored = stores.iter().map(|store| store.identity.group).collect();
-        remove_leftovers(&disk, &stored);
+        // A crash may have interrupted a restore or a deletion, and left a folder of snapshots without a store.
+        let stored_groups = stores.iter().map(|store| store.identity.group).collect();
+        remove_leftovers(&disk, &stored_groups);
 
         let (poll, registry, wakeup) = poller()?;
         let own = Introduction {
@@ -106,23 +114,20 @@ where
             versions: Versions::default(),
         };
         let changes = Arc::new(Changes::new(&wal));
-        let setup = Setup {
-            host: own.identity,
-            boot: own.boot,
-            machine: Box::new(machine),
-            on_deleted: options.on_deleted.clone(),
-            options: Arc::new(options.node),
-            compare_interval: clock::span(options.compare_interval),
-            event_bytes_max: options.event_bytes_max,
-            replicas_max: options.groups.replicas_max as usize,
-            disk: disk.clone(),
-            changes: Arc::clone(&changes),
-        };
-        // The folder stays locked while a state machine, which can have files there, may be called.
-        let (alive, pools) = crossbeam_channel::bounded(0);
-        let mut replicas = Replicas::new(groups, setup, &wakeup, &Arc::new((disk.clone(), alive)));
+        let setup = setup(&options, &own, machine, &disk, &changes);
+        // The threads of the pools keep these two until the last one ends. The disk keeps the folder locked while a state machine,
+        // which can have files there, may be called. The channel tells `Host::join` of that end.
+        let (pools_alive, pools_ended) = crossbeam_channel::bounded(0);
+        let mut replicas = Replicas::new(
+            groups,
+            setup,
+            &wakeup,
+            &Arc::new((disk.clone(), pools_alive)),
+        );
         replicas.space = wal.space();
-        stores.into_iter().for_each(|store| replicas.start(store));
+        for store in stores {
+            replicas.start(store);
+        }
 
         let tcp = Tcp::new(
             own,
@@ -134,10 +139,12 @@ where
         let tcp = tcp.map_err(StartError::system("cannot poll the port for hosts"))?;
         let (log_outlet, log_events) = inbox(LOG_EVENTS_WAITING, &wakeup);
         let log_gauge = LogGauge::new(Arc::clone(&changes), &options.log);
-        let resources = watch(&options, changes, security, log_outlet.clone());
+        let resources = watch_resources(&options, changes, security, log_outlet.clone());
         let mut io = Io::new(registry, Box::new(tcp), resources);
         replicas.set_hosts(&mut io, hosts);
         let handle = HostHandle::new(&replicas, &own, &options.data);
+
+        // The log has a thread of its own, which takes its jobs from the main loop.
         let (jobs, taken) = writer::queue();
         let replicas = Box::new(replicas);
         let main_loop = MainLoop::new(io, (Box::new(jobs), log_events), replicas, &wakeup);
@@ -149,14 +156,14 @@ where
         let (ended, threads) =
             threads::start(main_loop, poll, wakeup, call_limits(&options.node), disk)
                 .map_err(StartError::system("cannot start the replica thread"))?;
-        let patience = Duration::from_nanos(options.node.request_timeout.0);
+
         let running = Some(Running {
             ended,
             stopped,
             threads,
             log,
-            pools,
-            patience,
+            pools_ended,
+            pools_timeout: Duration::from_nanos(options.node.request_timeout.0),
         });
         Ok(Self {
             handle,
@@ -166,37 +173,65 @@ where
     }
 }
 
-/// Starts to measure the disk, the memory and the certificates.
-fn watch(
+/// Returns the settings and resources with which the host makes its replicas.
+fn setup<S>(
+    options: &HostOptions,
+    own: &Introduction,
+    machine: impl Fn(GroupId) -> Option<S> + Send + Sync + 'static,
+    disk: &FileDisk,
+    changes: &Arc<Changes>,
+) -> Setup<S> {
+    Setup {
+        host: own.identity,
+        boot: own.boot,
+        machine: Box::new(machine),
+        on_deleted: options.on_deleted.clone(),
+        options: Arc::new(options.node),
+        compare_interval: clock::span(options.compare_interval),
+        event_bytes_max: options.event_bytes_max,
+        replicas_max: options.groups.replicas_max as usize,
+        disk: disk.clone(),
+        changes: Arc::clone(changes),
+    }
+}
+
+/// Starts to measure the disk, the memory and the certificates. `log` gets a failure if the data folder is deleted.
+fn watch_resources(
     options: &HostOptions,
     changes: Arc<Changes>,
     security: Security,
     log: Outlet<LogEvent>,
 ) -> Resources {
     let gauge = DiskGauge::new(changes, options.data.join(SNAPSHOTS), options.log);
+    let needed_bytes = SEGMENTS_NEEDED * options.log.segment_bytes;
+    // Only the port of `raft-kv` reports passwords that no client uses.
+    let unused_passwords = Box::new(|| None);
     Resources::watch(
         options.data.clone(),
-        // The log begins a segment for entries only if two more fit.
-        3 * options.log.segment_bytes,
+        needed_bytes,
         Some(gauge),
         security,
-        Box::new(|| None),
+        unused_passwords,
         log,
     )
 }
 
 /// Checks the options of the replicas, and sets those that follow from them.
-fn complete(options: &mut HostOptions) -> Result<(), StartError> {
+fn complete_options(options: &mut HostOptions) -> Result<(), StartError> {
     options.node.validate().map_err(RestoreError::from)?;
     options.log.validate().map_err(RestoreError::from)?;
+
     // Mix in randomness, so that hosts with the same seed do not time out in step.
     options.node.seed ^= u64::try_from(random()? >> 64).unwrap_or(0);
+
+    // For idle groups, the pulses between hosts replace the heartbeats, and a silent link replaces the election timeout.
     options.groups.pulse_interval = options.node.heartbeat_interval;
     options.groups.link_timeout = options.node.election_timeout;
     Ok(())
 }
 
-/// Returns the hosts with their addresses in normal form.
+/// Returns the hosts with their addresses in normal form. It fails if an address is invalid, if two hosts have the same one, or if
+/// there is a `repeated` host, which was given with two addresses.
 pub(super) fn parse_hosts(
     hosts: &BTreeMap<NodeId, String>,
     repeated: Option<NodeId>,
@@ -205,35 +240,38 @@ pub(super) fn parse_hosts(
         let why = format!("expected one address for each host, found two for host {host}");
         return Err(invalid("invalid list of hosts", why));
     }
+
     let mut parsed: BTreeMap<NodeId, String> = BTreeMap::new();
-    for (&second, text) in hosts {
-        let address = parse_address(text).map_err(|error| {
-            invalid(
-                "invalid list of hosts",
-                format!("'{text}' of host {second} is no address: {error}"),
-            )
-        })?;
-        if let Some((&first, _)) = parsed
-            .iter()
-            .find(|(_, other)| is_one_place(other, &address))
-        {
-            return Err(StartError::SameAddress {
-                address,
-                first,
-                second,
-            });
+    for (&host, text) in hosts {
+        let address = match parse_address(text) {
+            Ok(address) => address,
+            Err(error) => {
+                let why = format!("'{text}' of host {host} is no address: {error}");
+                return Err(invalid("invalid list of hosts", why));
+            }
+        };
+        for (&earlier_host, earlier_address) in &parsed {
+            if is_one_place(earlier_address, &address) {
+                return Err(StartError::SameAddress {
+                    address,
+                    first: earlier_host,
+                    second: host,
+                });
+            }
         }
-        parsed.insert(second, address);
+        parsed.insert(host, address);
     }
     Ok(parsed)
 }
 
+/// Returns the error for an invalid argument: `what` has failed, for the reason `why`.
 fn invalid(what: &'static str, why: String) -> StartError {
     StartError::system(what)(io::Error::new(ErrorKind::InvalidInput, why))
 }
 
-/// Returns the error for a log that does not open. That of a host cannot be salvaged.
-fn unusable(data: &Path, error: RecoveryError) -> StartError {
+/// Returns the error for a log that does not open. Damage gets other advice than on a server, because the log of a host cannot be
+/// salvaged.
+fn log_error(data: &Path, error: RecoveryError) -> StartError {
     let RecoveryError::Damaged {
         file,
         offset,
@@ -250,13 +288,15 @@ fn unusable(data: &Path, error: RecoveryError) -> StartError {
     StartError::data(data, io::Error::new(ErrorKind::InvalidData, why))
 }
 
-/// Opens a data folder. The advice for one without a log is not that for a server.
+/// Opens and locks the data folder of a host. If it has no log, the error gives the advice for a host instead of that for a server.
 fn open_host(data: &Path) -> Result<FileDisk, StartError> {
     match open(data) {
+        // The folder is empty or missing, so it may never have had a host.
         Err(error) if matches!(error, StartError::NoLog { .. }) || !data.exists() => {
             let why = "it holds no log; check that its disk is mounted, or create the folder of a new host with `init_host`";
             Err(StartError::data(data, io::Error::other(why)))
         }
+        // Other files show that the folder once had a log.
         Err(StartError::LogMissing { file, .. }) => {
             let why = format!(
                 "it contains {file}, but no log; put the files back whose names end in .wal, or keep the folder and replace \
@@ -271,6 +311,7 @@ fn open_host(data: &Path) -> Result<FileDisk, StartError> {
     }
 }
 
+/// Loads the keys of this host if TLS is configured. Otherwise its connections are neither encrypted nor authenticated.
 #[cfg_attr(
     not(feature = "tls"),
     expect(

@@ -94,7 +94,10 @@ impl State {
                 log.forget(start);
                 // A node that was not asked for some time may begin again with its first event.
                 let known = log.latest();
-                let new = batch.events.into_iter().filter(|it| it.position > known);
+                let new = batch
+                    .events
+                    .into_iter()
+                    .filter(|event| event.position > known);
                 log.extend(new, batch.end);
                 log
             }));

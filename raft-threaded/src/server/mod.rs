@@ -116,7 +116,54 @@ impl ServerOptions {
 
 /// A running server: a node, its log, its state machine, and the threads that drive them.
 ///
+/// | task | methods |
+/// | --- | --- |
+/// | start | [`init`](crate::init) or [`init_joiner`](crate::init_joiner) once, then [`Server::start`] |
+/// | start over a custom transport | [`Server::start_with_courier`] |
+/// | send commands and queries, change the members | [`Server::client`]; from other processes: [`Server::serve_clients`] |
+/// | act only while leading | [`Server::leadership`] |
+/// | change settings while it runs | [`Server::compare_states`], [`Server::keep_events`] |
+/// | monitor | [`Server::identity`], [`Server::status`] |
+/// | investigate a failure | [`Server::record`], [`Server::record_commands`] |
+/// | stop | [`Server::shutdown`], [`Server::stopper`], [`Server::wait`], [`Server::is_stopped`] |
+///
 /// Dropping it shuts it down cleanly, like [`Server::shutdown`].
+///
+/// # Example
+///
+/// A cluster of one node. `Counter` is the state machine from [the first page](crate).
+///
+/// ```
+/// use raft_core::NodeId;
+/// use raft_core::replica::{Described, Simple};
+/// use raft_threaded::{Seat, Server, ServerOptions, init};
+/// use std::time::Duration;
+/// # use raft_core::replica::{Applied, SimpleMachine};
+/// # struct Counter(u64);
+/// # impl SimpleMachine for Counter {
+/// #     type Command = u64;
+/// #     type Query = ();
+/// #     type Reply = u64;
+/// #     type Image = u64;
+/// #     fn apply(&mut self, entry: Applied<u64>) -> u64 { self.0 += entry.command; self.0 }
+/// #     fn query(&self, (): &()) -> u64 { self.0 }
+/// #     fn image(&self) -> u64 { self.0 }
+/// #     fn restore(&mut self, image: u64) { self.0 = image; }
+/// # }
+/// # let folder = tempfile::tempdir()?;
+/// # let data = folder.path().join("node-1");
+///
+/// init(&[Seat { node: NodeId(1), data: data.clone(), address: "127.0.0.1:0".into() }])?;
+/// let options = ServerOptions::new(data, "127.0.0.1:0".parse()?);
+/// let server = Server::start(options, Simple(Counter(0)))?;
+///
+/// let client = server.client();
+/// // There may be no leader yet: a session retries until its timeout.
+/// assert_eq!(client.session(Duration::from_secs(10)).propose(&Described(2))?, 2);
+/// assert_eq!(client.query(Described(()))?, 2);
+/// server.shutdown()?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 pub struct Server<S: StateMachine> {
     identity: Identity,
     handle: ServerHandle<S>,
@@ -520,6 +567,8 @@ fn warn_of_addresses(members: &Configuration, transport: &dyn Transport) {
 
 /// Returns the latest configuration in the recovered log, committed or not.
 fn latest(restored: &Restored) -> Arc<Configuration> {
-    let newest = restored.configurations.last();
-    newest.map_or_else(|| restored.configuration.clone(), |(_, c)| c.clone())
+    match restored.configurations.last() {
+        Some((_, newest)) => newest.clone(),
+        None => restored.configuration.clone(),
+    }
 }

@@ -100,7 +100,9 @@ pub(crate) fn start_replica<
         Ok(replica) => replica,
         Err(error) => {
             // The threads keep the data folder locked, which would fail the next start.
-            threads.threads.into_iter().for_each(|it| drop(it.join()));
+            for thread in threads.threads {
+                drop(thread.join());
+            }
             return Err(error);
         }
     };

@@ -12,44 +12,54 @@ use crate::base::clock;
 
 /// The snapshots and exports that backups of one replica read.
 #[derive(Debug, Default)]
-pub(crate) struct Copies(BTreeMap<EntryId, Copying>);
+pub(crate) struct Copies {
+    by_snapshot: BTreeMap<EntryId, Copying>,
+}
 
+/// The backups that read one snapshot or export.
 #[derive(Debug, Default)]
 struct Copying {
     /// The time of the latest request for a part.
-    asked: Time,
-    /// The backups that have begun and not ended. One that was interrupted counts until the time is over.
+    asked_at: Time,
+    /// The backups that have begun and not ended. One that was interrupted counts until no part was asked for during [`KEPT`].
     readers: u32,
-    /// Whether the replica no longer needs the snapshot, and takes it for removed.
+    /// Whether the replica no longer needs the snapshot, and assumes that it was removed.
     is_replaced: bool,
 }
 
 impl Copying {
+    /// Returns whether a backup is still reading. Backups that are interrupted never say so, and therefore expire.
     fn is_read(&self, now: Time) -> bool {
-        self.readers > 0 && now < self.asked + clock::span(KEPT)
+        self.readers > 0 && now < self.asked_at + clock::span(KEPT)
     }
 }
 
 impl Copies {
     /// Notes a request for the part at an offset.
     pub(super) fn note_request(&mut self, now: Time, id: EntryId, offset: u64) {
-        let copy = self.0.entry(id).or_default();
-        copy.asked = now;
-        if offset == 0 || copy.readers == 0 {
+        let copy = self.by_snapshot.entry(id).or_default();
+        copy.asked_at = now;
+
+        // Requests do not name their backup. Each backup asks for offset 0 once, so that counts them. A later offset without any
+        // reader is from a backup that was taken for ended.
+        let is_new_backup = offset == 0;
+        if is_new_backup || copy.readers == 0 {
             copy.readers += 1;
         }
     }
 
     /// Notes that a backup has got its last part, or an error.
     pub(crate) fn note_end(&mut self, id: EntryId) {
-        if let Some(copy) = self.0.get_mut(&id) {
+        if let Some(copy) = self.by_snapshot.get_mut(&id) {
             copy.readers = copy.readers.saturating_sub(1);
         }
     }
 
-    /// Adds the snapshots of backups to those that a replica keeps.
+    /// Adds the snapshots that backups read to `keep`, the snapshots that a replica keeps while it removes all others. The added
+    /// ones count as replaced, so [`Copies::take_unused`] returns them for removal later.
     pub(super) fn exempt(&mut self, keep: &mut Vec<EntryId>) {
-        for (id, copy) in &mut self.0 {
+        for (id, copy) in &mut self.by_snapshot {
+            // An export is not among the snapshots that a replica removes.
             if !is_export(*id) && !keep.contains(id) {
                 copy.is_replaced = true;
                 keep.push(*id);
@@ -57,17 +67,21 @@ impl Copies {
         }
     }
 
-    /// Ends the backups of replaced snapshots, because the disk needs their space.
-    pub(crate) fn give_way(&mut self) {
-        for copy in self.0.values_mut().filter(|copy| copy.is_replaced) {
+    /// Ends the backups of replaced snapshots, because the disk needs their space. [`Copies::take_unused`] then returns them.
+    pub(crate) fn abort_backups_of_replaced(&mut self) {
+        for copy in self
+            .by_snapshot
+            .values_mut()
+            .filter(|copy| copy.is_replaced)
+        {
             copy.readers = 0;
         }
     }
 
-    /// Forgets the backups that have ended. Returns the snapshots that were kept only for them.
+    /// Forgets the backups that have ended. Returns the snapshots that were kept only for them, which the caller has to remove.
     pub(crate) fn take_unused(&mut self, now: Time) -> Vec<EntryId> {
         let mut unused = Vec::new();
-        self.0.retain(|id, copy| {
+        self.by_snapshot.retain(|id, copy| {
             let is_read = copy.is_read(now);
             if !is_read && copy.is_replaced {
                 unused.push(*id);
@@ -78,12 +92,12 @@ impl Copies {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.by_snapshot.is_empty()
     }
 
     /// Returns whether a backup is in progress, or has left a snapshot to be removed.
     pub(crate) fn is_needed(&self, now: Time) -> bool {
-        self.0
+        self.by_snapshot
             .values()
             .any(|copy| copy.is_read(now) || copy.is_replaced)
     }
@@ -127,7 +141,7 @@ mod tests {
         let (mut copies, old) = replaced_during(1);
         let latest = entry_id(1, 9);
         copies.note_request(Time(0), latest, 0);
-        copies.give_way();
+        copies.abort_backups_of_replaced();
         assert_eq!(copies.take_unused(Time(0)), [old]);
         assert!(copies.is_needed(Time(0)));
         // The replica still needs this one.

@@ -8,9 +8,10 @@ use super::Replicas;
 use crate::runtime::group::SendMachine;
 use crate::types::address::complete_address;
 
-/// Gets each new list of addresses.
+/// A function of a client port of this host. It gets each new list of the client ports of all hosts.
 pub(crate) type Listener = Box<dyn Fn(Vec<(NodeId, String)>) + Send>;
 
+/// The addresses of the hosts, and the client ports that follow them.
 #[derive(Default)]
 pub(super) struct Addresses {
     /// The addresses at which hosts reach each other.
@@ -25,18 +26,23 @@ impl<S: SendMachine> Replicas<S> {
         self.groups.advertise(address);
     }
 
+    /// Passes the present addresses of all client ports to each listener.
     pub(super) fn publish_addresses(&self) {
-        let complete = |(host, address): (NodeId, &str)| {
-            let of_peers = self.addresses.of_peers.get(&host);
-            Some((host, complete_address(address, of_peers)?))
-        };
         for listener in &self.addresses.listeners {
-            listener(
-                self.groups
-                    .client_addresses()
-                    .filter_map(complete)
-                    .collect(),
-            );
+            listener(self.client_addresses());
         }
+    }
+
+    /// Returns the address of the client port of each host. A host that advertises only `:port` gets the name at which its peers
+    /// reach it, and is left out if that is not known.
+    fn client_addresses(&self) -> Vec<(NodeId, String)> {
+        let mut addresses = Vec::new();
+        for (host, advertised) in self.groups.client_addresses() {
+            let peer_address = self.addresses.of_peers.get(&host);
+            if let Some(address) = complete_address(advertised, peer_address) {
+                addresses.push((host, address));
+            }
+        }
+        addresses
     }
 }

@@ -1,5 +1,7 @@
 //! Decides which state machines the driving thread calls itself. All others are called in the pool.
 //!
+//! A direct call needs both: a small [`CallDebt`] of its state machine, and room in the [`CallBudget`] of the whole host.
+//!
 //! Invariant: calls that turn out to be slow take about a tenth of that thread's time at most, however many groups have them.
 
 use raft_core::{Options, Span, Time};
@@ -8,20 +10,22 @@ use crate::runtime::main_loop::threads::CallLimits;
 
 /// The longest quick call. The way through the pool takes a few microseconds of the driving thread, too.
 pub(super) const QUICK: Span = Span(20_000);
-/// The debt that a state machine may have, and the most that a single call adds to it. A single slow call is forgiven, because it
-/// usually means that the system has suspended the thread.
+/// The debt in nanoseconds up to which a state machine is called directly, and the most that a call below [`BURST`] adds to it. One
+/// such call is therefore forgiven: it usually means that the system has suspended the thread.
 const DEBT_ALLOWED: u64 = 32 * QUICK.0;
-/// With this debt, a state machine leaves the pool after 64 quick calls.
+/// The highest debt. A state machine that has it leaves the pool after 64 quick calls.
 const DEBT_MAX: u64 = 3 * DEBT_ALLOWED;
-/// The longest time for which one call delays other groups.
+/// The longest time for which one call delays other groups. Then another thread takes over, and drives on.
 const TAKEOVER_MAX: Span = Span::from_millis(20);
 /// The number of threads that may be left behind in slow calls.
 const SLOW_CALLS_MAX: usize = 16;
-/// Slow calls may take one part in so many of the time.
+/// Slow calls may take `1 / SHARE` of the time of the driving thread.
 const SHARE: u64 = 10;
 /// The time that slow calls may take in a row, before all calls go to the pool for a while.
 const BURST: Span = Span::from_millis(10);
 
+/// Returns the limits for the calls on the driving thread of a host. It is taken over sooner than that of a server, because all
+/// groups wait for it.
 pub(crate) fn call_limits(options: &Options) -> CallLimits {
     let limits = CallLimits::of_server(options);
     CallLimits {
@@ -31,16 +35,17 @@ pub(crate) fn call_limits(options: &Options) -> CallLimits {
     }
 }
 
-/// The time by which the recent calls of one state machine have exceeded [`QUICK`].
+/// The nanoseconds by which the recent calls of one state machine have exceeded [`QUICK`].
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct CallDebt(u64);
 
 impl CallDebt {
+    /// Returns whether the next call is likely to be quick, so that the driving thread may make it.
     pub(super) const fn is_quick(self) -> bool {
         self.0 <= DEBT_ALLOWED
     }
 
-    /// Counts a call, which repays a part.
+    /// Counts a call. Each one repays [`QUICK`], so the debt grows only by the time beyond that.
     #[inline]
     pub(super) const fn begin_call(&mut self) {
         self.0 = self.0.saturating_sub(QUICK.0);
@@ -49,6 +54,7 @@ impl CallDebt {
     /// Adds the duration of a call, unless it was quick.
     pub(super) fn end_call(&mut self, took: Span) {
         if took >= BURST {
+            // This call alone has used up a burst of the whole host, so it is not forgiven.
             self.0 = DEBT_MAX;
         } else if took > QUICK {
             self.0 = DEBT_MAX.min(self.0 + took.0.min(DEBT_ALLOWED));
@@ -59,13 +65,15 @@ impl CallDebt {
 /// The time that the driving thread has lost to slow calls, as a leaky bucket.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct CallBudget {
-    /// When enough time will have passed for all slow calls so far.
+    /// The time at which the bucket is empty: each slow call moves it by [`SHARE`] times its duration.
     paid_at: Time,
 }
 
 impl CallBudget {
+    /// Returns whether the driving thread may call state machines now.
     #[inline]
     pub(super) fn allows(self, now: Time) -> bool {
+        // A burst of slow calls moves `paid_at` by `SHARE * BURST`, while the clock advances by `BURST`.
         self.paid_at < now + BURST.times(SHARE - 1)
     }
 
@@ -75,6 +83,7 @@ impl CallBudget {
         // No call delays the host for longer, so the rest was a pause of the whole process.
         let took = took.min(TAKEOVER_MAX);
         let begun = Time(now.0.saturating_sub(took.0));
+        // An empty bucket earns no credit: the time without slow calls does not count.
         self.paid_at = self.paid_at.max(begun) + took.times(SHARE);
     }
 }

@@ -1,12 +1,17 @@
 //! The clients of a host's replicas. A replica has the state for them only while it is in use.
+//!
+//! Read first: [`Active`]. The first use of a replica creates it, and a timer drops it once the replica is idle.
+//!
+//! Invariant: a replica whose state for clients has work after a drain has `needs_settling` set. Plain requests and their replies
+//! therefore skip all checks for rare work.
 
 use raft_core::groups::{Groups, GroupsError, GroupsInput, ReplicaId};
 use raft_core::replica::{Output, Replica, StateMachine};
-use raft_core::{Input, NodeId, Outcome, Span, Time};
+use raft_core::{GroupId, Input, NodeId, Outcome, Span, Time};
 use tracing::info_span;
 
 use super::Replicas;
-use super::snapshots::Lane;
+use super::snapshots::SnapshotQueue;
 use crate::base::mutex::lock;
 use crate::runtime::front::NoFront;
 use crate::runtime::group::calls::{Call, CallOutlet};
@@ -20,157 +25,228 @@ use crate::types::address::InvalidAddress;
 use crate::types::error::ClientError;
 use crate::types::host_error::HostError;
 
-/// The time without use after which the state of a replica is dropped.
+/// The time without use after which the state of a replica is dropped, so that idle groups take little memory.
 const IDLE: Span = Span::from_millis(1_000);
-/// The maximum number of timers in a turn.
+/// The most timers that run in one turn, so that many of them do not delay messages.
 const TIMERS_MAX: usize = 256;
+/// The value of [`Active::timer`] while no timer is set. Every deadline is earlier.
+const NO_TIMER: Time = Time(u64::MAX);
 
 /// The state of a replica that is in use.
-// Each request uses `used` and the beginning of `state`.
+// Each request uses `used_at` and the beginning of `state`.
 #[repr(C)]
 pub(super) struct Active<S: StateMachine> {
-    used: Time,
+    used_at: Time,
     pub(super) state: GroupState<S, NoFront>,
-    pub(super) lane: Option<Box<Lane<S::Image>>>,
-    /// Its place in the timers of the host.
+    /// `None` before its first job on snapshots.
+    pub(super) snapshots: Option<Box<SnapshotQueue<S::Image>>>,
+    /// When its [`Timer`] is due.
     timer: Time,
 }
 
+/// The time at which the host looks at an active replica again. Timers are ordered by that time.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Timer {
+    pub(super) due: Time,
+    group: GroupId,
+}
+
+/// The state of a replica that is in use, borrowed together with the owner of the replica.
+pub(super) struct Activated<'a, S: StateMachine> {
+    pub(super) active: &'a mut Active<S>,
+    pub(super) groups: &'a mut Groups<S>,
+}
+
+impl<S: StateMachine> Active<S> {
+    /// Returns when the host has to look at this replica again, even if nothing happens to it.
+    fn next_check(&self, now: Time, heartbeat_interval: Span) -> Time {
+        let has_snapshot_job = self
+            .snapshots
+            .as_ref()
+            .is_some_and(|queue| queue.is_running());
+        // A snapshot that makes no progress has to be noticed soon: other replicas wait for the permit to take theirs.
+        let interval = if has_snapshot_job {
+            IDLE.min(heartbeat_interval)
+        } else {
+            IDLE
+        };
+
+        match self.state.next_deadline() {
+            Some(deadline) => deadline.min(now + interval),
+            None => now + interval,
+        }
+    }
+
+    /// Returns whether this state can be dropped: it was not used for [`IDLE`], and neither a client nor a job needs it.
+    fn is_idle(&self, now: Time, replica: Option<&Replica<S>>) -> bool {
+        let Self {
+            used_at,
+            state,
+            snapshots,
+            timer: _,
+        } = self;
+        let is_replica_busy =
+            replica.is_some_and(|replica| replica.is_calling() || replica.receiving().is_some());
+        let has_snapshot_work = snapshots.as_ref().is_some_and(|queue| queue.is_busy(now));
+        let is_busy = is_replica_busy || has_snapshot_work;
+        *used_at + IDLE <= now && state.is_unused(now) && !is_busy
+    }
+}
+
 impl<S: SendMachine> Replicas<S> {
-    /// Returns the state of a replica for a use, unless the replica has halted or is gone.
-    pub(super) fn activate(
+    /// Notes a use of a replica, and returns its state, which is created if the replica was idle. Returns `None` if the replica has
+    /// halted or is gone.
+    pub(super) fn activate(&mut self, now: Time, id: ReplicaId) -> Option<Activated<'_, S>> {
+        let entry = self.entries.get_mut(&id.group)?;
+        if !entry.is_running_as(id) {
+            return None;
+        }
+        entry.needs_settling = true;
+
+        let active = entry.active.get_or_insert_with(|| {
+            let outlet = CallOutlet {
+                outlet: self.calls.outlet.clone(),
+                to: id,
+            };
+            let mut state =
+                GroupState::new(&self.setup.options, NoFront, Reporter::default(), outlet);
+            // The host has kept these two since it dropped the previous state.
+            state.ids = entry.ids;
+            state.reporter.snapshot_failure = self.snapshot_failures.remove(&id.group);
+
+            let due = now + IDLE;
+            self.timers.insert(Timer {
+                due,
+                group: id.group,
+            });
+            Box::new(Active {
+                used_at: now,
+                state,
+                snapshots: None,
+                timer: due,
+            })
+        });
+        active.used_at = now;
+        Some(Activated {
+            active,
+            groups: &mut self.groups,
+        })
+    }
+
+    /// Activates a replica, queues it for a drain, and returns it for inputs. Returns `None` if it has halted or is gone.
+    pub(super) fn group_for_input(
         &mut self,
         now: Time,
         id: ReplicaId,
-    ) -> Option<(&mut Active<S>, &mut Groups<S>)> {
-        let entry = self.entries.get_mut(&id.group);
-        let entry = entry.filter(|entry| entry.id == id && entry.failure.is_none())?;
-        entry.needs_settling = true;
-        let active = entry.active.get_or_insert_with(|| {
-            let (outlet, timer) = (self.calls.0.clone(), now + IDLE);
-            let outlet = CallOutlet { outlet, to: id };
-            let mut state =
-                GroupState::new(&self.setup.options, NoFront, Reporter::default(), outlet);
-            state.ids = entry.ids;
-            state.reporter.snapshot_failure = self.snapshot_failures.remove(&id.group);
-            self.timers.insert((timer, id.group));
-            Box::new(Active {
-                state,
-                lane: None,
-
-                used: now,
-                timer,
-            })
-        });
-        active.used = now;
-        Some((active, &mut self.groups))
-    }
-
-    /// Returns a replica for inputs, and queues it for a drain.
-    pub(super) fn group(&mut self, now: Time, id: ReplicaId) -> Option<Group<'_, S, NoFront>> {
-        let (Active { state, .. }, groups) = self.activate(now, id)?;
+    ) -> Option<Group<'_, S, NoFront>> {
+        let Activated { active, groups } = self.activate(now, id)?;
         let replica = groups.replica_mut(id)?;
-        Some(Group { replica, state })
+        Some(Group {
+            replica,
+            state: &mut active.state,
+        })
     }
 
+    /// Passes the call of a client to its replica. A plain request to an active replica takes a fast path, which does not make the
+    /// replica settle after its drain.
     #[inline]
     pub(super) fn on_call(&mut self, io: &mut Io, id: ReplicaId, call: Call<S>) {
-        let waits_only_for_reply = matches!(
-            call,
-            Call::Request(
-                Request::Propose(_)
-                    | Request::ProposeIn(..)
-                    | Request::ProposeInTerm(..)
-                    | Request::Query(..),
-                _
-            ) | Call::Remote(..)
-        );
-        if waits_only_for_reply
+        if waits_only_for_reply(&call)
             && let Some(entry) = self.entries.get_mut(&id.group)
             && let Some(active) = &mut entry.active
             && let Some(replica) = self.groups.replica_mut(id)
         {
-            active.used = io.now;
+            active.used_at = io.now;
             let state = &mut active.state;
             Group { replica, state }.on_call(io, call);
+            // This flag lets further writes skip their check. It must not outlast the next drain, so `settle` has to clear it.
             entry.needs_settling |= state.takes_writes;
         } else {
             self.on_any_call(io, id, call);
         }
     }
 
+    /// Passes any call to its replica, and activates that. The host itself handles the orders that differ from those of a server.
     #[inline(never)]
     fn on_any_call(&mut self, io: &mut Io, id: ReplicaId, mut call: Call<S>) {
-        let (node, mut _span) = (self.setup.host.member.node, None);
-        if let Call::Request(Request::Admin(op), _) | Call::InCluster(_, Request::Admin(op), _) =
-            &mut call
+        // While this is set, log lines name the group.
+        let mut _span = None;
+        if let Call::Request(Request::Admin(order), _)
+        | Call::InCluster(_, Request::Admin(order), _) = &mut call
         {
             _span = Some(info_span!("group", id = id.group.0).entered());
-            if let Some(refusal) = refusal(op) {
-                return fail(call, refusal);
+            if let Some(error) = address_error(order) {
+                return fail_order(call, error);
             }
         }
+
+        // A reset empties the folder of a server. On a host, it deletes the replica.
         if let Call::Request(Request::Admin(AdminOp::Local(LocalOp::Reset(force))), waiter) = call {
-            return self.delete(
-                io,
-                id,
-                force,
-                Box::new(move |result| end_reset(waiter, node, result)),
-            );
+            let node = self.setup.host.member.node;
+            let done = Box::new(move |result| end_reset(waiter, node, result));
+            return self.delete(io, id, force, done);
         }
-        // A call that is dropped reports that the replica has stopped.
-        let Some(mut group) = self.group(io.now, id) else {
+
+        let Some(mut group) = self.group_for_input(io.now, id) else {
+            // A call that is dropped tells its client that the replica has stopped.
             return discard(call);
         };
         if matches!(call, Call::Status(_)) {
-            // The times in the status of an idle replica are those of its last input.
+            // Otherwise the times in the status of an idle replica would be those of its last input.
             group.input(io.now, Input::Tick);
         }
         group.on_call(io, call);
-        if let Some(copy) = group.state.copies.pop() {
-            self.queue_snapshot_work(io, id, copy);
+
+        // The call may have asked for a part of a backup.
+        if let Some(backup_read) = group.state.copies.pop() {
+            self.queue_snapshot_work(io, id, backup_read);
         }
     }
 
+    /// Passes an output that ends a request to the client that waits for it.
     pub(super) fn end_request(&mut self, io: &mut Io, id: ReplicaId, output: Output<S>) {
-        // A replica keeps its state while a client waits.
         if let Some(entry) = self.entries.get_mut(&id.group)
             && let Some(active) = &mut entry.active
             && let Some(replica) = self.groups.replica_after_drain(id)
         {
-            entry.needs_settling |= !matches!(output, Output::Reply { result: Ok(_), .. });
-            active.used = io.now;
+            // Any other result may leave further work, such as the next step of an order.
+            let is_plain_reply = matches!(output, Output::Reply { result: Ok(_), .. });
+            entry.needs_settling |= !is_plain_reply;
+            active.used_at = io.now;
             let state = &mut active.state;
             Group { replica, state }.end_request(io, output);
         } else {
+            // A replica keeps its state while a client waits, so nobody waits for this output.
             discard(output);
         }
     }
 
+    /// Does the work that follows the last output of a replica in a drain.
     #[inline]
     pub(super) fn on_drained(&mut self, io: &mut Io, id: ReplicaId) {
         self.store_verdict(io, id);
+
+        // The log limits the space of replicas that cannot take snapshots, so it has to know which they are.
         let replica = self.groups.replica_after_drain(id);
         if let Some(notice) = replica.and_then(Replica::take_log_notice) {
             self.log_tasks.push((id, notice));
         }
+
         let Some(entry) = self.entries.get(&id.group) else {
             return;
         };
         if entry.needs_settling {
             self.settle(io, id);
-        } else {
+        } else if let Some(active) = &entry.active {
             debug_assert!(
-                entry
-                    .active
-                    .as_ref()
-                    .is_none_or(|active| !active.state.follows_drains()),
+                !active.state.follows_drains(),
                 "work for clients is announced"
             );
         }
     }
 
-    /// Reports to the clients of a replica after its drain or at its timer, and sets the timer again.
+    /// Does the rare work of an active replica, after its drain or at its timer: reports to its clients, starts the jobs that they
+    /// wait for, and sets the timer again.
     #[inline(never)]
     fn settle(&mut self, io: &mut Io, id: ReplicaId) {
         let Some(entry) = self.entries.get_mut(&id.group) else {
@@ -187,82 +263,99 @@ impl<S: SendMachine> Replicas<S> {
             replica,
             state: &mut active.state,
         };
+
+        // The drain may have changed the node, so the next write has to be checked again.
         group.state.takes_writes = false;
-        group.state.leadership.report(io.now, group.replica);
-        group.state.publisher.publish(io.now, group.replica);
-        group.report_hanging_machine(io);
-        if group.state.admin.next_deadline().is_some() {
-            group.poll_admin(io);
-        }
+        report_to_clients(io, &mut group);
         if let Some(panic) = group.replica.take_image_panic() {
             self.summary
                 .warn("replicas cannot take snapshots", id.group, &panic);
             group.state.reporter.note_snapshot_panic(panic);
         }
+
+        // These two jobs are started last, because that needs all of `self`.
         group.begin_export(io);
-        let first_part = group.state.copies.pop();
-        let reads = group.state.has_reads().then(|| group.replica.take_task());
-        // Other replicas wait for the permit of an image that pauses.
-        let interval = if active.lane.as_ref().is_some_and(|lane| lane.is_running()) {
-            IDLE.min(self.setup.options.heartbeat_interval)
+        let backup_read = group.state.copies.pop();
+        // The replica does not know of inspections and stale queries, so it asks for no task on their behalf.
+        let task_for_reads = if group.state.has_reads() {
+            group.replica.take_task()
         } else {
-            IDLE
+            None
         };
-        let deadline = group.state.next_deadline();
-        let due = deadline.into_iter().fold(io.now + interval, Time::min);
-        if core::mem::take(&mut group.state.has_input) {
-            self.groups.replica_mut(id);
+
+        // `replica_after_drain` has not queued the replica, so the outputs of an input from above would stay in it.
+        if core::mem::take(&mut active.state.has_input) {
+            queue_for_drain(&mut self.groups, id);
         }
-        // A call of the state machine may turn out to hang.
+        // A call of the state machine on another thread may turn out to hang, which has to be reported.
         entry.needs_settling = active.state.follows_drains() || entry.calling_since.is_some();
+
+        // A timer is only moved to an earlier time. One that expires too early just sets the next one.
+        let due = active.next_check(io.now, self.setup.options.heartbeat_interval);
         if due < active.timer {
-            self.timers.remove(&(active.timer, id.group));
-            self.timers.insert((due, id.group));
+            let group = id.group;
+            self.timers.remove(&Timer {
+                due: active.timer,
+                group,
+            });
+            self.timers.insert(Timer { due, group });
             active.timer = due;
         }
-        if let Some(copy) = first_part {
-            self.queue_snapshot_work(io, id, copy);
+
+        if let Some(backup_read) = backup_read {
+            self.queue_snapshot_work(io, id, backup_read);
         }
-        if let Some(task) = reads.flatten() {
+        if let Some(task) = task_for_reads {
             self.call_in_pool(io, id, task);
         }
     }
 
-    /// Looks at the replicas whose timers have expired, and drops the state of those that are no longer in use.
+    /// Runs the timers that have expired, but at most [`TIMERS_MAX`]. The others stay for the next turn.
     pub(super) fn run_timers(&mut self, io: &mut Io) {
         for _ in 0..TIMERS_MAX {
-            let Some((due, group)) = self.timers.first().copied().filter(|it| it.0 <= io.now)
-            else {
+            let Some(&timer) = self.timers.first() else {
                 return;
             };
+            if io.now < timer.due {
+                return;
+            }
             self.timers.pop_first();
-            let Some(entry) = self.entries.get_mut(&group) else {
-                continue;
-            };
-            let Some(active) = entry.active.as_mut().filter(|it| it.timer == due) else {
-                continue;
-            };
-            let id = entry.id;
-            if let Some(lane) = active.lane.as_mut().filter(|lane| lane.is_running())
-                && let Some(replica) = self.groups.replica_mut(id)
-            {
-                replica.set_image_pause(lane.pause(io.now));
+            self.on_timer(io, timer);
+        }
+    }
+
+    /// Drops the state of a replica that has become idle. Any other replica settles, which sets its next timer.
+    fn on_timer(&mut self, io: &mut Io, timer: Timer) {
+        // Timers are not removed when a replica halts or is deleted, so this one may be left over.
+        let Some(entry) = self.entries.get_mut(&timer.group) else {
+            return;
+        };
+        let Some(active) = &mut entry.active else {
+            return;
+        };
+        if active.timer != timer.due {
+            return;
+        }
+        let id = entry.id;
+
+        // A replica whose image has stopped writing lets other replicas take their snapshots meanwhile.
+        if let Some(queue) = &mut active.snapshots
+            && queue.is_running()
+            && let Some(replica) = self.groups.replica_mut(id)
+        {
+            replica.set_image_pause(queue.measure_pause(io.now));
+        }
+
+        if active.is_idle(io.now, self.groups.replica(id)) {
+            // Two things outlive the state: the status still shows the failure, and no request id may be used twice.
+            if let Some(failure) = active.state.reporter.snapshot_failure.take() {
+                self.snapshot_failures.insert(timer.group, failure);
             }
-            let replica = self.groups.replica(id);
-            let is_busy = replica.is_some_and(|it| it.is_calling() || it.receiving().is_some())
-                || active
-                    .lane
-                    .as_mut()
-                    .is_some_and(|lane| lane.is_busy(io.now));
-            if active.used + IDLE <= io.now && active.state.is_unused(io.now) && !is_busy {
-                if let Some(failure) = active.state.reporter.snapshot_failure.take() {
-                    self.snapshot_failures.insert(group, failure);
-                }
-                (entry.ids, entry.active) = (active.state.ids, None);
-            } else {
-                active.timer = Time(u64::MAX);
-                self.settle(io, id);
-            }
+            entry.ids = active.state.ids;
+            entry.active = None;
+        } else {
+            active.timer = NO_TIMER;
+            self.settle(io, id);
         }
     }
 
@@ -273,33 +366,75 @@ impl<S: SendMachine> Replicas<S> {
         self.note_failure(id, failure);
     }
 
-    /// Ends the requests of a replica that has halted. The first reason is kept.
+    /// Records why a replica has halted, and ends its requests. The first reason is kept.
     pub(super) fn note_failure(&mut self, id: ReplicaId, failure: String) {
-        let entry = self.entries.get_mut(&id.group);
-        if let Some(entry) = entry.filter(|entry| entry.id == id && entry.failure.is_none()) {
-            self.summary
-                .warn("replicas have halted", id.group, &failure);
-            entry.failure = Some(failure.into());
-            lock(&self.directory)
-                .entry(id.group)
-                .and_modify(|listed| listed.has_halted = true);
-            entry.is_dropping = entry.calling_since.take().is_some();
-            discard(entry.active.take());
+        let Some(entry) = self.entries.get_mut(&id.group) else {
+            return;
+        };
+        if !entry.is_running_as(id) {
+            return;
         }
+
+        self.summary
+            .warn("replicas have halted", id.group, &failure);
+        entry.failure = Some(failure.into());
+        if let Some(listed) = lock(&self.directory).get_mut(&id.group) {
+            listed.has_halted = true;
+        }
+
+        // A state machine that is on another thread is dropped when its call returns. A deletion has to wait for that.
+        entry.is_dropping = entry.calling_since.take().is_some();
+        // Dropping the state tells all waiting clients that the replica has stopped.
+        discard(entry.active.take());
     }
 }
 
-/// Returns the error for an order that names an address: only hosts have addresses, not their replicas.
-fn refusal(op: &mut AdminOp) -> Option<ClientError> {
-    let address = match op {
+/// Returns whether a call is a plain request: a command or a query, for which the host has nothing to do but to pass on the reply.
+#[inline]
+const fn waits_only_for_reply<S: StateMachine>(call: &Call<S>) -> bool {
+    matches!(
+        call,
+        Call::Request(
+            Request::Propose(_)
+                | Request::ProposeIn(..)
+                | Request::ProposeInTerm(..)
+                | Request::Query(..),
+            _
+        ) | Call::Remote(..)
+    )
+}
+
+/// Tells the clients of a replica of its leadership, its new events and a state machine that hangs, and continues their orders.
+#[inline]
+fn report_to_clients<S: SendMachine>(io: &mut Io, group: &mut Group<'_, S, NoFront>) {
+    group.state.leadership.report(io.now, group.replica);
+    group.state.publisher.publish(io.now, group.replica);
+    group.report_hanging_machine(io);
+
+    let has_orders = group.state.admin.next_deadline().is_some();
+    if has_orders {
+        group.poll_admin(io);
+    }
+}
+
+/// Makes the next drain include a replica.
+fn queue_for_drain<S: StateMachine>(groups: &mut Groups<S>, id: ReplicaId) {
+    // `Groups` queues every replica that it lends for requests.
+    let _ = groups.replica_mut(id);
+}
+
+/// Returns the error for an order that names an address: only hosts have addresses, not their replicas. The order is not changed.
+fn address_error(order: &mut AdminOp) -> Option<ClientError> {
+    let address = match order {
         AdminOp::Local(LocalOp::Init { address, .. }) => address,
-        AdminOp::Members(op) => op.addresses_mut().pop()?,
+        AdminOp::Members(change) => change.addresses_mut().pop()?,
         AdminOp::Leader(_) | AdminOp::AgreeVersion(_) | AdminOp::Local(_) => return None,
     };
     Some(ClientError::address(address, InvalidAddress::OfReplica))
 }
 
-fn fail<S: StateMachine>(call: Call<S>, error: ClientError) {
+/// Answers the call of an administrator with an error.
+fn fail_order<S: StateMachine>(call: Call<S>, error: ClientError) {
     if let Call::Request(_, Waiter::Admin(client)) | Call::InCluster(.., Waiter::Admin(client)) =
         call
     {
@@ -307,15 +442,18 @@ fn fail<S: StateMachine>(call: Call<S>, error: ClientError) {
     }
 }
 
-/// Answers a reset, which deletes the replica.
-fn end_reset<R>(waiter: Waiter<R>, node: NodeId, result: Result<(), HostError>) {
-    if let Waiter::Admin(client) = waiter {
-        client.end(match result {
-            Ok(()) => Ok(AdminOutcome::Node(Outcome::Emptied)),
-            Err(HostError::Groups(GroupsError::StillAMember(_))) => {
-                Err(ClientError::StillAMember { node })
-            }
-            Err(_) => Err(ClientError::Stopped),
-        });
-    }
+/// Answers a reset with the result of the deletion that it has caused, in the terms of a server.
+fn end_reset<R>(waiter: Waiter<R>, node: NodeId, deletion: Result<(), HostError>) {
+    let Waiter::Admin(client) = waiter else {
+        return;
+    };
+    let answer = match deletion {
+        Ok(()) => Ok(AdminOutcome::Node(Outcome::Emptied)),
+        Err(HostError::Groups(GroupsError::StillAMember(_))) => {
+            Err(ClientError::StillAMember { node })
+        }
+        // The replica of this client is gone already.
+        Err(_) => Err(ClientError::Stopped),
+    };
+    client.end(answer);
 }

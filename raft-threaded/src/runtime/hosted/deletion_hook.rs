@@ -10,17 +10,24 @@ use tracing::error;
 
 type Function = dyn Fn(GroupId) + Send + Sync;
 
+/// The function of `HostOptions::on_deleted`, if the program has set one.
+///
 /// It is unwind safe, because the public options that contain it are.
 #[derive(Default)]
-pub(crate) struct DeletionHook(AssertUnwindSafe<Option<Arc<Function>>>);
+pub(crate) struct DeletionHook {
+    function: AssertUnwindSafe<Option<Arc<Function>>>,
+}
 
 impl DeletionHook {
     pub(crate) fn new(function: impl Fn(GroupId) + Send + Sync + 'static) -> Self {
-        Self(AssertUnwindSafe(Some(Arc::new(function))))
+        Self {
+            function: AssertUnwindSafe(Some(Arc::new(function))),
+        }
     }
 
+    /// Calls the function, if there is one. Its panic is only logged, because the replica is deleted anyway.
     pub(super) fn call(&self, group: GroupId) {
-        if let Some(function) = &*self.0
+        if let Some(function) = &*self.function
             && let Err(panic) = MachineFailure::catch("HostOptions::on_deleted", || function(group))
         {
             error!(
@@ -33,12 +40,18 @@ impl DeletionHook {
 
 impl Clone for DeletionHook {
     fn clone(&self) -> Self {
-        Self(AssertUnwindSafe(self.0.0.clone()))
+        Self {
+            function: AssertUnwindSafe(Option::clone(&self.function)),
+        }
     }
 }
 
 impl fmt::Debug for DeletionHook {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0.is_some() { "Some(..)" } else { "None" })
+        f.write_str(if self.function.is_some() {
+            "Some(..)"
+        } else {
+            "None"
+        })
     }
 }

@@ -6,13 +6,15 @@ use std::hash::{BuildHasherDefault, Hasher};
 
 use raft_core::GroupId;
 
+/// A value for each of some groups, in no particular order.
 #[expect(clippy::disallowed_types, reason = "nothing depends on its order")]
 pub(super) type GroupTable<T> =
     std::collections::HashMap<GroupId, T, BuildHasherDefault<GroupHasher>>;
 
-/// 2⁶⁴ divided by the golden ratio.
+/// 2⁶⁴ divided by the golden ratio, which spreads consecutive ids evenly (Fibonacci hashing).
 const FACTOR: u128 = 0x9e37_79b9_7f4a_7c15;
 
+/// The hash of one group id.
 #[derive(Debug, Default)]
 pub(super) struct GroupHasher(u64);
 
@@ -21,12 +23,14 @@ impl Hasher for GroupHasher {
         unreachable!("the id of a group is one number")
     }
 
-    /// Both halves of the product count, so ids may differ only in their high bits.
+    /// Hashes the id of a group. Both halves of the product count, so that ids which differ only in their high bits spread, too.
     #[inline]
     #[expect(clippy::cast_possible_truncation, reason = "it takes the halves")]
     fn write_u64(&mut self, id: u64) {
         let product = u128::from(id) * FACTOR;
-        self.0 = product as u64 ^ (product >> 64) as u64;
+        let low_half = product as u64;
+        let high_half = (product >> 64) as u64;
+        self.0 = low_half ^ high_half;
     }
 
     #[inline]

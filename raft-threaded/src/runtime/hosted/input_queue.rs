@@ -3,6 +3,7 @@
 //! Invariant: the inputs of a group keep their order, and groups come in the order of their first inputs.
 
 use std::collections::hash_map::Entry;
+use std::num::NonZeroUsize;
 
 use raft_core::GroupId;
 
@@ -11,23 +12,43 @@ use super::group_table::GroupTable;
 /// The capacity that stays after a burst. Clearing the table takes time for all of it.
 const KEPT_MAX: usize = 4_096;
 
+/// A linked list of inputs for each group, all in one vector.
+///
+/// It is filled between two rounds. A round calls [`InputQueue::next_group`] for each group, takes the inputs of that group with
+/// [`InputQueue::next_input`], and ends with [`InputQueue::clear`].
 pub(super) struct InputQueue<T> {
-    /// In the order of arrival.
+    /// In the order of arrival. All positions refer to this vector.
     inputs: Vec<Link<T>>,
-    /// Each group with the position of its first input.
-    groups: Vec<(GroupId, usize)>,
+    /// The groups that have inputs, in the order of their first ones.
+    groups: Vec<Head>,
     /// The position of the last input of each group.
     last: GroupTable<usize>,
-    /// The number of groups that were begun.
+    /// The number of groups that the present round has begun.
     begun: usize,
     /// The position of the next input of the present group.
     cursor: Option<usize>,
 }
 
+/// The beginning of the list of a group.
+#[derive(Clone, Copy)]
+struct Head {
+    group: GroupId,
+    /// The position of its first input.
+    first: usize,
+}
+
+/// An element of the list of a group.
 struct Link<T> {
+    /// `None` once it was taken.
     input: Option<T>,
-    /// The position of the next input of the same group; 0 if there is none.
-    next: usize,
+    /// The position of the next input of the same group. It arrived later, so it is never at position 0.
+    next: Option<NonZeroUsize>,
+}
+
+/// A group that the present round has not begun.
+pub(super) struct Upcoming<'a, T> {
+    pub(super) group: GroupId,
+    pub(super) first_input: Option<&'a T>,
 }
 
 impl<T> Default for InputQueue<T> {
@@ -47,64 +68,83 @@ impl<T> InputQueue<T> {
         self.groups.is_empty()
     }
 
+    /// Returns whether an input of this group was added since the last round ended.
     #[inline]
     pub(super) fn contains(&self, group: GroupId) -> bool {
         self.last.contains_key(&group)
     }
 
-    /// Adds an input, between two rounds.
+    /// Adds an input behind the others of its group, between two rounds.
     #[inline]
     pub(super) fn push(&mut self, group: GroupId, input: T) {
         assert!(self.begun == 0, "no input is added during a round");
         let position = self.inputs.len();
         self.inputs.push(Link {
             input: Some(input),
-            next: 0,
+            next: None,
         });
+
         match self.last.entry(group) {
-            Entry::Occupied(mut last) => self.inputs[last.insert(position)].next = position,
+            Entry::Occupied(mut last) => {
+                let previous = last.insert(position);
+                self.inputs[previous].next = NonZeroUsize::new(position);
+            }
             Entry::Vacant(last) => {
                 last.insert(position);
-                self.groups.push((group, position));
+                self.groups.push(Head {
+                    group,
+                    first: position,
+                });
             }
         }
     }
 
-    /// Returns the groups that were not begun, with their first inputs.
+    /// Returns the groups that were not begun, in order.
     #[inline]
-    pub(super) fn upcoming(&self) -> impl ExactSizeIterator<Item = (GroupId, Option<&T>)> {
-        self.groups[self.begun..]
-            .iter()
-            .map(|(group, first)| (*group, self.inputs[*first].input.as_ref()))
+    pub(super) fn upcoming(&self) -> impl ExactSizeIterator<Item = Upcoming<'_, T>> {
+        self.groups[self.begun..].iter().map(|head| Upcoming {
+            group: head.group,
+            first_input: self.inputs[head.first].input.as_ref(),
+        })
     }
 
-    /// Begins the first of the upcoming groups.
+    /// Begins the first of the upcoming groups, and returns it. There must be one.
     #[inline]
     pub(super) fn next_group(&mut self) -> GroupId {
-        let (group, first) = self.groups[self.begun];
+        let Head { group, first } = self.groups[self.begun];
         self.begun += 1;
         self.cursor = Some(first);
         group
     }
 
-    /// Takes the next input of the present group.
+    /// Takes the next input of the present group, or returns `None` after its last one.
     #[inline]
     pub(super) fn next_input(&mut self) -> Option<T> {
         let link = &mut self.inputs[self.cursor?];
-        self.cursor = Some(link.next).filter(|next| *next > 0);
+        self.cursor = link.next.map(NonZeroUsize::get);
         link.input.take()
     }
 
-    /// Ends the round.
+    /// Ends the round, and frees the memory that an earlier burst has left.
     pub(super) fn clear(&mut self) {
-        let needed = KEPT_MAX.max(2 * self.inputs.len());
-        self.begun = 0;
-        self.inputs.clear();
-        self.inputs.shrink_to(needed);
-        self.groups.clear();
-        self.groups.shrink_to(needed);
-        self.last.clear();
-        self.last.shrink_to(needed);
+        // `next_group` sets the cursor before it is read again.
+        let Self {
+            inputs,
+            groups,
+            last,
+            begun,
+            cursor: _,
+        } = self;
+
+        // A vector grows by doubling. With this capacity, rounds of the same size allocate nothing.
+        let capacity = KEPT_MAX.max(2 * inputs.len());
+        *begun = 0;
+        inputs.clear();
+        inputs.shrink_to(capacity);
+        groups.clear();
+        groups.shrink_to(capacity);
+        last.clear();
+        last.shrink_to(capacity);
     }
 }
 

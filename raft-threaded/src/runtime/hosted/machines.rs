@@ -1,6 +1,7 @@
 //! The calls of a host's state machines: quick ones on the driving thread, all others in a pool.
 //!
-//! Read first: [`call_budget`](super::call_budget) for the choice, and `main_loop/standby.rs` for a call that does not return.
+//! Read first: [`call_budget`](super::call_budget) for the choice, and `main_loop/standby.rs` for a call that does not return. A
+//! task is a state machine with its calls that are due; the replica lacks its state machine until the result is put back.
 //!
 //! Invariant: the driving thread calls a state machine only while another thread stands by.
 
@@ -11,7 +12,8 @@ use raft_core::replica::{Done, StateMachine, Task};
 use raft_core::{Span, Time};
 
 use super::call_budget::{CallBudget, QUICK};
-use super::direct_job::{DirectJob, Finished, Tasks};
+use super::clients::Activated;
+use super::direct_job::{DirectJob, Finished, Running, Tasks, Waiting};
 use super::{Entry, Replicas, Step};
 use crate::base::clock;
 use crate::runtime::group::machine_calls::{MachineJob, report_overdue_deadline};
@@ -42,27 +44,33 @@ impl<S: StateMachine> Default for DirectCalls<S> {
 
 impl<S: SendMachine> Replicas<S> {
     /// Returns a job for the driving thread with the due tasks that are likely to be quick, and passes the others to the pool.
+    /// Returns `None` if no task is left for the driving thread.
     pub(super) fn call_machines(&mut self, io: &Io) -> Option<Job> {
         if self.direct.due.is_empty() {
             return None;
         }
-        let is_allowed = io.has_standby && self.direct.budget.allows(io.now);
+        // Without a thread that stands by, a call that hangs would stop all groups.
+        let may_call_directly = io.has_standby && self.direct.budget.allows(io.now);
+
+        // The loop needs all of `self`, so it uses a second handle of the job, and borrows the list.
         let job = self.direct.job.clone();
         let mut tasks = job.tasks();
         let mut due = core::mem::take(&mut self.direct.due);
         for (id, task) in due.drain(..) {
-            if is_allowed
+            // Taking or restoring an image often takes much longer than other calls.
+            if may_call_directly
                 && !task.uses_image()
                 && let Some(entry) = self.entries.get_mut(&id.group)
                 && entry.suits_direct_call()
             {
                 entry.call_debt.begin_call();
-                tasks.waiting.push_back((id, task));
+                tasks.waiting.push_back(Waiting { id, task });
             } else {
                 self.call_in_pool(io, id, task);
             }
         }
         self.direct.due = due;
+
         self.direct.is_awaited = !tasks.waiting.is_empty();
         drop(tasks);
         if self.direct.is_awaited {
@@ -72,18 +80,23 @@ impl<S: SendMachine> Replicas<S> {
         }
     }
 
-    /// Stops waiting for a job, if this thread has taken over from the one that runs it.
+    /// Stops waiting for the present job, if this thread has taken over from the one that runs it. The slow call then counts like
+    /// one in the pool, and the round goes on without its replica.
     pub(super) fn leave_slow_call(&mut self, io: &Io) {
+        // A job that returns clears this flag. So it is still set only after a takeover.
         if !core::mem::take(&mut self.direct.is_awaited) {
             return;
         }
+
+        // The other thread keeps that job, so later calls get a new one.
         let job = core::mem::take(&mut self.direct.job);
         let mut tasks = job.tasks();
-        self.collect(io, &mut tasks);
-        if let Some((id, begun)) = tasks.running {
-            self.direct.budget.note(io.now, io.now - begun);
-            self.begin_call(id, begun);
-            // The state for clients also reports that the call hangs.
+        self.collect_results(io, &mut tasks);
+
+        if let Some(Running { id, since }) = tasks.running {
+            self.direct.budget.note(io.now, io.now - since);
+            self.begin_call(id, since);
+            // Only an active replica has a timer, which reports the call if it hangs.
             self.activate(io.now, id);
         }
     }
@@ -96,10 +109,13 @@ impl<S: SendMachine> Replicas<S> {
             .expect("a job returns to its host");
         let mut tasks = job.tasks();
         if core::mem::take(&mut self.direct.is_awaited) {
-            return self.collect(io, &mut tasks);
+            return self.collect_results(io, &mut tasks);
         }
+
+        // The host has gone on without this job, so its replica may have halted or been deleted meanwhile.
         for Finished { id, done, took } in tasks.finished.drain(..) {
-            if self.end_call(id, took) {
+            let is_running = self.end_call(id, took);
+            if is_running {
                 self.put_back(io, id, done);
             } else {
                 self.drop_machine(io, id, Box::new(done));
@@ -107,20 +123,24 @@ impl<S: SendMachine> Replicas<S> {
         }
     }
 
-    /// Takes the results for which the present round has waited, so their replicas have not changed. The pool gets the other tasks.
-    fn collect(&mut self, io: &Io, tasks: &mut Tasks<S>) {
+    /// Takes the results for which the present round has waited, so their replicas have not changed. The pool gets the tasks that
+    /// the job has not begun.
+    fn collect_results(&mut self, io: &Io, tasks: &mut Tasks<S>) {
         for Finished { id, done, took } in tasks.finished.drain(..) {
+            // A quick call costs neither budget nor debt, which saves the lookup of its entry.
             if took > QUICK {
                 self.direct.budget.note(io.now, took);
                 self.end_call(id, took);
             }
             self.put_back(io, id, done);
         }
-        while let Some((id, task)) = tasks.waiting.pop_front() {
+
+        while let Some(Waiting { id, task }) = tasks.waiting.pop_front() {
             self.call_in_pool(io, id, task);
         }
     }
 
+    /// Returns a state machine to its replica after a direct call, with the results. The replica must not have halted.
     #[inline(always)]
     fn put_back(&mut self, io: &Io, id: ReplicaId, done: Done<S>) {
         self.groups.put_back(io.now, id, done);
@@ -129,16 +149,18 @@ impl<S: SendMachine> Replicas<S> {
             .replica_after_drain(id)
             .expect("each entry without a failure has a replica");
         report_overdue_deadline(replica);
-        if replica.event_log().is_ok()
-            && let Some(group) = self.group(io.now, id)
-        {
+
+        // Subscribers at the followers would otherwise get new events only with the next heartbeat.
+        let emits_events = replica.event_log().is_ok();
+        if emits_events && let Some(group) = self.group_for_input(io.now, id) {
             group.state.publisher.share_commit(io.now, group.replica);
         }
     }
 
-    /// Runs a task of a replica in the pool, together with the reads that wait.
+    /// Runs a task of a replica in the pool, together with the reads that wait. If the replica has halted or is gone, the pool
+    /// drops the state machine instead.
     pub(super) fn call_in_pool(&mut self, io: &Io, id: ReplicaId, task: Task<S>) {
-        let Some((active, groups)) = self.activate(io.now, id) else {
+        let Some(Activated { active, groups }) = self.activate(io.now, id) else {
             return self.drop_machine(io, id, Box::new(task));
         };
         let replica = groups
@@ -148,8 +170,10 @@ impl<S: SendMachine> Replicas<S> {
         let is_measured = !task.uses_image();
         let state = &mut active.state;
         let mut job = Group { replica, state }.job(task);
+
         self.begin_call(id, io.now);
-        self.machines.push(io.now, move || -> Step<S> {
+        self.machine_pool.push(io.now, move || -> Step<S> {
+            // The duration decides when the state machine may return to the driving thread.
             let begun = clock::now();
             job.run();
             let took = if is_measured {
@@ -161,18 +185,20 @@ impl<S: SendMachine> Replicas<S> {
         });
     }
 
+    /// Returns a state machine from the pool to its replica, with the results. If the replica has halted or is gone meanwhile, the
+    /// pool drops the state machine instead.
     fn take_pooled_job(&mut self, io: &Io, id: ReplicaId, mut job: Box<MachineJob<S>>, took: Span) {
-        if self.end_call(id, took)
-            && let Some(mut group) = self.group(io.now, id)
-        {
+        let is_running = self.end_call(id, took);
+        if is_running && let Some(mut group) = self.group_for_input(io.now, id) {
             group.finish_calls(io, &mut job);
+            // Subscribers at the followers would otherwise get new events only with the next heartbeat.
             group.state.publisher.share_commit(io.now, group.replica);
         } else {
             self.drop_machine(io, id, job);
         }
     }
 
-    /// Notes that another thread has a state machine.
+    /// Notes that another thread has the state machine of a replica.
     fn begin_call(&mut self, id: ReplicaId, since: Time) {
         if let Some(entry) = self.entries.get_mut(&id.group) {
             entry.calling_since = Some(since);
@@ -180,13 +206,16 @@ impl<S: SendMachine> Replicas<S> {
         }
     }
 
-    /// Notes the end of a call. Returns false if the replica has halted or is gone.
+    /// Notes the end of a call, and adds its duration to the debt of the state machine. Returns whether the replica still runs: false
+    /// if it has halted or is gone.
     #[inline]
     fn end_call(&mut self, id: ReplicaId, took: Span) -> bool {
-        let entry = self.entries.get_mut(&id.group);
-        let Some(entry) = entry.filter(|entry| entry.id == id && entry.failure.is_none()) else {
+        let Some(entry) = self.entries.get_mut(&id.group) else {
             return false;
         };
+        if !entry.is_running_as(id) {
+            return false;
+        }
         entry.calling_since = None;
         entry.call_debt.end_call(took);
         true
@@ -194,9 +223,12 @@ impl<S: SendMachine> Replicas<S> {
 }
 
 impl<S: StateMachine> Entry<S> {
+    /// Returns whether the driving thread may call this state machine: its recent calls were quick, its replica runs, and no reads
+    /// wait for it.
     #[inline]
     fn suits_direct_call(&self) -> bool {
-        // Inspections and stale queries go to the pool, so they take the task along.
+        // Inspections and stale queries go to the pool, so they take the task along. They always set `needs_settling`, which is
+        // checked first because `active` may not be in the cache.
         let has_reads = self.needs_settling
             && self
                 .active

@@ -1,6 +1,8 @@
 //! The replicas of a host: [`Groups`] decides, and this carries its outputs to the transport, the shared log and the pools.
 //!
-//! Read first: [`LocalReplicas`], through which the main loop drives them.
+//! Read first: [`LocalReplicas`], through which the main loop drives them. In each turn, the host collects inputs by group,
+//! serves them in a [`round`], and carries out the outputs. [`machines`] calls the state machines, [`clients`] answers requests,
+//! and [`stores`] creates and deletes replicas.
 //!
 //! Invariant: the driving thread never waits for the disk, and only for a bounded time for a state machine. A turn does no work
 //! for idle replicas.
@@ -28,15 +30,15 @@ use raft_core::groups::{Groups, GroupsInput, GroupsOutput, Packet, ReplicaId};
 use raft_core::replica::{Output, Replica, StateMachine};
 use raft_core::wal::{SharedEvent, SharedSpace, SharedTask};
 use raft_core::{
-    Action, Configuration, Envelope, GroupId, Input, Member, NodeId, Observation, Refusal,
-    RequestId, RoleKind, Time,
+    Action, Alert, Configuration, Envelope, GroupId, HaltReason, Input, Member, NodeId,
+    Observation, Refusal, RequestId, RoleKind, Time,
 };
 use tracing::{Level, error};
 
 use self::addresses::Addresses;
 use self::call_budget::CallDebt;
 pub(crate) use self::call_budget::call_limits;
-use self::clients::Active;
+use self::clients::{Active, Timer};
 pub(crate) use self::deletion_hook::DeletionHook;
 use self::group_table::GroupTable;
 use self::machines::DirectCalls;
@@ -61,16 +63,17 @@ use crate::types::error::StopError;
 use crate::types::host_error::HostError;
 
 /// Capacity of the queues of calls and of steps.
-const WAITING: usize = 16_384;
-/// The limit of each pool, apart from threads that are blocked.
+const QUEUE_CAPACITY: usize = 16_384;
+/// The most threads in each pool, apart from threads that are blocked.
 const THREADS_MAX: usize = 64;
-const FULL: &str = "the disk is full, or the log has reached `log_bytes_max`";
+/// The details in the warning about replicas that reject writes.
+const NO_SPACE: &str = "the disk is full, or the log has reached `log_bytes_max`";
 
-/// Work for the driving thread: a request to the host, or the result of a job in a pool.
+/// A function that another thread sends to the driving thread: a request to the host, or the result of a job in a pool.
 pub(crate) type Step<S> = Box<dyn FnOnce(&mut Replicas<S>, &mut Io) + Send>;
 
 /// The receiver of the result of a request to the host.
-pub(crate) type Done = Box<dyn FnOnce(Result<(), HostError>) + Send>;
+pub(crate) type Callback = Box<dyn FnOnce(Result<(), HostError>) + Send>;
 
 /// The replicas that clients can get, for other threads.
 pub(crate) type Directory = Arc<Mutex<BTreeMap<GroupId, Listed>>>;
@@ -79,64 +82,123 @@ pub(crate) type Directory = Arc<Mutex<BTreeMap<GroupId, Listed>>>;
 pub(crate) struct Listed {
     pub(crate) id: ReplicaId,
     pub(crate) has_halted: bool,
-    /// A value that all of its clients share, once it has one.
-    pub(crate) shared: Option<Arc<dyn Any + Send + Sync>>,
+    /// The feed of events that all of its clients share, once it has one. Its type belongs to a higher layer.
+    pub(crate) feed: Option<Arc<dyn Any + Send + Sync>>,
 }
 
-/// A store of this host.
+/// The state that the host keeps for each store, also while its replica is idle or has halted.
 // The fields of every turn come first, next to the key in the table.
 #[repr(C)]
 struct Entry<S: StateMachine> {
-    /// Whether that state has to be looked at after the next drain. Any use sets this, except for plain requests and their replies.
+    /// Whether `active` may have work after the next drain. Any use sets this, except for plain requests and their replies.
     needs_settling: bool,
-    /// Whether the pool has the state machine of a replica that has halted, and will drop it.
+    /// Whether another thread has the state machine of a replica that has halted, and the pool will drop it.
     is_dropping: bool,
     /// Whether its folder says that the state is wrong, or soon will.
     has_stored_verdict: bool,
     /// The state for clients, the state machine and snapshots, while the replica needs it.
     active: Option<Box<Active<S>>>,
+    /// The request ids with which the next `active` continues.
     ids: RequestIds,
+    /// Decides whether the state machine is called on the driving thread, or in the pool.
     call_debt: CallDebt,
     id: ReplicaId,
-    /// The start of the job that has the state machine.
+    /// Since when another thread has the state machine.
     calling_since: Option<Time>,
     /// Why the replica has halted, or could not be started.
     failure: Option<Box<str>>,
 }
 
+impl<S: StateMachine> Entry<S> {
+    /// Returns whether this is the entry of the replica `id`, and that replica has not halted. An input may be meant for an earlier
+    /// replica of the same group.
+    #[inline]
+    fn is_running_as(&self, id: ReplicaId) -> bool {
+        self.id == id && self.failure.is_none()
+    }
+}
+
+/// Both ends of a queue from other threads to the driving thread.
+pub(crate) struct Channel<T> {
+    pub(crate) outlet: Outlet<T>,
+    inbox: Inbox<T>,
+}
+
+impl<T> Channel<T> {
+    fn new(wakeup: &Arc<Wakeup>) -> Self {
+        let (outlet, inbox) = inbox(QUEUE_CAPACITY, wakeup);
+        Self { outlet, inbox }
+    }
+}
+
+/// The requests to the host that have no result yet, such as the creation of a group.
+#[derive(Default)]
+struct HostRequests {
+    callbacks: BTreeMap<RequestId, Callback>,
+    last_id: u64,
+}
+
+impl HostRequests {
+    /// Returns the id for a new request, whose result goes to `done`.
+    fn begin(&mut self, done: Callback) -> RequestId {
+        self.last_id += 1;
+        let request = RequestId(self.last_id);
+        self.callbacks.insert(request, done);
+        request
+    }
+
+    /// Passes the result of a request to its callback, unless the request has ended before.
+    fn finish(&mut self, request: RequestId, result: Result<(), HostError>) {
+        if let Some(done) = self.callbacks.remove(&request) {
+            done(result);
+        }
+    }
+}
+
 /// All replicas of a host.
 pub(crate) struct Replicas<S: StateMachine> {
+    /// Owns the replicas, and makes all decisions.
     groups: Groups<S>,
     setup: Arc<Setup<S>>,
-    /// The [`Directory`] has their order.
+    /// One for each store. The table has no order; the [`Directory`] lists the same groups in order.
     entries: GroupTable<Entry<S>>,
     round: Round<S>,
     direct: DirectCalls<S>,
+    /// Stores that are being created, and have no entry yet.
     opening: BTreeMap<GroupId, Opening<S>>,
+    /// Stores that are being deleted, and have no entry any more.
     deleting: BTreeMap<GroupId, Deletion>,
     pub(crate) directory: Directory,
-    /// When to look at active replicas.
-    timers: BTreeSet<(Time, GroupId)>,
+    /// When to look at active replicas, the earliest first.
+    timers: BTreeSet<Timer>,
     /// Why snapshots fail, for replicas that are not active. It is no part of an [`Entry`], because few have a failure.
     snapshot_failures: BTreeMap<GroupId, SnapshotFailure>,
-    pub(crate) calls: (Outlet<Addressed<S>>, Inbox<Addressed<S>>),
-    pub(crate) steps: (Outlet<Step<S>>, Inbox<Step<S>>),
-    machines: Pool<Step<S>>,
-    snapshots: Pool<Step<S>>,
-    /// Apart from the others, so that replicas can be deleted however many of them hang.
-    removals: Pool<Step<S>>,
-    /// The pending requests to the host, and the last id of one.
-    requests: (BTreeMap<RequestId, Done>, RequestId),
+    /// The calls of clients to single replicas.
+    pub(crate) calls: Channel<Addressed<S>>,
+    /// Requests to the host, and results of the pools.
+    pub(crate) steps: Channel<Step<S>>,
+    /// Creates, calls and drops state machines.
+    machine_pool: Pool<Step<S>>,
+    /// Reads and writes snapshots.
+    snapshot_pool: Pool<Step<S>>,
+    /// Marks and removes folders. It is apart from the others, so that replicas can be deleted however many of them hang.
+    removal_pool: Pool<Step<S>>,
+    requests: HostRequests,
     procedures: Procedures,
     addresses: Addresses,
+    /// Tasks that go to the log thread together, at the end of the round.
     log_tasks: Vec<(ReplicaId, SharedTask)>,
+    /// The space that the log takes, as of its latest report.
     pub(crate) space: SharedSpace,
+    /// The log lines about groups.
     summary: Summary,
-    /// The number of messages that replicas have sent, and that of invalid ones.
-    sent: u64,
-    refused: u64,
+    /// The number of messages that replicas have sent.
+    sent_messages: u64,
+    /// The number of invalid messages that have arrived.
+    refused_messages: u64,
+    /// The outputs of the latest drain that were not carried out yet.
     outputs: Vec<GroupsOutput<S>>,
-    /// Whether the present round had any.
+    /// Whether the present round had any outputs.
     has_outputs: bool,
 }
 
@@ -148,14 +210,15 @@ impl<S: SendMachine> Replicas<S> {
         wakeup: &Arc<Wakeup>,
         presence: &Arc<impl Send + Sync + 'static>,
     ) -> Self {
-        let steps = inbox(WAITING, wakeup);
-        let panicked = || -> Step<S> {
+        let steps = Channel::new(wakeup);
+        // Jobs catch the panics of the program's code. Any other panic is a bug of the host, and stops it.
+        let after_panic = || -> Step<S> {
             Box::new(|_, io| io.stop(Err(StopError::Panicked { thread: "pool" })))
         };
         let pool = |name| {
             Pool::new(
                 (name, THREADS_MAX),
-                (steps.0.clone(), panicked),
+                (steps.outlet.clone(), after_panic),
                 Box::new(Arc::clone(presence)),
             )
         };
@@ -170,90 +233,86 @@ impl<S: SendMachine> Replicas<S> {
             directory: Directory::default(),
             timers: BTreeSet::new(),
             snapshot_failures: BTreeMap::new(),
-            calls: inbox(WAITING, wakeup),
-            machines: pool("raft-machines"),
-            snapshots: pool("raft-snapshots"),
-            removals: pool("raft-removals"),
+            calls: Channel::new(wakeup),
+            machine_pool: pool("raft-machines"),
+            snapshot_pool: pool("raft-snapshots"),
+            removal_pool: pool("raft-removals"),
             steps,
-            requests: (BTreeMap::new(), RequestId(0)),
+            requests: HostRequests::default(),
             procedures: Procedures::default(),
             addresses: Addresses::default(),
             log_tasks: Vec::new(),
             space: SharedSpace::default(),
             summary: Summary::default(),
-            sent: 0,
-            refused: 0,
+            sent_messages: 0,
+            refused_messages: 0,
             outputs: Vec::new(),
             has_outputs: false,
         }
     }
 
-    /// Sets the other hosts.
+    /// Replaces the list of hosts and their addresses: in [`Groups`], for the client ports, and in the transport.
     pub(crate) fn set_hosts(&mut self, io: &mut Io, hosts: BTreeMap<NodeId, String>) {
-        self.groups
-            .set_hosts(&Vec::from_iter(hosts.keys().copied()));
+        let ids: Vec<NodeId> = hosts.keys().copied().collect();
+        self.groups.set_hosts(&ids);
+
+        // The addresses of client ports may take their names from those of the hosts.
         self.addresses.of_peers.clone_from(&hosts);
         self.publish_addresses();
-        let addresses: BTreeMap<_, _> = hosts
+
+        // The transport connects the members of a configuration, so each host appears there as one voter.
+        let addresses: BTreeMap<Member, String> = hosts
             .into_iter()
             .map(|(node, address)| (host_member(node), address))
             .collect();
-        let members = addresses
-            .keys()
-            .copied()
-            .chain([io.transport.identity().member]);
-        let mut peers = Configuration::of_voters(members);
+        let own = io.transport.identity().member;
+        let mut peers = Configuration::of_voters(addresses.keys().copied().chain([own]));
         peers.addresses = addresses;
         io.transport.set_members(&peers, io.now);
     }
 
-    /// Passes a request to [`Groups`].
+    /// Passes a request to [`Groups`]. `input` builds it from its new id, and `done` gets its result.
     pub(crate) fn ask(
         &mut self,
         io: &Io,
-        done: Done,
+        done: Callback,
         input: impl FnOnce(RequestId) -> GroupsInput<S>,
     ) {
-        let request = self.wait_for(done);
+        let request = self.requests.begin(done);
         self.groups.handle(io.now, input(request));
     }
 
-    fn wait_for(&mut self, done: Done) -> RequestId {
-        let (pending, last) = &mut self.requests;
-        last.0 += 1;
-        pending.insert(*last, done);
-        *last
-    }
-
-    fn finish(&mut self, request: RequestId, result: Result<(), HostError>) {
-        if let Some(done) = self.requests.0.remove(&request) {
-            done(result);
-        }
-    }
-
-    /// Takes results of the pools, requests to the host, and calls of clients. Returns true if more may be waiting.
-    fn take_calls(&mut self, io: &mut Io) -> bool {
-        let mut taken = [0; 2];
-        while taken[0] < CALLS
-            && let Some(step) = self.steps.1.take()
+    /// Runs the steps that other threads have sent, and queues the calls of clients for the next round. Returns true if more may
+    /// be waiting.
+    fn take_steps_and_calls(&mut self, io: &mut Io) -> bool {
+        // Without the limits, threads that keep sending would never let the turn go on.
+        let mut steps_taken = 0;
+        while steps_taken < CALLS
+            && let Some(step) = self.steps.inbox.take()
         {
             step(self, io);
-            taken[0] += 1;
+            steps_taken += 1;
         }
-        while taken[1] < CALLS
-            && let Some(call) = self.calls.1.take()
+
+        let mut calls_taken = 0;
+        while calls_taken < CALLS
+            && let Some(call) = self.calls.inbox.take()
         {
             self.round.push_call(call);
-            taken[1] += 1;
+            calls_taken += 1;
         }
-        taken.contains(&CALLS)
+
+        steps_taken == CALLS || calls_taken == CALLS
     }
 
+    /// Carries out the outputs of the latest drain, in order.
     fn pass_outputs(&mut self, io: &mut Io) {
         if self.outputs.is_empty() {
             return;
         }
         self.has_outputs = true;
+
+        // The handlers need all of `self`. The list is put back afterwards, so that the next drain reuses its memory.
         let mut outputs = core::mem::take(&mut self.outputs);
         for output in outputs.drain(..) {
             self.on_output(io, output);
@@ -261,23 +320,16 @@ impl<S: SendMachine> Replicas<S> {
         self.outputs = outputs;
     }
 
+    /// Carries out one output of [`Groups`].
     #[inline(always)]
     fn on_output(&mut self, io: &mut Io, output: GroupsOutput<S>) {
         match output {
             GroupsOutput::Send(Packet::Group(envelope)) => {
-                self.sent += 1;
+                self.sent_messages += 1;
                 io.transport.send(envelope, &mut io.transport_events);
             }
-            GroupsOutput::Send(packet) => {
-                let mut bytes = Vec::new();
-                packet.encode(&mut bytes);
-                let to = host_member(packet.to());
-                if packet.is_pulse() {
-                    io.transport.send_pulse(to, &bytes);
-                } else {
-                    io.transport.send_to_host(to, &bytes);
-                }
-            }
+            GroupsOutput::Send(packet) => send_host_packet(io, &packet),
+            // Every command causes this action, so it does not take the way through `on_action`.
             GroupsOutput::Replica(id, Output::Action(Action::Persist(persist))) => {
                 self.log_tasks.push((id, SharedTask::Persist(persist)))
             }
@@ -287,10 +339,10 @@ impl<S: SendMachine> Replicas<S> {
             GroupsOutput::Task(id, task) => self.call_in_pool(io, id, *task),
             GroupsOutput::Drained(id) => self.on_drained(io, id),
             GroupsOutput::CreateStore(identity) => self.create_store(io, identity),
-            // The deletion has begun with its request.
+            // `Replicas::delete` has begun the deletion already, when it passed the request.
             GroupsOutput::DeleteStore(_) => {}
             GroupsOutput::Done { request, result } => {
-                self.finish(request, result.map_err(Into::into))
+                self.requests.finish(request, result.map_err(Into::into))
             }
             GroupsOutput::Ended { request, result } => self.procedures.end(request, *result),
             GroupsOutput::Discard { group, store } => self.discard_store(io, group, store),
@@ -299,6 +351,7 @@ impl<S: SendMachine> Replicas<S> {
         }
     }
 
+    /// Carries out a rare action of a replica: any but a message, a write of the log, or the end of a request.
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "no other action reaches a host"
@@ -316,46 +369,56 @@ impl<S: SendMachine> Replicas<S> {
                 self.summary.note("replicas lost their leaders", id.group)
             }
             Action::Observed(Observation::Configuration {
-                id: entry,
+                id: entry_id,
                 configuration,
             }) => {
                 self.summary
                     .note("replicas got new configurations", id.group);
-                if let Some(active) = self
-                    .entries
-                    .get_mut(&id.group)
-                    .and_then(|it| it.active.as_mut())
+                // An administrative request may wait for this configuration. Only an active replica has such requests.
+                if let Some(entry) = self.entries.get_mut(&id.group)
+                    && let Some(active) = &mut entry.active
                 {
-                    active.state.admin.configured(entry, &configuration);
+                    active.state.admin.configured(entry_id, &configuration);
                 }
             }
-            Action::Alert(alert) if urgency(&alert) != Level::DEBUG => {
-                let is_serious = urgency(&alert) == Level::ERROR;
-                let cause = if is_serious {
-                    "replicas raised serious alerts"
-                } else {
-                    "replicas raised alerts"
-                };
-                self.summary.warn(cause, id.group, &alert);
-            }
-            Action::Halt(reason) => {
-                let failure = self.groups.replica(id).and_then(|it| it.machine_failure());
-                let failure = failure.map_or_else(|| reason.to_string(), ToString::to_string);
-                self.note_failure(id, failure);
-            }
-            Action::Observed(_) | Action::Alert(_) => {}
+            Action::Observed(_) => {}
+            Action::Alert(alert) => self.on_alert(id.group, &alert),
+            Action::Halt(reason) => self.on_halt(id, reason),
             other => unreachable!("unexpected action: {other:?}"),
         }
     }
 
+    /// Counts an alert for the next warning, unless it is of use only for debugging.
+    fn on_alert(&mut self, group: GroupId, alert: &Alert) {
+        let level = urgency(alert);
+        if level == Level::ERROR {
+            self.summary
+                .warn("replicas raised serious alerts", group, alert);
+        } else if level != Level::DEBUG {
+            self.summary.warn("replicas raised alerts", group, alert);
+        }
+    }
+
+    /// Notes that a replica has halted by itself.
+    fn on_halt(&mut self, id: ReplicaId, reason: HaltReason) {
+        // The failure of a state machine has details that the reason lacks.
+        let failure = match self.groups.replica(id).and_then(Replica::machine_failure) {
+            Some(machine_failure) => machine_failure.to_string(),
+            None => reason.to_string(),
+        };
+        self.note_failure(id, failure);
+    }
+
+    /// Handles one result of the shared log. Inputs for replicas wait for the next round.
     #[inline(always)]
     fn on_shared_event(&mut self, io: &Io, event: SharedEvent) {
         match event {
             SharedEvent::Input(id, input) => {
                 if matches!(input, Input::StorageFull) {
-                    self.summary.warn("replicas reject writes", id.group, &FULL);
+                    self.summary
+                        .warn("replicas reject writes", id.group, &NO_SPACE);
                 }
-                self.queue_of_log(id, input);
+                self.queue_log_input(id, input);
             }
             SharedEvent::MakeRoom(id) => self.round.push_make_room(id),
             SharedEvent::Opened(restored) => self.on_opened(io, &restored),
@@ -367,9 +430,23 @@ impl<S: SendMachine> Replicas<S> {
     }
 }
 
+/// Sends a packet that is from this host itself, and not from one of its replicas.
+fn send_host_packet(io: &mut Io, packet: &Packet) {
+    let mut bytes = Vec::new();
+    packet.encode(&mut bytes);
+    let to = host_member(packet.to());
+    if packet.is_pulse() {
+        // Pulses keep the leaders of idle groups, so they go ahead of the messages that wait.
+        io.transport.send_pulse(to, &bytes);
+    } else {
+        io.transport.send_to_host(to, &bytes);
+    }
+}
+
 impl<S: SendMachine> LocalReplicas for Replicas<S> {
+    /// Notes that the process of another host has ended. The replicas learn of it at the end of the next round.
     fn input(&mut self, _now: Time, input: Input) {
-        // The links tell the replicas of hosts that cannot be reached.
+        // `PeerUnreachable` is ignored: the links of `Groups` find out by themselves which hosts cannot be reached.
         if let Input::PeerDown { peer } = input {
             self.round.ended_hosts.push(peer.node);
         }
@@ -379,18 +456,21 @@ impl<S: SendMachine> LocalReplicas for Replicas<S> {
         self.queue_message(envelope);
     }
 
+    /// Handles a packet of another host. One that is damaged, or names another sender than its connection has, is only counted.
     fn receive_opaque(&mut self, now: Time, from: Member, message: Bytes) {
         match Packet::decode(&message) {
             Ok(packet) if packet.sender() == from.node => {
                 self.groups.handle(now, GroupsInput::Receive(packet))
             }
-            Ok(_) | Err(_) => self.refused += 1,
+            Ok(_) | Err(_) => self.refused_messages += 1,
         }
     }
 
+    /// Handles the results of the shared log. Its failure stops the whole host. Other events come only from the log of a server.
     fn on_log_event(&mut self, io: &mut Io, event: LogEvent) {
         if let LogEvent::Shared(results) = event {
-            (io.log_stats, self.space) = (results.stats, results.space);
+            io.log_stats = results.stats;
+            self.space = results.space;
             for event in results.events {
                 self.on_shared_event(io, event);
             }
@@ -401,9 +481,10 @@ impl<S: SendMachine> LocalReplicas for Replicas<S> {
     }
 
     fn count_refused(&mut self, _refusal: Refusal) {
-        self.refused += 1;
+        self.refused_messages += 1;
     }
 
+    /// Begins a turn: runs the timers, and takes the work that other threads have sent. Returns true if more may be waiting.
     fn take_input(&mut self, io: &mut Io) -> bool {
         self.groups.handle(io.now, GroupsInput::Tick);
         self.round
@@ -411,12 +492,13 @@ impl<S: SendMachine> LocalReplicas for Replicas<S> {
         self.run_timers(io);
         self.summary.tick(io.now);
         self.groups.set_disk_full(io.resources.lacks_segment());
-        self.take_calls(io)
+        self.take_steps_and_calls(io)
     }
 
+    /// Takes the work that other threads have sent since the previous round of this turn.
     fn take_requests(&mut self, io: &mut Io) {
         self.groups.handle(io.now, GroupsInput::Tick);
-        self.take_calls(io);
+        self.take_steps_and_calls(io);
     }
 
     fn serve_inputs(&mut self, io: &mut Io) -> Option<Job> {
@@ -427,34 +509,41 @@ impl<S: SendMachine> LocalReplicas for Replicas<S> {
         self.take_direct_job(io, done);
     }
 
+    /// Ends a round: carries out the remaining work of [`Groups`], and passes the jobs of the whole round to the log and the pools.
+    /// Returns true if the round had any outputs.
     fn carry_out(&mut self, io: &mut Io) -> bool {
         self.groups.drain(&mut self.outputs);
         self.pass_outputs(io);
+
+        // One job has the tasks of all groups, so that they share a sync.
         if !self.log_tasks.is_empty() {
-            let next = Vec::with_capacity(self.log_tasks.len());
-            io.log_jobs.push(LogJob::Shared(core::mem::replace(
-                &mut self.log_tasks,
-                next,
-            )));
+            // The next round probably has about as many tasks.
+            let next_tasks = Vec::with_capacity(self.log_tasks.len());
+            let tasks = core::mem::replace(&mut self.log_tasks, next_tasks);
+            io.log_jobs.push(LogJob::Shared(tasks));
         }
-        self.machines.flush(io.now);
-        self.snapshots.flush(io.now);
-        self.removals.flush(io.now);
+
+        self.machine_pool.flush(io.now);
+        self.snapshot_pool.flush(io.now);
+        self.removal_pool.flush(io.now);
         core::mem::take(&mut self.has_outputs)
     }
 
+    /// Returns true if tasks for the log or inputs are left, so that the next turn has to begin at once.
     fn end_turn(&mut self, io: &mut Io, _start: Time) -> bool {
+        // The events of this turn need their deadline before the thread sleeps.
         self.summary.tick(io.now);
         !self.log_tasks.is_empty() || !self.round.is_empty()
     }
 
+    /// Returns when the next turn is due even without any input.
     fn next_deadline(&self, _now: Time) -> Option<Time> {
         let deadlines = [
             Some(self.groups.next_deadline()),
-            self.timers.first().map(|(due, _)| *due),
-            self.machines.next_deadline(),
-            self.snapshots.next_deadline(),
-            self.removals.next_deadline(),
+            self.timers.first().map(|timer| timer.due),
+            self.machine_pool.next_deadline(),
+            self.snapshot_pool.next_deadline(),
+            self.removal_pool.next_deadline(),
             self.summary.next_deadline(),
         ];
         deadlines.into_iter().flatten().min()
@@ -464,17 +553,19 @@ impl<S: SendMachine> LocalReplicas for Replicas<S> {
 /// Drops the state machines one by one: a second panic while the first unwinds would abort the process.
 impl<S: StateMachine> Drop for Replicas<S> {
     fn drop(&mut self) {
-        let ids = Vec::from_iter(self.groups.ids());
+        let ids: Vec<ReplicaId> = self.groups.ids().collect();
         for id in ids {
-            discard(
-                self.groups
-                    .replica_after_drain(id)
-                    .and_then(Replica::take_task),
-            );
+            // The task takes the state machine out of its replica.
+            let replica = self.groups.replica_after_drain(id);
+            discard(replica.and_then(Replica::take_task));
         }
-        core::mem::take(&mut self.opening)
-            .into_values()
-            .for_each(discard);
-        core::iter::from_fn(|| self.steps.1.take()).for_each(discard);
+
+        // Stores that are being created, and the results of the pools, hold state machines as well.
+        for opening in core::mem::take(&mut self.opening).into_values() {
+            discard(opening);
+        }
+        while let Some(step) = self.steps.inbox.take() {
+            discard(step);
+        }
     }
 }

@@ -1,4 +1,6 @@
 //! Connects the procedures of [`Groups`](raft_core::groups::Groups) with the threads that wait for them.
+//!
+//! A procedure is a long operation of an administrator, such as moving all replicas off a host.
 
 use std::collections::BTreeMap;
 
@@ -11,16 +13,18 @@ use crate::runtime::group::SendMachine;
 use crate::runtime::main_loop::io::Io;
 use crate::types::membership::Force;
 
-type Ended = Sender<Result<Report, Obstacle>>;
+/// The way to the thread that waits for the result of a procedure.
+type ResultSender = Sender<Result<Report, Obstacle>>;
 
 /// The receivers of the results of procedures.
 #[derive(Default)]
 pub(super) struct Procedures {
-    awaited: BTreeMap<RequestId, Ended>,
-    last: u64,
+    awaited: BTreeMap<RequestId, ResultSender>,
+    last_id: u64,
 }
 
 impl Procedures {
+    /// Passes the result of a procedure to the thread that waits for it.
     pub(super) fn end(&mut self, request: RequestId, result: Result<Report, Obstacle>) {
         if let Some(ended) = self.awaited.remove(&request) {
             // The channel has room for one result, and its thread may have given up.
@@ -30,37 +34,46 @@ impl Procedures {
 }
 
 impl<S: SendMachine> Replicas<S> {
+    /// Starts a procedure whose result goes to `ended`. Returns the id with which to follow or cancel it.
     pub(crate) fn begin_procedure(
         &mut self,
         io: &Io,
         procedure: Procedure,
-        ended: Ended,
+        ended: ResultSender,
     ) -> RequestId {
-        self.procedures.last += 1;
-        let request = RequestId(self.procedures.last);
+        self.procedures.last_id += 1;
+        let request = RequestId(self.procedures.last_id);
         self.procedures.awaited.insert(request, ended);
+
         let procedure = Box::new(procedure);
         self.groups
             .handle(io.now, GroupsInput::Run { request, procedure });
         request
     }
 
+    /// Cancels a procedure, unless it has ended.
     pub(crate) fn cancel_procedure(&mut self, io: &Io, request: RequestId) {
         self.groups.handle(io.now, GroupsInput::Cancel { request });
     }
 
+    /// Returns the report of a procedure so far, or `None` if it does not run.
     pub(crate) fn progress(&self, request: RequestId) -> Option<Report> {
         self.groups.progress(request).cloned()
     }
 
-    /// Deletes a store for a procedure, which learns the result from its next inventory.
+    /// Deletes the store of a group by force, because a procedure has found that it is no longer needed. Nothing happens if the group
+    /// has another store than `store` by now.
     pub(super) fn discard_store(&mut self, io: &Io, group: GroupId, store: StorageId) {
         let Some(id) = self.entries.get(&group).map(|entry| entry.id) else {
             return;
         };
-        // `solo` gives a store another id than its replica has.
-        let replica = self.groups.replica(id);
-        if replica.map_or(id.store, |replica| replica.identity().member.store) == store {
+        let present_store = match self.groups.replica(id) {
+            // Making a replica the only voter (`solo`) changes the id of its store, but not the one in its `ReplicaId`.
+            Some(replica) => replica.identity().member.store,
+            None => id.store,
+        };
+        if present_store == store {
+            // The result is dropped: the procedure learns it when it next lists the stores of this host.
             self.delete(io, id, Force::Yes, Box::new(drop));
         }
     }

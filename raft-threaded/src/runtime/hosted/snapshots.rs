@@ -9,8 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use raft_core::groups::{GroupsInput, ReplicaId};
 use raft_core::replica::SnapshotDone;
 use raft_core::wal::{DiskError, SnapshotError, SnapshotStore};
-use raft_core::{Span, Time};
+use raft_core::{GroupId, Span, Time};
 
+use super::clients::Activated;
 use super::{Replicas, Step};
 use crate::base::clock;
 use crate::runtime::group::SendMachine;
@@ -22,25 +23,39 @@ use crate::storage::disk::file::FileDisk;
 use crate::storage::log::writer::{RETRY_PAUSE, may_retry};
 use crate::storage::snapshots::{ImageUse, SnapshotEvent, Work, perform};
 
+/// The snapshots in the folder of one replica.
 type Store = SnapshotStore<AbortableDisk<FileDisk>>;
 
-/// The space that snapshots leave. On a full disk, the log frees a file of its reserve and fills another one again and again.
+/// The space that snapshots leave free. On a full disk, the log frees a file of its reserve and fills another one again and again,
+/// so a snapshot must not take that space in between.
 const LEFT_BYTES: u64 = 1 << 20;
 
-/// The jobs of one replica. When it is dropped, the job that runs can no longer write.
-pub(super) struct Lane<I> {
+/// The jobs on the snapshots of one replica. When it is dropped, the job that runs can no longer write.
+pub(super) struct SnapshotQueue<I> {
     waiting: VecDeque<Work<I>>,
+    /// Whether the pool has a job of this replica.
     is_running: bool,
     /// `None` before the first job, and while one runs.
     store: Option<Store>,
+    /// The snapshots that backups are reading.
     copies: Copies,
+    /// Once this is set, the disk of the store refuses further operations.
     ending: Arc<AtomicBool>,
+    /// Counts the operations on the disk of the store.
     activity: Activity,
-    /// The activity of the job that runs, and since when it has been that.
-    resting: Option<(u64, Time)>,
+    /// `None` if the job that runs was last seen in an operation on its disk, or has not been looked at yet.
+    pause: Option<Pause>,
 }
 
-impl<I> Lane<I> {
+/// A time in which a job has not used its disk.
+#[derive(Clone, Copy)]
+struct Pause {
+    /// The count of [`Activity`] throughout that time.
+    operations: u64,
+    since: Time,
+}
+
+impl<I> SnapshotQueue<I> {
     fn new() -> Self {
         Self {
             waiting: VecDeque::new(),
@@ -49,7 +64,7 @@ impl<I> Lane<I> {
             copies: Copies::default(),
             ending: Arc::default(),
             activity: Activity::default(),
-            resting: None,
+            pause: None,
         }
     }
 
@@ -57,14 +72,27 @@ impl<I> Lane<I> {
         self.is_running
     }
 
-    /// Returns for how long the job that runs has not used its disk, so that it waits for the program's code. Call it at intervals.
-    pub(super) fn pause(&mut self, now: Time) -> Span {
-        let count = self.activity.at_rest();
-        let unchanged = self.resting.filter(|(before, _)| Some(*before) == count);
-        self.resting = unchanged.or(count.map(|count| (count, now)));
-        self.resting.map_or(Span(0), |(_, since)| now - since)
+    /// Returns for how long the job that runs has not used its disk, which means that it waits for the program's code. Call it at
+    /// intervals: a pause counts from the first call that sees it.
+    pub(super) fn measure_pause(&mut self, now: Time) -> Span {
+        let Some(operations) = self.activity.at_rest() else {
+            // The job waits for the disk, which is no fault of the program.
+            self.pause = None;
+            return Span(0);
+        };
+        if let Some(pause) = self.pause
+            && pause.operations == operations
+        {
+            return now - pause.since;
+        }
+        self.pause = Some(Pause {
+            operations,
+            since: now,
+        });
+        Span(0)
     }
 
+    /// Returns whether this queue must be kept: a job runs, or a backup needs it.
     pub(super) fn is_busy(&self, now: Time) -> bool {
         self.is_running || self.copies.is_needed(now)
     }
@@ -75,8 +103,8 @@ impl<I> Lane<I> {
         self.waiting.extend(unused.into_iter().map(Work::Remove));
     }
 
-    /// Follows the backups through the result of a job.
-    fn note_result(&mut self, now: Time, event: &SnapshotEvent<I>) {
+    /// Ends the backups that the result of a job completes or displaces, and queues the removal of their snapshots.
+    fn update_backups(&mut self, now: Time, event: &SnapshotEvent<I>) {
         if let SnapshotEvent::Copied(copied) = event
             && copied.is_last()
         {
@@ -84,90 +112,118 @@ impl<I> Lane<I> {
         } else if let SnapshotEvent::Done(SnapshotDone::Taken(_, Err(SnapshotError::Full { .. }))) =
             event
         {
-            self.copies.give_way();
+            // The new snapshot needs the space of the old ones that only backups still read.
+            self.copies.abort_backups_of_replaced();
         }
         self.remove_unused_copies(now);
     }
 }
 
-impl<I> Drop for Lane<I> {
+impl<I> Drop for SnapshotQueue<I> {
     fn drop(&mut self) {
         self.ending.store(true, Ordering::SeqCst);
     }
 }
 
-fn open(disk: &AbortableDisk<FileDisk>, ending: &AtomicBool) -> Result<Store, DiskError> {
-    let mut failing = None;
+/// Opens the snapshots of a replica. It repeats the attempt for a while after an error that may pass, unless `ending` is set. It
+/// blocks, so it runs in the pool.
+fn open_store(disk: &AbortableDisk<FileDisk>, ending: &AtomicBool) -> Result<Store, DiskError> {
+    let mut failing_since = None;
     loop {
-        match SnapshotStore::open(disk.clone()) {
-            Err(error) if !ending.load(Ordering::SeqCst) && may_retry(&mut failing, &error) => {
-                clock::sleep(RETRY_PAUSE)
-            }
-            opened => {
-                let mut store = opened?;
+        let error = match SnapshotStore::open(disk.clone()) {
+            Ok(mut store) => {
                 store.leave_free(LEFT_BYTES);
                 return Ok(store);
             }
+            Err(error) => error,
+        };
+        if ending.load(Ordering::SeqCst) || !may_retry(&mut failing_since, &error) {
+            return Err(error);
         }
+        clock::sleep(RETRY_PAUSE);
     }
 }
 
 impl<S: SendMachine> Replicas<S> {
+    /// Queues a job behind the others of its replica, and starts the first one if none runs. The job is dropped if the replica has
+    /// halted or is gone.
     pub(super) fn queue_snapshot_work(&mut self, io: &Io, id: ReplicaId, mut work: Work<S::Image>) {
-        let Some((active, _)) = self.activate(io.now, id) else {
+        let Some(Activated { active, .. }) = self.activate(io.now, id) else {
             return discard(work);
         };
-        let lane = active.lane.get_or_insert_with(|| Box::new(Lane::new()));
-        work.follow_copies(io.now, &mut lane.copies);
-        lane.remove_unused_copies(io.now);
-        lane.waiting.push_back(work);
-        if !lane.is_running {
-            self.start_snapshot_work(io, id, None);
+        let queue = active
+            .snapshots
+            .get_or_insert_with(|| Box::new(SnapshotQueue::new()));
+
+        // A job that removes old snapshots has to spare those that backups read.
+        work.follow_copies(io.now, &mut queue.copies);
+        queue.remove_unused_copies(io.now);
+        queue.waiting.push_back(work);
+
+        if !queue.is_running {
+            self.start_next_snapshot_job(io, id, None);
         }
     }
 
-    /// Starts the next job of a replica, once the one before has returned the store.
-    fn start_snapshot_work(&mut self, io: &Io, id: ReplicaId, returned: Option<Store>) {
-        let Some(lane) = self.activate(io.now, id).and_then(|it| it.0.lane.as_mut()) else {
+    /// Passes the next job of a replica to the pool, if it has one. `returned` is the store from the job that has just ended.
+    fn start_next_snapshot_job(&mut self, io: &Io, id: ReplicaId, returned: Option<Store>) {
+        let Some(Activated { active, .. }) = self.activate(io.now, id) else {
             return;
         };
-        let (store, work) = (returned.or(lane.store.take()), lane.waiting.pop_front());
-        lane.is_running = work.is_some();
-        let Some(work) = work else {
-            lane.store = store;
+        let Some(queue) = &mut active.snapshots else {
             return;
         };
-        lane.resting = None;
-        let activity = lane.activity.clone();
-        let (ending, setup) = (Arc::clone(&lane.ending), Arc::clone(&self.setup));
-        self.snapshots.push(io.now, move || -> Step<S> {
-            let _job = setup.changes.begin_job(id.group);
-            let disk =
-                || AbortableDisk::watched(setup.folder(id.group), Arc::clone(&ending), activity);
-            match store.map_or_else(|| open(&disk(), &ending), Ok) {
-                Ok(mut store) => {
-                    let event = perform(&mut store, work, &ending);
-                    Box::new(move |replicas, io| {
-                        event
-                            .into_iter()
-                            .for_each(|event| replicas.on_snapshot_event(io, id, event));
-                        replicas.start_snapshot_work(io, id, Some(store));
-                    })
+        let store = returned.or(queue.store.take());
+        let Some(work) = queue.waiting.pop_front() else {
+            queue.is_running = false;
+            queue.store = store;
+            return;
+        };
+        queue.is_running = true;
+        queue.pause = None;
+
+        let activity = queue.activity.clone();
+        let ending = Arc::clone(&queue.ending);
+        let setup = Arc::clone(&self.setup);
+        self.snapshot_pool.push(io.now, move || -> Step<S> {
+            // The size of the folder is measured again because of this job.
+            let _folder_job = setup.changes.begin_job(id.group);
+            let opened = match store {
+                Some(store) => Ok(store),
+                None => {
+                    let folder = setup.folder(id.group);
+                    let disk = AbortableDisk::watched(folder, Arc::clone(&ending), activity);
+                    open_store(&disk, &ending)
                 }
+            };
+            let mut store = match opened {
+                Ok(store) => store,
                 Err(error) => {
-                    Box::new(move |replicas, io| replicas.halt(io, id, error.to_string()))
+                    return Box::new(move |replicas, io| replicas.halt(io, id, error.to_string()));
                 }
-            }
+            };
+
+            // There is no event if the replica has stopped during the job.
+            let event = perform(&mut store, work, &ending);
+            Box::new(move |replicas, io| {
+                if let Some(event) = event {
+                    replicas.on_snapshot_event(io, id, event);
+                }
+                replicas.start_next_snapshot_job(io, id, Some(store));
+            })
         });
     }
 
+    /// Passes the result of a job to its replica, or to the backup that waits for it. A failure to restore halts the replica, which
+    /// cannot go on without that state.
     fn on_snapshot_event(&mut self, io: &Io, id: ReplicaId, event: SnapshotEvent<S::Image>) {
-        if let Some((active, _)) = self.activate(io.now, id)
-            && let Some(lane) = &mut active.lane
+        if let Some(Activated { active, .. }) = self.activate(io.now, id)
+            && let Some(queue) = &mut active.snapshots
         {
-            lane.note_result(io.now, &event);
+            queue.update_backups(io.now, &event);
         }
-        let Some(mut group) = self.group(io.now, id) else {
+
+        let Some(mut group) = self.group_for_input(io.now, id) else {
             return discard(event);
         };
         match event {
@@ -178,10 +234,11 @@ impl<S: SendMachine> Replicas<S> {
             }
             SnapshotEvent::Done(done) => {
                 group.state.reporter.note_snapshot(&done);
-                self.summarize(id, &done);
+                self.summarize_snapshot(id.group, &done);
                 self.groups
                     .handle(io.now, GroupsInput::SnapshotDone(id, done));
             }
+            // Writing or hashing an image leaves the state as it was, so the replica goes on after a panic there.
             SnapshotEvent::Panicked(ImageUse::Take(snapshot), panic) => {
                 group.replica.snapshot_failed(io.now, snapshot);
                 group.state.reporter.note_snapshot_panic(panic);
@@ -196,11 +253,12 @@ impl<S: SendMachine> Replicas<S> {
         }
     }
 
+    /// Counts the result of a job for the log of the host, if an operator would want to know of it.
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "most results are not worth a line"
     )]
-    fn summarize(&mut self, ReplicaId { group, .. }: ReplicaId, done: &SnapshotDone<S::Image>) {
+    fn summarize_snapshot(&mut self, group: GroupId, done: &SnapshotDone<S::Image>) {
         let summary = &mut self.summary;
         match done {
             SnapshotDone::Taken(_, Ok(_)) => summary.note("replicas took snapshots", group),

@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use raft_core::groups::ReplicaId;
-use raft_core::replica::{Replica, Standing};
+use raft_core::replica::Standing;
 use raft_core::{GroupId, Members, NodeId, RoleKind, Term, Time};
 
 use super::{Entry, Replicas};
@@ -20,33 +20,26 @@ use crate::types::standing::ABANDONED_AFTER;
 use crate::types::trouble::{Causes, Trouble, Troubles};
 
 /// The number of replicas that are looked at in one step, so that a list of all does not delay the groups.
-const PAGE: usize = 1_024;
+const PAGE_REPLICAS: usize = 1_024;
 
 impl<S: SendMachine> Replicas<S> {
     /// Returns the status of the host, without the counts of replicas.
     pub(crate) fn status(&self, io: &Io) -> HostStatus {
-        let (groups, log, measured) = (
-            self.groups.status(),
-            io.log_stats,
-            io.resources.latest(None),
-        );
+        let groups = self.groups.status();
+        let log = io.log_stats;
+        let measured = io.resources.latest(None);
         let usage = measured.usage.as_ref();
-        let link = |(host, is_up): (NodeId, bool)| LinkStatus {
-            host,
-            is_up,
-            trouble: (!is_up).then(|| why_down(io.transport.contact(host_member(host), io.now))),
-        };
         HostStatus {
             id: self.setup.host.member.node,
             cluster: self.setup.host.cluster,
             version: env!("CARGO_PKG_VERSION"),
             boot: self.setup.boot.0,
-            links: self.groups.links().map(link).collect(),
+            links: self.link_statuses(io),
             tail_bytes: groups.tail_bytes,
             undurable_bytes: groups.undurable_bytes,
             pending_requests: groups.requests,
-            group_messages: self.sent,
-            dropped_messages: groups.dropped + self.refused,
+            group_messages: self.sent_messages,
+            dropped_messages: groups.dropped + self.refused_messages,
             log_syncs: log.wal.syncs,
             log_writes: log.wal.persists,
             log_bytes: log.wal.bytes,
@@ -62,65 +55,110 @@ impl<S: SendMachine> Replicas<S> {
         }
     }
 
-    /// Returns the status of the next replicas.
+    /// Returns the status of the link to each other host, with the reason if it is down.
+    fn link_statuses(&self, io: &Io) -> Vec<LinkStatus> {
+        let mut links = Vec::new();
+        for (host, is_up) in self.groups.links() {
+            let trouble = if is_up {
+                None
+            } else {
+                Some(why_down(io.transport.contact(host_member(host), io.now)))
+            };
+            links.push(LinkStatus {
+                host,
+                is_up,
+                trouble,
+            });
+        }
+        links
+    }
+
+    /// Returns the status of up to [`PAGE_REPLICAS`] replicas from a group on, in the order of their groups. The list is empty after
+    /// the last one.
     pub(crate) fn page(&self, io: &Io, from: Bound<GroupId>) -> Vec<GroupStatus> {
-        let down = self.groups.links().filter(|(_, is_up)| !is_up);
-        let down: Vec<NodeId> = down.map(|(host, _)| host).collect();
+        let mut hosts_down = Vec::new();
+        for (host, is_up) in self.groups.links() {
+            if !is_up {
+                hosts_down.push(host);
+            }
+        }
+
+        // Only the directory has the groups in order. Clients need its lock, too, so it is held just for copying the ids.
         let directory = lock(&self.directory);
-        let listed = directory.range((from, Bound::Unbounded)).take(PAGE);
+        let listed = directory
+            .range((from, Bound::Unbounded))
+            .take(PAGE_REPLICAS);
         let groups: Vec<GroupId> = listed.map(|(group, _)| *group).collect();
         drop(directory);
+
         let usage = io.resources.usage();
         groups
             .iter()
-            .map(|group| self.group_status(io.now, &self.entries[group], &down, usage.as_ref()))
+            .map(|group| {
+                self.group_status(io.now, &self.entries[group], &hosts_down, usage.as_ref())
+            })
             .collect()
     }
 
-    /// Sets the memory for the recording of a replica.
+    /// Sets the memory for the recording of a replica. 0 ends the recording.
     pub(crate) fn record(&mut self, id: ReplicaId, bytes_max: usize) {
         if let Some(replica) = self.groups.replica_mut(id) {
             replica.record(bytes_max);
         }
     }
 
-    /// Returns the recording of a replica, also after it has halted.
+    /// Returns the recording of a replica, also after it has halted. Returns `None` if it is gone, or not recorded.
     pub(crate) fn recording(&self, id: ReplicaId) -> Option<Vec<Bytes>> {
         self.groups
             .replica(id)?
             .recording(&occasion("the program asked for it"))
     }
 
+    /// Returns the status of one store. `usage` is the latest measurement of the disk, if there is one.
     fn group_status(
         &self,
         now: Time,
         entry: &Entry<S>,
-        down: &[NodeId],
+        hosts_down: &[NodeId],
         usage: Option<&Usage>,
     ) -> GroupStatus {
-        let replica = self.groups.replica(entry.id);
-        let status = replica.map(Replica::status);
-        let hosts = |members: &Members| members.iter().map(|member| member.node).collect();
-        let running = status.filter(|_| entry.failure.is_none());
-        let troubles = self.troubles(now, entry, down);
-        GroupStatus {
+        let troubles = self.troubles(now, entry, hosts_down);
+        // These values stay for a store whose replica could not be started.
+        let mut group = GroupStatus {
             group: entry.id.group,
-            role: running.map_or(RoleKind::Follower, |it| it.role),
-            term: status.map_or(Term(0), |it| it.term),
-            leader: running.and_then(|it| it.leader).map(|leader| leader.node),
-            voters: status.map_or_else(Vec::new, |it| hosts(&it.configuration.voters)),
-            learners: status.map_or_else(Vec::new, |it| hosts(&it.configuration.learners)),
-            commit_index: status.map_or(0, |it| it.commit_index.0),
-            applied_index: status.map_or(0, |it| it.last_applied.0),
+            role: RoleKind::Follower,
+            term: Term(0),
+            leader: None,
+            voters: Vec::new(),
+            learners: Vec::new(),
+            commit_index: 0,
+            applied_index: 0,
             log_bytes: usage.and_then(|usage| usage.log_bytes_of(entry.id)),
             snapshot_bytes: usage.and_then(|usage| usage.snapshot_bytes_of(entry.id)),
             trouble: troubles.first().cloned(),
             troubles,
+        };
+        let Some(replica) = self.groups.replica(entry.id) else {
+            return group;
+        };
+
+        let status = replica.status();
+        group.term = status.term;
+        group.voters = hosts_of(&status.configuration.voters);
+        group.learners = hosts_of(&status.configuration.learners);
+        group.commit_index = status.commit_index.0;
+        group.applied_index = status.last_applied.0;
+        // A replica that has halted neither leads nor follows, whatever it did last.
+        if entry.failure.is_none() {
+            group.role = status.role;
+            group.leader = status.leader.map(|leader| leader.node);
         }
+        group
     }
 
-    /// Returns the troubles of a replica, with those that only its host knows. `down` are the hosts whose links are down.
-    fn troubles(&self, now: Time, entry: &Entry<S>, down: &[NodeId]) -> Vec<Trouble> {
+    /// Returns the troubles of a replica, the most serious first: its own, and those that only its host knows. `hosts_down` are the
+    /// hosts whose links are down.
+    fn troubles(&self, now: Time, entry: &Entry<S>, hosts_down: &[NodeId]) -> Vec<Trouble> {
         if let Some(failure) = &entry.failure {
             // The host knows the cause better than the replica, and some stores have no replica.
             return vec![Trouble::Halted(failure.to_string())];
@@ -129,6 +167,8 @@ impl<S: SendMachine> Replicas<S> {
         let Some(replica) = self.groups.replica(entry.id) else {
             return Vec::new();
         };
+
+        // The host keeps this failure while the replica has no state for clients.
         let snapshot_failure = match &entry.active {
             Some(active) => active.state.reporter.snapshot_failure.as_ref(),
             None => self.snapshot_failures.get(&group),
@@ -140,8 +180,9 @@ impl<S: SendMachine> Replicas<S> {
             snapshot_failure: snapshot_failure.map(ToString::to_string),
         };
         let mut troubles = Troubles::of_replica(&replica.troubles(now, ABANDONED_AFTER), &causes);
+
         let status = replica.status();
-        // A removed replica has no part in any group, and its own trouble says what to do.
+        // A twin is another group with the same id. It does not matter to a removed replica, whose own trouble says what to do.
         if let Some(host) = self.groups.twin(group)
             && Standing::of(&status, now, ABANDONED_AFTER) == Standing::Member
         {
@@ -155,7 +196,7 @@ impl<S: SendMachine> Replicas<S> {
         }
         // An idle leader expects no messages, so only the link shows that a member is gone.
         for (peer, ..) in status.contacts() {
-            if down.contains(&peer.node) {
+            if hosts_down.contains(&peer.node) {
                 troubles.add(Trouble::Lagging(peer.node));
             }
         }
@@ -163,6 +204,12 @@ impl<S: SendMachine> Replicas<S> {
     }
 }
 
+/// Returns the hosts of these members.
+fn hosts_of(members: &Members) -> Vec<NodeId> {
+    members.iter().map(|member| member.node).collect()
+}
+
+/// Explains to an operator why the link to another host is down, from the state of the connections with it.
 fn why_down(contact: Contact) -> String {
     match contact {
         Contact::Unreachable(Some(reason)) => format!("it cannot be reached: {reason}"),

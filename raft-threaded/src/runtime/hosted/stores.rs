@@ -1,5 +1,13 @@
 //! The creation and the deletion of a host's stores, with their state machines and their folders.
 //!
+//! A store is the durable state of a replica: its records in the shared log, and its folder of snapshots. Both operations alternate
+//! between the driving thread, a pool and the log, because the driving thread must wait for neither the disk nor the program:
+//!
+//! - Creation: `open` makes the replica, the log writes the store, and `on_opened` starts the replica. `refuse_store` ends a failure.
+//! - Deletion: `delete` stops the replica, the folder is marked, the log deletes the store, and `on_deleted` removes the folder.
+//!
+//! A marked folder counts as a leftover of a crash: the next start removes it, unless the log has a store of its group.
+//!
 //! Invariant: a group is in at most one of `opening`, `entries` and `deleting`, and only then does the host write to its folder.
 
 use std::convert::Infallible;
@@ -15,7 +23,7 @@ use raft_core::{
 };
 
 use super::call_budget::CallDebt;
-use super::{DeletionHook, Done, Entry, Listed, Replicas, Step};
+use super::{Callback, DeletionHook, Entry, Listed, Replicas, Step};
 use crate::base::clock;
 use crate::base::mutex::lock;
 use crate::runtime::group::requests::discard;
@@ -32,17 +40,21 @@ use crate::types::membership::Force;
 
 /// The settings and resources for new replicas of a host.
 pub(crate) struct Setup<S> {
-    /// The identity of the host, and the number of this start.
+    /// The identity of the host.
     pub(crate) host: Identity,
+    /// The number of this start of the host.
     pub(crate) boot: Boot,
+    /// The program's function that returns a new state machine for a group, or refuses the group.
     pub(crate) machine: Box<dyn Fn(GroupId) -> Option<S> + Send + Sync>,
     pub(crate) on_deleted: DeletionHook,
     pub(crate) options: Arc<Options>,
+    /// The interval at which the members of a group compare their states; 0 for never.
     pub(crate) compare_interval: Span,
     pub(crate) event_bytes_max: usize,
     pub(crate) replicas_max: usize,
+    /// The data folder.
     pub(crate) disk: FileDisk,
-    /// Each job that may change the folder of a group is noted here.
+    /// Each job that may change the folder of a group is noted here, so that the size of that folder is measured again.
     pub(crate) changes: Arc<Changes>,
 }
 
@@ -50,8 +62,14 @@ pub(crate) struct Setup<S> {
 pub(super) struct Opening<S: StateMachine> {
     /// Its replica, while the log writes.
     replica: Option<Box<Replica<S>>>,
-    /// The request of the program, unless another host has asked for the store.
-    done: Option<Done>,
+    /// The request of the program, for a restore. `None` if `Groups` has asked for the store.
+    done: Option<Callback>,
+}
+
+/// The contents of a new store and its replica, before the log has written anything.
+struct Prepared<S: StateMachine> {
+    replica: Box<Replica<S>>,
+    restored: Box<Restored>,
 }
 
 /// The reason why a store was not created.
@@ -75,16 +93,19 @@ impl From<BackupError> for NotCreated {
 pub(super) struct Deletion {
     id: ReplicaId,
     request: RequestId,
-    /// A channel that ends when its state machine is dropped.
-    dropped: (Option<Sender<Infallible>>, Receiver<Infallible>),
+    /// Keeps the channel of `machine_dropped` open while the state machine exists.
+    machine_alive: Option<Sender<Infallible>>,
+    /// Disconnected once the state machine is dropped. Nothing is ever sent.
+    machine_dropped: Receiver<Infallible>,
 }
 
 impl<S: SendMachine> Setup<S> {
-    /// Returns the folder for the snapshots of a group.
+    /// Returns the folder for the snapshots of a group. It syncs large files in steps, so that they do not delay the log.
     pub(crate) fn folder(&self, group: GroupId) -> FileDisk {
         self.snapshot_folder(group).disk().in_steps()
     }
 
+    /// Returns the same folder, for marking and removing it as a whole.
     fn snapshot_folder(&self, group: GroupId) -> SnapshotFolder {
         SnapshotFolder::new(&self.disk, group)
     }
@@ -97,18 +118,50 @@ impl<S: SendMachine> Setup<S> {
             let replica = Replica::new(clock::now(), Arc::clone(&self.options), restored, machine);
             replica.map_err(|error| error.to_string())
         };
-        let created = MachineFailure::catch("Host::start(machine)", create);
-        let mut replica = created.map_err(|panic| panic.to_string())??;
+        let mut replica = match MachineFailure::catch("Host::start(machine)", create) {
+            Ok(created) => created?,
+            Err(panic) => return Err(panic.to_string()),
+        };
+
+        // A panic of the state machine must halt only this replica.
         replica.contain_panics();
+        // The host chooses the thread for each call of the state machine.
         replica.defer_calls();
+        // The replica answers queries even while its disk is full.
         replica.apply_from_memory();
         replica.compare_states(self.compare_interval);
         replica.keep_events(self.event_bytes_max);
         Ok(replica)
     }
 
-    /// Returns the verdict in the folder of a replica. Without comparisons, nothing could end it.
+    /// Prepares a new store: empties the folder of its group, lets `fill` write to it and return the contents of the store, and
+    /// creates the replica. It blocks and calls the program's code, so it runs in the pool.
+    fn prepare_store(
+        &self,
+        group: GroupId,
+        fill: impl FnOnce(&mut SnapshotFolder) -> Result<Restored, NotCreated>,
+    ) -> Result<Prepared<S>, NotCreated> {
+        let folder_job = self.changes.begin_job(group);
+        let mut folder = self.snapshot_folder(group);
+        // Snapshots that are there already may be the only copy of an earlier group, so they are kept under another name.
+        if let Err(error) = folder.make_way() {
+            let cause = format!("cannot move unknown snapshots of the group aside: {error}");
+            return Err(NotCreated::Failed(cause));
+        }
+        let mut restored = fill(&mut folder)?;
+        drop(folder_job);
+
+        restored.boot = self.boot;
+        let replica = self.replica(restored.clone()).map_err(NotCreated::Failed)?;
+        Ok(Prepared {
+            replica: Box::new(replica),
+            restored: Box::new(restored),
+        })
+    }
+
+    /// Returns the verdict in the folder of a replica: the index at which a comparison before this start found its state wrong.
     fn stored_verdict(&self, id: ReplicaId) -> Result<Option<Index>, String> {
+        // Without comparisons, nothing could ever end the verdict.
         if self.compare_interval == Span(0) {
             return Ok(None);
         }
@@ -119,12 +172,16 @@ impl<S: SendMachine> Setup<S> {
 }
 
 impl<S: SendMachine> Replicas<S> {
-    /// Adds a store that the log has recovered.
+    /// Adds a store that the log has recovered, at the start of the host. If its replica cannot be made, it counts as halted.
     pub(crate) fn start(&mut self, restored: Restored) {
-        let (id, identity) = (id_of(&restored), restored.identity);
+        let id = id_of(&restored);
+        let identity = restored.identity;
         let verdict = self.setup.stored_verdict(id);
+        let has_stored_verdict = matches!(verdict, Ok(Some(_)));
+
+        // A replica whose verdict cannot be read does not start, because its state may be wrong.
         let replica = self.setup.replica(restored).and_then(|mut replica| {
-            if let Some(index) = verdict.clone()? {
+            if let Some(index) = verdict? {
                 replica.recall_verdict(index);
             }
             Ok(replica)
@@ -132,18 +189,22 @@ impl<S: SendMachine> Replicas<S> {
         // A failure shows in the status of the replica.
         let _ = self.insert(id, replica);
         if let Some(entry) = self.entries.get_mut(&id.group) {
-            entry.has_stored_verdict = matches!(verdict, Ok(Some(_)));
+            entry.has_stored_verdict = has_stored_verdict;
         }
+
+        // Otherwise `Groups` would tell other hosts that the id of this group is free.
         if self.groups.replica(id).is_none() {
             let input = GroupsInput::StoreWithoutReplica(identity);
             self.groups.handle(clock::now(), input);
         }
     }
 
-    /// Stores the verdict about a replica's state, if that has begun or ended.
+    /// Updates the verdict in the folder of a replica, if a comparison has newly found its state wrong, or equal again. A wrong state
+    /// would otherwise serve clients after a restart.
     #[inline]
     pub(super) fn store_verdict(&mut self, io: &Io, id: ReplicaId) {
-        if self.setup.compare_interval > Span(0)
+        let compares_states = self.setup.compare_interval > Span(0);
+        if compares_states
             && let Some(entry) = self.entries.get_mut(&id.group)
             && let Some(replica) = self.groups.replica(id)
             && let Some(work) = Work::for_verdict(replica, &mut entry.has_stored_verdict)
@@ -152,7 +213,10 @@ impl<S: SendMachine> Replicas<S> {
         }
     }
 
-    /// Adds a store. One without a replica counts as halted, so that it can be deleted and stops no other group.
+    /// Adds a store, with its replica or the reason why it has none. One without a replica counts as halted, so that it can be
+    /// deleted and stops no other group.
+    ///
+    /// Returns an error only if `Groups` refuses the replica. The store is then added as halted, too.
     fn insert(
         &mut self,
         id: ReplicaId,
@@ -170,39 +234,41 @@ impl<S: SendMachine> Replicas<S> {
             has_stored_verdict: false,
         };
         self.entries.insert(id.group, entry);
-        lock(&self.directory).insert(
-            id.group,
-            Listed {
-                id,
-                has_halted: false,
-                shared: None,
-            },
-        );
-        match replica.map(|replica| self.groups.insert(clock::now(), replica)) {
-            Ok(Ok(_)) => {}
-            Ok(Err(error)) => {
-                self.note_failure(id, error.to_string());
-                return Err(error);
+        let listed = Listed {
+            id,
+            has_halted: false,
+            feed: None,
+        };
+        lock(&self.directory).insert(id.group, listed);
+
+        let replica = match replica {
+            Ok(replica) => replica,
+            Err(failure) => {
+                self.note_failure(id, failure);
+                return Ok(());
             }
-            Err(failure) => self.note_failure(id, failure),
+        };
+        if let Err(error) = self.groups.insert(clock::now(), replica) {
+            self.note_failure(id, error.to_string());
+            return Err(error);
         }
         Ok(())
     }
 
-    /// Creates a blank store for which another host has asked.
+    /// Creates a blank store for which `Groups` has asked, usually on behalf of another host. It is refused if the group has a store
+    /// here.
     pub(super) fn create_store(&mut self, io: &Io, identity: Identity) {
         if self.has_store(identity.group) {
-            return self
-                .groups
-                .handle(io.now, GroupsInput::StoreRefused(identity));
+            let refusal = GroupsInput::StoreRefused(identity);
+            return self.groups.handle(io.now, refusal);
         }
-        self.open(io, identity, None, move |_| {
+        self.open(io, identity, None, move |_folder| {
             Ok(Restored::new(identity, Configuration::default()))
         });
     }
 
-    /// Checks that neither this host nor a linked one has a group with this id.
-    pub(crate) fn check_unused(&mut self, io: &Io, group: GroupId, done: Done) {
+    /// Checks that neither this host nor a linked one has a group with this id, and passes the result to `done`.
+    pub(crate) fn check_unused(&mut self, io: &Io, group: GroupId, done: Callback) {
         if self.has_store(group) {
             return done(Err(GroupsError::Occupied(group).into()));
         }
@@ -212,97 +278,91 @@ impl<S: SendMachine> Replicas<S> {
         });
     }
 
-    /// Creates a store with the contents that `fill` returns, and whose snapshot it has written to the folder.
+    /// Creates a store from a backup, and passes the result to `done`. In the pool, `fill` writes the snapshot to the folder that it
+    /// gets, and returns the contents of the store.
     pub(crate) fn restore(
         &mut self,
         io: &Io,
-        (identity, done): (Identity, Done),
+        identity: Identity,
+        done: Callback,
         fill: impl FnOnce(FileDisk) -> Result<Restored, NotCreated> + Send + 'static,
     ) {
         if self.has_store(identity.group) {
-            done(Err(GroupsError::Occupied(identity.group).into()));
-        } else if self.entries.len() + self.opening.len() + self.deleting.len()
-            >= self.setup.replicas_max
-        {
-            done(Err(GroupsError::Full(identity.member.node).into()));
-        } else {
-            self.open(io, identity, Some(done), move |folder| {
-                folder
-                    .mark()
-                    .map_err(|error| BackupError::Snapshot(error.into()))?;
-                fill(folder.disk().in_steps())
-            });
+            return done(Err(GroupsError::Occupied(identity.group).into()));
         }
+        // `Groups` would refuse the replica only once its store is durable.
+        let stores = self.entries.len() + self.opening.len() + self.deleting.len();
+        if stores >= self.setup.replicas_max {
+            return done(Err(GroupsError::Full(identity.member.node).into()));
+        }
+
+        self.open(io, identity, Some(done), move |folder| {
+            // After a crash before the log has the store, the mark lets the next start remove the snapshot.
+            folder
+                .mark()
+                .map_err(|error| BackupError::Snapshot(error.into()))?;
+            fill(folder.disk().in_steps())
+        });
     }
 
+    /// Returns whether a group has a store here, including one that is being created or deleted.
     fn has_store(&self, group: GroupId) -> bool {
         self.entries.contains_key(&group)
             || self.opening.contains_key(&group)
             || self.deleting.contains_key(&group)
     }
 
-    /// Makes the replica first and its store second, so that a refusal of the program leaves nothing.
+    /// Begins to create a store with the contents that `fill` returns. The pool makes the replica first, and the log writes the store
+    /// second, so that a refusal of the program leaves nothing.
     fn open(
         &mut self,
         io: &Io,
         identity: Identity,
-        done: Option<Done>,
+        done: Option<Callback>,
         fill: impl FnOnce(&mut SnapshotFolder) -> Result<Restored, NotCreated> + Send + 'static,
     ) {
-        let (group, setup) = (identity.group, Arc::clone(&self.setup));
-        self.opening.insert(
-            group,
-            Opening {
-                replica: None,
-                done,
-            },
-        );
-        self.machines.push(io.now, move || -> Step<S> {
-            let job = setup.changes.begin_job(group);
-            let mut folder = setup.snapshot_folder(group);
-            let cleared = folder.make_way().map_err(|error| {
-                NotCreated::Failed(format!(
-                    "cannot move unknown snapshots of the group aside: {error}"
-                ))
-            });
-            let filled = cleared.and_then(|()| fill(&mut folder));
-            drop(job);
-            let made = filled.and_then(|mut restored| {
-                restored.boot = setup.boot;
-                let replica = setup
-                    .replica(restored.clone())
-                    .map_err(NotCreated::Failed)?;
-                Ok((Box::new(replica), Box::new(restored)))
-            });
-            Box::new(move |replicas, io| match made {
-                Ok((replica, restored)) => {
-                    replicas
-                        .opening
-                        .entry(group)
-                        .and_modify(|it| it.replica = Some(replica));
-                    replicas
-                        .log_tasks
-                        .push((id_of(&restored), SharedTask::Open(restored)));
-                }
+        let opening = Opening {
+            replica: None,
+            done,
+        };
+        self.opening.insert(identity.group, opening);
+
+        let setup = Arc::clone(&self.setup);
+        self.machine_pool.push(io.now, move || -> Step<S> {
+            let result = setup.prepare_store(identity.group, fill);
+            Box::new(move |replicas, io| match result {
+                Ok(prepared) => replicas.write_store(identity.group, prepared),
                 Err(reason) => replicas.refuse_store(io, identity, reason),
             })
         });
     }
 
-    /// Starts the replica of a store that is durable, once its folder is no longer marked as a leftover.
+    /// Asks the log to write a new store, and keeps its replica until that is durable.
+    fn write_store(&mut self, group: GroupId, prepared: Prepared<S>) {
+        let Prepared { replica, restored } = prepared;
+        if let Some(opening) = self.opening.get_mut(&group) {
+            opening.replica = Some(replica);
+        }
+        let id = id_of(&restored);
+        self.log_tasks.push((id, SharedTask::Open(restored)));
+    }
+
+    /// Starts the replica of a store that has become durable. A restored one first loses the mark that makes its folder a leftover.
     pub(super) fn on_opened(&mut self, io: &Io, restored: &Restored) {
         let id = id_of(restored);
         if restored.snapshot.is_none() {
             // A blank store has no folder yet.
             return self.finish_opening(id);
         }
+
         let mut folder = self.setup.snapshot_folder(id.group);
-        self.removals.push(io.now, move || -> Step<S> {
+        self.removal_pool.push(io.now, move || -> Step<S> {
             folder.unmark();
             Box::new(move |replicas, _| replicas.finish_opening(id))
         });
     }
 
+    /// Ends the creation of a store: adds its replica to the others, and answers the program if that has asked for it.
     fn finish_opening(&mut self, id: ReplicaId) {
         let Some(Opening {
             replica: Some(replica),
@@ -311,6 +371,7 @@ impl<S: SendMachine> Replicas<S> {
         else {
             unreachable!("the log opens only the stores that it was asked for");
         };
+
         self.summary.note("replicas were created", id.group);
         let inserted = self.insert(id, Ok(*replica));
         if let Some(done) = done {
@@ -318,133 +379,177 @@ impl<S: SendMachine> Replicas<S> {
         }
     }
 
-    /// Ends the creation of a store that has failed, once its state machine and its folder are gone.
+    /// Ends the creation of a store that has failed. The failure is reported only once the pool has dropped the state machine and
+    /// removed the folder, so that the next attempt finds neither.
     pub(super) fn refuse_store(&mut self, io: &Io, identity: Identity, reason: NotCreated) {
-        let (group, setup) = (identity.group, Arc::clone(&self.setup));
-        let (input, cause): (fn(Identity) -> GroupsInput<S>, _) = match reason {
+        let group = identity.group;
+        let is_disk_full = matches!(reason, NotCreated::DiskFull);
+        let cause = match reason {
             NotCreated::DiskFull => {
-                let data = setup.disk.path().display();
-                let cause = format!("the disk of the data folder {data} is full");
-                (GroupsInput::NoSpaceForStore, cause)
+                let data = self.setup.disk.path().display();
+                format!("the disk of the data folder {data} is full")
             }
-            NotCreated::Failed(cause) => (GroupsInput::StoreRefused, cause),
+            NotCreated::Failed(cause) => cause,
         };
         self.summary.warn("stores were refused", group, &cause);
-        let replica = self
-            .opening
-            .get_mut(&group)
-            .and_then(|it| it.replica.take());
-        self.removals.push(io.now, move || -> Step<S> {
+
+        // There is a replica if it was the log that refused.
+        let opening = self.opening.get_mut(&group);
+        let replica = opening.and_then(|opening| opening.replica.take());
+        let setup = Arc::clone(&self.setup);
+        self.removal_pool.push(io.now, move || -> Step<S> {
             discard(replica);
-            let job = setup.changes.begin_job(group);
+            let folder_job = setup.changes.begin_job(group);
+            // A folder without the mark was not written by this attempt.
             setup.snapshot_folder(group).remove_if_marked();
-            drop(job);
+            drop(folder_job);
+
             Box::new(move |replicas, io| {
-                replicas.groups.handle(io.now, input(identity));
-                if let Some(done) = replicas.opening.remove(&group).and_then(|it| it.done) {
+                let refusal = if is_disk_full {
+                    GroupsInput::NoSpaceForStore(identity)
+                } else {
+                    GroupsInput::StoreRefused(identity)
+                };
+                replicas.groups.handle(io.now, refusal);
+                if let Some(opening) = replicas.opening.remove(&group)
+                    && let Some(done) = opening.done
+                {
                     done(Err(HostError::Store { group, cause }));
                 }
             })
         });
     }
 
-    /// Stops a replica and deletes its store, unless it is a member.
-    pub(crate) fn delete(&mut self, io: &Io, id: ReplicaId, force: Force, done: Done) {
-        if self.entries.get(&id.group).is_none_or(|it| it.id != id) {
+    /// Stops a replica and begins to delete its store. `done` gets the result at the end. Without force, the request fails unless the
+    /// replica knows that it is no longer a member.
+    pub(crate) fn delete(&mut self, io: &Io, id: ReplicaId, force: Force, done: Callback) {
+        let is_present = self
+            .entries
+            .get(&id.group)
+            .is_some_and(|entry| entry.id == id);
+        if !is_present {
             return done(Err(HostError::NoReplica(id.group)));
         }
-        let (request, force) = (self.wait_for(done), force == Force::Yes);
-        // The state machine must not be dropped on this thread.
+        let request = self.requests.begin(done);
+        let force = force == Force::Yes;
+
+        // The task takes the state machine out of the replica. Dropping it runs the program's code, which must not block this thread.
         let mut task = None;
         if let Some(replica) = self.groups.replica_mut(id) {
             task = replica.take_task();
             self.groups
                 .handle(io.now, GroupsInput::Delete { request, id, force });
         } else if !force {
-            return self.finish(request, Err(GroupsError::StillAMember(id.group).into()));
+            // A store without a replica cannot tell whether it is a member.
+            let error = GroupsError::StillAMember(id.group);
+            return self.requests.finish(request, Err(error.into()));
         }
+
+        // If the replica is still there, `Groups` has refused, and ends the request with its next drain.
         if self.groups.replica(id).is_none() {
-            lock(&self.directory).remove(&id.group);
-            self.snapshot_failures.remove(&id.group);
-            let entry = self.entries.remove(&id.group);
-            let is_dropping = entry.as_ref().is_some_and(|it| it.is_dropping);
-            let is_calling = entry
-                .as_ref()
-                .is_some_and(|entry| entry.calling_since.is_some());
-            let active = entry.and_then(|it| it.active);
-            let has_machine = task.is_some() || is_calling || is_dropping;
-            let (sender, receiver) = bounded(0);
-            let dropped = (has_machine.then_some(sender), receiver);
-            discard(active);
-            self.deleting.insert(
-                id.group,
-                Deletion {
-                    id,
-                    request,
-                    dropped,
-                },
-            );
+            let has_machine = task.is_some() || self.is_machine_on_other_thread(id.group);
+            let (machine_alive, machine_dropped) = bounded(0);
+            let deletion = Deletion {
+                id,
+                request,
+                machine_alive: has_machine.then_some(machine_alive),
+                machine_dropped,
+            };
+            self.remove_entry(id.group);
+            self.deleting.insert(id.group, deletion);
             self.delete_store(io, id);
         }
+
+        // The pool drops the state machine of a deleted replica. After a refusal, it runs the task and returns the state machine.
         if let Some(task) = task {
             self.call_in_pool(io, id, task);
         }
     }
 
-    /// Marks the folder first, so that a start can remove it if a crash follows the deletion in the log.
+    /// Returns whether another thread calls or drops the state machine of a group.
+    fn is_machine_on_other_thread(&self, group: GroupId) -> bool {
+        let entry = self.entries.get(&group);
+        entry.is_some_and(|entry| entry.calling_since.is_some() || entry.is_dropping)
+    }
+
+    /// Forgets the store of a group. Its waiting clients learn that the replica has stopped.
+    fn remove_entry(&mut self, group: GroupId) {
+        lock(&self.directory).remove(&group);
+        self.snapshot_failures.remove(&group);
+        if let Some(entry) = self.entries.remove(&group) {
+            discard(entry.active);
+        }
+    }
+
+    /// Marks the folder of a store, and then asks the log to delete the store. In this order, the next start can remove the folder if
+    /// a crash follows the deletion in the log.
     fn delete_store(&mut self, io: &Io, id: ReplicaId) {
         let mut folder = self.setup.snapshot_folder(id.group);
-        self.removals.push(io.now, move || -> Step<S> {
+        self.removal_pool.push(io.now, move || -> Step<S> {
             folder.mark_for_deletion();
             Box::new(move |replicas, _| replicas.log_tasks.push((id, SharedTask::Delete)))
         });
     }
 
-    /// Drops the state machine of a replica that has halted or is gone, on another thread.
+    /// Drops the state machine of a replica that has halted or is gone. The pool does that, because it runs the program's code.
+    /// `machine` is the task or the result that holds the state machine.
     pub(super) fn drop_machine(&mut self, io: &Io, id: ReplicaId, machine: Box<dyn Send>) {
-        self.set_dropping(id, true);
-        self.machines.push(io.now, move || -> Step<S> {
+        if let Some(entry) = self.entry_of(id) {
+            entry.is_dropping = true;
+        }
+        self.machine_pool.push(io.now, move || -> Step<S> {
             discard(machine);
-            Box::new(move |replicas, _| {
-                replicas.set_dropping(id, false);
-                let deletion = replicas.deleting.get_mut(&id.group);
-                if let Some(deletion) = deletion.filter(|it| it.id == id) {
-                    deletion.dropped.0 = None;
-                }
-            })
+            Box::new(move |replicas, _| replicas.on_machine_dropped(id))
         });
     }
 
-    fn set_dropping(&mut self, id: ReplicaId, is_dropping: bool) {
-        if let Some(entry) = self.entries.get_mut(&id.group).filter(|it| it.id == id) {
-            entry.is_dropping = is_dropping;
+    /// Notes that the pool has dropped a state machine, and lets a deletion go on that waits for that.
+    fn on_machine_dropped(&mut self, id: ReplicaId) {
+        if let Some(entry) = self.entry_of(id) {
+            entry.is_dropping = false;
+        }
+        if let Some(deletion) = self.deleting.get_mut(&id.group)
+            && deletion.id == id
+        {
+            // This disconnects the channel on which `on_deleted` waits.
+            deletion.machine_alive = None;
         }
     }
 
-    /// Removes the snapshots once the deletion is durable, and ends the request once the state machine is dropped.
+    /// Returns the entry of a replica, also after a halt. Returns `None` if its group has no store by now, or another one.
+    fn entry_of(&mut self, id: ReplicaId) -> Option<&mut Entry<S>> {
+        self.entries
+            .get_mut(&id.group)
+            .filter(|entry| entry.id == id)
+    }
+
+    /// Completes a deletion that the log has made durable. The pool removes the snapshots, waits until the state machine is dropped,
+    /// and calls the program's hook. Only then does the request end, and the group can get a new store.
     pub(super) fn on_deleted(&mut self, io: &Io, id: ReplicaId) {
         let Some(deletion) = self.deleting.get(&id.group) else {
             unreachable!("the log deletes only the stores that it was asked to");
         };
-        let (request, dropped, setup) = (
-            deletion.request,
-            deletion.dropped.1.clone(),
-            Arc::clone(&self.setup),
-        );
+        let request = deletion.request;
+        let machine_dropped = deletion.machine_dropped.clone();
+        let setup = Arc::clone(&self.setup);
         self.summary.note("replicas were deleted", id.group);
-        self.removals.push(io.now, move || -> Step<S> {
-            let job = setup.changes.begin_job(id.group);
+
+        self.removal_pool.push(io.now, move || -> Step<S> {
+            let folder_job = setup.changes.begin_job(id.group);
             setup.snapshot_folder(id.group).remove();
-            drop(job);
+            drop(folder_job);
+
             // The program may remove the machine's files next. One that hangs must not prevent the deletion.
-            let _ = dropped.recv_timeout(Duration::from_nanos(setup.options.request_timeout.0));
+            let timeout = Duration::from_nanos(setup.options.request_timeout.0);
+            let _ = machine_dropped.recv_timeout(timeout);
             setup.on_deleted.call(id.group);
+
             Box::new(move |replicas, io| {
                 replicas.deleting.remove(&id.group);
                 replicas
                     .groups
                     .handle(io.now, GroupsInput::StoreDeleted(id));
-                replicas.finish(request, Ok(()));
+                replicas.requests.finish(request, Ok(()));
             })
         });
     }

@@ -56,7 +56,7 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
                             matches!(result, Err(SnapshotError::Full { .. }));
                     }
                     if let Some((_, SnapshotError::Full { .. })) = done.receive_failure() {
-                        self.snapshots.copies.give_way();
+                        self.snapshots.copies.abort_backups_of_replaced();
                     }
                     self.state.reporter.note_snapshot(&done);
                     self.backoff.report(&mut self.replica, io.now, done);
@@ -81,7 +81,7 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
     /// Removes the snapshots that were kept for backups, once these have ended or the disk needs the space.
     fn remove_unused_copies(&mut self, io: &mut Io) {
         if self.log_lacks_space || self.snapshot_lacks_space {
-            self.snapshots.copies.give_way();
+            self.snapshots.copies.abort_backups_of_replaced();
         }
         for id in self.snapshots.copies.take_unused(io.now) {
             self.queue_snapshot_work(io, Work::Remove(id));

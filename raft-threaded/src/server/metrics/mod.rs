@@ -100,11 +100,39 @@ pub(crate) fn serve<R: Report>(
 
 /// The status of a server or a host, with its metrics.
 pub(crate) trait Report: Collector + Clone {
-    /// The answer if there is no status, and whether `/health` succeeds then.
-    const ABSENT: (&str, bool);
+    /// The answer if there is no status.
+    const ABSENT: Absent;
 
     /// Returns the text for `/ready`: an error if clients should go elsewhere.
     fn readiness(&self, reads: Option<&mut Reads>) -> Poll<Result<String, String>>;
+}
+
+/// The answer to all paths while there is no status.
+pub(crate) struct Absent {
+    pub(crate) text: &'static str,
+    /// Whether `/health` succeeds nevertheless.
+    pub(crate) is_healthy: bool,
+}
+
+/// A path that is served.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Endpoint {
+    Metrics,
+    Health,
+    Ready,
+}
+
+impl Endpoint {
+    /// Returns the endpoint for the target of a request, whose query is ignored.
+    fn parse(target: &str) -> Option<Self> {
+        let path = target.split_once('?').map_or(target, |(path, _query)| path);
+        match path {
+            "/metrics" => Some(Self::Metrics),
+            "/health" => Some(Self::Health),
+            "/ready" => Some(Self::Ready),
+            _ => None,
+        }
+    }
 }
 
 /// Computes the responses to requests.
@@ -162,34 +190,36 @@ impl<R: Report> Responder<R> {
             let why = "only GET and HEAD are supported\n".to_string();
             return Poll::Ready(("405 Method Not Allowed", TEXT, why));
         }
-        let path = request.path.unwrap_or_default();
-        let path = path.split_once('?').map_or(path, |(path, _)| path);
-        if !["/metrics", "/health", "/ready"].contains(&path) {
+        let Some(endpoint) = Endpoint::parse(request.path.unwrap_or_default()) else {
             let why = "expected /metrics, /health or /ready\n".to_string();
             return Poll::Ready(("404 Not Found", TEXT, why));
-        }
+        };
         let Some(status) = self.status.get_or_insert_with(&self.ask) else {
-            let (text, is_healthy) = R::ABSENT;
-            let is_well = is_healthy && path == "/health";
+            let Absent { text, is_healthy } = R::ABSENT;
+            let is_well = is_healthy && endpoint == Endpoint::Health;
             return Poll::Ready((if is_well { WELL } else { NOT_WELL }, TEXT, text.into()));
         };
-        if path == "/metrics" {
-            let format = Format::preferred(request.headers);
-            return Poll::Ready((WELL, format.content_type(), format.encode(status.clone())));
-        }
-        if path == "/health" {
-            return Poll::Ready((WELL, TEXT, "ok\n".to_string()));
-        }
-        Poll::Ready(match ready!(status.readiness(self.reads.as_mut())) {
-            Ok(text) => (WELL, TEXT, format!("{text}\n")),
-            Err(why) => (NOT_WELL, TEXT, format!("{why}\n")),
+
+        Poll::Ready(match endpoint {
+            Endpoint::Metrics => {
+                let format = Format::preferred(request.headers);
+                (WELL, format.content_type(), format.encode(status.clone()))
+            }
+            Endpoint::Health => (WELL, TEXT, "ok\n".to_string()),
+            Endpoint::Ready => match ready!(status.readiness(self.reads.as_mut())) {
+                Ok(text) => (WELL, TEXT, format!("{text}\n")),
+                Err(why) => (NOT_WELL, TEXT, format!("{why}\n")),
+            },
         })
     }
 }
 
 impl Report for Metrics {
     // `/health` succeeds: a restart would only interrupt the recovery of a long log.
-    const ABSENT: (&str, bool) = ("the server has not started yet\n", true);
+    const ABSENT: Absent = Absent {
+        text: "the server has not started yet\n",
+        is_healthy: true,
+    };
 
     fn readiness(&self, reads: Option<&mut Reads>) -> Poll<Result<String, String>> {
         let status = &self.0;

@@ -150,7 +150,8 @@ impl Flags {
 fn gauges(status: &ServerStatus) -> [Plain; 39] {
     let flag = |holds: bool| Some(u64::from(holds));
     let (space, certificates) = (status.space.as_ref(), status.certificates.as_ref());
-    let (received, expected) = status.receiving.as_ref().map_or((0, 0), |it| (it.received_bytes, it.total_bytes));
+    let received = status.receiving.as_ref().map_or(0, |snapshot| snapshot.received_bytes);
+    let expected = status.receiving.as_ref().map_or(0, |snapshot| snapshot.total_bytes);
     let troubles = Flags::of(status);
     [
         ("term", "Current term", Some(status.term)),
@@ -322,9 +323,12 @@ fn encode_peers(
     (name, help): (&str, &str),
     value: impl Fn(&MemberStatus) -> Option<u64>,
 ) -> fmt::Result {
-    let (mut values, members) = (BTreeMap::new(), status.members.iter());
-    for (id, value) in members.filter_map(|it| Some((it.id, value(it)?))) {
-        let lowest = values.entry(id).or_insert(value);
+    let mut values = BTreeMap::new();
+    for member in &status.members {
+        let Some(value) = value(member) else {
+            continue;
+        };
+        let lowest = values.entry(member.id).or_insert(value);
         *lowest = value.min(*lowest);
     }
     let mut to = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
