@@ -148,7 +148,10 @@ impl MemberOp {
     /// Returns the new addresses of members.
     pub(crate) fn addresses_mut(&mut self) -> Vec<&mut String> {
         match self {
-            Self::Attach { joiners, .. } => joiners.iter_mut().map(|j| &mut j.address).collect(),
+            Self::Attach { joiners, .. } => joiners
+                .iter_mut()
+                .map(|joiner| &mut joiner.address)
+                .collect(),
             Self::Move { to, .. } => vec![&mut to.address],
             Self::Change(change) => change.changes.iter_mut().filter_map(address_mut).collect(),
         }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crossbeam_channel::{RecvTimeoutError, Sender, bounded};
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use raft_core::wal::DiskError;
 use tracing::warn;
 
@@ -29,8 +29,10 @@ use crate::types::trouble::Trouble;
 
 /// Interval of the measurements.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// A disk is small unless it has room for this many files of the log, beside the snapshots.
+const SEGMENTS_MIN: u64 = 4;
 
-/// The results of one measurement; `None` for what a server does not have or the system does not report.
+/// The results of one measurement; a value is `None` if the server has no such thing, or the system does not report it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Measured {
     pub(crate) space: Option<SpaceStatus>,
@@ -49,11 +51,13 @@ struct Watch {
     data: PathBuf,
     /// The size of the next file of the log.
     segment_bytes: u64,
-    /// On a host, it measures the space and warns of a full disk.
-    host: Option<DiskGauge>,
+    /// On a host, it measures the space and warns of a full disk. `None` on a server.
+    host_gauge: Option<DiskGauge>,
     security: Security,
     unused_passwords: Box<dyn Fn() -> Option<String> + Send>,
+    /// Finds out whether other nodes would still accept a new connection of this one.
     reconnection: Reconnection,
+    /// Warns of certificates that expire.
     expiry: Expiry,
     /// Whether the disk was reported as almost full at the last measurement.
     almost_full: bool,
@@ -64,18 +68,21 @@ struct Watch {
 }
 
 impl Watch {
+    /// Takes one measurement, and logs the warnings that it causes. It blocks as long as the disk does.
     fn measure(&mut self) -> Measured {
         let mut certificates = self.security.certificates();
-        if let Some(found) = &mut certificates {
-            found.isolation = self.reconnection.why_not(found, &self.security);
+        if let Some(certificates) = &mut certificates {
+            certificates.isolation = self.reconnection.why_not(certificates, &self.security);
         }
-        let (space, usage) = match &mut self.host {
-            Some(host) => {
-                let (space, usage) = host.measure(&self.data);
+
+        let (space, usage) = match &mut self.host_gauge {
+            Some(gauge) => {
+                let (space, usage) = gauge.measure(&self.data);
                 (space, Some(usage))
             }
             None => (self.measure_server(), None),
         };
+
         let recordings = Cause::BrokenPromise.files(&self.data);
         let measured = Measured {
             space,
@@ -89,39 +96,83 @@ impl Watch {
                 .map(|file| file.display().to_string())
                 .collect(),
         };
-        self.warn(&measured);
+        if let Some(certificates) = &measured.certificates {
+            self.warn_of_certificates(certificates);
+        }
         measured
     }
 
-    fn warn(&mut self, measured: &Measured) {
-        if let Some(certificates) = &measured.certificates {
-            // Certificates expire by the calendar.
-            let now = clock::since_1970().as_secs();
-            self.expiry.check(certificates, now);
-            if self.isolation != certificates.isolation {
-                self.isolation.clone_from(&certificates.isolation);
-                if let Some(why) = &self.isolation {
-                    warn!("{}", Trouble::Isolated(why.clone()));
-                }
-            }
+    /// Warns of certificates that expire, and once of each new reason why other nodes accept no new connections.
+    fn warn_of_certificates(&mut self, certificates: &CertificateStatus) {
+        // Certificates expire by the calendar.
+        let now = clock::since_1970().as_secs();
+        self.expiry.check(certificates, now);
+
+        if self.isolation == certificates.isolation {
+            return;
+        }
+        self.isolation.clone_from(&certificates.isolation);
+        if let Some(why) = &self.isolation {
+            warn!("{}", Trouble::Isolated(why.clone()));
         }
     }
 
-    /// Measures the space of a server, and warns when its disk becomes almost full.
+    /// Measures the space of a server, and warns when its disk becomes almost full. Returns `None` if the system reports no size.
     fn measure_server(&mut self) -> Option<SpaceStatus> {
         let mut space = space_of(&self.data, self.segment_bytes)?;
-        // A snapshot that is being deleted is neither listed nor free yet, so one measurement proves no shortage.
-        let had_space = core::mem::replace(&mut self.had_space, !space.almost_full);
-        space.almost_full &= !had_space;
-        let was_known = core::mem::replace(&mut self.almost_full, space.almost_full);
-        if space.almost_full && !was_known {
+
+        // A snapshot that is being deleted is neither listed nor free yet, so a shortage counts only at the second measurement in a row.
+        let is_short = space.almost_full;
+        space.almost_full = is_short && !self.had_space;
+        self.had_space = !is_short;
+
+        if space.almost_full && !self.almost_full {
             let free_bytes = space.free_bytes;
             warn!(
                 free_bytes,
                 "the disk of this node is almost full: free space before the node refuses writes"
             );
         }
+        self.almost_full = space.almost_full;
         Some(space)
+    }
+
+    /// Warns if the disk is too small for this node in the long run, however much of it is free now.
+    fn warn_of_small_disk(&self, space: &SpaceStatus) {
+        // A server writes its whole state again with each snapshot, and a host only that of a few groups at a time.
+        let snapshot_copies = if self.host_gauge.is_some() { 1 } else { 2 };
+        if let Some(Shortage {
+            available_bytes,
+            needed_bytes,
+        }) = shortage(space, self.segment_bytes, snapshot_copies)
+        {
+            warn!(
+                available_bytes,
+                needed_bytes,
+                "the disk of this node is small, and may be full soon: use a larger one"
+            );
+        }
+    }
+
+    /// Puts a measurement into `latest` at each interval, until `dropped` is disconnected or the data folder is deleted.
+    fn run(
+        mut self,
+        dropped: &Receiver<Infallible>,
+        latest: &Mutex<Measured>,
+        log: &Outlet<LogEvent>,
+    ) {
+        while dropped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            // The lock is taken only afterwards, because the driving thread needs it and a measurement can block.
+            let measured = self.measure();
+            *lock(latest) = measured;
+
+            let is_deleted = matches!(self.data.try_exists(), Ok(false));
+            if is_deleted {
+                let name = self.data.display().to_string();
+                log.send(LogEvent::Failed(DiskError::NotFound { name }));
+                return;
+            }
+        }
     }
 }
 
@@ -137,11 +188,12 @@ pub(crate) struct Resources {
 impl Resources {
     /// Measures now, and starts a thread that does so regularly until this value is dropped.
     ///
-    /// Reports a deleted data folder as a failure of the log, which would notice it only at its next write.
+    /// `segment_bytes` must be free for the log to begin its next file. A deleted data folder is reported to `log` as a failure of
+    /// the log, which would notice it only at its next write.
     pub(crate) fn watch(
         data: PathBuf,
         segment_bytes: u64,
-        host: Option<DiskGauge>,
+        host_gauge: Option<DiskGauge>,
         security: Security,
         unused_passwords: Box<dyn Fn() -> Option<String> + Send>,
         log: Outlet<LogEvent>,
@@ -149,7 +201,7 @@ impl Resources {
         let mut watch = Watch {
             data,
             segment_bytes,
-            host,
+            host_gauge,
             security,
             unused_passwords,
             reconnection: Reconnection::default(),
@@ -159,32 +211,17 @@ impl Resources {
             isolation: None,
         };
         let first = watch.measure();
-        // A server writes its whole state again with each snapshot, and a host only that of a few groups at a time.
-        let copies = if watch.host.is_some() { 1 } else { 2 };
-        let small = first
-            .space
-            .and_then(|it| is_small(&it, segment_bytes, copies));
-        if let Some([available_bytes, needed_bytes]) = small {
-            warn!(
-                available_bytes,
-                needed_bytes,
-                "the disk of this node is small, and may be full soon: use a larger one"
-            );
+        if let Some(space) = &first.space {
+            watch.warn_of_small_disk(space);
         }
+
         let latest = Arc::new(Mutex::new(first));
         let (in_use, dropped) = bounded(0);
         let written = Arc::clone(&latest);
         let started = spawn("raft-resources", move || {
-            while dropped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                let measured = watch.measure();
-                *lock(&written) = measured;
-                if matches!(watch.data.try_exists(), Ok(false)) {
-                    let name = watch.data.display().to_string();
-                    log.send(LogEvent::Failed(DiskError::NotFound { name }));
-                    return;
-                }
-            }
+            watch.run(&dropped, &written, &log)
         });
+        // The node works without these reports, so it starts anyway.
         if let Err(error) = started {
             warn!(%error, "cannot start a thread: disk space, memory and certificates are reported as of now");
         }
@@ -209,7 +246,8 @@ impl Resources {
         lock(&self.latest).usage.clone()
     }
 
-    /// Returns the latest measurement. `needed_bytes` must be free before a full disk accepts writes.
+    /// Returns the latest measurement. `needed_bytes` must be free before a full disk accepts writes; the result says how many of
+    /// them are missing.
     pub(crate) fn latest(&self, needed_bytes: Option<u64>) -> Measured {
         let mut latest = lock(&self.latest).clone();
         if let Some(space) = &mut latest.space {
@@ -219,12 +257,22 @@ impl Resources {
     }
 }
 
-/// Returns the space that the node can use and the space that it needs, if it needs more: four files of the log, and so many
-/// `copies` of its snapshots.
-fn is_small(space: &SpaceStatus, segment_bytes: u64, copies: u64) -> Option<[u64; 2]> {
-    let available = space.free_bytes + space.log_bytes + space.snapshot_bytes;
-    let needed = 4 * segment_bytes + copies * space.snapshot_bytes;
-    (available < needed).then_some([available, needed])
+/// A disk that is smaller than a node needs.
+#[derive(Debug, PartialEq, Eq)]
+struct Shortage {
+    /// The free space, and the space that the node takes already.
+    available_bytes: u64,
+    needed_bytes: u64,
+}
+
+/// Returns the shortage if the disk lacks room for [`SEGMENTS_MIN`] files of the log and `snapshot_copies` times the present snapshots.
+fn shortage(space: &SpaceStatus, segment_bytes: u64, snapshot_copies: u64) -> Option<Shortage> {
+    let available_bytes = space.free_bytes + space.log_bytes + space.snapshot_bytes;
+    let needed_bytes = SEGMENTS_MIN * segment_bytes + snapshot_copies * space.snapshot_bytes;
+    (available_bytes < needed_bytes).then_some(Shortage {
+        available_bytes,
+        needed_bytes,
+    })
 }
 
 #[cfg(test)]
@@ -241,10 +289,16 @@ mod tests {
             almost_full: false,
             missing_bytes: 0,
         };
-        assert_eq!(is_small(&space, 100, 2), None);
+        let short = |available_bytes, needed_bytes| {
+            Some(Shortage {
+                available_bytes,
+                needed_bytes,
+            })
+        };
+        assert_eq!(shortage(&space, 100, 2), None);
         space.free_bytes = 299;
-        assert_eq!(is_small(&space, 100, 2), Some([399, 400]));
+        assert_eq!(shortage(&space, 100, 2), short(399, 400));
         space.snapshot_bytes = 1;
-        assert_eq!(is_small(&space, 100, 2), Some([400, 402]));
+        assert_eq!(shortage(&space, 100, 2), short(400, 402));
     }
 }

@@ -49,7 +49,7 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
         let Some(Pending { since, reason, .. }) = self.state.autosave.next.take() else {
             return;
         };
-        if self.state.autosave.allows_incident(io.now) {
+        if self.state.autosave.admit_incident(io.now) {
             self.save(io, Cause::Incident, since, &reason);
         } else {
             let text = "saved no recording of the incident: there are too many";
@@ -60,7 +60,7 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
     /// Saves all latest calls if an alert shows that a promise was broken.
     #[cold]
     pub(crate) fn record_alert(&mut self, io: &mut Io, alert: &Alert) {
-        if self.state.autosave.allows_alert(alert, io.now) {
+        if self.state.autosave.admit_alert(alert, io.now) {
             self.save(io, Cause::BrokenPromise, Time(0), &alert.to_string());
         }
     }

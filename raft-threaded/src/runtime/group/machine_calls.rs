@@ -37,11 +37,13 @@ impl<S: StateMachine> Default for MachineReads<S> {
 
 impl<S: StateMachine> MachineReads<S> {
     pub(super) const fn is_empty(&self) -> bool {
-        self.inspections.is_empty() && self.stale.is_empty()
+        let Self { inspections, stale } = self;
+        inspections.is_empty() && stale.is_empty()
     }
 
     pub(super) const fn has_room(&self) -> bool {
-        self.inspections.len() + self.stale.len() < READS_MAX
+        let Self { inspections, stale } = self;
+        inspections.len() + stale.len() < READS_MAX
     }
 }
 

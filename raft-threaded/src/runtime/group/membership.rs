@@ -103,7 +103,7 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
     pub(crate) fn poll_admin(&mut self, io: &mut Io) {
         while let Some((request, step)) = self.state.admin.poll(io.now, &self.replica.status()) {
             if let AdminStep::Change(change) = &step
-                && change.changes.iter().any(|it| it.added().is_some())
+                && change.changes.iter().any(|step| step.added().is_some())
             {
                 // There may have been no leader at first.
                 if let Err(error) = check_leader_address(io, &self.replica.status()) {
@@ -133,7 +133,7 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
             }
             Verified::Init(place) => self.create_cluster(io, request, place, true),
             Verified::Change(change, versions) => {
-                let joiners = change.changes.iter().filter_map(|it| it.added());
+                let joiners = change.changes.iter().filter_map(|step| step.added());
                 for (member, versions) in joiners.zip(versions) {
                     self.replica.introduce(member, versions);
                 }

@@ -122,8 +122,30 @@ impl<S: StateMachine, F> GroupState<S, F> {
 
     /// Returns whether nobody waits for the replica or follows it.
     pub(crate) fn is_unused(&self, now: Time) -> bool {
-        let is_followed = !self.leadership.is_empty() || self.publisher.is_used(now);
-        self.waiters.is_empty() && self.reads.is_empty() && !is_followed
+        let Self {
+            waiters,
+            reads,
+            leadership,
+            publisher,
+            // The work in these fields belongs to requests, each of which has a waiter.
+            admin: _,
+            asking: _,
+            copies: _,
+            exports: _,
+            // No client waits in these.
+            takes_writes: _,
+            ids: _,
+            front: _,
+            reporter: _,
+            autosave: _,
+            outlet: _,
+            request_timeout: _,
+            is_hanging: _,
+            has_input: _,
+            needed_bytes: _,
+        } = self;
+        let is_followed = !leadership.is_empty() || publisher.is_used(now);
+        waiters.is_empty() && reads.is_empty() && !is_followed
     }
 
     /// Loads the memory that the next request or reply needs into the cache. The result has no meaning.
@@ -134,16 +156,33 @@ impl<S: StateMachine, F> GroupState<S, F> {
 
     /// Returns whether a drain of the replica can leave its owner more to do than to pass on replies.
     pub(crate) fn follows_drains(&self) -> bool {
-        let has_subscribers = !self.leadership.is_empty() || self.publisher.waiting.is_some();
-        let has_orders = self.admin.next_deadline().is_some()
-            || self.exports.is_waiting()
-            || !self.copies.is_empty();
-        has_subscribers
-            || has_orders
-            || self.has_reads()
-            || self.is_hanging
-            || self.takes_writes
-            || self.has_input
+        let Self {
+            leadership,
+            publisher,
+            admin,
+            exports,
+            copies,
+            reads,
+            is_hanging,
+            takes_writes,
+            has_input,
+            // The replies of the drain itself end these requests, and a call from another thread continues those that ask.
+            waiters: _,
+            asking: _,
+            // These hold no work that a drain makes due.
+            ids: _,
+            front: _,
+            reporter: _,
+            autosave: _,
+            outlet: _,
+            request_timeout: _,
+            needed_bytes: _,
+        } = self;
+        let has_subscribers = !leadership.is_empty() || publisher.waiting.is_some();
+        let has_orders =
+            admin.next_deadline().is_some() || exports.is_waiting() || !copies.is_empty();
+        let has_flags_to_clear = *is_hanging || *takes_writes || *has_input;
+        has_subscribers || has_orders || !reads.is_empty() || has_flags_to_clear
     }
 
     /// Returns the earliest deadline of its administration and its subscribers.
@@ -159,7 +198,8 @@ impl<S: StateMachine, F> GroupState<S, F> {
 
 impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
     pub(crate) fn input(&mut self, at: Time, input: Input) {
-        (self.state.takes_writes, self.state.has_input) = (false, true);
+        self.state.takes_writes = false;
+        self.state.has_input = true;
         self.replica.handle(Event { at, input });
     }
 

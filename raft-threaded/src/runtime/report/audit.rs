@@ -145,7 +145,9 @@ impl Audit {
         let missing = remaining.filter(|voter| voter.node == named || troubles.contains_key(voter));
         let missing: Vec<_> = missing.map(|voter| voter.node).collect();
         let runs = status.leader.into_iter().chain([status.identity.member]);
-        let answers = runs.chain(status.full_disks()).any(|it| it.node == named);
+        let answers = runs
+            .chain(status.full_disks())
+            .any(|member| member.node == named);
         (missing.contains(&named) && !answers).then_some(ClientError::NoMajorityLeft { missing })
     }
 

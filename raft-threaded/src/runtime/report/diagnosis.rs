@@ -196,6 +196,27 @@ pub(crate) fn failures_tolerated(
     least.filter(|_| status.role == RoleKind::Leader)
 }
 
+/// The reason why a voter cannot store entries.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Inability {
+    Silent,
+    FullDisk,
+    StalledDisk,
+    OutOfReach,
+}
+
+impl Inability {
+    /// Returns the rest of a sentence that begins with the voter.
+    const fn predicate(self) -> &'static str {
+        match self {
+            Self::Silent => "does not answer",
+            Self::FullDisk => FULL,
+            Self::StalledDisk => "has a stalled disk",
+            Self::OutOfReach => "cannot be reached",
+        }
+    }
+}
+
 /// Returns why writes through this node fail: the leader does not answer it, the disk of the leader is full, or too few
 /// voters can store entries. Every node knows of full disks, but only the leader knows which voters are silent or have a
 /// stalled disk. The other nodes count those that they cannot reach instead, and see when nothing is committed.
@@ -212,22 +233,30 @@ pub(crate) fn writes_fail(
         return Some(why);
     }
     let configuration = status.configuration;
-    let mut unable = full_disks(status);
+    let mut unable: BTreeMap<Member, Inability> = status
+        .full_disks()
+        .map(|member| (member, Inability::FullDisk))
+        .collect();
     for (member, contact, disk) in status.contacts().chain([(own, now, status.disk)]) {
         let why = match disk {
-            _ if now >= contact + VOTER_SILENCE_MAX => "does not answer",
-            DiskHealth::Full => FULL,
-            DiskHealth::Stalled => "has a stalled disk",
+            _ if now >= contact + VOTER_SILENCE_MAX => Inability::Silent,
+            DiskHealth::Full => Inability::FullDisk,
+            DiskHealth::Stalled => Inability::StalledDisk,
             DiskHealth::Healthy => continue,
         };
         unable.insert(member, why);
     }
     unable.retain(|member, _| configuration.is_voter(*member));
-    let leader_is_full = unable.get(&leader) == Some(&FULL);
-    let fail = |unable: &BTreeMap<Member, &str>| {
+    let leader_is_full = unable.get(&leader) == Some(&Inability::FullDisk);
+    let fail = |unable: &BTreeMap<Member, Inability>| {
         let halves = [&configuration.voters, &configuration.outgoing];
         let mut halves = halves.into_iter().filter(|voters| !voters.is_empty());
-        let missing = |voters: &Members| voters.iter().filter(|v| unable.contains_key(v)).count();
+        let missing = |voters: &Members| {
+            voters
+                .iter()
+                .filter(|voter| unable.contains_key(voter))
+                .count()
+        };
         leader_is_full || halves.any(|voters| 2 * missing(voters) >= voters.len())
     };
     // A leader hears from a majority. So voters out of reach matter only together with unusable disks.
@@ -236,14 +265,14 @@ pub(crate) fn writes_fail(
         let others = others.filter(|other| *other != own && *other != leader);
         let lost =
             others.filter(|other| configuration.is_voter(*other) && !transport.reaches(*other));
-        unable.extend(lost.map(|other| (other, "cannot be reached")));
+        unable.extend(lost.map(|other| (other, Inability::OutOfReach)));
     }
     if fail(&unable) {
         let named = unable.iter().map(|(member, why)| match member.node {
             node if *member == leader && leader_is_full => {
                 format!("the disk of the leader (node {node}) is full")
             }
-            node => format!("node {node} {why}"),
+            node => format!("node {node} {}", why.predicate()),
         });
         return Some(named.collect::<Vec<_>>().join(", "));
     }

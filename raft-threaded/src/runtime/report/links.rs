@@ -15,50 +15,62 @@ use crate::transport::Transport;
 pub(crate) const MESSAGE: u8 = b'l';
 /// The interval between two reports.
 const INTERVAL: Span = Span::from_millis(500);
-/// The time for which a report counts. Some of the next ones may be late.
+/// The time for which a report counts. It is several intervals long, because the next reports may be late.
 const VALID: Span = Span::from_millis(2_000);
 
 /// The reports that a node has received, and when it sends its next one.
 #[derive(Debug, Default)]
 pub(crate) struct LinkReports {
+    /// The latest report of each voter.
     received: BTreeMap<NodeId, Report>,
     send_at: Time,
 }
 
+/// The voters that the sender cannot reach.
 #[derive(Debug)]
 struct Report {
     unreachable: Vec<NodeId>,
-    until: Time,
+    valid_until: Time,
 }
 
 impl LinkReports {
-    /// Tells the leader which voters this one cannot reach, if that is due.
+    /// Tells the leader which voters this node cannot reach, at most once in each [`INTERVAL`].
     pub(crate) fn send(&mut self, status: &Status<'_>, transport: &mut dyn Transport, now: Time) {
+        // Only the links between voters matter for an election.
         let own = status.identity.member;
-        let is_due = now >= self.send_at && status.configuration.is_voter(own);
-        let Some(leader) = status.leader.filter(|leader| is_due && *leader != own) else {
+        if now < self.send_at || !status.configuration.is_voter(own) {
+            return;
+        }
+        // A leader knows its own links.
+        let Some(leader) = status.leader.filter(|leader| *leader != own) else {
             return;
         };
         self.send_at = now + INTERVAL;
+
         let mut unreachable = troubles(status, transport, now);
         unreachable.retain(|member, _| status.configuration.is_voter(*member));
-        if !unreachable.is_empty() {
-            let ids = unreachable
-                .keys()
-                .flat_map(|member| member.node.0.to_le_bytes());
-            let message: Vec<u8> = [MESSAGE].into_iter().chain(ids).collect();
-            transport.send_opaque(leader, &message);
+        if unreachable.is_empty() {
+            // An earlier report needs no withdrawal, because it expires.
+            return;
         }
+
+        let mut message = vec![MESSAGE];
+        for member in unreachable.keys() {
+            message.extend(member.node.0.to_le_bytes());
+        }
+        transport.send_opaque(leader, &message);
     }
 
-    /// Takes a report without its first byte.
+    /// Takes a report without its first byte. It replaces the previous one of its sender.
     pub(crate) fn receive(&mut self, from: Member, report: &[u8], now: Time) {
-        self.received.retain(|_, report| now < report.until);
-        let (ids, _) = report.as_chunks();
+        // Otherwise the reports of former voters would stay for ever.
+        self.received.retain(|_, report| now < report.valid_until);
+
+        let (ids, _incomplete_id) = report.as_chunks();
         let unreachable = ids.iter().map(|id| NodeId(u64::from_le_bytes(*id)));
         let report = Report {
             unreachable: unreachable.collect(),
-            until: now + VALID,
+            valid_until: now + VALID,
         };
         self.received.insert(from.node, report);
     }
@@ -66,7 +78,7 @@ impl LinkReports {
     /// Returns whether a voter has lately reported that it cannot reach another one.
     pub(super) fn is_broken(&self, from: NodeId, to: NodeId, now: Time) -> bool {
         let report = self.received.get(&from);
-        report.is_some_and(|report| now < report.until && report.unreachable.contains(&to))
+        report.is_some_and(|report| now < report.valid_until && report.unreachable.contains(&to))
     }
 }
 

@@ -136,10 +136,17 @@ struct Writer {
     last: Option<(Time, PathBuf)>,
     /// Notes that could not be written yet, for example because the disk is full.
     unwritten: Vec<Note>,
-    /// Whether the folder says that the history is complete, once this thread has marked it.
-    marked: Option<bool>,
+    /// The mark that this thread has last written to the folder.
+    marked: Option<Mark>,
     is_erased: bool,
     errors: LogLimit,
+}
+
+/// The statement in a data folder about its history.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mark {
+    Complete,
+    LacksNotes,
 }
 
 impl Writer {
@@ -192,12 +199,17 @@ impl Writer {
         appended.and(touched)
     }
 
+    /// Writes to the folder whether the history lacks notes, if that has changed.
     fn mark(&mut self) -> io::Result<()> {
-        let is_complete = self.unwritten.is_empty();
-        if self.marked != Some(is_complete) {
+        let mark = if self.unwritten.is_empty() {
+            Mark::Complete
+        } else {
+            Mark::LacksNotes
+        };
+        if self.marked != Some(mark) {
             let lacks_since = self.unwritten.iter().map(|note| note.at).min();
             history::mark(&self.data, lacks_since)?;
-            self.marked = Some(is_complete);
+            self.marked = Some(mark);
         }
         Ok(())
     }

@@ -18,19 +18,20 @@ pub(crate) struct Summary {
 #[derive(Debug)]
 struct Series {
     count: u64,
-    /// The group of the first one, and its details if it needs attention.
-    first: (GroupId, Option<String>),
+    first_group: GroupId,
+    /// The details of the first one, if the events need attention.
+    details: Option<String>,
 }
 
 impl Summary {
     /// Counts an ordinary event.
     pub(crate) fn note(&mut self, cause: &'static str, group: GroupId) {
-        self.add(cause, || (group, None));
+        self.add(cause, group, || None);
     }
 
     /// Counts an event that needs attention.
     pub(crate) fn warn(&mut self, cause: &'static str, group: GroupId, details: &impl ToString) {
-        self.add(cause, || (group, Some(details.to_string())));
+        self.add(cause, group, || Some(details.to_string()));
     }
 
     pub(crate) const fn next_deadline(&self) -> Option<Time> {
@@ -44,22 +45,33 @@ impl Summary {
         }
     }
 
-    fn add(&mut self, cause: &'static str, first: impl FnOnce() -> (GroupId, Option<String>)) {
+    /// Counts an event. Only the first one of a cause pays for its details.
+    fn add(
+        &mut self,
+        cause: &'static str,
+        group: GroupId,
+        details: impl FnOnce() -> Option<String>,
+    ) {
         let new = || Series {
             count: 0,
-            first: first(),
+            first_group: group,
+            details: details(),
         };
         self.causes.entry(cause).or_insert_with(new).count += 1;
     }
 
+    /// Logs one line for each cause.
     fn flush(&mut self) {
         self.due = None;
-        for (cause, Series { count, first }) in core::mem::take(&mut self.causes) {
-            match first {
-                (GroupId(first_group), None) => info!(count, first_group, "{cause}"),
-                (GroupId(first_group), Some(details)) => {
-                    warn!(count, first_group, details, "{cause}")
-                }
+        for (cause, series) in core::mem::take(&mut self.causes) {
+            let Series {
+                count,
+                first_group: GroupId(first_group),
+                details,
+            } = series;
+            match details {
+                None => info!(count, first_group, "{cause}"),
+                Some(details) => warn!(count, first_group, details, "{cause}"),
             }
         }
     }

@@ -55,6 +55,16 @@ impl Mode {
     }
 }
 
+/// The result of a direct write.
+pub(super) enum Written {
+    /// All bytes are written and durable.
+    Synced,
+    /// All bytes are written, and need a sync.
+    Unsynced,
+    /// Direct I/O was not possible or did not finish. The caller has to write all of the bytes.
+    Incomplete,
+}
+
 impl DirectWriter {
     /// Returns a writer for the files in a directory.
     pub(super) fn new(directory: &File, block_bytes: u64) -> Self {
@@ -72,18 +82,18 @@ impl DirectWriter {
         self.honors_dsync && !self.is_refused
     }
 
-    /// Writes whole blocks, and returns whether they are synced. After `None`, the caller has to write all of the bytes.
+    /// Writes whole blocks past the page cache. With `may_sync`, a small write is synced by the same call.
     pub(super) fn write(
         &mut self,
         (file, mode): (&File, &Mode),
         offset: u64,
         bytes: &[u8],
         may_sync: bool,
-    ) -> io::Result<Option<bool>> {
+    ) -> io::Result<Written> {
         let is_aligned = offset.is_multiple_of(self.block_bytes as u64)
             && bytes.len().is_multiple_of(self.block_bytes);
         if self.is_refused || !is_aligned {
-            return Ok(None);
+            return Ok(Written::Incomplete);
         }
         let is_synced = may_sync && self.syncs_writes() && bytes.len() < PIECE_BYTES;
         let flags = if is_synced {
@@ -101,15 +111,19 @@ impl DirectWriter {
                 .and_then(|()| pwritev2(file, &aligned, at, flags))
             {
                 Ok(written) if written == piece.len() => {}
-                Ok(_) | Err(Errno::INTR) => return Ok(None),
+                Ok(_) | Err(Errno::INTR) => return Ok(Written::Incomplete),
                 Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP | Errno::PERM) => {
                     self.is_refused = true;
-                    return Ok(None);
+                    return Ok(Written::Incomplete);
                 }
                 Err(error) => return Err(error.into()),
             }
         }
-        Ok(Some(is_synced))
+        Ok(if is_synced {
+            Written::Synced
+        } else {
+            Written::Unsynced
+        })
     }
 
     fn aligned(&mut self, piece: &[u8]) -> &[u8] {

@@ -18,7 +18,7 @@ use tracing::info;
 
 use crate::base::clock;
 #[cfg(target_os = "linux")]
-use crate::storage::disk::direct::{DirectWriter, Mode};
+use crate::storage::disk::direct::{DirectWriter, Mode, Written};
 use crate::storage::disk::file_system::{Capacity, overwritten_block};
 use crate::storage::disk::new_file::folder_of;
 use crate::storage::disk::private;
@@ -321,9 +321,10 @@ impl FileDisk {
         if let Some(direct) = &mut self.direct {
             // On ext4, kernels without commit 91562895f8 do not sync a new length for `RWF_DSYNC`.
             let may_sync = is_clean && file.reaches(offset + bytes.len() as u64)?;
-            let written = direct.write((&file.file, &file.mode), offset, bytes, may_sync)?;
-            if let Some(is_synced) = written {
-                return Ok(is_synced);
+            match direct.write((&file.file, &file.mode), offset, bytes, may_sync)? {
+                Written::Synced => return Ok(true),
+                Written::Unsynced => return Ok(false),
+                Written::Incomplete => {}
             }
         }
         file.buffered()?.write_all_at(bytes, offset).map(|()| false)

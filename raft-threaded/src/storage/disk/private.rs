@@ -20,7 +20,11 @@ pub(crate) fn options() -> OpenOptions {
 
 /// Creates a file, or empties it. A link, or a file that others may have opened, is replaced instead.
 pub(crate) fn create(file: &Path) -> io::Result<File> {
-    let is_shared = |it: Metadata| !it.is_file() || it.nlink() > 1 || it.mode() & OTHERS != 0;
+    let is_shared = |found: Metadata| {
+        let is_link = !found.is_file() || found.nlink() > 1;
+        let is_open_to_others = found.mode() & OTHERS != 0;
+        is_link || is_open_to_others
+    };
     if file.symlink_metadata().is_ok_and(is_shared) {
         fs::remove_file(file)?;
     }

@@ -168,7 +168,7 @@ mod tests {
         assert_eq!(from, 151, "entries were skipped or read twice");
         let (last, others) = ahead.split_last().unwrap();
         assert!(!others[0], "read ahead after the first read");
-        assert!(others.len() > 3 && others[1..].iter().all(|it| *it));
+        assert!(others.len() > 3 && !others[1..].contains(&false));
         assert!(!last, "read ahead after the last read");
     }
 
