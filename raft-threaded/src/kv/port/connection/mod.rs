@@ -11,6 +11,7 @@ mod output;
 mod reply_order;
 pub(crate) mod slowlog;
 pub(crate) mod transaction;
+mod waiting;
 
 use std::io::{ErrorKind, Write};
 use std::net::{Shutdown, SocketAddr};
@@ -31,13 +32,14 @@ use super::FULL;
 use super::notes::{Event, Subject};
 use super::reserve::Place;
 use crate::kv::parse::table::has_subcommands;
-use crate::kv::parse::{Local, Parsed, Program, Reads, Script};
+use crate::kv::parse::{Local, Parsed, Reads};
 use crate::kv::resp::{Limits, Parser, Protocol, Reply, Request as Words};
 use crate::kv::store::{KvQuery, KvStore};
 use crate::net::stream::Stream;
 use crate::runtime::request::Request;
 
 pub(crate) use self::reply_order::Slot;
+pub(crate) use self::waiting::Waiting;
 
 /// The maximum number of unparsed bytes, unless a single argument is longer or the client does not read.
 const INPUT_BYTES_MAX: usize = 256 << 10;
@@ -125,45 +127,6 @@ pub(crate) struct Connection {
     pub(super) replied: bool,
 }
 
-/// The kind of the pending requests.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Waiting {
-    Reads,
-    Writes,
-    /// Commands that a single node computes, and that may write.
-    Programs,
-    /// A request that must be pending alone.
-    Admin,
-}
-
-impl Waiting {
-    /// Returns the requests with which a program may be pending.
-    pub(crate) const fn of_program(program: &Program) -> Self {
-        if program.only_reads() {
-            Self::Reads
-        } else if let Program::Script(Script::Exists(_)) = program {
-            // Earlier scripts are forgotten if they do not compile.
-            Self::Admin
-        } else {
-            Self::Programs
-        }
-    }
-
-    /// Returns the kind of a request; none if this node answers it alone.
-    pub(crate) const fn of(parsed: &Parsed) -> Option<Self> {
-        match parsed {
-            Parsed::Write(_) | Parsed::Session | Parsed::Once(..) | Parsed::Exec => {
-                Some(Self::Writes)
-            }
-            Parsed::Read(_) | Parsed::StaleRead(_) => Some(Self::Reads),
-            // Later commands depend on the result.
-            Parsed::Admin(_) | Parsed::Watch(_) | Parsed::Wait(_) => Some(Self::Admin),
-            Parsed::Program(program) => Some(Self::of_program(program)),
-            Parsed::Local(_) => None,
-        }
-    }
-}
-
 /// Returns whether a client is on this machine, of which it may use any address.
 pub(super) fn is_local(from: SocketAddr, socket: &TcpStream) -> bool {
     from.ip().to_canonical().is_loopback()
@@ -236,7 +199,8 @@ impl Connection {
 
     /// Moves the connection to a reserved place.
     pub(super) const fn reserve(&mut self, place: Place) {
-        (self.place, self.is_unrestricted) = (place, false);
+        self.place = place;
+        self.is_unrestricted = false;
     }
 
     /// Returns an error if the client may not send this request.
@@ -252,7 +216,8 @@ impl Connection {
 
     /// Closes a connection in a reserved place, which then counts as refused. Returns its last reply.
     pub(super) fn turn_away(&mut self) -> String {
-        (self.place, self.closing) = (Place::Stranger(self.active), true);
+        self.place = Place::Stranger(self.active);
+        self.closing = true;
         FULL.to_string()
     }
 
@@ -379,13 +344,16 @@ impl Connection {
     /// Further input is discarded, because a client that still sends would not read the error, and because closing a
     /// socket with unread input can destroy what the client has not received yet.
     pub(super) fn cut(&mut self, error: &str, now: Time) {
-        (self.held, self.input, self.partial) = (None, BytesMut::new(), 0);
+        self.held = None;
+        self.input = BytesMut::new();
+        self.partial = 0;
         self.parser = Parser::default();
         self.transaction = Transaction::default();
         self.replies.clear();
         self.output
             .push(&Reply::Error(error.to_string()), self.protocol);
-        (self.closing, self.cut) = (true, Some(now));
+        self.closing = true;
+        self.cut = Some(now);
     }
 
     /// Reads available input into `scratch`, then appends it to the input buffer.
@@ -406,7 +374,8 @@ impl Connection {
             match self.stream.try_read(&mut scratch[..most]) {
                 Ok(Some(0)) => (self.readable, self.ended) = (false, true),
                 Ok(Some(count)) => {
-                    (bytes, self.active) = (bytes + count, now);
+                    bytes += count;
+                    self.active = now;
                     if self.cut.is_none() {
                         self.input.extend_from_slice(&scratch[..count]);
                         self.unparsed = true;
@@ -428,7 +397,9 @@ impl Connection {
                             error.to_string()
                         });
                     }
-                    (self.readable, self.ended, self.closing) = (false, true, true);
+                    self.readable = false;
+                    self.ended = true;
+                    self.closing = true;
                 }
             }
         }
@@ -520,8 +491,11 @@ impl Connection {
     pub(super) fn kill(&mut self, is_own: bool) {
         self.closing = true;
         if !is_own {
-            (self.held, self.input, self.partial) = (None, BytesMut::new(), 0);
-            (self.output, self.cut) = (Output::default(), None);
+            self.held = None;
+            self.input = BytesMut::new();
+            self.partial = 0;
+            self.output = Output::default();
+            self.cut = None;
             self.replies.clear();
         }
     }
@@ -630,7 +604,8 @@ impl Connection {
             return Vec::new();
         }
         let repeated = self.replies.repeat();
-        (self.pending, self.waiting) = (repeated.len(), Some(Waiting::Reads));
+        self.pending = repeated.len();
+        self.waiting = Some(Waiting::Reads);
         self.encode();
         repeated
     }
@@ -660,7 +635,8 @@ impl Connection {
             match self.output.write(&mut self.stream) {
                 Ok(0) => return false,
                 Ok(_) => {
-                    (self.unread, self.active) = (None, now);
+                    self.unread = None;
+                    self.active = now;
                     self.encode();
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {

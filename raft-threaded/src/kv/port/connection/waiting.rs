@@ -1,0 +1,42 @@
+//! The kinds of pending requests, by which a connection keeps the order of its commands.
+
+use crate::kv::parse::{Parsed, Program, Script};
+
+/// The kind of the pending requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Waiting {
+    Reads,
+    Writes,
+    /// Commands that a single node computes, and that may write.
+    Programs,
+    /// A request that must be pending alone.
+    Admin,
+}
+
+impl Waiting {
+    /// Returns the requests with which a program may be pending.
+    pub(crate) const fn of_program(program: &Program) -> Self {
+        if program.only_reads() {
+            Self::Reads
+        } else if let Program::Script(Script::Exists(_)) = program {
+            // Earlier scripts are forgotten if they do not compile.
+            Self::Admin
+        } else {
+            Self::Programs
+        }
+    }
+
+    /// Returns the kind of a request; none if this node answers it alone.
+    pub(crate) const fn of(parsed: &Parsed) -> Option<Self> {
+        match parsed {
+            Parsed::Write(_) | Parsed::Session | Parsed::Once(..) | Parsed::Exec => {
+                Some(Self::Writes)
+            }
+            Parsed::Read(_) | Parsed::StaleRead(_) => Some(Self::Reads),
+            // Later commands depend on the result.
+            Parsed::Admin(_) | Parsed::Watch(_) | Parsed::Wait(_) => Some(Self::Admin),
+            Parsed::Program(program) => Some(Self::of_program(program)),
+            Parsed::Local(_) => None,
+        }
+    }
+}
