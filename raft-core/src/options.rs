@@ -267,8 +267,10 @@ impl Options {
 
     fn time_ranges(&self) -> [Range; 8] {
         let election = self.election_timeout.0;
-        let (heartbeat, request) = (self.heartbeat_interval.0, self.request_timeout.0);
-        let (stall, catch_up) = (self.disk_stall_timeout.0, self.catch_up_timeout.0);
+        let heartbeat = self.heartbeat_interval.0;
+        let request = self.request_timeout.0;
+        let stall = self.disk_stall_timeout.0;
+        let catch_up = self.catch_up_timeout.0;
         let drift = self.clock_drift_per_mille;
         // With a quarter of the range, a timeout can be doubled without an overflow.
         let longest = u64::MAX / 4;
@@ -285,7 +287,8 @@ impl Options {
     }
 
     fn quota_ranges(&self) -> [Range; 10] {
-        let (appends, persists) = (self.inflight_appends_max, self.inflight_persists_max);
+        let appends = self.inflight_appends_max;
+        let persists = self.inflight_persists_max;
         let replies = self.session_reply_bytes_max;
         [
             ("command_bytes_max", self.command_bytes_max, 1, 256 * MIB),
@@ -302,8 +305,10 @@ impl Options {
     }
 
     fn log_ranges(&self) -> [Range; 9] {
-        let (keep, wait) = (self.compact_keep_bytes, self.compact_wait_bytes_max);
-        let (chunk, chunks) = (self.snapshot_chunk_bytes, self.snapshot_chunks_max);
+        let keep = self.compact_keep_bytes;
+        let wait = self.compact_wait_bytes_max;
+        let chunk = self.snapshot_chunk_bytes;
+        let chunks = self.snapshot_chunks_max;
         [
             ("tail_bytes_max", self.tail_bytes_max, 0, 16 * GIB),
             ("apply_bytes_max", self.apply_bytes_max, 1, 64 * MIB),

@@ -29,7 +29,9 @@ pub enum Tally {
 /// Without voters the result is never `Won`, so an empty configuration elects no leader.
 pub fn tally(ballots: impl ExactSizeIterator<Item = Option<bool>>) -> Tally {
     let needed = majority(ballots.len());
-    let (mut granted, mut rejected, mut voters) = (0, 0, 0);
+    let mut granted = 0;
+    let mut rejected = 0;
+    let mut voters = 0;
     for ballot in ballots {
         voters += 1;
         match ballot {

@@ -99,7 +99,8 @@ impl StoreState {
     ) -> Result<Restored, RestoreError> {
         let mut terms = TermRuns::new(self.base);
         let mut configurations = Vec::new();
-        let (mut tail, mut tail_bytes) = (VecDeque::new(), 0);
+        let mut tail = VecDeque::new();
+        let mut tail_bytes = 0;
         for entry in entries {
             check_run(terms.last(), core::slice::from_ref(&entry), Term(u64::MAX))?;
             terms.append(entry.id);
@@ -169,7 +170,8 @@ impl StoreState {
         if read.from <= self.base.index {
             return LogReadOutcome::Compacted;
         }
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         for (index, entry) in (read.from.0..=read.to.0).zip(stored) {
             bytes += entry.payload_bytes();
             if entry.id.index != Index(index) || (bytes > read.bytes_max && !entries.is_empty()) {

@@ -52,7 +52,9 @@ pub(crate) fn decode<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T,
         })
         .map(|()| sum)
     };
-    let (found, value, mut again) = (names(bytes)?, parse(bytes)?, Vec::new());
+    let found = names(bytes)?;
+    let value = parse(bytes)?;
+    let mut again = Vec::new();
     encode(&value, &mut again)?;
     // A field that serde has ignored is missing when the value is encoded again.
     if names(&again)? != found
@@ -84,10 +86,11 @@ where
         let mut lost = BTreeMap::new();
         let counted = fields(bytes, &mut |name, at| {
             let (count, places) = lost.entry(name).or_insert((0_i64, [at; 2]));
-            (*count, places[1]) = (*count + 1, at);
+            *count += 1;
+            places[1] = at;
         });
         let kept = fields(again, &mut |name, _| {
-            _ = lost.entry(name).and_modify(|it| it.0 -= 1)
+            _ = lost.entry(name).and_modify(|(count, _)| *count -= 1)
         });
         counted.and(kept).ok()?;
         let is_ignored = |(start, end): &(usize, usize)| {
@@ -119,7 +122,8 @@ fn fields<'a>(bytes: &'a [u8], visit: Visit<'a, '_>) -> Result<(), String> {
 
 /// Returns the end of the MessagePack value that begins at `start`.
 fn skip<'a>(bytes: &'a [u8], start: usize, depth: usize, visit: Visit<'a, '_>) -> Option<usize> {
-    let (kind, mut at) = (*bytes.get(start)?, start + 1);
+    let kind = *bytes.get(start)?;
+    let mut at = start + 1;
     let mut length = |width: usize| {
         at += width;
         let digits = bytes.get(at - width..at)?.iter();

@@ -219,7 +219,8 @@ pub(crate) fn decode_command<T: Serialize + DeserializeOwned>(
     const SMALL: usize = CONTROL_BYTES_MAX;
     const LARGE: usize = 16 * SMALL;
     const HUGE: usize = 16 * LARGE;
-    let (standard, what) = (bincode::config::standard(), "a command");
+    let standard = bincode::config::standard();
+    let what = "a command";
     let room = bytes.len().saturating_mul(16);
     let value = if room <= SMALL {
         decode_whole(bytes, standard.with_limit::<SMALL>(), what)
@@ -235,7 +236,8 @@ pub(crate) fn decode_command<T: Serialize + DeserializeOwned>(
 pub(crate) fn decode_image<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     const HUGE: usize = 1 << 30;
     const VAST: usize = HUGE.saturating_mul(16);
-    let (standard, what) = (bincode::config::standard(), "an image");
+    let standard = bincode::config::standard();
+    let what = "an image";
     if bytes.starts_with(typed::MARKER) {
         let read = T::deserialize(typed::Marked(bytes));
         return read.map_err(|error| DecodeError::Control(alloc::format!("{error}")));

@@ -83,7 +83,8 @@ fn sum_of_small(command: &[u8]) -> u64 {
 #[expect(clippy::cast_possible_truncation, reason = "both halves are used")]
 fn mix(sum: u64, block: &[u8; 16]) -> u64 {
     let block = u128::from_le_bytes(*block);
-    let (low, high) = (block as u64 ^ FACTORS[0], (block >> 64) as u64 ^ FACTORS[1]);
+    let low = block as u64 ^ FACTORS[0];
+    let high = (block >> 64) as u64 ^ FACTORS[1];
     let product = u128::from(low) * u128::from(high);
     sum.rotate_left(23) ^ product as u64 ^ (product >> 64) as u64
 }

@@ -352,7 +352,8 @@ impl Log {
     fn evict_oldest(&mut self, committed: Index, bytes_max: u64) {
         let limit = self.durable.min(committed);
         self.close_up_to(limit);
-        let (mut to, mut left) = (self.first, self.tail_bytes);
+        let mut to = self.first;
+        let mut left = self.tail_bytes;
         for run in &self.runs {
             if left <= bytes_max || to > limit {
                 break;

@@ -243,10 +243,13 @@ mod tests {
     quickcheck! {
         /// Compared with a plain list of sizes: enough is kept, and little more.
         fn behind_leaves_the_requested_bytes_and_little_more(steps: Vec<(u8, u16)>, bytes: u16) -> bool {
-            let (mut sizes, mut list, mut base) = (LogSizes::new(Index(0)), Vec::<u64>::new(), 0);
+            let mut sizes = LogSizes::new(Index(0));
+            let mut list = Vec::<u64>::new();
+            let mut base = 0;
             let bytes = u64::from(bytes) + 1;
             for (kind, amount) in steps {
-                let (last, amount) = (list.len() as u64, u64::from(amount));
+                let last = list.len() as u64;
+                let amount = u64::from(amount);
                 match kind % 8 {
                     0 if last > base => sizes.popped(list.pop().unwrap_or(0)),
                     1 if kind % 3 == 0 => {

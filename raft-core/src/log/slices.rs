@@ -63,7 +63,8 @@ impl Log {
     /// Returns whether a run contains exactly the requested entries.
     #[inline(always)]
     fn is_wanted(&self, run: &Run, to: Index, bytes_max: u64) -> bool {
-        let (last, bytes) = (run.last(), run.bytes());
+        let last = run.last();
+        let bytes = run.bytes();
         let next_fits = || {
             let next = self.entry(last.next()).map_or(0, Entry::memory_bytes);
             bytes.saturating_add(next) <= bytes_max
@@ -75,7 +76,8 @@ impl Log {
 
     #[cold]
     fn cut(&self, from: Index, to: Index, bytes_max: u64) -> (Arc<[Entry]>, u64) {
-        let (mut entries, mut bytes) = (Vec::new(), 0_u64);
+        let mut entries = Vec::new();
+        let mut bytes = 0_u64;
         let runs = self.runs.range(self.place_of(from)..);
         let kept = runs.flat_map(Run::entries).chain(&self.open);
         let wanted = kept

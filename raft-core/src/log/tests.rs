@@ -61,7 +61,8 @@ quickcheck! {
                     log.install(list[base as usize - 1].id, Index(committed));
                     // The mark is durable immediately.
                     log.set_durable(Index(base));
-                    (durable, committed) = (base, base);
+                    durable = base;
+                    committed = base;
                 }
                 9 => log.give_back(),
                 _ => {
@@ -130,7 +131,8 @@ fn log_of(together: u64, alone: u64) -> Log {
 /// Returns the length of a slice if two requests for it share memory, as two peers, the disk and the state machine do.
 fn shared(log: &mut Log, from: u64, to: u64, bytes_max: u64) -> Option<usize> {
     let mut slice = || log.slice(Index(from), Index(to), bytes_max).0;
-    let (one, other) = (slice(), slice());
+    let one = slice();
+    let other = slice();
     Arc::ptr_eq(&one, &other).then_some(one.len())
 }
 

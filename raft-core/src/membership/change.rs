@@ -240,7 +240,9 @@ impl MembershipChange {
 
     /// Returns whether the change adds this member.
     pub(crate) fn adds(&self, member: Member) -> bool {
-        self.changes.iter().any(|it| it.added() == Some(member))
+        self.changes
+            .iter()
+            .any(|change| change.added() == Some(member))
     }
 }
 

@@ -125,7 +125,10 @@ impl fmt::Display for Configuration {
         ];
         let mut space = "";
         for (name, members) in parts.into_iter().filter(|(_, some)| !some.is_empty()) {
-            let nodes: Vec<String> = members.iter().map(|it| it.node.to_string()).collect();
+            let nodes: Vec<String> = members
+                .iter()
+                .map(|member| member.node.to_string())
+                .collect();
             write!(f, "{space}{name}={}", nodes.join(","))?;
             space = " ";
         }

@@ -54,13 +54,19 @@ impl<S: StateMachine> Replica<S> {
     /// Returns the members with their [advertised](Replica::advertise) addresses, as far as they are known, if anything has
     /// changed since the last call.
     pub fn take_directory(&mut self) -> Option<Vec<(Member, Option<String>)>> {
-        let directory = self.directory.as_mut().filter(|it| it.has_changed)?;
+        let directory = self
+            .directory
+            .as_mut()
+            .filter(|directory| directory.has_changed)?;
         directory.has_changed = false;
         let status = self.node.status();
         let members = status.configuration.members().into_iter().map(|member| {
             let own = (member == status.identity.member).then_some(&directory.own);
             let address = own.or(directory.known.get(&member).map(|(_, address)| address));
-            (member, address.filter(|it| !it.is_empty()).cloned())
+            (
+                member,
+                address.filter(|address| !address.is_empty()).cloned(),
+            )
         });
         Some(members.collect())
     }
@@ -72,8 +78,12 @@ impl<S: StateMachine> Replica<S> {
         };
         let status = self.node.status();
         let configuration = status.configuration;
-        directory.known.retain(|it, _| configuration.contains(*it));
-        directory.told.retain(|it| configuration.contains(*it));
+        directory
+            .known
+            .retain(|member, _| configuration.contains(*member));
+        directory
+            .told
+            .retain(|member| configuration.contains(*member));
         let is_member = configuration.contains(status.identity.member);
         let was_member = core::mem::replace(&mut directory.is_member, is_member);
         let later = self.now + self.options.election_timeout;
@@ -93,12 +103,14 @@ impl<S: StateMachine> Replica<S> {
             return;
         };
         let status = self.node.status();
-        let (mut unknown, session) = (status.configuration.members(), session(status.boot));
+        let mut unknown = status.configuration.members();
+        let session = session(status.boot);
         directory.is_member = unknown.remove(&self.node.identity().member);
         unknown.retain(|member| directory.is_member && !directory.told.contains(member));
         directory.ask_at = (!unknown.is_empty()).then(|| self.now + self.options.election_timeout);
         for member in unknown {
-            let (address, is_reply) = (directory.own.clone(), false);
+            let address = directory.own.clone();
+            let is_reply = false;
             self.node
                 .say(member, session, Body::ClientAddress { address, is_reply });
         }
@@ -110,8 +122,12 @@ impl<S: StateMachine> Replica<S> {
             return self.node.refuse_malformed(from);
         }
         if !is_reply {
-            let address = self.directory.as_ref().map(|it| it.own.clone());
-            let (address, is_reply) = (address.unwrap_or_default(), true);
+            let address = self
+                .directory
+                .as_ref()
+                .map(|directory| directory.own.clone());
+            let address = address.unwrap_or_default();
+            let is_reply = true;
             let reply = Body::ClientAddress { address, is_reply };
             self.node.say(from, envelope.session, reply);
         }
@@ -125,7 +141,8 @@ impl<S: StateMachine> Replica<S> {
             // A late message must not replace the address of a later boot, or remove that of the same one.
             if *boot < envelope.boot || *boot == envelope.boot && !address.is_empty() {
                 directory.has_changed |= known != address;
-                (*boot, *known) = (envelope.boot, address.into());
+                *boot = envelope.boot;
+                *known = address.into();
             }
         }
     }

@@ -233,7 +233,9 @@ impl EventLog {
     /// Returns the position of the latest event, or the start.
     #[must_use]
     pub fn latest(&self) -> Position {
-        self.events.back().map_or(self.start, |it| it.position)
+        self.events
+            .back()
+            .map_or(self.start, |event| event.position)
     }
 
     /// Returns the memory that counts for the kept events: their keys and values, and 512 bytes for each.
@@ -263,8 +265,9 @@ impl EventLog {
         } else if after < start {
             return Err(WatchRefusal::Behind { after, start });
         }
-        let first = self.events.partition_point(|it| it.position <= after);
-        let (mut events, mut bytes) = (Vec::new(), 0);
+        let first = self.events.partition_point(|event| event.position <= after);
+        let mut events = Vec::new();
+        let mut bytes = 0;
         for event in self.events.range(first..) {
             if filter.matches(&event.key) {
                 events.push(event.clone());
@@ -272,7 +275,8 @@ impl EventLog {
             }
             bytes += EVENT_BYTES;
             if bytes >= bytes_max {
-                let (end, has_more) = (event.position, true);
+                let end = event.position;
+                let has_more = true;
                 return Ok(Batch {
                     events,
                     end,
@@ -284,7 +288,8 @@ impl EventLog {
             return Err(WatchRefusal::CutOff);
         }
         // The subscriber may come from a node that is further.
-        let (end, has_more) = (self.end.max(after), false);
+        let end = self.end.max(after);
+        let has_more = false;
         Ok(Batch {
             events,
             end,
@@ -307,9 +312,16 @@ impl EventLog {
     /// Removes the events up to a position, which may be after the end, or in another cluster.
     pub fn forget(&mut self, up_to: Position) {
         if !up_to.has_history_of(self.start) || up_to >= self.end {
-            (self.start, self.end, self.events, self.bytes) = (up_to, up_to, VecDeque::new(), 0);
+            self.start = up_to;
+            self.end = up_to;
+            self.events = VecDeque::new();
+            self.bytes = 0;
         }
-        while self.events.front().is_some_and(|it| it.position <= up_to) {
+        while self
+            .events
+            .front()
+            .is_some_and(|event| event.position <= up_to)
+        {
             self.remove_oldest();
         }
         self.start = self.start.max(up_to);

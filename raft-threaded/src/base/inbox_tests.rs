@@ -40,7 +40,8 @@ fn a_dropped_inbox_releases_waiting_senders_and_their_items() {
         let thing = Arc::new(());
         thread::scope(|scope| {
             for _ in 0..3 {
-                let (outlet, thing) = (outlet.clone(), Arc::clone(&thing));
+                let outlet = outlet.clone();
+                let thing = Arc::clone(&thing);
                 scope.spawn(move || while outlet.send(Arc::clone(&thing)) {});
             }
             while inbox.take().is_none() {

@@ -188,7 +188,8 @@ impl<T> Shared<T> {
             return None;
         }
         queue.idle += 1;
-        let waited = (self.changed).wait_while(queue, |it| it.jobs.is_empty() && !it.is_closed);
+        let waited =
+            (self.changed).wait_while(queue, |queue| queue.jobs.is_empty() && !queue.is_closed);
         let mut queue = waited.unwrap_or_else(PoisonError::into_inner);
         queue.idle -= 1;
         let (_, job) = queue.jobs.pop_front()?;

@@ -105,7 +105,8 @@ mod tests {
     #[test]
     fn pending_answers_match_a_plain_map() {
         fn holds(steps: Vec<(u16, u16)>) -> bool {
-            let (mut answers, mut map) = (RequestMap::default(), BTreeMap::new());
+            let mut answers = RequestMap::default();
+            let mut map = BTreeMap::new();
             let mut last = 0;
             steps.into_iter().all(|(skip, back)| {
                 // Some ids belong to requests without a client here.

@@ -129,7 +129,8 @@ impl<S: Source> Reloaded<S> {
             Ok(value) => {
                 info!("loaded new {}", S::NAME);
                 *lock(&self.value) = value;
-                (seen.stamps, seen.wrong) = (stamps, None);
+                seen.stamps = stamps;
+                seen.wrong = None;
             }
             // Keep the old stamps, so that the files are read again: a correction may not change their times.
             Err((error, value)) => {

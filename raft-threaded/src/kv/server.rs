@@ -51,7 +51,8 @@ impl KvServer {
     /// Returns the errors of [`Self::start`].
     pub fn start_with(options: KvOptions, limits: &ClientLimits) -> Result<Self, StartError> {
         let listener = listen(options.clients, "clients")?;
-        let (server, access) = (options.server, options.access);
+        let server = options.server;
+        let access = options.access;
         let has_password = access.password.is_some();
         let of_node = (server.node.request_timeout, server.log.segment_bytes);
         let front = RespFront::new(listener, access, options.clients_max, limits, of_node);

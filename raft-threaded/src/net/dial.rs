@@ -26,7 +26,8 @@ pub(crate) fn dial(
     timeout: TimeLimit,
 ) -> io::Result<Stream<TcpStream>> {
     let address = parsed(address)?;
-    let (ca, name) = (ca.map(Path::to_path_buf), host(&address).to_string());
+    let ca = ca.map(Path::to_path_buf);
+    let name = host(&address).to_string();
     Names::of_system().reach(&address, timeout, move |address, timeout| {
         let session = ca.as_deref().map(|ca| client_session(ca, &name));
         let session = session.transpose()?;

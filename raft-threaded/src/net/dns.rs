@@ -125,7 +125,8 @@ impl Names {
         let mut entries = lock(&self.0.entries);
         let entry = entries.entry(name.to_string()).or_default();
         if entry.waiting.is_empty() {
-            let (names, name) = (self.clone(), name.to_string());
+            let names = self.clone();
+            let name = name.to_string();
             spawn("raft-resolver", move || names.ask(&name))
                 .map_err(|error| format!("cannot start a thread to resolve a name: {error}"))?;
             entry.asked = clock::now();
@@ -198,7 +199,8 @@ impl Names {
         let asked = self.look_up(name, move |addresses| {
             let _ = found.send(Event::Found(addresses));
         });
-        let (now, in_all) = (clock::now(), span(timeout.in_all));
+        let now = clock::now();
+        let in_all = span(timeout.in_all);
         let asked = asked.map_err(io::Error::other)?;
         let mut fall_back_at = now + Span(in_all.0 / 2);
         if now < found_at + RECENT {
@@ -341,7 +343,8 @@ where
         self.next_at = now + Span(left.0 / (others + 1)).min(STAGGER);
         self.tried.push(address);
         self.running += 1;
-        let (attempt, sender) = (Arc::clone(&self.attempt), self.sender.clone());
+        let attempt = Arc::clone(&self.attempt);
+        let sender = self.sender.clone();
         let work = move || {
             let ended = attempt(address, Duration::from_nanos(left.0));
             let _ = sender.send(Event::Ended(address, ended));

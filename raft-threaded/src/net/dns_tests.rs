@@ -60,7 +60,8 @@ fn an_unknown_name_fails_within_the_callers_time_limit() {
 
 #[test]
 fn a_refusing_address_does_not_end_the_attempt() {
-    let ((refusing, closed), (_listener, open)) = (listener(), listener());
+    let (refusing, closed) = listener();
+    let (_listener, open) = listener();
     drop(refusing);
     let names = Names::new(move |_| Ok(vec![closed, open]));
     assert_eq!(connect(&names, LONG).unwrap(), open);
@@ -69,12 +70,14 @@ fn a_refusing_address_does_not_end_the_attempt() {
 #[test]
 fn a_silent_address_delays_the_next_one_only_once() {
     let found = addresses(["192.0.2.1:1", "192.0.2.2:1"]);
-    let (silent, answering) = (found[0], found[1]);
+    let silent = found[0];
+    let answering = found[1];
     let names = Names::new(move |_| Ok(found.clone()));
     let (sender, silence) = unbounded::<()>();
     let calls = Arc::new(AtomicUsize::new(0));
     for _ in 0..3 {
-        let (silence, calls) = (silence.clone(), Arc::clone(&calls));
+        let silence = silence.clone();
+        let calls = Arc::clone(&calls);
         // No connection is made: the function stands for one.
         let reached = names.reach("db1:6379", TimeLimit::strict(LONG), move |address, _| {
             if address == silent {

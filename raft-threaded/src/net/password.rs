@@ -167,7 +167,8 @@ impl Source for PasswordFile {
         let invalid = |text: String| unreadable(io::Error::new(io::ErrorKind::InvalidData, text));
         let text = read_text(&self.0).map_err(unreadable)?;
         let text = text.replace("\r\n", "\n");
-        let (name, mut passwords) = (self.0.display(), Vec::new());
+        let name = self.0.display();
+        let mut passwords = Vec::new();
         for (number, line) in (1..).zip(text.split(['\r', '\n'])) {
             // `cat` leaves the byte-order mark of each file that it joins.
             let line = line.trim_matches('\u{feff}');

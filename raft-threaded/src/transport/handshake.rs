@@ -27,7 +27,8 @@ pub(crate) const fn host_member(node: NodeId) -> Member {
 
 /// Returns the identity with which a host connects to others.
 pub(crate) const fn host_identity(node: NodeId, cluster: ClusterId) -> Identity {
-    let (group, member) = (HOSTS, host_member(node));
+    let group = HOSTS;
+    let member = host_member(node);
     Identity {
         group,
         cluster,
@@ -144,7 +145,8 @@ pub enum HelloError {
 
 /// Describes a dialer's mistake. The reached node is often the expected one, but has lost its data.
 fn misaddressed(wanted: Member, found: Member) -> String {
-    let (node, store) = (found.node, found.store);
+    let node = found.node;
+    let store = found.store;
     if wanted.node != node {
         return format!("expected node {}, reached node {node}", wanted.node);
     }
@@ -228,7 +230,9 @@ fn open(bytes: &[u8]) -> Result<(u16, &[u8]), HelloError> {
     if rest.len() < 5 {
         return Err(HelloError::Malformed("truncated".to_string()));
     }
-    let (version, minor, codec) = (rest.get_u16_le(), rest.get_u16_le(), rest.get_u8());
+    let version = rest.get_u16_le();
+    let minor = rest.get_u16_le();
+    let codec = rest.get_u8();
     if version != FORMAT_VERSION || codec != CODEC_ID {
         return Err(HelloError::Version {
             version,
@@ -442,7 +446,8 @@ mod tests {
     /// A node accepts only its own cluster, or any if it has none (P6).
     #[test]
     fn members_accept_only_their_cluster_and_blank_nodes_any() {
-        let (blank, member) = (identity_with(4, 0xa4, 0), identity_with(4, 0xa4, 7));
+        let blank = identity_with(4, 0xa4, 0);
+        let member = identity_with(4, 0xa4, 7);
         assert_eq!(hello(7, NODE).check(blank), Ok(()));
         assert_eq!(hello(8, NODE).check(blank), Ok(()));
         assert_eq!(hello(7, NODE).check(member), Ok(()));

@@ -37,7 +37,8 @@ impl Move {
         expected: Identity,
         answer: Result<Introduction, AskError>,
     ) -> Result<(), MoveError> {
-        let (node, address) = (self.node, self.address.clone());
+        let node = self.node;
+        let address = self.address.clone();
         Err(match answer.map(|introduction| introduction.identity) {
             Ok(found) if found.member.node != node => MoveError::OtherNode {
                 node,
@@ -73,7 +74,8 @@ impl Joiner {
         inquiry: &dyn Inquiry,
         own: ClusterId,
     ) -> Result<(MemberChange, Versions), JoinerError> {
-        let (node, address) = (self.node, self.address.clone());
+        let node = self.node;
+        let address = self.address.clone();
         let until = clock::after(IDENTIFY_TIMEOUT);
         let mut answer = inquiry.who_is(&address, IDENTIFY_TIMEOUT);
         // The node may have been started a moment ago.

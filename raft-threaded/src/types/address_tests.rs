@@ -30,7 +30,8 @@ fn unambiguous_spellings_of_addresses_are_accepted() {
 
 #[test]
 fn invalid_addresses_are_refused_with_the_cause() {
-    let (long, longer) = ("a".repeat(64), "a.".repeat(127) + "a");
+    let long = "a".repeat(64);
+    let longer = "a.".repeat(127) + "a";
     for (typed, cause) in [
         ("", "found nothing"),
         (" / ", "found nothing"),

@@ -197,7 +197,8 @@ fn made_by(error: &io::Error) -> String {
     if error.kind() != io::ErrorKind::NotFound {
         return String::new();
     }
-    let (init, join) = (Advised::CreateFolders, Advised::CreateJoiner);
+    let init = Advised::CreateFolders;
+    let join = Advised::CreateJoiner;
     format!(
         "; {init} creates the folders of a new cluster, and {join} the folder of a node that is to be attached to one"
     )
@@ -206,7 +207,8 @@ fn made_by(error: &io::Error) -> String {
 fn left_by(error: &RecoveryError) -> String {
     match error {
         RecoveryError::Damaged { .. } => {
-            let (detach, attach) = (Advised::Detach, Advised::Attach);
+            let detach = Advised::Detach;
+            let attach = Advised::Attach;
             format!(
                 "; if a majority of the other nodes runs, replace this node: {detach}, then {attach} with an empty folder; \
                  otherwise use {}",
@@ -574,7 +576,9 @@ mod tests {
     #[test]
     fn errors_of_the_library_name_its_calls() {
         let node = NodeId(3);
-        let (address, error, directory) = (String::new(), String::new(), PathBuf::new());
+        let address = String::new();
+        let error = String::new();
+        let directory = PathBuf::new();
         let silent = JoinerError::Silent {
             node,
             address,

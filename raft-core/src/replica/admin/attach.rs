@@ -165,7 +165,9 @@ impl Attachment {
 
     /// Returns the next request to the leader.
     fn request(&mut self, now: Time, expect: Option<EntryId>) -> AdminStep {
-        (self.check_at, self.requested, self.change.expect) = (None, now, expect);
+        self.check_at = None;
+        self.requested = now;
+        self.change.expect = expect;
         self.before = expect
             .filter(|_| !self.is_interrupted())
             .unwrap_or(self.before);
@@ -206,7 +208,7 @@ impl Admin {
         request: RequestId,
         change: MembershipChange,
     ) -> AdminStep {
-        if change.expect.is_none() && change.changes.iter().all(|it| it.added().is_some()) {
+        if change.expect.is_none() && change.changes.iter().all(|part| part.added().is_some()) {
             if self.attachments.len() >= ATTACHMENTS_MAX {
                 return AdminStep::Answer(Err(Rejection::Busy(Quota::Requests).into()));
             }

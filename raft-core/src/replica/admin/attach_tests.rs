@@ -132,8 +132,10 @@ fn a_voter_is_not_added_as_a_learner() {
     let found = |changes: &[MemberChange]| voter_for_learner(changes, &configuration);
     assert_eq!(found(&[add(3), add(2)]), Some(NodeId(2)));
     assert_eq!(found(&[add(3), add(4)]), None);
-    let (node, store) = (NodeId(2), StorageId(9));
-    let (member, address) = (Member { node, store }, "".into());
+    let node = NodeId(2);
+    let store = StorageId(9);
+    let member = Member { node, store };
+    let address = "".into();
     let other = MemberChange::AddLearner { member, address };
     assert_eq!(found(&[other]), None, "another store");
 }

@@ -70,7 +70,8 @@ impl Admin {
             && let Some(change) = self.moves.get_mut(&request)
             && now < change.until
         {
-            (change.awaited, change.check_at) = (found, Some(now + self.pause));
+            change.awaited = found;
+            change.check_at = Some(now + self.pause);
             return true;
         }
         false
@@ -93,7 +94,8 @@ impl Admin {
         if status.identity.cluster != change.cluster || !is_untouched || !has_time {
             return Some(stale(change.awaited));
         }
-        (change.found, change.check_at) = (found, None);
+        change.found = found;
+        change.check_at = None;
         Some(attempt(status, change.to.clone()))
     }
 }

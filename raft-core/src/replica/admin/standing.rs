@@ -62,7 +62,8 @@ impl Admin {
     ///
     /// If there are other voters, in either half of a joint configuration.
     pub fn check_solo(status: &Status<'_>) -> Result<(), LeaveRefusal> {
-        let (own, configuration) = (status.identity.member, status.configuration);
+        let own = status.identity.member;
+        let configuration = status.configuration;
         let members = configuration.members().into_iter();
         let others = members.filter(|member| *member != own && configuration.is_voter(*member));
         match others.count() {
@@ -94,7 +95,8 @@ mod tests {
     /// Regression: a new node behind a slow link was called removed whenever a heartbeat was late.
     #[test]
     fn a_new_node_is_still_joining_after_a_short_silence_of_the_leader() {
-        let (leader, own) = (identity(2), identity(1));
+        let leader = identity(2);
+        let own = identity(1);
         let restored = Restored::new(own, Configuration::of_voters([leader.member]));
         let mut node = Node::new(Time(0), Options::default(), restored).unwrap();
         let mut after = |seconds: u64, input| {

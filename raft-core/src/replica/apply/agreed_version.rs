@@ -162,7 +162,8 @@ impl<S: StateMachine> Replica<S> {
         if self.agreed.requests.is_empty() {
             return;
         }
-        let (now, applied) = (self.now, self.applied);
+        let now = self.now;
+        let applied = self.applied;
         let over = self.node.is_halted();
         self.agreed.requests.retain(|request, reached| {
             let Some((id, deadline)) = *reached else {

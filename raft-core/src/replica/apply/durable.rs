@@ -99,13 +99,14 @@ pub(crate) fn open(
         store,
         sessions: kept.sessions,
         agreed: kept.agreed,
-        origins: durable.map(|it| Box::new(Origins::new(restored, !it.sessions.is_empty()))),
+        origins: durable.map(|own| Box::new(Origins::new(restored, !own.sessions.is_empty()))),
     })
 }
 
 fn check(restored: &mut Restored, durable: &Durable) -> Result<(Store, Kept), RestoreError> {
     let found = durable.applied;
-    let (base, last) = (restored.terms.base(), restored.terms.last());
+    let base = restored.terms.base();
+    let last = restored.terms.last();
     let mismatch = RestoreError::StateMachine { found, base, last };
     let bytes = durable.sessions.len() as u64;
     let kept = Kept::decode(&durable.sessions).ok_or(RestoreError::Sessions { bytes })?;
@@ -154,7 +155,10 @@ impl<S: StateMachine> Executor<S> {
         let names_cluster = |versions: Versions| versions.records >= CLUSTER_NAMES;
         let is_foreign = Versions::of_command(command).is_some_and(names_cluster)
             && !names_cluster(self.agreed)
-            && self.origins.as_ref().is_some_and(|it| it.has_stored_bytes);
+            && self
+                .origins
+                .as_ref()
+                .is_some_and(|origins| origins.has_stored_bytes);
         if is_foreign {
             let message = "its store is past this entry, but lacks the agreement in it, so it belongs to another cluster; start \
                            the node with its own store, or erase this one";

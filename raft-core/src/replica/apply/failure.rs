@@ -96,7 +96,10 @@ impl<S: StateMachine> Replica<S> {
     /// Halts the node if the state machine has failed since the last call, and returns whether it has.
     #[inline(always)]
     pub(crate) fn halt_if_failed(&mut self) -> bool {
-        let fatal = self.executor.as_ref().map(|it| &it.failures.fatal);
+        let fatal = self
+            .executor
+            .as_ref()
+            .map(|executor| &executor.failures.fatal);
         let Some(fatal @ Some(_)) = fatal.filter(|_| self.failures.fatal.is_none()) else {
             return false;
         };

@@ -186,7 +186,8 @@ impl<S: StateMachine> Replica<S> {
     /// called, nothing is known of either.
     pub(crate) fn tell_time(&mut self) {
         self.observe_time();
-        let (now, interval) = (self.now, self.tell_interval());
+        let now = self.now;
+        let interval = self.tell_interval();
         let Some(executor) = &mut self.executor else {
             return;
         };
@@ -211,7 +212,8 @@ impl<S: StateMachine> Replica<S> {
     /// Starts or stops measuring time. It is measured while this replica leads, if there are sessions or the state
     /// machine needs the time.
     pub(crate) fn observe_time(&mut self) {
-        let (leads, interval) = (self.node.leads(), self.tell_interval());
+        let leads = self.node.leads();
+        let interval = self.tell_interval();
         if let Some(executor) = &mut self.executor {
             self.uses_clock = executor.needs_clock();
             let leads = leads.filter(|_| self.uses_clock);

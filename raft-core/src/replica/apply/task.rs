@@ -237,7 +237,8 @@ impl<S: StateMachine> Done<S> {
     /// the state before the task.
     #[must_use]
     pub fn answer(&mut self, query: &S::Query) -> S::Reply {
-        self.executor.measure_query(|it| it.answer(query))
+        self.executor
+            .measure_query(|executor| executor.answer(query))
     }
 
     /// Answers a query like [`Done::answer`], and checks the state machine.
@@ -246,7 +247,8 @@ impl<S: StateMachine> Done<S> {
     ///
     /// If the state machine has failed, or the query panics after [`Replica::contain_panics`].
     pub fn try_answer(&mut self, query: S::Query) -> Result<S::Reply, Box<MachineFailure>> {
-        self.executor.measure_query(|it| it.try_answer(query))
+        self.executor
+            .measure_query(|executor| executor.try_answer(query))
     }
 }
 

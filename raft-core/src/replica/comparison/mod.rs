@@ -75,7 +75,9 @@ fn names(members: &[Member]) -> String {
 
 impl fmt::Display for Divergence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (index, equal, differ) = (self.index, self.equal, names(&self.differ));
+        let index = self.index;
+        let equal = self.equal;
+        let differ = names(&self.differ);
         if self.majority.is_empty() || self.differ.len() > 1 {
             write!(f, "after entry {index}, the states of {differ} differ")?;
         } else {
@@ -160,7 +162,8 @@ impl Comparison {
         }
         let (count, again) = self.early.entry(member).or_default();
         if *count < EARLY_COMPARISONS_MAX && *again <= now {
-            (*count, *again) = (*count + 1, now + pause);
+            *count += 1;
+            *again = now + pause;
             self.hasten();
         }
     }
@@ -320,7 +323,8 @@ impl<S: StateMachine> Replica<S> {
         let known = self.comparison.take();
         if let Some(encoding) = self.canonical.filter(|_| interval > Span(0)) {
             let comparison = self.comparison.insert(known.unwrap_or_default());
-            (comparison.interval, comparison.encoding) = (interval, encoding);
+            comparison.interval = interval;
+            comparison.encoding = encoding;
             comparison.due = self.now + interval;
         }
         self.follow_verdict();
@@ -381,7 +385,8 @@ impl<S: StateMachine> Replica<S> {
         let configuration = self.node.status().configuration;
         let is_member = |member: &&Member| configuration.contains(**member);
         let present = |members: &[Member]| members.iter().filter(is_member).count();
-        let (differ, majority) = (present(&divergence.differ), present(&divergence.majority));
+        let differ = present(&divergence.differ);
+        let majority = present(&divergence.majority);
         (differ > 0 && differ + majority > 1).then_some(divergence)
     }
 
@@ -400,7 +405,8 @@ impl<S: StateMachine> Replica<S> {
     /// Handles a message about the states of replicas.
     pub(super) fn receive_comparison(&mut self, from: Member, body: &Body) {
         let status = self.node.status();
-        let (own, leader) = (status.identity.member, status.leader);
+        let own = status.identity.member;
+        let leader = status.leader;
         let is_member = status.configuration.contains(from);
         let Some(comparison) = &mut self.comparison else {
             return;
@@ -472,7 +478,8 @@ impl<S: StateMachine> Replica<S> {
     /// Begins a comparison if one is due, and requests the state that it needs.
     pub(super) fn drive_comparison(&mut self) {
         self.repeat_verdicts();
-        let (now, leads) = (self.now, self.node.leads().is_some());
+        let now = self.now;
+        let leads = self.node.leads().is_some();
         let Some(comparison) = &mut self.comparison else {
             return;
         };
@@ -509,7 +516,8 @@ impl<S: StateMachine> Replica<S> {
     /// Forgets all comparisons, because the node has joined another cluster.
     pub(super) fn forget_comparisons(&mut self) {
         if let Some(comparison) = &mut self.comparison {
-            let (interval, encoding) = (comparison.interval, comparison.encoding);
+            let interval = comparison.interval;
+            let encoding = comparison.encoding;
             **comparison = Comparison::new(interval, encoding, self.now + interval);
             self.follow_verdict();
         }

@@ -26,7 +26,8 @@ impl<S: StateMachine> Replica<S> {
     /// Call it after [`Replica::compare_states`]. It has no effect without comparisons, or without other voters. This may be
     /// the last copy of the state, so `Input::Solo` is accepted until a comparison confirms the verdict.
     pub fn recall_verdict(&mut self, index: Index) {
-        let (own, status) = (self.node.identity().member, self.node.status());
+        let own = self.node.identity().member;
+        let status = self.node.status();
         let voters = status.configuration.voters.iter().copied();
         let others: Vec<_> = voters.filter(|member| *member != own).collect();
         if let Some(comparison) = &mut self.comparison
@@ -43,8 +44,11 @@ impl<S: StateMachine> Replica<S> {
     #[cold]
     pub(crate) fn handle_solo(&mut self, solo: Event) {
         let before = self.node.identity();
-        let is_recalled =
-            self.is_wrong && self.comparison.as_ref().is_some_and(|it| it.is_recalled);
+        let is_recalled = self.is_wrong
+            && self
+                .comparison
+                .as_ref()
+                .is_some_and(|comparison| comparison.is_recalled);
         if is_recalled {
             self.tell(Input::StateJudged { is_wrong: false });
         }

@@ -36,7 +36,10 @@ impl<S: StateMachine> Replica<S> {
     /// Acts on a change of the verdicts.
     pub(super) fn follow_verdict(&mut self) {
         let own = self.node.identity().member;
-        let judged = self.comparison.iter().flat_map(|it| it.verdicts.keys());
+        let judged = self
+            .comparison
+            .iter()
+            .flat_map(|comparison| comparison.verdicts.keys());
         let peers: Vec<Member> = judged.copied().filter(|member| *member != own).collect();
         if peers != self.node.wrong_peers() {
             self.node.note_wrong_peers(peers);
@@ -119,16 +122,19 @@ impl<S: StateMachine> Replica<S> {
     /// early comparison once in a request timeout, because its state may be right again.
     pub(super) fn repeat_verdicts(&mut self) {
         let comparison = self.comparison.as_mut();
-        let Some(comparison) = comparison.filter(|it| !it.verdicts.is_empty()) else {
+        let Some(comparison) = comparison.filter(|comparison| !comparison.verdicts.is_empty())
+        else {
             return;
         };
-        let (own, now) = (self.node.identity().member, self.now);
-        let (verdicts, configuration) =
-            (&mut comparison.verdicts, self.node.status().configuration);
+        let own = self.node.identity().member;
+        let now = self.now;
+        let verdicts = &mut comparison.verdicts;
+        let configuration = self.node.status().configuration;
         verdicts.retain(|member, _| *member == own || configuration.contains(*member));
         let mut hastens = false;
         for (member, verdict) in verdicts.iter_mut().filter(|(_, it)| it.again <= now) {
-            let (index, session) = (verdict.divergence.index, Session::default());
+            let index = verdict.divergence.index;
+            let session = Session::default();
             if *member != own {
                 verdict.again = now + self.options.election_timeout;
                 self.node.say(*member, session, Body::StateWrong { index });

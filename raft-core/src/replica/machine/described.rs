@@ -64,7 +64,7 @@ impl<T: Serialize + DeserializeOwned> Serialize for Described<T> {
         let mut tuple = serializer.serialize_tuple(bytes.len())?;
         bytes
             .iter()
-            .try_for_each(|it| tuple.serialize_element(it))?;
+            .try_for_each(|item| tuple.serialize_element(item))?;
         tuple.end()
     }
 }

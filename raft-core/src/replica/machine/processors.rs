@@ -234,7 +234,8 @@ fn read<T: DeserializeOwned>(json: &[u8]) -> Result<T, ReplyError> {
 
 /// Decodes parameters strictly: an unknown field is an error, because another version may know it.
 fn parameters<P: DeserializeOwned>(json: &[u8]) -> Result<P, CommandError> {
-    let (mut reader, mut unknown) = (serde_json::Deserializer::from_slice(json), None);
+    let mut reader = serde_json::Deserializer::from_slice(json);
+    let mut unknown = None;
     let read = serde_ignored::deserialize(&mut reader, |path| {
         unknown.get_or_insert_with(|| path.to_string());
     });

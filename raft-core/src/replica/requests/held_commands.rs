@@ -168,7 +168,8 @@ impl<S: StateMachine> Replica<S> {
             && let Some(own) = self.held.own.pop_front()
         {
             self.held.bytes -= own.command.len() as u64;
-            let (request, result) = (own.request, Err(BUSY));
+            let request = own.request;
+            let result = Err(BUSY);
             outputs.push(Output::Reply { request, result });
         }
     }

@@ -88,7 +88,8 @@ mod tests {
 
     #[test]
     fn the_bytes_of_a_marked_beginning_and_the_id_of_its_session_stay() {
-        let (command, entry) = (Mark(0x0102).to_command(&REGISTER), EntryId::of(3, 7));
+        let command = Mark(0x0102).to_command(&REGISTER);
+        let entry = EntryId::of(3, 7);
         assert_eq!(
             command[..],
             [6, 2, 1, 0, 0, 0, 0, 0, 0, 2, 8, 0, 0, 0, 9, 0, 0, 0]

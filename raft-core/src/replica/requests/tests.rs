@@ -71,7 +71,8 @@ impl Driver {
     }
 
     fn drain(&mut self) -> Replies {
-        let (mut replies, mut outputs) = (Vec::new(), Vec::new());
+        let mut replies = Vec::new();
+        let mut outputs = Vec::new();
         self.replica.drain(&mut outputs);
         for output in outputs {
             if let Output::Action(Action::Send(envelope)) = output {
@@ -81,7 +82,9 @@ impl Driver {
             } else if let Output::Action(Action::Persist(persist)) = output
                 && self.is_alone
             {
-                let (store, boot, id) = (persist.store, persist.boot, persist.id);
+                let store = persist.store;
+                let boot = persist.boot;
+                let id = persist.id;
                 replies.extend(self.handle(Input::Persisted { store, boot, id }));
             }
         }
@@ -127,7 +130,8 @@ fn requests_waiting_for_one_entry_have_separate_deadlines() {
         term: Term(1),
         ..Session::default()
     };
-    let (id, payload) = (EntryId::of(1, 1), Payload::Noop);
+    let id = EntryId::of(1, 1);
+    let payload = Payload::Noop;
     let append = Body::AppendEntries {
         previous: EntryId::default(),
         commit: Index(1),

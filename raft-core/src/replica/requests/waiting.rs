@@ -52,7 +52,10 @@ impl<S: StateMachine> Waiting<S> {
         if all.back().is_none_or(|last| last.id < committed.id) {
             all.push_back(committed);
         } else {
-            all.insert(all.partition_point(|it| it.id < committed.id), committed);
+            all.insert(
+                all.partition_point(|other| other.id < committed.id),
+                committed,
+            );
         }
     }
 
@@ -157,7 +160,7 @@ impl<S: StateMachine> Replica<S> {
         if index <= self.applied
             && let Some(executor) = self.at_hand()
         {
-            let result = executor.measure_query(|it| it.answer_request(request, query));
+            let result = executor.measure_query(|executor| executor.answer_request(request, query));
             self.queries -= 1;
             self.reads.answers.push((request, self.applied));
             outputs.push(Output::Reply { request, result });

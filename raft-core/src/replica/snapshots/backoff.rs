@@ -110,7 +110,9 @@ impl SnapshotBackoff {
                 self.full_until = None;
             }
         } else if let SnapshotDone::ReceivedAll(_, Ok(_)) = done {
-            (self.delay, self.held, self.full_until) = (Span(0), None, None);
+            self.delay = Span(0);
+            self.held = None;
+            self.full_until = None;
         }
         let Some((id, error)) = done.receive_failure() else {
             return false;
@@ -158,7 +160,8 @@ mod tests {
 
         /// Counts the reports in a period in which each attempt fails immediately.
         fn reports_within(&mut self, time: Span) -> u64 {
-            let (mut now, mut told) = (Time(0), 0);
+            let mut now = Time(0);
+            let mut told = 0;
             while now <= Time(time.0) {
                 self.fail(now, ID);
                 now = self.next_deadline().unwrap();

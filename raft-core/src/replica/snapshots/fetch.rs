@@ -164,7 +164,9 @@ impl Fetch {
         let Stage::Receiving(parts) = &self.stage else {
             return None;
         };
-        let (id, written, total) = (parts.id, parts.written, parts.total);
+        let id = parts.id;
+        let written = parts.written;
+        let total = parts.total;
         self.ticket.and(Some(Receiving { id, written, total }))
     }
 
@@ -438,7 +440,9 @@ impl Parts {
         let Open::Asked { length, since, .. } = self.open.get(&offset)? else {
             return None;
         };
-        let (wanted, since, found) = (*length, *since, bytes.len() as u64);
+        let wanted = *length;
+        let since = *since;
+        let found = bytes.len() as u64;
         if found < wanted {
             // The source sends shorter parts than expected. Request everything after this part again.
             self.open.split_off(&offset);

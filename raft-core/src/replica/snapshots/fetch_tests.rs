@@ -106,7 +106,8 @@ fn questions(fetch: &mut Fetch, now: u64) -> Vec<u64> {
 #[test]
 fn receiving_reports_the_bytes_written_until_the_fetch_fails() {
     assert_eq!(fetch().receiving(), None);
-    let (id, total) = (id(5), 25);
+    let id = id(5);
+    let total = 25;
     let mut fetch = begin(&options(), &file(total), 10, 0);
     let arrived = |written| Some(Receiving { id, written, total });
     assert!(
@@ -124,7 +125,8 @@ quickcheck! {
     /// Even if replies are lost, the parts are written in order and form the file, and the window never exceeds its
     /// limit.
     fn a_file_arrives_complete_despite_lost_replies(length: u16, stride: u8, has: u16, luck: Vec<bool>) -> bool {
-        let (length, stride) = (u64::from(length % 2_000) + 1, u64::from(stride) + 1);
+        let length = u64::from(length % 2_000) + 1;
+        let stride = u64::from(stride) + 1;
         let has = u64::from(has) % (length + 1);
         let file = file(length);
         let mut fetch = begin(&options(), &file, stride, has);
@@ -158,7 +160,8 @@ quickcheck! {
         let (_, mut fetch) = begun(1_000);
         parts.into_iter().all(|(index, offset, total, length)| {
             let bytes = Bytes::from(vec![7; length.into()]);
-            let (at, of) = (offset, total);
+            let at = offset;
+            let of = total;
             let taken = fetch.take((Time(1), &options()), id(index.into()), at, of, bytes.clone());
             let taken_of_this = fetch.take((Time(1), &options()), id(5), at, 1_000, bytes);
             let asked = [10, 20, 30].contains(&offset);

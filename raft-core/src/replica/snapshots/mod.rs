@@ -441,7 +441,8 @@ impl<S: StateMachine> Replica<S> {
             if self.applied > Index(0) {
                 self.state_replaced(id.index);
             }
-            (self.snapshots.restoring, self.snapshots.bytes) = (None, 0);
+            self.snapshots.restoring = None;
+            self.snapshots.bytes = 0;
         }
         self.uses_clock = true;
         self.applied = id.index;

@@ -94,7 +94,8 @@ impl Serving {
         if peer.id != id {
             peer.furthest = None;
         }
-        (peer.id, peer.until) = (id, until);
+        peer.id = id;
+        peer.until = until;
         peer.reading += 1;
         Served::Read(id)
     }
@@ -172,7 +173,8 @@ mod tests {
     }
 
     fn request(from: u64, id: Option<EntryId>) -> Asked {
-        let (from, at_least) = (Member::of(from), Index(1));
+        let from = Member::of(from);
+        let at_least = Index(1);
         Asked { from, id, at_least }
     }
 

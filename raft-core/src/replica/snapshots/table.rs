@@ -116,7 +116,8 @@ impl TableSnapshots {
             let within =
                 |at: u64| usize::try_from(at).map_or(value.len(), |at| at.min(value.len()));
             let end = within(read.offset.saturating_add(read.bytes_max));
-            let (total, bytes) = (value.len() as u64, value.slice(within(read.offset)..end));
+            let total = value.len() as u64;
+            let bytes = value.slice(within(read.offset)..end);
             if end < value.len() {
                 self.serving = Some((id, value));
             }

@@ -97,7 +97,8 @@ impl<S: StateMachine> Replica<S> {
         if self.ignores_wrong_member(&envelope) {
             return None;
         }
-        let (from, exchange) = (envelope.from.member, envelope.session);
+        let from = envelope.from.member;
+        let exchange = envelope.session;
         // For proposals sent in another term, the node knows the outcome.
         let leads = self.node.leads() == Some(exchange.term);
         let proposes = leads && matches!(envelope.body, Body::ForwardProposals { .. });
@@ -349,7 +350,8 @@ impl<S: StateMachine> Replica<S> {
     pub fn received(&mut self, at: Time, snapshot: SnapshotMeta) {
         self.now = self.now.max(at);
         self.end_foreign_transfers();
-        let (id, ticket) = (snapshot.id, self.transfer.ticket());
+        let id = snapshot.id;
+        let ticket = self.transfer.ticket();
         let fetch = self.transfer.fetch.as_ref();
         if !fetch.is_some_and(|fetch| fetch.is_finishing(id)) {
             return;

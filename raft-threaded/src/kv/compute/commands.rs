@@ -118,7 +118,10 @@ impl Computed {
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Set(command, _) => command.bytes(),
-            Self::MSetNx(pairs) => pairs.iter().map(|it| it.0.len() + it.1.len()).sum(),
+            Self::MSetNx(pairs) => pairs
+                .iter()
+                .map(|(key, value)| key.len() + value.len())
+                .sum(),
             Self::SetRange { key, part, .. } => key.len() + part.len(),
             Self::Rename { from, to, .. } | Self::Copy { from, to, .. } => from.len() + to.len(),
             Self::Expire { key, .. }
@@ -391,7 +394,8 @@ fn range(value: &Bytes, first: i64, last: i64) -> Bytes {
     }
     // Positions before the start are those of the first byte.
     let place = |at: i64| if at < 0 { (at + length).max(0) } else { at };
-    let (first, end) = (place(first), place(last).min(length - 1) + 1);
+    let first = place(first);
+    let end = place(last).min(length - 1) + 1;
     let places = usize::try_from(first).ok().zip(usize::try_from(end).ok());
     match places {
         Some((first, end)) if first < end => value.slice(first..end),

@@ -66,7 +66,8 @@ impl Decimal {
 impl fmt::Display for Decimal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let units = self.0.unsigned_abs();
-        let (whole, part) = (units / ONE.unsigned_abs(), units % ONE.unsigned_abs());
+        let whole = units / ONE.unsigned_abs();
+        let part = units % ONE.unsigned_abs();
         let sign = if self.0 < 0 { "-" } else { "" };
         write!(f, "{sign}{whole}")?;
         if part == 0 {

@@ -207,7 +207,8 @@ impl<'a> Overlay<'a> {
     /// Discards the writes of the program. They remain visible, so no other program may follow.
     pub(crate) fn discard(&mut self) {
         self.steps.truncate(self.running.steps);
-        (self.bytes, self.moved) = (self.running.bytes, self.running.moved);
+        self.bytes = self.running.bytes;
+        self.moved = self.running.moved;
     }
 
     /// Whether there is capacity for the writes of another program.
@@ -297,7 +298,8 @@ impl<'a> Overlay<'a> {
         // whole millisecond, as each is after its first copy.
         let millis = self.clock.0.saturating_add(MILLISECOND.0 / 2 - 1) / MILLISECOND.0;
         let end = Span(after.0.saturating_add(millis * MILLISECOND.0));
-        let (key, after) = (key.clone(), from_deadline(end)?);
+        let key = key.clone();
+        let after = from_deadline(end)?;
         Some(KvCommand::Expire { key, after })
     }
 
@@ -330,7 +332,8 @@ impl<'a> Overlay<'a> {
                 count,
                 kind,
             } => {
-                let (store, filter) = (self.whole()?, (pattern.as_ref(), kind.as_ref()));
+                let store = self.whole()?;
+                let filter = (pattern.as_ref(), kind.as_ref());
                 let keys_from = |hash| self.keys_from(store, hash);
                 Ok(scan::page(keys_from, *cursor, *count, filter))
             }
@@ -475,7 +478,8 @@ mod tests {
             state.answer(&KvQuery::Get("a".into()))?;
             state.execute(set("b", "1"))
         };
-        let (first, second) = (written(&store, copies), written(&store, copies));
+        let first = written(&store, copies);
+        let second = written(&store, copies);
         assert!(matches!(store.apply_at(2, first).reply, Reply::Array(_)));
         store.apply_at(3, set("a", "2"));
         assert_eq!(store.apply_at(4, second).reply, Reply::NullArray);
@@ -490,7 +494,8 @@ mod tests {
             state.answer(&KvQuery::Get("lock".into()))?;
             state.execute(KvCommand::Del(vec!["lock".into()]))
         });
-        let (key, value) = ("lock".into(), "other".into());
+        let key = "lock".into();
+        let value = "other".into();
         store.apply_at(2, KvCommand::SetNx { key, value });
         let removed = Reply::Array(vec![Reply::Integer(1)]);
         assert_eq!(store.apply_at(3, release).reply, removed);
@@ -523,7 +528,8 @@ mod tests {
     #[test]
     fn keys_count_towards_the_limit_without_writes_and_after_a_removal_of_all() {
         for first in [set("a", "1"), KvCommand::FlushAll] {
-            let (store, mut scratch) = (KvStore::default(), KvStore::default());
+            let store = KvStore::default();
+            let mut scratch = KvStore::default();
             let mut state = Overlay::new(&store, Span(0), &mut scratch);
             state.begin(Rights::ALL);
             state.execute(first).unwrap();

@@ -133,7 +133,8 @@ impl Executor {
         is_eager: bool,
         wakeup: &Arc<Wakeup>,
     ) -> io::Result<Self> {
-        let ((jobs, waiting), (outlet, results)) = (bounded(1), inbox(1, wakeup));
+        let (jobs, waiting) = bounded(1);
+        let (outlet, results) = inbox(1, wakeup);
         let is_ending = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&is_ending);
         let thread = spawn("raft-programs", move || {
@@ -194,7 +195,9 @@ impl Runner {
         if job.is_clock_trusted {
             state.trust_clock();
         }
-        let (mut finished, mut bytes, start) = (Finished::default(), 0, clock::now());
+        let mut finished = Finished::default();
+        let mut bytes = 0;
+        let start = clock::now();
         let mut growth = Growth::default();
         for call in &job.calls {
             state.begin(call.rights);
@@ -220,7 +223,8 @@ impl Runner {
                     break;
                 }
             };
-            let (keys, logged) = (state.keys(), state.logged());
+            let keys = state.keys();
+            let logged = state.logged();
             finished.runs.push(Run {
                 reply,
                 keys,

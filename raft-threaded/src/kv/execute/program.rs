@@ -63,7 +63,9 @@ impl Runner {
                 return Ok(Reply::NullArray);
             }
         }
-        let (mut replies, mut bytes, mut values) = (Vec::with_capacity(batch.items.len()), 0, 0);
+        let mut replies = Vec::with_capacity(batch.items.len());
+        let mut bytes = 0;
+        let mut values = 0;
         // The places of replies that depend on all keys.
         let mut counts = Vec::new();
         for item in &batch.items {
@@ -80,7 +82,8 @@ impl Runner {
                 Item::Known(reply) => reply.clone(),
                 Item::Local(_) => unreachable!("local commands are answered before"),
             };
-            (bytes, values) = (bytes + reply.bytes(), values + reply.values());
+            bytes += reply.bytes();
+            values += reply.values();
             // The command is executed, as in a transaction that is not computed.
             if bytes > REPLY_BYTES_MAX {
                 reply = replies_too_large();

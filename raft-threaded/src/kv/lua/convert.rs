@@ -87,7 +87,8 @@ pub(super) fn value(lua: &Lua, reply: &Reply, is_resp3: bool) -> Result<Value> {
 
 /// Converts the result of a script to its reply.
 pub(super) fn reply(lua: &Lua, value: &Value) -> Result<Reply> {
-    let (bytes, values) = (0, 0);
+    let bytes = 0;
+    let values = 0;
     Conversion { lua, bytes, values }.value(value, 0)
 }
 

@@ -14,7 +14,8 @@ const ESCAPES: (&[u8], &[u8]) = (b"\"\\/btnfr", b"\"\\/\x08\t\n\x0c\r");
 /// Returns the library `cjson`. The prelude keeps its `options`, and adds the functions that set them.
 pub(super) fn library(lua: &Lua, options: &Table) -> Result<Table> {
     let cjson = lua.create_table_from([("null", Value::NULL)])?;
-    let (encoding, decoding) = (options.clone(), options.clone());
+    let encoding = options.clone();
+    let decoding = options.clone();
     add(lua, &cjson, "encode", move |lua, value: Value| {
         let mut encoder = Encoder {
             lua,
@@ -27,7 +28,8 @@ pub(super) fn library(lua: &Lua, options: &Table) -> Result<Table> {
         lua.create_string(encoder.out)
     })?;
     add(lua, &cjson, "decode", move |lua, text: LuaString| {
-        let (text, place) = (&*text.as_bytes(), 0);
+        let text = &*text.as_bytes();
+        let place = 0;
         let mut decoder = Decoder { lua, text, place };
         let value = decoder.value(DEPTH_MAX.min(decoding.get("decode_max_depth")?))?;
         let rest = decoder.peek();
@@ -165,7 +167,8 @@ impl<'a> Decoder<'a> {
     /// Reads an array or an object, which ends with `end`.
     fn table(&mut self, end: u8, depth: usize) -> Result<Table> {
         self.place += 1;
-        let (table, mut count) = (self.lua.create_table()?, 0);
+        let table = self.lua.create_table()?;
+        let mut count = 0;
         while !self.skip(end) {
             if count > 0 && !self.skip(b',') {
                 return Err(self.expected("comma or end"));

@@ -166,12 +166,14 @@ pub(super) fn append(lua: &Lua, out: &mut Vec<u8>, bytes: &[u8]) -> Result<()> {
 
 /// Returns the highest key and the number of keys of a table, if all keys are positive whole numbers.
 pub(super) fn array_length(table: &Table) -> Result<Option<(usize, usize)>> {
-    let (mut length, mut count) = (0, 0);
+    let mut length = 0;
+    let mut count = 0;
     for pair in table.pairs::<Value, Value>() {
         let Some(place @ 1..) = pair?.0.as_usize() else {
             return Ok(None);
         };
-        (length, count) = (length.max(place), count + 1);
+        length = length.max(place);
+        count += 1;
     }
     Ok(Some((length, count)))
 }

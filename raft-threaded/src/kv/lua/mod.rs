@@ -250,7 +250,8 @@ fn exceed(lua: &Lua, subject: &str, limit: impl std::fmt::Display, unit: &str) -
 fn spend(lua: &Lua, instructions: u32) -> mlua::Result<()> {
     let mut run = Run::of(lua);
     run.instructions += u64::from(instructions);
-    let (used, limit) = (run.instructions, run.instructions_max);
+    let used = run.instructions;
+    let limit = run.instructions_max;
     let is_over = run.aborted.is_some() || processor_time() >= run.until;
     drop(run);
     if is_over {

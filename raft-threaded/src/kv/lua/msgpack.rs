@@ -96,7 +96,8 @@ fn unpack_limit(
     (text, limit, offset): (LuaString, usize, Option<usize>),
 ) -> Result<(isize, MultiValue)> {
     let text = text.as_bytes();
-    let (mut rest, mut values) = (&*text, MultiValue::new());
+    let mut rest = &*text;
+    let mut values = MultiValue::new();
     take(&mut rest, offset.unwrap_or(0))?;
     // Lua refuses more results.
     while !rest.is_empty() && values.len() < limit.min(RESULTS_MAX) {

@@ -33,11 +33,13 @@ impl Host for Server {
 #[test]
 fn scripts_have_the_results_in_the_table() {
     let mut lua = Interpreter::default();
-    let (keys, arguments) = (["key".into()], ["one".into(), "2".into()]);
+    let keys = ["key".into()];
+    let arguments = ["one".into(), "2".into()];
     let cases = include_str!("cases.txt").lines();
     for case in cases.filter(|line| !line.is_empty() && !line.starts_with("# ")) {
         let (script, expected) = case.split_once(" => ").unwrap();
-        let (script, mut server) = (script.replace('¶', "\n").into(), Server::default());
+        let script = script.replace('¶', "\n").into();
+        let mut server = Server::default();
         let is_long = expected.contains("instructions");
         lua.instructions_max = if is_long { 100_000 } else { INSTRUCTIONS_MAX };
         let mut out = Vec::new();
@@ -58,7 +60,8 @@ fn scripts_have_the_results_in_the_table() {
 
 #[test]
 fn a_script_ends_when_its_time_has_passed() {
-    let (text, host) = ("while true do end".into(), &mut Server::default());
+    let text = "while true do end".into();
+    let host = &mut Server::default();
     let found = Interpreter::default().run(&text, &[], &[], Span(0), host);
     assert_eq!(found, Err(Aborted::Time));
 }

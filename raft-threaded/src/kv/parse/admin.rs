@@ -35,7 +35,8 @@ pub(super) fn attach(arguments: &[Bytes]) -> Result<Parsed, String> {
         address,
         part,
     });
-    let (joiners, expect) = (joiners.collect(), words.expected()?);
+    let joiners = joiners.collect();
+    let expect = words.expected()?;
     let attach = MemberOp::Attach { joiners, expect };
     Ok(Parsed::Admin(AdminOp::Members(attach)))
 }

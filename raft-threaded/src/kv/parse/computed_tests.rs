@@ -18,7 +18,8 @@ use crate::kv::store::{KvCommand, KvQuery, KvStore};
 
 /// Returns one of a few commands on a few keys, so that they affect each other.
 fn command(kind: u8, key: u8, value: u8) -> Parsed {
-    let (key, other) = (key % 4, value % 4);
+    let key = key % 4;
+    let other = value % 4;
     let text = match kind % 24 {
         0 | 1 => format!("set {key} {value}"),
         2 => format!("set {key} {value} nx get"),
@@ -46,7 +47,8 @@ quickcheck::quickcheck! {
     /// Programs that run one after the other, and whose writes are applied as one transaction, are as good as the
     /// same commands executed directly.
     fn programs_have_the_same_effect_as_their_commands(before: Vec<(u8, u8, u8)>, programs: Vec<Vec<(u8, u8, u8)>>) -> bool {
-        let (mut direct, mut store) = (KvStore::default(), KvStore::default());
+        let mut direct = KvStore::default();
+        let mut store = KvStore::default();
         for (index, (kind, key, value)) in before.into_iter().enumerate() {
             if let Parsed::Write(command) = command(kind, key, value) {
                 direct.apply_at(index as u64 + 1, command.clone());
@@ -83,7 +85,8 @@ quickcheck::quickcheck! {
 /// Executes commands one after the other, after an agreement on a version of them; returns the last reply, or the
 /// error.
 fn says_at(agreed: u32, commands: &str) -> Reply {
-    let (mut store, mut scratch) = (KvStore::default(), KvStore::default());
+    let mut store = KvStore::default();
+    let mut scratch = KvStore::default();
     store.accept(agreed);
     let mut state = Overlay::new(&store, Span(0), &mut scratch);
     state.begin(Rights::ALL);
@@ -216,7 +219,8 @@ fn copied_lifetimes_do_not_grow_after_the_agreement() {
         store.apply_at(1, command);
         version
     }
-    let (mut store, id) = (KvStore::default(), entry_id(1, 1));
+    let mut store = KvStore::default();
+    let id = entry_id(1, 1);
     store.accept(1);
     assert_eq!(commit(&mut store, Span(0), "set b 1 px 500; rename b a"), 0);
     store.elapsed(id, Span(0));
@@ -237,10 +241,12 @@ fn copied_lifetimes_do_not_grow_after_the_agreement() {
 
 #[test]
 fn programs_do_not_find_overdue_keys() {
-    let (mut store, mut scratch) = (KvStore::default(), KvStore::default());
+    let mut store = KvStore::default();
+    let mut scratch = KvStore::default();
     store.accept(2);
     store.apply_at(1, KvCommand::MSet(vec![("a".into(), "1".into())]));
-    let (key, after) = ("a".into(), Span(0));
+    let key = "a".into();
+    let after = Span(0);
     store.apply_at(2, KvCommand::Expire { key, after });
     store.elapsed(entry_id(1, 3), Span(5));
     let frozen = store.frozen();

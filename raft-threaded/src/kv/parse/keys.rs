@@ -131,7 +131,8 @@ pub(crate) fn expire(arguments: &[Bytes]) -> Result<Parsed, String> {
 
 pub(crate) fn get_ex(arguments: &[Bytes]) -> Result<Parsed, String> {
     let key = arguments[1].clone();
-    let (mut persists, mut time) = (false, None);
+    let mut persists = false;
+    let mut time = None;
     let mut options = arguments[2..].iter();
     while let Some(option) = options.next() {
         if is(option, "PERSIST") {
@@ -181,7 +182,8 @@ pub(super) fn get_range(arguments: &[Bytes]) -> Result<Parsed, String> {
 pub(super) fn set_range_of(arguments: &[Bytes]) -> Result<Parsed, String> {
     let offset = parse_number(&arguments[2]).ok_or_else(not_an_integer)?;
     let offset = usize::try_from(offset).map_err(|_| "ERR offset is out of range")?;
-    let (key, part) = (arguments[1].clone(), arguments[3].clone());
+    let key = arguments[1].clone();
+    let part = arguments[3].clone();
     computed(Computed::SetRange { key, offset, part })
 }
 
@@ -194,7 +196,8 @@ pub(super) fn rename_key(arguments: &[Bytes]) -> Result<Parsed, String> {
 }
 
 pub(super) fn copy_key(arguments: &[Bytes]) -> Result<Parsed, String> {
-    let (mut options, mut replace) = (&arguments[3..], false);
+    let mut options = &arguments[3..];
+    let mut replace = false;
     loop {
         options = match options {
             [] => break,
@@ -213,7 +216,8 @@ pub(super) fn copy_key(arguments: &[Bytes]) -> Result<Parsed, String> {
             _ => return Err(syntax()),
         };
     }
-    let (from, to) = (arguments[1].clone(), arguments[2].clone());
+    let from = arguments[1].clone();
+    let to = arguments[2].clone();
     if from == to {
         return Err("ERR source and destination objects are the same".to_string());
     }

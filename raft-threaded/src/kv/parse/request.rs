@@ -100,7 +100,10 @@ impl Local {
             | Self::Client(words)
             | Self::SlowLog(words)
             | Self::Function(words)
-            | Self::Info(words) => words.iter().map(|it| size_of::<Bytes>() + it.len()).sum(),
+            | Self::Info(words) => words
+                .iter()
+                .map(|word| size_of::<Bytes>() + word.len())
+                .sum(),
             Self::Select(_)
             | Self::Quit
             | Self::Reset

@@ -152,7 +152,8 @@ const TABLE: &[Spec] = &[
         Ok(Parsed::Watch(a[1..].to_vec()))
     }),
     spec("SETNX", 3, WRITE, (1, 1, 1), |a| {
-        let (key, value) = (a[1].clone(), a[2].clone());
+        let key = a[1].clone();
+        let value = a[2].clone();
         write(KvCommand::SetNx { key, value })
     }),
     spec("GETSET", 3, WRITE, (1, 1, 1), |a| {
@@ -203,7 +204,8 @@ const TABLE: &[Spec] = &[
     }),
     spec("INCRBYFLOAT", 3, WRITE, (1, 1, 1), keys::incr_by_float),
     spec("APPEND", 3, WRITE, (1, 1, 1), |a| {
-        let (key, value) = (a[1].clone(), a[2].clone());
+        let key = a[1].clone();
+        let value = a[2].clone();
         write(KvCommand::Append { key, value })
     }),
     taking("STRLEN", 2, READ, |a| read(KvQuery::StrLen(a[1].clone()))),
@@ -369,7 +371,9 @@ fn add(key: &Bytes, by: Option<i64>) -> Result<Parsed, String> {
 }
 
 fn set(arguments: &mut [Bytes]) -> Result<Parsed, String> {
-    let (mut condition, mut get, mut expiry) = (Condition::Always, false, Expiry::Never);
+    let mut condition = Condition::Always;
+    let mut get = false;
+    let mut expiry = Expiry::Never;
     let mut time = None;
     let mut options = arguments[3..].iter();
     while let Some(option) = options.next() {
@@ -418,7 +422,9 @@ fn scan(arguments: &[Bytes]) -> Result<Parsed, String> {
     let Some(cursor) = text.and_then(|text| text.parse().ok()) else {
         return Err("ERR invalid cursor".to_string());
     };
-    let (mut pattern, mut count, mut kind) = (None, 10, None);
+    let mut pattern = None;
+    let mut count = 10;
+    let mut kind = None;
     let (options, rest) = arguments[2..].as_chunks::<2>();
     if !rest.is_empty() {
         return Err(syntax());

@@ -44,7 +44,8 @@ impl Due {
 
     /// Counts the memory of a connection, and tells it how much it may occupy.
     pub(super) fn count(&mut self, connection: &mut Connection) {
-        let (bytes, needs_watch) = (connection.bytes(), connection.needs_watch());
+        let bytes = connection.bytes();
+        let needs_watch = connection.needs_watch();
         let counted = &mut connection.counted;
         let share = self.budget.count(counted, bytes, needs_watch, self.now);
         connection.set_share(share);

@@ -111,7 +111,8 @@ pub(super) fn session_reply(found: KvReply, serial: Serial, digest: u32) -> Repl
     if found.of.is_none_or(|of| of == digest) {
         return found.reply;
     }
-    let (session, sequence) = (serial.session, serial.sequence);
+    let session = serial.session;
+    let sequence = serial.sequence;
     Reply::Error(format!(
         "REUSED sequence {sequence} of session {session} was used for another command, which was executed; this one \
          was not: use a higher sequence than any before"
@@ -121,7 +122,8 @@ pub(super) fn session_reply(found: KvReply, serial: Serial, digest: u32) -> Repl
 /// Returns the error for a command in a session, if it says more than the general one. Its first word tells the client
 /// whether to send the command again.
 pub(super) fn explain_in_session(error: &RequestError, serial: Serial) -> Option<String> {
-    let (session, sequence) = (serial.session, serial.sequence);
+    let session = serial.session;
+    let sequence = serial.sequence;
     match error {
         RequestError::SessionExpired => Some(format!(
             "NOSESSION session {session} has expired or never existed; commands without a reply may have taken \
@@ -160,7 +162,8 @@ mod tests {
 
     #[test]
     fn force_is_offered_only_if_the_node_is_silent() {
-        let (node, address) = (NodeId(3), "db7:7103".to_string());
+        let node = NodeId(3);
+        let address = "db7:7103".to_string();
         let said = |error: MoveError| refusal(&error.into());
         let silent = said(MoveError::Silent {
             node,

@@ -259,7 +259,8 @@ impl RespFront {
         };
         connection.ready = false;
         for (slot, query) in connection.repeat() {
-            let (id, about) = (ids.next(), About::Nothing);
+            let id = ids.next();
+            let about = About::Nothing;
             self.asked.insert(id, Asked { token, slot, about });
             requests.push((id, Request::Query(Consistency::Linearizable, query)));
         }
@@ -427,7 +428,8 @@ impl Front<KvStore> for RespFront {
         }
         self.look_at_replied();
         let mut ready = core::mem::take(&mut self.due.ready);
-        let (mut handshakes, is_congested) = (0, self.quota.is_congested());
+        let mut handshakes = 0;
+        let is_congested = self.quota.is_congested();
         for token in ready.drain(..) {
             let Some(connection) = self.connections.get_mut(&token) else {
                 continue;

@@ -264,7 +264,8 @@ impl World {
     fn command(&mut self, client: usize) {
         self.commands += 1;
         let number = self.commands.to_string();
-        let (kind, length) = (self.below(36), self.below(3));
+        let kind = self.below(36);
+        let length = self.below(3);
         let first = self.below(7);
         let client = &mut self.clients[client];
         let key = format!("k{number}.");
@@ -390,7 +391,8 @@ impl World {
     /// Lets each client write and read, or not.
     fn exchange(&mut self) {
         for client in 0..CLIENTS {
-            let (writes, reads) = (self.below(3), self.below(6));
+            let writes = self.below(3);
+            let reads = self.below(6);
             let most = [1, 100, 100_000][self.below(3)];
             if writes > 0 {
                 self.clients[client].write(most);
@@ -457,6 +459,7 @@ fn a_transaction_can_list_and_kill_other_clients() {
     }
     client.send("EXEC", "[id=1 addr=127.0. 1 0]", false);
     // The second client only waits for its end.
-    (world.clients[1].ends, world.clients[1].closed) = (true, true);
+    world.clients[1].ends = true;
+    world.clients[1].closed = true;
     world.run();
 }

@@ -40,7 +40,7 @@ impl Place {
     /// Returns the place of a connection after a command; none if the command needs a regular place.
     pub(super) fn after(self, parsed: &Parsed) -> Option<Self> {
         let is_operators = if let Parsed::Local(Client(words)) = parsed {
-            (words.first()).is_some_and(|it| is(it, "LIST") || is(it, "KILL"))
+            (words.first()).is_some_and(|word| is(word, "LIST") || is(word, "KILL"))
         } else if let Parsed::Read(KvQuery::Exists(keys)) = parsed {
             // `raft-kv` asks for the empty key to find out whether a node is up to date.
             *keys == [""]

@@ -43,7 +43,8 @@ pub(super) fn serve(
 ) -> (RespFront, Poll, Arc<Wakeup>) {
     let timeout = span(TEST_TIMEOUT * 100);
     let mut front = RespFront::new(listener, access, clients_max, limits, (timeout, 0));
-    (front.leader_wait_until, front.quota.measure_at) = (None, Time(u64::MAX));
+    front.leader_wait_until = None;
+    front.quota.measure_at = Time(u64::MAX);
     let poll = Poll::new().unwrap();
     // The tokens below it are for clients.
     let wakeup = Wakeup::new(poll.registry(), Token(clients_max)).unwrap();
@@ -102,7 +103,8 @@ impl TestPort {
 
     /// Writes all output to a client that reads it and sends nothing.
     fn write_all(&mut self) {
-        let (mut scratch, mut events) = (vec![0; 1 << 20], Events::with_capacity(8));
+        let mut scratch = vec![0; 1 << 20];
+        let mut events = Events::with_capacity(8);
         self.client.get_ref().set_nonblocking(true).unwrap();
         let client = self.client.get_ref().try_clone().unwrap();
         let mut client = mio::net::TcpStream::from_std(client);
@@ -213,13 +215,14 @@ fn each_read_uses_the_consistency_selected_before_it() {
     let asked = port.requests_for(commands, 6);
     let (ids, asked): (Vec<RequestId>, Vec<String>) = asked.iter().map(shown).unzip();
     let fresh = [Consistency::Linearizable, Consistency::Lease];
-    let [default, lease] = &fresh.map(|it| format!("{it:?}"));
+    let [default, lease] = &fresh.map(|consistency| format!("{consistency:?}"));
     let expected: [&str; 6] = [default, lease, "Stale", "Stale", "Stale", default];
     assert_eq!(asked, expected);
     // A reply that is ready waits for the replies to earlier commands.
     for id in [ids[4], ids[3], ids[2]] {
         let age = Some(Span::from_millis(10));
-        let (reply, of) = (Reply::Integer(7), None);
+        let reply = Reply::Integer(7);
+        let of = None;
         let reply = KvReply { reply, of };
         let stale = Answer::Stale(Stale { reply, age });
         port.front.answer(id, Ok(stale));
@@ -351,7 +354,8 @@ fn commands_are_refused_while_another_database_is_selected() {
     assert_matches!(asked[..], [(_, Request::Query(_, KvQuery::Get(key)))] if key == "b");
     assert!(port.line().starts_with("-ERR DB index is out of range"));
     port.expect_starts(["-ERR this connection selected database 1"; 5]);
-    let (aborted, refused) = ("-EXECABORT ", "-ERR DB index");
+    let aborted = "-EXECABORT ";
+    let refused = "-ERR DB index";
     port.expect_starts(["+OK", "-ERR this ", aborted, "+PONG"]);
     port.expect_starts(["+OK", "+OK", refused, "+QUEUED", aborted]);
 }
@@ -382,7 +386,12 @@ fn clients_that_never_read_are_disconnected_with_an_error() {
             let mut read = Vec::new();
             client.read_to_end(&mut read).map(|_| read)
         });
-        while !port.front.connections.values().any(|it| it.bytes() == 0) {
+        while !port
+            .front
+            .connections
+            .values()
+            .any(|connection| connection.bytes() == 0)
+        {
             port.handle_events("the socket is writable");
             port.front.flush(port.poll.registry());
         }

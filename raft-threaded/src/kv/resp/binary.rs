@@ -51,7 +51,8 @@ pub(crate) fn decode(mut bytes: Bytes) -> Option<Reply> {
 fn take(bytes: &mut Bytes, depth: u8, values: &mut usize) -> Option<Reply> {
     let depth = depth.checked_sub(1)?;
     *values = values.checked_sub(1)?;
-    let (kind, number) = (bytes.try_get_u8().ok()?, bytes.try_get_u64_le().ok()?);
+    let kind = bytes.try_get_u8().ok()?;
+    let number = bytes.try_get_u64_le().ok()?;
     let mut text = || {
         let length = usize::try_from(number).ok()?;
         (length <= bytes.len()).then(|| Bytes::copy_from_slice(&bytes.split_to(length)))

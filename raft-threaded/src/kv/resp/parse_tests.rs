@@ -9,7 +9,8 @@ type Outcome = Result<Request, ParseError>;
 
 /// Returns the requests in bytes that arrive in these pieces, up to the first error.
 fn in_pieces<'a>(limits: Limits, pieces: impl IntoIterator<Item = &'a [u8]>) -> Vec<Outcome> {
-    let (mut parser, mut buffer) = (Parser::new(limits), BytesMut::new());
+    let mut parser = Parser::new(limits);
+    let mut buffer = BytesMut::new();
     let mut requests = Vec::new();
     for piece in pieces {
         buffer.extend_from_slice(piece);

@@ -311,7 +311,8 @@ impl KvCommand {
             Self::Expire { key, after } => take(op::EXPIRE, 0, &[key, &after.0.to_le_bytes()]),
             Self::Persist(key) => take(op::PERSIST, 0, &[key]),
             Self::All { watched, steps } => {
-                let (watched, steps) = (watched.encode(), steps.iter().map(Step::encode));
+                let watched = watched.encode();
+                let steps = steps.iter().map(Step::encode);
                 let parts: Vec<Vec<u8>> = core::iter::once(watched).chain(steps).collect();
                 let parts: Vec<&[u8]> = parts.iter().map(|part| &part[..]).collect();
                 take(op::ALL, 0, &parts)
@@ -353,7 +354,8 @@ impl Command for KvCommand {
         let Some([op, flags]) = bytes.first_chunk() else {
             return Err(CommandError("it ends too early".to_string()));
         };
-        let (op, flags) = (*op, *flags);
+        let op = *op;
+        let flags = *flags;
         let mut arguments = Arguments { bytes, at: 2 };
         let command = match op {
             op::SET => Self::Set {

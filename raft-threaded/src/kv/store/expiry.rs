@@ -321,7 +321,8 @@ mod tests {
 
     quickcheck::quickcheck! {
         fn restored_expiries_behave_like_the_original(steps: Vec<(u8, u8)>) -> bool {
-            let (mut expiries, mut clock) = (Expiries::default(), 0);
+            let mut expiries = Expiries::default();
+            let mut clock = 0;
             for (key, step) in steps {
                 let key = [key % 8];
                 match step % 4 {
@@ -331,7 +332,8 @@ mod tests {
                         let (frozen, at) = expiries.freeze();
                         let mut other = Expiries::restored(frozen, at);
                         assert_eq!(other.next_deadline(), expiries.next_deadline());
-                        let (mut one, mut other) = (expiries.elapsed(Span(clock)), other.elapsed(Span(clock)));
+                        let mut one = expiries.elapsed(Span(clock));
+                        let mut other = other.elapsed(Span(clock));
                         one.sort();
                         other.sort();
                         assert_eq!(one, other);

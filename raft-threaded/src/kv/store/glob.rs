@@ -3,33 +3,36 @@
 /// Whether `text` matches `pattern` as a whole. Takes at most the product of both lengths in steps. Each step is
 /// subtracted from `budget`; once that is used up, nothing matches.
 pub(crate) fn matches(pattern: &[u8], text: &[u8], budget: &mut u64) -> bool {
-    let (mut p, mut t) = (0, 0);
+    let mut in_pattern = 0;
+    let mut in_text = 0;
     // The position to return to if the rest does not match: the last star then matches one more byte.
     let mut retry: Option<(usize, usize)> = None;
-    while t < text.len() {
+    while in_text < text.len() {
         let Some(left) = budget.checked_sub(1) else {
             return false;
         };
         *budget = left;
-        if pattern.get(p) == Some(&b'*') {
-            retry = Some((p + 1, t));
-            p += 1;
+        if pattern.get(in_pattern) == Some(&b'*') {
+            retry = Some((in_pattern + 1, in_text));
+            in_pattern += 1;
             continue;
         }
-        let (is_like, used) = one(&pattern[p..], text[t]);
+        let (is_like, used) = one(&pattern[in_pattern..], text[in_text]);
         // Matching a class reads all of it, whether or not the byte is in it.
         *budget = budget.saturating_sub(used as u64);
         if is_like {
-            (p, t) = (p + used, t + 1);
+            in_pattern += used;
+            in_text += 1;
             continue;
         }
         let Some((after, eaten)) = &mut retry else {
             return false;
         };
         *eaten += 1;
-        (p, t) = (*after, *eaten);
+        in_pattern = *after;
+        in_text = *eaten;
     }
-    pattern[p..].iter().all(|byte| *byte == b'*')
+    pattern[in_pattern..].iter().all(|byte| *byte == b'*')
 }
 
 /// Matches one byte with the start of a pattern; also returns the length of the part that was used.
@@ -53,7 +56,8 @@ fn one(pattern: &[u8], byte: u8) -> (bool, usize) {
 /// Whether a byte is in a class; also returns the length of the class. An unclosed class extends to the end of the
 /// pattern.
 fn in_class(class: &[u8], byte: u8) -> (bool, usize) {
-    let (mut found, mut place) = (false, 0);
+    let mut found = false;
+    let mut place = 0;
     while place < class.len() {
         match class[place..] {
             [b']', ..] => return (found, place + 1),

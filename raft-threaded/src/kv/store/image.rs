@@ -89,7 +89,8 @@ fn write_pairs(pairs: &Shards, sink: &mut dyn Sink) -> Result<(), ImageError> {
 fn read_pairs(source: &mut dyn Source) -> Result<Shards, ImageError> {
     let mut pairs = Shards::default();
     for _ in 0..u64::from_le_bytes(read_array(source)?) {
-        let (key, value) = (read_part(source)?, read_part(source)?);
+        let key = read_part(source)?;
+        let value = read_part(source)?;
         pairs.set(hash(&key), &key, &[&value]);
     }
     Ok(pairs)

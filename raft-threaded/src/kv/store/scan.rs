@@ -32,7 +32,8 @@ pub(crate) fn merge<'a>(
     one: impl Iterator<Item = Place<'a>>,
     other: impl Iterator<Item = Place<'a>>,
 ) -> impl Iterator<Item = Place<'a>> {
-    let (mut one, mut other) = (one.peekable(), other.peekable());
+    let mut one = one.peekable();
+    let mut other = other.peekable();
     core::iter::from_fn(move || {
         let first = one.next_if(|place| other.peek().is_none_or(|next| place.0 <= next.0));
         first.or_else(|| other.next())
@@ -47,7 +48,8 @@ pub(crate) fn keys(store: &KvStore, pattern: &[u8]) -> Reply {
             store.len()
         ));
     }
-    let (mut found, mut budget) = (Vec::new(), SCAN_STEPS_MAX);
+    let mut found = Vec::new();
+    let mut budget = SCAN_STEPS_MAX;
     for key in store.keys_from(0).filter_map(|(_, key)| key) {
         if glob::matches(pattern, key, &mut budget) {
             found.push(Reply::Bulk(Bytes::copy_from_slice(key)));
@@ -68,9 +70,12 @@ pub(crate) fn page<'a, Keys: Iterator<Item = Place<'a>>>(
 ) -> Reply {
     let (pattern, kind) = filter;
     // One call must not block the node: the count is a hint, the number of steps a limit.
-    let (count, mut budget) = (count.clamp(1, SCAN_KEYS_MAX), SCAN_STEPS_MAX);
+    let count = count.clamp(1, SCAN_KEYS_MAX);
+    let mut budget = SCAN_STEPS_MAX;
     let strings = kind.is_none_or(|kind| kind.eq_ignore_ascii_case(b"string"));
-    let (mut found, mut looked_at, mut last) = (Vec::new(), 0, 0);
+    let mut found = Vec::new();
+    let mut looked_at = 0;
+    let mut last = 0;
     let mut found_bytes = 0;
     for (hash, key) in keys_from(first_hash(cursor)) {
         // Return keys with the same cursor together. So a later page never has the cursor 0, which ends the scan.
@@ -78,7 +83,8 @@ pub(crate) fn page<'a, Keys: Iterator<Item = Place<'a>>>(
         if (looked_at >= count || found_bytes >= PAGE_BYTES_MAX) && next != last {
             return reply(next, found);
         }
-        (last, looked_at) = (next, looked_at + 1);
+        last = next;
+        looked_at += 1;
         if let Some(key) = key
             && strings
             && pattern.is_none_or(|pattern| glob::matches(pattern, key, &mut budget))
@@ -124,7 +130,8 @@ mod tests {
 
     /// Returns every key that a scan with this count finds, in order. Checks that the cursors grow, and have 53 bits.
     fn scanned(values: &KvStore, count: u64) -> Vec<Reply> {
-        let (mut cursor, mut found) = (0, Vec::new());
+        let mut cursor = 0;
+        let mut found = Vec::new();
         loop {
             let (next, keys) = next_page(values, cursor, count);
             found.extend(keys);

@@ -261,7 +261,8 @@ impl Keys {
 
     /// Checks the certificates in use, and describes changed files that are not used.
     pub(crate) fn status(&self) -> CertificateStatus {
-        let (configs, unused) = (self.configs(), self.files.unused());
+        let configs = self.configs();
+        let unused = self.files.unused();
         let now = UnixTime::now().as_secs();
         let value = unused.as_ref().and_then(|unused| unused.value.as_ref());
         CertificateStatus {
@@ -480,7 +481,8 @@ mod tests {
     /// all other nodes refused this node from then on.
     #[test]
     fn an_invalid_certificate_does_not_replace_a_valid_one() {
-        let (files, other) = (Files::new(), Files::new());
+        let files = Files::new();
+        let other = Files::new();
         files.certify(&files.issuer, "raft-node-1", 4000, 1);
         let keys = files.options.clone().keys(NodeId(1)).unwrap();
         let first = used(&keys);

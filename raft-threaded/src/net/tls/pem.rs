@@ -108,7 +108,8 @@ fn blocks(file: &Path, command: &str, pkcs12_flags: &str) -> Result<Vec<Block>, 
     let lines = text.split(['\r', '\n']).map(str::trim);
     let lines: Vec<&str> = lines.filter(|line| !line.starts_with('#')).collect();
     let text = lines.join("\n");
-    let (mut blocks, mut rest) = (Vec::new(), text.as_str());
+    let mut blocks = Vec::new();
+    let mut rest = text.as_str();
     while let Some((block, after)) = first_block(rest) {
         blocks.push(block);
         rest = after.trim_start();
@@ -129,7 +130,8 @@ fn first_block(text: &str) -> Option<(Block, &str)> {
     let (body, rest) = rest.split_once(&format!("-----END {label}-----"))?;
     let begins_line = before.is_empty() || before.ends_with('\n');
     let is_whole = begins_line && !has_remains(before) && !has_remains(body);
-    let (label, body) = (label.to_string(), body.to_string());
+    let label = label.to_string();
+    let body = body.to_string();
     (is_whole && !label.contains('\n')).then_some((Block { label, body }, rest))
 }
 

@@ -334,7 +334,8 @@ impl Incoming {
                 if found != expected {
                     return Err(IncomingError::Impostor { expected, found });
                 }
-                (self.hello, self.situation) = (Some(hello), situation);
+                self.hello = Some(hello);
+                self.situation = situation;
                 Ok(())
             }
             Opening::WhoAreYou => {
@@ -521,7 +522,8 @@ mod tests {
     /// connection.
     #[test]
     fn unknown_messages_of_a_later_version_are_skipped() {
-        let (unknown, message) = (small_frame(&[0xff; 9]), message());
+        let unknown = small_frame(&[0xff; 9]);
+        let message = message();
         let mut later = opening();
         later[10] += 1;
         let [now, later] = [opening(), later].map(|words| small_frame(&words));

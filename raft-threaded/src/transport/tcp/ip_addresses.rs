@@ -102,7 +102,10 @@ impl Addresses {
         let next = now.filter(|now| found.contains(now));
         let next = next.or_else(|| found.iter().find(is_new).copied());
         renew(&mut host.addresses, found);
-        let at = host.addresses.iter().position(|it| Some(*it) == next);
+        let at = host
+            .addresses
+            .iter()
+            .position(|address| Some(*address) == next);
         host.at = at.unwrap_or(0);
         host.addresses.get(host.at).copied() != now
     }
@@ -170,7 +173,8 @@ mod tests {
 
     /// A name with an IPv4 and an IPv6 address, of which none was tried.
     fn subject() -> (Addresses, [SocketAddr; 2], [String; 1]) {
-        let (mut addresses, name) = (Addresses::default(), "db1:7101".to_string());
+        let mut addresses = Addresses::default();
+        let name = "db1:7101".to_string();
         let found = [address("192.0.2.1:7101"), address("[2001:db8::1]:7101")];
         assert!(addresses.begin_lookup(&name));
         assert!(addresses.end_lookup(&name, &Ok(found.to_vec())));

@@ -115,7 +115,8 @@ impl Tcp {
         frame_bytes_max: u64,
         registry: &Registry,
     ) -> std::io::Result<Self> {
-        let (listener_token, port) = (Token(tokens.start), listener.local_addr()?.port());
+        let listener_token = Token(tokens.start);
+        let port = listener.local_addr()?.port();
         registry.register(&mut listener, listener_token, Interest::READABLE)?;
         Ok(Self {
             listener,
@@ -421,7 +422,8 @@ impl Transport for Tcp {
             }
             let hello = incoming.hello.take();
             if let Some(hello) = &hello {
-                let (tokens, stops) = (&mut self.tokens, incoming.situation.is_stopping);
+                let tokens = &mut self.tokens;
+                let stops = incoming.situation.is_stopping;
                 self.peers.greeted(hello, now, || tokens.take());
                 self.peers.note_stopping(hello.from.member, stops);
                 if let Some(peer) = self.peers.get_mut(hello.from.member) {

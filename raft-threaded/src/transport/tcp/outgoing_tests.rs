@@ -115,7 +115,8 @@ fn a_failed_lookup_keeps_the_last_known_address() {
     let poll = Poll::new().unwrap();
     let (_there, address) = listener();
     let mut peer = peer_at("db1:7101");
-    let (found, lost) = (Ok(vec![address.parse().unwrap()]), Err("no answer".into()));
+    let found = Ok(vec![address.parse().unwrap()]);
+    let lost = Err("no answer".into());
     for (second, addresses, is_open) in [(0, &lost, false), (10, &found, true), (20, &lost, true)] {
         let now = Time(second * SECOND);
         let name = "db1:7101".to_string();
@@ -130,7 +131,8 @@ fn a_failed_lookup_keeps_the_last_known_address() {
 #[test]
 fn a_peer_is_down_once_all_its_addresses_refuse() {
     let mut poll = Poll::new().unwrap();
-    let ((there, first), (other, second)) = (listener(), listener());
+    let (there, first) = listener();
+    let (other, second) = listener();
     let mut peer = peer_at(&first);
     peer.set_endpoints(&first, Some(&second), Time(0));
     connect(&mut peer, Time(0), &mut poll);
@@ -188,7 +190,10 @@ fn keep_dialing(peer: &mut Outgoing, now: Time, poll: &mut Poll) -> bool {
 fn peer_with_name(addresses: &[&str], poll: &Poll) -> Outgoing {
     let mut peer = peer_at("db1:7101");
     assert_matches!(peer.dial(Time(0), poll.registry()), Need::Resolve(_));
-    let found = Ok(addresses.iter().map(|it| it.parse().unwrap()).collect());
+    let found = Ok(addresses
+        .iter()
+        .map(|address| address.parse().unwrap())
+        .collect());
     peer.resolved("db1:7101", &found, Time(0), poll.registry());
     peer
 }
@@ -241,7 +246,8 @@ fn an_unanswered_lookup_leaves_time_for_other_addresses() {
 #[test]
 fn a_peer_is_up_while_any_address_accepts_connections() {
     let mut poll = Poll::new().unwrap();
-    let ((refusing, closed), (there, address)) = (listener(), listener());
+    let (refusing, closed) = listener();
+    let (there, address) = listener();
     drop(refusing);
     let mut peer = peer_with_name(&[&closed, &address], &poll);
     assert!(!keep_dialing(&mut peer, Time(0), &mut poll));
@@ -260,7 +266,8 @@ fn a_peer_is_up_while_any_address_accepts_connections() {
 #[test]
 fn a_new_address_of_a_name_is_dialed_at_once() {
     let mut poll = Poll::new().unwrap();
-    let ((_before, before), (after, new)) = (listener(), listener());
+    let (_before, before) = listener();
+    let (after, new) = listener();
     let mut peer = peer_with_name(&[&before], &poll);
     assert!(peer.is_open());
     let found = Ok(vec![new.parse().unwrap()]);
@@ -274,7 +281,8 @@ fn a_new_address_of_a_name_is_dialed_at_once() {
 #[test]
 fn a_silent_address_leaves_time_for_the_next_one() {
     let mut poll = Poll::new().unwrap();
-    let ((_silent, silent), (_there, there)) = (listener(), listener());
+    let (_silent, silent) = listener();
+    let (_there, there) = listener();
     let mut peer = peer_with_name(&[&silent, &there], &poll);
     // Its answer is not read.
     let now = peer.retry_at().unwrap();

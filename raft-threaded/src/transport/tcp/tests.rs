@@ -82,7 +82,8 @@ impl Subject {
         let mut events = Events::with_capacity(64);
         let timeout = Some(Duration::from_millis(10));
         self.poll.poll(&mut events, timeout).unwrap();
-        let (registry, now) = (self.poll.registry(), self.now);
+        let registry = self.poll.registry();
+        let now = self.now;
         let mut found = Vec::new();
         for event in &events {
             self.tcp.on_ready(event, now, registry, &mut found);
@@ -149,7 +150,8 @@ fn a_peer_that_accepts_data_but_never_answers_is_detected() {
         let commands = Vec::new();
         let request = envelope(one, two.member, Body::ForwardProposals { commands });
         subject.tcp.send(Box::new(request), &mut Vec::new());
-        let (registry, now) = (subject.poll.registry(), subject.now);
+        let registry = subject.poll.registry();
+        let now = subject.now;
         subject.tcp.flush(now, registry, &mut Vec::new());
         subject.turn();
     }

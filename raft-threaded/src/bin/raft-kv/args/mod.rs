@@ -61,7 +61,8 @@ pub(super) fn endpoint(text: &str) -> Result<String, String> {
 pub(super) fn entry_id(text: &str) -> Result<String, String> {
     let numbers = text.split_once('.');
     let numbers = numbers.and_then(|(term, index)| {
-        let (term, index) = (text::number::<u64>(term)?, text::number::<u64>(index)?);
+        let term = text::number::<u64>(term)?;
+        let index = text::number::<u64>(index)?;
         Some(format!("{term}.{index}"))
     });
     numbers.ok_or_else(|| "expected TERM.INDEX, two numbers such as 3.17".to_string())
@@ -104,7 +105,8 @@ where
 {
     move |text| {
         let found = text::number(text).filter(|found| range.contains(found));
-        let (low, high) = (range.start(), range.end());
+        let low = range.start();
+        let high = range.end();
         found.ok_or_else(|| format!("expected a number from {low} to {high}"))
     }
 }
@@ -118,7 +120,8 @@ fn within(
 ) -> impl Fn(&str) -> Result<u64, String> + Clone {
     move |text| {
         let found = amount(text, own, units).filter(|found| range.contains(found));
-        let (low, high) = (range.start(), range.end());
+        let low = range.start();
+        let high = range.end();
         found.ok_or_else(|| format!("expected a number from {low} to {high}, in {what}"))
     }
 }
@@ -170,7 +173,8 @@ mod tests {
         for (typed, meant) in [("50", 50), (" 50 ms ", 50), ("2s", 2_000), ("1_000", 1_000)] {
             assert_eq!(millis(typed), Ok(meant), "{typed}");
         }
-        let (timeout, log) = (seconds(1..=86_400), mebibytes(1..=4_096));
+        let timeout = seconds(1..=86_400);
+        let log = mebibytes(1..=4_096);
         for (typed, meant) in [("120", 120), ("5m", 300), ("5min", 300), ("24h", 86_400)] {
             assert_eq!(timeout(typed), Ok(meant), "{typed}");
         }

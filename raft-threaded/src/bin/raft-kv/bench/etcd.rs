@@ -71,7 +71,8 @@ async fn connect(plan: &Arguments) -> Result<Vec<KvClient>, Failure> {
     for connection in 0..all {
         let to = &plan.to[connection % plan.to.len()];
         let failed = |error: Error| {
-            let (number, error) = (connection + 1, sentence(&error));
+            let number = connection + 1;
+            let error = sentence(&error);
             format!("{to}: connection {number} of {all}: {error}; does etcd listen there?")
         };
         let mut client = Client::connect([to], None).await.map_err(failed)?;

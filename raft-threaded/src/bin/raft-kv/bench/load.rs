@@ -102,7 +102,10 @@ impl Load {
                 self.handle(event)?;
             }
         }
-        let sent = self.connections.iter().flat_map(|it| &it.sent);
+        let sent = self
+            .connections
+            .iter()
+            .flat_map(|connection| &connection.sent);
         let is_counted = self.in_flight == sent.clone().count();
         assert!(is_counted, "every request was on a connection");
         Ok(self.meter.finish(sent.map(|sent| sent.due)))
@@ -214,7 +217,8 @@ impl Load {
     fn take_replies(&mut self, client: usize, bytes: usize) -> Result<(), Failure> {
         let now = self.meter.now();
         let connection = &mut self.connections[client];
-        let (address, mut input) = (connection.address, &self.buffer[..bytes]);
+        let address = connection.address;
+        let mut input = &self.buffer[..bytes];
         loop {
             let outcome = connection.replies.next(&mut input);
             let Some(outcome) = outcome.map_err(|error| format!("{address}: {error}"))? else {
@@ -259,7 +263,8 @@ impl Load {
 
 fn no_connection(plan: &Arguments, client: usize, error: &io::Error) -> String {
     let to = &plan.to[client % plan.to.len()];
-    let (number, all) = (client + 1, plan.clients);
+    let number = client + 1;
+    let all = plan.clients;
     // If some connections succeeded, a server does listen; this side may have reached a limit.
     let question = if client < plan.to.len() {
         "; does a server listen there?"

@@ -59,7 +59,8 @@ impl Meter {
     /// Ends the load. Requests without an answer, given by their due times, and those due but not sent count with their
     /// latency so far.
     pub(super) fn finish(mut self, unanswered: impl Iterator<Item = u64>) -> (Tally, u64) {
-        let (now, warm_up) = (self.now(), self.schedule.warm_up);
+        let now = self.now();
+        let warm_up = self.schedule.warm_up;
         let is_open = self.schedule.is_open();
         let unsent = std::iter::from_fn(|| is_open.then(|| self.schedule.take(now))?);
         for due in unanswered.chain(unsent).filter(|due| *due >= warm_up) {

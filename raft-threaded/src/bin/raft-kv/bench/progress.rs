@@ -35,10 +35,13 @@ impl Progress {
         if seconds * SECOND <= warm_up {
             return format!("{seconds} s: warming up");
         }
-        let (answered, refused, lost) = (tally.answered(), tally.refused(), tally.lost);
+        let answered = tally.answered();
+        let refused = tally.refused();
+        let lost = tally.lost;
         let since = u128::from(now - self.shown_at.max(warm_up)).max(1);
         let rate = u128::from(answered - self.answered) * u128::from(SECOND) / since;
-        (self.answered, self.shown_at) = (answered, now);
+        self.answered = answered;
+        self.shown_at = now;
         format!("{seconds} s: {rate} requests per second; {refused} errors and {lost} lost so far")
     }
 }

@@ -84,7 +84,8 @@ impl Replies {
             digits => Some(Some(std::str::from_utf8(digits).ok()?.parse::<u64>().ok()?)),
         };
         let nonsense = || Nonsense(text());
-        let (mut values, mut outcome) = (0, Outcome::Done);
+        let mut values = 0;
+        let mut outcome = Outcome::Done;
         match line.first() {
             Some(b'+' | b':') => {}
             Some(b'-') => outcome = Outcome::Error(text().split_off(1)),
@@ -115,7 +116,8 @@ mod tests {
 
     /// Parses input that arrives in pieces, and checks that the memory stays bounded.
     fn in_pieces<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Result<Vec<Outcome>, Nonsense> {
-        let (mut replies, mut found) = (Replies::default(), Vec::new());
+        let mut replies = Replies::default();
+        let mut found = Vec::new();
         for mut piece in pieces {
             while let Some(outcome) = replies.next(&mut piece)? {
                 found.push(outcome);

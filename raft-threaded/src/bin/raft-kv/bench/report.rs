@@ -35,10 +35,13 @@ impl Report<'_> {
         let tally = &self.tally;
         let mut rows: Vec<(String, String)> = Vec::new();
         let mut row = |name: &str, text: String| rows.push((name.to_string(), text));
-        let (answered, lost, unanswered) = (tally.answered(), tally.lost, tally.unanswered);
+        let answered = tally.answered();
+        let lost = tally.lost;
+        let unanswered = tally.unanswered;
         let requests = format!("{answered} answered, {lost} lost, {unanswered} unanswered");
         row("requests", requests);
-        let (reads, not_found) = (tally.reads, tally.not_found);
+        let reads = tally.reads;
+        let not_found = tally.not_found;
         let reads = format!("{reads}, {not_found} of which found no value");
         row("reads", reads);
         row("writes", tally.writes.to_string());
@@ -47,12 +50,14 @@ impl Report<'_> {
         }
         for (kind, errors) in &tally.errors {
             // Escaped, because a server's text could control this terminal.
-            let (kind, example) = (kind.escape_debug(), errors.example.escape_debug());
+            let kind = kind.escape_debug();
+            let example = errors.example.escape_debug();
             let count = errors.count;
             row("errors", format!("{count} {kind}, the first: {example}"));
         }
         row("reconnects", tally.reconnects.to_string());
-        let (rate, seconds) = (self.throughput(), thousandths(self.elapsed / 1_000_000));
+        let rate = self.throughput();
+        let seconds = thousandths(self.elapsed / 1_000_000);
         let throughput = format!("{rate} requests per second, for {seconds} s");
         row("throughput", throughput);
         for (name, _, quantile) in QUANTILES {
@@ -64,7 +69,8 @@ impl Report<'_> {
 
     /// Returns all results as JSON.
     pub(super) fn json(&self) -> Value {
-        let (load, tally) = (self.arguments, &self.tally);
+        let load = self.arguments;
+        let tally = &self.tally;
         let errors = tally.errors.iter().map(|(kind, errors)| {
             let errors = json!({ "count": errors.count, "example": errors.example });
             (kind.clone(), errors)

@@ -138,11 +138,13 @@ mod tests {
 
     /// Returns the requests as a server parses them.
     fn understood(mix: Mix, count: usize) -> Vec<Vec<Bytes>> {
-        let (mut requests, mut out) = (Requests::new(mix), Vec::new());
+        let mut requests = Requests::new(mix);
+        let mut out = Vec::new();
         for _ in 0..count {
             requests.encode_next(&mut out);
         }
-        let (mut parser, mut input) = (Parser::default(), BytesMut::from(&out[..]));
+        let mut parser = Parser::default();
+        let mut input = BytesMut::from(&out[..]);
         let mut commands = Vec::new();
         while let Some(request) = parser.next(&mut input).unwrap() {
             match request {

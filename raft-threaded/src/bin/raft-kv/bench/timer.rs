@@ -26,7 +26,8 @@ impl Timer {
 
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
         let fd = timerfd_create(TimerfdClockId::Monotonic, flags)?;
-        let (source, registry) = (&mut SourceFd(&fd.as_raw_fd()), poll.registry());
+        let source = &mut SourceFd(&fd.as_raw_fd());
+        let registry = poll.registry();
         registry.register(source, token, Interest::READABLE)?;
         Ok(Self { fd, at: None })
     }

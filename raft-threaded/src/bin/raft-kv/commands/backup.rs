@@ -117,7 +117,8 @@ fn verify(file: &Path) -> Result<(), Failure> {
     let (last, image) = load_backup::<KvImage>(file)?;
     let mut store = KvStore::default();
     store.restore(image.machine().clone());
-    let (file, keys) = (file.display(), counted(store.len(), "key"));
+    let file = file.display();
+    let keys = counted(store.len(), "key");
     println!("{file} is intact, and has {keys}: everything up to entry {last}");
     Ok(())
 }
@@ -141,7 +142,8 @@ pub(crate) fn restore(arguments: &Restore) -> Result<(), Failure> {
         expired,
         ..
     } = kv::restore(file, (NodeId(node.id), &node.address), data)?;
-    let (data, id) = (data.display(), node.id);
+    let data = data.display();
+    let id = node.id;
     println!("{data} has everything up to entry {last}, in the new cluster {cluster}");
     if expired > 0 {
         println!(

@@ -102,7 +102,8 @@ fn create_folders(dir: &Path, nodes: &[NodeAddress]) -> Result<(), Failure> {
     println!("Never copy a folder to a second machine: each folder is one voter.");
     if let [only] = &seats[..] {
         println!("To add a node, start it on an empty folder, then attach it on this machine:");
-        let (second, address) = (only.node.next(), "HOST:7102");
+        let second = only.node.next();
+        let address = "HOST:7102";
         println!(
             "  raft-kv serve --join --id {second} --data node-{second} --peer-addr 0.0.0.0:7102"
         );

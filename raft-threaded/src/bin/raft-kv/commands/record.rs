@@ -39,7 +39,9 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let (from, data, file) = (&arguments.from, &arguments.data, &arguments.file);
+    let from = &arguments.from;
+    let data = &arguments.data;
+    let file = &arguments.file;
     let name = file.to_string_lossy();
     let port = name.rsplit_once(':').map(|(_, port)| port.parse::<u16>());
     if !from.is_empty() && matches!(port, Some(Ok(_))) {
@@ -55,7 +57,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         let pieces = collect_history(data).map_err(Failure::from);
         (data.display().to_string(), pieces)
     });
-    let (mut all, mut failures) = (Vec::new(), Vec::new());
+    let mut all = Vec::new();
+    let mut failures = Vec::new();
     for (name, pieces) in asked.chain(read) {
         match pieces {
             // The file of one node begins with its recording, which is all that some programs read.

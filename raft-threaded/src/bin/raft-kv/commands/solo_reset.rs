@@ -86,7 +86,8 @@ pub(crate) fn solo(arguments: &Solo) -> Result<(), Failure> {
         }
         return Ok(());
     };
-    let (expect, force) = (arguments.expect, force(arguments.force));
+    let expect = arguments.expect;
+    let force = force(arguments.force);
     let alone = raft_threaded::solo_stopped_at(data, expect, force, arguments.address.as_deref());
     let (Alone { committed, last }, address) = alone.map_err(with_hint)?;
     println!("the node is a cluster of its own now");

@@ -88,7 +88,9 @@ fn details(status: &Value, now: u64) -> Vec<(&'static str, String)> {
     let mut rows = Vec::new();
     if let Some(version) = status["version"].as_str() {
         let format = |name: &str| shown(&status["formats"][name], "?");
-        let (wire, log, snapshot) = (format("wire"), format("log"), format("snapshot"));
+        let wire = format("wire");
+        let log = format("log");
+        let snapshot = format("snapshot");
         let formats = format!("{version}; formats: wire {wire}, log {log}, snapshot {snapshot}");
         rows.push(("version", formats));
     }
@@ -141,12 +143,14 @@ fn details(status: &Value, now: u64) -> Vec<(&'static str, String)> {
 
 /// Describes the last change of leader.
 fn leader_change(change: &Value) -> Option<String> {
-    let (seconds, reason) = (change["seconds_ago"].as_u64()?, change["reason"].as_str()?);
+    let seconds = change["seconds_ago"].as_u64()?;
+    let reason = change["reason"].as_str()?;
     let to = match change["to"].as_u64() {
         Some(node) => format!(" to node {node}"),
         None => ", no leader known since".to_string(),
     };
-    let (ago, from) = (duration(seconds), &change["from"]);
+    let ago = duration(seconds);
+    let from = &change["from"];
     Some(format!("{ago} ago from node {from}{to}: {reason}"))
 }
 
@@ -229,7 +233,8 @@ fn mark_slow(status: &mut Value, now: &Value) {
 /// Describes a member that is behind, and the cause; returns nothing for one that is not.
 fn lag(member: &Value) -> Option<String> {
     let replication = &member["replication"];
-    let (behind, cause) = (replication["behind"].as_u64()?, cause(member)?);
+    let behind = replication["behind"].as_u64()?;
+    let cause = cause(member)?;
     let node = &member["id"];
     if behind == 0 || replication["state"] == "probe" || member["match_index"] == 0 {
         // The leader has not found out yet what is on the member's disk.

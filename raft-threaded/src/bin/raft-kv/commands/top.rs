@@ -100,7 +100,8 @@ fn table(nodes: &[String], samples: &[Sample], before: Option<(Duration, &[Sampl
             _ => status["role"].as_str().unwrap_or("?"),
         };
         let role = format!("{role}{}", arrived(&status["receiving"]));
-        let (mut commits, mut sync) = ("-".to_string(), "-".to_string());
+        let mut commits = "-".to_string();
+        let mut sync = "-".to_string();
         if let Some((elapsed, samples)) = before
             && let Some(Ok(then)) = samples.get(place)
             // The counters restart with the process.
@@ -225,7 +226,8 @@ mod tests {
             Ok(json!({"cluster_id": cluster, "standing": standing}))
         };
         let warning = |last: &str, standing: &str| {
-            let (first, silent) = (of("a", "member"), Err("no".to_string()));
+            let first = of("a", "member");
+            let silent = Err("no".to_string());
             cluster_warning(&nodes, &[first.clone(), first, silent, of(last, standing)])
         };
         assert!(warning("b", "member").ends_with("their data: db1:6379 db2:6379 | db4:6379\n"));

@@ -89,7 +89,8 @@ pub(crate) fn run(verb: &Verb) -> Result<(), Failure> {
         let (about, is_needed, damage, said) = match file {
             InspectedFile::Segment(segment) => {
                 let span = span(segment.records.iter().flat_map(|record| &record.entries));
-                let (span, damage) = (span.as_deref(), segment.damage.as_ref());
+                let span = span.as_deref();
+                let damage = segment.damage.as_ref();
                 (
                     if groups.is_empty() {
                         format!("{}  {}", segment.file, span.unwrap_or("no entries"))
@@ -120,7 +121,8 @@ pub(crate) fn run(verb: &Verb) -> Result<(), Failure> {
         })
     );
     if is_host {
-        raft_threaded::inspect_host(data, |it| show(&it.file, &it.groups)).map_err(host_failure)?;
+        raft_threaded::inspect_host(data, |inspected| show(&inspected.file, &inspected.groups))
+            .map_err(host_failure)?;
     } else {
         inspected?;
     }
@@ -160,7 +162,8 @@ fn salvage(arguments: &Salvage) -> Result<(), Failure> {
     for (place, damage) in &made.damage {
         println!("{}: {}", from[*place].display(), finding(damage));
     }
-    let (folder, last) = (to.display(), made.last);
+    let folder = to.display();
+    let last = made.last;
     println!("{folder} has everything up to entry {last}, and is a new store of node {id}");
     if let Some(last) = made.cut_off {
         println!(
@@ -168,7 +171,9 @@ fn salvage(arguments: &Salvage) -> Result<(), Failure> {
         );
     }
     for lost in &made.contradictions {
-        let (folder, first, last) = (from[lost.place].display(), lost.first, lost.last);
+        let folder = from[lost.place].display();
+        let first = lost.first;
+        let last = lost.last;
         if lost.is_committed {
             println!(
                 "acknowledged entries are missing: {folder} has committed entries from {first} to {last}, and another folder \
@@ -262,7 +267,9 @@ fn records(segment: &InspectedSegment, groups: &[Option<GroupId>], entries: bool
 
 /// Describes a record, and the range of its entries.
 fn said(record: &InspectedRecord) -> String {
-    let (mut said, base, identity) = (Vec::new(), record.base, record.identity);
+    let mut said = Vec::new();
+    let base = record.base;
+    let identity = record.identity;
     said.extend(record.boot.map(|boot| format!("boot {}", boot.0)));
     if let Some(state) = record.hard_state {
         said.push(format!("term {}", state.term));

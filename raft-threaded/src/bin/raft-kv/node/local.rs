@@ -84,7 +84,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         if let Some(warning) = private::warning(&Layout::data(dir, id)) {
             eprintln!("warning: {warning}");
         }
-        let (child, looks) = (Some(cluster.start(id)?), 0);
+        let child = Some(cluster.start(id)?);
+        let looks = 0;
         cluster.nodes.push(Node { id, child, looks });
     }
     if found.is_none() {

@@ -68,7 +68,8 @@ pub(crate) fn run(arguments: Box<Arguments>) -> Result<(), Failure> {
     if let Some(file) = &arguments.config {
         settings = settings.or(Settings::read(file)?);
     }
-    let (node, tls) = (settings.node_options()?, settings.tls()?);
+    let node = settings.node_options()?;
+    let tls = settings.tls()?;
     let _log = logging::start(settings.log.as_deref(), settings.log_format)?;
     let access = settings.access()?;
     if let Some(count @ 2..) = access.password.as_ref().map(Password::count) {
@@ -99,7 +100,8 @@ pub(crate) fn run(arguments: Box<Arguments>) -> Result<(), Failure> {
     }
     let watched = Watched::default();
     if let Some(address) = settings.metrics_addr {
-        let (asked, read) = (watched.clone(), watched.clone());
+        let asked = watched.clone();
+        let read = watched.clone();
         let address = serve_metrics_with_reads(address, move || asked.ask(), move || read.read())?;
         tracing::info!(%address, "answering GET /metrics, /health and /ready");
     }
@@ -122,7 +124,8 @@ fn serve(
             started.compare_states(Duration::from_millis(millis))?;
         }
         let data = options.server.data.display();
-        let (clients, peers) = (options.clients, options.server.listen);
+        let clients = options.clients;
+        let peers = options.server.listen;
         tracing::info!(%clients, %peers, %data, "serving");
         let identity = started.identity();
         if identity.cluster == ClusterId::NONE {

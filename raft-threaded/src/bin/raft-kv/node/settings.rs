@@ -359,9 +359,13 @@ impl Settings {
 /// Describes an invalid option by its flag and in the flag's unit.
 fn explain(error: &OptionsError) -> String {
     const NANOS: u64 = 1_000_000;
-    let (value, low, high) = (error.value, error.low, error.high);
+    let value = error.value;
+    let low = error.low;
+    let high = error.high;
     let millis = |flag: &str| {
-        let (value, low, high) = (value / NANOS, low.div_ceil(NANOS), high / NANOS);
+        let value = value / NANOS;
+        let low = low.div_ceil(NANOS);
+        let high = high / NANOS;
         format!("--{flag} is {value} ms, expected {low} to {high} ms")
     };
     match error.option {
@@ -399,25 +403,28 @@ mod tests {
         };
         let heartbeat =
             "--heartbeat-ms is 300 ms, expected 1 to 125 ms: at most half of --election-timeout-ms";
-        check(|it| it.heartbeat_ms = Some(300), heartbeat);
+        check(|settings| settings.heartbeat_ms = Some(300), heartbeat);
         let timeout = "--election-timeout-ms is 1 ms, expected 2 ms or more";
-        check(|it| it.election_timeout_ms = Some(1), timeout);
+        check(|settings| settings.election_timeout_ms = Some(1), timeout);
         let lease =
             "--lease-ms is 251 ms, expected 0 to 250 ms: no longer than --election-timeout-ms";
-        check(|it| it.lease_ms = Some(251), lease);
+        check(|settings| settings.lease_ms = Some(251), lease);
         let drift = "--clock-drift-per-mille is 501, expected 0 to 500";
-        check(|it| it.clock_drift_per_mille = Some(501), drift);
+        check(|settings| settings.clock_drift_per_mille = Some(501), drift);
         let priority = "--priority is 256, expected 0 to 255";
-        check(|it| it.priority = Some(256), priority);
+        check(|settings| settings.priority = Some(256), priority);
         let small = "--snapshot-log-mib is 0, expected 1 to 1048576";
-        check(|it| it.snapshot_log_mib = Some(0), small);
+        check(|settings| settings.snapshot_log_mib = Some(0), small);
         let large = "--snapshot-log-mib is 1048577, expected 1 to 1048576";
-        check(|it| it.snapshot_log_mib = Some(1_048_577), large);
+        check(
+            |settings| settings.snapshot_log_mib = Some(1_048_577),
+            large,
+        );
     }
 
     #[test]
     fn snapshot_log_mib_sets_the_snapshot_interval() {
-        let options = node_options(|it| it.snapshot_log_mib = Some(3)).unwrap();
+        let options = node_options(|settings| settings.snapshot_log_mib = Some(3)).unwrap();
         assert_eq!(options.snapshot_log_bytes, 3 << 20);
         let options = Settings::default().node_options().unwrap();
         assert_eq!(options.snapshot_log_bytes, 64 << 20);
@@ -433,7 +440,7 @@ mod tests {
         let options = settings.node_options().unwrap();
         assert_eq!(options.request_timeout, Span::from_millis(4_000_000));
         assert_eq!(options.lease_promise, Span::from_millis(4_000_000));
-        let options = node_options(|it| it.election_timeout_ms = Some(100)).unwrap();
+        let options = node_options(|settings| settings.election_timeout_ms = Some(100)).unwrap();
         assert_eq!(options.request_timeout, Options::default().request_timeout);
     }
 

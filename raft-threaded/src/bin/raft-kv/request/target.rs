@@ -107,7 +107,8 @@ impl Target {
             let left = end.saturating_duration_since(start);
             let answer = send(left.max(SOCKET_TIMEOUT_MIN));
             attempts += 1;
-            let (time_left, took) = (now() + BETWEEN_ATTEMPTS < end, now() - start);
+            let time_left = now() + BETWEEN_ATTEMPTS < end;
+            let took = now() - start;
             match answer {
                 Err(CallError::Refused(error))
                     if time_left && is_repeated(&error, attempts, took) =>
@@ -136,7 +137,8 @@ mod tests {
     fn a_request_waits_for_another_change_until_its_timeout() {
         let change = format!("{OTHER_CHANGE}: add node 2");
         assert!(is_repeated(&change, ATTEMPTS * 100, ATTEMPT_MAX));
-        let (busy, at_once) = ("BUSY the leader is transferring leadership", Duration::ZERO);
+        let busy = "BUSY the leader is transferring leadership";
+        let at_once = Duration::ZERO;
         assert!(is_repeated(busy, 1, at_once) && !is_repeated(busy, ATTEMPTS, at_once));
         assert!(!is_repeated(busy, 1, ATTEMPT_MAX));
         assert!(!is_repeated("ERR node 2 is not a member", 1, at_once));

@@ -177,7 +177,8 @@ fn converse(
 ) -> io::Result<Result<Reply, Stop>> {
     worker.send(request)?;
     // The reply to the last command so far, or why the script has to end.
-    let (mut last, mut lines) = (Ok(Reply::Null), 0);
+    let mut last = Ok(Reply::Null);
+    let mut lines = 0;
     let mut execute = |last: Result<Reply, Stop>, commands: Vec<Words>| {
         commands.iter().try_fold(last?, |_, words| {
             if clock::now() >= until {

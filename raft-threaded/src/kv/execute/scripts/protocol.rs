@@ -135,7 +135,8 @@ impl Invocation {
         // Plain reads and writes depend on nothing else of a key.
         let states = states.into_array()?.into_iter().map(|state| {
             let [key, value, left] = state.into_parts()?;
-            let (key, value) = (key.into_bytes()?, value.into_bytes());
+            let key = key.into_bytes()?;
+            let value = value.into_bytes();
             let state = KeyState {
                 pair: value.map(|value| Pair::new(&key, &[&value], &mut Vec::new())),
                 left: left.unsigned().map(Span),

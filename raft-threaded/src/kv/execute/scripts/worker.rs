@@ -61,7 +61,8 @@ pub fn run_script_worker() -> ExitCode {
 /// Answers a node until the connection ends.
 pub(super) fn serve(socket: UnixStream, why_open: String) -> io::Result<()> {
     let mut node = BufReader::new(socket);
-    let (mut interpreter, mut scratch) = (Interpreter::default(), KvStore::default());
+    let mut interpreter = Interpreter::default();
+    let mut scratch = KvStore::default();
     let mut answer = Message::Ready(VERSION, why_open.into());
     loop {
         answer.write(node.get_mut())?;
@@ -94,7 +95,9 @@ fn run(
         predicted: Vec::new(),
         room: Some(PREDICTED_BYTES_MAX),
     };
-    let (keys, arguments, time) = (&script.keys, &script.arguments, script.processor_time);
+    let keys = &script.keys;
+    let arguments = &script.arguments;
+    let time = script.processor_time;
     let result = interpreter.run(&script.text, keys, arguments, time, &mut host);
     host.state.finish();
     match result {

@@ -60,7 +60,9 @@ fn list(words: &[Bytes], connections: &Connections, now: Time) -> Result<Reply, 
         }
         _ => return Err(syntax()),
     };
-    let listed = connections.values().filter(|it| is_listed(it));
+    let listed = connections
+        .values()
+        .filter(|connection| is_listed(connection));
     let lines: String = listed.map(|connection| line(connection, now)).collect();
     Ok(Reply::text(lines))
 }
@@ -81,8 +83,11 @@ fn is_normal(kind: &Bytes) -> Result<bool, String> {
 /// Returns the line of one client. Fields of Redis without a meaning here are left out, or 0 if tools expect them.
 fn line(connection: &Connection, now: Time) -> String {
     let seconds = |since: Time| (now - since).0 / 1_000_000_000;
-    let local = connection.local_address().map(|it| it.to_string());
-    let (age, idle) = (seconds(connection.since), seconds(connection.active));
+    let local = connection
+        .local_address()
+        .map(|address| address.to_string());
+    let age = seconds(connection.since);
+    let idle = seconds(connection.active);
     let is_queuing = connection.transaction.is_open();
     let flag = if is_queuing { "x" } else { "N" };
     let (input, output) = connection.buffered();
@@ -156,7 +161,8 @@ impl<'a> Filter<'a> {
 
     fn matches(&self, connection: &Connection, is_own: bool, now: Time) -> bool {
         let is_at = |wanted: Option<&Bytes>, address: Option<SocketAddr>| {
-            let is_it = |wanted: &Bytes| address.is_some_and(|it| *wanted == it.to_string());
+            let is_it =
+                |wanted: &Bytes| address.is_some_and(|address| *wanted == address.to_string());
             wanted.is_none_or(is_it)
         };
         let is_user = connection.permission() != Permission::Unauthenticated;

@@ -42,7 +42,8 @@ impl Facts {
     }
 
     pub(crate) fn look_at(&mut self, store: &KvStore) {
-        (self.keys, self.expiring) = (store.len(), store.expiring());
+        self.keys = store.len();
+        self.expiring = store.expiring();
     }
 }
 
@@ -73,7 +74,8 @@ impl Fields<'_> {
 
 /// Returns the sections with these names; all if there are none. As in Redis, an unknown one is empty.
 pub(crate) fn info(names: &[Bytes], node: &NodeView<'_>) -> Reply {
-    let (status, text) = ((node.status)(), String::new());
+    let status = (node.status)();
+    let text = String::new();
     let mut fields = Fields { text, names };
     if fields.begin("Server") {
         server(&mut fields, node, &status);
@@ -103,7 +105,8 @@ pub(crate) fn info(names: &[Bytes], node: &NodeView<'_>) -> Reply {
         // Redis Cluster divides keys among nodes.
         fields.add("cluster_enabled", 0);
     }
-    let (keys, expiring) = (node.facts.keys, node.facts.expiring);
+    let keys = node.facts.keys;
+    let expiring = node.facts.expiring;
     if fields.begin("Keyspace") && keys > 0 {
         fields.add("db0", format_args!("keys={keys},expires={expiring}"));
     }
@@ -140,7 +143,8 @@ fn server(fields: &mut Fields<'_>, node: &NodeView<'_>, status: &ServerStatus) {
     fields.add("server_name", "raft-kv");
     fields.add("raft_kv_version", RAFT_KV_VERSION);
     fields.add("redis_mode", "standalone");
-    let (os, machine) = (std::env::consts::OS, std::env::consts::ARCH);
+    let os = std::env::consts::OS;
+    let machine = std::env::consts::ARCH;
     fields.add("os", format_args!("{os} {machine}"));
     fields.add("arch_bits", usize::BITS);
     fields.add("process_id", status.process_id);
@@ -167,7 +171,8 @@ fn memory(fields: &mut Fields<'_>, node: &NodeView<'_>) {
 fn cpu(fields: &mut Fields<'_>) {
     if let Some((user, system)) = cpu_times() {
         for (name, time) in [("used_cpu_sys", system), ("used_cpu_user", user)] {
-            let (seconds, rest) = (time.as_secs(), time.subsec_micros());
+            let seconds = time.as_secs();
+            let rest = time.subsec_micros();
             fields.add(name, format_args!("{seconds}.{rest:06}"));
         }
     }

@@ -111,7 +111,8 @@ fn hello(
         Some(b"3") => Protocol::Resp3,
         Some(_) => return Err("NOPROTO unsupported protocol version".to_string()),
     };
-    let (mut permission, mut new_name) = (connection.permission(), None);
+    let mut permission = connection.permission();
+    let mut new_name = None;
     while let Some(option) = rest.next() {
         match rest.next() {
             Some(name) if is(option, "AUTH") => {
@@ -149,7 +150,8 @@ fn hello(
 }
 
 fn client(arguments: &[Bytes], connection: &mut Connection) -> Reply {
-    let (sub, rest) = (&arguments[0], &arguments[1..]);
+    let sub = &arguments[0];
+    let rest = &arguments[1..];
     match rest {
         [name] if is(sub, "SETNAME") => set_name(name, connection).unwrap_or_else(Reply::Error),
         [] if is(sub, "GETNAME") => {
@@ -167,7 +169,8 @@ fn client(arguments: &[Bytes], connection: &mut Connection) -> Reply {
 
 /// Executes `FUNCTION FLUSH` and `FUNCTION LIST`, which tools also send to servers without functions.
 fn function(arguments: &[Bytes]) -> Reply {
-    let (sub, rest) = (&arguments[0], &arguments[1..]);
+    let sub = &arguments[0];
+    let rest = &arguments[1..];
     match rest {
         [] if is(sub, "FLUSH") => Reply::OK,
         [mode] if is(sub, "FLUSH") && (is(mode, "SYNC") || is(mode, "ASYNC")) => Reply::OK,

@@ -154,7 +154,8 @@ mod tests {
     #[test]
     fn a_long_array_takes_no_large_buffer() {
         let reply = Reply::Array(vec![Reply::Bulk(vec![7; 4_000].into()); 1_000]);
-        let (mut output, mut expected) = (Output::default(), Vec::new());
+        let mut output = Output::default();
+        let mut expected = Vec::new();
         output.push(&reply, Protocol::Resp2);
         reply.encode(Protocol::Resp2, &mut expected);
         assert!(output.last.capacity() <= 2 * PART_BYTES);
@@ -171,7 +172,8 @@ mod tests {
             let value = |length: &u8| Reply::Bulk(vec![*length; usize::from(*length) << 8].into());
             let values: Vec<Reply> = lengths.iter().take(8).map(value).collect();
             let replies = [Reply::OK, Reply::Array(vec![Reply::Array(values.clone()), Reply::Null])];
-            let (mut output, mut expected) = (Output::default(), Vec::new());
+            let mut output = Output::default();
+            let mut expected = Vec::new();
             for reply in values.iter().chain(&replies) {
                 output.push(reply, Protocol::Resp2);
                 reply.encode(Protocol::Resp2, &mut expected);

@@ -225,7 +225,10 @@ impl Replies {
     /// Discards everything. Replies that follow later have no entry.
     pub(crate) fn clear(&mut self) {
         self.first += self.entries.len() as u64;
-        (self.entries, self.bytes, self.failed) = (VecDeque::new(), 0, 0);
-        (self.notes, self.next) = (Notes::default(), Arrival::default());
+        self.entries = VecDeque::new();
+        self.bytes = 0;
+        self.failed = 0;
+        self.notes = Notes::default();
+        self.next = Arrival::default();
     }
 }

@@ -89,7 +89,8 @@ impl Notes {
 
     /// Returns the words that were stored in these bytes, with the texts of Redis for what is missing.
     pub(crate) fn words(&self, start: usize, bytes: usize) -> Vec<Bytes> {
-        let (mut words, mut rest) = (Vec::new(), &self.stored[self.forgotten + start..][..bytes]);
+        let mut words = Vec::new();
+        let mut rest = &self.stored[self.forgotten + start..][..bytes];
         while let Some(([length, missing @ ..], after)) = rest.split_first_chunk::<5>() {
             let (word, after) = after.split_at(usize::from(*length));
             rest = after;
@@ -171,7 +172,7 @@ impl SlowLog {
     ) {
         self.unreported += 1;
         let entries = self.entries.iter();
-        let same_round = entries.take_while(|it| it.begun + it.took == self.now);
+        let same_round = entries.take_while(|entry| entry.begun + entry.took == self.now);
         if same_round.count() == ENTRIES_MAX {
             // After a pause, thousands of commands are slow. Their replies must not wait for this log.
             return;
@@ -203,7 +204,8 @@ impl SlowLog {
     /// has the age of the command.
     pub(crate) fn report(&mut self, status: &Status<'_>) {
         if status.term != self.term {
-            (self.term, self.elected) = (status.term, self.now);
+            self.term = status.term;
+            self.elected = self.now;
         }
         if self.unreported == 0 {
             return;
@@ -217,8 +219,10 @@ impl SlowLog {
             return;
         };
         let name = entry.words.first().map(shown).unwrap_or_default();
-        let (millis, client) = (entry.took.0 / 1_000_000, entry.client);
-        let (others, seconds_ago) = (self.unreported - 1, entry.seconds_ago(self.now));
+        let millis = entry.took.0 / 1_000_000;
+        let client = entry.client;
+        let others = self.unreported - 1;
+        let seconds_ago = entry.seconds_ago(self.now);
         warn!(command = %name, millis, seconds_ago, %client, waited_for, others, "slow command; SLOWLOG GET shows the latest ones");
         self.unreported = 0;
     }

@@ -99,7 +99,8 @@ impl Transaction {
 
     /// Executes `UNWATCH`.
     pub(crate) fn forget_watched(&mut self) -> Reply {
-        (self.watched, self.blind) = (Watched::default(), false);
+        self.watched = Watched::default();
+        self.blind = false;
         Reply::OK
     }
 
@@ -117,7 +118,8 @@ impl Transaction {
     /// Refuses a `WATCH` that exceeds a limit. `EXEC` will fail, too, because not every client checks the reply to
     /// `WATCH`.
     fn watch_too_much(&mut self) -> Reply {
-        (self.watched, self.blind) = (Watched::default(), true);
+        self.watched = Watched::default();
+        self.blind = true;
         Reply::Error(format!(
             "ERR more than {WATCHED_MAX} keys, or {WATCHED_BYTES_MAX} bytes of them, are watched"
         ))

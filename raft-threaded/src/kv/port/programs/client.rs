@@ -236,7 +236,8 @@ impl Programs {
         self.last_number += 1;
         let number = self.last_number;
         if let Some(client) = self.clients.get_mut(&origin) {
-            (client.stage, client.claim) = (stage, number);
+            client.stage = stage;
+            client.claim = number;
             client.claimed = client.tasks.iter().take_while(|task| takes(task)).count();
         }
         Claim { origin, number }
@@ -309,7 +310,9 @@ impl Programs {
             self.clients.remove(&origin);
             return;
         }
-        (client.stage, client.claimed, client.give_up) = (Stage::Unrouted, 0, None);
+        client.stage = Stage::Unrouted;
+        client.claimed = 0;
+        client.give_up = None;
         client.answers.clear();
         self.unrouted.push(origin);
     }

@@ -41,7 +41,8 @@ impl Programs {
             return false;
         };
         let deadline = self.clients[&origin].tasks[0].deadline;
-        let (mut programs, mut bytes) = (Vec::new(), 0);
+        let mut programs = Vec::new();
+        let mut bytes = 0;
         let takes = |task: &Task| {
             let is_own =
                 task.reads.is_some() || matches!(*task.program, Program::Script(Script::Load(_)));

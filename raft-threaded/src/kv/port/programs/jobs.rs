@@ -142,7 +142,9 @@ impl Programs {
                 ],
                 None => &[Queue::Long],
             };
-            let free = queues.iter().filter(|it| !self.under_way.contains(it));
+            let free = queues
+                .iter()
+                .filter(|queue| !self.under_way.contains(queue));
             let firsts = free.filter_map(|queue| Some((self.first_of(*queue)?.0, *queue)));
             if let Some((_, queue)) = firsts.min() {
                 let (job, running) = self.form_job(queue, view);
@@ -154,7 +156,9 @@ impl Programs {
 
     fn form_job(&mut self, queue: Queue, view: &View<'_>) -> (Job, Running) {
         let calls_max = if queue == Queue::Long { 1 } else { CALLS_MAX };
-        let (mut calls, mut claims, mut deadline) = (Vec::new(), Vec::new(), view.now);
+        let mut calls = Vec::new();
+        let mut claims = Vec::new();
+        let mut deadline = view.now;
         while calls.len() < calls_max
             && let Some((number, origin)) = self.first_of(queue)
         {

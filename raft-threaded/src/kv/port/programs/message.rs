@@ -37,14 +37,16 @@ impl Content {
             Self::Declined(place) => ([2, place, 0], Reply::Null),
         };
         let numbers = [token.0 as u64, number].into_iter().chain(numbers);
-        let (fields, mut out) = (numbers.map(Reply::of_unsigned).chain([rest]), Vec::new());
+        let fields = numbers.map(Reply::of_unsigned).chain([rest]);
+        let mut out = Vec::new();
         binary::encode(&Reply::Array(fields.collect()), &mut out);
         out
     }
 
     pub(super) fn decode(bytes: Bytes) -> Option<(Token, u64, Self)> {
         let [token, number, kind, first, second, rest] = binary::decode(bytes)?.into_parts()?;
-        let (first, second) = (first.unsigned()?, second.unsigned()?);
+        let first = first.unsigned()?;
+        let second = second.unsigned()?;
         let content = match kind.unsigned()? {
             0 => Self::Run(Span(first), rest.into_array()?),
             1 => Self::Answer(first, Index(second), rest),

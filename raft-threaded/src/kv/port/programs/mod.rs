@@ -349,7 +349,9 @@ impl Programs {
         let task = &mut client.tasks[0];
         task.is_long |= self.slow.contains(&task.program);
         let task = &self.clients[&origin].tasks[0];
-        let (queue, number, confirmation) = (task.queue(), task.number, task.confirmation());
+        let queue = task.queue();
+        let number = task.number;
+        let confirmation = task.confirmation();
         // Another run would end with an unknown outcome.
         let is_too_late = task.is_contended && task.deadline < view.now + self.part_of_timeout(10);
         if let Origin::Peer(batch) = origin

@@ -36,9 +36,12 @@ pub(super) struct Group {
 impl Programs {
     /// Goes on with the result of a job.
     pub(super) fn finished(&mut self, job: Running, finished: Finished, view: &View<'_>) {
-        let (mut runs, mut stop) = (finished.runs.into_iter(), finished.stop);
-        let (watched, steps) = (finished.watched, finished.steps);
-        let (mut group, mut is_void) = (Vec::new(), false);
+        let mut runs = finished.runs.into_iter();
+        let mut stop = finished.stop;
+        let watched = finished.watched;
+        let steps = finished.steps;
+        let mut group = Vec::new();
+        let mut is_void = false;
         for &(claim, calls) in &job.claims {
             let runs: Vec<Run> = runs.by_ref().take(calls).collect();
             let stop = stop.take_if(|_| runs.len() < calls);
@@ -216,7 +219,8 @@ impl Programs {
             let is_contended = keys.any(|key| changed.contains(key));
             for task in client.claimed_tasks() {
                 // The entry was applied after the program arrived.
-                (task.is_fresh, task.is_contended) = (true, is_contended);
+                task.is_fresh = true;
+                task.is_contended = is_contended;
             }
             self.release(claim.origin);
         }

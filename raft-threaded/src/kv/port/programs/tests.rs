@@ -75,7 +75,8 @@ impl Node {
         let Parsed::Program(program) = parsed.with_words(&words, false) else {
             panic!("{text} is no program");
         };
-        let (from, reads) = ((Token(client), Slot::default()), Reads::default());
+        let from = (Token(client), Slot::default());
+        let reads = Reads::default();
         self.programs.begin(from, program, reads, self.now);
     }
 
@@ -271,7 +272,8 @@ fn an_error_of_the_cluster_reaches_the_client() {
 
 #[test]
 fn a_follower_answers_with_the_result_of_the_leader_once_it_has_applied_it() {
-    let (mut leader, mut follower) = (Node::new(1, 1), Node::new(2, 1));
+    let mut leader = Node::new(1, 1);
+    let mut follower = Node::new(2, 1);
     leader.apply(set("n", 5));
     follower.receive(1, "incrbyfloat n 1");
     follower.receive(1, "rename n m");
@@ -301,7 +303,8 @@ fn a_forwarded_program_is_never_sent_again() {
 fn a_program_that_the_leader_declines_runs_at_the_follower() {
     // It no longer leads, or the reply is too large.
     for leader in [3, 1] {
-        let (mut leader, mut follower) = (Node::new(1, leader), Node::new(2, 1));
+        let mut leader = Node::new(1, leader);
+        let mut follower = Node::new(2, 1);
         leader.apply(set("a", "x".repeat(2 << 20)));
         follower.apply(set("a", "own"));
         follower.receive(1, "getex a ex 9");

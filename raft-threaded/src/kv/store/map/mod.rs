@@ -80,7 +80,8 @@ impl Shards {
     /// Loads the memory of these keys into the cache before they are changed. It proceeds in steps, each for all keys,
     /// because independent cache misses overlap.
     pub(super) fn look_at(&self, hashes: impl Iterator<Item = u64>) {
-        let (mut wanted, mut count) = ([0; PREFETCH_KEYS_MAX], 0);
+        let mut wanted = [0; PREFETCH_KEYS_MAX];
+        let mut count = 0;
         for (place, hash) in wanted.iter_mut().zip(hashes) {
             *place = hash;
             count += 1;
@@ -100,7 +101,8 @@ impl Shards {
 
     /// Sets a value, given in parts.
     pub(super) fn set(&mut self, hash: u64, key: &[u8], value: &[&[u8]]) {
-        let (shard, wanted) = (&mut self.shards[place(hash)], Wanted { hash, key });
+        let shard = &mut self.shards[place(hash)];
+        let wanted = Wanted { hash, key };
         let bytes = key.len() + value.iter().map(|part| part.len()).sum::<usize>();
         match Arc::make_mut(shard).set(wanted, value, &mut self.scratch) {
             Some(previous) if key.len() + previous == bytes => return,
@@ -123,7 +125,8 @@ impl Shards {
     }
 
     pub(super) fn remove(&mut self, hash: u64, key: &[u8]) -> Option<Pair> {
-        let (shard, wanted) = (&mut self.shards[place(hash)], Wanted { hash, key });
+        let shard = &mut self.shards[place(hash)];
+        let wanted = Wanted { hash, key };
         // Do not copy a shared shard if the key is absent.
         let bytes = key.len() + shard.get(wanted)?.value().len();
         let removed = Arc::make_mut(shard).remove(wanted);
@@ -141,7 +144,8 @@ impl Shards {
     /// Returns the keys with this hash or a higher one, in order, together with their hashes.
     pub(super) fn keys_from(&self, hash: u64) -> impl Iterator<Item = (u64, &[u8])> {
         let first = place(hash);
-        let (head, tail) = (&self.shards[first], &self.shards[first + 1..]);
+        let head = &self.shards[first];
+        let tail = &self.shards[first + 1..];
         let tail = tail.iter().flat_map(|shard| shard.iter());
         let slots = head.iter_from(hash).chain(tail);
         slots.map(|Slot { hash, pair }| (*hash, pair.key()))
@@ -168,7 +172,8 @@ mod tests {
 
     quickcheck::quickcheck! {
         fn shards_match_a_plain_map_and_clones_stay_unchanged(steps: Vec<(u64, u8)>) -> bool {
-            let (mut shards, mut plain) = (Shards::default(), Plain::new());
+            let mut shards = Shards::default();
+            let mut plain = Plain::new();
             let mut frozen = Vec::new();
             for (hash, step) in steps.repeat(3) {
                 // Concentrate half of the keys in few shards, and repeat many of them.

@@ -74,7 +74,8 @@ impl Shard {
                 Some(length)
             }
             Err(Position { chunk, place }) => {
-                let (hash, pair) = (wanted.hash, Pair::new(wanted.key, value, scratch));
+                let hash = wanted.hash;
+                let pair = Pair::new(wanted.key, value, scratch);
                 let slots = self.chunk_mut(chunk);
                 slots.insert(place, Slot { hash, pair });
                 if slots.len() > CHUNK_MAX {
@@ -193,7 +194,9 @@ fn search(slots: &[Slot], guess: usize, order: impl Fn(&Slot) -> Ordering) -> Re
     let Some(guessed) = slots.get(guess) else {
         return Err(0);
     };
-    let (mut low, mut high, mut step) = (0, slots.len(), 1);
+    let mut low = 0;
+    let mut high = slots.len();
+    let mut step = 1;
     match order(guessed) {
         Ordering::Equal => return Ok(guess),
         Ordering::Less => {
