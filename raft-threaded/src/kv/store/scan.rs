@@ -74,17 +74,15 @@ pub(crate) fn page<'a, Keys: Iterator<Item = Place<'a>>>(
     let mut budget = SCAN_STEPS_MAX;
     let strings = kind.is_none_or(|kind| kind.eq_ignore_ascii_case(b"string"));
     let mut found = Vec::new();
-    let mut looked_at = 0;
     let mut last = 0;
     let mut found_bytes = 0;
-    for (hash, key) in keys_from(first_hash(cursor)) {
+    for (looked_at, (hash, key)) in keys_from(first_hash(cursor)).enumerate() {
         // Return keys with the same cursor together. So a later page never has the cursor 0, which ends the scan.
         let next = hash >> CURSOR_SHIFT;
         if (looked_at >= count || found_bytes >= PAGE_BYTES_MAX) && next != last {
             return reply(next, found);
         }
         last = next;
-        looked_at += 1;
         if let Some(key) = key
             && strings
             && pattern.is_none_or(|pattern| glob::matches(pattern, key, &mut budget))
