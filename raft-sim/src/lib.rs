@@ -71,24 +71,22 @@
 //!
 //! # Code map
 //!
-//! | module | contents |
+//! The layers, from the bottom up. Each imports only from layers that are listed before it.
+//!
+//! | folder | contents |
 //! | --- | --- |
-//! | `world/` | servers with their disks, links and clocks, and hosts of many groups; [`Cluster`] runs them in virtual time |
-//! | `judge/` | the invariant checker; it observes every event and keeps its own record across crashes |
-//! | `simulation/` | the plan of faults and requests for a seed, its execution, and the checks after faults end |
-//! | `workload` `answers` `machine` `registers` | client requests, their replies, and the state machines |
-//! | `schedule` `schedule_line` `schedule_file` `shrink` | runs as lists of steps: replaying, saving and shrinking |
-//! | `trace` `timeline/` `story` `check` | the events of a run, as text and as an HTML page; the reports of failures |
-//! | `coverage` `guidance` [`upgrade`] | what runs have left untested; hints for a fuzzer; two programs in one cluster |
-//! | [`client`] | the user's client code in the simulation |
+//! | `base/` | random numbers, hashes, the disk in memory, caught panics |
 //! | [`history`] | linearizability checker for histories from any source |
-//! | [`scenario`] | text scenarios with expected states |
 //! | [`conformance`] | the test of runtimes that are written for `raft-core` |
-//! | [`incident`] | replays of recorded production nodes |
-//! | [`explore`] | exhaustive exploration of small clusters within bounds |
-//! | [`sweep`] | results of many runs: records, shards, summary |
-//! | [`graphs`] | liveness with links that stay cut |
-//! | [`degradation`] | sick nodes against dead ones, and the end of overload |
+//! | `workload/` | the user's state machine, its requests and their replies; coverage and hints for a fuzzer; [`upgrade`] |
+//! | `events/` | a run as data: the steps of schedules, the commands of operators, and traces |
+//! | `judge/` | the invariant checker; it observes every event and keeps its own record across crashes |
+//! | `world/` | servers with their disks, links and clocks, and hosts of many groups; [`Cluster`] runs them in virtual time |
+//! | `simulation/` | the plan of faults and requests for a seed, its execution, and the checks after faults end |
+//! | `analysis/` | failures: shrinking, schedule files, stories and timelines; [`sweep`] summarizes many runs |
+//! | [`client`] | the user's client code in the simulation |
+//! | `tools/` | [`scenario`]: text scenarios; [`explore`]: exhaustive exploration; [`graphs`]: liveness with links that stay cut; [`degradation`]: sick nodes and overload; [`incident`]: replays of recorded production nodes |
+//! | `bin/` | the command `raft-sim`, which uses only the public API |
 //!
 //! # Out of scope
 //!
@@ -96,58 +94,48 @@
 
 #![forbid(unsafe_code)]
 
-mod answers;
-mod check;
+mod analysis;
+mod base;
 pub mod client;
 pub mod conformance;
-mod coverage;
-pub mod degradation;
-pub mod explore;
-pub mod graphs;
-mod guidance;
+mod events;
 pub mod history;
-pub mod incident;
 mod judge;
-mod machine;
-mod order;
-mod panics;
-mod registers;
-pub mod scenario;
-mod schedule;
-mod schedule_file;
-mod schedule_line;
-mod shrink;
 mod simulation;
-mod story;
-pub mod sweep;
-mod text;
-mod timeline;
-mod trace;
-pub mod upgrade;
+mod tools;
 mod workload;
 mod world;
 
-pub use self::answers::Answers;
-pub use self::coverage::Coverage;
-pub use self::guidance::mutate_input;
+#[doc(inline)]
+pub use self::analysis::sweep;
+#[doc(inline)]
+pub use self::tools::{degradation, explore, graphs, incident, scenario};
+#[doc(inline)]
+pub use self::workload::upgrade;
+
+pub use self::analysis::schedule::{Schedule, ScheduleError};
+pub use self::analysis::shrink::Shrunk;
+pub use self::analysis::timeline::Timeline;
+pub use self::base::disk::{MemoryDisk, MemoryFile};
+pub use self::base::draw::Draw;
+pub use self::events::order::{Order, OrderError};
+pub use self::events::step::{Death, Line, LineError, Repeat, Sent, Step, Trouble};
+pub use self::events::trace::{Clock, Fate, Happening, Trace, TraceEvent};
 pub use self::judge::{Invariant, Violation};
-pub use self::machine::{Machine, Methods};
-pub use self::order::{Order, OrderError};
-pub use self::registers::{
-    RegisterCommand, RegisterQuery, RegisterReply, RegisterWorkload, Registers,
-};
-pub use self::schedule::Play;
-pub use self::schedule_file::{Schedule, ScheduleError};
-pub use self::schedule_line::{Line, LineError, Sent, Step, Trouble};
-pub use self::shrink::Shrunk;
 pub use self::simulation::{
     Asked, Fault, FaultKind, Plan, Profile, Report, Scope, Simulation, Target, Verdict,
 };
-pub use self::timeline::Timeline;
-pub use self::trace::{Clock, Fate, Happening, Trace, TraceEvent};
-pub use self::upgrade::Upgrade;
-pub use self::workload::{Draw, NodeContext, Request, Workload};
-pub use self::world::{Cluster, Death, MemoryDisk, MemoryFile, Network, Repeat};
+pub use self::workload::answers::Answers;
+pub use self::workload::coverage::Coverage;
+pub use self::workload::guidance::mutate_input;
+pub use self::workload::machine::{Machine, Methods};
+pub use self::workload::registers::{
+    RegisterCommand, RegisterQuery, RegisterReply, RegisterWorkload, Registers,
+};
+pub use self::workload::upgrade::Upgrade;
+pub use self::workload::{NodeContext, Request, Workload};
+pub use self::world::player::Play;
+pub use self::world::{Cluster, Network};
 
 #[doc = include_str!("../docs/testing.md")]
 pub mod guide {

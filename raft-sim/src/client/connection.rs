@@ -10,9 +10,9 @@ use raft_core::{NodeId, Span};
 use super::environment::Environment;
 use super::mishap::{Mishap, NODES};
 use super::site::{Answer, Message, Outcome, Site};
-use crate::machine::Machine;
-use crate::text::shortened;
+use crate::base::text::shortened;
 use crate::workload::Request;
+use crate::workload::machine::Machine;
 
 /// A client's access to a cluster with the nodes 1, 2 and 3. Any node accepts any request, and forwards it to the leader.
 pub struct Connection<S: Machine + 'static> {

@@ -15,12 +15,13 @@ use super::connection::Connection;
 use super::mishap::{Cause, MISHAPS, Mishap, NODES, RequestKey};
 use super::site::{AnySite, Site, WAY};
 use super::tasks::{MAIN, Tasks};
-use crate::coverage::Coverage;
+use crate::base::draw::Draw;
+use crate::base::text::joined;
 use crate::judge::{Invariant, Violation};
-use crate::machine::Machine;
 use crate::simulation::{Asked, Keep, MILLI, Plan, READY, Simulation, TURN, Target};
-use crate::text::joined;
-use crate::workload::{Draw, Idle, Workload};
+use crate::workload::coverage::Coverage;
+use crate::workload::machine::Machine;
+use crate::workload::{Idle, Workload};
 
 /// The mean time between the requests of a workload.
 const LOAD_GAP: Span = Span::from_millis(20);

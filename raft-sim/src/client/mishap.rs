@@ -4,9 +4,8 @@ use std::fmt;
 
 use raft_core::Span;
 
-use super::remote::RemoteMishap;
+use crate::base::draw::Draw;
 use crate::simulation::{FaultKind, TOLERATED};
-use crate::workload::Draw;
 
 /// The number of nodes of each cluster.
 pub(super) const NODES: u64 = 3;
@@ -36,6 +35,51 @@ pub(super) enum Mishap {
     },
     /// The mishap of a call of a remote client.
     Remote(RemoteMishap),
+}
+
+/// The mishap of a call of a remote client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum RemoteMishap {
+    /// The command has so many more bytes.
+    LargeCommand(u64),
+    /// Once the command is applied, its reply is lost, and its session expires before the client is back.
+    Expiry,
+    /// The query takes this long on each node.
+    SlowQuery(Span),
+    /// Something happens a little after the call has begun.
+    Disturbance {
+        kind: Disturbance,
+        after: Span,
+        lasts: Span,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Disturbance {
+    /// The replies to the client's queries have so many more bytes, and its links may be slow.
+    Load {
+        reply_bytes: usize,
+        is_slow: bool,
+    },
+    /// The links to the client's node deliver no replies. Unless only these are late, nothing reaches that node either.
+    Stall {
+        only_replies: bool,
+    },
+    /// These links end. With them, all sessions may end.
+    Reset {
+        ends_sessions: bool,
+    },
+    Fault {
+        kind: FaultKind,
+        at_leader: bool,
+    },
+    Replacement,
+    /// The client's process dies, and starts again later.
+    Crash,
+    /// The client's own code stands still.
+    Pause,
+    /// Another node than the client's is cut off from its peers, and stale queries reach only that node.
+    Lag,
 }
 
 /// Names a request by its place in its task, so that the requests of other tasks do not move its mishap.

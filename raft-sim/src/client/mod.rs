@@ -53,15 +53,16 @@ use raft_core::{Bytes, Span};
 pub use self::connection::{CallError, Connection, Ticket};
 pub use self::environment::Environment;
 use self::mishap::Cause;
-pub use self::remote::{Pending, RemoteClient, RemoteCluster, RemoteMachine};
+pub use self::remote::{Pending, RemoteClient, RemoteCluster};
 pub use self::tasks::TaskHandle;
-use crate::coverage::Coverage;
-use crate::guidance;
+use crate::analysis::shrink::minimize;
+use crate::analysis::story::title;
+use crate::base::panics::{self, quietly};
 use crate::judge::{Invariant, Violation};
-use crate::panics::{self, quietly};
-use crate::shrink::minimize;
 use crate::simulation::{Keep, REPETITIONS};
-use crate::story::title;
+pub use crate::workload::RemoteMachine;
+use crate::workload::coverage::Coverage;
+use crate::workload::guidance;
 
 /// The most runs in which a failure is shrunk.
 const TRIES_MAX: u32 = 600;

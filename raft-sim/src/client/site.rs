@@ -9,15 +9,15 @@ use raft_core::{NodeId, RequestId, Span, Time};
 
 use super::connection::CallError;
 use super::mishap::Mishap;
-use crate::answers::RequestOf;
+use crate::analysis::story;
+use crate::base::text::shortened;
+use crate::events::order::Order;
+use crate::events::trace::Happening;
 use crate::judge::Violation;
-use crate::machine::Machine;
-use crate::order::Order;
 use crate::simulation::{Fault, Run, Target};
-use crate::story;
-use crate::text::shortened;
-use crate::trace::Happening;
 use crate::workload::Request;
+use crate::workload::answers::RequestOf;
+use crate::workload::machine::Machine;
 
 /// The time that a request or a reply travels.
 pub(super) const WAY: Span = Span(500_000);

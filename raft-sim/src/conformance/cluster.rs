@@ -10,7 +10,7 @@ use super::history::{APPLY, History};
 use super::network::Network;
 use super::seat::{LastCall, RARE_WRITE, Seat};
 use super::{Part, Runtime, advice};
-use crate::workload::Draw;
+use crate::base::draw::Draw;
 
 /// The number of election timeouts in which a cluster has to reach a goal.
 pub(super) const PATIENCE: u64 = 120;

@@ -55,7 +55,7 @@ use raft_core::{
 
 use self::cluster::Cluster;
 use self::seat::LastCall;
-use crate::panics;
+use crate::base::panics;
 
 /// A runtime under test: the driver of one node, and its storage.
 ///

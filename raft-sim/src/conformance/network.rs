@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use raft_core::{Span, Time};
 
-use crate::workload::Draw;
+use crate::base::draw::Draw;
 
 pub(super) struct Network<M> {
     messages: VecDeque<(Time, M)>,

@@ -7,30 +7,13 @@ use std::collections::VecDeque;
 
 use raft_core::{Entry, EntryId, Index, Payload, Term};
 
+use crate::base::hash::{mix, mix_bytes};
+
 /// The last entry of a log, with the chain hash of the log up to it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Link {
     pub(crate) term: Term,
     pub(crate) hash: u64,
-}
-
-/// An odd number without a regular bit pattern, from the golden ratio.
-const FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
-
-/// Mixes a word into a hash. The result is the same on every platform.
-pub(crate) const fn mix(hash: u64, word: u64) -> u64 {
-    let mixed = (hash ^ word).wrapping_mul(FACTOR);
-    mixed ^ (mixed >> 29)
-}
-
-pub(crate) fn mix_bytes(mut hash: u64, bytes: &[u8]) -> u64 {
-    let shift_in = |word: u64, byte: &u8| (word << 8) | u64::from(*byte);
-    let mut words = bytes.chunks_exact(8);
-    for word in &mut words {
-        hash = mix(hash, word.iter().fold(0, shift_in));
-    }
-    let rest = words.remainder().iter();
-    mix(hash, rest.fold(bytes.len() as u64, shift_in))
 }
 
 impl Link {

@@ -13,7 +13,7 @@ use super::invariant::Invariant;
 use super::sessions::Deed;
 use super::state::Change;
 use super::{Judge, TERMS_KEPT, keep_latest, place};
-use crate::machine::{Machine, Tagged};
+use crate::workload::machine::{Machine, Tagged};
 
 impl<S: Machine> Judge<S> {
     /// Checks a node's new commit index, and records newly committed entries.

@@ -11,7 +11,7 @@ use super::Judge;
 use super::commit::{is_majority, quorum_has};
 use super::ghost::{Configured, Ghost};
 use super::invariant::Invariant;
-use crate::machine::Machine;
+use crate::workload::machine::Machine;
 
 /// The most members for which all combinations are tried.
 const MEMBERS_TRIED: usize = 12;
@@ -247,7 +247,7 @@ mod tests {
     use super::apart;
     use raft_core::{Configuration, NodeId};
 
-    use crate::order::member;
+    use crate::events::order::member;
 
     fn of(nodes: &[u64]) -> Configuration {
         Configuration::of_voters(nodes.iter().map(|node| member(NodeId(*node), 0)))

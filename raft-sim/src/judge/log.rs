@@ -11,7 +11,7 @@ use super::Judge;
 use super::chain::{Chain, Link};
 use super::ghost::{Configured, Pending};
 use super::invariant::Invariant;
-use crate::machine::Machine;
+use crate::workload::machine::Machine;
 
 impl<S: Machine> Judge<S> {
     /// Checks a write that a node hands to its disk. `status` is the node's state, or an earlier one in which it was

@@ -11,6 +11,8 @@ mod configuration;
 mod ghost;
 mod invariant;
 mod log;
+mod machine_deadlines;
+mod machine_restarts;
 mod machines;
 mod own_store;
 mod promises;
@@ -29,20 +31,19 @@ use raft_core::{
 };
 
 use self::chain::{Chain, Link};
-pub(crate) use self::chain::{mix, mix_bytes};
 use self::ghost::Ghost;
 pub use self::invariant::{Invariant, Violation};
 pub(crate) use self::invariant::{OUTSIDE_THE_LOG, PART};
 use self::machines::MachineCheck;
-pub(crate) use self::requests::{Answer, Reference};
+pub(crate) use self::requests::Answer;
 use self::requests::{Checked, Requests};
 use self::sessions::GhostSessions;
 use self::snapshot::ImageHasher;
 pub(crate) use self::snapshot::ImageOf;
 use self::state::GhostState;
-use crate::coverage::{Coverage, Fact};
-use crate::machine::{Execution, Machine, OpId, place};
-use crate::workload::Hooks;
+use crate::workload::coverage::{Coverage, Fact};
+use crate::workload::machine::{Execution, Machine, OpId, place};
+use crate::workload::{Hooks, Reference};
 
 /// The checker's record of a cluster.
 pub(crate) struct Judge<S: Machine> {

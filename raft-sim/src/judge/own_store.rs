@@ -9,11 +9,11 @@ use std::collections::VecDeque;
 use raft_core::replica::{Durable, StateMachine};
 use raft_core::{Bytes, EntryId, Index};
 
-use super::chain::{mix, mix_bytes};
 use super::invariant::PART;
 use super::state::Change;
-use crate::workload::Draw;
-use crate::world::MemoryDisk;
+use crate::base::disk::MemoryDisk;
+use crate::base::draw::Draw;
+use crate::base::hash::{mix, mix_bytes};
 
 /// The changes that are applied again after a start. A store that is further behind gets an image.
 const LOG_MAX: usize = 64;

@@ -6,7 +6,7 @@ use raft_core::{AppendOutcome, Body, Envelope, Index, NodeId, Span, Status, Term
 
 use super::invariant::Invariant;
 use super::{Judge, TERMS_KEPT, keep_latest};
-use crate::machine::Machine;
+use crate::workload::machine::Machine;
 
 impl<S: Machine> Judge<S> {
     /// Checks a message that a node sends.

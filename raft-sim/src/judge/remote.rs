@@ -3,9 +3,9 @@
 use raft_core::{NodeId, Time};
 
 use super::{Answer, Judge};
-use crate::answers::RequestOf;
-use crate::machine::{Machine, OpId};
 use crate::workload::Request;
+use crate::workload::answers::RequestOf;
+use crate::workload::machine::{Machine, OpId};
 
 /// Stands for the node of such a call.
 pub(super) const REMOTE: NodeId = NodeId(0);

@@ -15,19 +15,11 @@ use raft_core::{Bytes, EntryId, Index, NodeId, Span, Term, Time};
 use super::invariant::Invariant;
 use super::remote::REMOTE;
 use super::sessions::Deed;
-use crate::coverage::{self, Coverage};
-use crate::machine::{Machine, OpId, Witnessed, query_name};
-use crate::panics::naming;
-use crate::text::contrasted;
-
-/// A state machine that only the checker uses.
-pub(crate) type Reference<S> = Box<
-    dyn StateMachine<
-            Command = <S as StateMachine>::Command,
-            Query = <S as StateMachine>::Query,
-            Reply = <S as StateMachine>::Reply,
-        >,
->;
+use crate::base::panics::naming;
+use crate::base::text::contrasted;
+use crate::workload::Reference;
+use crate::workload::coverage::{self, Coverage};
+use crate::workload::machine::{Machine, OpId, Witnessed, query_name};
 
 /// A broken invariant with its description, before the node is known.
 pub(super) type Broken = (Invariant, String);
@@ -613,7 +605,7 @@ mod tests {
     use raft_core::{Index, NodeId, Span, Term, Time};
 
     use super::{Deed, Invariant, Requests, Witnessed};
-    use crate::registers::Registers;
+    use crate::workload::registers::Registers;
 
     /// Commits two commands, the second one unacknowledged, and then answers a read from the state after the first.
     fn violation_of_a_stale_read(rests_on_a_lease: bool) -> Option<Invariant> {

@@ -8,7 +8,7 @@
 use raft_core::replica::{ReplicatedRequest, Sequence, Serial, SessionId};
 use raft_core::{Bytes, EntryId, Index, Span};
 
-use crate::machine::{OpId, tag_of};
+use crate::workload::machine::{OpId, tag_of};
 
 /// The effect of a committed entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

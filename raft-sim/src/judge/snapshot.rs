@@ -3,11 +3,12 @@
 use raft_core::replica::{Image, ReplicaImage, StateMachine};
 use raft_core::{EntryId, NodeId, SnapshotMeta};
 
-use super::chain::{Chain, mix_bytes};
+use super::chain::Chain;
 use super::ghost::Configured;
 use super::invariant::Invariant;
 use super::{Judge, keep_latest};
-use crate::machine::{Machine, Watched, WatchedImage, image_bytes};
+use crate::base::hash::mix_bytes;
+use crate::workload::machine::{Machine, Watched, WatchedImage, image_bytes};
 
 /// The image of a simulated state machine.
 pub(crate) type ImageOf<S> = <Watched<S> as StateMachine>::Image;

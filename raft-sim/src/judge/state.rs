@@ -10,8 +10,8 @@ use raft_core::{Bytes, Configuration, EntryId, Index, Span};
 
 use super::own_store::settle;
 use super::snapshot::ImageHasher;
-use crate::machine::{Machine, Tagged, Watched, image_bytes, read_image};
 use crate::workload::Hooks;
+use crate::workload::machine::{Machine, Tagged, Watched, image_bytes, read_image};
 
 /// A change of the state machine.
 #[derive(Clone, Debug)]
@@ -203,8 +203,8 @@ mod tests {
     use raft_core::{Bytes, EntryId, Index, Term};
 
     use super::{Change, GhostState, ImageHasher};
-    use crate::machine::{Tagged, Watched};
-    use crate::registers::{RegisterCommand, RegisterWorkload, Registers};
+    use crate::workload::machine::{Tagged, Watched};
+    use crate::workload::registers::{RegisterCommand, RegisterWorkload, Registers};
 
     fn command(op: u64) -> Bytes {
         let command: RegisterCommand = "a+=1".parse().unwrap();

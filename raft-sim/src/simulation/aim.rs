@@ -7,7 +7,7 @@ use raft_core::{NodeId, Span, Time};
 
 use super::agenda::Act;
 use super::run::Run;
-use crate::machine::Machine;
+use crate::workload::machine::Machine;
 
 /// The number of requests to each of the two nodes.
 const REQUESTS: u64 = 4;

@@ -11,11 +11,11 @@ use super::fault::FaultKind;
 use super::plan::{MILLI, Plan, TURN};
 use super::profile::Profile;
 use super::run::Run;
-use crate::judge::mix;
-use crate::machine::{Machine, Tagged};
-use crate::order::Order;
-use crate::trace::Happening;
+use crate::base::hash::mix;
+use crate::events::order::Order;
+use crate::events::trace::Happening;
 use crate::workload::Request;
+use crate::workload::machine::{Machine, Tagged};
 
 /// The number of commands and further requests that the machines get in every run with nodes.
 pub(super) const REQUESTS_MIN: u64 = 200;

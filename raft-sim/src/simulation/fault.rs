@@ -7,9 +7,9 @@ use raft_core::{NodeId, Span, Time};
 
 use super::plan::Target;
 
-use crate::order::Order;
-use crate::trace::Clock;
-use crate::workload::Draw;
+use crate::base::draw::Draw;
+use crate::events::order::Order;
+use crate::events::trace::Clock;
 
 use super::profile::Profile;
 

@@ -7,10 +7,11 @@ use raft_core::{DiskHealth, GroupId, Index, NodeId, Span};
 
 use super::plan::FULL_DISKS;
 use super::run::Run;
+use crate::base::draw::Draw;
+use crate::events::order::Order;
 use crate::judge::Invariant;
-use crate::machine::Machine;
-use crate::order::Order;
-use crate::workload::{Draw, Request};
+use crate::workload::Request;
+use crate::workload::machine::Machine;
 
 /// The commands after which a run goes on, even if some log still has space in its files.
 const COMMANDS_MAX: u64 = 300;

@@ -13,8 +13,9 @@ use super::Simulation;
 use super::direct::{FUZZED_REQUESTS, PAUSE_MAX};
 use super::fault::{Fault, FaultKind, TOLERATED};
 use super::plan::{Asked, MILLI, Plan, READY, TURN, Target};
-use crate::order::Order;
-use crate::workload::{Draw, Workload};
+use crate::base::draw::Draw;
+use crate::events::order::Order;
+use crate::workload::Workload;
 use crate::world::Network;
 
 const UPGRADE_STEPS: [Order; 4] = [

@@ -12,10 +12,10 @@ use super::agenda::Act;
 use super::fault::{Fault, FaultKind};
 use super::plan::{GROUPS, HOSTS, MILLI, MOVES, Plan, SECOND, Scope, Target};
 use super::run::{OPERATOR_DELAY, Run};
-use crate::judge::mix;
-use crate::machine::Machine;
-use crate::order::Order;
-use crate::workload::Draw;
+use crate::base::draw::Draw;
+use crate::base::hash::mix;
+use crate::events::order::Order;
+use crate::workload::machine::Machine;
 use crate::world::Hosting;
 
 /// The number of consecutive requests that go to one group, so that the others are idle meanwhile.

@@ -7,11 +7,11 @@ use raft_core::{Index, Member, NodeId, Span, Status, Term, Time};
 
 use super::agenda::Act;
 use super::run::Run;
-use crate::answers::RequestOf;
+use crate::events::trace::Happening;
 use crate::judge::Invariant;
-use crate::machine::{Machine, place};
-use crate::trace::Happening;
 use crate::workload::Request;
+use crate::workload::answers::RequestOf;
+use crate::workload::machine::{Machine, place};
 use crate::world::TRUE_RATE;
 
 /// The number of election timeouts that a healed cluster has to elect a leader and commit.

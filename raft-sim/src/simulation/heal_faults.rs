@@ -9,11 +9,12 @@ use raft_core::{Body, Envelope, NodeId, Span};
 use super::plan::PATTERNS;
 use super::profile::Profile;
 use super::run::Run;
+use crate::base::disk::MemoryDisk;
+use crate::base::draw::Draw;
+use crate::events::order::Order;
 use crate::judge::Invariant;
-use crate::machine::{Machine, place};
-use crate::order::Order;
-use crate::workload::{Draw, Request};
-use crate::world::MemoryDisk;
+use crate::workload::Request;
+use crate::workload::machine::{Machine, place};
 
 /// The longest election timeouts for which the preferred node's disk is slow, and the terms that this may cost.
 const SLOW_TIMEOUTS: u64 = 80;

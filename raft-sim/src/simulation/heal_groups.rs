@@ -10,10 +10,10 @@ use super::fault::{Fault, FaultKind};
 use super::heal::Electorate;
 use super::plan::{OUTAGE, Target};
 use super::run::Run;
+use crate::base::draw::Draw;
+use crate::events::order::Order;
 use crate::judge::Invariant;
-use crate::machine::{Machine, place};
-use crate::order::Order;
-use crate::workload::Draw;
+use crate::workload::machine::{Machine, place};
 
 /// The number of times in which a settled group may prove to be silent. Each lasts four election timeouts.
 const WINDOWS: u64 = 20;

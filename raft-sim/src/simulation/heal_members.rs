@@ -7,10 +7,10 @@ use raft_core::{ClusterId, Member, NodeId, Span};
 
 use super::heal::Electorate;
 use super::run::Run;
+use crate::base::draw::Draw;
+use crate::events::order::Order;
 use crate::judge::Invariant;
-use crate::machine::Machine;
-use crate::order::Order;
-use crate::workload::Draw;
+use crate::workload::machine::Machine;
 
 impl<S: Machine + 'static> Run<S> {
     /// Checks that membership changes and a leadership transfer complete in a healed cluster (V6).

@@ -6,7 +6,7 @@
 use raft_core::{Configuration, Index, Member, Members, NodeId};
 
 use super::run::Run;
-use crate::machine::Machine;
+use crate::workload::machine::Machine;
 
 impl<S: Machine + 'static> Run<S> {
     /// Returns the plan's majority, extended by as many nodes as membership changes have made necessary.

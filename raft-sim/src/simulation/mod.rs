@@ -41,10 +41,10 @@ pub use self::profile::Profile;
 pub use self::report::{Report, Verdict};
 pub(crate) use self::run::{Course, GROUP, Keep, OPERATOR, Run, SHARED_LOG};
 pub(crate) use self::sessions::AGAIN;
-use crate::coverage::Coverage;
+use crate::base::panics::quietly;
+use crate::events::trace::Trace;
 use crate::judge::Violation;
-use crate::panics::quietly;
-use crate::trace::Trace;
+use crate::workload::coverage::Coverage;
 use crate::workload::{MachineHooks, RequestSource, Workload};
 use crate::world::{CLUSTER, Setup};
 

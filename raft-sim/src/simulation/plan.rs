@@ -5,9 +5,10 @@ use std::fmt;
 use raft_core::wal::WalOptions;
 use raft_core::{NodeId, Options, Span, Time};
 
-use crate::machine::{Methods, uses};
-use crate::workload::Draw;
-use crate::world::{DiskTraits, Network, WAL_OPTIONS};
+use crate::base::disk::DiskTraits;
+use crate::base::draw::Draw;
+use crate::workload::machine::{Methods, uses};
+use crate::world::{Network, WAL_OPTIONS};
 
 use super::fault::{CLOCK_DRIFT_PER_MILLE, Fault, FaultKind, kinds};
 use super::profile::Profile;

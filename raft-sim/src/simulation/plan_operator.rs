@@ -8,8 +8,8 @@ use raft_core::{NodeId, Span, Time};
 use super::fault::{Fault, FaultKind, few, pattern};
 use super::plan::{IDLE, LEADING, LEAVING, MILLI, Plan, REPLACING, SECOND, SOLO, STOPPED, Target};
 use super::profile::Profile;
-use crate::order::Order;
-use crate::workload::Draw;
+use crate::base::draw::Draw;
+use crate::events::order::Order;
 
 impl Plan {
     /// Draws changes of membership and leadership for some runs.

@@ -7,7 +7,7 @@ use raft_core::{GroupId, NodeId, Span, Time};
 
 use super::fault::{Fault, FaultKind};
 use super::plan::{PROCEDURES, Plan, SECOND, Target};
-use crate::workload::Draw;
+use crate::base::draw::Draw;
 
 impl Plan {
     /// Adds procedures at any time and host. They overlap with each other, and with the commands for single groups.

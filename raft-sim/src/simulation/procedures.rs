@@ -10,9 +10,9 @@ use raft_core::{Configuration, GroupId, Index, Member, Members, NodeId, RequestI
 use super::fault::{Fault, FaultKind, pattern};
 use super::plan::{MILLI, OPERATION, Target};
 use super::run::Run;
+use crate::base::draw::Draw;
 use crate::judge::Invariant;
-use crate::machine::{Machine, place};
-use crate::workload::Draw;
+use crate::workload::machine::{Machine, place};
 use crate::world::Ending;
 
 /// The calls without faults within which a procedure has to succeed. A leader gives up a catch-up that is slower than its limit.

@@ -7,8 +7,8 @@ use raft_core::{GroupId, NodeId};
 
 use super::procedures::hosts_of;
 use super::run::Run;
-use crate::machine::Machine;
-use crate::workload::Draw;
+use crate::base::draw::Draw;
+use crate::workload::machine::Machine;
 
 impl<S: Machine + 'static> Run<S> {
     fn leaders_of_groups(&mut self) -> BTreeMap<GroupId, NodeId> {

@@ -10,14 +10,16 @@ use raft_core::replica::Command as _;
 use raft_core::wal::RecoveryError;
 use raft_core::{Alert, Bytes, GroupId, HaltReason, Member, NodeId, Span, Time};
 
-use crate::answers::RequestOf;
-use crate::coverage::{Coverage, Fact};
+use crate::base::disk::MemoryDisk;
+use crate::base::draw::Draw;
+use crate::events::recorder::Recorder;
+use crate::events::trace::{Happening, Trace};
 use crate::judge::{Invariant, Judge};
-use crate::machine::Machine;
-use crate::schedule::Recorder;
-use crate::trace::{Happening, Trace};
-use crate::workload::{Draw, Request, RequestSource};
-use crate::world::{Cluster, MemoryDisk, Setup, World};
+use crate::workload::answers::RequestOf;
+use crate::workload::coverage::{Coverage, Fact};
+use crate::workload::machine::Machine;
+use crate::workload::{Request, RequestSource};
+use crate::world::{Cluster, Setup, World};
 
 use super::agenda::{Act, Agenda};
 use super::aim::Aim;

@@ -10,9 +10,11 @@ use raft_core::{NodeId, RequestId, Span};
 
 use super::agenda::Act;
 use super::run::Run;
-use crate::machine::{Machine, OpId};
-use crate::workload::{Draw, Request};
-use crate::world::{Cluster, Heard, Repeat};
+use crate::base::draw::Draw;
+use crate::events::step::Repeat;
+use crate::workload::Request;
+use crate::workload::machine::{Machine, OpId};
+use crate::world::{Cluster, Heard};
 
 /// Repeated requests are numbered from here on, above all requests of a plan.
 pub(crate) const AGAIN: OpId = 1 << 40;

@@ -8,10 +8,10 @@ use raft_core::NodeId;
 use super::agenda::Act;
 use super::fault::FaultKind;
 use super::run::Run;
-use crate::machine::Machine;
-use crate::order::Order;
-use crate::schedule_line::Step;
-use crate::trace::Happening;
+use crate::events::order::Order;
+use crate::events::step::Step;
+use crate::events::trace::Happening;
+use crate::workload::machine::Machine;
 
 impl<S: Machine + 'static> Run<S> {
     /// Limits the free space of a node's disk in bytes. `None` removes the limit.

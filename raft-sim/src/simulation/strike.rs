@@ -4,11 +4,12 @@
 
 use raft_core::NodeId;
 
-use crate::machine::Machine;
-use crate::order::Order;
-use crate::schedule_line::Step;
-use crate::trace::Happening;
-use crate::world::{Death, MemoryDisk, TRUE_RATE};
+use crate::base::disk::MemoryDisk;
+use crate::events::order::Order;
+use crate::events::step::{Death, Step};
+use crate::events::trace::Happening;
+use crate::workload::machine::Machine;
+use crate::world::TRUE_RATE;
 
 use super::agenda::Act;
 use super::fault::{Fault, FaultKind};

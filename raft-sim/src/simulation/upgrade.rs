@@ -14,9 +14,9 @@ use super::fault::FaultKind;
 use super::plan::{MILLI, Plan, SECOND, Target, UPGRADE};
 use super::profile::Profile;
 use super::run::{OPERATOR_DELAY, Run};
-use crate::machine::{Machine, Methods, uses};
-use crate::order::Order;
-use crate::workload::Draw;
+use crate::base::draw::Draw;
+use crate::events::order::Order;
+use crate::workload::machine::{Machine, Methods, uses};
 
 /// The time that a node is down for the user's other program. A run has many such restarts.
 const INSTALLATION: Span = Span::from_millis(50);

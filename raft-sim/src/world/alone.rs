@@ -13,12 +13,12 @@ use raft_core::{
     RequestId, Restored, SnapshotMark, Status,
 };
 
-use super::disk::MemoryDisk;
 use super::mechanism::World;
 use super::server::Process;
+use crate::base::disk::MemoryDisk;
+use crate::events::order::Order;
 use crate::judge::Invariant;
-use crate::machine::Machine;
-use crate::order::Order;
+use crate::workload::machine::Machine;
 
 /// A node that is becoming a cluster of its own.
 pub(super) struct Leaving {

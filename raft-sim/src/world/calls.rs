@@ -6,7 +6,7 @@ use raft_core::{NodeId, Time};
 
 use super::mechanism::World;
 use super::server::Owner;
-use crate::machine::Machine;
+use crate::workload::machine::Machine;
 
 impl<S: Machine> World<S> {
     /// Begins the calls that are due, unless earlier ones are under way.

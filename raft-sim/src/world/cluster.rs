@@ -18,7 +18,6 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 
 use super::capacity::Capacity;
-use super::disk::MemoryDisk;
 use super::events::{Scheduled, Seat};
 use super::mechanism::World;
 use super::network::{Links, Network};
@@ -26,11 +25,12 @@ use super::procedures::Ending;
 use super::sessions::Heard;
 use super::setup::Setup;
 use super::shared_log::new_disk;
+use crate::base::disk::MemoryDisk;
+use crate::events::recorder::Recorder;
+use crate::events::step::{Sent, Step};
+use crate::events::trace::{Fate, Happening, Trace};
 use crate::judge::Violation;
-use crate::machine::{Machine, OpId, Watched, place};
-use crate::schedule::Recorder;
-use crate::schedule_line::{Sent, Step};
-use crate::trace::{Fate, Happening, Trace};
+use crate::workload::machine::{Machine, OpId, Watched, place};
 
 /// A cluster whose members all run in this process, on the current thread.
 ///

@@ -12,9 +12,10 @@ use super::clock::LocalClock;
 use super::cluster::Cluster;
 use super::hangs::Hangs;
 use super::sessions::Heard;
-use crate::judge::{Invariant, mix};
-use crate::machine::Machine;
-use crate::schedule_line::{Step, Trouble};
+use crate::base::hash::mix;
+use crate::events::step::{Step, Trouble};
+use crate::judge::Invariant;
+use crate::workload::machine::Machine;
 
 /// The scheduling state of a server.
 #[derive(Clone, Debug, Default)]

@@ -4,13 +4,12 @@ use raft_core::{NodeId, Span, Time};
 use rand_core::Rng;
 
 use super::cluster::Cluster;
-use super::disk::MemoryDisk;
 use super::hangs::Hangs;
-use super::server::Death;
 use super::steps::affect;
-use crate::machine::{Machine, place};
-use crate::schedule_line::Step;
-use crate::trace::Happening;
+use crate::base::disk::MemoryDisk;
+use crate::events::step::{Death, Step};
+use crate::events::trace::Happening;
+use crate::workload::machine::{Machine, place};
 
 impl<S: Machine> Cluster<S> {
     /// Records a step and executes it. The caller collects its effects, if it has any.

@@ -9,7 +9,7 @@ use raft_core::{Index, Member, NodeId, RequestId, Time};
 
 use super::mechanism::World;
 use crate::judge::Invariant;
-use crate::machine::Machine;
+use crate::workload::machine::Machine;
 
 /// The link timeouts after the end of its request in which a host may still create a store: those of a ticket, on a slow clock.
 const LATE_TIMEOUTS: u64 = 5;

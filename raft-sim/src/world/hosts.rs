@@ -17,11 +17,12 @@ use rand_core::Rng;
 use super::cluster::Cluster;
 use super::lifecycle::group_of_order;
 use super::mechanism::World;
-use super::server::{Death, Owner};
+use super::server::Owner;
 use super::shared_log::SharedLane;
-use crate::coverage::Coverage;
+use crate::events::step::Death;
 use crate::judge::{ImageOf, Invariant};
-use crate::machine::{Machine, Watched, place};
+use crate::workload::coverage::Coverage;
+use crate::workload::machine::{Machine, Watched, place};
 
 /// The groups of a cluster, and the options of its hosts.
 #[derive(Clone, Copy, Debug)]

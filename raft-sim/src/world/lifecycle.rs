@@ -10,14 +10,14 @@ use raft_core::wal::{Disk, Wal};
 use raft_core::{Configuration, GroupId, Identity, Input, Member, NodeId, RequestId, Time};
 
 use super::cluster::Cluster;
-use super::disk::MemoryDisk;
 use super::host_requests::{HostRequest, order_of};
 use super::mechanism::{ORDERS, World};
 use super::shared_log::Presence;
+use crate::base::disk::MemoryDisk;
+use crate::events::order::{Order, member};
+use crate::events::trace::Happening;
 use crate::judge::Invariant;
-use crate::machine::Machine;
-use crate::order::{Order, member};
-use crate::trace::Happening;
+use crate::workload::machine::Machine;
 
 /// Each group has so many numbers for commands of operators.
 pub(super) const ORDERS_OF_GROUP: u64 = 1 << 40;

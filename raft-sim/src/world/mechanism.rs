@@ -20,7 +20,6 @@ use raft_core::{
 };
 
 use super::alone::{AloneCounts, Leaving};
-use super::disk::{DiskTraits, MemoryDisk};
 use super::host_requests::HostRequests;
 use super::hosts::Host;
 use super::lifecycle::ORDERS_OF_GROUP;
@@ -31,12 +30,13 @@ use super::server::{Owner, Process, Server};
 use super::setup::Setup;
 use super::shared_log::SharedCounts;
 use super::subscribers::{BUDGETS, Subscriber};
-use crate::answers::Answers;
+use crate::base::disk::{DiskTraits, MemoryDisk};
+use crate::events::order::{Order, member};
+use crate::events::step::Trouble;
+use crate::events::trace::{Happening, Trace};
 use crate::judge::{Invariant, Judge, Violation};
-use crate::machine::{Machine, OpId, Tagged, Watched, place};
-use crate::order::{Order, member};
-use crate::schedule_line::Trouble;
-use crate::trace::{Happening, Trace};
+use crate::workload::answers::Answers;
+use crate::workload::machine::{Machine, OpId, Tagged, Watched, place};
 
 /// A command, with its serial if it belongs to a session.
 type Proposal<S> = (<S as StateMachine>::Command, Option<Serial>);
@@ -334,7 +334,7 @@ impl<S: Machine> World<S> {
     /// Reports a caught panic as a violation.
     pub(crate) fn panicked(&mut self, panic: &(dyn Any + Send)) {
         self.note_applied();
-        let text = crate::panics::text(panic);
+        let text = crate::base::panics::text(panic);
         self.judge.report(None, Invariant::NothingPanics, text);
     }
 

@@ -4,7 +4,7 @@ use raft_core::groups::Packet;
 use raft_core::{Body, NodeId, Span, Time};
 
 use super::cluster::Flight;
-use crate::machine::place;
+use crate::workload::machine::place;
 
 /// Delays and faults of the simulated network and disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,13 +10,13 @@ use raft_core::{
     Time,
 };
 
-use super::disk::MemoryDisk;
 use super::mechanism::{World, create};
 use super::server::Owner;
+use crate::base::disk::MemoryDisk;
+use crate::events::order::{Order, member};
+use crate::events::trace::Happening;
 use crate::judge::Invariant;
-use crate::machine::Machine;
-use crate::order::{Order, member};
-use crate::trace::Happening;
+use crate::workload::machine::Machine;
 
 impl<S: Machine> World<S> {
     /// Sends an operator's command to a node.

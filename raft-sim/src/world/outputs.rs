@@ -10,9 +10,10 @@ use raft_core::{
 };
 
 use super::mechanism::{ORDERS, World, replica_of};
-use crate::judge::{Answer, Invariant, mix};
-use crate::machine::{Machine, OpId, Watched, place};
-use crate::trace::Happening;
+use crate::base::hash::mix;
+use crate::events::trace::Happening;
+use crate::judge::{Answer, Invariant};
+use crate::workload::machine::{Machine, OpId, Watched, place};
 
 impl<S: Machine> World<S> {
     /// Checks and executes all pending actions of a node. A host drains its replicas itself.

@@ -10,7 +10,7 @@ use raft_core::{ClusterId, GroupId, NodeId, RequestId};
 
 use super::cluster::Cluster;
 use super::mechanism::{World, replica_of};
-use crate::machine::{Machine, Watched, Witnessed, place};
+use crate::workload::machine::{Machine, Watched, Witnessed, place};
 
 /// Work is numbered from here on: above the requests of clients, and below padded commands.
 const FIRST_REQUEST: u64 = 1 << 60;

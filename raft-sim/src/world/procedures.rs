@@ -8,9 +8,9 @@ use raft_core::{GroupId, NodeId, RequestId, StorageId};
 use super::cluster::Cluster;
 use super::host_requests::{HostRequest, order_of};
 use super::mechanism::World;
+use crate::events::trace::Happening;
 use crate::judge::Invariant;
-use crate::machine::Machine;
-use crate::trace::Happening;
+use crate::workload::machine::Machine;
 
 pub(crate) type Ending = Result<Report, Obstacle>;
 

@@ -7,17 +7,17 @@ use raft_core::{
     Boot, ClusterId, HaltReason, Index, NodeId, Options, RestoreError, Restored, Span, Time,
 };
 
-use super::disk::MemoryDisk;
-use super::machine_store::MachineStore;
 use super::mechanism::{World, refusing_once};
 use super::server::{Owner, Process};
 use super::snapshot_lane::SnapshotLane;
-use crate::coverage::Fact;
+use crate::base::disk::MemoryDisk;
+use crate::base::panics::naming;
+use crate::events::trace::Happening;
 use crate::judge::Invariant;
-use crate::machine::{Machine, NOT_AS_SETTLED, Watched, place};
-use crate::panics::naming;
-use crate::trace::Happening;
 use crate::workload::NodeContext;
+use crate::workload::coverage::Fact;
+use crate::workload::machine::{Machine, NOT_AS_SETTLED, Watched, place};
+use crate::workload::store::MachineStore;
 
 /// The number of unneeded log files that are kept for reuse, in every other run.
 const FILES_KEPT: usize = 2;

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use raft_core::{NodeId, Payload, Persist, RequestId, Time, Versions};
 
 use super::mechanism::World;
+use crate::events::order::Order;
 use crate::judge::Invariant;
-use crate::machine::Machine;
-use crate::order::Order;
+use crate::workload::machine::Machine;
 
 /// The program on a server.
 #[derive(Clone, Copy, Debug, Default)]

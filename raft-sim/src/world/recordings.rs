@@ -6,7 +6,7 @@ use raft_core::record::Occasion;
 use raft_core::{Bytes, NodeId, Time};
 
 use super::mechanism::World;
-use crate::machine::Machine;
+use crate::workload::machine::Machine;
 
 /// The recordings of all processes that have ended.
 #[derive(Debug, Default)]

@@ -5,9 +5,9 @@ use raft_core::{EntryId, Input, NodeId, Outcome, RequestId, Time};
 
 use super::cluster::Cluster;
 use super::mechanism::World;
-use crate::machine::{Machine, OpId};
-use crate::order::Order;
-use crate::schedule_line::Step;
+use crate::events::order::Order;
+use crate::events::step::Step;
+use crate::workload::machine::{Machine, OpId};
 
 impl<S: Machine> Cluster<S> {
     /// Proposes a command at a node. [`Cluster::reply`] returns the outcome.

@@ -14,11 +14,12 @@ use raft_core::{
     Boot, EntryId, HaltReason, Index, LogReadOutcome, Member, ReadLog, ReadTicket, Time,
 };
 
-use super::disk::MemoryDisk;
 use super::programs::Program;
 use super::shared_log::Presence;
 use super::snapshot_lane::SnapshotLane;
-use crate::machine::{Machine, Watched};
+use crate::base::disk::MemoryDisk;
+use crate::events::step::Death;
+use crate::workload::machine::{Machine, Watched};
 
 /// A machine with a disk.
 pub(crate) struct Server<S: Machine> {
@@ -40,15 +41,6 @@ pub(crate) struct Server<S: Machine> {
     pub(crate) sent: u64,
     /// Completions for a deleted replica, which arrive once it has a successor.
     pub(super) late: Vec<GroupsInput<Watched<S>>>,
-}
-
-/// A scheduled crash of a process, with or without a power failure of its machine.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Death {
-    /// The number of actions that the node still executes.
-    pub actions: u32,
-    /// The pattern of a power failure, if there is one: see [`MemoryDisk::lose_power`].
-    pub power: Option<u64>,
 }
 
 /// The place of a replica.

@@ -1,13 +1,13 @@
 //! Requests in client sessions (dissertation §6.3).
 
-use raft_core::replica::{RequestError, Sequence, Serial, SessionId, Sessions};
+use raft_core::replica::{RequestError, Serial, SessionId, Sessions};
 use raft_core::{NodeId, RequestId, Time};
 
 use super::cluster::Cluster;
 use super::mechanism::World;
-use crate::machine::{Machine, OpId};
-use crate::schedule_line::Step;
-use crate::trace::Happening;
+use crate::events::step::{Repeat, Step};
+use crate::events::trace::Happening;
+use crate::workload::machine::{Machine, OpId};
 
 /// A client's view of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,29 +36,6 @@ impl Heard {
                 | RequestError::VersionNotAgreed { .. }
                 | RequestError::Unknown,
             ) => Self::Nothing,
-        }
-    }
-}
-
-/// A command of a session, as recorded in a schedule.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Repeat {
-    /// The first request that sent the command.
-    pub command: u64,
-    /// The request that registered the session.
-    pub registers: u64,
-    /// The command's number in the session.
-    pub sequence: Sequence,
-    /// The lowest sequence number for which the client has no reply.
-    pub lowest: Sequence,
-}
-
-impl Repeat {
-    pub(crate) const fn serial(&self, session: SessionId) -> Serial {
-        Serial {
-            session,
-            sequence: self.sequence,
-            lowest: self.lowest,
         }
     }
 }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use raft_core::wal::WalOptions;
 use raft_core::{ClusterId, Options, Span};
 
-use super::disk::DiskTraits;
 use super::hosts::Hosting;
-use crate::machine::{Machine, Methods};
+use crate::base::disk::DiskTraits;
+use crate::workload::machine::{Machine, Methods};
 use crate::workload::{Hooks, Idle};
 
 /// The usual id of the initial cluster.

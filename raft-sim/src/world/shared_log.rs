@@ -17,11 +17,11 @@ use raft_core::{
 };
 
 use super::cluster::Cluster;
-use super::disk::{DiskTraits, MemoryDisk};
 use super::events::{FULL_RETRY, What};
 use super::mechanism::{World, refusing_once};
+use crate::base::disk::{DiskTraits, MemoryDisk};
 use crate::judge::Invariant;
-use crate::machine::{Machine, place};
+use crate::workload::machine::{Machine, place};
 
 /// The shared log of a running host. It stands for the thread that owns it in production.
 pub(super) struct SharedLane {

@@ -11,12 +11,12 @@ use raft_core::replica::{SnapshotBackoff, SnapshotDone, SnapshotJob};
 use raft_core::wal::{DiskError, SnapshotStore};
 use raft_core::{Index, NodeId, Options, StorageId, Time};
 
-use super::disk::MemoryDisk;
 use super::mechanism::World;
 use super::server::{Owner, Process};
+use crate::base::disk::MemoryDisk;
+use crate::events::trace::Happening;
 use crate::judge::ImageOf;
-use crate::machine::Machine;
-use crate::trace::Happening;
+use crate::workload::machine::Machine;
 
 /// A server's snapshots, and the waiting jobs.
 pub(crate) struct SnapshotLane<S: Machine> {

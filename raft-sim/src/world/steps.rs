@@ -3,10 +3,10 @@
 use raft_core::wal::RecoveryError;
 use raft_core::{Input, Time};
 
-use super::disk::MemoryDisk;
 use super::mechanism::World;
-use crate::machine::Machine;
-use crate::schedule_line::Step;
+use crate::base::disk::MemoryDisk;
+use crate::events::step::Step;
+use crate::workload::machine::Machine;
 
 /// Executes the part of a step that concerns a disk.
 #[expect(

@@ -7,9 +7,9 @@ use raft_core::replica::{Batch, Filter, Position, WatchRefusal};
 use raft_core::{ClusterId, Index, NodeId, RequestId, Time};
 
 use super::mechanism::World;
+use crate::base::text::contrasted;
 use crate::judge::Invariant;
-use crate::machine::{Machine, OpId};
-use crate::text::contrasted;
+use crate::workload::machine::{Machine, OpId};
 
 /// The memory that the guide counts for an event besides its key and value.
 const EVENT_BYTES: usize = 512;

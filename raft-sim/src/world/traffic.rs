@@ -9,9 +9,9 @@ use rand_core::Rng;
 use super::capacity::Capacity;
 use super::cluster::{Cluster, Flight};
 use super::events::{What, Work};
-use crate::machine::{Machine, place};
-use crate::schedule_line::Trouble;
-use crate::trace::Fate;
+use crate::events::step::Trouble;
+use crate::events::trace::Fate;
+use crate::workload::machine::{Machine, place};
 
 /// The number of messages kept for late delivery.
 const OLD_KEPT: usize = 64;

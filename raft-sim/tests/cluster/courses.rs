@@ -67,7 +67,7 @@ fn simulated_nodes_implement_every_state_machine_method() {
         "../raft-core/src/replica/machine/mod.rs",
         "pub trait StateMachine {",
     );
-    let hosted = functions("src/machine.rs", "StateMachine for Watched<S> {");
+    let hosted = functions("src/workload/machine.rs", "StateMachine for Watched<S> {");
     assert!(offered.contains("apply_encoded"), "{offered:?}");
     assert_eq!(hosted, offered);
 }

@@ -7,10 +7,12 @@ use raft_core::remote::{Backup, Subscriber, Task, TaskError};
 use raft_core::replica::{Batch, Filter, Position, StateMachine, WatchRefusal};
 use raft_core::{Bytes, Consistency, EntryId, GroupId, Index, NodeId, Span, Time};
 
-use super::handles::RemoteMachine;
-use super::mishaps::RemoteMishap;
-use crate::machine::{Machine, OpId, Watched, Witnessed, command_text, header_bytes, padded_op};
-use crate::text::shortened;
+use crate::base::text::shortened;
+use crate::client::mishap::RemoteMishap;
+use crate::workload::RemoteMachine;
+use crate::workload::machine::{
+    Machine, OpId, Watched, Witnessed, command_text, header_bytes, padded_op,
+};
 
 /// The least padding of a command.
 const PADDING_BYTES: u64 = 2;

@@ -13,12 +13,12 @@ use raft_core::remote::{
 use raft_core::{Bytes, GroupId, Index, NodeId, RequestId, Span, Time};
 
 use super::call::{Call, Kind, Read, Value, decode_padded};
-use super::handles::RemoteMachine;
 use super::link::{FarEnd, Link, NEVER, Stream};
-use super::mishaps::RemoteMishap;
 use super::ports::{OLD_MINOR, address_of, applied_in};
 use super::site::RemoteSite;
+use crate::client::mishap::RemoteMishap;
 use crate::client::site::WAY;
+use crate::workload::RemoteMachine;
 
 /// The rate of a slow link, in bytes per second.
 const SLOW_RATE: u64 = 100_000;

@@ -10,24 +10,14 @@ use std::task::{Context, Poll};
 use raft_core::remote::TaskError;
 use raft_core::replica::{Batch, Command, Filter, Position, WatchRefusal};
 use raft_core::{EntryId, GroupId, NodeId, Span, Time};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
 use super::call::{Kind, Read, Value};
-use super::mishaps::RemoteMishap;
 use super::site::RemoteSite;
 use crate::client::environment::Environment;
-use crate::client::mishap::Mishap;
+use crate::client::mishap::{Mishap, RemoteMishap};
 use crate::client::tasks::TaskHandle;
-use crate::machine::Machine;
 use crate::simulation::{READY, Simulation, TURN};
-use crate::workload::{Idle, Workload};
-
-/// A state machine whose queries can be sent to another process. It also needs
-/// [`encode_reply`](raft_core::replica::StateMachine::encode_reply) and `decode_reply`, which a `SimpleMachine` has.
-pub trait RemoteMachine: Machine<Query: Serialize + DeserializeOwned> + 'static {}
-
-impl<S: Machine<Query: Serialize + DeserializeOwned> + 'static> RemoteMachine for S {}
+use crate::workload::{Idle, RemoteMachine, Workload};
 
 /// Three servers or hosts, each with a [`Port`](raft_core::remote::Port). Commands may have up to 256 KiB.
 ///

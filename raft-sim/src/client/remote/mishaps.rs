@@ -8,61 +8,17 @@ use raft_core::remote::PortInput;
 use raft_core::{GroupId, NodeId, Span, Time};
 
 use super::call::{Call, Kind};
-use super::handles::RemoteMachine;
 use super::link::{FarEnd, Stream};
 use super::site::RemoteSite;
-use crate::client::mishap::NODES;
+use crate::base::draw::Draw;
+use crate::client::mishap::{Disturbance, NODES, RemoteMishap};
 use crate::client::site::CALM;
-use crate::machine::place;
 use crate::simulation::{Fault, FaultKind, MILLI, TOLERATED, Target};
-use crate::workload::Draw;
+use crate::workload::RemoteMachine;
+use crate::workload::machine::place;
 
 /// The number of sessions in a cluster. So many new ones end all others.
 pub(super) const SESSIONS_MAX: u32 = 32;
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::client) enum RemoteMishap {
-    /// The command has so many more bytes.
-    LargeCommand(u64),
-    /// Once the command is applied, its reply is lost, and its session expires before the client is back.
-    Expiry,
-    /// The query takes this long on each node.
-    SlowQuery(Span),
-    /// Something happens a little after the call has begun.
-    Disturbance {
-        kind: Disturbance,
-        after: Span,
-        lasts: Span,
-    },
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::client) enum Disturbance {
-    /// The replies to the client's queries have so many more bytes, and its links may be slow.
-    Load {
-        reply_bytes: usize,
-        is_slow: bool,
-    },
-    /// The links to the client's node deliver no replies. Unless only these are late, nothing reaches that node either.
-    Stall {
-        only_replies: bool,
-    },
-    /// These links end. With them, all sessions may end.
-    Reset {
-        ends_sessions: bool,
-    },
-    Fault {
-        kind: FaultKind,
-        at_leader: bool,
-    },
-    Replacement,
-    /// The client's process dies, and starts again later.
-    Crash,
-    /// The client's own code stands still.
-    Pause,
-    /// Another node than the client's is cut off from its peers, and stale queries reach only that node.
-    Lag,
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Class {

@@ -13,5 +13,4 @@ mod progress;
 mod safety;
 mod site;
 
-pub use self::handles::{Pending, RemoteClient, RemoteCluster, RemoteMachine};
-pub(super) use self::mishaps::RemoteMishap;
+pub use self::handles::{Pending, RemoteClient, RemoteCluster};

@@ -14,12 +14,12 @@ use raft_core::replica::{EventLog, Position, Replica, WatchRefusal, decode_reply
 use raft_core::{Bytes, ClusterId, GroupId, Index, NodeId, RequestId, Span, Time};
 
 use super::call::encode_padded;
-use super::handles::RemoteMachine;
 use super::link::{FarEnd, Link, NEVER};
-use super::mishaps::RemoteMishap;
 use super::site::RemoteSite;
-use crate::machine::{Machine, Watched, Witnessed, place};
-use crate::workload::Draw;
+use crate::base::draw::Draw;
+use crate::client::mishap::RemoteMishap;
+use crate::workload::RemoteMachine;
+use crate::workload::machine::{Machine, Watched, Witnessed, place};
 use crate::world::{Cluster, WorkDone};
 
 /// The minor version of the format before withdrawals and shared connections.

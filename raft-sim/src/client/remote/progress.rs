@@ -7,13 +7,13 @@ use raft_core::replica::{Filter, Position};
 use raft_core::{GroupId, Index, NodeId, Span, Time};
 
 use super::call::{Call, Kind, Value};
-use super::handles::RemoteMachine;
-use super::mishaps::RemoteMishap;
 use super::ports::SlowQuery;
 use super::site::RemoteSite;
+use crate::client::mishap::RemoteMishap;
 use crate::judge::Invariant;
-use crate::machine::place;
 use crate::simulation::MILLI;
+use crate::workload::RemoteMachine;
+use crate::workload::machine::place;
 
 /// The longest time of a call without a hindrance: a node's request timeout, and the client's patience with each of the nodes.
 const CALL_MAX: Span = Span::from_millis(12_000);

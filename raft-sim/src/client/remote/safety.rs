@@ -7,13 +7,12 @@ use raft_core::replica::{Batch, Command, EventLog, Filter, Position, RequestErro
 use raft_core::{Bytes, GroupId, Index, NodeId, Span, Time};
 
 use super::call::{Call, Kind, Read, Value};
-use super::handles::RemoteMachine;
 use super::link::FarEnd;
-use super::mishaps::RemoteMishap;
 use super::site::RemoteSite;
+use crate::client::mishap::RemoteMishap;
 use crate::judge::Invariant;
-use crate::machine::{number_of, place, tag_of};
-use crate::workload::Request;
+use crate::workload::machine::{number_of, place, tag_of};
+use crate::workload::{RemoteMachine, Request};
 
 /// The memory that a connection may take for short answers and the frames of replies.
 const SHORT_ANSWERS_BYTES: usize = 32 << 10;

@@ -8,17 +8,18 @@ use raft_core::{ClusterId, GroupId, Index, Span, Time};
 
 use super::call::{Call, Value};
 use super::clients::ClientProcess;
-use super::handles::RemoteMachine;
 use super::link::{FarEnd, Link};
 use super::mishaps::{Mishaps, SESSIONS_MAX};
 use super::ports::Server;
 use super::safety::History;
+use crate::analysis::story;
+use crate::base::draw::Draw;
+use crate::base::hash::mix;
 use crate::client::mishap::NODES;
 use crate::client::site::AnySite;
-use crate::judge::{Invariant, Violation, mix};
+use crate::judge::{Invariant, Violation};
 use crate::simulation::{Keep, Plan, Run, Simulation};
-use crate::story;
-use crate::workload::{Draw, Workload};
+use crate::workload::{RemoteMachine, Workload};
 use crate::world::World;
 
 /// The random streams of the settings, and of the links.

@@ -8,11 +8,11 @@ use raft_core::{GroupId, NodeId, PendingAction, Span, Time};
 use super::host::{Host, Step};
 use super::ledger::{Ledger, in_group};
 use super::{Runtime, Setup};
+use crate::base::draw::Draw;
 use crate::conformance::Part;
 use crate::conformance::cluster::{ENDLESS, PATIENCE, STEPS_SHARED_MAX, loss_pattern, options};
 use crate::conformance::network::Network;
 use crate::conformance::seat::LastCall;
-use crate::workload::Draw;
 
 pub(super) const HOSTS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 /// As text, the first id is a prefix of the second. In 32 bits, it equals the third. The last one has no successor.

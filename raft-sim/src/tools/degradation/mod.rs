@@ -1,0 +1,153 @@
+#![doc = include_str!("../../../docs/degradation.md")]
+
+mod case;
+mod clients;
+mod full_disks;
+mod limits;
+mod overload;
+mod report;
+mod sickness;
+mod testbed;
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use raft_core::{Options, Span};
+
+pub use self::case::Case;
+use self::case::Trouble;
+use self::report::Times;
+pub use self::report::{CaseReport, Summary};
+use self::sickness::{DeadRuns, Scene};
+use self::testbed::{Checked, Subject};
+use crate::base::panics::caught;
+use crate::workload::machine::Machine;
+use crate::workload::{RequestSource, Workload};
+
+/// The shortest election timeout. Some times of the simulated disks are fixed, and have to be small beside it.
+const TIMEOUT_MIN: Span = Span::from_millis(20);
+
+/// Both checks, for one workload and one set of options.
+#[derive(Clone, Debug)]
+pub struct Degradation<W> {
+    workload: Arc<W>,
+    options: Options,
+    cases: Vec<Case>,
+}
+
+impl<W: Workload + Send + Sync + 'static> Degradation<W> {
+    /// Creates the checks with all cases. The seed of each run replaces that of the options.
+    ///
+    /// # Panics
+    ///
+    /// If an option is out of range, or the election timeout is below 20 ms. The simulator counts in nanoseconds.
+    #[track_caller]
+    pub fn new(workload: W, options: Options) -> Self {
+        if let Err(error) = options.validate() {
+            panic!("{error}");
+        }
+        let found = options.election_timeout.0;
+        assert!(
+            found >= TIMEOUT_MIN.0,
+            "expected an `election_timeout` of at least {} ns, found {found}",
+            TIMEOUT_MIN.0
+        );
+        Self {
+            workload: Arc::new(workload),
+            options,
+            cases: Case::all(),
+        }
+    }
+
+    /// Keeps only the cases whose names contain this text.
+    #[must_use]
+    pub fn only(self, text: &str) -> Self {
+        self.filter(|case| case.to_string().contains(text))
+    }
+
+    /// Keeps only the cases for which `keeps` returns true.
+    #[must_use]
+    pub fn filter(mut self, keeps: impl FnMut(&Case) -> bool) -> Self {
+        self.cases.retain(keeps);
+        self
+    }
+
+    /// Returns the cases that are left.
+    #[must_use]
+    pub fn cases(&self) -> &[Case] {
+        &self.cases
+    }
+
+    /// Runs each case with one seed.
+    #[must_use]
+    pub fn run(&self, seed: u64) -> Vec<CaseReport> {
+        let subject = Subject {
+            source: RequestSource {
+                workload: self.workload.clone(),
+                seed,
+                inputs: Arc::default(),
+            },
+            hooks: self.workload.clone(),
+            options: Options {
+                seed,
+                ..self.options
+            },
+        };
+        let mut dead_runs = DeadRuns::new();
+        let report = |&case| {
+            let result =
+                caught(|| run_case(&subject, case, &mut dead_runs)).unwrap_or_else(|panic| {
+                    // It may have interrupted one of them.
+                    dead_runs.clear();
+                    Err(panic)
+                });
+            CaseReport {
+                case,
+                seed,
+                election_timeout: self.options.election_timeout,
+                result,
+            }
+        };
+        self.cases.iter().map(report).collect()
+    }
+
+    /// Runs each case with each seed, and returns the measured times.
+    ///
+    /// # Panics
+    ///
+    /// If a run fails, with its case, its seed and the demand that it did not meet; or if there is no case or no seed.
+    #[track_caller]
+    pub fn check(&self, seeds: Range<u64>) -> Summary {
+        assert!(
+            !self.cases.is_empty(),
+            "expected a case, but the filters have left none of `Case::all`"
+        );
+        assert!(!seeds.is_empty(), "expected a seed, found {seeds:?}");
+        let summary: Summary = seeds.flat_map(|seed| self.run(seed)).collect();
+        assert!(summary.failures().next().is_none(), "{summary}");
+        summary
+    }
+}
+
+fn run_case<S: Machine>(
+    subject: &Subject<S>,
+    case: Case,
+    dead_runs: &mut DeadRuns<S>,
+) -> Checked<Times> {
+    match case.trouble {
+        Trouble::Sick {
+            sickness,
+            role,
+            is_idle,
+        } => {
+            let scene = Scene::new(sickness, case.shape, role, is_idle);
+            sickness::check(subject, sickness, scene, dead_runs)
+        }
+        Trouble::Overload { trigger, timeouts } => {
+            overload::check(subject, case.shape, trigger, timeouts)
+        }
+        Trouble::Limit(limit) => {
+            limits::check(subject, case.shape, limit).map(|()| Times::default())
+        }
+    }
+}

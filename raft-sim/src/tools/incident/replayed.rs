@@ -1,0 +1,244 @@
+//! The actions of one recorded node, from its replay. Times are those of the node's own clock.
+
+use std::collections::BTreeSet;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ops::RangeInclusive;
+
+use raft_core::record::{Call, Journal, Kind, Note, Recording, Step};
+use raft_core::{
+    Action, Boot, ClusterId, Envelope, Input, LeaderChange, NodeId, Outcome, RoleKind, Status,
+    Term, Time,
+};
+
+use super::promises::Promises;
+use crate::events::trace::{Happening, message_name, message_text};
+
+/// The beginning of the first note of a replay.
+pub(super) const BEGINS: &str = "its recording begins";
+
+/// A message that a node sent or received.
+#[derive(Clone, Debug)]
+pub(super) struct Message {
+    pub(super) at: Time,
+    /// Equal for the same message at its sender and its receiver.
+    pub(super) key: u64,
+    pub(super) peer: NodeId,
+    pub(super) name: &'static str,
+    pub(super) text: String,
+}
+
+/// The replay of one recording.
+#[derive(Debug, Default)]
+pub(super) struct Replayed {
+    pub(super) node: NodeId,
+    pub(super) boot: Boot,
+    /// The clusters to which the node belonged.
+    pub(super) clusters: BTreeSet<ClusterId>,
+    pub(super) name: String,
+    pub(super) calls: u64,
+    /// The first call whose actions differ from the recorded ones.
+    pub(super) differs: Option<u64>,
+    pub(super) panic: Option<String>,
+    pub(super) first: Time,
+    pub(super) last: Time,
+    /// The periods whose events are in other recordings of the same process.
+    known: Vec<RangeInclusive<Time>>,
+    /// The role and the term at the end, if the node had a leader then.
+    pub(super) settled: Option<(RoleKind, Term)>,
+    pub(super) events: Vec<(Time, Happening)>,
+    pub(super) sent: Vec<Message>,
+    pub(super) received: Vec<Message>,
+    pub(super) changes: Vec<LeaderChange>,
+    /// Whether the node received a request to change the members.
+    pub(super) changes_members: bool,
+    /// The terms that the node led.
+    pub(super) led: Vec<(ClusterId, Term)>,
+    /// The history, as far as the replay shows it.
+    pub(super) notes: Vec<Note>,
+    /// Broken rules.
+    pub(super) broken: Vec<String>,
+}
+
+impl Replayed {
+    /// Replays a recording. `others` are those that were saved before.
+    pub(super) fn new(name: &str, recording: &Recording, others: &[Self]) -> Self {
+        let mut replay = recording.replay();
+        let status = replay.node().status();
+        let (node, boot) = (recording.identity().member.node, status.boot);
+        let same = others.iter().filter(|other| other.is_of(node, boot));
+        let mut replayed = Self {
+            node,
+            boot,
+            name: name.to_string(),
+            known: same.map(|other| other.first..=other.last).collect(),
+            ..Self::default()
+        };
+        if status.role == RoleKind::Leader {
+            replayed.led.push((status.identity.cluster, status.term));
+        }
+        let (mut promises, mut journal, mut drawn) = (Promises::new(&status), None, None);
+        loop {
+            let step = match crate::base::panics::caught(|| replay.next()) {
+                Ok(Some(step)) => step,
+                Ok(None) => break,
+                Err(text) => {
+                    replayed.panic = Some(text);
+                    break;
+                }
+            };
+            replayed.take(&step, &mut promises);
+            let status = replay.node().status();
+            let (role, term) = (status.role, status.term);
+            if replayed.is_new() && drawn.replace((role, term)) != Some((role, term)) {
+                replayed.note(Happening::Role { node, role, term });
+            }
+            drawn = drawn.filter(|_| replayed.is_new());
+            replayed.settled = status.leader.map(|_| (role, term));
+            let mut known = replayed.known.iter();
+            if known.all(|known| replayed.last > *known.end()) && replayed.is_new() {
+                replayed.keep_journal(&mut journal, &step, &status);
+            }
+            let leads = (status.identity.cluster, status.term);
+            if leads.0 != ClusterId::NONE && !replayed.clusters.contains(&leads.0) {
+                replayed.clusters.insert(leads.0);
+            }
+            if status.role == RoleKind::Leader && replayed.led.last() != Some(&leads) {
+                replayed.led.push(leads);
+            }
+            let change = status.leader_change;
+            if let Some(change) = change.filter(|change| Some(*change) != replayed.changes.last()) {
+                replayed.changes.push(change.clone());
+            }
+        }
+        if let Some(mut journal) = journal {
+            replayed.notes.extend(journal.take(replayed.last, true));
+        }
+        // The node may have started long before.
+        if let Some(first) = replayed.notes.first_mut() {
+            first.text = format!("{BEGINS}, of boot {}", boot.0);
+        }
+        replayed
+    }
+
+    fn keep_journal(&mut self, journal: &mut Option<Journal>, step: &Step, status: &Status<'_>) {
+        let now = self.last;
+        let journal = journal.get_or_insert_with(|| Journal::new(status, now));
+        journal.observe(status, now, None, None);
+        // Only a server's own history has alerts, orders and slow calls.
+        self.notes.extend(journal.take(now, false));
+        for action in &step.actions {
+            if let Action::Resolve { outcome, .. } = action
+                && let Some(error) = failure(outcome)
+            {
+                journal.note(now, Kind::Failed, error);
+            }
+        }
+    }
+
+    /// Returns whether this is the process that a node started as its boot with this number.
+    pub(super) fn is_of(&self, node: NodeId, boot: Boot) -> bool {
+        (self.node, self.boot) == (node, boot)
+    }
+
+    /// Returns whether the current call has a time, and is in no other recording.
+    fn is_new(&self) -> bool {
+        self.last > Time(0) && !self.known.iter().any(|known| known.contains(&self.last))
+    }
+
+    fn take(&mut self, step: &Step, promises: &mut Promises) {
+        self.calls += 1;
+        if !step.is_same {
+            self.differs.get_or_insert(self.calls);
+        }
+        if let Call::Handle(event) = &step.call {
+            self.last = self.last.max(event.at);
+            if self.first == Time(0) {
+                self.first = event.at;
+            }
+            promises.hear(&event.input);
+            if self.is_new() {
+                self.hear(&event.input);
+            }
+        }
+        for action in &step.actions {
+            let broken = promises.check(action);
+            if self.is_new() {
+                self.act(action);
+                self.broken.extend(broken);
+            }
+        }
+    }
+
+    fn note(&mut self, what: Happening) {
+        self.events.push((self.last, what));
+    }
+
+    fn message(&self, peer: NodeId, envelope: &Envelope) -> Message {
+        Message {
+            at: self.last,
+            key: key_of(envelope),
+            peer,
+            name: message_name(&envelope.body),
+            text: message_text(envelope),
+        }
+    }
+
+    fn hear(&mut self, input: &Input) {
+        let node = self.node;
+        if let Input::Receive(envelope) = input {
+            let message = self.message(envelope.from.member.node, envelope);
+            self.received.push(message);
+        } else if let Input::ChangeMembership { .. } | Input::Solo { .. } | Input::Reset { .. } =
+            input
+        {
+            self.changes_members = true;
+        } else if let Input::PeerDown { peer } = input {
+            let text = format!("its transport reports that node {} is down", peer.node);
+            self.note(Happening::remark(node, text));
+        } else if matches!(
+            input,
+            Input::StorageFull | Input::StorageAvailable | Input::StorageFailed
+        ) {
+            self.note(Happening::disk(node, input));
+        }
+    }
+
+    fn act(&mut self, action: &Action) {
+        let node = self.node;
+        if let Action::Send(envelope) = action
+            // Of their arrival, recordings have only a part.
+            && !envelope.body.is_between_replicas()
+        {
+            let message = self.message(envelope.to.node, envelope);
+            self.sent.push(message);
+        } else if let Action::Alert(alert) = action {
+            self.note(Happening::alert(node, alert));
+        } else if let Action::Halt(reason) = action {
+            self.note(Happening::down(node, &format!("halts: {reason}")));
+        }
+    }
+}
+
+/// Returns a key that is equal for the same message at its sender and its receiver.
+pub(super) fn key_of(envelope: &Envelope) -> u64 {
+    let mut key = DefaultHasher::new();
+    envelope.hash(&mut key);
+    key.finish()
+}
+
+/// Returns why a request failed, if it did.
+fn failure(outcome: &Outcome) -> Option<String> {
+    match outcome {
+        Outcome::Rejected(rejection) => Some(rejection.to_string()),
+        Outcome::Superseded(_) => {
+            Some("another entry was committed in its place, after a change of leader".to_string())
+        }
+        Outcome::Unknown => Some("no answer came in time; it may have been done".to_string()),
+        Outcome::Committed(_)
+        | Outcome::Changed(_)
+        | Outcome::Transferred(_)
+        | Outcome::Alone { .. }
+        | Outcome::Emptied
+        | Outcome::ReadReady(_) => None,
+    }
+}

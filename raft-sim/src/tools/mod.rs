@@ -1,0 +1,7 @@
+//! Tools that drive clusters by other means than the random plan of a seed. Each has a subcommand of `raft-sim`.
+
+pub mod degradation;
+pub mod explore;
+pub mod graphs;
+pub mod incident;
+pub mod scenario;
