@@ -7,9 +7,9 @@
 
 use raft_core::{NodeId, Span, Time};
 
-use super::fault::FaultKind;
+use super::plan::fault::FaultKind;
+use super::plan::profile::Profile;
 use super::plan::{MILLI, Plan, TURN};
-use super::profile::Profile;
 use super::run::Run;
 use crate::base::hash::mix;
 use crate::events::order::Order;

@@ -11,7 +11,7 @@ use raft_core::{NodeId, Span, Time};
 
 use super::Simulation;
 use super::direct::{FUZZED_REQUESTS, PAUSE_MAX};
-use super::fault::{Fault, FaultKind, TOLERATED};
+use super::plan::fault::{Fault, FaultKind, TOLERATED};
 use super::plan::{Asked, MILLI, Plan, READY, TURN, Target};
 use crate::base::draw::Draw;
 use crate::events::order::Order;

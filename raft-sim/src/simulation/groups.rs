@@ -9,7 +9,7 @@ use raft_core::wal::SharedWalOptions;
 use raft_core::{GroupId, Index, NodeId, Span};
 
 use super::agenda::Act;
-use super::fault::{Fault, FaultKind};
+use super::plan::fault::{Fault, FaultKind};
 use super::plan::{GROUPS, HOSTS, MILLI, MOVES, Plan, SECOND, Scope, Target};
 use super::run::{OPERATOR_DELAY, Run};
 use crate::base::draw::Draw;

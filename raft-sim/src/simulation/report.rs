@@ -7,7 +7,7 @@ use raft_core::Span;
 
 use crate::judge::Violation;
 
-use super::profile::Profile;
+use super::plan::profile::Profile;
 
 /// The result of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -23,9 +23,9 @@ use crate::world::{Cluster, Setup, World};
 
 use super::agenda::{Act, Agenda};
 use super::aim::Aim;
-use super::fault::Fault;
+use super::plan::fault::Fault;
+use super::plan::profile::Profile;
 use super::plan::{IMAGES, Plan, Target};
-use super::profile::Profile;
 use super::report::{Report, Verdict};
 use super::sessions::Clients;
 

@@ -6,7 +6,7 @@
 use raft_core::NodeId;
 
 use super::agenda::Act;
-use super::fault::FaultKind;
+use super::plan::fault::FaultKind;
 use super::run::Run;
 use crate::events::order::Order;
 use crate::events::step::Step;

@@ -12,7 +12,7 @@ use crate::workload::machine::Machine;
 use crate::world::TRUE_RATE;
 
 use super::agenda::Act;
-use super::fault::{Fault, FaultKind};
+use super::plan::fault::{Fault, FaultKind};
 use super::run::Run;
 
 /// One direction of a link.

@@ -10,9 +10,9 @@ use raft_core::replica::Replica;
 use raft_core::{NodeId, Span};
 
 use super::agenda::Act;
-use super::fault::FaultKind;
+use super::plan::fault::FaultKind;
+use super::plan::profile::Profile;
 use super::plan::{MILLI, Plan, SECOND, Target, UPGRADE};
-use super::profile::Profile;
 use super::run::{OPERATOR_DELAY, Run};
 use crate::base::draw::Draw;
 use crate::events::order::Order;

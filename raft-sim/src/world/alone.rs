@@ -13,8 +13,8 @@ use raft_core::{
     RequestId, Restored, SnapshotMark, Status,
 };
 
-use super::mechanism::World;
 use super::server::Process;
+use super::state::World;
 use crate::base::disk::MemoryDisk;
 use crate::events::order::Order;
 use crate::judge::Invariant;

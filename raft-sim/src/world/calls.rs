@@ -4,8 +4,8 @@ use raft_core::groups::GroupsInput;
 use raft_core::replica::StateMachine;
 use raft_core::{NodeId, Time};
 
-use super::mechanism::World;
 use super::server::Owner;
+use super::state::World;
 use crate::workload::machine::Machine;
 
 impl<S: Machine> World<S> {

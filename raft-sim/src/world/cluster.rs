@@ -18,13 +18,13 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 
 use super::capacity::Capacity;
-use super::events::{Scheduled, Seat};
-use super::mechanism::World;
+use super::event_loop::{Scheduled, Seat};
 use super::network::{Links, Network};
 use super::procedures::Ending;
 use super::sessions::Heard;
 use super::setup::Setup;
 use super::shared_log::new_disk;
+use super::state::World;
 use crate::base::disk::MemoryDisk;
 use crate::events::recorder::Recorder;
 use crate::events::step::{Sent, Step};

@@ -2,7 +2,7 @@
 
 use raft_core::{GroupId, Time};
 
-use super::events::{What, Work};
+use super::event_loop::{What, Work};
 
 /// The time until which each part of a machine completes no work.
 #[derive(Clone, Copy, Debug, Default)]

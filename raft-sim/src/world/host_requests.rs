@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use raft_core::groups::GroupsError;
 use raft_core::{Index, Member, NodeId, RequestId, Time};
 
-use super::mechanism::World;
+use super::state::World;
 use crate::judge::Invariant;
 use crate::workload::machine::Machine;
 

@@ -16,9 +16,9 @@ use rand_core::Rng;
 
 use super::cluster::Cluster;
 use super::lifecycle::group_of_order;
-use super::mechanism::World;
 use super::server::Owner;
 use super::shared_log::SharedLane;
+use super::state::World;
 use crate::events::step::Death;
 use crate::judge::{ImageOf, Invariant};
 use crate::workload::coverage::Coverage;

@@ -11,8 +11,8 @@ use raft_core::{Configuration, GroupId, Identity, Input, Member, NodeId, Request
 
 use super::cluster::Cluster;
 use super::host_requests::{HostRequest, order_of};
-use super::mechanism::{ORDERS, World};
 use super::shared_log::Presence;
+use super::state::{ORDERS, World};
 use crate::base::disk::MemoryDisk;
 use crate::events::order::{Order, member};
 use crate::events::trace::Happening;

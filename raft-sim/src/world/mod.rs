@@ -1,17 +1,21 @@
 //! The simulated world: servers with disks and clocks, and the network between them.
+//!
+//! Read first: `state.rs`, whose [`World`] executes single steps, and `cluster.rs`, whose [`Cluster`] schedules them.
 
 mod alone;
 mod calls;
 mod capacity;
 mod clock;
 mod cluster;
-mod events;
+mod effects;
+mod event_loop;
 mod faults;
 mod hangs;
 mod host_requests;
 mod hosts;
+mod inputs;
 mod lifecycle;
-mod mechanism;
+mod log_lane;
 mod network;
 mod operator;
 mod outputs;
@@ -27,6 +31,8 @@ mod sessions;
 mod setup;
 mod shared_log;
 mod snapshot_lane;
+mod state;
+mod status;
 mod steps;
 mod subscribers;
 mod traffic;
@@ -35,9 +41,9 @@ pub(crate) use self::capacity::{Loss, Traffic, time_of};
 pub(crate) use self::clock::TRUE_RATE;
 pub use self::cluster::Cluster;
 pub(crate) use self::hosts::Hosting;
-pub(crate) use self::mechanism::World;
 pub use self::network::Network;
 pub(crate) use self::port_work::WorkDone;
 pub(crate) use self::procedures::Ending;
 pub(crate) use self::sessions::Heard;
 pub(crate) use self::setup::{CLUSTER, Setup, WAL_OPTIONS};
+pub(crate) use self::state::World;

@@ -10,8 +10,9 @@ use raft_core::{
     Time,
 };
 
-use super::mechanism::{World, create};
+use super::log_lane::create;
 use super::server::Owner;
+use super::state::World;
 use crate::base::disk::MemoryDisk;
 use crate::events::order::{Order, member};
 use crate::events::trace::Happening;

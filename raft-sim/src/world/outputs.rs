@@ -9,7 +9,8 @@ use raft_core::{
     RoleKind, Span,
 };
 
-use super::mechanism::{ORDERS, World, replica_of};
+use super::state::{ORDERS, World};
+use super::status::replica_of;
 use crate::base::hash::mix;
 use crate::events::trace::Happening;
 use crate::judge::{Answer, Invariant};

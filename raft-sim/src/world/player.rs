@@ -13,8 +13,8 @@ use raft_core::replica::SessionId;
 use raft_core::wal::RecoveryError;
 use raft_core::{Envelope, Input, NodeId, Time};
 
-use super::mechanism::World;
 use super::setup::Setup;
+use super::state::World;
 use crate::events::recorder::named;
 use crate::events::step::{Line, Sent, Step};
 use crate::events::trace::{Fate, Happening, Trace, message_name};

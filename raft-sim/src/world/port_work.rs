@@ -9,7 +9,8 @@ use raft_core::replica::{Output, Replica};
 use raft_core::{ClusterId, GroupId, NodeId, RequestId};
 
 use super::cluster::Cluster;
-use super::mechanism::{World, replica_of};
+use super::state::World;
+use super::status::replica_of;
 use crate::workload::machine::{Machine, Watched, Witnessed, place};
 
 /// Work is numbered from here on: above the requests of clients, and below padded commands.

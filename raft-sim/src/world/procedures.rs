@@ -7,7 +7,7 @@ use raft_core::{GroupId, NodeId, RequestId, StorageId};
 
 use super::cluster::Cluster;
 use super::host_requests::{HostRequest, order_of};
-use super::mechanism::World;
+use super::state::World;
 use crate::events::trace::Happening;
 use crate::judge::Invariant;
 use crate::workload::machine::Machine;

@@ -7,9 +7,10 @@ use raft_core::{
     Boot, ClusterId, HaltReason, Index, NodeId, Options, RestoreError, Restored, Span, Time,
 };
 
-use super::mechanism::{World, refusing_once};
+use super::log_lane::refusing_once;
 use super::server::{Owner, Process};
 use super::snapshot_lane::SnapshotLane;
+use super::state::World;
 use crate::base::disk::MemoryDisk;
 use crate::base::panics::naming;
 use crate::events::trace::Happening;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use raft_core::{NodeId, Payload, Persist, RequestId, Time, Versions};
 
-use super::mechanism::World;
+use super::state::World;
 use crate::events::order::Order;
 use crate::judge::Invariant;
 use crate::workload::machine::Machine;

@@ -5,7 +5,7 @@ use std::mem::take;
 use raft_core::record::Occasion;
 use raft_core::{Bytes, NodeId, Time};
 
-use super::mechanism::World;
+use super::state::World;
 use crate::workload::machine::Machine;
 
 /// The recordings of all processes that have ended.

@@ -4,7 +4,7 @@ use raft_core::replica::{RequestError, SnapshotRefusal};
 use raft_core::{EntryId, Input, NodeId, Outcome, RequestId, Time};
 
 use super::cluster::Cluster;
-use super::mechanism::World;
+use super::state::World;
 use crate::events::order::Order;
 use crate::events::step::Step;
 use crate::workload::machine::{Machine, OpId};

@@ -4,7 +4,7 @@ use raft_core::replica::{RequestError, Serial, SessionId, Sessions};
 use raft_core::{NodeId, RequestId, Time};
 
 use super::cluster::Cluster;
-use super::mechanism::World;
+use super::state::World;
 use crate::events::step::{Repeat, Step};
 use crate::events::trace::Happening;
 use crate::workload::machine::{Machine, OpId};

@@ -17,8 +17,9 @@ use raft_core::{
 };
 
 use super::cluster::Cluster;
-use super::events::{FULL_RETRY, What};
-use super::mechanism::{World, refusing_once};
+use super::event_loop::{FULL_RETRY, What};
+use super::log_lane::refusing_once;
+use super::state::World;
 use crate::base::disk::{DiskTraits, MemoryDisk};
 use crate::judge::Invariant;
 use crate::workload::machine::{Machine, place};

@@ -11,8 +11,8 @@ use raft_core::replica::{SnapshotBackoff, SnapshotDone, SnapshotJob};
 use raft_core::wal::{DiskError, SnapshotStore};
 use raft_core::{Index, NodeId, Options, StorageId, Time};
 
-use super::mechanism::World;
 use super::server::{Owner, Process};
+use super::state::World;
 use crate::base::disk::MemoryDisk;
 use crate::events::trace::Happening;
 use crate::judge::ImageOf;

@@ -3,7 +3,7 @@
 use raft_core::wal::RecoveryError;
 use raft_core::{Input, Time};
 
-use super::mechanism::World;
+use super::state::World;
 use crate::base::disk::MemoryDisk;
 use crate::events::step::Step;
 use crate::workload::machine::Machine;

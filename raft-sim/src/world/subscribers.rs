@@ -6,7 +6,7 @@
 use raft_core::replica::{Batch, Filter, Position, WatchRefusal};
 use raft_core::{ClusterId, Index, NodeId, RequestId, Time};
 
-use super::mechanism::World;
+use super::state::World;
 use crate::base::text::contrasted;
 use crate::judge::Invariant;
 use crate::workload::machine::{Machine, OpId};

@@ -8,7 +8,7 @@ use rand_core::Rng;
 
 use super::capacity::Capacity;
 use super::cluster::{Cluster, Flight};
-use super::events::{What, Work};
+use super::event_loop::{What, Work};
 use crate::events::step::Trouble;
 use crate::events::trace::Fate;
 use crate::workload::machine::{Machine, place};

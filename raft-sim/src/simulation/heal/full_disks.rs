@@ -5,11 +5,11 @@
 
 use raft_core::{DiskHealth, GroupId, Index, NodeId, Span};
 
-use super::plan::FULL_DISKS;
-use super::run::Run;
 use crate::base::draw::Draw;
 use crate::events::order::Order;
 use crate::judge::Invariant;
+use crate::simulation::plan::FULL_DISKS;
+use crate::simulation::run::Run;
 use crate::workload::Request;
 use crate::workload::machine::Machine;
 

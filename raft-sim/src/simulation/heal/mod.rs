@@ -2,13 +2,22 @@
 //!
 //! Invariant: the limits depend on the options and on the length of the longest log, never on measured time.
 
+mod faults;
+mod full_disks;
+mod groups;
+mod leaders;
+mod majority;
+mod members;
+mod procedures;
+mod times;
+
 use raft_core::replica::Command as _;
 use raft_core::{Index, Member, NodeId, Span, Status, Term, Time};
 
-use super::agenda::Act;
-use super::run::Run;
 use crate::events::trace::Happening;
 use crate::judge::Invariant;
+use crate::simulation::agenda::Act;
+use crate::simulation::run::Run;
 use crate::workload::Request;
 use crate::workload::answers::RequestOf;
 use crate::workload::machine::{Machine, place};

@@ -34,7 +34,7 @@ impl Profile {
     ];
 
     /// Whether each run draws its own options and faults (swarm testing).
-    pub(super) const fn is_swarm(self) -> bool {
+    pub(in crate::simulation) const fn is_swarm(self) -> bool {
         match self {
             Self::Tolerated | Self::Detected | Self::Outside => true,
             Self::Quiet | Self::Reference => false,

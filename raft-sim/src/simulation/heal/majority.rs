@@ -5,7 +5,7 @@
 
 use raft_core::{Configuration, Index, Member, Members, NodeId};
 
-use super::run::Run;
+use crate::simulation::run::Run;
 use crate::workload::machine::Machine;
 
 impl<S: Machine + 'static> Run<S> {
@@ -38,7 +38,7 @@ impl<S: Machine + 'static> Run<S> {
 
     /// Whether all voters of every configuration are still members, as far as this is known. A membership change
     /// while a voter leaves to run alone can cost the cluster its majority.
-    pub(super) fn is_complete(&self) -> bool {
+    pub(in crate::simulation) fn is_complete(&self) -> bool {
         let world = &self.cluster.world;
         let leaves = |node: &NodeId| world.is_leaving(*node);
         !self.takers().iter().any(leaves)
@@ -49,7 +49,7 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     /// Whether no change of membership is pending.
-    pub(super) fn is_settled(&self) -> bool {
+    pub(in crate::simulation) fn is_settled(&self) -> bool {
         let mut believed = self.believed();
         self.cluster.world.orders.is_empty()
             && self.is_complete()

@@ -6,8 +6,8 @@
 use raft_core::{NodeId, Span, Time};
 
 use super::fault::{Fault, FaultKind, few, pattern};
-use super::plan::{IDLE, LEADING, LEAVING, MILLI, Plan, REPLACING, SECOND, SOLO, STOPPED, Target};
 use super::profile::Profile;
+use super::{IDLE, LEADING, LEAVING, MILLI, Plan, REPLACING, SECOND, SOLO, STOPPED, Target};
 use crate::base::draw::Draw;
 use crate::events::order::Order;
 
@@ -56,13 +56,13 @@ impl Plan {
         }
     }
 
-    pub(super) fn push_order(&mut self, at: u64, target: Target, order: Order) {
+    pub(in crate::simulation) fn push_order(&mut self, at: u64, target: Target, order: Order) {
         let fault = Fault::new(Time(at), target, FaultKind::Order { order }, Span(0));
         self.faults.push(fault);
     }
 
     /// Sorts the commands among the other faults, and removes those after the faulty part.
-    pub(super) fn end_orders(&mut self) {
+    pub(in crate::simulation) fn end_orders(&mut self) {
         self.faults.retain(|fault| fault.at.0 < self.time.0);
         self.faults.sort_by_key(|fault| fault.at);
     }
@@ -161,14 +161,14 @@ impl Plan {
     }
 
     /// Whether the plan contains commands of operators.
-    pub(super) fn has_orders(&self) -> bool {
+    pub(in crate::simulation) fn has_orders(&self) -> bool {
         let mut faults = self.faults.iter();
         self.newcomer().is_some()
             || faults.any(|fault| matches!(fault.kind, FaultKind::Order { .. }))
     }
 
     /// Returns the node to add while snapshot transfers are slow.
-    pub(super) fn newcomer(&self) -> Option<NodeId> {
+    pub(in crate::simulation) fn newcomer(&self) -> Option<NodeId> {
         let drawn = self.has_long_transfers() && self.spares > 0;
         drawn.then(|| NodeId(self.servers()))
     }

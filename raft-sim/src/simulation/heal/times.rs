@@ -5,9 +5,9 @@
 use raft_core::replica::Receiving;
 use raft_core::{Index, NodeId, Span, Time};
 
-use super::run::Run;
 use crate::events::order::Order;
 use crate::judge::Invariant;
+use crate::simulation::run::Run;
 use crate::workload::machine::Machine;
 
 /// The number of message delays in a leadership transfer: the target receives missing entries and the request to

@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft_core::groups::{GroupHosts, Obstacle, Procedure, Report};
 use raft_core::{Configuration, GroupId, Index, Member, Members, NodeId, RequestId, Span};
 
-use super::fault::{Fault, FaultKind, pattern};
-use super::plan::{MILLI, OPERATION, Target};
-use super::run::Run;
 use crate::base::draw::Draw;
 use crate::judge::Invariant;
+use crate::simulation::plan::fault::{Fault, FaultKind, pattern};
+use crate::simulation::plan::{MILLI, OPERATION, Target};
+use crate::simulation::run::Run;
 use crate::workload::machine::{Machine, place};
 use crate::world::Ending;
 
@@ -24,7 +24,11 @@ const TOLERANT: u64 = 3;
 
 impl<S: Machine + 'static> Run<S> {
     /// Starts a procedure of the plan. Returns whether its host takes it.
-    pub(super) fn begin_procedure(&mut self, node: NodeId, procedure: &Procedure) -> bool {
+    pub(in crate::simulation) fn begin_procedure(
+        &mut self,
+        node: NodeId,
+        procedure: &Procedure,
+    ) -> bool {
         if !self.is_awake(node) {
             return false;
         }

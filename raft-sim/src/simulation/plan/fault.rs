@@ -5,7 +5,7 @@ use std::fmt;
 use raft_core::groups::Procedure;
 use raft_core::{NodeId, Span, Time};
 
-use super::plan::Target;
+use super::Target;
 
 use crate::base::draw::Draw;
 use crate::events::order::Order;
@@ -119,7 +119,7 @@ impl FaultKind {
     }
 
     /// Whether the store is lost afterwards. Only a minority may have such a fault.
-    pub(super) const fn ends_a_store(&self) -> bool {
+    pub(in crate::simulation) const fn ends_a_store(&self) -> bool {
         matches!(self, Self::Damage { .. } | Self::Wipe)
     }
 }
@@ -284,7 +284,7 @@ pub(super) fn few(draw: &mut Draw) -> u32 {
 }
 
 /// Draws a pattern for a power failure: all, none or some of the unsynced data survives.
-pub(super) fn pattern(draw: &mut Draw) -> u64 {
+pub(in crate::simulation) fn pattern(draw: &mut Draw) -> u64 {
     match draw.below(4) {
         0 => 0,
         1 => u64::MAX,

@@ -6,8 +6,8 @@ use raft_core::groups::Procedure;
 use raft_core::{GroupId, NodeId};
 
 use super::procedures::hosts_of;
-use super::run::Run;
 use crate::base::draw::Draw;
+use crate::simulation::run::Run;
 use crate::workload::machine::Machine;
 
 impl<S: Machine + 'static> Run<S> {

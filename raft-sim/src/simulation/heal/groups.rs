@@ -6,20 +6,20 @@ use std::collections::BTreeMap;
 
 use raft_core::{Body, GroupId, Index, Member, NodeId, RoleKind, Span};
 
-use super::fault::{Fault, FaultKind};
-use super::heal::Electorate;
-use super::plan::{OUTAGE, Target};
-use super::run::Run;
+use super::Electorate;
 use crate::base::draw::Draw;
 use crate::events::order::Order;
 use crate::judge::Invariant;
+use crate::simulation::plan::fault::{Fault, FaultKind};
+use crate::simulation::plan::{OUTAGE, Target};
+use crate::simulation::run::Run;
 use crate::workload::machine::{Machine, place};
 
 /// The number of times in which a settled group may prove to be silent. Each lasts four election timeouts.
 const WINDOWS: u64 = 20;
 
 impl<S: Machine + 'static> Run<S> {
-    pub(super) fn heal_groups(&mut self) {
+    pub(in crate::simulation) fn heal_groups(&mut self) {
         self.in_each_group(|run| run.note("everything heals, and requests end"));
         self.agenda.retain(|(_, act)| act.creates());
         self.cluster.links.mend_all();

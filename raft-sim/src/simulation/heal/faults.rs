@@ -6,13 +6,13 @@
 use raft_core::replica::Replica;
 use raft_core::{Body, Envelope, NodeId, Span};
 
-use super::plan::PATTERNS;
-use super::profile::Profile;
-use super::run::Run;
 use crate::base::disk::MemoryDisk;
 use crate::base::draw::Draw;
 use crate::events::order::Order;
 use crate::judge::Invariant;
+use crate::simulation::plan::PATTERNS;
+use crate::simulation::plan::profile::Profile;
+use crate::simulation::run::Run;
 use crate::workload::Request;
 use crate::workload::machine::{Machine, place};
 

@@ -6,12 +6,12 @@ use raft_core::groups::{GroupHosts, Procedure};
 use raft_core::{GroupId, NodeId, Span, Time};
 
 use super::fault::{Fault, FaultKind};
-use super::plan::{PROCEDURES, Plan, SECOND, Target};
+use super::{PROCEDURES, Plan, SECOND, Target};
 use crate::base::draw::Draw;
 
 impl Plan {
     /// Adds procedures at any time and host. They overlap with each other, and with the commands for single groups.
-    pub(super) fn draw_procedures(&mut self, groups: u64) {
+    pub(in crate::simulation) fn draw_procedures(&mut self, groups: u64) {
         let mut draw = Draw::new(self.seed, PROCEDURES);
         let gap = draw.pick(&[SECOND / 4, SECOND, 4 * SECOND]);
         let mut at = draw.below(gap);
@@ -54,12 +54,12 @@ impl Plan {
         }
     }
 
-    pub(super) fn draw_host(&self, draw: &mut Draw) -> NodeId {
+    pub(in crate::simulation) fn draw_host(&self, draw: &mut Draw) -> NodeId {
         NodeId(draw.between(1, self.nodes))
     }
 
     /// Draws the hosts of a group, with at least so many voters if there are that many hosts.
-    pub(super) fn draw_hosts(&self, draw: &mut Draw, voters_min: u64) -> GroupHosts {
+    pub(in crate::simulation) fn draw_hosts(&self, draw: &mut Draw, voters_min: u64) -> GroupHosts {
         let voters = draw.pick(&[1, 2, 3, 3, 3, 3, 4, 5]).max(voters_min);
         let learners = draw.pick(&[0, 0, 0, 1]);
         let mut order = Vec::from_iter((1..=self.nodes).map(|host| (draw.number(), NodeId(host))));

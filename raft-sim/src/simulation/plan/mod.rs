@@ -1,5 +1,10 @@
 //! Plans: everything that happens to a cluster in a run, drawn from a seed before the run starts.
 
+pub(super) mod fault;
+mod operator;
+mod procedures;
+pub(super) mod profile;
+
 use std::fmt;
 
 use raft_core::wal::WalOptions;
@@ -10,8 +15,8 @@ use crate::base::draw::Draw;
 use crate::workload::machine::{Methods, uses};
 use crate::world::{Network, WAL_OPTIONS};
 
-use super::fault::{CLOCK_DRIFT_PER_MILLE, Fault, FaultKind, kinds};
-use super::profile::Profile;
+use self::fault::{CLOCK_DRIFT_PER_MILLE, Fault, FaultKind, kinds};
+use self::profile::Profile;
 
 /// The node that a fault or request concerns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,11 +5,11 @@
 use raft_core::replica::Admin;
 use raft_core::{ClusterId, Member, NodeId, Span};
 
-use super::heal::Electorate;
-use super::run::Run;
+use super::Electorate;
 use crate::base::draw::Draw;
 use crate::events::order::Order;
 use crate::judge::Invariant;
+use crate::simulation::run::Run;
 use crate::workload::machine::Machine;
 
 impl<S: Machine + 'static> Run<S> {
@@ -174,7 +174,7 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     /// Repeats a command until it succeeds. It may come too early, or during another change.
-    pub(super) fn carry_out(&mut self, order: Order) {
+    pub(in crate::simulation) fn carry_out(&mut self, order: Order) {
         if let Some(joiner) = order.joins() {
             self.upgrade_joiner(joiner);
         }

@@ -1,0 +1,104 @@
+//! Inputs of a node: events, requests of clients, and reports of its transport. The checker sees each before the node does.
+
+use raft_core::replica::{Replica, Serial, StateMachine};
+use raft_core::{Consistency, Event, Input, NodeId, RequestId, Span, Time};
+
+use super::state::World;
+use crate::events::step::Trouble;
+use crate::events::trace::Happening;
+use crate::workload::machine::{Machine, OpId, Tagged, Watched};
+
+/// A command, with its serial if it belongs to a session.
+type Proposal<S> = (<S as StateMachine>::Command, Option<Serial>);
+
+impl<S: Machine> World<S> {
+    /// Returns a running node's replica for a new input.
+    pub(super) fn given(&mut self, node: NodeId) -> Option<&mut Replica<Watched<S>>> {
+        self.process_mut(node)?.inputs += 1;
+        self.replica_mut(node)
+    }
+
+    /// Passes an input to a node. Its actions follow with the next drain.
+    pub(crate) fn handle(&mut self, at: Time, node: NodeId, input: Input) {
+        let leases = self.setup.options.lease_promise > Span(0);
+        let is_tick = matches!(input, Input::Tick);
+        self.judge.given(node, at, &input);
+        if let Some(process) = self.process_mut(node) {
+            (process.inputs, process.now) = (process.inputs + 1, at);
+        }
+        if self.is_hosted() {
+            self.handle_at_host(at, node, input);
+        } else if let Some(replica) = self.replica_mut(node) {
+            replica.handle(Event { at, input });
+        }
+        if leases && let Some(token) = self.replica(node).and_then(|it| it.leadership(at).token) {
+            self.judge.acts(node, token);
+        }
+        if is_tick {
+            self.poll_helpers(at, node);
+        }
+    }
+
+    pub(crate) fn propose(&mut self, at: Time, node: NodeId, op: OpId, proposal: Proposal<S>) {
+        let (now, (command, serial)) = (self.now, proposal);
+        let text = || match serial {
+            Some(serial) => format!("{command:?} as {}:{}", serial.session, serial.sequence),
+            None => format!("{command:?}"),
+        };
+        self.note(|| Happening::ask(node, op, text()));
+        let tagged = Tagged::new(op, command);
+        self.answers.proposed(op, &tagged.encoded);
+        if let Some(replica) = self.given(node) {
+            match serial {
+                Some(serial) => replica.propose_in(at, RequestId(op), serial, &tagged),
+                None => replica.propose(at, RequestId(op), &tagged),
+            }
+            self.judge.proposed(op, node, now, tagged.command);
+        }
+    }
+
+    pub(crate) fn query(&mut self, at: Time, node: NodeId, op: OpId, query: S::Query) {
+        let now = self.now;
+        self.note(|| Happening::ask(node, op, format!("{query:?}?")));
+        self.answers.queried(op, &query);
+        // With leases, every other query may be answered from one.
+        let consistency = if self.setup.options.lease_promise > Span(0) && op.is_multiple_of(2) {
+            Consistency::Lease
+        } else {
+            Consistency::Linearizable
+        };
+        if self.server(node).process.is_some() {
+            let asked = (query.clone(), consistency);
+            self.judge.queried(op, node, now, asked);
+        }
+        if let Some(replica) = self.given(node) {
+            replica.query_with(at, RequestId(op), consistency, query);
+        }
+    }
+
+    /// Requests a snapshot as an operator.
+    pub(crate) fn snapshot(&mut self, at: Time, node: NodeId) -> RequestId {
+        let request = self.next_order();
+        if let Some(replica) = self.given(node) {
+            replica.snapshot(at, request);
+        }
+        request
+    }
+
+    pub(super) const fn next_order(&mut self) -> RequestId {
+        self.last_order += 1;
+        RequestId(self.last_order)
+    }
+
+    /// Reports a connection problem from a node's transport.
+    pub(crate) fn trouble(&mut self, at: Time, node: NodeId, peer: NodeId, trouble: Trouble) {
+        let peer = self.server(peer).member;
+        let text = || format!("its transport reports that node {} is {trouble}", peer.node);
+        self.note(|| Happening::remark(node, text()));
+        let input = match trouble {
+            Trouble::Unreachable => Input::PeerUnreachable { peer },
+            Trouble::Down => Input::PeerDown { peer },
+        };
+        self.handle(at, node, input);
+    }
+}

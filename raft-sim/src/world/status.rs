@@ -1,0 +1,77 @@
+//! Access to the running replicas: their statuses, their leader and their deadlines.
+
+use raft_core::replica::Replica;
+use raft_core::{Index, NodeId, RoleKind, Status, Term, Time};
+
+use super::hosts::Host;
+use super::server::{Owner, Process};
+use super::state::World;
+use crate::workload::machine::{Machine, Watched, place};
+
+/// Returns the replica of a process, or of its host.
+pub(super) fn replica_of<'a, S: Machine>(
+    process: &'a Process<S>,
+    host: Option<&'a Host<S>>,
+) -> Option<&'a Replica<Watched<S>>> {
+    match &process.owner {
+        Owner::Process(replica) => Some(replica),
+        Owner::Host(id) => host?.groups.replica(*id),
+    }
+}
+
+impl<S: Machine> World<S> {
+    /// Returns the replica of a running node.
+    pub(crate) fn replica(&self, node: NodeId) -> Option<&Replica<Watched<S>>> {
+        replica_of(self.process(node)?, self.hosts[place(node)].as_ref())
+    }
+
+    pub(super) fn replica_mut(&mut self, node: NodeId) -> Option<&mut Replica<Watched<S>>> {
+        match &mut self.servers[place(node)].process.as_mut()?.owner {
+            Owner::Process(replica) => Some(replica),
+            Owner::Host(id) => self.hosts[place(node)].as_mut()?.groups.replica_mut(*id),
+        }
+    }
+
+    /// Returns the status of a running node.
+    pub(crate) fn status(&self, node: NodeId) -> Option<Status<'_>> {
+        Some(self.replica(node)?.status())
+    }
+
+    /// Returns the running nodes of the cluster that is checked, with their statuses.
+    fn statuses(&self) -> impl Iterator<Item = (NodeId, Status<'_>)> {
+        let nodes = self.nodes().filter(|node| !self.judge.is_stranger(*node));
+        nodes.filter_map(|node| Some((node, self.status(node)?)))
+    }
+
+    /// Returns the running leader of the highest term, if there is one.
+    pub(crate) fn leader(&self) -> Option<(NodeId, Term)> {
+        let leaders = self.statuses().filter(|it| it.1.role == RoleKind::Leader);
+        let terms = leaders.map(|(node, status)| (node, status.term));
+        terms.max_by_key(|(_, term)| *term)
+    }
+
+    /// Returns the highest commit index of the running nodes.
+    pub(crate) fn commit_index(&self) -> Index {
+        let commits = self.statuses().map(|(_, status)| status.commit_index);
+        commits.max().unwrap_or_default()
+    }
+
+    /// Returns the node's next deadline, in its local time.
+    pub(crate) fn next_deadline(&self, node: NodeId) -> Option<Time> {
+        if let Some(groups) = self.host(node) {
+            return Some(groups.next_deadline());
+        }
+        let process = self.process(node)?;
+        let deadlines = [
+            self.replica(node)?.next_deadline(),
+            process.admin.next_deadline(),
+            process.snapshots.backoff.next_deadline(),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    /// Whether a node's snapshot lane has work to do.
+    pub(crate) fn snapshot_lane_is_busy(&self, node: NodeId) -> bool {
+        self.process(node).is_some_and(|it| it.snapshots.is_busy())
+    }
+}
