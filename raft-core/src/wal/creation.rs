@@ -1,11 +1,10 @@
 //! Creating a log of either kind.
 
 use alloc::string::String;
-use alloc::vec::Vec;
 
 use crate::wal::disk::{Disk, block_of};
 use crate::wal::segments::error::RecoveryError;
-use crate::wal::segments::record::Kind;
+use crate::wal::segments::record::NewRecord;
 use crate::wal::segments::segment::{Beginning, Header, segment_name, segment_number};
 use crate::wal::segments::witness;
 use crate::wal::snapshots::name::{is_snapshot, is_whole_snapshot};
@@ -19,7 +18,7 @@ pub(crate) const FRESH_NAME: &str = "fresh";
 pub(crate) fn create_log<D: Disk>(
     disk: &mut D,
     header: Header,
-    start: (Kind, Vec<u8>),
+    start: NewRecord,
 ) -> Result<(), RecoveryError> {
     let names = disk.list()?;
     let is_used = |name: &&String| segment_number(name).is_some() || is_whole_snapshot(name);
@@ -33,7 +32,7 @@ pub(crate) fn create_log<D: Disk>(
     for name in names.iter().filter(is_left) {
         disk.remove(name)?;
     }
-    let beginning = Beginning::new(header, (0, block_of(disk)), &[start]);
+    let beginning = Beginning::new(header, 0, block_of(disk), &[start]);
     let file = disk.create(FRESH_NAME)?;
     disk.write_at(&file, 0, &beginning.bytes)?;
     disk.sync(&file)?;

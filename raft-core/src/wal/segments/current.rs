@@ -73,7 +73,7 @@ impl Current {
     /// Fills the last block.
     pub(crate) fn pad(&mut self, block: u64) {
         let before = self.buffer.len();
-        self.chain = append_pad(self.seed, self.chain, (self.end, block), &mut self.buffer);
+        self.chain = append_pad(self.seed, self.chain, self.end, block, &mut self.buffer);
         self.end += (self.buffer.len() - before) as u64;
     }
 

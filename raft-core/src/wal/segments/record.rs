@@ -42,6 +42,19 @@ pub(crate) enum Kind {
     Change = 6,
 }
 
+/// A record that is still to be written, at the beginning of a segment.
+pub(crate) struct NewRecord {
+    pub(crate) kind: Kind,
+    pub(crate) payload: Vec<u8>,
+}
+
+impl NewRecord {
+    /// Returns the space that the record takes in a segment.
+    pub(crate) const fn size(&self) -> u64 {
+        record_size(self.payload.len())
+    }
+}
+
 /// Seed of the checksums in a segment: its number and the checksum of its header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Seed {
@@ -221,7 +234,8 @@ pub(crate) fn record_bytes(header: &[u8; RECORD_HEADER_BYTES]) -> Option<usize> 
 pub(crate) fn append_pad(
     seed: Seed,
     previous: u32,
-    (end, block): (u64, u64),
+    end: u64,
+    block: u64,
     out: &mut Vec<u8>,
 ) -> u32 {
     let gap = padded(end, block) - end;

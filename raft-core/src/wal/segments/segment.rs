@@ -15,7 +15,7 @@ use crate::types::{ClusterId, EntryId, GroupId, Identity, Index, Member, NodeId,
 
 use super::chain::Segment;
 use super::error::{RecoveryError, damaged};
-use super::record::{Footer, Kind, append_pad, append_record, padded, record_size};
+use super::record::{Footer, NewRecord, append_pad, append_record, padded};
 
 pub(crate) const HEADER_BYTES: usize = 128;
 pub(crate) type HeaderBytes = [u8; HEADER_BYTES];
@@ -165,9 +165,6 @@ impl Header {
     }
 }
 
-/// Records to write, by kind and payload.
-pub(crate) type Records = Vec<(Kind, Vec<u8>)>;
-
 /// The start of a segment: the completed header and the first records.
 pub(crate) struct Beginning {
     pub(crate) segment: Segment,
@@ -178,33 +175,34 @@ pub(crate) struct Beginning {
 
 impl Beginning {
     /// Returns where records with these payloads end, without padding.
-    fn end(records: &[(Kind, Vec<u8>)]) -> u64 {
-        let sizes = records.iter().map(|(_, bytes)| record_size(bytes.len()));
+    fn end(records: &[NewRecord]) -> u64 {
+        let sizes = records.iter().map(NewRecord::size);
         HEADER_BYTES as u64 + sizes.sum::<u64>()
     }
 
     /// Returns the padded size of a segment's start with these records.
-    pub(crate) fn size(records: &[(Kind, Vec<u8>)], block: u64) -> u64 {
+    pub(crate) fn size(records: &[NewRecord], block: u64) -> u64 {
         padded(Self::end(records), block)
     }
 
     /// Builds the start of a segment for a file of this length and a disk with this block size.
     pub(crate) fn new(
         mut header: Header,
-        (allocated, block): (u64, u64),
-        records: &[(Kind, Vec<u8>)],
+        allocated: u64,
+        block: u64,
+        records: &[NewRecord],
     ) -> Self {
         let end = Self::end(records);
         header.begun = padded(end, block);
         header.allocated = allocated.max(header.begun);
         let (mut bytes, mut chain) = header.encode();
         let segment = Segment::new(header, chain);
-        for (kind, payload) in records {
+        for NewRecord { kind, payload } in records {
             chain = append_record(segment.seed, chain, *kind, &mut bytes, |out| {
                 out.extend_from_slice(payload);
             });
         }
-        chain = append_pad(segment.seed, chain, (end, block), &mut bytes);
+        chain = append_pad(segment.seed, chain, end, block, &mut bytes);
         assert!(
             bytes.len() as u64 == header.begun,
             "the start of a segment is as long as its header says"
@@ -229,7 +227,7 @@ pub(crate) fn segment_number(name: &str) -> Option<u64> {
 
 /// Parses a number as written in file names: twenty digits, with leading zeros.
 pub(crate) fn parse_number(digits: &str) -> Option<u64> {
-    if digits.len() != 20 || !digits.bytes().all(|b| b.is_ascii_digit()) {
+    if digits.len() != 20 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
     digits.parse().ok()

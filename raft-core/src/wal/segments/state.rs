@@ -4,7 +4,6 @@
 //! known before the first entry.
 
 use alloc::sync::Arc;
-use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +13,7 @@ use crate::membership::configuration::Configuration;
 use crate::snapshot::{SnapshotMark, SnapshotMeta};
 use crate::types::{Boot, EntryId, HardState, Identity};
 
-use super::record::{Content, Kind};
+use super::record::{Content, Kind, NewRecord};
 
 /// The payload of a `Start` record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,8 +63,11 @@ impl State {
     }
 
     /// Returns the first record of a segment.
-    pub(crate) fn record(&self) -> (Kind, Vec<u8>) {
-        (Kind::Start, codec::value_bytes(self))
+    pub(crate) fn record(&self) -> NewRecord {
+        NewRecord {
+            kind: Kind::Start,
+            payload: codec::value_bytes(self),
+        }
     }
 
     /// Applies a record of segment `segment`.

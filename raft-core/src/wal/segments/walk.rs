@@ -31,13 +31,25 @@ pub(crate) struct Walk {
 }
 
 impl Walk {
-    /// Reads the store's state from the first record of the segment.
-    pub(crate) fn first_state(&self) -> Result<State, RecoveryError> {
-        let start = self.records.first().filter(|it| it.kind == Kind::Start);
-        let missing = || damaged(self.number, HEADER_BYTES as u64, "a start record", "none");
-        start.ok_or_else(missing)?.state()
+    /// Returns the start record, with which every segment has to begin.
+    pub(crate) fn start_record(&self) -> Result<&Record, RecoveryError> {
+        match self.records.first() {
+            Some(record) if record.kind == Kind::Start => Ok(record),
+            Some(_) | None => Err(damaged(
+                self.number,
+                HEADER_BYTES as u64,
+                "a start record",
+                "none",
+            )),
+        }
     }
 
+    /// Reads the store's state from the first record of the segment.
+    pub(crate) fn first_state(&self) -> Result<State, RecoveryError> {
+        self.start_record()?.state()
+    }
+
+    /// Returns the error that says why no record follows at `end`.
     pub(crate) fn damage(&self) -> RecoveryError {
         let (expected, found) = match self.stopped {
             BadRecord::Missing(found) => ("a whole record".to_string(), found),

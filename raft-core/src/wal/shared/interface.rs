@@ -8,6 +8,15 @@ use crate::event::Input;
 use crate::node::Restored;
 use crate::types::{Identity, ReplicaId};
 
+/// The size of a segment is a multiple of this, the usual size of a block.
+const SEGMENT_UNIT_BYTES: u64 = 4 << 10;
+/// The largest legal `segment_bytes`. Offsets in a segment are stored in 32 bits.
+const SEGMENT_BYTES_MAX: u64 = 1 << 30;
+/// The least number of segments in `log_bytes_max`. Cleaning needs sealed segments besides the one that is being written.
+const SEGMENTS_MIN: u64 = 4;
+/// The largest legal `log_bytes_max`, far below the sizes at which sums of it overflow.
+const LOG_BYTES_MAX: u64 = 1 << 50;
+
 /// Options of the shared log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -38,24 +47,28 @@ impl SharedWalOptions {
     ///
     /// The field out of range, with its value and the range.
     pub const fn validate(&self) -> Result<(), OptionsError> {
-        let (value, low, high) = (self.segment_bytes, 4 << 10, 1 << 30);
-        if value < low || value > high || !value.is_multiple_of(4 << 10) {
-            let option = "segment_bytes (a multiple of 4096)";
+        let Self {
+            segment_bytes,
+            log_bytes_max,
+        } = *self;
+
+        let is_in_range = SEGMENT_UNIT_BYTES <= segment_bytes && segment_bytes <= SEGMENT_BYTES_MAX;
+        if !is_in_range || !segment_bytes.is_multiple_of(SEGMENT_UNIT_BYTES) {
             return Err(OptionsError {
-                option,
-                value,
-                low,
-                high,
+                option: "segment_bytes (a multiple of 4096)",
+                value: segment_bytes,
+                low: SEGMENT_UNIT_BYTES,
+                high: SEGMENT_BYTES_MAX,
             });
         }
-        let (value, low, high) = (self.log_bytes_max, 4 * self.segment_bytes, 1 << 50);
-        if value < low || value > high {
-            let option = "log_bytes_max";
+
+        let log_bytes_min = SEGMENTS_MIN * segment_bytes;
+        if log_bytes_max < log_bytes_min || log_bytes_max > LOG_BYTES_MAX {
             return Err(OptionsError {
-                option,
-                value,
-                low,
-                high,
+                option: "log_bytes_max",
+                value: log_bytes_max,
+                low: log_bytes_min,
+                high: LOG_BYTES_MAX,
             });
         }
         Ok(())

@@ -2,6 +2,9 @@
 //!
 //! Read first: `docs/shared-log-format.md`.
 //!
+//! A write goes through `tasks.rs`, which decides whether it has to wait, and `appending.rs`, which finds a segment for it, to
+//! `files/`. `store.rs` has the state of each replica in memory. `cleaning.rs` frees old segments.
+//!
 //! Invariant: the newest segment alone says which stores exist, and holds all their state except the contents of
 //! entries. Older segments only supply entries, and only for the slots that this state names.
 
@@ -10,8 +13,9 @@ mod cleaning;
 mod files;
 pub(super) mod format;
 mod interface;
+pub(super) mod loading;
 mod reading;
-pub(super) mod recovery;
+mod recovery;
 mod retention;
 mod review;
 pub(super) mod store;
@@ -22,7 +26,6 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use core::fmt;
 
-use crate::action::ReadLog;
 use crate::types::group_map::GroupMap;
 use crate::types::{Boot, ReplicaId};
 use crate::wal::disk::{Disk, DiskError, unless_full};
@@ -32,10 +35,11 @@ use self::cleaning::Cleaner;
 use self::files::Files;
 use self::format::Head;
 pub use self::interface::{SharedEvent, SharedSpace, SharedTask, SharedWalOptions};
+use self::reading::QueuedRead;
 use self::review::Errors;
 pub use self::review::SharedReview;
 use self::store::{Store, Usage};
-use self::tasks::Waiting;
+use self::tasks::{QueuedTask, Waiting};
 
 /// The log of all replicas of a host.
 ///
@@ -50,8 +54,8 @@ pub struct SharedWal<D: Disk> {
     usage: Usage,
     /// The number of records that have changed the size of the start record since the reserve was sized for it.
     unmeasured: usize,
-    tasks: VecDeque<(ReplicaId, SharedTask)>,
-    reads: VecDeque<(ReplicaId, ReadLog)>,
+    tasks: VecDeque<QueuedTask>,
+    reads: VecDeque<QueuedRead>,
     /// The replicas whose tasks wait for space, or that have not yet been told that there is space again.
     waiting: BTreeMap<ReplicaId, Waiting>,
     /// Whether space was freed since the waiting tasks were last tried.
@@ -66,6 +70,14 @@ pub struct SharedWal<D: Disk> {
     errors: Errors,
 }
 
+/// A position in the log.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Position {
+    /// The number of the segment.
+    segment: u64,
+    offset: u64,
+}
+
 impl<D: Disk> SharedWal<D> {
     /// Returns the number of this start, which is part of the id of every replica.
     pub const fn boot(&self) -> Boot {
@@ -76,7 +88,7 @@ impl<D: Disk> SharedWal<D> {
     /// ignored.
     #[inline]
     pub fn push(&mut self, id: ReplicaId, task: SharedTask) {
-        self.tasks.push_back((id, task));
+        self.tasks.push_back(QueuedTask { id, task });
     }
 
     /// Writes all tasks that have space to the disk, without a sync.
@@ -93,8 +105,11 @@ impl<D: Disk> SharedWal<D> {
         let before = self.position();
         self.perform_all()?;
         self.has_written |= self.position() != before;
-        self.earn(before);
-        unless_full(self.files.flush()).map(drop)
+        self.earn_credit(before);
+
+        // A full disk is no error here: the next sync tries again, and tells the replicas.
+        unless_full(self.files.flush())?;
+        Ok(())
     }
 
     /// Makes all tasks that have space durable, with one sync for each 8 MiB, and answers some reads.
@@ -113,6 +128,7 @@ impl<D: Disk> SharedWal<D> {
         let synced = self
             .sync_tasks(events)
             .and_then(|()| self.answer_reads(events));
+        // `review` decides what follows from an error.
         self.errors.of_sync = synced.clone().err();
         synced
     }
@@ -124,7 +140,8 @@ impl<D: Disk> SharedWal<D> {
     /// As [`SharedWal::sync`].
     pub fn maintain(&mut self, events: &mut Vec<SharedEvent>) -> Result<bool, DiskError> {
         self.files.check_failed()?;
-        let more = self.tidy();
+        let more = self.do_background_work();
+        // `review` decides what follows from an error.
         self.errors.of_maintenance = more.clone().err();
         events.append(&mut self.notices);
         more
@@ -132,14 +149,13 @@ impl<D: Disk> SharedWal<D> {
 
     /// Returns whether [`SharedWal::sync`] and [`SharedWal::maintain`] can make progress now.
     pub fn has_work(&self) -> bool {
-        let can_sync = !self.files.is_stalled
-            && (!self.files.current.is_synced() || !self.unsynced.is_empty());
+        // A stalled log gets no further until the disk has space, so it is only tried from time to time.
+        let has_unsynced = !self.files.current.is_synced() || !self.unsynced.is_empty();
+        let can_sync = has_unsynced && !self.files.is_stalled;
         let can_retry = self.is_freed && !self.waiting.is_empty();
-        can_sync
-            || can_retry
-            || !self.tasks.is_empty()
-            || !self.reads.is_empty()
-            || !self.notices.is_empty()
+        let has_queued =
+            !self.tasks.is_empty() || !self.reads.is_empty() || !self.notices.is_empty();
+        can_sync || can_retry || has_queued
     }
 
     /// Returns whether some replica waits for space.
@@ -149,7 +165,7 @@ impl<D: Disk> SharedWal<D> {
 
     /// Returns whether some replica, the reserve or the next segment waits for space.
     pub fn is_delayed(&self) -> bool {
-        self.is_full() || self.files.is_starved
+        self.is_full() || self.files.is_short_of_space()
     }
 
     /// Records on the disk that everything is synced, if it is. See [`Wal::rest`](crate::wal::Wal::rest).
@@ -159,7 +175,7 @@ impl<D: Disk> SharedWal<D> {
     /// The error of the disk, after which the log refuses all operations. A full disk is not an error.
     pub fn rest(&mut self) -> Result<(), DiskError> {
         self.files.check_failed()?;
-        self.files.rest(false)
+        self.files.rest()
     }
 
     /// Closes the log: syncs all tasks that have space and records that they are synced.
@@ -170,7 +186,7 @@ impl<D: Disk> SharedWal<D> {
     pub fn close(mut self) -> Result<(), DiskError> {
         self.write()?;
         self.files.sync()?;
-        self.files.rest(true)
+        self.files.close()
     }
 
     /// Returns whether the log refuses all operations because the contents of the disk are unknown. A restart recovers
@@ -190,39 +206,60 @@ impl<D: Disk> SharedWal<D> {
             file_bytes: self.files.bytes + self.files.spare_bytes(),
             reserve_bytes: self.files.reserve.bytes(),
             retained_bytes: self.files.retained,
-            copied_bytes: self.cleaner.copied,
+            copied_bytes: self.cleaner.copied_bytes,
         }
     }
 
+    /// Appends the tasks that have space, syncs them, and adds the events that are true afterwards.
     fn sync_tasks(&mut self, events: &mut Vec<SharedEvent>) -> Result<(), DiskError> {
         let before = self.position();
         self.perform_all()?;
-        let has_news = core::mem::take(&mut self.has_written) || self.position() != before;
-        if unless_full(self.files.sync())?.is_some() {
-            if events.is_empty() {
-                // This saves copying an event for each write.
-                events.reserve(self.unsynced.len());
-                core::mem::swap(events, &mut self.unsynced);
-            }
-            events.append(&mut self.unsynced);
+        let has_appended = core::mem::take(&mut self.has_written) || self.position() != before;
+
+        let is_synced = unless_full(self.files.sync())?.is_some();
+        if is_synced {
+            self.release_unsynced(events);
             self.report_available();
         } else {
+            // The records and their events stay, and the next call tries the sync again.
             self.report_stall();
         }
-        if has_news {
-            self.earn(before);
+
+        // This comes after the sync, because its padding counts, too.
+        if has_appended {
+            self.earn_credit(before);
         }
-        self.ask_for_room(has_news);
+        self.ask_for_room(has_appended);
         events.append(&mut self.notices);
         Ok(())
     }
 
-    /// Returns the segment and the offset of the next record.
-    const fn position(&self) -> (u64, u64) {
-        (self.files.current.seed.number, self.files.current.end)
+    /// Moves the events that have waited for a sync to the end of `events`.
+    #[inline]
+    fn release_unsynced(&mut self, events: &mut Vec<SharedEvent>) {
+        if events.is_empty() {
+            // Swapping saves copying an event for each write. The vector that the log gets in return has space for as many again.
+            events.reserve(self.unsynced.len());
+            core::mem::swap(events, &mut self.unsynced);
+        } else {
+            events.append(&mut self.unsynced);
+        }
     }
 
-    /// Returns the store of a replica, and never that of its successor.
+    /// Returns the position of the next record.
+    const fn position(&self) -> Position {
+        Position {
+            segment: self.current_segment(),
+            offset: self.files.current.end,
+        }
+    }
+
+    /// Returns the number of the segment that is being written.
+    const fn current_segment(&self) -> u64 {
+        self.files.current.seed.number
+    }
+
+    /// Returns the store of a replica, or `None` if that was deleted, even if its group has a later one.
     #[inline]
     fn store(&self, id: ReplicaId) -> Option<&Store> {
         let store = self.stores.get(id.group)?;

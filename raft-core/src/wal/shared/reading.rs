@@ -1,4 +1,6 @@
 //! Reading entries back, with one call of the disk for each record.
+//!
+//! A place is the position of a record with entries. An entry is in the last place of its store that begins at or before it.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -6,50 +8,74 @@ use alloc::vec::Vec;
 use crate::action::ReadLog;
 use crate::entry::Entry;
 use crate::event::{Input, LogReadOutcome};
-use crate::types::Index;
+use crate::types::{Index, ReplicaId};
 use crate::wal::disk::{Disk, DiskError};
 
 use super::files::Files;
-use super::format::Write;
-use super::store::Store;
+use super::format::Place;
+use super::store::{Found, Store};
 use super::{SharedEvent, SharedWal};
 
-/// Bytes of entries after which a sync leaves further reads to the next one.
+/// Bytes of entries after which a sync leaves further reads to the next one. The writes of all replicas wait for the reads.
 const READ_BYTES: u64 = 4 << 20;
-/// The least size that a read counts for.
+/// The least size that a read counts for, because even a tiny one costs a call of the disk.
 const READ_BYTES_MIN: u64 = 4 << 10;
 
+/// A read that is not answered yet.
+pub(super) struct QueuedRead {
+    pub(super) id: ReplicaId,
+    pub(super) request: ReadLog,
+}
+
+/// The result of one read.
+struct Answer {
+    outcome: LogReadOutcome,
+    /// The size of its entries, and of the first one that was read but did not fit.
+    bytes: u64,
+}
+
 impl<D: Disk> SharedWal<D> {
-    /// Answers reads. One that fails stays queued, and holds back only those of its own replica.
+    /// Answers queued reads, up to about [`READ_BYTES`]. One that fails stays queued, and holds back only those of its own replica.
+    /// Returns the first error.
     pub(super) fn answer_reads(&mut self, events: &mut Vec<SharedEvent>) -> Result<(), DiskError> {
         let mut bytes = 0;
         let mut held = Vec::new();
-        let mut holders = BTreeSet::new();
+        let mut failed_replicas = BTreeSet::new();
         let mut result = Ok(());
+
         while bytes < READ_BYTES
-            && let Some((id, request)) = self.reads.pop_front()
+            && let Some(read) = self.reads.pop_front()
         {
+            let id = read.id;
             let store = self.stores.get(id.group);
             let Some(store) = store.filter(|store| store.id(self.head.boot) == id) else {
+                // The replica was deleted, and expects no answer.
                 continue;
             };
-            if holders.contains(&id) {
-                held.push((id, request));
+            if failed_replicas.contains(&id) {
+                held.push(read);
                 continue;
             }
-            match store.read(&mut self.files, &request) {
-                Ok((outcome, read)) => {
-                    bytes += read.max(READ_BYTES_MIN);
-                    let ticket = request.ticket;
-                    events.push(SharedEvent::Input(id, Input::LogRead { ticket, outcome }));
+
+            match store.answer(&mut self.files, &read.request) {
+                Ok(answer) => {
+                    bytes += answer.bytes.max(READ_BYTES_MIN);
+                    let input = Input::LogRead {
+                        ticket: read.request.ticket,
+                        outcome: answer.outcome,
+                    };
+                    events.push(SharedEvent::Input(id, input));
                 }
                 Err(error) => {
-                    holders.insert(id);
-                    held.push((id, request));
-                    result = result.and(Err(error));
+                    failed_replicas.insert(id);
+                    held.push(read);
+                    if result.is_ok() {
+                        result = Err(error);
+                    }
                 }
             }
         }
+
         for read in held.into_iter().rev() {
             self.reads.push_front(read);
         }
@@ -58,22 +84,33 @@ impl<D: Disk> SharedWal<D> {
 }
 
 impl Store {
-    /// Answers a request, and returns how many bytes of entries that took.
-    fn read<D: Disk>(
+    /// Answers a request with as many entries as fit into its `bytes_max`, or with the reason why the first one cannot be read.
+    fn answer<D: Disk>(
         &self,
         files: &mut Files<D>,
         request: &ReadLog,
-    ) -> Result<(LogReadOutcome, u64), DiskError> {
+    ) -> Result<Answer, DiskError> {
         if request.from <= self.terms.base().index {
-            return Ok((LogReadOutcome::Compacted, 0));
+            return Ok(Answer {
+                outcome: LogReadOutcome::Compacted,
+                bytes: 0,
+            });
         }
         let mut entries = self.read_records(files, request.from, request.to, request.bytes_max)?;
+
+        // Records are read as a whole, so there may be too many entries.
         let mut bytes = 0;
-        let fits = |entry: &&Entry| {
+        let mut fitting = 0;
+        for entry in &entries {
             bytes += entry.memory_bytes();
-            bytes <= request.bytes_max
-        };
-        entries.truncate(entries.iter().take_while(fits).count().max(1));
+            if bytes > request.bytes_max {
+                break;
+            }
+            fitting += 1;
+        }
+        // The first entry is returned however large it is, or the reader would never get past it.
+        entries.truncate(fitting.max(1));
+
         let snapshot = self.state.snapshot.as_ref();
         let outcome = if !entries.is_empty() {
             LogReadOutcome::Entries(entries)
@@ -83,10 +120,11 @@ impl Store {
         } else {
             LogReadOutcome::Damaged
         };
-        Ok((outcome, bytes))
+        Ok(Answer { outcome, bytes })
     }
 
-    /// Reads entries up to `to`, the first damaged one, or the end of the record that reaches `bytes_max`.
+    /// Reads consecutive entries from `from` on. It stops after `to`, before the first damaged entry, or at the end of the record
+    /// that reaches `bytes_max`.
     pub(super) fn read_records<D: Disk>(
         &self,
         files: &mut Files<D>,
@@ -95,26 +133,45 @@ impl Store {
         bytes_max: u64,
     ) -> Result<Vec<Entry>, DiskError> {
         let to = to.min(self.terms.last().index);
-        let (mut entries, mut bytes, mut wanted) = (Vec::new(), 0, from);
-        while let Some((place, next)) = self.places.find(wanted).filter(|_| wanted <= to) {
-            // From the next place on, later records replace these entries.
-            let limit = next.map_or(to, |next| to.min(next.previous()));
-            let decoded = files
-                .read(self.identity.group, place)?
-                .and_then(|record| Write::decode(&record).ok()?);
-            let own = decoded.filter(|(write, _)| write.slot == self.slot);
-            for entry in own.map_or_else(Vec::new, |(_, entries)| entries) {
-                let is_next = entry.id.index == wanted && wanted <= limit;
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        let mut wanted = from;
+
+        while wanted <= to
+            && let Some(Found { place, next_first }) = self.places.find(wanted)
+        {
+            // From the next place on, later records replace the entries of this one.
+            let last_here = match next_first {
+                Some(next_first) => to.min(next_first.previous()),
+                None => to,
+            };
+            for entry in self.entries_at(files, place)? {
+                // The record may begin before the wanted entry. An entry of another term is not the one in the log.
+                let is_next = entry.id.index == wanted && wanted <= last_here;
                 if is_next && self.terms.term(wanted) == Some(entry.id.term) {
                     bytes += entry.memory_bytes();
                     entries.push(entry);
                     wanted = wanted.next();
                 }
             }
-            if wanted <= limit || bytes >= bytes_max {
+
+            let is_damaged = wanted <= last_here;
+            if is_damaged || bytes >= bytes_max {
                 break;
             }
         }
         Ok(entries)
+    }
+
+    /// Returns all entries in the record at a place. There are none if the record is damaged or of another store.
+    fn entries_at<D: Disk>(
+        &self,
+        files: &mut Files<D>,
+        place: Place,
+    ) -> Result<Vec<Entry>, DiskError> {
+        Ok(match files.read(self.identity.group, place)? {
+            Some(decoded) if decoded.write.slot == self.slot => decoded.entries,
+            Some(_) | None => Vec::new(),
+        })
     }
 }

@@ -7,6 +7,11 @@ use crate::wal::disk::Disk;
 
 use super::{SharedWal, SharedWalOptions};
 
+/// The free space that the next segment for commands needs, in segments: itself, and two that it has to leave for cleaning.
+const SEGMENTS_NEEDED: u64 = 3;
+/// The warning of a full disk comes this part of the host's space early, which gives the operator time to react.
+const MARGIN_DIVISOR: u64 = 5;
+
 impl<D: Disk> SharedWal<D> {
     /// Returns each store with the size of the records that it retains, in the order of their groups. The sizes change only
     /// together with [`WalStats::bytes`](crate::wal::WalStats::bytes).
@@ -34,18 +39,20 @@ impl SharedWalOptions {
         used_bytes: u64,
         snapshot_bytes: u64,
     ) -> bool {
-        // The log begins a segment for entries only if two more fit, and a snapshot is written beside its predecessor.
-        let needed = snapshot_bytes.saturating_add(self.segment_bytes.saturating_mul(3));
-        // The time to react. It follows the space that the host can use, because a large disk may be mostly that of others.
-        let margin = free_bytes.saturating_add(used_bytes) / 5;
+        // A snapshot is written beside its predecessor, so all of it needs free space.
+        let segments = self.segment_bytes.saturating_mul(SEGMENTS_NEEDED);
+        let needed = snapshot_bytes.saturating_add(segments);
+        // The margin follows the space that the host can use, because a large disk may be mostly that of others.
+        let margin = free_bytes.saturating_add(used_bytes) / MARGIN_DIVISOR;
         free_bytes < needed.saturating_add(margin)
     }
 }
 
-/// Decides from the bytes of the largest store, those of all stores, and those that all together may still add.
+/// Returns whether commands will soon be refused, given the bytes of the largest store, those of all stores, and those that all
+/// together may still add.
 const fn is_near_limit(largest: u64, retained: u64, unretained: u64) -> bool {
     // A store is asked to compact above half of the unretained bytes, and its commands are refused above all of them.
-    // Alone in the log, it is at three quarters of its limit here.
+    // Three fifths lie in between: alone in the log, a store is at three quarters of its limit there.
     let has_large_store = 5 * largest > 3 * unretained;
     // Many small stores are asked at three quarters of their common limit. This is four fifths.
     let is_crowded = retained > 4 * unretained;

@@ -11,7 +11,9 @@ use crate::wal::disk::{Disk, DiskError};
 
 use super::{SharedEvent, SharedWal};
 
+/// The pause after a round with an error. Its cause, such as a lack of descriptors, needs time to pass.
 const RETRY_PAUSE: Span = Span::from_millis(50);
+/// How long tasks wait for an operation that keeps failing. Then the host stops and names the error, rather than hang.
 const RETRY_TIMEOUT: Span = Span::from_millis(9_000);
 
 /// The result of [`SharedWal::review`] for a host that goes on.
@@ -29,7 +31,9 @@ pub struct SharedReview {
 /// The errors of the latest round.
 #[derive(Debug, Default)]
 pub(super) struct Errors {
+    /// The error of the last [`SharedWal::sync`].
     pub(super) of_sync: Option<DiskError>,
+    /// The error of the last [`SharedWal::maintain`].
     pub(super) of_maintenance: Option<DiskError>,
     /// Set while every round fails: the time since which tasks have waited without progress.
     since: Option<Time>,
@@ -49,42 +53,51 @@ impl<D: Disk> SharedWal<D> {
     pub fn review(&mut self, now: Time) -> Result<SharedReview, DiskError> {
         self.files.check_failed()?;
         let affected = self.files.unreadable.end_round(now);
-        // The state machine has usually applied these entries, so its snapshot can still replace them.
-        for store in affected
-            .new
-            .iter()
-            .filter_map(|group| self.stores.get(*group))
-        {
-            self.notices
-                .push(SharedEvent::MakeRoom(store.id(self.head.boot)));
+
+        // The state machine has usually applied the unreadable entries, so its snapshot can still replace them.
+        for group in affected.new {
+            if let Some(store) = self.stores.get(group) {
+                self.notices
+                    .push(SharedEvent::MakeRoom(store.id(self.head.boot)));
+            }
         }
         let mut review = SharedReview {
             retry_after: None,
             new_error: None,
             unreadable: affected.given_up,
         };
+
         let of_sync = self.errors.of_sync.take();
-        let is_awaited = of_sync.is_some() || !self.tasks.is_empty() || self.files.is_closed;
-        let Some(error) = of_sync.or(self.errors.of_maintenance.take()) else {
+        let of_maintenance = self.errors.of_maintenance.take();
+        // A failing sync always holds up tasks. Failing maintenance does only if tasks wait for cleaning or for the next segment.
+        let do_tasks_wait =
+            of_sync.is_some() || !self.tasks.is_empty() || self.files.is_closed_to_commands();
+        let Some(error) = of_sync.or(of_maintenance) else {
             self.errors.since = None;
             return Ok(review);
         };
+
+        // Passing a bad area is progress, however large it is.
+        let has_progressed = !review.unreadable.is_empty();
         match self.errors.since {
+            // The first error of a series.
             None => {
                 self.errors.since = Some(now);
                 review.new_error = Some(error);
             }
-            // Passing a bad area is progress, however large it is.
-            Some(_) if !is_awaited || !review.unreadable.is_empty() => {
-                self.errors.since = Some(now)
-            }
+            // The timeout counts only the time in which tasks wait in vain.
+            Some(_) if !do_tasks_wait || has_progressed => self.errors.since = Some(now),
             Some(since) if now >= since + RETRY_TIMEOUT => return Err(error),
             Some(_) => {}
         }
-        review.retry_after = Some(match self.files.unreadable.is_giving_up() {
-            true => Span(0),
-            false => RETRY_PAUSE,
-        });
+
+        // A round that gives records up makes progress, so it follows at once.
+        let pause = if self.files.unreadable.is_giving_up() {
+            Span(0)
+        } else {
+            RETRY_PAUSE
+        };
+        review.retry_after = Some(pause);
         Ok(review)
     }
 }

@@ -1,4 +1,4 @@
-//! The state of one replica in the shared log.
+//! The state of one replica in the shared log, and the places of its records: their segments and offsets.
 //!
 //! Invariant: places ascend in index and in position. An entry is in the last place that begins at or before it.
 
@@ -14,38 +14,47 @@ use crate::types::{Boot, ClusterId, Identity, Index, ReplicaId, StorageId, Term}
 use crate::wal::segments::segment::before;
 use crate::wal::segments::state::{Change, State};
 
-use super::format::{Image, Operation, Place, Slot, Write};
+use super::format::{Image, Operation, Place, Slot, UNUSED_SEGMENT, Write};
 
 /// The store of one replica.
 #[derive(Debug)]
 // The fields that each write uses come first, up to `identity`, so that they share few cache lines.
 #[repr(C)]
 pub(crate) struct Store {
-    pub(crate) slot: Slot,
-    /// The store id in the replica's id.
-    pub(crate) opened: StorageId,
+    /// The number under which its records are written. It changes when cleaning has copied them.
+    pub(super) slot: Slot,
+    /// The store id in the replica's id: the one in `identity` when the store was opened or the log was started.
+    pub(super) opened: StorageId,
     /// Position of the replica's latest `Persisted` among the events that wait for a sync. It may be out of date.
-    pub(crate) persisted: usize,
+    pub(super) report_position: usize,
     /// Whether the replica was asked to make room, and has not compacted since.
-    pub(crate) is_asked: bool,
+    pub(super) is_asked: bool,
     /// Whether the replica has said that it cannot take a snapshot.
-    pub(crate) is_stuck: bool,
+    pub(super) is_stuck: bool,
     pub(crate) places: Places,
-    pub(crate) terms: TermRuns,
+    /// The base of the log, and the term of each entry after it.
+    pub(super) terms: TermRuns,
     pub(crate) identity: Identity,
     pub(crate) state: State,
+    /// The configurations in the log, each with the index of its entry.
     configurations: Vec<(Index, Arc<Configuration>)>,
 }
 
 impl Store {
-    /// Returns `None` if the image is inconsistent.
-    pub(crate) fn new(image: Image) -> Option<Self> {
+    /// Returns a store without places, or `None` if the image is inconsistent.
+    pub(super) fn new(image: Image) -> Option<Self> {
         let base = image.state.base.id;
+        // The next entry needs an index.
+        if base.index.0.max(image.last.0) == u64::MAX {
+            return None;
+        }
         let mut terms = TermRuns::new(base);
-        let is_valid = base.index.0.max(image.last.0) < u64::MAX
-            && (image.last == base.index
-                || terms.splice(base.index.next(), &image.runs, image.last));
-        is_valid.then_some(Self {
+        let has_entries = image.last != base.index;
+        if has_entries && !terms.splice(base.index.next(), &image.runs, image.last) {
+            return None;
+        }
+
+        Some(Self {
             slot: image.slot,
             opened: image.identity.member.store,
             identity: image.identity,
@@ -53,13 +62,14 @@ impl Store {
             terms,
             configurations: image.configurations,
             places: Places::default(),
-            persisted: 0,
+            report_position: 0,
             is_asked: false,
             is_stuck: false,
         })
     }
 
-    pub(crate) const fn id(&self, boot: Boot) -> ReplicaId {
+    /// Returns the id of the store's replica in this boot of the log.
+    pub(super) const fn id(&self, boot: Boot) -> ReplicaId {
         ReplicaId {
             group: self.identity.group,
             store: self.opened,
@@ -67,12 +77,14 @@ impl Store {
         }
     }
 
-    /// Returns whether the store should compact: it retains more than half of its limit.
-    pub(crate) const fn is_large(&self, limit: u64) -> bool {
+    /// Returns whether the store should compact: it retains more than half of its limit. The other half lasts while its
+    /// replica takes a snapshot.
+    pub(super) const fn is_large(&self, limit: u64) -> bool {
         2 * self.places.bytes > limit
     }
 
-    pub(crate) fn image(&self) -> Image {
+    /// Returns the state that a start record has for this store.
+    pub(super) fn image(&self) -> Image {
         Image {
             slot: self.slot,
             identity: self.identity,
@@ -83,7 +95,8 @@ impl Store {
         }
     }
 
-    pub(crate) fn restored(&self, boot: Boot) -> Restored {
+    /// Returns the state from which the replica starts. Its tail is empty: the replica reads entries when it needs them.
+    pub(super) fn restored(&self, boot: Boot) -> Restored {
         Restored {
             identity: self.identity,
             boot,
@@ -97,63 +110,88 @@ impl Store {
         }
     }
 
-    /// Applies a write, except for its place. Returns false if it does not fit the store.
+    /// Applies the hard state, the change and the entries of a write, in this order. The caller updates the places.
+    ///
+    /// Returns false if the write does not fit the store. A part of it may be applied then.
     #[must_use]
-    pub(crate) fn follow(&mut self, write: &Write, entries: &[Entry]) -> bool {
-        // A store without a cluster may join one with a lower term than that of the last leader it heard.
-        let lowers_term = write
-            .hard_state
-            .is_some_and(|new| new.term < self.state.hard_state.term);
-        if lowers_term && self.identity.cluster != ClusterId::NONE {
-            return false;
+    pub(super) fn follow(&mut self, write: &Write, entries: &[Entry]) -> bool {
+        if let Some(hard_state) = write.hard_state {
+            // A store without a cluster may join one with a lower term than that of the last leader it heard.
+            let lowers_term = hard_state.term < self.state.hard_state.term;
+            if lowers_term && self.identity.cluster != ClusterId::NONE {
+                return false;
+            }
+            self.state.hard_state = hard_state;
         }
-        if write.hard_state.is_some() {
-            self.state.follow(0, write.hard_state, None);
-        }
+
         if let Some(Operation::Change(change)) = &write.operation
             && !self.change(change)
         {
             return false;
         }
-        let first = entries.first().map_or(Index(0), |entry| entry.id.index);
-        first == write.first && (entries.is_empty() || self.append(first, entries))
+
+        // The footer gets `write.first`, so that has to agree with the entries.
+        match entries.first() {
+            Some(entry) => entry.id.index == write.first && self.append(write.first, entries),
+            None => !write.has_place(),
+        }
     }
 
+    /// Applies a snapshot mark, a compaction and a new identity, as far as the change has them. Returns false if it does not fit.
     fn change(&mut self, change: &Change) -> bool {
+        // An installed snapshot replaces the whole log.
         if let Some(meta) = change.installed() {
-            if meta.id.index < self.terms.base().index || meta.id.index.0 == u64::MAX {
+            let is_below_base = meta.id.index < self.terms.base().index;
+            let leaves_no_index = meta.id.index.0 == u64::MAX;
+            if is_below_base || leaves_no_index {
                 return false;
             }
             self.terms = TermRuns::new(meta.id);
             self.configurations.clear();
         }
-        self.state.follow(0, None, Some(change));
+        self.state.follow(UNUSED_SEGMENT, None, Some(change));
+
+        // The new base has to be an entry of this log, and the snapshot has to contain it.
         if let Some(compacted) = &change.compacted {
-            let (base, snapshot) = (compacted.base.id, self.state.snapshot.as_ref());
+            let base = compacted.base.id;
+            let snapshot = self.state.snapshot.as_ref();
             let is_covered = snapshot.is_some_and(|meta| base.index <= meta.id.index);
             if !is_covered || self.terms.term(base.index) != Some(base.term) {
                 return false;
             }
             self.terms.compact(base.index);
-            self.configurations.retain(|(at, _)| *at > base.index);
+            self.configurations.retain(|(index, _)| *index > base.index);
         }
-        let old = self.identity;
-        self.identity = change.identity.unwrap_or(old);
-        (old.group, old.member.node) == (self.identity.group, self.identity.member.node)
+
+        // A store may get another cluster or store id, but keeps its group and its node.
+        let Some(identity) = change.identity else {
+            return true;
+        };
+        let former = core::mem::replace(&mut self.identity, identity);
+        identity.group == former.group && identity.member.node == former.member.node
     }
 
+    /// Notes the terms and configurations of `entries`, which are not empty and replace the log from `first` on. Returns false,
+    /// and changes nothing, if they do not continue the log.
     fn append(&mut self, first: Index, entries: &[Entry]) -> bool {
-        let previous = (first > Index(0))
-            .then(|| self.terms.term(first.previous()))
-            .flatten();
-        if previous.is_none_or(|term| term > entries[0].id.term)
-            || check_run(before(first), entries, Term(u64::MAX)).is_err()
-        {
+        // The entry before them has to be in the log or its base, and terms never decrease.
+        if first == Index(0) {
             return false;
         }
+        let Some(previous_term) = self.terms.term(first.previous()) else {
+            return false;
+        };
+        if previous_term > entries[0].id.term {
+            return false;
+        }
+        // The same holds among the entries. Their terms have no upper limit here.
+        if check_run(before(first), entries, Term(u64::MAX)).is_err() {
+            return false;
+        }
+
         if first <= self.terms.last().index {
             self.terms.truncate(first);
-            self.configurations.retain(|(at, _)| *at < first);
+            self.configurations.retain(|(index, _)| *index < first);
         }
         for entry in entries {
             self.terms.append(entry.id);
@@ -168,29 +206,33 @@ impl Store {
 
 /// The number of places in each segment. A segment without any is not needed.
 #[derive(Debug)]
-pub(crate) struct Usage {
+pub(super) struct Usage {
     /// Number of the oldest segment.
-    pub(crate) oldest: u64,
+    pub(super) oldest: u64,
+    /// The count for each segment from the oldest on. Later segments than these have no places.
     counts: VecDeque<u64>,
 }
 
 impl Usage {
-    pub(crate) const fn new(oldest: u64) -> Self {
+    pub(super) const fn new(oldest: u64) -> Self {
         Self {
             oldest,
             counts: VecDeque::new(),
         }
     }
 
-    pub(crate) fn is_oldest_needed(&self) -> bool {
+    /// Returns whether a store or an incomplete copy has a place in the oldest segment.
+    pub(super) fn is_oldest_needed(&self) -> bool {
         self.counts.front().is_some_and(|count| *count > 0)
     }
 
-    pub(crate) fn forget_oldest(&mut self) {
+    /// Notes that the oldest segment was removed.
+    pub(super) fn forget_oldest(&mut self) {
         self.counts.pop_front();
         self.oldest += 1;
     }
 
+    /// Returns the count of a segment, which begins at zero.
     #[inline]
     fn count(&mut self, segment: u64) -> &mut u64 {
         let position = usize::try_from(segment - self.oldest);
@@ -207,57 +249,89 @@ impl Usage {
 pub(crate) struct Places {
     list: VecDeque<Place>,
     /// Size of these records.
-    pub(crate) bytes: u64,
+    pub(super) bytes: u64,
+}
+
+/// The record that holds an entry.
+pub(crate) struct Found {
+    pub(crate) place: Place,
+    /// The index at which the next record takes over; `None` for the last record.
+    pub(super) next_first: Option<Index>,
 }
 
 impl Places {
-    pub(crate) fn first(&self) -> Option<&Place> {
-        self.list.front()
+    /// Returns the number of the oldest segment with one of these records.
+    pub(crate) fn first_segment(&self) -> Option<u64> {
+        self.list.front().map(|place| place.segment)
+    }
+
+    /// Returns whether one of these records is in a segment before the one with this number.
+    pub(super) fn begins_before(&self, segment: u64) -> bool {
+        self.first_segment().is_some_and(|first| first < segment)
     }
 
     /// Returns the places in the newest segment, which has this number.
-    pub(crate) fn last_in(&self, segment: u64) -> impl Iterator<Item = Place> {
+    pub(super) fn in_newest(&self, segment: u64) -> impl Iterator<Item = Place> {
         let older = self.list.partition_point(|place| place.segment < segment);
         self.list.range(older..).copied()
     }
 
-    /// Returns the place of an entry, and the index at which the next place begins.
-    pub(crate) fn find(&self, index: Index) -> Option<(Place, Option<Index>)> {
+    /// Returns the last record that begins at or before an entry, or `None` if all begin after it. It does not check that the
+    /// log reaches that entry.
+    pub(crate) fn find(&self, index: Index) -> Option<Found> {
         let next = self.list.partition_point(|place| place.first <= index);
-        let place = self.list[next.checked_sub(1)?];
-        Some((place, self.list.get(next).map(|next| next.first)))
+        Some(Found {
+            place: self.list[next.checked_sub(1)?],
+            next_first: self.list.get(next).map(|place| place.first),
+        })
     }
 
     /// Adds a record, which replaces all entries from its first one on.
     #[inline]
-    pub(crate) fn push(&mut self, place: Place, usage: &mut Usage) {
+    pub(super) fn push(&mut self, place: Place, usage: &mut Usage) {
         self.truncate(place.first, usage);
         self.list.push_back(place);
         self.bytes += u64::from(place.size);
         *usage.count(place.segment) += 1;
     }
 
-    /// Forgets the records without an entry of this log.
-    pub(crate) fn trim(&mut self, terms: &TermRuns, usage: &mut Usage) {
-        let (first, last) = (terms.base().index.next(), terms.last().index);
-        self.truncate(if last < first { Index(0) } else { last.next() }, usage);
+    /// Forgets the records at both ends that hold no entry of the log that `terms` describes.
+    pub(super) fn trim(&mut self, terms: &TermRuns, usage: &mut Usage) {
+        let first = terms.base().index.next();
+        let last = terms.last().index;
+        if last < first {
+            self.clear(usage);
+        } else {
+            self.truncate(last.next(), usage);
+        }
+
+        // A place does not say where its entries end. They are all compacted if the next record begins early enough.
         while self.list.get(1).is_some_and(|next| next.first <= first) {
-            self.forget(self.list[0], usage);
+            self.uncount(self.list[0], usage);
             self.list.pop_front();
         }
+        // A store gives back the memory of a long log, but keeps space to grow.
         self.list.shrink_to(2 * self.list.len());
+    }
+
+    /// Forgets all records.
+    pub(super) fn clear(&mut self, usage: &mut Usage) {
+        self.truncate(Index(0), usage);
     }
 
     /// Forgets the records that begin at or after an index.
     #[inline]
-    pub(crate) fn truncate(&mut self, from: Index, usage: &mut Usage) {
-        while let Some(&place) = self.list.back().filter(|place| place.first >= from) {
-            self.forget(place, usage);
+    fn truncate(&mut self, from: Index, usage: &mut Usage) {
+        while let Some(&place) = self.list.back()
+            && place.first >= from
+        {
+            self.uncount(place, usage);
             self.list.pop_back();
         }
     }
 
-    fn forget(&mut self, place: Place, usage: &mut Usage) {
+    /// Subtracts a record that leaves the list from the size of all, and from the count of its segment.
+    fn uncount(&mut self, place: Place, usage: &mut Usage) {
         self.bytes -= u64::from(place.size);
         *usage.count(place.segment) -= 1;
     }

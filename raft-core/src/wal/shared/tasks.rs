@@ -1,5 +1,8 @@
 //! Performing tasks, and holding back those without space.
 //!
+//! A replica whose task has no space gets `StorageFull`. That task and its later ones wait in a [`Backlog`], which is tried again
+//! in every round. Once it is empty and commands have space, the replica gets `StorageAvailable`.
+//!
 //! Invariant: the writes of one replica stay in order, and a replica that waits for space holds back no other.
 
 use alloc::boxed::Box;
@@ -18,94 +21,142 @@ use crate::wal::space::backlog::{Backlog, Step, Stored};
 use crate::wal::space::room::Room;
 use crate::wal::space::spare::full;
 
-use super::format::{Image, Operation, Place, Write};
+use super::format::{Image, Operation, Place, Slot, UNUSED_SEGMENT, Write};
+use super::reading::QueuedRead;
 use super::store::Store;
 use super::{SharedEvent, SharedTask, SharedWal};
+
+/// A task that was pushed and has not been looked at.
+pub(super) struct QueuedTask {
+    pub(super) id: ReplicaId,
+    pub(super) task: SharedTask,
+}
 
 /// The tasks of a replica that has received `StorageFull`.
 #[derive(Debug)]
 pub(super) enum Waiting {
+    /// Writes and compactions. It is empty if the replica only waits for `StorageAvailable`.
     Backlog(Backlog),
+    /// The deletion of the store, which makes all other tasks pointless.
     Deletion,
 }
 
 impl Waiting {
+    /// Adds a task that has to wait for space.
     fn push(&mut self, task: &SharedTask) {
-        match (&mut *self, task) {
-            (Self::Backlog(backlog), SharedTask::Persist(persist)) => backlog.push(persist.clone()),
-            (Self::Backlog(backlog), SharedTask::Compact(log)) => backlog.compact(log.clone()),
-            (Self::Backlog(_), SharedTask::Delete) => *self = Self::Deletion,
-            (
-                Self::Backlog(_),
-                SharedTask::Open(_) | SharedTask::Read(_) | SharedTask::CanCompact(_),
-            )
-            | (Self::Deletion, _) => {}
+        let Self::Backlog(backlog) = self else {
+            // Tasks after a deletion are ignored.
+            return;
+        };
+        match task {
+            SharedTask::Persist(persist) => backlog.push(persist.clone()),
+            SharedTask::Compact(log) => backlog.compact(log.clone()),
+            SharedTask::Delete => *self = Self::Deletion,
+            // These never wait for space.
+            SharedTask::Open(_) | SharedTask::Read(_) | SharedTask::CanCompact(_) => {}
         }
     }
 
+    /// Returns whether no task is left.
     fn is_empty(&self) -> bool {
-        matches!(self, Self::Backlog(backlog) if backlog.is_empty())
+        match self {
+            Self::Backlog(backlog) => backlog.is_empty(),
+            Self::Deletion => false,
+        }
     }
 }
 
 impl<D: Disk> SharedWal<D> {
-    /// Appends the records of all tasks that have space.
+    /// Appends the records of all tasks that have space: first of the new tasks, then of those that wait for space.
     pub(super) fn perform_all(&mut self) -> Result<(), DiskError> {
-        let (mut held, mut holders) = (Vec::new(), BTreeSet::new());
-        let mut result = Ok(());
+        self.accept_queued()?;
 
-        while let Some((id, task)) = self.tasks.pop_front() {
-            // While entries wait for cleaning, the other tasks of their replicas stay behind them.
-            let has_entries = matches!(&task, SharedTask::Persist(it) if !it.entries.is_empty());
-            if (has_entries && self.is_throttled()) || holders.contains(&id.group) {
-                holders.insert(id.group);
-                held.push((id, task));
-            } else if let Err(error) = self.accept(id, &task) {
-                held.push((id, task));
-                result = Err(error);
-                break;
-            }
-        }
-        if self.tasks.is_empty() {
-            // The ring begins at its start again, which is more likely to be in the cache.
-            self.tasks.clear();
-        }
-        held.into_iter()
-            .rev()
-            .for_each(|task| self.tasks.push_front(task));
-        result?;
+        // The attempts below use all space that was freed so far.
         self.is_freed = false;
         let waiting: Vec<ReplicaId> = self.waiting.keys().copied().collect();
-        waiting.into_iter().try_for_each(|id| self.retry(id))
-    }
-
-    /// Performs a new task, or lets it wait.
-    fn accept(&mut self, id: ReplicaId, task: &SharedTask) -> Result<(), DiskError> {
-        if let SharedTask::Open(restored) = task {
-            return self.open(restored);
-        }
-        if let SharedTask::Read(request) = task {
-            self.reads.push_back((id, *request));
-        } else if let SharedTask::CanCompact(can_compact) = task {
-            self.set_stuck(id, !can_compact);
-        } else if let Some(waiting) = self.waiting.get_mut(&id) {
-            waiting.push(task);
-        } else if unless_full(self.perform(id, task))?.is_none() {
-            self.report_full(id).push(task);
+        for id in waiting {
+            self.retry(id)?;
         }
         Ok(())
     }
 
-    /// Performs the waiting tasks of a replica that have space.
+    /// Accepts the queued tasks in order. Those that wait for cleaning stay queued. So do a task that fails and all later ones.
+    #[inline]
+    fn accept_queued(&mut self) -> Result<(), DiskError> {
+        let mut held = Vec::new();
+        let mut held_groups = BTreeSet::new();
+        let mut result = Ok(());
+
+        while let Some(queued) = self.tasks.pop_front() {
+            let QueuedTask { id, task } = &queued;
+            let has_entries =
+                matches!(task, SharedTask::Persist(persist) if !persist.entries.is_empty());
+            // While entries wait for cleaning, the other tasks of their replicas stay behind them.
+            if (has_entries && self.is_throttled()) || held_groups.contains(&id.group) {
+                held_groups.insert(id.group);
+                held.push(queued);
+            } else if let Err(error) = self.accept(*id, task) {
+                held.push(queued);
+                result = Err(error);
+                break;
+            }
+        }
+
+        if self.tasks.is_empty() {
+            // This makes the ring buffer begin at its start again, which is more likely to be in the cache.
+            self.tasks.clear();
+        }
+        for queued in held.into_iter().rev() {
+            self.tasks.push_front(queued);
+        }
+        result
+    }
+
+    /// Performs a new task, or lets it wait for space. A read is only queued, and answered after the next sync.
+    fn accept(&mut self, id: ReplicaId, task: &SharedTask) -> Result<(), DiskError> {
+        match task {
+            SharedTask::Open(restored) => self.open(restored)?,
+            &SharedTask::Read(request) => self.reads.push_back(QueuedRead { id, request }),
+            &SharedTask::CanCompact(can_compact) => self.note_can_compact(id, can_compact),
+            SharedTask::Persist(_) | SharedTask::Compact(_) | SharedTask::Delete => {
+                if let Some(waiting) = self.waiting.get_mut(&id) {
+                    // The task must not pass the earlier ones of its replica.
+                    waiting.push(task);
+                } else if unless_full(self.perform(id, task))?.is_none() {
+                    self.begin_waiting(id).push(task);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Appends the record of a write, a compaction or a deletion. Returns [`DiskError::Full`] if it has no space.
+    fn perform(&mut self, id: ReplicaId, task: &SharedTask) -> Result<(), DiskError> {
+        match task {
+            SharedTask::Persist(persist) => {
+                self.persist(id, persist, Room::of(persist), persist.persisted())
+            }
+            SharedTask::Compact(log) => self.compact(id, log),
+            SharedTask::Delete => self.delete(id),
+            // `accept` has handled these.
+            SharedTask::Open(_) | SharedTask::Read(_) | SharedTask::CanCompact(_) => Ok(()),
+        }
+    }
+
+    /// Performs the waiting tasks of a replica that have space. A full disk is no error: the others go on waiting.
     fn retry(&mut self, id: ReplicaId) -> Result<(), DiskError> {
-        let waiting = self.waiting.remove(&id);
-        let stored = self.store(id).map(|store| Stored {
-            commit: store.state.hard_state.commit,
-            last: store.terms.last().index,
-        });
-        let (Some(mut waiting), Some(stored)) = (waiting, stored) else {
+        // The tasks are taken out of the map, because performing them needs the whole log.
+        let Some(mut waiting) = self.waiting.remove(&id) else {
             return Ok(());
         };
+        let Some(store) = self.store(id) else {
+            return Ok(());
+        };
+        let stored = Stored {
+            commit: store.state.hard_state.commit,
+            last: store.terms.last().index,
+        };
+
         let result = match &mut waiting {
             Waiting::Deletion => self.delete(id),
             Waiting::Backlog(backlog) => backlog.perform(stored, |step| match step {
@@ -114,16 +165,21 @@ impl<D: Disk> SharedWal<D> {
                 Step::Ahead(head) => self.persist(id, head, Room::Urgent, head.persisted_ahead()),
             }),
         };
+
+        // Even an empty backlog goes back, unless the store is deleted: the replica still has to be told of the space.
         if self.store(id).is_some() {
             self.waiting.insert(id, waiting);
         }
-        unless_full(result).map(drop)
+        unless_full(result)?;
+        Ok(())
     }
 
-    fn report_full(&mut self, id: ReplicaId) -> &mut Waiting {
+    /// Reports `StorageFull` to a replica and begins its backlog, unless it waits already. Returns its waiting tasks.
+    fn begin_waiting(&mut self, id: ReplicaId) -> &mut Waiting {
         self.waiting.entry(id).or_insert_with(|| {
             self.notices
                 .push(SharedEvent::Input(id, Input::StorageFull));
+            // Compactions are the way to new space.
             self.cleaner.wants_room = true;
             Waiting::Backlog(Backlog::default())
         })
@@ -135,22 +191,24 @@ impl<D: Disk> SharedWal<D> {
             if let SharedEvent::Input(id, _) = self.unsynced[position]
                 && self.store(id).is_some()
             {
-                self.report_full(id);
+                self.begin_waiting(id);
             }
         }
     }
 
-    /// Releases the replicas whose waiting tasks are all durable, and whose next entries would not wait again.
+    /// Reports `StorageAvailable` to the replicas whose waiting tasks are all durable, and whose next commands would not wait
+    /// again. It is called after a successful sync.
     pub(super) fn report_available(&mut self) {
-        if self.files.is_closed {
+        if self.files.is_closed_to_commands() {
             return;
         }
-        let idle = self.waiting.iter().filter(|(_, tasks)| tasks.is_empty());
-        let has_room = |id: &ReplicaId| {
-            self.store(*id)
-                .is_none_or(|store| self.is_within_limit(store, Room::Whole))
-        };
-        let released: Vec<ReplicaId> = idle.map(|(id, _)| *id).filter(has_room).collect();
+
+        let mut released = Vec::new();
+        for (&id, waiting) in &self.waiting {
+            if waiting.is_empty() && self.may_retain_commands(id) {
+                released.push(id);
+            }
+        }
         for id in released {
             self.waiting.remove(&id);
             self.notices
@@ -158,95 +216,83 @@ impl<D: Disk> SharedWal<D> {
         }
     }
 
-    fn perform(&mut self, id: ReplicaId, task: &SharedTask) -> Result<(), DiskError> {
-        match task {
-            SharedTask::Persist(persist) => {
-                self.persist(id, persist, Room::of(persist), persist.persisted())
-            }
-            SharedTask::Compact(log) => self.compact(id, log),
-            SharedTask::Delete => self.delete(id),
-            SharedTask::Open(_) | SharedTask::Read(_) | SharedTask::CanCompact(_) => Ok(()),
+    /// Returns false if the store of a replica retains too much for further commands.
+    fn may_retain_commands(&self, id: ReplicaId) -> bool {
+        let store = self.store(id);
+        store.is_none_or(|store| self.is_within_limit(store, Room::Whole))
+    }
+
+    /// Notes whether a replica can take a snapshot. The store of one that cannot is *stuck*, and counts towards their common limit.
+    fn note_can_compact(&mut self, id: ReplicaId, can_compact: bool) {
+        let Some(store) = self.stores.get_mut(id.group) else {
+            return;
+        };
+        let is_stuck = !can_compact;
+        // The group may have a later replica by now.
+        if store.id(self.head.boot) != id || store.is_stuck == is_stuck {
+            return;
+        }
+
+        store.is_stuck = is_stuck;
+        if is_stuck {
+            self.files.retained_by_stuck += store.places.bytes;
+        } else {
+            self.files.retained_by_stuck -= store.places.bytes;
         }
     }
 
-    fn set_stuck(&mut self, id: ReplicaId, is_stuck: bool) {
-        if self
-            .store(id)
-            .is_some_and(|store| store.is_stuck != is_stuck)
-            && let Some(store) = self.stores.get_mut(id.group)
-        {
-            store.is_stuck = is_stuck;
-            if is_stuck {
-                self.files.retained_by_stuck += store.places.bytes;
-            } else {
-                self.files.retained_by_stuck -= store.places.bytes;
-            }
-        }
-    }
-
-    /// Returns whether a store may retain more. Its limit is what all together leave unused, so one that does not compact
-    /// takes at most half.
+    /// Returns whether a store may add a record of the class `room` to what it retains.
     ///
-    /// Twenty such stores would leave the others a twenty-first. So all that are known to be stuck share the limit of two.
-    /// With that of one, two large states could refuse each other's commands during any slow call.
+    /// Its limit is what all stores together leave unused, so one that does not compact takes at most half.
     #[inline]
     fn is_within_limit(&self, store: &Store, room: Room) -> bool {
-        let bytes = if store.is_stuck {
+        // With a limit each, twenty stores that do not compact would leave the others a twenty-first. So all that are known to be
+        // stuck share the limit of two stores. With that of one, two large states could refuse each other's commands during any
+        // slow call.
+        let counted_bytes = if store.is_stuck {
             store.places.bytes.max(self.files.retained_by_stuck / 2)
         } else {
             store.places.bytes
         };
         match room {
-            Room::Whole => bytes <= self.unretained(),
-            // After a restart, nothing can be applied or compacted before a leader's first entry is committed.
-            Room::Scarce | Room::Carried => bytes <= 2 * self.unretained(),
+            Room::Whole => counted_bytes <= self.unretained(),
+            // After a restart, nothing can be applied or compacted before a leader's first entry is committed. So the commands
+            // in front of that entry have twice the limit.
+            Room::Scarce | Room::Carried => counted_bytes <= 2 * self.unretained(),
+            // Votes, compactions and deletions are the way out.
             Room::Urgent | Room::Last => true,
         }
     }
 
+    /// Creates a store in a new slot, which `Opened` reports after the next sync. It never waits: `Refused` reports that the store
+    /// is invalid, that the group has one, or that there is no space.
     fn open(&mut self, restored: &Restored) -> Result<(), DiskError> {
-        let (identity, base) = (restored.identity, restored.terms.base());
-        assert!(
-            restored.terms.last().index == base.index,
-            "a new store has no entries"
-        );
+        let identity = restored.identity;
         let slot = self.head.next_slot;
-        let state = State {
-            boot: Boot(0),
-            hard_state: restored.hard_state,
-            base: SnapshotMeta {
-                id: base,
-                term: base.term,
-                configured: restored.configured,
-                configuration: restored.configuration.clone(),
-            },
-            snapshot: restored.snapshot.clone(),
-            oldest: 0,
+        let image = image_of_new_store(slot, restored);
+        let write = Write::of_operation(slot, Operation::Open(Box::new(image.clone())));
+
+        let is_vacant = self.stores.get(identity.group).is_none();
+        let Some(store) = Store::new(image).filter(|_| is_vacant) else {
+            self.notices.push(SharedEvent::Refused(identity));
+            return Ok(());
         };
-        let image = Image {
-            slot,
-            identity,
-            state,
-            runs: Vec::new(),
-            last: base.index,
-            configurations: Vec::new(),
-        };
-        let write = Write::of(slot, Operation::Open(Box::new(image.clone())));
-        let store = Store::new(image).filter(|_| self.stores.get(identity.group).is_none());
-        match store {
-            Some(store) if unless_full(self.record(&write, &[], Room::Whole))?.is_some() => {
-                self.head.next_slot += 1;
-                self.unmeasured += 1;
-                let restored = Box::new(store.restored(self.head.boot));
-                self.unsynced.push(SharedEvent::Opened(restored));
-                self.stores.insert(identity.group, Box::new(store));
-            }
-            Some(_) | None => self.notices.push(SharedEvent::Refused(identity)),
+        // A new store is no more urgent than a command, so it does not take the last space.
+        if unless_full(self.record(&write, &[], Room::Whole))?.is_none() {
+            self.notices.push(SharedEvent::Refused(identity));
+            return Ok(());
         }
+
+        self.head.next_slot += 1;
+        self.unmeasured += 1;
+        let restored = Box::new(store.restored(self.head.boot));
+        self.unsynced.push(SharedEvent::Opened(restored));
+        self.stores.insert(identity.group, Box::new(store));
         Ok(())
     }
 
-    /// Appends a write, of which `report` tells after the next sync.
+    /// Appends a write as a record of the class `room`, and queues `report` for after the next sync. Returns [`DiskError::Full`] if
+    /// the store is beyond its limit or the disk has no space. The write of a replica that does not exist is ignored.
     fn persist(
         &mut self,
         id: ReplicaId,
@@ -260,42 +306,51 @@ impl<D: Disk> SharedWal<D> {
         if !self.is_within_limit(store, room) {
             return Err(full());
         }
+
+        let first_entry = persist.entries.first();
         let write = Write {
             slot: store.slot,
             hard_state: persist.hard_state.as_deref().copied(),
             operation: Change::of(persist).map(|change| Operation::Change(Box::new(change))),
-            first: persist
-                .entries
-                .first()
-                .map_or(Index(0), |entry| entry.id.index),
+            first: first_entry.map_or(Index(0), |entry| entry.id.index),
         };
         let place = self.record(&write, &persist.entries, room)?;
         self.files.stats.persists += 1;
-        self.take_in(id, &write, &persist.entries, place, Some(report));
+        self.update_store(id, &write, &persist.entries, place, Some(report));
         Ok(())
     }
 
+    /// Appends the record that moves the base of a replica's log forward. It has no effect if the base is there already, or if
+    /// the replica does not exist.
     fn compact(&mut self, id: ReplicaId, log: &CompactLog) -> Result<(), DiskError> {
-        let store = self.store(id);
-        let Some(store) = store.filter(|store| log.base.index > store.terms.base().index) else {
+        let Some(store) = self.store(id) else {
             return Ok(());
         };
-        let change = Box::new(Change::compacted(log, 0));
-        let write = Write::of(store.slot, Operation::Change(change));
+        if log.base.index <= store.terms.base().index {
+            return Ok(());
+        }
+
+        let change = Box::new(Change::compacted(log, UNUSED_SEGMENT));
+        let write = Write::of_operation(store.slot, Operation::Change(change));
         let place = self.record(&write, &[], Room::Urgent)?;
-        self.take_in(id, &write, &[], place, None);
+        self.update_store(id, &write, &[], place, None);
         Ok(())
     }
 
+    /// Appends the record that deletes the store of a replica, if it exists, and releases its records. `Deleted` reports that
+    /// after the next sync.
     fn delete(&mut self, id: ReplicaId) -> Result<(), DiskError> {
         let Some(store) = self.store(id) else {
             return Ok(());
         };
-        self.record(&Write::of(store.slot, Operation::Delete), &[], Room::Last)?;
+        // A deletion may be the only way out of a full disk, so it may take all of the reserve.
+        let write = Write::of_operation(store.slot, Operation::Delete);
+        self.record(&write, &[], Room::Last)?;
+
         if let Some(mut store) = self.stores.remove(id.group) {
-            let before = store.places.bytes;
-            store.places.truncate(Index(0), &mut self.usage);
-            self.files.note_resized(&store, before);
+            let bytes_before = store.places.bytes;
+            store.places.clear(&mut self.usage);
+            self.files.note_resized(&store, bytes_before);
         }
         self.cleaner.abandon(id, &mut self.usage);
         self.is_freed = true;
@@ -303,54 +358,103 @@ impl<D: Disk> SharedWal<D> {
         Ok(())
     }
 
-    /// Updates a store for a record that was appended.
+    /// Applies a record that was appended at `place` to its store, and asks the replica to compact if the store has become large.
+    /// `report` is queued for after the next sync.
     #[inline]
-    fn take_in(
+    fn update_store(
         &mut self,
         id: ReplicaId,
         write: &Write,
         entries: &[Entry],
         place: Place,
-        persisted: Option<Input>,
+        report: Option<Input>,
     ) {
         let unretained = self.unretained();
         let Some(store) = self.stores.get_mut(id.group) else {
             unreachable!("only a store that exists is written to");
         };
+        let fits = store.follow(write, entries);
         assert!(
-            store.follow(write, entries),
+            fits,
             "a task fits its store: push the tasks of a replica in order"
         );
-        let before = store.places.bytes;
+
+        let bytes_before = store.places.bytes;
         if !entries.is_empty() {
             store.places.push(place, &mut self.usage);
             self.cleaner.rewind(id, place.first);
         }
         if write.operation.is_some() {
+            // A compaction or an installed snapshot makes records unneeded, and changes the size of the next start record.
             self.unmeasured += 1;
             store.places.trim(&store.terms, &mut self.usage);
         }
-        self.files.note_resized(store, before);
-        if store.places.bytes < before {
-            (self.is_freed, store.is_asked) = (true, false);
+        self.files.note_resized(store, bytes_before);
+
+        if store.places.bytes < bytes_before {
+            // The limits of all stores have grown, and this replica may be asked again.
+            self.is_freed = true;
+            store.is_asked = false;
         } else if store.is_large(unretained) && !store.is_asked {
             store.is_asked = true;
             self.notices.push(SharedEvent::MakeRoom(id));
         }
-        let Some(persisted) = persisted else {
-            return;
-        };
-        if matches!(persisted, Input::PersistedAhead { .. }) {
-            return self.unsynced.push(SharedEvent::Input(id, persisted));
+
+        if let Some(report) = report {
+            queue_report(&mut self.unsynced, store, id, report);
         }
-        match self.unsynced.get_mut(store.persisted) {
-            Some(SharedEvent::Input(other, earlier @ Input::Persisted { .. })) if *other == id => {
-                *earlier = persisted;
-            }
-            Some(_) | None => {
-                store.persisted = self.unsynced.len();
-                self.unsynced.push(SharedEvent::Input(id, persisted));
-            }
+    }
+}
+
+/// Adds `Persisted` or `PersistedAhead` for the replica of a store to the events that wait for a sync.
+///
+/// `Persisted` covers all earlier writes. So it replaces the replica's earlier one, and each sync has one for each replica.
+#[inline]
+fn queue_report(unsynced: &mut Vec<SharedEvent>, store: &mut Store, id: ReplicaId, report: Input) {
+    if matches!(report, Input::PersistedAhead { .. }) {
+        // It does not cover the entries of earlier writes, so it replaces nothing.
+        unsynced.push(SharedEvent::Input(id, report));
+        return;
+    }
+
+    // The position may be from before the last sync, and then holds another event or none.
+    match unsynced.get_mut(store.report_position) {
+        Some(SharedEvent::Input(owner, earlier @ Input::Persisted { .. })) if *owner == id => {
+            *earlier = report;
         }
+        Some(_) | None => {
+            store.report_position = unsynced.len();
+            unsynced.push(SharedEvent::Input(id, report));
+        }
+    }
+}
+
+/// Returns the state of a new store in the form in which it is written. Panics if `restored` has entries.
+fn image_of_new_store(slot: Slot, restored: &Restored) -> Image {
+    let base = restored.terms.base();
+    assert!(
+        restored.terms.last().index == base.index,
+        "a new store has no entries"
+    );
+    let state = State {
+        // The shared log has one boot for all stores.
+        boot: Boot(0),
+        hard_state: restored.hard_state,
+        base: SnapshotMeta {
+            id: base,
+            term: base.term,
+            configured: restored.configured,
+            configuration: restored.configuration.clone(),
+        },
+        snapshot: restored.snapshot.clone(),
+        oldest: UNUSED_SEGMENT,
+    };
+    Image {
+        slot,
+        identity: restored.identity,
+        state,
+        runs: Vec::new(),
+        last: base.index,
+        configurations: Vec::new(),
     }
 }

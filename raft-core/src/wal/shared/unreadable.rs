@@ -1,5 +1,8 @@
 //! Records that the medium does not return, and when they count as damaged.
 //!
+//! A round is one sync and one step of maintenance. A record that fails is tried again in the next round. A record that is
+//! *given up* counts as damaged for the read or the copy that wanted it.
+//!
 //! Invariant: a record is given up only while some record has recently been unreadable for [`PATIENCE`], and only after
 //! several attempts of its own.
 
@@ -11,7 +14,7 @@ use crate::wal::disk::DiskError;
 
 use super::format::Place;
 
-/// How long the first unreadable record is tried.
+/// How long the first unreadable record is tried. The error may be temporary, and giving up loses entries.
 const PATIENCE: Span = Span::from_millis(2_000);
 /// How long further records are given up without that wait. A bad area has many, and all replicas depend on cleaning.
 const DISTRUST: Span = Span::from_millis(60_000);
@@ -20,8 +23,12 @@ const LAST_ATTEMPTS: u32 = 2;
 /// Records that a round may give up. A read that fails can be slow, and the next sync waits for it.
 const GIVEN_UP_MAX: u32 = 64;
 
-/// The segment and the offset of a record.
-type Position = (u64, u32);
+/// The position of a record in the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Position {
+    segment: u64,
+    offset: u32,
+}
 
 /// The errors of the medium under a shared log.
 #[derive(Debug, Default)]
@@ -33,6 +40,7 @@ pub(super) struct Unreadable {
     /// How many more records this round may give up.
     allowance: u32,
     suspect: Option<Suspect>,
+    /// The time until which records are given up after one failed round.
     distrusted_until: Option<Time>,
     /// The groups that the previous round could not read.
     affected: BTreeSet<GroupId>,
@@ -49,23 +57,26 @@ struct Suspect {
 
 /// The groups that a round could not read.
 pub(super) struct Affected {
-    /// Those that the round before could read.
+    /// Those for which the round before had no such error.
     pub(super) new: Vec<GroupId>,
+    /// Those with a record that was given up, each with the last error.
     pub(super) given_up: Vec<(GroupId, DiskError)>,
 }
 
 impl Unreadable {
+    /// Returns whether this round gives up the next record that stays unreadable.
     pub(super) const fn is_giving_up(&self) -> bool {
         self.allowance > 0
     }
 
-    /// Returns whether to read a record again at once, after so many attempts.
-    pub(super) const fn repeats(&self, attempts: u32) -> bool {
+    /// Returns whether to read a record again at once, after so many attempts. Only a round that would give it up does so;
+    /// otherwise the next round is the next attempt.
+    pub(super) const fn should_repeat(&self, attempts: u32) -> bool {
         self.is_giving_up() && attempts < LAST_ATTEMPTS
     }
 
-    /// Gives a record up, or returns its error if it has to be tried again later.
-    pub(super) fn give_up(
+    /// Handles a record that could not be read. Returns `Ok` if it is given up, or its error if a later round has to try again.
+    pub(super) fn give_up_or_defer(
         &mut self,
         group: GroupId,
         place: Place,
@@ -73,7 +84,11 @@ impl Unreadable {
     ) -> Result<(), DiskError> {
         self.segments.insert(place.segment);
         if !self.is_giving_up() {
-            self.failed.insert((place.segment, place.offset), group);
+            let position = Position {
+                segment: place.segment,
+                offset: place.offset,
+            };
+            self.failed.insert(position, group);
             return Err(error);
         }
         self.allowance -= 1;
@@ -81,33 +96,40 @@ impl Unreadable {
         Ok(())
     }
 
-    /// Forgets a segment that is being removed. Returns whether a read of it has failed.
+    /// Forgets a segment that is being removed. Returns whether a read of it has failed, so that its file must not be reused.
     pub(super) fn forget_segment(&mut self, segment: u64) -> bool {
         self.segments.remove(&segment)
     }
 
-    /// Ends a round, and decides whether the next one gives records up.
+    /// Ends a round, and decides whether the next one gives records up. Returns the groups that this round could not read.
     pub(super) fn end_round(&mut self, now: Time) -> Affected {
         let failed = core::mem::take(&mut self.failed);
         let given_up = core::mem::take(&mut self.given_up);
-        let same = self
-            .suspect
-            .filter(|suspect| failed.contains_key(&suspect.position));
-        let first = failed.keys().next();
-        self.suspect = same.or_else(|| {
-            first.map(|&position| Suspect {
-                position,
-                since: now,
-            })
-        });
-        if same.is_some_and(|suspect| now >= suspect.since + PATIENCE) {
-            self.distrusted_until = Some(now + DISTRUST);
+
+        // Only one record is timed. Errors that move from record to record show no lasting loss.
+        match self.suspect {
+            Some(suspect) if failed.contains_key(&suspect.position) => {
+                if now >= suspect.since + PATIENCE {
+                    self.distrusted_until = Some(now + DISTRUST);
+                }
+            }
+            Some(_) | None => {
+                let first_failed = failed.keys().next();
+                self.suspect = first_failed.map(|&position| Suspect {
+                    position,
+                    since: now,
+                });
+            }
         }
+
+        // Even a distrusted medium gets one round in which its errors are only returned.
         let is_distrusted = self.distrusted_until.is_some_and(|until| now < until);
-        self.allowance = match is_distrusted && !failed.is_empty() {
-            true => GIVEN_UP_MAX,
-            false => 0,
+        self.allowance = if is_distrusted && !failed.is_empty() {
+            GIVEN_UP_MAX
+        } else {
+            0
         };
+
         let groups: BTreeSet<GroupId> = failed.values().chain(given_up.keys()).copied().collect();
         let new = groups.difference(&self.affected).copied().collect();
         self.affected = groups;

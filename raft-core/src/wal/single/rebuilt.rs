@@ -13,8 +13,8 @@ use crate::types::{EntryId, Identity, Index};
 use crate::wal::disk::Disk;
 use crate::wal::segments::chain::Segment;
 use crate::wal::segments::error::{RecoveryError, damaged};
-use crate::wal::segments::record::{Control, Kind, Record, encode_content, record_size};
-use crate::wal::segments::segment::{HEADER_BYTES, Header, Link, Records, Summary, segment_name};
+use crate::wal::segments::record::{Control, Kind, NewRecord, Record, encode_content, record_size};
+use crate::wal::segments::segment::{HEADER_BYTES, Header, Link, Summary, segment_name};
 use crate::wal::segments::state::State;
 use crate::wal::segments::walk::{read_all, read_footer, summarize, walk};
 
@@ -152,10 +152,10 @@ impl Recovered {
         &mut self,
         newest: &Header,
         copied: &[Record],
-    ) -> Result<(Records, Summary), RecoveryError> {
+    ) -> Result<(Vec<NewRecord>, Summary), RecoveryError> {
         self.state.boot = self.state.boot.next();
         let start = self.state.record();
-        let mut offset = HEADER_BYTES as u64 + record_size(start.1.len());
+        let mut offset = HEADER_BYTES as u64 + start.size();
         let mut records = vec![start];
         let mut summary = Summary::default();
         for record in copied {
@@ -171,7 +171,10 @@ impl Recovered {
             let mut payload = Vec::new();
             encode_content(&Control::default(), None, &entries, &mut payload);
             offset += record_size(payload.len());
-            records.push((Kind::Persist, payload));
+            records.push(NewRecord {
+                kind: Kind::Persist,
+                payload,
+            });
         }
         self.take_in(newest.number + 1, &summary)?;
         Ok((records, summary))

@@ -17,9 +17,9 @@ use crate::wal::segments::chain::{Chain, Segment, open_chain, read_header, remov
 use crate::wal::segments::current::Current;
 use crate::wal::segments::damage::{check_torn, known_synced};
 use crate::wal::segments::error::{RecoveryError, missing_segment};
-use crate::wal::segments::record::{Footer, Record};
+use crate::wal::segments::record::{Footer, NewRecord, Record};
 use crate::wal::segments::segment::{
-    Beginning, Header, Link, Records, Summary, VERSION, segment_name, segment_number,
+    Beginning, Header, Link, Summary, VERSION, segment_name, segment_number,
 };
 use crate::wal::segments::state::State;
 use crate::wal::segments::stats::WalStats;
@@ -57,7 +57,7 @@ struct Plan {
     header: Header,
     /// Footer for the newest segment; `None` if the fresh one replaces it.
     footer: Option<Footer>,
-    records: Records,
+    records: Vec<NewRecord>,
     summary: Summary,
     /// Whether it copies synced records, only to save a segment.
     copies_more: bool,
@@ -121,7 +121,7 @@ impl Plan {
         origin: Origin,
     ) -> Result<Begun<D::File>, DiskError> {
         let Spare { file, filled } = spare;
-        let beginning = Beginning::new(self.header, (filled, block_of(disk)), &self.records);
+        let beginning = Beginning::new(self.header, filled, block_of(disk), &self.records);
         disk.write_at(&file, 0, &beginning.bytes)?;
         disk.sync(&file)?;
         Ok(Begun {

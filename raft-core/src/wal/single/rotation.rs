@@ -3,13 +3,11 @@
 //! Invariant: a segment is sealed and synced before the next one is named, and the next one begins with the whole
 //! state of the store, without its entries.
 
-use alloc::vec::Vec;
-
 use crate::types::Identity;
 use crate::wal::disk::{Disk, DiskError};
 use crate::wal::segments::chain::check_files;
 use crate::wal::segments::current::Current;
-use crate::wal::segments::record::Kind;
+use crate::wal::segments::record::NewRecord;
 use crate::wal::segments::segment::{Beginning, Header, Link, Summary};
 use crate::wal::space::room::Room;
 use crate::wal::space::spare::{forgo_footer, name_segment, seal};
@@ -44,7 +42,7 @@ impl<D: Disk> Wal<D> {
         &mut self,
         identity: Identity,
         link: Link,
-        records: [(Kind, Vec<u8>); 1],
+        records: [NewRecord; 1],
         origin: Origin,
     ) -> Result<(), DiskError> {
         let Some(spare) = self.spare.take() else {
@@ -52,7 +50,7 @@ impl<D: Disk> Wal<D> {
         };
         let number = self.current.seed.number;
         let header = Header::new(number + 1, identity, self.segments[&number].store(), link);
-        let beginning = Beginning::new(header, (spare.filled, self.block), &records);
+        let beginning = Beginning::new(header, spare.filled, self.block, &records);
         let written = self.disk.write_at(&spare.file, 0, &beginning.bytes);
         if let Err(error) = written.and_then(|()| self.disk.sync(&spare.file)) {
             self.drop_spare();

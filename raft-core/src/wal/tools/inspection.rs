@@ -7,7 +7,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::entry::Entry;
-use crate::snapshot::{SnapshotMark, SnapshotMeta};
+use crate::snapshot::SnapshotMeta;
 use crate::types::{Boot, EntryId, HardState, Identity};
 use crate::wal::disk::{Disk, DiskError};
 use crate::wal::segments::chain::{Segment, open_chain};
@@ -15,7 +15,7 @@ use crate::wal::segments::damage::check_torn;
 use crate::wal::segments::error::{RecoveryError, missing_segment};
 use crate::wal::segments::record::{Kind, Record};
 use crate::wal::segments::segment::{Link, VERSION, segment_name};
-use crate::wal::segments::state::State;
+use crate::wal::segments::state::{Change, State};
 use crate::wal::segments::walk::{Gaps, Walk, read_all, read_footer, walk};
 use crate::wal::single::recovery::check_snapshot;
 use crate::wal::snapshots::error::SnapshotError;
@@ -81,6 +81,14 @@ pub struct InspectedSnapshot {
     pub damage: Option<SnapshotError>,
 }
 
+/// The state of the newest segment, which says which snapshot a log needs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum LogEnd {
+    Intact,
+    /// Records of later snapshots may be lost, so all later snapshots count as needed.
+    Damaged,
+}
+
 /// Reports every segment of the log, oldest first, and then every complete snapshot. Each segment is loaded into
 /// memory as a whole.
 ///
@@ -94,14 +102,17 @@ pub fn inspect<D: Disk>(
     let names = disk.list()?;
     let chain = open_chain(disk, &names, VERSION)?;
     let newest = chain.headers.last().ok_or(RecoveryError::Empty)?;
-    let (end, damage) = read(disk, newest, None)?;
+    let (end, damage) = read_segment(disk, newest, None)?;
     let state = last_state(&end)?;
     if let Some(missing) = chain.missing.filter(|missing| *missing >= state.oldest) {
         return Err(missing_segment(missing));
     }
+
+    // Only a snapshot that a start would use makes up for damaged entries.
     let mut started = state.clone();
     let checked = check_snapshot(disk, &mut started);
     let snapshot = started.snapshot.filter(|_| checked.is_ok());
+
     for (place, segment) in chain.headers.iter().enumerate() {
         let next = chain.headers.get(place + 1).map(|next| next.header.link);
         let number = segment.header.number;
@@ -124,8 +135,13 @@ pub fn inspect<D: Disk>(
         }
         show(InspectedFile::Segment(inspected));
     }
+
+    let log_end = match damage {
+        Some(_) => LogEnd::Damaged,
+        None => LogEnd::Intact,
+    };
     let show = |snapshot| show(InspectedFile::Snapshot(snapshot));
-    inspect_snapshots(disk, names, &state, damage.is_some(), show);
+    inspect_snapshots(disk, names, &state, log_end, show);
     Ok(())
 }
 
@@ -145,22 +161,29 @@ fn is_covered<D: Disk>(
     if last.is_none_or(|last| last <= snapshot.id.index) {
         return Ok(true);
     }
+
+    // A read of the first entry after the snapshot begins at the last point before it. All records from there on must be intact.
     let needed = snapshot.id.index.next();
     let Some(&(_, from)) = summary.points.iter().rfind(|(first, _)| *first <= needed) else {
         return Ok(false);
     };
     let rest = Gaps::new(segment.seed, &read_all(disk, &file)?).walk(from, link.end);
-    Ok(rest.is_some_and(|rest| {
-        rest.records.first().map(|it| it.offset) == Some(from) && rest.check_end(link).is_ok()
-    }))
+    let Some(rest) = rest else {
+        return Ok(false);
+    };
+    let begins_at_point = rest
+        .records
+        .first()
+        .is_some_and(|record| record.offset == from);
+    Ok(begins_at_point && rest.check_end(link).is_ok())
 }
 
-/// If the end of the log `is_unreadable`, so may be the records of later snapshots. Then all later ones count as needed.
+/// Verifies and reports each complete snapshot among `names`, and then the one that `state` needs if that is missing.
 pub(super) fn inspect_snapshots<D: Disk>(
     disk: &mut D,
     names: Vec<String>,
     state: &State,
-    is_unreadable: bool,
+    log_end: LogEnd,
     mut show: impl FnMut(InspectedSnapshot),
 ) {
     // A log that begins at 0 holds every entry, so a start ignores an invalid snapshot.
@@ -170,9 +193,14 @@ pub(super) fn inspect_snapshots<D: Disk>(
         let Some((id, Stage::Whole)) = parse_name(&name) else {
             continue;
         };
+
         let recorded = state.snapshot.as_ref().filter(|meta| meta.id == id);
-        let is_later = is_unreadable && state.snapshot.as_ref().is_none_or(|meta| id > meta.id);
+        let is_later =
+            log_end == LogEnd::Damaged && state.snapshot.as_ref().is_none_or(|meta| id > meta.id);
+        // A later snapshot may have replaced the recorded one, whose absence is no damage then.
         missing = missing.filter(|meta| meta.id != id && !is_later);
+
+        // The file has to be the snapshot that the log has recorded, not only one with its name.
         let (meta, mut damage) = look_at(disk, id);
         let is_recorded = recorded.is_some() && meta.as_ref() == recorded;
         if let (Some(expected), Some(found)) = (recorded, &meta)
@@ -212,14 +240,16 @@ fn look_at<D: Disk>(disk: &mut D, id: EntryId) -> (Option<SnapshotMeta>, Option<
 }
 
 impl InspectedSegment {
+    /// Fills in the records, their end and the damage. After an error, the records before it are filled in.
     fn read<D: Disk>(
         &mut self,
         disk: &mut D,
         segment: &Segment,
         next: Option<Link>,
     ) -> Result<(), RecoveryError> {
-        let (walk, damage) = read(disk, segment, next)?;
-        (self.end, self.damage) = (walk.end, damage);
+        let (walk, damage) = read_segment(disk, segment, next)?;
+        self.end = walk.end;
+        self.damage = damage;
         for record in &walk.records {
             self.records.push(InspectedRecord::new(record)?);
         }
@@ -228,7 +258,7 @@ impl InspectedSegment {
 }
 
 /// Reads all records of a segment and finds damage. The next segment's link gives the end of the records.
-pub(super) fn read<D: Disk>(
+pub(super) fn read_segment<D: Disk>(
     disk: &mut D,
     segment: &Segment,
     next: Option<Link>,
@@ -255,6 +285,7 @@ fn last_state(walk: &Walk) -> Result<State, RecoveryError> {
 }
 
 impl InspectedRecord {
+    /// Decodes a record of the log of one store.
     fn new(record: &Record) -> Result<Self, RecoveryError> {
         let content = record.content()?;
         let mut inspected = Self {
@@ -273,14 +304,17 @@ impl InspectedRecord {
             inspected.hard_state = Some(state.hard_state);
             inspected.base = Some(state.base.id);
             inspected.snapshot = state.snapshot.map(|snapshot| snapshot.id);
-        } else if let Some(change) = content.change {
-            let snapshot = change.snapshot.as_ref().map(SnapshotMark::meta);
-            inspected.snapshot = snapshot.map(|meta| meta.id);
-            let installed = change.installed().map(|meta| meta.id);
-            let compacted = change.compacted.map(|compacted| compacted.base.id);
-            inspected.base = installed.or(compacted);
-            inspected.identity = change.identity;
+        } else if let Some(change) = &content.change {
+            inspected.note_change(change);
         }
         Ok(inspected)
+    }
+
+    /// Fills in the snapshot, the base and the identity that a change sets.
+    pub(super) fn note_change(&mut self, change: &Change) {
+        self.snapshot = change.snapshot.as_ref().map(|mark| mark.meta().id);
+        let compacted = change.compacted.as_ref().map(|compacted| &compacted.base);
+        self.base = change.installed().or(compacted).map(|meta| meta.id);
+        self.identity = change.identity;
     }
 }
