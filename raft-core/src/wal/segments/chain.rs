@@ -49,7 +49,10 @@ pub(crate) fn open_chain<D: Disk>(
     names: &[String],
     version: u16,
 ) -> Result<Chain, RecoveryError> {
-    let mut numbers: Vec<u64> = names.iter().filter_map(|n| segment_number(n)).collect();
+    let mut numbers: Vec<u64> = names
+        .iter()
+        .filter_map(|name| segment_number(name))
+        .collect();
     numbers.sort_unstable_by(|one, other| other.cmp(one));
     let mut chain = Chain::default();
     let mut wanted = numbers.first().copied();
@@ -106,6 +109,7 @@ pub(crate) fn remove_segments<D: Disk>(
     Ok(())
 }
 
+/// Reads and verifies the header of a segment in this version of the format, and checks the length of its file.
 pub(crate) fn read_header<D: Disk>(
     disk: &mut D,
     number: u64,
@@ -157,10 +161,15 @@ pub(crate) fn check_files(
     let Ok(names) = disk.list() else {
         return Ok(());
     };
-    let mut found: Vec<u64> = names.iter().filter_map(|it| segment_number(it)).collect();
+    let mut found: Vec<u64> = names
+        .iter()
+        .filter_map(|name| segment_number(name))
+        .collect();
     found.sort_unstable();
-    let missing = expected.find(|number| found.binary_search(number).is_err());
-    missing
-        .map(segment_name)
-        .map_or(Ok(()), |name| Err(DiskError::NotFound { name }))
+    match expected.find(|number| found.binary_search(number).is_err()) {
+        Some(missing) => Err(DiskError::NotFound {
+            name: segment_name(missing),
+        }),
+        None => Ok(()),
+    }
 }

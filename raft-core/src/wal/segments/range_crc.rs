@@ -66,8 +66,10 @@ mod tests {
             other: usize
         ) -> bool {
             let bytes = bytes.repeat(usize::from(copies % 8) + 1);
-            let (one, other) = (one % (bytes.len() + 1), other % (bytes.len() + 1));
-            let (from, to) = (one.min(other), one.max(other));
+            let one = one % (bytes.len() + 1);
+            let other = other % (bytes.len() + 1);
+            let from = one.min(other);
+            let to = one.max(other);
             let mut hasher = Hasher::new();
             hasher.update(&before);
             let mut direct = hasher.clone();

@@ -75,7 +75,8 @@ impl Header {
 
     /// Returns whether an older segment belongs to this store or to its former one.
     pub(crate) fn may_follow(&self, older: &Self) -> bool {
-        let (own, other) = (self.identity, older.identity);
+        let own = self.identity;
+        let other = older.identity;
         let node = own.group == other.group && own.member.node == other.member.node;
         let joined = other.cluster == own.cluster || other.cluster == ClusterId::NONE;
         let store = if own.member.store == other.member.store {
@@ -150,7 +151,8 @@ impl Header {
             end: fields.get_u64_le(),
             chain: fields.get_u32_le(),
         };
-        let (begun, allocated) = (fields.get_u64_le(), fields.get_u64_le());
+        let begun = fields.get_u64_le();
+        let allocated = fields.get_u64_le();
         let former = StorageId(fields.get_u128_le());
         let member = Member { node, store };
         let identity = Identity {
@@ -235,7 +237,8 @@ pub(crate) fn parse_number(digits: &str) -> Option<u64> {
 
 /// Returns the position before an entry. Its term is zero, because it is unknown.
 pub(crate) fn before(first: Index) -> EntryId {
-    let (term, index) = (Term(0), first.previous());
+    let term = Term(0);
+    let index = first.previous();
     EntryId { term, index }
 }
 

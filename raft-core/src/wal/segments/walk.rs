@@ -82,6 +82,7 @@ impl Walk {
     }
 }
 
+/// Reads a whole file.
 pub(crate) fn read_all<D: Disk>(disk: &mut D, file: &D::File) -> Result<Bytes, DiskError> {
     let length = disk.length(file)?;
     read_range(disk, file, 0, length)
@@ -100,6 +101,7 @@ pub(crate) fn read_range<D: Disk>(
     Ok(Bytes::from(bytes))
 }
 
+/// Reads and verifies the record at an offset. Returns `None` if there is no valid one.
 pub(crate) fn read_one<D: Disk>(
     disk: &mut D,
     file: &D::File,
@@ -119,25 +121,30 @@ pub(crate) fn read_one<D: Disk>(
     Ok(read_record(seed, &bytes, offset, offset).ok())
 }
 
+/// Returns the summary in the footer of a segment whose records end at `link`, or `None` if it has no valid footer.
 pub(crate) fn read_footer<D: Disk>(
     disk: &mut D,
     file: &D::File,
     seed: Seed,
     link: Link,
 ) -> Result<Option<Summary>, DiskError> {
-    let record = read_one(disk, file, seed, link.end)?;
-    let record = record.filter(|it| it.kind == Kind::Footer && it.previous == link.chain);
-    let footer = record.and_then(|it| codec::decode_value::<Footer>(&it.payload).ok());
+    let Some(record) = read_one(disk, file, seed, link.end)? else {
+        return Ok(None);
+    };
+    if record.kind != Kind::Footer || record.previous != link.chain {
+        return Ok(None);
+    }
+    let footer = codec::decode_value::<Footer>(&record.payload).ok();
     Ok(footer.as_ref().and_then(Summary::from_footer))
 }
 
 /// Reads records from the header on, up to the first invalid one, a footer, or `limit`.
 pub(crate) fn walk(seed: Seed, bytes: &Bytes, limit: u64) -> Walk {
-    walk_from(seed, bytes, (HEADER_BYTES as u64, seed.header), limit)
+    walk_from(seed, bytes, HEADER_BYTES as u64, seed.header, limit)
 }
 
 /// Reads records from an offset on. The first one must refer to the checksum `chain`.
-fn walk_from(seed: Seed, bytes: &Bytes, (begin, chain): (u64, u32), limit: u64) -> Walk {
+fn walk_from(seed: Seed, bytes: &Bytes, begin: u64, chain: u32, limit: u64) -> Walk {
     let mut walk = Walk {
         number: seed.number,
         records: Vec::new(),
@@ -191,10 +198,16 @@ impl<'a> Gaps<'a> {
         let end = limit.min(self.bytes.len() as u64);
         let mut offsets = (from..end).step_by(8);
         let record = offsets.find_map(|offset| self.record(offset))?;
-        let place = (record.offset, record.previous);
-        Some(walk_from(self.seed, self.bytes, place, limit))
+        Some(walk_from(
+            self.seed,
+            self.bytes,
+            record.offset,
+            record.previous,
+            limit,
+        ))
     }
 
+    /// Returns the record at an offset, if a valid one begins there.
     fn record(&mut self, offset: u64) -> Option<Record> {
         let place = usize::try_from(offset).ok()?;
         let header = self.bytes[place..].first_chunk::<RECORD_HEADER_BYTES>()?;
@@ -209,6 +222,7 @@ impl<'a> Gaps<'a> {
     }
 }
 
+/// Returns the summary of the entries in these records of a segment, or an error if they do not fit together.
 pub(crate) fn summarize(records: &[Record]) -> Result<Summary, RecoveryError> {
     let mut summary = Summary::default();
     for record in records {

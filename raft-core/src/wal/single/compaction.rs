@@ -43,6 +43,9 @@ impl<D: Disk> Wal<D> {
             log.base.index <= self.last,
             "the log holds the entry up to which it is compacted"
         );
+
+        // The log needs the segments from the one in which a read of its new first entry begins. An empty log needs only the
+        // current one.
         let above = self.point_of(log.base.index.next());
         let oldest = above.map_or(self.current.seed.number, |place| self.points[place].segment);
         let change = Change::compacted(log, oldest);
@@ -78,14 +81,18 @@ impl<D: Disk> Wal<D> {
         (filled >= self.options.segment_bytes).then_some(Spare { file, filled })
     }
 
+    /// Removes a segment from the log. Its file becomes the spare if no whole one is ready, or else is kept for later or deleted.
+    /// The caller syncs the directory.
     fn drop_segment(&mut self, number: u64) -> Result<(), DiskError> {
-        let (name, size) = (segment_name(number), self.options.segment_bytes);
-        let wanted = self.spare.as_ref().is_none_or(|spare| spare.filled < size);
+        let name = segment_name(number);
+        let size = self.options.segment_bytes;
+        let wants_spare = self.spare.as_ref().is_none_or(|spare| spare.filled < size);
         // A reused file keeps its entries until they are overwritten, and those of a wiped store have to be gone.
         let store = self.segments.get(&number).map(Segment::store);
         let is_own = store == Some(self.identity.member.store);
         let whole = is_own.then(|| self.open_whole(&name)).flatten();
-        if wanted && whole.is_some() {
+
+        if wants_spare && whole.is_some() {
             self.disk.rename(&name, SPARE_NAME)?;
             self.spare = whole;
         } else if whole.is_some() && self.kept.len() < self.kept_max {
@@ -95,11 +102,12 @@ impl<D: Disk> Wal<D> {
         } else {
             self.disk.remove(&name)?;
         }
-        let dropped = self.segments.remove(&number);
+
         // Remove the former store's segments durably before the others, as a start does.
-        let next = self.segments.values().next();
-        let pair = dropped.zip(next);
-        if pair.is_some_and(|(dropped, next)| dropped.store() != next.store()) {
+        if let Some(dropped) = self.segments.remove(&number)
+            && let Some(next) = self.segments.values().next()
+            && dropped.store() != next.store()
+        {
             self.disk.sync_directory()?;
         }
         Ok(())

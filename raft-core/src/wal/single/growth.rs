@@ -35,25 +35,30 @@ impl Part {
 }
 
 impl Growth {
-    pub(crate) const fn new(uncounted: Vec<Part>) -> Self {
+    pub(super) const fn new(uncounted: Vec<Part>) -> Self {
         Self {
             counted: 0,
             uncounted,
         }
     }
 
-    pub(crate) const fn add(&mut self, bytes: u64) {
+    pub(super) const fn add(&mut self, bytes: u64) {
         self.counted += bytes;
     }
 
-    /// Returns the lower and the upper limit.
-    pub(crate) fn limits(&self) -> (u64, u64) {
+    /// Returns the lower limit of the growth: the records that were counted.
+    pub(super) const fn bytes_min(&self) -> u64 {
+        self.counted
+    }
+
+    /// Returns the upper limit of the growth, which includes the padding in the uncounted parts.
+    pub(super) fn bytes_max(&self) -> u64 {
         let uncounted: u64 = self.uncounted.iter().map(Part::length).sum();
-        (self.counted, self.counted + uncounted)
+        self.counted + uncounted
     }
 
     /// Reads one part of the log to count its records. Returns false if all are counted.
-    pub(crate) fn count_next<D: Disk>(
+    pub(super) fn count_next<D: Disk>(
         &mut self,
         disk: &mut D,
         segments: &BTreeMap<u64, Segment>,
@@ -73,8 +78,11 @@ impl Growth {
 fn count<D: Disk>(disk: &mut D, seed: Seed, part: &Part) -> Result<Option<u64>, DiskError> {
     let file = disk.open(&segment_name(part.segment))?;
     let walk = walk(seed, &read_range(disk, &file, 0, part.to)?, part.to);
-    let records = walk.records.iter().filter(|it| it.offset >= part.from);
-    let records = records.filter(|it| matches!(it.kind, Kind::Persist | Kind::Change));
+    let records = walk
+        .records
+        .iter()
+        .filter(|record| record.offset >= part.from);
+    let records = records.filter(|record| matches!(record.kind, Kind::Persist | Kind::Change));
     let size = records.map(|record| record.next - record.offset).sum();
     Ok((walk.end == part.to).then_some(size))
 }

@@ -14,7 +14,6 @@ use crate::types::StorageId;
 use crate::wal::disk::{Disk, DiskError, unless_full};
 use crate::wal::space::backlog::{Backlog, Step, Stored};
 use crate::wal::space::room::Room;
-use crate::wal::space::spare::full;
 
 use super::Wal;
 use super::task::LogTask;
@@ -26,22 +25,32 @@ use super::task::LogTask;
 /// [is prepared](Self::is_prepared). While it [is delayed](Self::is_delayed), call both from time to time.
 pub struct LogLane<D: Disk> {
     wal: Wal<D>,
+    /// The tasks that were not tried yet.
     tasks: VecDeque<LogTask>,
+    /// The tasks that have had no space.
     backlog: Backlog,
     /// The reports that are true after the next sync.
     persisted: Option<Input>,
     persisted_ahead: Option<Input>,
     /// The new store id after a wipe that is not reported yet.
     wiped: Option<StorageId>,
-    /// Whether the last attempt to write or to sync found no space.
-    is_blocked: bool,
-    /// Whether that was an attempt to sync or to wipe, which no other task can pass.
-    is_stalled: bool,
+    blocked: Blocked,
+    /// Set from the report of a full disk until the report that there is space again.
     full: Option<Full>,
     preparation: Preparation,
     maintenance_error: Option<DiskError>,
     /// The segment in which [`LaneEvent::RunningOut`] was reported, until the next one is prepared.
     warned_in: Option<u64>,
+}
+
+/// The tasks that found no space at the last attempt to write or to sync.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Blocked {
+    Nothing,
+    /// Those in the backlog. New tasks may still go ahead of them.
+    Backlog,
+    /// A sync or a wipe, which no other task can pass.
+    Everything,
 }
 
 /// The last report of a full disk.
@@ -60,6 +69,15 @@ enum Preparation {
     Delayed,
     /// Both are ready, as long as this segment is written.
     DoneIn(u64),
+}
+
+/// The result of an attempt to perform a queued task.
+enum Attempt {
+    Done,
+    /// The task has to wait in the backlog.
+    NoSpace,
+    /// The task stays at the front of the queue, until after the next sync or until there is space.
+    Later,
 }
 
 /// A result of a [`LogLane`] for the driver.
@@ -88,8 +106,7 @@ impl<D: Disk> LogLane<D> {
             persisted: None,
             persisted_ahead: None,
             wiped: None,
-            is_blocked: false,
-            is_stalled: false,
+            blocked: Blocked::Nothing,
             full: None,
             preparation: Preparation::Unfinished,
             maintenance_error: None,
@@ -146,10 +163,12 @@ impl<D: Disk> LogLane<D> {
     ///
     /// If a task does not fit the log: see [`Wal::append`], [`Wal::compact`] and [`Wal::wipe`].
     pub fn sync(&mut self, events: &mut Vec<LaneEvent>) -> Result<(), DiskError> {
+        // An error is returned only at the end, because the tasks before it are still synced and reported.
         let performed = self.perform();
         if let Some(store) = self.wiped.take() {
             events.push(LaneEvent::Input(Input::Wiped { store }));
         }
+
         if self.is_syncing() {
             let synced = self.wal.sync();
             if self.unless_stalled(synced)? {
@@ -157,8 +176,9 @@ impl<D: Disk> LogLane<D> {
                 events.extend(reports.into_iter().flatten().map(LaneEvent::Input));
             }
         }
+
         performed?;
-        if self.is_blocked {
+        if self.is_blocked() {
             self.report_full(events);
         } else {
             self.report_space(events);
@@ -199,7 +219,7 @@ impl<D: Disk> LogLane<D> {
     /// Returns whether [`LogLane::sync`] can make progress now.
     pub fn has_work(&self) -> bool {
         let is_due = !self.tasks.is_empty() || self.is_syncing();
-        self.wiped.is_some() || (is_due && !self.is_stalled)
+        self.wiped.is_some() || (is_due && self.blocked != Blocked::Everything)
     }
 
     /// Returns whether records were appended that the next sync makes durable.
@@ -215,7 +235,7 @@ impl<D: Disk> LogLane<D> {
 
     /// Returns whether a task waits for space, or the replica has not yet been told that there is space again.
     pub const fn is_full(&self) -> bool {
-        self.is_blocked || self.full.is_some()
+        self.is_blocked() || self.full.is_some()
     }
 
     /// Returns whether the reserve and the next segment are ready.
@@ -225,52 +245,93 @@ impl<D: Disk> LogLane<D> {
 
     /// Returns whether tasks or the next segment wait for the disk, and should be tried again after a pause.
     pub fn is_delayed(&self) -> bool {
-        self.is_blocked || self.preparation == Preparation::Delayed
+        self.is_blocked() || self.preparation == Preparation::Delayed
     }
 
+    /// Returns whether the last attempt to write or to sync found no space.
+    const fn is_blocked(&self) -> bool {
+        !matches!(self.blocked, Blocked::Nothing)
+    }
+
+    /// Returns the number of the segment that is being written.
     const fn segment(&self) -> u64 {
         self.wal.current.seed.number
     }
 
-    /// Appends the records of the tasks that have space, up to one that has to wait for a sync.
+    /// Appends the records of the tasks that have space, up to one that has to wait for a sync. Then tries the backlog.
     fn perform(&mut self) -> Result<(), DiskError> {
-        self.is_blocked = false;
-        self.is_stalled = false;
-        while let Some(task) = self.tasks.front() {
+        self.blocked = Blocked::Nothing;
+        while !self.tasks.is_empty() {
+            // Records stay in memory until they are synced, so their total is limited.
             if self.is_syncing() && self.wal.current.is_batch_full() {
                 break;
             }
-            let done = match task {
-                LogTask::Persist(persist) if self.backlog.is_empty() => {
-                    let appended = self.wal.append_with(persist, Room::of(persist));
-                    appended.map(|()| self.persisted = Some(persist.persisted()))
-                }
-                LogTask::Persist(_) => Err(full()),
-                LogTask::Compact(_) if !self.backlog.is_empty() => Err(full()),
-                // These tasks sync by themselves. The reports for earlier writes need not wait for them.
-                LogTask::Compact(_) | LogTask::Wipe(_) if self.is_syncing() => break,
-                LogTask::Compact(log) => self.wal.compact(log),
-                &LogTask::Wipe(store) => {
-                    self.backlog = Backlog::default();
-                    let wiped = self.wal.wipe(store);
-                    if !self.unless_stalled(wiped)? {
-                        break;
-                    }
-                    self.wiped = Some(store);
-                    Ok(())
-                }
-            };
-            let is_done = unless_full(done)?.is_some();
-            match self.tasks.pop_front() {
-                Some(LogTask::Persist(persist)) if !is_done => self.backlog.push(persist),
-                Some(LogTask::Compact(log)) if !is_done => self.backlog.compact(log),
-                Some(_) | None => {}
+            match self.attempt_first()? {
+                Attempt::Done => drop(self.tasks.pop_front()),
+                Attempt::NoSpace => self.move_first_to_backlog(),
+                Attempt::Later => break,
             }
         }
-        self.is_blocked |= unless_full(self.perform_backlog())?.is_none();
+
+        let is_backlog_done = unless_full(self.perform_backlog())?.is_some();
+        if !is_backlog_done && self.blocked == Blocked::Nothing {
+            self.blocked = Blocked::Backlog;
+        }
         Ok(())
     }
 
+    /// Tries to perform the first queued task. It stays in the queue, so that an error loses nothing.
+    #[inline]
+    fn attempt_first(&mut self) -> Result<Attempt, DiskError> {
+        let Some(task) = self.tasks.front() else {
+            return Ok(Attempt::Later);
+        };
+        let result = match task {
+            // While tasks wait for space, the backlog decides which ones may pass them.
+            LogTask::Persist(_) | LogTask::Compact(_) if !self.backlog.is_empty() => {
+                return Ok(Attempt::NoSpace);
+            }
+            // These tasks sync by themselves. The reports for earlier writes need not wait for them.
+            LogTask::Compact(_) | LogTask::Wipe(_) if self.is_syncing() => {
+                return Ok(Attempt::Later);
+            }
+            LogTask::Persist(persist) => {
+                let appended = self.wal.append_with(persist, Room::of(persist));
+                appended.map(|()| self.persisted = Some(persist.persisted()))
+            }
+            LogTask::Compact(log) => self.wal.compact(log),
+            &LogTask::Wipe(store) => return self.wipe(store),
+        };
+        Ok(match unless_full(result)? {
+            Some(()) => Attempt::Done,
+            None => Attempt::NoSpace,
+        })
+    }
+
+    /// Wipes the store. Without space, the wipe holds up all later tasks, because they are those of the new store.
+    fn wipe(&mut self, store: StorageId) -> Result<Attempt, DiskError> {
+        // The waiting tasks are those of the old store.
+        self.backlog = Backlog::default();
+        let wiped = self.wal.wipe(store);
+        if !self.unless_stalled(wiped)? {
+            return Ok(Attempt::Later);
+        }
+        self.wiped = Some(store);
+        Ok(Attempt::Done)
+    }
+
+    /// Lets the first queued task wait for space.
+    fn move_first_to_backlog(&mut self) {
+        match self.tasks.pop_front() {
+            Some(LogTask::Persist(persist)) => self.backlog.push(persist),
+            Some(LogTask::Compact(log)) => self.backlog.compact(log),
+            Some(LogTask::Wipe(_)) | None => {
+                unreachable!("only writes and compactions wait in the backlog")
+            }
+        }
+    }
+
+    /// Appends what the backlog has space for, and notes the reports for it. Returns [`DiskError::Full`] if anything still waits.
     fn perform_backlog(&mut self) -> Result<(), DiskError> {
         let stored = Stored {
             commit: self.wal.state.hard_state.commit,
@@ -280,6 +341,7 @@ impl<D: Disk> LogLane<D> {
             match step {
                 Step::Compact(log) => self.wal.compact(log)?,
                 Step::Write(persist, room) => {
+                    // A long backlog would otherwise be in memory twice.
                     if self.wal.current.is_batch_full() {
                         self.wal.sync()?;
                     }
@@ -295,16 +357,18 @@ impl<D: Disk> LogLane<D> {
         })
     }
 
-    /// Notes a full disk that stops all tasks. Returns whether there was space.
+    /// Takes the result of a step that no task can pass, and returns whether it had space. If not, all tasks are blocked.
     fn unless_stalled(&mut self, result: Result<(), DiskError>) -> Result<bool, DiskError> {
         let has_space = unless_full(result)?.is_some();
-        self.is_blocked |= !has_space;
-        self.is_stalled |= !has_space;
+        if !has_space {
+            self.blocked = Blocked::Everything;
+        }
         Ok(has_space)
     }
 
     /// Reports that the disk is full, and how much space must be free, when that changes.
     fn report_full(&mut self, events: &mut Vec<LaneEvent>) {
+        // The report matters more than its number, so an error does not prevent it.
         let needed_bytes = self.wal.needed_bytes().unwrap_or(0);
         if self.full.map(|full| full.needed_bytes) != Some(needed_bytes) {
             events.push(LaneEvent::Full(needed_bytes));
@@ -319,7 +383,10 @@ impl<D: Disk> LogLane<D> {
     /// Asks for a snapshot once in each segment. On a full disk it asks each time, because an earlier request may have come
     /// too soon to free anything.
     fn report_running_out(&mut self, events: &mut Vec<LaneEvent>) {
-        let is_new = self.warned_in.replace(self.segment()) != Some(self.segment());
+        let segment = self.segment();
+        let is_new = self.warned_in != Some(segment);
+        self.warned_in = Some(segment);
+
         if self.full.is_some() {
             self.report_full(events);
         }
@@ -332,14 +399,18 @@ impl<D: Disk> LogLane<D> {
     /// moment after it accepted commands, or even led.
     fn report_space(&mut self, events: &mut Vec<LaneEvent>) {
         let is_prepared = self.is_prepared();
-        let was_warned = self.warned_in.take_if(|_| is_prepared).is_some();
         let has_ended = match self.full {
             Some(full) => {
                 let is_in_new_segment = self.segment() > full.segment && !self.wal.is_cramped();
-                !self.is_blocked && (is_prepared || is_in_new_segment)
+                !self.is_blocked() && (is_prepared || is_in_new_segment)
             }
-            None => was_warned,
+            // A mere warning ends once the next segment is ready.
+            None => is_prepared && self.warned_in.is_some(),
         };
+
+        if is_prepared {
+            self.warned_in = None;
+        }
         if has_ended {
             self.full = None;
             events.push(LaneEvent::Available);

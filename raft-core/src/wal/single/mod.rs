@@ -89,6 +89,7 @@ enum Origin {
     Ordinary,
     /// The space of the next snapshot. New commands would otherwise take that piece by piece.
     LastSpace,
+    /// A file of the reserve.
     Reserve,
 }
 
@@ -142,14 +143,15 @@ impl<D: Disk> Wal<D> {
     ///
     /// If the entries would leave a gap in the log or begin below its base.
     pub fn append(&mut self, persist: &Persist) -> Result<(), DiskError> {
-        // A snapshot mark allows a compaction.
-        let least = persist
-            .snapshot
-            .as_ref()
-            .map_or(Room::Whole, |_| Room::Scarce);
-        self.append_with(persist, Room::of(persist).max(least))
+        let mut room = Room::of(persist);
+        // A snapshot mark allows a compaction, so it may take the last free space even with commands.
+        if persist.snapshot.is_some() {
+            room = room.max(Room::Scarce);
+        }
+        self.append_with(persist, room)
     }
 
+    /// Appends one write, which may take the space of the class `room`.
     fn append_with(&mut self, persist: &Persist, room: Room) -> Result<(), DiskError> {
         let change = Change::of(persist);
         let hard_state = persist.hard_state.as_deref().copied();
@@ -158,7 +160,8 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
-    /// Appends one record, in a new segment if it does not fit into the current one.
+    /// Appends one record, in a new segment if it does not fit into the current one. Returns [`DiskError::Full`] if there is no
+    /// space for a record of the class `room`.
     fn record(
         &mut self,
         hard_state: Option<HardState>,
@@ -167,6 +170,8 @@ impl<D: Disk> Wal<D> {
         room: Room,
     ) -> Result<(), DiskError> {
         self.check_failed()?;
+
+        // The size is known only after encoding, so encode the record in place and take it back if it does not fit.
         let control = Control {
             watermark: self.current.synced,
             hard_state,
@@ -178,37 +183,27 @@ impl<D: Disk> Wal<D> {
             encode_content(&control, change, entries, out);
         });
         let size = (self.current.buffer.len() - before) as u64;
-        let used = self.current.end > self.current.begun;
+
         // The padding of the last block and a `Close` record have to fit, too.
         let needed = padded(self.current.end + size, self.block) + REST_BYTES;
-        let (whole, allocated) = (self.options.segment_bytes, self.current.allocated);
         // A record that is larger than a segment extends one. Without space for that, no later record could pass it.
-        let alone = padded(self.current.begun + size, self.block) + REST_BYTES;
-        let excess = alone.saturating_sub(whole);
-        if excess > 0
-            && needed > allocated
-            && self.disk.free_bytes().is_some_and(|free| free < excess)
-        {
+        let needed_alone = padded(self.current.begun + size, self.block) + REST_BYTES;
+        let excess = needed_alone.saturating_sub(self.options.segment_bytes);
+        let extends_file = excess > 0 && needed > self.current.allocated;
+        if extends_file && self.disk.free_bytes().is_some_and(|free| free < excess) {
             self.current.buffer.truncate(before);
             self.excess_bytes = excess;
             return Err(full());
         }
-        let limit = match self.origin {
-            Origin::Ordinary => whole.min(allocated),
-            // A file of the reserve may be larger than a tiny segment.
-            Origin::LastSpace | Origin::Reserve => allocated,
-        };
-        let is_full = (used || self.is_cramped()) && needed > limit;
-        let is_admitted = match self.origin {
-            Origin::Ordinary => true,
-            Origin::LastSpace => room > Room::Whole,
-            Origin::Reserve => self.reserve.admits(room),
-        };
-        if is_full || !is_admitted {
+
+        if self.is_segment_full(needed) || !self.admits(room) {
+            // The checksum depends on the segment, so the record is encoded again.
             self.current.buffer.truncate(before);
             self.rotate(room, padded(size, self.block) + REST_BYTES)?;
             return self.record(hard_state, change, entries, room);
         }
+
+        // Urgent records pass a refused command, so only a command shows that it no longer waits.
         if room < Room::Urgent {
             self.excess_bytes = 0;
         }
@@ -221,7 +216,30 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
-    /// Updates the state in memory for a record that was appended.
+    /// Returns whether a record needs the next segment, because the current one would need a length of `needed` bytes.
+    #[inline]
+    fn is_segment_full(&self, needed: u64) -> bool {
+        let limit = match self.origin {
+            Origin::Ordinary => self.options.segment_bytes.min(self.current.allocated),
+            // A file of the reserve may be larger than a tiny segment.
+            Origin::LastSpace | Origin::Reserve => self.current.allocated,
+        };
+        // An unused whole segment takes a record of any size, because the next one would be no larger.
+        let is_used = self.current.end > self.current.begun;
+        (is_used || self.is_cramped()) && needed > limit
+    }
+
+    /// Returns whether records of a class may use the space from which the current segment was made.
+    #[inline]
+    fn admits(&self, room: Room) -> bool {
+        match self.origin {
+            Origin::Ordinary => true,
+            Origin::LastSpace => room > Room::Whole,
+            Origin::Reserve => self.reserve.admits(room),
+        }
+    }
+
+    /// Updates the state in memory for a record that was appended at `offset`. Panics if the record does not fit the log.
     fn take_in(
         &mut self,
         offset: u64,
@@ -229,6 +247,7 @@ impl<D: Disk> Wal<D> {
         change: Option<&Change>,
         entries: &[Entry],
     ) {
+        // An installed snapshot replaces the whole log.
         if let Some(meta) = change.and_then(Change::installed) {
             assert!(
                 meta.id.index >= self.state.base.id.index,
@@ -241,6 +260,7 @@ impl<D: Disk> Wal<D> {
         if change.is_some_and(|change| change.snapshot.is_some()) {
             self.since_snapshot = Growth::default();
         }
+
         // A store without a cluster may join one with a lower term than that of the last leader it heard.
         let is_blank = self.identity.cluster == ClusterId::NONE;
         assert!(
@@ -257,6 +277,7 @@ impl<D: Disk> Wal<D> {
             );
             self.identity = identity;
         }
+
         if let (Some(first), Some(last)) = (entries.first(), entries.last()) {
             let first = first.id.index;
             assert!(
@@ -265,10 +286,8 @@ impl<D: Disk> Wal<D> {
             );
             self.last = last.id.index;
         }
-        assert!(
-            self.current.summary.add(offset, entries),
-            "entries continue the log"
-        );
+        let is_continued = self.current.summary.add(offset, entries);
+        assert!(is_continued, "entries continue the log");
         self.merge_points();
     }
 
@@ -299,6 +318,8 @@ impl<D: Disk> Wal<D> {
         let result = self.disk.sync(&self.file);
         self.settle(result)?;
         self.stats.syncs += 1;
+
+        // The record that has made segments unneeded is durable now.
         self.oldest_synced = self.state.oldest;
         self.drop_unneeded()
     }
@@ -360,6 +381,7 @@ impl<D: Disk> Wal<D> {
         self.remember_failure(rested).map(drop)
     }
 
+    /// Writes the records that are only in memory.
     fn flush(&mut self) -> Result<(), DiskError> {
         let flushed = self.current.flush(&mut self.disk, &self.file);
         self.remember_failure(flushed)
@@ -373,6 +395,7 @@ impl<D: Disk> Wal<D> {
         result
     }
 
+    /// Returns the first error that has made the log fail, if there is one.
     fn check_failed(&self) -> Result<(), DiskError> {
         self.failed.clone().map_or(Ok(()), Err)
     }

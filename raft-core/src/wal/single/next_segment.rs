@@ -1,4 +1,7 @@
 //! Finding the file for the next segment: a kept one, a new one, or on a full disk one of the reserve.
+//!
+//! The spare is the prepared file of the next segment. Kept files are those of removed segments, which wait to become the spare.
+//! The reserve is a set of small files for urgent records on a full disk.
 
 use crate::wal::disk::{Disk, DiskError, no_retry, unless_full};
 use crate::wal::space::room::Room;
@@ -8,8 +11,11 @@ use crate::wal::space::spare::{
 
 use super::{Origin, Wal};
 
+/// The least size of a file of the reserve, in blocks. Each sync takes at least one.
+const RESERVE_BLOCKS_MIN: u64 = 16;
+
 impl<D: Disk> Wal<D> {
-    /// Does one step of preparing a full-size, zero-filled spare. Returns whether there is more to do.
+    /// Does one step of completing the reserve, and then a full-size, zero-filled spare. Returns whether there is more to do.
     ///
     /// Zeros are written, not only reserved, because turning reserved blocks into written ones costs a journal commit
     /// at every sync.
@@ -17,36 +23,42 @@ impl<D: Disk> Wal<D> {
         if self.refill_reserve()? {
             return Ok(true);
         }
-        let size = self.options.segment_bytes;
+
         if self.spare.is_none() {
             match self.begin_spare() {
-                Err(DiskError::Full { .. }) if self.reserve_less() => return Ok(true),
+                // The next step tries again, with a better estimate.
+                Err(DiskError::Full { .. }) if self.refine_growth() => return Ok(true),
                 begun => self.spare = Some(begun?),
             }
         }
+        // After an error, the partly filled file would only take space from others.
+        self.grow_spare().inspect_err(|_| self.drop_spare())
+    }
+
+    /// Writes the next zeros of the spare, and syncs it after the last ones. Returns whether there is more to do.
+    fn grow_spare(&mut self) -> Result<bool, DiskError> {
+        let size = self.options.segment_bytes;
         let Some(spare) = self.spare.as_mut().filter(|spare| spare.filled < size) else {
             return Ok(false);
         };
-        let (disk, file) = (&mut self.disk, &spare.file);
-        let more = fill_step(disk, file, spare.filled, size).and_then(|filled| {
-            if filled >= size {
-                disk.sync(file)?;
-            }
-            spare.filled = filled;
-            Ok(filled < size)
-        });
-        more.inspect_err(|_| self.drop_spare())
+        let filled = fill_step(&mut self.disk, &spare.file, spare.filled, size)?;
+        if filled >= size {
+            self.disk.sync(&spare.file)?;
+        }
+        spare.filled = filled;
+        Ok(filled < size)
     }
 
-    /// Opens the file of the spare: a kept one, or an empty one.
+    /// Opens the file of the spare: a kept one, or else an empty one if a whole segment leaves space for the next snapshot.
     fn begin_spare(&mut self) -> Result<Spare<D::File>, DiskError> {
         self.release_kept()?;
         let Some(kept) = self.kept.pop() else {
-            let (_, since_snapshot) = self.since_snapshot.limits();
+            let since_snapshot = self.since_snapshot.bytes_max();
             check_room(&mut self.disk, self.options.segment_bytes, since_snapshot)?;
             let file = self.disk.create(SPARE_NAME)?;
             return Ok(Spare { file, filled: 0 });
         };
+
         self.disk.rename(&kept, SPARE_NAME)?;
         // Sync each rename separately: the next step renames the file again.
         let synced = self.disk.sync_directory().map_err(no_retry);
@@ -58,7 +70,7 @@ impl<D: Disk> Wal<D> {
 
     /// Deletes kept files while the next snapshot may need their space.
     fn release_kept(&mut self) -> Result<(), DiskError> {
-        let (_, since_snapshot) = self.since_snapshot.limits();
+        let since_snapshot = self.since_snapshot.bytes_max();
         while let Some(name) = self.kept.last() {
             let removed = match check_room(&mut self.disk, 0, since_snapshot) {
                 Err(DiskError::Full { .. }) => self.disk.remove(name),
@@ -71,13 +83,15 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
-    /// Determines more precisely how large the next snapshot can be, if that may be why there is no space. Returns false if
-    /// it is not.
-    fn reserve_less(&mut self) -> bool {
-        let (least, _) = self.since_snapshot.limits();
-        let size = self.options.segment_bytes;
-        let (disk, growth) = (&mut self.disk, &mut self.since_snapshot);
-        check_room(disk, size, least).is_ok() && growth.count_next(disk, &self.segments)
+    /// Counts the records in one more part of the log, if a lower estimate of the next snapshot could leave space for a segment.
+    /// Returns whether it did.
+    fn refine_growth(&mut self) -> bool {
+        let least = self.since_snapshot.bytes_min();
+        let could_fit = check_room(&mut self.disk, self.options.segment_bytes, least).is_ok();
+        could_fit
+            && self
+                .since_snapshot
+                .count_next(&mut self.disk, &self.segments)
     }
 
     /// Returns how much free space is enough for a log that has reported [`DiskError::Full`]: the size of the next segment, what
@@ -87,7 +101,7 @@ impl<D: Disk> Wal<D> {
     ///
     /// The error of the disk.
     pub fn needed_bytes(&mut self) -> Result<u64, DiskError> {
-        let (_, since_snapshot) = self.since_snapshot.limits();
+        let since_snapshot = self.since_snapshot.bytes_max();
         let files =
             self.options.segment_bytes + self.reserve.missing_bytes(self.reserve_file_bytes());
         room_needed(&mut self.disk, files + self.excess_bytes, since_snapshot)
@@ -99,58 +113,78 @@ impl<D: Disk> Wal<D> {
         let _ = self.disk.remove(SPARE_NAME);
     }
 
-    /// Makes a spare for a segment whose first records take `needed` bytes. Returns where it is from.
+    /// Makes a spare for a segment whose first records, of the class `room`, take `needed` bytes. Returns which space it has taken.
+    ///
+    /// It tries a whole segment, then a file of the reserve, then a small file in the last free space.
     pub(super) fn make_room(&mut self, room: Room, needed: u64) -> Result<Origin, DiskError> {
-        let full = loop {
+        let error = loop {
             match self.maintain() {
                 Ok(true) => {}
                 Ok(false) => return Ok(Origin::Ordinary),
                 Err(error) => break error,
             }
         };
-        if room == Room::Whole || !matches!(full, DiskError::Full { .. }) {
-            return Err(full);
+        // Commands get a whole segment or none.
+        if room == Room::Whole || !matches!(error, DiskError::Full { .. }) {
+            return Err(error);
         }
-        if let Some(kept) = room.files_kept().filter(|_| self.reserve.bytes() > 0)
-            && let Some(chosen) = unless_full(self.reserve.choose(&mut self.disk, needed, kept))?
-        {
-            let taken = self.reserve.take(&mut self.disk, chosen);
-            self.spare = unless_full(self.remember_failure(taken))?;
-            if self.spare.is_some() {
-                return Ok(Origin::Reserve);
-            }
+
+        if self.take_from_reserve(room, needed)? {
+            return Ok(Origin::Reserve);
         }
+
         let small = begin_small(&mut self.disk, needed);
         self.spare = Some(small.inspect_err(|_| self.drop_spare())?);
-        Ok(match self.keeps_reserve {
-            true => Origin::LastSpace,
-            false => Origin::Ordinary,
-        })
+        // Only a `LogLane` can keep commands out of this segment. Without one, votes would wait behind them.
+        if self.keeps_reserve {
+            Ok(Origin::LastSpace)
+        } else {
+            Ok(Origin::Ordinary)
+        }
     }
 
-    /// Returns the size of each file of the reserve.
-    fn reserve_file_bytes(&self) -> u64 {
-        match self.keeps_reserve {
-            true => self
-                .options
-                .segment_bytes
-                .min(HEADROOM_BYTES)
-                .max(16 * self.block),
-            false => 0,
+    /// Makes a file of the reserve the spare, with at least `needed` bytes. Returns false if the class `room` can have none.
+    fn take_from_reserve(&mut self, room: Room, needed: u64) -> Result<bool, DiskError> {
+        let Some(files_kept) = room.files_kept() else {
+            return Ok(false);
+        };
+        if self.reserve.bytes() == 0 {
+            return Ok(false);
         }
+        let chosen = self.reserve.choose(&mut self.disk, needed, files_kept);
+        let Some(chosen) = unless_full(chosen)? else {
+            return Ok(false);
+        };
+        let taken = self.reserve.take(&mut self.disk, chosen);
+        self.spare = unless_full(self.remember_failure(taken))?;
+        Ok(self.spare.is_some())
+    }
+
+    /// Returns the size of each file of the reserve, or zero if the log keeps none.
+    fn reserve_file_bytes(&self) -> u64 {
+        if !self.keeps_reserve {
+            return 0;
+        }
+        let size = self.options.segment_bytes.min(HEADROOM_BYTES);
+        size.max(RESERVE_BLOCKS_MIN * self.block)
     }
 
     /// Does one step of completing the reserve, at the cost of the files for later segments. Returns false if it is complete.
     fn refill_reserve(&mut self) -> Result<bool, DiskError> {
         let file_bytes = self.reserve_file_bytes();
         let refilled = self.reserve.refill(&mut self.disk, file_bytes);
-        if matches!(refilled, Err(DiskError::Full { .. })) {
-            if let Some(kept) = self.kept.pop() {
-                return self.disk.remove(&kept).map(|()| true);
-            } else if self.spare.is_some() {
-                self.drop_spare();
-                return Ok(true);
-            }
+        if !matches!(refilled, Err(DiskError::Full { .. })) {
+            return refilled;
+        }
+
+        // Free one file, and try again in the next step. The spare goes last, because it is needed first.
+        if let Some(kept) = self.kept.pop() {
+            self.disk.remove(&kept)?;
+            return Ok(true);
+        }
+        if self.spare.is_some() {
+            self.drop_spare();
+            return Ok(true);
         }
         refilled
     }

@@ -2,6 +2,11 @@
 
 use crate::error::OptionsError;
 
+/// The size of a segment is a multiple of this, the usual size of a block.
+const SEGMENT_UNIT_BYTES: u64 = 4 << 10;
+/// The largest legal `segment_bytes`. A start reads the newest segment into memory as a whole.
+const SEGMENT_BYTES_MAX: u64 = 4 << 30;
+
 /// Options of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WalOptions {
@@ -31,13 +36,14 @@ impl WalOptions {
     ///
     /// The field out of range, with its value and the range.
     pub const fn validate(&self) -> Result<(), OptionsError> {
-        let (value, low, high) = (self.segment_bytes, 4 << 10, 4 << 30);
-        if value < low || value > high || !value.is_multiple_of(4 << 10) {
+        let value = self.segment_bytes;
+        let is_in_range = SEGMENT_UNIT_BYTES <= value && value <= SEGMENT_BYTES_MAX;
+        if !is_in_range || !value.is_multiple_of(SEGMENT_UNIT_BYTES) {
             return Err(OptionsError {
                 option: "segment_bytes (a multiple of 4096)",
                 value,
-                low,
-                high,
+                low: SEGMENT_UNIT_BYTES,
+                high: SEGMENT_BYTES_MAX,
             });
         }
         Ok(())

@@ -86,7 +86,7 @@ impl<D: Disk> Wal<D> {
 
     /// Reads entries up to the first one that is missing, damaged or not written yet.
     fn read_entries(&mut self, request: &ReadLog) -> Result<Vec<Entry>, DiskError> {
-        let (from, to) = (request.from, request.to);
+        let ReadLog { from, to, .. } = *request;
         let mut entries: Vec<Entry> = Vec::new();
         let mut bytes = 0;
         let mut place = self.points.partition_point(|point| point.first <= from);
@@ -96,7 +96,7 @@ impl<D: Disk> Wal<D> {
             // From the next point on, later records replace these entries.
             let next = self.points.get(place).map(|point| point.first);
             let limit = next.map_or(to, |next| to.min(next.previous()));
-            let mut offset = self.go_on(point, wanted);
+            let mut offset = self.closest_offset(point, wanted);
             while wanted <= limit {
                 let Some(record) = self.read_record_at(point.segment, offset)? else {
                     return Ok(entries);
@@ -122,17 +122,18 @@ impl<D: Disk> Wal<D> {
                         offset: record.offset,
                     };
                     if bytes > request.bytes_max && !entries.is_empty() {
-                        self.ended(here);
+                        self.remember_end(here);
                         return Ok(entries);
                     }
                     entries.push(entry);
                     // The next entry may be in the same record.
                     if wanted == to {
-                        self.ended(here);
+                        self.remember_end(here);
                     }
                     wanted = wanted.next();
                 }
             }
+            // The read goes on only if the next point continues it without a gap.
             if next.is_none_or(|next| next != wanted) {
                 break;
             }
@@ -143,14 +144,14 @@ impl<D: Disk> Wal<D> {
 
     /// Returns the offset from which to read an entry between this point and the next: the end of an earlier read, if
     /// that is closer.
-    fn go_on(&self, point: Point, wanted: Index) -> u64 {
+    fn closest_offset(&self, point: Point, wanted: Index) -> u64 {
         let ends = self.ended.iter();
         let before = ends.filter(|end| end.segment == point.segment && end.first <= wanted);
         before.fold(point.offset, |offset, end| offset.max(end.offset))
     }
 
     /// Remembers the position at which the next read is likely to begin.
-    fn ended(&mut self, at: Point) {
+    fn remember_end(&mut self, at: Point) {
         if self.ended.len() == ENDS_MAX {
             self.ended.remove(0);
         }
@@ -163,6 +164,7 @@ impl<D: Disk> Wal<D> {
         place.checked_sub(1).filter(|_| index <= self.last)
     }
 
+    /// Reads one record, or returns `None` if it is missing or damaged. The file of a sealed segment stays open for the next read.
     fn read_record_at(&mut self, segment: u64, offset: u64) -> Result<Option<Record>, DiskError> {
         let Some(seed) = self.segments.get(&segment).map(|segment| segment.seed) else {
             return Ok(None);

@@ -72,6 +72,7 @@ impl Recovered {
         parts
     }
 
+    /// Returns the state from which the node starts, with the latest entries in `tail`.
     pub(crate) fn into_restored(self, identity: Identity, tail: Vec<Entry>) -> Restored {
         let State {
             boot,
@@ -100,7 +101,8 @@ impl Recovered {
         segment: &Segment,
         link: Link,
     ) -> Result<(), RecoveryError> {
-        let (number, seed) = (segment.header.number, segment.seed);
+        let number = segment.header.number;
+        let seed = segment.seed;
         let file = disk.open(&segment_name(number))?;
         if let Some(summary) = read_footer(disk, &file, seed, link)? {
             return self.take_in(number, &summary);
@@ -117,15 +119,19 @@ impl Recovered {
             return Ok(());
         };
         let base = self.state.base.id;
-        // Both are sorted, and a long log has many of them.
+
+        // The segment replaces the log from its first entry on. Both lists are sorted, and long in a long log.
         let configurations = self.configurations.partition_point(|(at, _)| *at < first);
         self.configurations.truncate(configurations);
         let points = self.points.partition_point(|point| point.first < first);
         self.points.truncate(points);
-        let (last, before) = (added.last().index, self.terms.last().index);
+
+        let before = self.terms.last().index;
+        let last = added.last().index;
         let fits = if first > base.index {
             self.terms.splice(first, added.runs(), last)
         } else {
+            // The segment replaces the whole log, and its entries up to the base are compacted.
             self.terms = TermRuns::new(base);
             let runs = runs_from(base.index.next(), added.runs());
             last <= base.index || self.terms.splice(base.index.next(), &runs, last)
@@ -134,6 +140,7 @@ impl Recovered {
             let expected = alloc::format!("entries that follow entry {before}");
             return Err(damaged(number, HEADER_BYTES as u64, expected, first));
         }
+
         let above = |(at, _): &&(Index, Arc<Configuration>)| *at > base.index;
         self.configurations
             .extend(summary.configurations.iter().filter(above).cloned());

@@ -38,6 +38,9 @@ use super::rebuilt::Recovered;
 use super::wipe::remove_snapshots;
 use super::{Origin, Wal};
 
+/// A start copies the newest segment as a whole if at most this part of a segment is in use.
+const SHORT_DIVISOR: u64 = 4;
+
 /// The newest segment without its torn tail, and the state of the store at its end.
 struct Newest<F> {
     segment: Segment,
@@ -47,7 +50,7 @@ struct Newest<F> {
     synced: u64,
     identity: Identity,
     state: State,
-    /// Index of the first record that is not void.
+    /// Position of the first record that is not void: an installed snapshot voids the entries of all records before it.
     valid: usize,
 }
 
@@ -87,6 +90,8 @@ impl Plan {
         if let Some(begun) = unless_full(whole)? {
             return Ok(begun);
         }
+
+        // The disk has no space for a whole segment. If it lacks even that for a small one with votes, take a file of the reserve.
         let needed = Beginning::size(&self.records, block_of(disk));
         let is_tight = *is_over_quota
             || disk
@@ -103,6 +108,7 @@ impl Plan {
                 return self.write(disk, spare, Origin::Reserve);
             }
         }
+
         let small = begin_small(disk, needed).and_then(|spare| {
             // The reported space for votes is not there, but a file of the reserve has it.
             if !is_tight && spare.filled < needed + HEADROOM_BYTES && reserve.bytes() > 0 {
@@ -114,6 +120,7 @@ impl Plan {
         small
     }
 
+    /// Writes the header and the first records of the fresh segment into a spare, and syncs it.
     fn write<D: Disk>(
         &self,
         disk: &mut D,
@@ -148,7 +155,7 @@ fn copy_limit<D: Disk>(
     if is_from_reserve {
         u64::MAX
     } else {
-        options.segment_bytes / 4
+        options.segment_bytes / SHORT_DIVISOR
     }
 }
 
@@ -175,6 +182,7 @@ impl<D: Disk> Wal<D> {
         Ok(is_unused.then_some((newest.identity, configuration)))
     }
 
+    /// Reads only the newest segment.
     fn newest(disk: &mut D) -> Result<Newest<D::File>, RecoveryError> {
         let names = disk.list()?;
         let newest = names.iter().filter_map(|name| segment_number(name)).max();
@@ -197,7 +205,7 @@ impl<D: Disk> Wal<D> {
         let chain = open_chain(&mut disk, &names, VERSION)?;
         let last = chain.headers.last().ok_or(RecoveryError::Empty)?;
         let newest = Newest::read(&mut disk, *last)?;
-        let (number, base) = (newest.segment.header.number, newest.state.base.id.index);
+        let number = newest.segment.header.number;
         let mut recovered = Recovered::new(newest.state.clone());
         recovered.take_in_chain(&mut disk, &chain)?;
         check_snapshot(&mut disk, &mut recovered.state)?;
@@ -205,8 +213,8 @@ impl<D: Disk> Wal<D> {
         let mut reserve = Reserve::find(&mut disk, &names)?;
         let mut short_max = copy_limit(&mut disk, &names, options, &reserve);
         let mut plan = newest.plan(&mut recovered, short_max)?;
-        let (valid, tail) = (&newest.walk.records[newest.valid..], options.tail_bytes_max);
-        let tail = load_tail(valid, base, tail)?;
+        let valid = &newest.walk.records[newest.valid..];
+        let tail = load_tail(valid, newest.state.base.id.index, options.tail_bytes_max)?;
 
         // Everything above only reads; from here on the disk changes. Names that may be in a cache only are made
         // durable before anything depends on them, and the fresh segment before anything that it replaces is changed.
@@ -217,6 +225,7 @@ impl<D: Disk> Wal<D> {
             let was_over_quota = is_over_quota;
             let begun = plan.begin(&mut disk, &names, options, &mut reserve, &mut is_over_quota);
             short_max = match begun {
+                // The next attempt takes a file of the reserve, so it replaces the newest segment to free another.
                 Err(DiskError::Full { .. }) if is_over_quota && !was_over_quota => u64::MAX,
                 // Copying only to save a segment must not prevent the start.
                 Err(DiskError::Full { .. }) if plan.footer.is_none() && short_max > 0 => 0,
@@ -232,8 +241,7 @@ impl<D: Disk> Wal<D> {
         } = begun?;
         name_segment(&mut disk, number + 1)?;
 
-        let segments = chain.headers.iter().map(|s| (s.header.number, *s));
-        let mut segments: BTreeMap<u64, Segment> = segments.collect();
+        let mut segments = by_number(&chain);
         segments.insert(number + 1, beginning.segment);
         let mut spare_left = None;
         if let Some(footer) = plan.footer {
@@ -292,6 +300,7 @@ impl Recovered {
 }
 
 impl<F> Newest<F> {
+    /// Reads and verifies the newest segment, and applies its records to the state with which it begins.
     fn read<D: Disk<File = F>>(disk: &mut D, segment: Segment) -> Result<Self, RecoveryError> {
         let number = segment.header.number;
         let file = disk.open(&segment_name(number))?;
@@ -300,13 +309,17 @@ impl<F> Newest<F> {
         check_torn(&segment, &bytes, &walk)?;
         let header = segment.header;
         let synced = known_synced(&header, &bytes, &walk);
+
         let mut state = walk.first_state()?;
-        let (mut identity, mut valid) = (header.identity, 0);
+        let mut identity = header.identity;
+        let mut valid = 0;
         for (place, record) in walk.records.iter().enumerate() {
             let content = record.content()?;
             let change = content.change.as_ref();
             state.follow(number, content.control.hard_state, change);
-            identity = change.and_then(|it| it.identity).unwrap_or(identity);
+            identity = change
+                .and_then(|change| change.identity)
+                .unwrap_or(identity);
             if content.voids_log() {
                 valid = place;
             }
@@ -325,9 +338,11 @@ impl<F> Newest<F> {
     /// Decides which records stay in the newest segment and which are copied into a fresh one, and adds both to
     /// `recovered`. A segment with up to `short_max` synced bytes counts as short.
     fn plan(&self, recovered: &mut Recovered, short_max: u64) -> Result<Plan, RecoveryError> {
-        let (header, seed) = (&self.segment.header, self.segment.seed);
-        let (number, records) = (header.number, &self.walk.records);
+        let Segment { header, seed } = &self.segment;
+        let number = header.number;
+        let records = &self.walk.records;
         let split = records.partition_point(|record| record.offset < self.synced);
+
         // A short segment is copied as a whole, so that restarts do not accumulate segments. So is the rest of a
         // segment whose synced part is void. But after each change of the store id the segment stays, because a header
         // has only one field for a former id.
@@ -346,6 +361,8 @@ impl<F> Newest<F> {
                 copies_more: self.valid < split,
             });
         }
+
+        // The synced records stay. The later ones are copied, as far as they are not void.
         let (kept, copied) = records.split_at(split);
         let copied = &copied[self.valid.saturating_sub(split)..];
         let summary = summarize(kept)?;
@@ -372,6 +389,14 @@ impl<F> Newest<F> {
             copies_more: false,
         })
     }
+}
+
+/// Returns the segments of a chain by their numbers.
+fn by_number(chain: &Chain) -> BTreeMap<u64, Segment> {
+    let segments = chain.headers.iter();
+    segments
+        .map(|segment| (segment.header.number, *segment))
+        .collect()
 }
 
 /// Returns whether some record replaces all entries from an index on.
@@ -404,7 +429,10 @@ fn remove_stale<D: Disk>(
         remove_snapshots(disk)?;
     }
     remove_segments(disk, &chain.stale)?;
-    for name in names.iter().filter(|it| *it == FRESH_NAME || is_kept(it)) {
+    for name in names
+        .iter()
+        .filter(|name| *name == FRESH_NAME || is_kept(name))
+    {
         disk.remove(name)?;
     }
     Ok(())

@@ -19,9 +19,12 @@ impl<D: Disk> Wal<D> {
     pub(super) fn rotate(&mut self, room: Room, size: u64) -> Result<(), DiskError> {
         let found = check_files(&mut self.disk, self.segments.keys().copied());
         self.remember_failure(found)?;
+
         // First do the steps that may fail for lack of space, while nothing has changed.
         let beginning = [self.state.record()];
         let origin = self.make_room(room, Beginning::size(&beginning, self.block) + size)?;
+
+        // Sealing syncs the records together with the footer.
         self.current.pad(self.block);
         self.flush()?;
         let link = self.current.link();
@@ -31,13 +34,14 @@ impl<D: Disk> Wal<D> {
             sealed = forgo_footer(&mut self.disk, sealed);
         }
         self.settle(sealed)?;
+
         self.begin_segment(self.identity, link, beginning, origin)?;
         // Everything in the previous segment is synced.
         self.oldest_synced = self.state.oldest;
         Ok(())
     }
 
-    /// Turns the spare into the current segment.
+    /// Turns the spare, which must exist, into the current segment. It begins with `records`, and `link` refers to the one before.
     pub(super) fn begin_segment(
         &mut self,
         identity: Identity,
@@ -51,6 +55,8 @@ impl<D: Disk> Wal<D> {
         let number = self.current.seed.number;
         let header = Header::new(number + 1, identity, self.segments[&number].store(), link);
         let beginning = Beginning::new(header, spare.filled, self.block, &records);
+
+        // The contents are synced before the rename, so that a file with the name of a segment is always valid.
         let written = self.disk.write_at(&spare.file, 0, &beginning.bytes);
         if let Err(error) = written.and_then(|()| self.disk.sync(&spare.file)) {
             self.drop_spare();
@@ -58,6 +64,7 @@ impl<D: Disk> Wal<D> {
         }
         let named = name_segment(&mut self.disk, number + 1);
         self.remember_failure(named)?;
+
         self.file = spare.file;
         self.origin = origin;
         self.segments.insert(number + 1, beginning.segment);

@@ -55,6 +55,7 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
+    /// Switches to the new store: begins a segment with its empty state, which refers to no earlier one.
     fn begin_empty(&mut self, store: StorageId) -> Result<(), DiskError> {
         let node = self.identity.member.node;
         let identity = Identity {

@@ -126,7 +126,8 @@ mod tests {
             configuration: Arc::default(),
         });
         let beginning = Scan::new(&header, crc);
-        let (mut scan, mut bytes) = (beginning.clone(), Vec::new());
+        let mut scan = beginning.clone();
+        let mut bytes = Vec::new();
         for size in blocks {
             let mut block = vec![7; BLOCK_HEADER_BYTES + size];
             scan.complete(&mut block);

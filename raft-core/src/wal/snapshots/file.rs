@@ -162,7 +162,8 @@ impl Scan {
             let expected = format!("a trailer with a file crc of {:#010x}", crc(&expected));
             return Err(file.damaged(self.offset, expected, format!("{:#010x}", crc(&found))));
         }
-        let (length, total) = (file.length()?, self.offset + TRAILER_BYTES as u64);
+        let length = file.length()?;
+        let total = self.offset + TRAILER_BYTES as u64;
         if length != total {
             return Err(file.damaged(total, "the end of the file", format!("{length} bytes")));
         }
@@ -261,15 +262,18 @@ impl<'a, D: Disk> SnapshotFile<'a, D> {
             return Err(self.damaged(META_BYTES_AT as u64, expected, meta_bytes));
         }
         header.resize(HEADER_BYTES + meta_bytes as usize, 0);
-        let (at, what) = (HEADER_BYTES as u64, "the snapshot's metadata");
+        let at = HEADER_BYTES as u64;
+        let what = "the snapshot's metadata";
         self.read_exact(at, &mut header[HEADER_BYTES..], what)?;
-        let (expected, found) = (header_crc(&header), (&header[CHECKSUM_AT..]).get_u32_le());
+        let expected = header_crc(&header);
+        let found = (&header[CHECKSUM_AT..]).get_u32_le();
         if expected != found {
             let expected = format!("header crc {expected:#010x}");
             return Err(self.damaged(0, expected, format!("{found:#010x}")));
         }
         let mut fields = &header[8..];
-        let (version, codec) = (fields.get_u16_le(), fields.get_u8());
+        let version = fields.get_u16_le();
+        let codec = fields.get_u8();
         if version != VERSION || codec != CODEC_ID {
             return Err(SnapshotError::Version {
                 file: self.name.clone(),

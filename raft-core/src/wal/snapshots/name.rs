@@ -41,7 +41,8 @@ pub(crate) fn parse_name(name: &str) -> Option<(EntryId, Stage)> {
     let stage = stages.find(|stage| name.ends_with(stage.ending()))?;
     let middle = name.strip_prefix(PREFIX)?.strip_suffix(stage.ending())?;
     let (index, term) = middle.split_once('-')?;
-    let (term, index) = (Term(parse_number(term)?), Index(parse_number(index)?));
+    let term = Term(parse_number(term)?);
+    let index = Index(parse_number(index)?);
     Some((EntryId { term, index }, stage))
 }
 

@@ -127,6 +127,7 @@ impl<D: Disk> SnapshotStore<D> {
         let _ = self.disk.sync_directory();
     }
 
+    /// Writes a snapshot into a file with this temporary name, and then gives it its final one. Returns its length.
     fn write(
         &mut self,
         name: &str,
@@ -262,13 +263,17 @@ impl<D: Disk> SnapshotStore<D> {
     ) -> Result<u64, SnapshotError> {
         let Receiving { total, here, .. } = *self.receiving_of(id)?;
         if offset > here {
-            let (expected, found) = (here, offset);
-            return Err(SnapshotError::OutOfPlace { expected, found });
+            return Err(SnapshotError::OutOfPlace {
+                expected: here,
+                found: offset,
+            });
         }
         let end = offset.saturating_add(bytes.len() as u64);
         if end > total {
-            let (expected, found) = (total, end);
-            return Err(SnapshotError::Length { expected, found });
+            return Err(SnapshotError::Length {
+                expected: total,
+                found: end,
+            });
         }
         let known = usize::try_from(here - offset).unwrap_or(usize::MAX);
         let Some(news) = bytes.get(known..).filter(|news| !news.is_empty()) else {
@@ -304,7 +309,8 @@ impl<D: Disk> SnapshotStore<D> {
     /// received part is removed then.
     pub fn finish_receive(&mut self, id: EntryId) -> Result<SnapshotMeta, SnapshotError> {
         let receiving = self.receiving_of(id)?;
-        let (expected, found) = (receiving.total, receiving.here);
+        let expected = receiving.total;
+        let found = receiving.here;
         if found != expected {
             return Err(SnapshotError::Length { expected, found });
         }
@@ -327,6 +333,7 @@ impl<D: Disk> SnapshotStore<D> {
         named.inspect_err(|_| self.give_up(&name))
     }
 
+    /// Returns the state of the transfer of a snapshot, or an error if it is not being received.
     fn receiving_of(&mut self, id: EntryId) -> Result<&mut Receiving, SnapshotError> {
         let receiving = self.receiving.as_mut();
         let receiving = receiving.filter(|receiving| receiving.id == id);
@@ -404,6 +411,7 @@ impl<D: Disk> SnapshotStore<D> {
         Ok(self.remove_where(|found, stage| found == id && matches!(stage, Stage::Whole))?)
     }
 
+    /// Durably removes the snapshot files that are `unwanted`, by their last entry and their stage.
     fn remove_where(&mut self, unwanted: impl Fn(EntryId, Stage) -> bool) -> Result<(), DiskError> {
         let mut found = list(&mut self.disk)?;
         found.retain(|(id, stage)| unwanted(*id, *stage));
@@ -417,6 +425,7 @@ impl<D: Disk> SnapshotStore<D> {
     }
 }
 
+/// Returns the last entry and the stage of each snapshot file.
 fn list<D: Disk>(disk: &mut D) -> Result<Vec<(EntryId, Stage)>, DiskError> {
     let names = disk.list()?;
     Ok(names.iter().filter_map(|name| parse_name(name)).collect())

@@ -51,7 +51,8 @@ impl<D: Disk> SnapshotStore<D> {
     ///
     /// The error of the disk.
     pub fn stored_verdict(&mut self, store: StorageId) -> Result<Option<Index>, DiskError> {
-        let (prefix, names) = (prefix_of(store), self.disk.list()?);
+        let prefix = prefix_of(store);
+        let names = self.disk.list()?;
         let index = |name: &String| name.strip_prefix(&prefix)?.parse().ok();
         Ok(names.iter().filter_map(index).max().map(Index))
     }

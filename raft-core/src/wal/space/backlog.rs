@@ -3,6 +3,9 @@
 //! Commands wait. Votes, snapshot marks and compactions go ahead of them, so that a replica can elect a leader and free space
 //! however many commands wait. Commands that a later write replaces, or that a snapshot contains, are never written.
 //!
+//! A *mark* records a snapshot that was taken or installed. The *head* of a backlog is a write without entries that has its latest
+//! hard state and mark. A commit index beyond the end of the log marks a *loss*: the disk has lost acknowledged entries.
+//!
 //! Invariant: entries reach the disk in order. A hard state that goes ahead never calls an entry committed that still waits,
 //! except with the mark of a loss, which lies beyond the log in any case.
 
@@ -10,7 +13,6 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 
 use crate::action::{CompactLog, Persist};
-use crate::entry::Entry;
 use crate::snapshot::SnapshotMark;
 use crate::types::{Index, PersistId};
 use crate::wal::disk::DiskError;
@@ -20,6 +22,7 @@ use super::room::{Room, is_command};
 /// The tasks of a replica that have had no space.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
+    /// Oldest first. No write replaces entries of an earlier one.
     writes: VecDeque<Persist>,
     /// The latest compaction, which includes the earlier ones.
     compaction: Option<CompactLog>,
@@ -35,6 +38,7 @@ pub(crate) struct Stored {
 }
 
 impl Stored {
+    /// Updates both for a write that was appended.
     fn follow(&mut self, write: &Persist) {
         if let Some(hard_state) = &write.hard_state {
             self.commit = hard_state.commit;
@@ -56,10 +60,17 @@ pub(crate) enum Step<'a> {
 }
 
 impl Backlog {
+    /// Returns whether no task waits.
     pub(crate) fn is_empty(&self) -> bool {
-        self.writes.is_empty() && self.compaction.is_none()
+        let Self {
+            writes,
+            compaction,
+            ahead: _,
+        } = self;
+        writes.is_empty() && compaction.is_none()
     }
 
+    /// Adds a compaction, in place of any earlier one.
     pub(crate) fn compact(&mut self, log: CompactLog) {
         self.compaction = Some(log);
     }
@@ -67,17 +78,19 @@ impl Backlog {
     /// Adds a write, and merges it with those whose entries it replaces.
     pub(crate) fn push(&mut self, mut write: Persist) {
         if let Some(from) = first_replaced(&write) {
-            let is_replaced = |earlier: &Persist| last_index(earlier) >= Some(from);
-            let kept = self.writes.iter().position(is_replaced);
-            let replaced = self.writes.split_off(kept.unwrap_or(self.writes.len()));
-            for earlier in replaced.into_iter().rev() {
-                write = merge(earlier, write, from);
+            // The merged write takes the place of the first one that loses entries, and of all after it.
+            let loses_entries =
+                |earlier: &Persist| last_index(earlier).is_some_and(|last| last >= from);
+            if let Some(position) = self.writes.iter().position(loses_entries) {
+                for earlier in self.writes.split_off(position).into_iter().rev() {
+                    write = merge(earlier, write, from);
+                }
             }
         }
         self.writes.push_back(write);
     }
 
-    /// Passes everything that has space to `record`.
+    /// Passes everything that has space to `record`, which appends it to the log. `stored` is the state of that log before.
     ///
     /// # Errors
     ///
@@ -88,10 +101,14 @@ impl Backlog {
         mut record: impl FnMut(Step<'_>) -> Result<(), DiskError>,
     ) -> Result<(), DiskError> {
         loop {
-            if let Some(log) = self.compaction.as_ref().filter(|log| self.may_compact(log)) {
+            // The compaction goes first as soon as it can, because it frees space for the writes.
+            if let Some(log) = &self.compaction
+                && self.may_compact(log)
+            {
                 record(Step::Compact(log))?;
                 self.compaction = None;
             }
+
             let Some(write) = self.writes.front() else {
                 return Ok(());
             };
@@ -101,7 +118,10 @@ impl Backlog {
                     self.writes.pop_front();
                 }
                 Err(full @ DiskError::Full { .. }) => {
-                    let head = self.head(stored.commit, stored.last).ok_or(full)?;
+                    // The head goes ahead once. The loop then tries again, because its mark may allow the compaction.
+                    let Some(head) = self.head(stored) else {
+                        return Err(full);
+                    };
                     record(Step::Ahead(&head))?;
                     self.remove_head(&head);
                 }
@@ -121,24 +141,25 @@ impl Backlog {
 
     /// Returns the space that the first write may take.
     fn room_of_first(&self) -> Room {
+        if self.writes.front().map(Room::of) == Some(Room::Urgent) {
+            return Room::Urgent;
+        }
         // No query is answered until a leader's first entry is committed, so the commands before it cannot wait for long.
-        let leads_on = |write: &Persist| {
-            let mut later = write.entries.iter();
-            write.identity.is_some() || later.any(|entry| !is_command(entry))
-        };
-        match self.writes.front().map(Room::of) {
-            Some(Room::Urgent) => Room::Urgent,
-            Some(_) | None if self.writes.iter().any(leads_on) => Room::Carried,
-            Some(_) | None => Room::Whole,
+        if self.writes.iter().any(is_urgent_in_order) {
+            Room::Carried
+        } else {
+            Room::Whole
         }
     }
 
-    /// Returns the latest hard state and mark as a write without entries, unless they have gone ahead.
-    fn head(&self, stored_commit: Index, stored_last: Index) -> Option<Persist> {
+    /// Returns the latest hard state and mark as a write without entries. Returns `None` if there are none, or if they have
+    /// gone ahead already or cannot.
+    fn head(&self, stored: Stored) -> Option<Persist> {
         // The hard state of a new identity belongs to entries that the old one does not have.
         if self.writes.iter().any(|write| write.identity.is_some()) {
             return None;
         }
+
         // Each mark comes with a hard state.
         let mut latest_first = self.writes.iter().rev();
         let last = latest_first.find(|write| write.hard_state.is_some())?;
@@ -146,10 +167,13 @@ impl Backlog {
         if self.ahead == Some(last.id) {
             return None;
         }
+
+        // After a restart, the node would take entries for committed that it has not stored. So the commit index covers only
+        // the stored ones and the snapshot.
         let mark = self.mark();
         let in_snapshot = mark.as_ref().map_or(Index(0), |mark| mark.meta().id.index);
-        if !self.may_mark_loss(last.id, hard_state.commit, stored_last) {
-            hard_state.commit = stored_commit.max(in_snapshot);
+        if !self.may_mark_loss(last.id, hard_state.commit, stored.last) {
+            hard_state.commit = stored.commit.max(in_snapshot);
         }
         Some(Persist {
             hard_state: Some(hard_state),
@@ -161,11 +185,11 @@ impl Backlog {
 
     /// Returns whether the commit index of a write marks a loss, and can go ahead. A restart would forget the loss otherwise.
     fn may_mark_loss(&self, id: PersistId, commit: Index, stored_last: Index) -> bool {
-        let mut up_to_it = self.writes.iter().rev().filter(|write| write.id <= id);
-        let is_beyond_log = up_to_it
-            .find_map(last_index)
-            .is_some_and(|last| commit > last);
-        // The mark calls all stored entries committed, so none may be about to be replaced.
+        let mut latest_first = self.writes.iter().rev().filter(|write| write.id <= id);
+        let last_entry = latest_first.find_map(last_index);
+        let is_beyond_log = last_entry.is_some_and(|last| commit > last);
+
+        // Such an index calls all stored entries committed, so none may be about to be replaced.
         let mut firsts = self.writes.iter().filter_map(first_replaced);
         is_beyond_log && firsts.all(|first| first > stored_last)
     }
@@ -183,20 +207,23 @@ impl Backlog {
         }
     }
 
-    /// Removes from the writes what has gone ahead.
+    /// Removes from the writes what `head` has written: all marks, the earlier hard states, and the entries in its snapshot.
     fn remove_head(&mut self, head: &Persist) {
         self.ahead = Some(head.id);
         let in_snapshot = head.snapshot.as_ref().map(|mark| mark.meta().id.index);
         for write in &mut self.writes {
             write.snapshot = None;
             // The latest hard state is written again after the entries, with its commit index.
-            write.hard_state.take_if(|_| write.id != head.id);
+            if write.id != head.id {
+                write.hard_state = None;
+            }
             if let Some(index) = in_snapshot {
                 let later = write.entries.iter().filter(|entry| entry.id.index > index);
                 write.entries = later.cloned().collect();
             }
         }
-        // The report for the last write covers all others.
+
+        // Empty writes are dropped, except the last one: its report covers all others.
         let last = self.writes.back().map(|write| write.id);
         self.writes.retain(|write| {
             !write.entries.is_empty() || write.hard_state.is_some() || Some(write.id) == last
@@ -204,7 +231,14 @@ impl Backlog {
     }
 }
 
-/// Returns the index from which a write replaces the log.
+/// Returns whether a write has something urgent that cannot go ahead of earlier commands: a new identity, or an entry that is no
+/// command, such as a leader's first one.
+fn is_urgent_in_order(write: &Persist) -> bool {
+    write.identity.is_some() || write.entries.iter().any(|entry| !is_command(entry))
+}
+
+/// Returns the index from which a write replaces the log, or `None` if it leaves the log as it is. An installed snapshot
+/// replaces all of it.
 fn first_replaced(write: &Persist) -> Option<Index> {
     match write.snapshot.as_deref() {
         Some(SnapshotMark::Installed(_)) => Some(Index(0)),
@@ -212,30 +246,33 @@ fn first_replaced(write: &Persist) -> Option<Index> {
     }
 }
 
+/// Returns the index of a write's last entry.
 fn last_index(write: &Persist) -> Option<Index> {
     write.entries.last().map(|entry| entry.id.index)
 }
 
 /// Returns one write with the effect of two. The later one replaces the entries from an index on.
 fn merge(earlier: Persist, later: Persist, from: Index) -> Persist {
-    let stays = |entry: &&Entry| entry.id.index < from;
-    let entries = earlier.entries.iter().filter(stays).chain(&*later.entries);
     let snapshot = match (earlier.snapshot.as_deref(), later.snapshot.as_deref()) {
         // The stored log does not lead up to either snapshot, so the later one has to replace it.
         (Some(SnapshotMark::Installed(_)), Some(mark)) => {
             Some(SnapshotMark::Installed(mark.meta().clone()))
         }
-        (earlier, later) => later.or(earlier).cloned(),
+        (earlier_mark, later_mark) => later_mark.or(earlier_mark).cloned(),
     };
+
+    // The log begins after an installed snapshot.
     let base = match &snapshot {
         Some(SnapshotMark::Installed(meta)) => meta.id.index,
         Some(SnapshotMark::Taken(_)) | None => Index(0),
     };
+    let not_replaced = earlier.entries.iter().filter(|entry| entry.id.index < from);
+    let entries = not_replaced
+        .chain(&*later.entries)
+        .filter(|entry| entry.id.index > base);
+
     Persist {
-        entries: entries
-            .filter(|entry| entry.id.index > base)
-            .cloned()
-            .collect(),
+        entries: entries.cloned().collect(),
         hard_state: later.hard_state.or(earlier.hard_state),
         snapshot: snapshot.map(Box::new),
         identity: later.identity.or(earlier.identity),

@@ -21,25 +21,27 @@ pub(crate) struct Reserve {
 
 /// A file of the reserve that is large enough for the next segment.
 pub(crate) struct Chosen<F> {
-    place: usize,
+    /// The number in its name.
+    number: usize,
     file: F,
 }
 
-fn name_of(place: usize) -> String {
-    format!("reserve-{place}")
+/// Returns the name of one of the files, which are numbered from zero.
+fn name_of(number: usize) -> String {
+    format!("reserve-{number}")
 }
 
 /// Returns whether a file belongs to the reserve.
 pub(crate) fn is_reserve(name: &str) -> bool {
-    (0..FILES).any(|place| name == name_of(place))
+    (0..FILES).any(|number| name == name_of(number))
 }
 
 impl Reserve {
     /// Finds the reserve among the files of a log.
     pub(crate) fn find<D: Disk>(disk: &mut D, names: &[String]) -> Result<Self, DiskError> {
         let mut reserve = Self::default();
-        for (place, length) in reserve.lengths.iter_mut().enumerate() {
-            let name = name_of(place);
+        for (number, length) in reserve.lengths.iter_mut().enumerate() {
+            let name = name_of(number);
             if names.contains(&name) {
                 let file = disk.open(&name)?;
                 *length = disk.length(&file)?;
@@ -48,6 +50,7 @@ impl Reserve {
         Ok(reserve)
     }
 
+    /// Returns the length of all files together.
     pub(crate) fn bytes(&self) -> u64 {
         self.lengths.iter().sum()
     }
@@ -65,19 +68,21 @@ impl Reserve {
         self.lengths.iter().copied().max().unwrap_or(0)
     }
 
-    /// Brings one file to this size. Returns false if all have it.
+    /// Fills the first file that is shorter than `file_bytes`, or missing. Returns false if there is none.
     pub(crate) fn refill<D: Disk>(
         &mut self,
         disk: &mut D,
         file_bytes: u64,
     ) -> Result<bool, DiskError> {
-        let Some(place) = self.lengths.iter().position(|length| *length < file_bytes) else {
+        let Some(number) = self.lengths.iter().position(|length| *length < file_bytes) else {
             return Ok(false);
         };
-        self.extend(disk, place, file_bytes).map(|()| true)
+        self.extend(disk, number, file_bytes)?;
+        Ok(true)
     }
 
-    /// Opens a file of at least `needed` bytes that leaves `kept` others. The call can be repeated after any error.
+    /// Opens the longest file, and extends it to `needed` bytes if it is shorter. Returns [`DiskError::Full`] if that fails, or
+    /// would leave fewer than `kept` other files. The call can be repeated after any error.
     pub(crate) fn choose<D: Disk>(
         &mut self,
         disk: &mut D,
@@ -87,24 +92,30 @@ impl Reserve {
         // An operator who needs space may have removed some of the files.
         let names = disk.list()?;
         *self = Self::find(disk, &names)?;
-        let longest = self.longest();
-        let place = self.lengths.iter().position(|length| *length == longest);
-        let place = place.filter(|_| self.count() > kept).ok_or_else(full)?;
-        if longest < needed {
-            self.extend_at_cost_of_others(disk, place, needed, kept)?;
+
+        if self.count() <= kept {
+            return Err(full());
         }
-        let file = disk.open(&name_of(place))?;
-        Ok(Chosen { place, file })
+        let longest = self.longest();
+        let Some(number) = self.lengths.iter().position(|length| *length == longest) else {
+            unreachable!("one of the files is the longest");
+        };
+        if longest < needed {
+            self.extend_at_cost_of_others(disk, number, needed, kept)?;
+        }
+        let file = disk.open(&name_of(number))?;
+        Ok(Chosen { number, file })
     }
 
     /// Turns a file into the spare. After an error, the names on the disk are unknown.
     pub(crate) fn take<D: Disk>(
         &mut self,
         disk: &mut D,
-        Chosen { place, file }: Chosen<D::File>,
+        chosen: Chosen<D::File>,
     ) -> Result<Spare<D::File>, DiskError> {
-        disk.rename(&name_of(place), SPARE_NAME)?;
-        let filled = core::mem::take(&mut self.lengths[place]);
+        let Chosen { number, file } = chosen;
+        disk.rename(&name_of(number), SPARE_NAME)?;
+        let filled = core::mem::take(&mut self.lengths[number]);
         // Sync each rename separately: the next step renames the file again.
         disk.sync_directory().map_err(no_retry)?;
         Ok(Spare { file, filled })
@@ -114,63 +125,81 @@ impl Reserve {
     pub(crate) fn admits(&self, room: Room) -> bool {
         match room {
             Room::Whole | Room::Scarce => false,
-            Room::Carried => room.files_kept() <= Some(self.count()),
+            // Commands may use only the segments that they could have taken themselves.
+            Room::Carried => room.files_kept().is_none_or(|kept| kept <= self.count()),
             // The leader that a start elects needs the segment of that start.
             Room::Urgent | Room::Last => true,
         }
     }
 
+    /// Returns the number of files that exist.
     fn count(&self) -> usize {
         self.lengths.iter().filter(|length| **length > 0).count()
     }
 
-    /// Extends a file. While there is no space for that, it removes others, but only if that can be enough.
+    /// Extends the longest file, which has this number, to `needed` bytes. While there is no space for that, it removes other
+    /// files, but only if that can be enough, and if `kept` others remain.
     fn extend_at_cost_of_others<D: Disk>(
         &mut self,
         disk: &mut D,
-        place: usize,
+        number: usize,
         needed: u64,
         kept: usize,
     ) -> Result<(), DiskError> {
         loop {
-            match self.extend(disk, place, needed) {
+            match self.extend(disk, number, needed) {
                 Err(DiskError::Full { .. }) => {}
                 extended => return extended,
             }
-            let usable = self.lengths[place] * (self.count() - kept) as u64;
+
+            // No file is longer than this one, so this is the most that it and the removable ones can supply.
+            let usable = self.lengths[number] * (self.count() - kept) as u64;
             let can_fit = needed <= usable + disk.free_bytes().unwrap_or(0);
-            let other = (0..FILES).find(|other| *other != place && self.lengths[*other] > 0);
-            let other = other.filter(|_| can_fit && self.count() > kept + 1);
-            let other = other.ok_or_else(full)?;
+            let may_remove = self.count() > kept + 1;
+            if !can_fit || !may_remove {
+                return Err(full());
+            }
+
+            let mut others = (0..FILES).filter(|other| *other != number);
+            let other = others
+                .find(|other| self.lengths[*other] > 0)
+                .ok_or_else(full)?;
             disk.remove(&name_of(other))?;
             self.lengths[other] = 0;
             disk.sync_directory().map_err(no_retry)?;
         }
     }
 
-    fn extend<D: Disk>(&mut self, disk: &mut D, place: usize, size: u64) -> Result<(), DiskError> {
-        let name = name_of(place);
-        let length = self.lengths[place];
+    /// Durably extends a file with zeros to `size` bytes, and creates it if it is missing. After an error, its recorded length has
+    /// not grown.
+    fn extend<D: Disk>(&mut self, disk: &mut D, number: usize, size: u64) -> Result<(), DiskError> {
+        let name = name_of(number);
+        let length = self.lengths[number];
         if disk.free_bytes().is_some_and(|free| free < size - length) {
             return Err(full());
         }
-        let file = match length {
-            0 => disk.create(&name)?,
-            _ => disk.open(&name).inspect_err(|error| {
-                if matches!(error, DiskError::NotFound { .. }) {
-                    // An operator has removed it. The next attempt creates it again.
-                    self.lengths[place] = 0;
-                }
-            })?,
+
+        let is_new = length == 0;
+        let file = if is_new {
+            disk.create(&name)?
+        } else {
+            let opened = disk.open(&name);
+            if matches!(opened, Err(DiskError::NotFound { .. })) {
+                // An operator has removed it. The next attempt creates it again.
+                self.lengths[number] = 0;
+            }
+            opened?
         };
+
         let mut filled = fill(disk, &file, size).and_then(|()| disk.sync(&file));
-        if length == 0 {
+        if is_new && filled.is_ok() {
             // Otherwise a power failure frees the space, and another program may take it before the log starts.
-            filled = filled.and_then(|()| disk.sync_directory());
+            filled = disk.sync_directory();
         }
+
         if filled.is_ok() {
-            self.lengths[place] = size;
-        } else if length == 0 {
+            self.lengths[number] = size;
+        } else if is_new {
             // The next attempt overwrites a file that could not be removed.
             let _ = disk.remove(&name);
         }

@@ -3,11 +3,11 @@
 use crate::action::Persist;
 use crate::entry::{Entry, Payload};
 
-/// The files of the reserve.
+/// The number of files in the reserve.
 pub(crate) const FILES: usize = 8;
-/// Those that commands may take. Nothing gives them back, so votes need others.
+/// The files that commands may take. Nothing gives them back, so votes need others.
 const CARRIED_FILES: usize = 2;
-/// Those that votes and compactions leave. Starts and deletions may take them, because those are the way out.
+/// The files that votes and compactions leave. Starts and deletions may take them, because those are the way out.
 const LAST_FILES: usize = 2;
 
 /// The space that a record may take. Each class includes the ones before it.
@@ -26,7 +26,8 @@ pub(crate) enum Room {
 }
 
 impl Room {
-    /// Returns the class of a write by itself.
+    /// Returns the class of a write by itself, whatever waits behind it. Without commands, it is small, and elections or
+    /// compactions depend on it.
     #[inline]
     pub(crate) fn of(persist: &Persist) -> Self {
         if persist.entries.iter().any(is_command) {
@@ -47,6 +48,7 @@ impl Room {
     }
 }
 
+/// Returns whether an entry is a command of a user, and not one that the protocol itself needs.
 pub(crate) const fn is_command(entry: &Entry) -> bool {
     matches!(entry.payload, Payload::Command(_))
 }

@@ -18,12 +18,16 @@ use crate::wal::snapshots::name::is_whole_snapshot;
 #[derive(Debug)]
 pub(crate) struct Spare<F> {
     pub(crate) file: F,
+    /// The length of the file so far.
     pub(crate) filled: u64,
 }
 
+/// The name of the spare, until it is renamed to a segment.
 pub(crate) const SPARE_NAME: &str = "spare";
-/// Bytes filled by one step.
+/// Bytes filled by one step. The next sync waits for the step.
 const FILL_BYTES: usize = 1 << 20;
+/// Extra space for votes in a segment made on a full disk.
+pub(crate) const HEADROOM_BYTES: u64 = 256 << 10;
 
 /// Returns the error for a record without space.
 pub(crate) fn full() -> DiskError {
@@ -31,7 +35,8 @@ pub(crate) fn full() -> DiskError {
     DiskError::Full { name }
 }
 
-/// Checks that a file of this size leaves space for the next snapshot.
+/// Returns [`DiskError::Full`] unless a file of this size leaves space for the next snapshot. `since_snapshot` is the size of the
+/// records since the latest one. A disk that cannot tell its free space passes.
 pub(crate) fn check_room<D: Disk>(
     disk: &mut D,
     size: u64,
@@ -53,21 +58,28 @@ pub(crate) fn room_needed<D: Disk>(
     size: u64,
     since_snapshot: u64,
 ) -> Result<u64, DiskError> {
-    let snapshots = disk.list()?.into_iter();
-    let latest = snapshots.filter(|name| is_whole_snapshot(name)).max();
-    let file = latest.map(|name| disk.open(&name)).transpose()?;
-    let snapshot = file.map_or(Ok(0), |file| disk.length(&file))?;
-    Ok(size + snapshot + since_snapshot)
+    // The names of snapshots sort by their last entries.
+    let names = disk.list()?.into_iter();
+    let latest = names.filter(|name| is_whole_snapshot(name)).max();
+    let snapshot_bytes = match latest {
+        Some(name) => {
+            let file = disk.open(&name)?;
+            disk.length(&file)?
+        }
+        None => 0,
+    };
+    Ok(size + snapshot_bytes + since_snapshot)
 }
 
-/// Creates a spare that is only as large as needed, for writes that free space or cannot wait for it.
+/// Creates a spare of `needed` bytes, and of [`HEADROOM_BYTES`] more if they fit, for writes that free space or cannot wait for it.
 pub(crate) fn begin_small<D: Disk>(disk: &mut D, needed: u64) -> Result<Spare<D::File>, DiskError> {
     let file = disk.create(SPARE_NAME)?;
-    // The attempt would take the space from a snapshot that is being written.
+    // Even a failed attempt would take the space from a snapshot that is being written.
     let free = disk.free_bytes().unwrap_or(u64::MAX);
     if free < needed {
         return Err(full());
     }
+
     // Try to add space for later votes and the next start. Some file systems refuse too much only at the sync.
     let headroom = if free - needed < HEADROOM_BYTES {
         0
@@ -89,12 +101,13 @@ pub(crate) fn kept_name(number: u64) -> String {
 
 /// Returns whether a file is a kept segment.
 pub(crate) fn is_kept(name: &str) -> bool {
-    let number = name.strip_prefix(SPARE_NAME);
-    let number = number.and_then(|rest| rest.strip_prefix('-'));
-    number.is_some_and(|number| parse_number(number).is_some())
+    let Some(suffix) = name.strip_prefix(SPARE_NAME) else {
+        return false;
+    };
+    suffix.strip_prefix('-').and_then(parse_number).is_some()
 }
 
-/// Ends a segment with its footer, which saves time at a start.
+/// Writes the footer of a segment after its last record, at `link`, and syncs the file. The footer saves time at a start.
 ///
 /// Without a footer a start reads all records instead. That happens if there is no space for it, or if the log was
 /// written for smaller blocks and the footer would share a block with synced records.
@@ -118,19 +131,24 @@ pub(crate) fn seal_with<D: Disk>(
     link: Link,
     footer: impl FnOnce(&mut Vec<u8>),
 ) -> Result<(), DiskError> {
+    // A torn write of the footer could destroy the synced records in its block.
     if !link.end.is_multiple_of(block_of(disk)) {
         return disk.sync(file);
     }
     let mut bytes = Vec::new();
     append_record(seed, link.chain, Kind::Footer, &mut bytes, footer);
+
     // Some file systems report a lack of space only at the sync, and then at each later one. No vote could pass that.
     let size = bytes.len() as u64;
     let lacks_space = disk
         .free_bytes()
         .is_some_and(|free| free < size.next_multiple_of(block_of(disk)));
+    // A footer within the length of the file needs no new space.
     if lacks_space && link.end + size > disk.length(file)? {
         return disk.sync(file);
     }
+
+    // The records have to be synced with or without a footer.
     match disk.write_at(file, link.end, &bytes) {
         Ok(()) | Err(DiskError::Full { .. }) => disk.sync(file),
         Err(error) => Err(error),
@@ -177,7 +195,9 @@ pub(crate) fn allocate_step<D: Disk>(
     fill_step(disk, file, filled, size)
 }
 
-/// Renames the spare, which must be synced, to a segment.
+/// Durably renames the spare, which must be synced, to the segment with this number, and records that it is the newest one.
+///
+/// Every error is final, because the rename may or may not have taken effect.
 pub(crate) fn name_segment<D: Disk>(disk: &mut D, number: u64) -> Result<(), DiskError> {
     disk.rename(SPARE_NAME, &segment_name(number))
         .map_err(no_retry)?;
@@ -186,7 +206,7 @@ pub(crate) fn name_segment<D: Disk>(disk: &mut D, number: u64) -> Result<(), Dis
     Ok(())
 }
 
-/// Turns the file of a removed segment into the spare if it is large enough, and deletes it otherwise.
+/// Durably turns the file of a removed segment into the spare if it is large enough. Otherwise deletes it, and returns `None`.
 pub(crate) fn recycle<D: Disk>(
     disk: &mut D,
     file: D::File,
@@ -205,10 +225,8 @@ pub(crate) fn recycle<D: Disk>(
     Ok(Some(Spare { file, filled }))
 }
 
-/// Extra space for votes in a segment made on a full disk.
-pub(crate) const HEADROOM_BYTES: u64 = 256 << 10;
-
-/// Opens or creates the spare and fills it with zeros to full size.
+/// Opens the spare if it is among `names`, or else creates it if it leaves space for the next snapshot. Then fills it with zeros
+/// to full size.
 pub(crate) fn begin_whole<D: Disk>(
     disk: &mut D,
     names: &[String],

@@ -179,7 +179,8 @@ type Damage = Vec<(usize, RecoveryError)>;
 
 /// Reads the logs; fails only if none can be read.
 fn read<D: Disk>(logs: &mut [D]) -> Result<(Sources, Damage), RecoveryError> {
-    let (mut sources, mut damage) = (Vec::new(), Vec::new());
+    let mut sources = Vec::new();
+    let mut damage = Vec::new();
     for (place, log) in logs.iter_mut().enumerate() {
         match Source::read(log) {
             Ok(mut source) => {

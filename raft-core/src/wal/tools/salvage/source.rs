@@ -72,7 +72,8 @@ impl Source {
     /// The damage in its segments, if no header can be read.
     pub(super) fn read<D: Disk>(disk: &mut D) -> Result<Self, RecoveryError> {
         let found = Found::look(disk)?;
-        let (chain, mut damage) = (found.chain, found.damage);
+        let chain = found.chain;
+        let mut damage = found.damage;
         let Some(oldest) = chain.first().map(|segment| segment.header) else {
             return Err(damage.pop().unwrap_or(RecoveryError::Empty));
         };
@@ -83,10 +84,14 @@ impl Source {
             term: Term(0),
             is_read_to_its_end: true,
             damage,
-            segments: chain.iter().map(|s| (s.header.number, *s)).collect(),
+            segments: chain
+                .iter()
+                .map(|segment| (segment.header.number, *segment))
+                .collect(),
             state: None,
         };
-        let (mut before, mut needed) = (None, 0);
+        let mut before = None;
+        let mut needed = 0;
         for (place, segment) in chain.iter().enumerate() {
             let Header { identity, link, .. } = segment.header;
             source.identity = identity;
@@ -117,7 +122,9 @@ impl Source {
         let mut gaps = Gaps::new(segment.seed, &bytes);
         let mut found = walk(segment.seed, &bytes, limit);
         let state = found.first_state().ok();
-        let at_first = state.as_ref().filter(|it| it.base.id == EntryId::ZERO);
+        let at_first = state
+            .as_ref()
+            .filter(|state| state.base.id == EntryId::ZERO);
         if let Some(state) = at_first {
             self.founding = Some(state.base.configuration.clone());
         }
@@ -223,12 +230,14 @@ impl Source {
     ) -> Result<(), RecoveryError> {
         let points = fragment.points();
         let mut place = points.partition_point(|point| point.first <= from);
-        let (mut wanted, mut open) = (from, None);
+        let mut wanted = from;
+        let mut open = None;
         while wanted <= to {
             let point = place.checked_sub(1).and_then(|place| points.get(place));
             let point =
                 point.ok_or_else(|| damaged(0, 0, alloc::format!("entry {wanted}"), "none"))?;
-            let (segment, mut at) = (point.segment, point.offset);
+            let segment = point.segment;
+            let mut at = point.offset;
             let next = points.get(place).map(|next| next.first.previous());
             let limit = next.map_or(to, |next| next.min(to));
             let bytes = match open.take() {
@@ -272,7 +281,10 @@ struct Found {
 impl Found {
     fn look<D: Disk>(disk: &mut D) -> Result<Self, DiskError> {
         let names = disk.list()?;
-        let mut numbers: Vec<u64> = names.iter().filter_map(|n| segment_number(n)).collect();
+        let mut numbers: Vec<u64> = names
+            .iter()
+            .filter_map(|name| segment_number(name))
+            .collect();
         numbers.sort_unstable_by(|one, other| other.cmp(one));
         let mut found = Self {
             has_newest: true,

@@ -71,7 +71,8 @@ impl<D: Disk + Clone> Store<D> {
         while here < total {
             let chunk = file.chunk(here, STEP_BYTES)?;
             if chunk.bytes.is_empty() {
-                let (expected, found) = (total, here);
+                let expected = total;
+                let found = here;
                 return Err(SnapshotError::Length { expected, found }.into());
             }
             here = to.receive(meta.id, here, &chunk.bytes)?;
