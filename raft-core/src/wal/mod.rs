@@ -1,11 +1,51 @@
-//! The write-ahead log: a file format and its recovery, over a small [`Disk`].
+//! Storage: write-ahead logs and snapshot files, over a small [`Disk`] trait.
 //!
-//! Read first: `docs/wal-format.md`, which describes every byte and every crash window.
+//! | task | items |
+//! | --- | --- |
+//! | supply the files | [`Disk`], [`DiskError`] |
+//! | create and open the log of one store | [`Wal::create`], [`Wal::recover`], [`WalOptions`], [`RecoveryError`] |
+//! | write, read and compact it | [`Wal::append`], [`Wal::sync`], [`Wal::try_read`], [`Wal::compact`], [`WalStats`] |
+//! | keep it working on a full disk | [`LogLane`], [`LogTask`], [`LaneEvent`] |
+//! | keep the stores of many groups in one log | [`SharedWal`], [`SharedWalOptions`], [`SharedTask`], [`SharedEvent`] |
+//! | watch the space and the errors of that log | [`SharedSpace`], [`SharedWal::review`], [`SharedReview`] |
+//! | write, read, send and receive snapshots | [`SnapshotStore`], [`SnapshotReader`], [`Chunk`], [`SnapshotError`] |
+//! | verify and restore a backup | [`verify_backup`], [`restore_backup`], [`restore_backup_with`], [`RESTORE_TERM_STEP`] |
+//! | list the records of a log and find damage | [`inspect`], [`InspectedFile`], [`InspectedSegment`], [`InspectedRecord`], [`InspectedSnapshot`] |
+//! | do the same for a shared log | [`SharedWal::inspect`], [`InspectedHostFile`] |
+//! | make a new store from damaged logs | [`salvage()`], [`Salvaged`], [`Contradiction`], [`SalvageError`] |
+//! | report the versions of the formats | [`LOG_VERSION`], [`SNAPSHOT_VERSION`] |
+//!
+//! This crate has no implementation of [`Disk`]. `raft-threaded` has `FileDisk` and `MemoryDisk`.
+//!
+//! ```
+//! use raft_core::wal::{Disk, DiskError, RecoveryError, Wal, WalOptions};
+//! use raft_core::{Configuration, Identity, Input, Persist, Restored};
+//!
+//! /// Creates the log of a new cluster with one voter, and opens it. The node starts from the `Restored`.
+//! fn create<D: Disk>(mut disk: D, identity: Identity) -> Result<(Wal<D>, Restored), RecoveryError> {
+//!     Wal::create(&mut disk, identity, &Configuration::of_voters([identity.member]))?;
+//!     // Every later start calls only this.
+//!     Wal::recover(disk, WalOptions::default())
+//! }
+//!
+//! /// Makes the writes of a node durable with one sync. Returns the input that tells the node so.
+//! fn store<D: Disk>(wal: &mut Wal<D>, writes: &[Persist]) -> Result<Option<Input>, DiskError> {
+//!     for write in writes {
+//!         wal.append(write)?;
+//!     }
+//!     wal.sync()?;
+//!     Ok(writes.last().map(Persist::persisted))
+//! }
+//! ```
+//!
+//! `docs/wal-format.md` and `docs/shared-log-format.md` describe every byte and every crash window.
 //!
 //! Invariant: one sync makes all records before it durable, and a record is durable as a whole or not at all. Data
 //! that may be in the page cache only is synced again before it is used. Damage to synced data is reported, never
 //! dropped.
 
+// Each module imports only earlier ones: `disk`, `segments`, `snapshots`, `space`, `creation`, the two logs `single` and
+// `shared`, which do not know each other, and `tools`.
 mod creation;
 mod disk;
 mod segments;
