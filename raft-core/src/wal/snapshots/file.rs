@@ -49,8 +49,11 @@ pub(crate) struct Head {
 pub(crate) struct Scan {
     /// Offset of the next block.
     pub(crate) offset: u64,
+    /// The number of the next block, from zero.
     number: u64,
+    /// The checksum of the file's header.
     seed: u32,
+    /// The checksum of all bytes before the offset.
     whole: Hasher,
 }
 
@@ -97,6 +100,7 @@ impl Scan {
         block[..4].copy_from_slice(&crc.to_le_bytes());
     }
 
+    /// Returns the trailer of a file whose blocks end here: an empty block, the length of the file, and the checksum of all before it.
     pub(crate) fn trailer(&self) -> Vec<u8> {
         let mut trailer = vec![0; BLOCK_HEADER_BYTES];
         let total = self.offset + TRAILER_BYTES as u64;
@@ -232,6 +236,7 @@ impl<'a, D: Disk> SnapshotFile<'a, D> {
         }
     }
 
+    /// Fills the buffer from an offset on. A file that ends before is damaged, and the error says that it lacks `what`.
     fn read_exact(
         &mut self,
         offset: u64,
@@ -358,6 +363,7 @@ fn header_crc(header: &[u8]) -> u32 {
     hasher.finalize()
 }
 
+/// Returns the header of a snapshot file together with the metadata, and their checksum.
 pub(crate) fn encode_header(meta: &SnapshotMeta) -> (Vec<u8>, u32) {
     let encoded = codec::value_bytes(meta);
     let length = u32::try_from(encoded.len());

@@ -147,9 +147,12 @@ pub fn salvage<D: Disk, E: Disk + Clone>(
     let mut configuration = &ground.meta.configuration;
     for part in &route.parts {
         let (place, source, piece) = pieces[part.piece];
-        let range = (part.from, part.to);
-        source.copy(&mut logs[place], piece, range, |entry| store.push(entry))?;
-        configuration = piece.configuration(range).unwrap_or(configuration);
+        source.copy(&mut logs[place], piece, part.from, part.to, |entry| {
+            store.push(entry)
+        })?;
+        configuration = piece
+            .configuration(part.from, part.to)
+            .unwrap_or(configuration);
     }
     let last = store.finish()?;
     let made = base.map(|base| Made {
@@ -174,7 +177,9 @@ pub fn salvage<D: Disk, E: Disk + Clone>(
     })
 }
 
+/// The logs that can be read, each with its position among all logs.
 type Sources = Vec<(usize, Source)>;
+/// The damage that was found, each with the position of its log.
 type Damage = Vec<(usize, RecoveryError)>;
 
 /// Reads the logs; fails only if none can be read.
@@ -234,8 +239,12 @@ fn contradictions(sources: &[(usize, Source)], made: &Made<'_>) -> Vec<Contradic
 
 /// Returns the voters of a configuration whose logs were not read to the end.
 fn unread(sources: &[(usize, Source)], configuration: &Configuration) -> Vec<Member> {
-    let read = sources.iter().filter(|(_, it)| it.is_read_to_its_end);
-    let read: Vec<Member> = read.map(|(_, source)| source.identity.member).collect();
+    let mut read = Vec::new();
+    for (_, source) in sources {
+        if source.is_read_to_its_end {
+            read.push(source.identity.member);
+        }
+    }
     let mut members: Vec<Member> = configuration.members().into_iter().collect();
     members.retain(|member| configuration.is_voter(*member) && !read.contains(member));
     members
@@ -280,12 +289,15 @@ impl Ground {
                 Err(error) => damage.push((place, error.into_recovery())),
             }
         }
-        let founders = sources.iter().filter_map(|(_, it)| it.founding.as_ref());
+        let founders = sources
+            .iter()
+            .filter_map(|(_, source)| source.founding.as_ref());
         // A node that joined later does not know the initial configuration.
         let known = founders.max_by_key(|founders| !founders.voters.is_empty());
         Ok(known.map(|founders| Self::beginning(founders)))
     }
 
+    /// Returns the beginning of a cluster with this initial configuration, which needs no snapshot.
     fn beginning(founders: &Configuration) -> Self {
         Self {
             meta: State::new(founders, 0).base,

@@ -45,6 +45,14 @@ pub(super) struct Source {
 /// Consecutive entries, as the log held them at some time. The term of their base is zero if it is unknown.
 pub(super) type Fragment = Recovered;
 
+/// The result of reading one segment.
+struct SegmentRead {
+    /// The end of its records, unless that is unknown.
+    end: Option<Link>,
+    /// The store's state at its start, unless that record is damaged.
+    state: Option<State>,
+}
+
 /// Size of the units in which a partly unreadable file is read.
 const SECTOR_BYTES: usize = 4_096;
 
@@ -56,8 +64,8 @@ impl Fragment {
         Self::new(state)
     }
 
-    /// Returns the last configuration in a range of entries.
-    pub(super) fn configuration(&self, (from, to): (Index, Index)) -> Option<&Arc<Configuration>> {
+    /// Returns the last configuration in the entries from `from` to `to`, both included.
+    pub(super) fn configuration(&self, from: Index, to: Index) -> Option<&Arc<Configuration>> {
         let mut there = self.configurations.iter().rev();
         let found = there.find(|(at, _)| (from..=to).contains(at));
         found.map(|(_, configuration)| configuration)
@@ -90,45 +98,50 @@ impl Source {
                 .collect(),
             state: None,
         };
-        let mut before = None;
-        let mut needed = 0;
+
+        let mut previous_end = None;
+        let mut oldest_needed = 0;
         for (place, segment) in chain.iter().enumerate() {
             let Header { identity, link, .. } = segment.header;
             source.identity = identity;
             // Nothing is known to be missing before the first segment.
-            source.is_read_to_its_end &= place == 0 || before == Some(link);
+            source.is_read_to_its_end &= place == 0 || previous_end == Some(link);
             let next = chain.get(place + 1).map(|next| next.header.link);
             let next = next.filter(|next| next.previous == segment.header.number);
-            let state;
-            (before, state) = source.take_in(disk, segment, next)?;
-            needed = state.map_or(needed, |state| state.oldest);
+            let read = source.take_in(disk, segment, next)?;
+            previous_end = read.end;
+            if let Some(state) = read.state {
+                oldest_needed = state.oldest;
+            }
         }
-        let is_all = !source.fragments.is_empty() || needed >= oldest.number;
+
+        // A log without entries may only seem empty, because they are in older segments that are lost.
+        let is_all = !source.fragments.is_empty() || oldest_needed >= oldest.number;
         source.is_read_to_its_end &= found.has_newest && is_all;
         Ok(source)
     }
 
-    /// Reads all of a segment. Returns the end of its records, unless that is unknown, and the store's state at its
-    /// start.
+    /// Reads all valid records of a segment, before and after any damage. `next` says where they end, if the next segment exists.
     fn take_in<D: Disk>(
         &mut self,
         disk: &mut D,
         segment: &Segment,
         next: Option<Link>,
-    ) -> Result<(Option<Link>, Option<State>), RecoveryError> {
+    ) -> Result<SegmentRead, RecoveryError> {
         let number = segment.header.number;
         let bytes = read_what_is_there(disk, number)?;
         let limit = next.map_or(u64::MAX, |next| next.end);
         let mut gaps = Gaps::new(segment.seed, &bytes);
         let mut found = walk(segment.seed, &bytes, limit);
         let state = found.first_state().ok();
-        let at_first = state
-            .as_ref()
-            .filter(|state| state.base.id == EntryId::ZERO);
-        if let Some(state) = at_first {
+        if let Some(state) = &state
+            && state.base.id == EntryId::ZERO
+        {
             self.founding = Some(state.base.configuration.clone());
         }
         self.follow(state.clone());
+
+        // Each turn adds one run of consecutive records, and looks for the next run behind the damage.
         loop {
             self.add(number, &found);
             if found.end >= limit {
@@ -144,7 +157,7 @@ impl Source {
             self.is_read_to_its_end = false;
             match behind {
                 Some(behind) => found = behind,
-                None => return Ok((None, state)),
+                None => return Ok(SegmentRead { end: None, state }),
             }
         }
         if next.is_none()
@@ -158,7 +171,10 @@ impl Source {
             end: found.end,
             chain: found.chain,
         };
-        Ok((Some(end), state))
+        Ok(SegmentRead {
+            end: Some(end),
+            state,
+        })
     }
 
     /// Returns the latest entries, and the index up to which they are known to be committed.
@@ -200,6 +216,8 @@ impl Source {
         let Some(first) = summary.first() else {
             return;
         };
+
+        // The entries continue the latest fragment only if no record in between is lost. Otherwise they begin a new one.
         let newest = self.fragments.last_mut();
         let goes_on = newest.filter(|newest| {
             let terms = &newest.terms;
@@ -225,7 +243,8 @@ impl Source {
         &self,
         disk: &mut D,
         fragment: &Fragment,
-        (from, to): (Index, Index),
+        from: Index,
+        to: Index,
         mut take: impl FnMut(Entry) -> Result<(), DiskError>,
     ) -> Result<(), RecoveryError> {
         let points = fragment.points();
@@ -260,6 +279,7 @@ impl Source {
         Ok(())
     }
 
+    /// Returns the record at an offset in the `bytes` of a segment. It was valid before, so anything else is new damage.
     fn record(&self, number: u64, bytes: &Bytes, at: u64) -> Result<Record, RecoveryError> {
         let segment = self.segments.get(&number);
         let record = segment.and_then(|segment| read_record(segment.seed, bytes, 0, at).ok());
@@ -279,6 +299,7 @@ struct Found {
 }
 
 impl Found {
+    /// Follows the headers back from the newest segment. After a damaged header, it goes on with the next lower number.
     fn look<D: Disk>(disk: &mut D) -> Result<Self, DiskError> {
         let names = disk.list()?;
         let mut numbers: Vec<u64> = names
