@@ -109,10 +109,10 @@ mod tests {
     use alloc::vec;
     use alloc::vec::Vec;
 
-    use super::super::file::{BLOCK_BYTES, BLOCK_HEADER_BYTES, Scan, encode_header};
     use super::Arrival;
     use crate::snapshot::SnapshotMeta;
     use crate::types::{EntryId, Term};
+    use crate::wal::snapshots::file::{BLOCK_BYTES, BLOCK_HEADER_BYTES, Scan, encode_header};
 
     /// Sizes of the pieces in which the file arrives.
     const PIECES: [usize; 8] = [1, 3, 7, 8, 9, 20, 1_000, usize::MAX];
