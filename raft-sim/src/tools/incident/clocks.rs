@@ -23,14 +23,32 @@ pub(super) struct Shift {
 }
 
 impl Shift {
+    /// Converts a time of the node's clock to the common time line.
     pub(super) fn common(self, at: Time) -> i128 {
         i128::from(at.0) + self.nanos
     }
 }
 
+/// A way to align a replay with one that is aligned already.
+#[derive(Clone, Copy)]
+struct Candidate {
+    /// The error of this step alone, by which candidates are compared.
+    step_error: u64,
+    shift: Shift,
+}
+
+/// The difference of two clocks, in nanoseconds.
+struct Difference {
+    offset: i128,
+    /// The largest error of the offset.
+    error: u64,
+}
+
 /// Messages by their key: the time, or `None` if there were several.
 type Once = BTreeMap<u64, Option<Time>>;
 
+/// Returns the times of the messages to or from a peer. A message that was repeated has none, because it is not known which
+/// departure belongs to which arrival.
 fn once(messages: &[Message], peer: NodeId) -> Once {
     let mut all = Once::new();
     for message in messages.iter().filter(|message| message.peer == peer) {
@@ -56,32 +74,41 @@ pub(super) fn calendar_offset(recording: &Recording) -> i128 {
 /// Each step adds the replay that can be aligned most exactly with an aligned one (Prim's algorithm). The direct link to the
 /// reference may be the one that has delayed all messages.
 pub(super) fn align(replays: &[Replayed], calendars: &[i128]) -> Vec<Shift> {
-    // The least error of a single step found so far for each replay, with the shift that it gives.
-    let mut best: Vec<Option<(u64, Shift)>> = vec![None; replays.len()];
+    // The best candidate found so far for each replay.
+    let mut best: Vec<Option<Candidate>> = vec![None; replays.len()];
     let mut shifts = BTreeMap::new();
     let mut open: Vec<usize> = (0..replays.len()).collect();
     while let Some(&first) = open.first() {
         let reached = open.iter().filter_map(|&place| Some((place, best[place]?)));
-        // A process that exchanged no messages with the aligned ones is placed by its calendar clock.
-        let by_calendar = Shift {
-            nanos: calendars[first],
-            error: (first == 0).then_some(0),
+        let (known, base) = match reached.min_by_key(|(_, candidate)| candidate.step_error) {
+            Some((place, candidate)) => (place, candidate.shift),
+            // A process that exchanged no messages with the aligned ones is placed by its calendar clock.
+            None => {
+                let is_reference = first == 0;
+                let by_calendar = Shift {
+                    nanos: calendars[first],
+                    error: is_reference.then_some(0),
+                };
+                (first, by_calendar)
+            }
         };
-        let (known, (_, base)) = reached
-            .min_by_key(|(_, (error, _))| *error)
-            .unwrap_or((first, (0, by_calendar)));
         shifts.insert(known, base);
         open.retain(|place| *place != known);
+
         for &next in &open {
-            let Some((offset, error)) = difference(&replays[known], &replays[next]) else {
+            let Some(Difference { offset, error }) = difference(&replays[known], &replays[next])
+            else {
                 continue;
             };
-            if best[next].is_none_or(|(least, _)| error < least) {
+            if best[next].is_none_or(|candidate| error < candidate.step_error) {
                 let shift = Shift {
                     nanos: base.nanos - offset,
                     error: base.error.map(|before| before.saturating_add(error)),
                 };
-                best[next] = Some((error, shift));
+                best[next] = Some(Candidate {
+                    step_error: error,
+                    shift,
+                });
             }
         }
     }
@@ -90,18 +117,26 @@ pub(super) fn align(replays: &[Replayed], calendars: &[i128]) -> Vec<Shift> {
 
 /// Returns the difference `next - known` of two clocks and its largest error, if they are of one process or messages went in
 /// both directions.
-fn difference(known: &Replayed, next: &Replayed) -> Option<(i128, u64)> {
+fn difference(known: &Replayed, next: &Replayed) -> Option<Difference> {
     if next.is_of(known.node, known.boot) {
         // It is the same clock, but it drifts against the others in the pause between the recordings.
         let later_begin = known.first.max(next.first);
         let earlier_end = known.last.min(next.last);
         let pause = later_begin.0.saturating_sub(earlier_end.0);
-        return Some((0, pause / DRIFT_DIVISOR));
+        return Some(Difference {
+            offset: 0,
+            error: pause / DRIFT_DIVISOR,
+        });
     }
+
+    // Each direction bounds the difference on one side. The middle is off by at most half of the distance.
     let high = fastest(known, next)?;
     let low = -fastest(next, known)?;
     let error = u64::try_from((high - low).abs() / 2).unwrap_or(u64::MAX);
-    Some(((high + low) / 2, error))
+    Some(Difference {
+        offset: (high + low) / 2,
+        error,
+    })
 }
 
 /// Returns the least difference between arrival and departure of the messages from one replay to another.

@@ -14,8 +14,18 @@ use super::members::Members;
 /// are collected one after the other.
 const TOLERANCE: Span = Span::from_millis(2_000);
 
-/// The notes of each node, and the last time that they cover.
-pub(super) type Notes = BTreeMap<NodeId, (Vec<Note>, Time)>;
+/// The notes of each node.
+pub(super) type Notes = BTreeMap<NodeId, NodeNotes>;
+
+/// The notes of one node, from its histories, or else from the replays of its recordings.
+#[derive(Debug, Default)]
+pub(super) struct NodeNotes {
+    pub(super) notes: Vec<Note>,
+    /// The last time that they cover.
+    pub(super) end: Time,
+    /// The places of the notes that mark the beginning of a replay. A history has none.
+    pub(super) replay_starts: Vec<usize>,
+}
 
 /// The files of each node.
 pub(super) type Covered = BTreeMap<NodeId, Files>;
@@ -80,13 +90,20 @@ pub(super) struct Evidence {
 #[derive(Debug)]
 struct Course {
     files: Files,
-    /// The periods about which its history lacks notes, each with the cause.
-    lost: Vec<(Range<Time>, String)>,
+    lost: Vec<LostNotes>,
     /// Each state with its beginning, in order.
     changes: Vec<(Time, State)>,
 }
 
+/// A period about which a history lacks notes.
+#[derive(Debug)]
+struct LostNotes {
+    period: Range<Time>,
+    cause: String,
+}
+
 impl Course {
+    /// Derives the states of a node from its notes.
     fn new(node: NodeId, notes: &[Note], files: Files) -> Self {
         let mut changes = Vec::new();
         let mut lost = Vec::new();
@@ -100,14 +117,18 @@ impl Course {
                 changes.push((note.at, State::Down));
             } else if note.kind == Kind::Ended {
                 changes.push((note.at, State::Down));
+                // The process may have counted failures that it never noted. The earliest such period contains the others.
                 let periods = failures
                     .values()
                     .filter_map(|failure| uncounted(failure, note.at));
-                lost.extend(periods.min_by_key(|(period, _)| period.start));
+                lost.extend(periods.min_by_key(|lost| lost.period.start));
             } else if note.kind == Kind::Failed {
                 failures.insert(&note.text, note);
             } else if note.kind == Kind::Gap {
-                lost.push((note.at..note.at + note.length, note.text.clone()));
+                lost.push(LostNotes {
+                    period: note.at..note.at + note.length,
+                    cause: note.text.clone(),
+                });
             } else if note.kind == Kind::Members {
                 let is_member =
                     Members::of(note).is_some_and(|members| members.all.contains(&node));
@@ -127,12 +148,9 @@ impl Course {
         }
     }
 
+    /// Returns the state at a time, which is unknown where notes were lost or no file covers it.
     fn state(&self, at: Time) -> State {
-        if let Some(place) = self
-            .lost
-            .iter()
-            .position(|(period, _)| period.contains(&at))
-        {
+        if let Some(place) = self.lost.iter().position(|lost| lost.period.contains(&at)) {
             State::Unknown(Lack::Noted(place))
         } else if self.files.periods.iter().any(|period| period.contains(&at)) {
             self.noted(at)
@@ -141,6 +159,7 @@ impl Course {
         }
     }
 
+    /// Returns the state that the latest note up to a time gives, whether or not a file covers that time.
     fn noted(&self, at: Time) -> State {
         // The oldest notes of a long history are dropped, so it may begin without a start.
         latest(&self.changes, at).copied().unwrap_or(State::Serving)
@@ -160,11 +179,12 @@ impl Course {
         }
     }
 
+    /// Returns the times at which [`Course::state`] or [`Course::recent_state`] can change, in any order.
     fn moments(&self) -> impl Iterator<Item = Time> {
         let covered = &self.files.periods;
         let periods = covered
             .iter()
-            .chain(self.lost.iter().map(|(period, _)| period));
+            .chain(self.lost.iter().map(|lost| &lost.period));
         let ends = periods.flat_map(|period| [period.start, period.end]);
         let tolerated = covered.iter().map(|period| period.end + TOLERANCE);
         let changes = self.changes.iter().map(|(at, _)| *at);
@@ -175,11 +195,15 @@ impl Course {
 /// Returns the period before the sudden end of a process in which it may have counted further failures like its last ones.
 ///
 /// A journal doubles the interval of its notes about repetitions, and keeps the count in memory meanwhile.
-fn uncounted(failure: &Note, end: Time) -> Option<(Range<Time>, String)> {
+fn uncounted(failure: &Note, end: Time) -> Option<LostNotes> {
     let noted_until = failure.at + failure.length;
+    // The next note was due after twice the interval of this one. Three times leaves a margin.
     let next_note = noted_until + failure.length.times(3) + TOLERANCE;
     let why = "its process ended before it had noted whether further requests failed";
-    (end < next_note).then(|| (noted_until..end, why.to_string()))
+    (end < next_note).then(|| LostNotes {
+        period: noted_until..end,
+        cause: why.to_string(),
+    })
 }
 
 /// Returns the last value of an ordered list that begins no later than a time.
@@ -189,16 +213,18 @@ fn latest<T>(list: &[(Time, T)], at: Time) -> Option<&T> {
 }
 
 impl Evidence {
+    /// Derives the states of the nodes that have files, and the configurations of their cluster.
     pub(super) fn new(notes: &Notes, covered: Covered) -> Self {
         let periods = covered.values().flat_map(|files| &files.periods);
         let end = periods.map(|period| period.end).max();
         let mut nodes = BTreeMap::new();
         for (node, files) in covered {
-            nodes.insert(node, Course::new(node, &notes[&node].0, files));
+            nodes.insert(node, Course::new(node, &notes[&node].notes, files));
         }
         let moments = nodes.values().flat_map(Course::moments);
         let moments: BTreeSet<Time> = moments.filter(|at| Some(*at) <= end).collect();
-        let mut all: Vec<&Note> = notes.values().flat_map(|(notes, _)| notes).collect();
+
+        let mut all: Vec<&Note> = notes.values().flat_map(|own| &own.notes).collect();
         all.sort_by_key(|note| note.at);
         // A node that was away notes an old configuration again.
         let mut seen = BTreeSet::new();
@@ -226,6 +252,7 @@ impl Evidence {
         }
     }
 
+    /// Returns the reason for a lack of evidence in words.
     fn explain(&self, node: NodeId, lack: Lack) -> String {
         let why = match lack {
             Lack::NoFiles => "none of the files is from this node",
@@ -233,7 +260,7 @@ impl Evidence {
             Lack::OnlyRecordings => {
                 "its history is missing, and a recording lacks the errors of its port"
             }
-            Lack::Noted(place) => &self.nodes[&node].lost[place].1,
+            Lack::Noted(place) => &self.nodes[&node].lost[place].cause,
         };
         why.to_string()
     }
@@ -266,6 +293,7 @@ impl Evidence {
                 let Some(lack) = self.lack(node, start) else {
                     continue;
                 };
+                // A gap with the same cause that ends here is extended.
                 let last = places.get(&node).map(|place| &mut gaps[*place]);
                 if let Some(last) = last.filter(|gap| gap.lack == lack && gap.period.end == start) {
                     last.period.end = end;
@@ -282,6 +310,8 @@ impl Evidence {
                 }
             }
         }
+
+        // Files that were collected one after the other end at slightly different times, which is no gap.
         gaps.retain(|gap| {
             gap.lack != Lack::NotCovered || gap.period.end - gap.period.start > TOLERANCE
         });
@@ -306,19 +336,18 @@ impl Evidence {
         all
     }
 
+    /// Whether the cluster is known to be down at a time: no recorded node serves, and at least half of the voters are down.
     fn is_down(&self, at: Time) -> bool {
+        let state_of = |node: &NodeId| self.nodes.get(node).map(|course| course.recent_state(at));
         if self
             .nodes
-            .values()
-            .any(|course| course.recent_state(at) == State::Serving)
+            .keys()
+            .any(|node| state_of(node) == Some(State::Serving))
         {
             return false;
         }
-        let is_down = |node: &&NodeId| {
-            self.nodes
-                .get(node)
-                .is_some_and(|course| course.recent_state(at) == State::Down)
-        };
+
+        let is_down = |node: &&NodeId| state_of(node) == Some(State::Down);
         match latest(&self.configurations, at) {
             Some(members) => {
                 2 * members.voters.iter().filter(is_down).count() >= members.voters.len()

@@ -31,7 +31,7 @@ mod summary;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raft_core::record::{Archive, Calendar, Kind, Recording};
+use raft_core::record::{Archive, Calendar, History, Kind, Recording};
 use raft_core::{ClusterId, NodeId, Term, Time};
 
 use self::clocks::{Shift, align, calendar_offset};
@@ -61,6 +61,92 @@ pub struct Incident {
     sources: Vec<String>,
 }
 
+/// The notes of the files that were read so far. The fields are those of [`Incident`], and the periods that the files cover.
+#[derive(Default)]
+struct Collected {
+    notes: Notes,
+    covered: Covered,
+    lineages: Vec<BTreeSet<String>>,
+    sources: Vec<String>,
+}
+
+impl Collected {
+    /// Adds the notes of a history that other copies of it have not provided.
+    fn add_history(&mut self, name: &str, history: History) {
+        let node = history.node;
+        let configurations = history.notes.iter().filter_map(Members::of);
+        self.lineages
+            .push(configurations.map(|members| members.cluster).collect());
+
+        let starts = history.notes.iter().map(|note| note.at);
+        let ends = history.notes.iter().map(|note| note.at + note.length);
+        let first = starts.min().unwrap_or_default();
+        let last = ends.max().unwrap_or_default();
+        self.sources.push(format!(
+            "node {node} ({name}), history from {} to {}",
+            Calendar(first),
+            Calendar(last)
+        ));
+        if !history.notes.is_empty() {
+            let files = self.covered.entry(node).or_default();
+            files.periods.push(first..last);
+            files.are_histories = true;
+        }
+
+        // Copies of one history overlap. Their last notes only say when they were made, and have counted for `last`.
+        let known = self.notes.entry(node).or_default();
+        let seen: BTreeSet<String> = known.notes.iter().map(ToString::to_string).collect();
+        let mut new = history.notes;
+        new.retain(|note| {
+            !matches!(note.kind, Kind::Running | Kind::Down) && !seen.contains(&note.to_string())
+        });
+        // The notes of the later copy come last, because they may end what the earlier one left open.
+        let place = if last >= known.end {
+            known.notes.len()
+        } else {
+            0
+        };
+        known.notes.splice(place..place, new);
+        known.end = known.end.max(last);
+    }
+
+    /// Adds the notes of a replay, on the common time line. The replays of one node have to come in order.
+    fn add_replay(&mut self, replay: &Replayed, shift: Shift) {
+        let common = |at: Time| summary::moment(shift.common(at)).0;
+        let known = self.notes.entry(replay.node).or_default();
+        if !replay.notes.is_empty() {
+            known.replay_starts.push(known.notes.len());
+        }
+        for mut note in replay.notes.iter().cloned() {
+            note.at = common(note.at);
+            known.notes.push(note);
+        }
+        known.end = common(replay.last);
+
+        if replay.has_events() {
+            let files = self.covered.entry(replay.node).or_default();
+            files
+                .periods
+                .push(common(replay.first)..common(replay.last));
+        }
+    }
+}
+
+/// Returns the replay of each recording.
+///
+/// They are replayed in the order in which they were saved, so that an event in two recordings counts for the earlier one.
+fn replay_all(names: &[String], recordings: &[Recording]) -> Vec<Replayed> {
+    let mut order: Vec<usize> = (0..recordings.len()).collect();
+    order.sort_by_key(|place| recordings[*place].occasion().at);
+    let mut replays = Vec::new();
+    for place in &order {
+        replays.push(Replayed::new(&names[*place], &recordings[*place], &replays));
+    }
+
+    let by_place: BTreeMap<usize, Replayed> = order.into_iter().zip(replays).collect();
+    by_place.into_values().collect()
+}
+
 impl Incident {
     /// Replays recordings, each with its name.
     pub fn new(recordings: impl IntoIterator<Item = (String, Recording)>) -> Self {
@@ -74,63 +160,29 @@ impl Incident {
     pub fn of(archive: Archive) -> Self {
         let (names, recordings): (Vec<String>, Vec<Recording>) =
             archive.recordings.into_iter().unzip();
-        let mut order: Vec<usize> = (0..recordings.len()).collect();
-        order.sort_by_key(|place| recordings[*place].occasion().at);
-        let mut nodes = Vec::new();
-        for place in &order {
-            nodes.push(Replayed::new(&names[*place], &recordings[*place], &nodes));
-        }
-        let mut nodes: Vec<_> = order.into_iter().zip(nodes).collect();
-        nodes.sort_by_key(|(place, _)| *place);
-        let nodes: Vec<Replayed> = nodes.into_iter().map(|(_, node)| node).collect();
+        let nodes = replay_all(&names, &recordings);
         let calendars: Vec<i128> = recordings.iter().map(calendar_offset).collect();
         let shifts = align(&nodes, &calendars);
         let messages = links::messages(&nodes, &shifts);
-        let (mut notes, mut sources) = (Notes::new(), Vec::new());
-        let mut covered = Covered::new();
-        let mut lineages = Vec::new();
+
+        let mut collected = Collected::default();
         for (name, history) in archive.histories {
-            let configurations = history.notes.iter().filter_map(Members::of);
-            lineages.push(configurations.map(|members| members.cluster).collect());
-            let first = history.notes.iter().map(|note| note.at).min();
-            let last = history.notes.iter().map(|note| note.at + note.length).max();
-            let (first, last) = (first.unwrap_or_default(), last.unwrap_or_default());
-            let (node, (from, to)) = (history.node, (Calendar(first), Calendar(last)));
-            sources.push(format!("node {node} ({name}), history from {from} to {to}"));
-            if !history.notes.is_empty() {
-                let files = covered.entry(node).or_default();
-                files.periods.push(first..last);
-                files.are_histories = true;
-            }
-            // Copies of one history overlap, and a later one may end what an earlier one left open.
-            let (known, end) = notes.entry(node).or_default();
-            let seen: BTreeSet<String> = known.iter().map(ToString::to_string).collect();
-            let place = if last >= *end { known.len() } else { 0 };
-            let mut new = history.notes;
-            new.retain(|note| {
-                !matches!(note.kind, Kind::Running | Kind::Down)
-                    && !seen.contains(&note.to_string())
-            });
-            known.splice(place..place, new);
-            *end = last.max(*end);
+            collected.add_history(&name, history);
         }
+        // A history tells more than a replay, so only nodes without one get the notes of their replays.
         let mut replays: Vec<_> = nodes.iter().zip(&shifts).collect();
-        replays.retain(|(node, _)| !notes.contains_key(&node.node));
-        replays.sort_by_key(|(node, _)| (node.boot, node.last));
-        for (node, shift) in replays {
-            let common = |at: Time| summary::moment(shift.common(at)).0;
-            let (known, end) = notes.entry(node.node).or_default();
-            known.extend(node.notes.iter().cloned().map(|mut note| {
-                note.at = common(note.at);
-                note
-            }));
-            *end = common(node.last);
-            // A node that has handled no event has no times.
-            if node.last > Time(0) {
-                let period = common(node.first)..common(node.last);
-                covered.entry(node.node).or_default().periods.push(period);
-            }
+        replays.retain(|(replay, _)| !collected.notes.contains_key(&replay.node));
+        replays.sort_by_key(|(replay, _)| (replay.boot, replay.last));
+        for (replay, shift) in replays {
+            collected.add_replay(replay, *shift);
         }
+
+        let Collected {
+            notes,
+            covered,
+            lineages,
+            mut sources,
+        } = collected;
         for (name, error) in &archive.unreadable {
             sources.push(format!("left out ({name}): {error}"));
         }
@@ -176,13 +228,16 @@ impl Incident {
             let mut own = node.clusters.iter();
             own.any(|own| known.iter().any(|other| self.are_related(*own, *other)))
         };
+        // The group around the first node grows by each node that shares a cluster with it. Any node that is left is a stranger.
         while let Some(place) = others.iter().position(|node| is_related(node, &known)) {
             known.extend(&others.remove(place).clusters);
         }
         Some((&first.name, &others.first()?.name))
     }
 
+    /// Whether two clusters are the same, or the node of one history has belonged to both.
     fn are_related(&self, one: ClusterId, other: ClusterId) -> bool {
+        // A history has only the first digits of each id.
         let names = |lineage: &BTreeSet<String>, cluster: ClusterId| {
             let cluster = cluster.to_string();
             lineage.iter().any(|digits| cluster.starts_with(digits))
@@ -201,6 +256,8 @@ impl Incident {
         let mut broken: Vec<String> = own.collect();
         // A promise can be broken to several nodes.
         broken.dedup();
+
+        // Each term of a cluster has at most one leader.
         let mut leaders = BTreeMap::<(ClusterId, Term), NodeId>::new();
         for Replayed { node, led, .. } in &self.nodes {
             for &(cluster, term) in led {

@@ -14,9 +14,6 @@ const OVERLAPPING_MAX: usize = 16;
 /// The length below which a period without failed requests is not listed. A planned transfer of leadership is shorter.
 const NOTICEABLE: Span = Span::from_millis(100);
 
-/// The beginning of a cause that only repeats an error of requests.
-const FAILED: &str = "requests failed: ";
-
 /// A period in which a node had no leader, its requests failed, or no majority and none of the recorded nodes ran.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -35,102 +32,166 @@ pub struct Outage {
     pub failed: u64,
 }
 
+/// An outage while its parts are joined.
+struct Period {
+    outage: Outage,
+    /// The errors of requests. They are only symptoms, so they become the last of the causes.
+    errors: Vec<String>,
+}
+
+/// Returns the outages in the order of time. The periods of all nodes are joined where they overlap or nearly do.
 pub(super) fn outages(notes: &Notes, evidence: &Evidence) -> Vec<Outage> {
-    let periods = notes
-        .iter()
-        .flat_map(|(node, (notes, end))| periods(*node, notes, *end));
-    let downtimes = evidence.downtimes().into_iter().map(of_downtime);
-    let mut periods: Vec<Outage> = periods.chain(downtimes).collect();
-    periods.sort_by_key(|period| period.since);
-    let mut all: Vec<Outage> = Vec::new();
+    let mut periods = Vec::new();
+    for (node, own) in notes {
+        periods.extend(periods_of(*node, &own.notes, own.end));
+    }
+    periods.extend(evidence.downtimes().into_iter().map(Period::of_downtime));
+    periods.sort_by_key(|period| period.outage.since);
+
+    let mut joined: Vec<Period> = Vec::new();
     for period in periods {
-        let mut latest = all.iter_mut().rev().take(OVERLAPPING_MAX);
-        match latest.find(|outage| outage.goes_on_with(&period)) {
-            Some(last) => last.join(period),
-            None => all.push(period),
+        let mut latest = joined.iter_mut().rev().take(OVERLAPPING_MAX);
+        match latest.find(|earlier| earlier.outage.goes_on_with(&period.outage)) {
+            Some(earlier) => earlier.join(period),
+            None => joined.push(period),
         }
     }
-    all.iter_mut()
-        .for_each(|outage| outage.causes.sort_by_key(|cause| cause.starts_with(FAILED)));
-    all.retain(|outage| {
-        outage.is_open || outage.failed > 0 || outage.until - outage.since >= NOTICEABLE
-    });
-    all
+
+    let outages = joined.into_iter().map(Period::into_outage);
+    outages.filter(Outage::is_noticeable).collect()
 }
 
 impl Outage {
-    /// A node that has served meanwhile begins another outage, even if a node that is cut off prolongs this one. So does the
-    /// end of all nodes, which is a period of none.
+    /// Whether a period that begins later is a part of this outage.
     fn goes_on_with(&self, next: &Self) -> bool {
+        // A period without nodes is one in which none ran. That is always an outage of its own.
+        if next.nodes.is_empty() {
+            return false;
+        }
+        // A node that has served meanwhile begins another outage, even if a node that is cut off prolongs this one. So the
+        // node's own end counts, if it has one.
         let own = next.nodes.keys().find_map(|node| self.nodes.get(node));
-        !next.nodes.is_empty() && next.since <= own.map_or(self.until, |(_, until)| *until) + GAP
+        let until = own.map_or(self.until, |(_, until)| *until);
+        next.since <= until + GAP
     }
 
+    /// Whether clients can have noticed it, so that it is listed.
+    fn is_noticeable(&self) -> bool {
+        self.is_open || self.failed > 0 || self.until - self.since >= NOTICEABLE
+    }
+}
+
+impl Period {
+    /// Returns a period of one node that begins with a note, whose text is the cause.
+    fn of_note(node: NodeId, note: &Note, until: Time) -> Self {
+        let outage = Outage {
+            since: note.at,
+            until,
+            nodes: [(node, (note.at, until))].into(),
+            causes: vec![note.text.clone()],
+            ..Outage::default()
+        };
+        Self {
+            outage,
+            errors: Vec::new(),
+        }
+    }
+
+    fn of_downtime(downtime: Downtime) -> Self {
+        let outage = Outage {
+            since: downtime.period.start,
+            until: downtime.period.end,
+            is_open: downtime.is_open,
+            causes: vec!["none of the recorded nodes ran".to_string()],
+            ..Outage::default()
+        };
+        Self {
+            outage,
+            errors: Vec::new(),
+        }
+    }
+
+    /// Adds a period that does not begin earlier.
     fn join(&mut self, next: Self) {
+        let Outage {
+            since: _,
+            until,
+            is_open,
+            nodes,
+            causes,
+            failed,
+        } = next.outage;
+        let outage = &mut self.outage;
+
         // The later end decides: others may have recovered after the files of one node end.
-        if next.until >= self.until {
-            (self.until, self.is_open) = (next.until, next.is_open);
+        if until >= outage.until {
+            outage.until = until;
+            outage.is_open = is_open;
         }
-        self.failed = self.failed.saturating_add(next.failed);
-        for (node, (since, until)) in next.nodes {
-            let known = self.nodes.entry(node).or_insert((since, until));
-            known.1 = known.1.max(until);
+        outage.failed = outage.failed.saturating_add(failed);
+        for (node, (since, until)) in nodes {
+            let (_, known_until) = outage.nodes.entry(node).or_insert((since, until));
+            *known_until = until.max(*known_until);
         }
-        for cause in next.causes {
-            if !self.causes.contains(&cause) {
-                self.causes.push(cause);
-            }
+        add_missing(&mut outage.causes, causes);
+        add_missing(&mut self.errors, next.errors);
+    }
+
+    fn into_outage(mut self) -> Outage {
+        self.outage.causes.extend(self.errors);
+        self.outage
+    }
+}
+
+/// Appends the texts that a list does not contain yet.
+fn add_missing(known: &mut Vec<String>, texts: Vec<String>) {
+    for text in texts {
+        if !known.contains(&text) {
+            known.push(text);
         }
     }
 }
 
-/// Returns the periods of one node.
-fn periods(node: NodeId, notes: &[Note], end: Time) -> Vec<Outage> {
-    let period = |note: &Note, until: Time| Outage {
-        since: note.at,
-        until,
-        nodes: [(node, (note.at, until))].into(),
-        causes: vec![note.text.clone()],
-        ..Outage::default()
-    };
-    let (mut all, mut open) = (Vec::new(), None::<&Note>);
+/// Returns the periods in which one node did not serve, from its notes. `end` is the last time that they cover.
+fn periods_of(node: NodeId, notes: &[Note], end: Time) -> Vec<Period> {
+    let mut all = Vec::new();
+    // The beginning of an outage whose end no note has told yet.
+    let mut open: Option<&Note> = None;
     for note in notes {
         let until = note.at + note.length;
         if note.kind == Kind::Outage {
             open = Some(note);
         } else if note.kind == Kind::Recovered {
+            // This note has the whole period, so it replaces the note of its beginning. An outage that began later stays open.
             open.take_if(|open| open.at <= until);
-            let mut period = period(note, until);
+            let mut period = Period::of_note(node, note, until);
             if note.count > 1 {
-                period.causes[0] = format!(
+                period.outage.causes[0] = format!(
                     "{} times, each for less than a second: {}",
                     note.count, note.text
                 );
             }
             all.push(period);
         } else if note.kind == Kind::Failed {
-            all.push(Outage {
-                failed: note.count,
-                causes: vec![format!("{FAILED}{}", note.text)],
-                ..period(note, until)
-            });
-        } else if matches!(note.kind, Kind::Started | Kind::Stopped | Kind::Ended) {
-            all.extend(open.take().map(|open| period(open, note.at.max(open.at))));
+            let mut period = Period::of_note(node, note, until);
+            period.outage.failed = note.count;
+            period.outage.causes.clear();
+            period
+                .errors
+                .push(format!("requests failed: {}", note.text));
+            all.push(period);
+        } else if matches!(note.kind, Kind::Started | Kind::Stopped | Kind::Ended)
+            && let Some(open) = open.take()
+        {
+            // The process that noted the outage is gone, and will never note its end.
+            all.push(Period::of_note(node, open, note.at.max(open.at)));
         }
     }
-    all.extend(open.map(|open| Outage {
-        is_open: true,
-        ..period(open, end.max(open.at))
-    }));
-    all
-}
 
-fn of_downtime(downtime: Downtime) -> Outage {
-    Outage {
-        since: downtime.period.start,
-        until: downtime.period.end,
-        is_open: downtime.is_open,
-        causes: vec!["none of the recorded nodes ran".to_string()],
-        ..Outage::default()
+    if let Some(open) = open {
+        let mut period = Period::of_note(node, open, end.max(open.at));
+        period.outage.is_open = true;
+        all.push(period);
     }
+    all
 }

@@ -5,17 +5,19 @@
 //!
 //! Invariant: a role comes from a recording, or else from the node's own history. Where neither tells it, it is unknown.
 
-use raft_core::record::{Kind, Note};
+use std::ops::Range;
+
+use raft_core::record::Kind;
 use raft_core::{NodeId, RoleKind, Term, Time};
 use serde_json::{Value, json};
 
 use super::Incident;
+use super::evidence::NodeNotes;
 use super::links::Passed;
-use super::replayed::BEGINS;
 use crate::analysis::timeline::{event, page};
 use crate::events::trace::Happening;
 
-/// The time before and after such a moment whose messages are drawn.
+/// The nanoseconds before and after such a moment whose messages are drawn.
 const AROUND: u128 = 500_000_000;
 /// The number of messages that a browser can draw. Those nearest to the moments are kept.
 const MESSAGES_MAX: usize = 20_000;
@@ -24,27 +26,37 @@ const MILLISECOND: i128 = 1_000_000;
 /// An event of the page, at its common time.
 type Drawn = (i128, Value);
 
+/// The period of one recording, on the common time line.
+struct Recorded {
+    period: Range<i128>,
+    /// The role and the term at its end, if the node had a leader then.
+    settled: Option<(RoleKind, Term)>,
+}
+
 impl Incident {
     /// Returns the timeline as an HTML page.
     #[must_use]
     pub fn html(&self, title: &str) -> String {
-        let (mut events, mut moments) = (self.cuts(), Vec::new());
+        let mut events = self.cuts();
+        let mut moments = Vec::new();
         for (node, shift) in self.nodes.iter().zip(&self.shifts) {
             let own = node.events.iter();
             events.extend(own.map(|(at, what)| drawn(shift.common(*at), what)));
             moments.push(shift.common(node.last));
         }
         moments.extend(events.iter().map(|(at, _)| *at));
-        for (node, (notes, end)) in &self.notes {
-            events.extend(self.unrecorded(*node, notes, *end));
+        for (node, notes) in &self.notes {
+            events.extend(self.unrecorded(*node, notes));
         }
         let messages = self.messages_near(moments);
+
+        // The times of the page are nanoseconds since the millisecond of its first event.
         let times = events.iter().map(|(at, _)| *at);
         let start = times.chain(messages.iter().map(|passed| passed.sent)).min();
         let origin_ms = start.unwrap_or(0).div_euclid(MILLISECOND);
         let time = |at: i128| u64::try_from(at - origin_ms * MILLISECOND).unwrap_or(0);
         events.extend(messages.into_iter().map(|message| {
-            let sent = &self.nodes[message.place.0].sent[message.place.1];
+            let sent = &self.nodes[message.replay].sent[message.number];
             let what = Happening::Message {
                 from: message.from,
                 to: message.to,
@@ -59,10 +71,11 @@ impl Incident {
         for (at, event) in &mut events {
             event["t"] = json!(time(*at));
         }
+
         let outages = self.outages.iter().map(|outage| {
             let [since, until] = [outage.since, outage.until].map(|at| time(at.0.into()));
-            let (open, cause) = (outage.is_open, outage.causes.first());
-            json!({ "t": since, "until": until, "open": open, "cause": cause })
+            let cause = outage.causes.first();
+            json!({ "t": since, "until": until, "open": outage.is_open, "cause": cause })
         });
         page(&json!({
             "title": title,
@@ -74,9 +87,11 @@ impl Incident {
         }))
     }
 
+    /// Returns the messages that are drawn: those within [`AROUND`] of one of the moments, the nearest first.
     fn messages_near(&self, mut moments: Vec<i128>) -> Vec<&Passed> {
         moments.sort_unstable();
         let distance = |message: &&Passed| {
+            // The nearest moment is the last one before the message, or the first one after it.
             let next = moments.partition_point(|moment| *moment < message.at);
             let around = moments[next.saturating_sub(1)..].iter().take(2);
             around.map(|moment| moment.abs_diff(message.at)).min()
@@ -88,31 +103,59 @@ impl Incident {
         messages
     }
 
-    /// Returns the notes of a node, and its roles outside of its recordings.
-    fn unrecorded(&self, node: NodeId, notes: &[Note], end: Time) -> Vec<Drawn> {
-        let has_history = !notes.iter().any(|note| note.text.starts_with(BEGINS));
-        let own = self.nodes.iter().zip(&self.shifts);
-        let own: Vec<_> = own
-            .filter(|(own, _)| own.node == node && own.last > Time(0))
-            .map(|(own, shift)| (shift.common(own.first)..shift.common(own.last), own.settled))
-            .collect();
-        // The end of the recordings that cover a time.
-        let recorded = |at: i128| {
-            let covering = own.iter().filter(|(period, _)| period.contains(&at));
-            covering.map(|(period, _)| period.end).max()
-        };
-        let (mut roles, mut marks) = (vec![derived(end.0.into(), node, None)], Vec::new());
-        // A role lasts beyond a recording if the history would tell of a change.
-        for (period, settled) in &own {
-            let at = super::summary::moment(period.end).0;
-            let mut outages = self.outages.iter().filter_map(|one| one.nodes.get(&node));
-            let is_calm = !outages.any(|(since, until)| (*since..=*until).contains(&at));
-            let role = settled.filter(|_| has_history && at < end && is_calm);
-            roles.push(derived(period.end, node, role));
+    /// Returns the periods in which a node was recorded.
+    fn recorded(&self, node: NodeId) -> Vec<Recorded> {
+        let mut all = Vec::new();
+        for (replay, shift) in self.nodes.iter().zip(&self.shifts) {
+            if replay.node == node && replay.has_events() {
+                all.push(Recorded {
+                    period: shift.common(replay.first)..shift.common(replay.last),
+                    settled: replay.settled,
+                });
+            }
         }
+        all
+    }
+
+    /// Whether an outage affects a node at a time.
+    fn has_outage(&self, node: NodeId, at: Time) -> bool {
+        let mut periods = self
+            .outages
+            .iter()
+            .filter_map(|outage| outage.nodes.get(&node));
+        periods.any(|(since, until)| (*since..=*until).contains(&at))
+    }
+
+    /// Returns the notes of a node, and its roles outside of its recordings.
+    fn unrecorded(&self, node: NodeId, own: &NodeNotes) -> Vec<Drawn> {
+        let has_history = own.replay_starts.is_empty();
+        let recordings = self.recorded(node);
+        // The end of the recordings that cover a time, if any does.
+        let recorded_until = |at: i128| {
+            let covering = recordings
+                .iter()
+                .filter(|recording| recording.period.contains(&at));
+            covering.map(|recording| recording.period.end).max()
+        };
+
+        // Nothing is known after the last note.
+        let mut roles = vec![derived(own.end.0.into(), node, None)];
+        for Recorded { period, settled } in &recordings {
+            // A role lasts beyond a recording if the history would tell of a change. During an outage, it would not.
+            let at = super::summary::moment(period.end).0;
+            let lasts = has_history && at < own.end && !self.has_outage(node, at);
+            roles.push(derived(period.end, node, settled.filter(|_| lasts)));
+        }
+
+        let mut marks = Vec::new();
         let mut elected = 0;
-        for note in notes.iter().filter(|note| !note.text.starts_with(BEGINS)) {
-            let (at, text) = (i128::from(note.at.0), note.text.clone());
+        for (place, note) in own.notes.iter().enumerate() {
+            // The beginning of a replay is no event of its node.
+            if own.replay_starts.contains(&place) {
+                continue;
+            }
+            let at = i128::from(note.at.0);
+            let text = note.text.clone();
             if matches!(note.kind, Kind::Leader | Kind::LeaderHeard) && has_history {
                 // A loss of less than a millisecond has the same time, and came before.
                 elected = at + 1;
@@ -122,17 +165,22 @@ impl Incident {
                 // It can outlast an election, whose leader may be lost again without a note.
                 roles.push(derived(at.max(elected), node, None));
             } else if note.kind == Kind::Recovered {
-                roles.push(derived(at + i128::from(note.length.0 > 0), node, None));
+                // A loss that lasted must not be hidden by an election with the same time.
+                let has_lasted = note.length.0 > 0;
+                roles.push(derived(at + i128::from(has_lasted), node, None));
             } else if matches!(note.kind, Kind::Stopped | Kind::Ended) {
-                let at = recorded(at).unwrap_or(at);
+                // A recording proves that the node ran until its end.
+                let at = recorded_until(at).unwrap_or(at);
                 marks.push(drawn(at, &Happening::down(node, &text)));
-            } else if note.kind == Kind::Started && recorded(at).is_none() {
+            } else if note.kind == Kind::Started && recorded_until(at).is_none() {
                 marks.push(drawn(at, &Happening::Up { node, text }));
             } else {
                 marks.push(drawn(at, &Happening::remark(node, text)));
             }
         }
-        roles.retain(|(at, _)| recorded(*at).is_none());
+
+        // Within a recording, its replay provides the exact roles.
+        roles.retain(|(at, _)| recorded_until(*at).is_none());
         [roles, marks].concat()
     }
 
@@ -140,7 +188,8 @@ impl Incident {
     fn cuts(&self) -> Vec<Drawn> {
         let mut all = Vec::new();
         for outage in &self.bad_links {
-            let (from, to) = (outage.from, outage.to);
+            let from = outage.from;
+            let to = outage.to;
             let links = vec![(from, to)];
             let text = format!("messages from node {from} to node {to} are lost or late");
             all.push(drawn(outage.since, &Happening::Cut { links, text }));
@@ -152,6 +201,7 @@ impl Incident {
     }
 }
 
+/// Returns an event for the page. It gets its time there once the origin is known.
 fn drawn(at: i128, what: &Happening) -> Drawn {
     (at, event(Time(0), what))
 }

@@ -11,10 +11,8 @@ use raft_core::{
 };
 
 use super::promises::Promises;
+use crate::base::panics::caught;
 use crate::events::trace::{Happening, message_name, message_text};
-
-/// The beginning of the first note of a replay.
-pub(super) const BEGINS: &str = "its recording begins";
 
 /// A message that a node sent or received.
 #[derive(Clone, Debug)]
@@ -22,6 +20,7 @@ pub(super) struct Message {
     pub(super) at: Time,
     /// Equal for the same message at its sender and its receiver.
     pub(super) key: u64,
+    /// The receiver of a sent message, or the sender of a received one.
     pub(super) peer: NodeId,
     pub(super) name: &'static str,
     pub(super) text: String,
@@ -34,12 +33,17 @@ pub(super) struct Replayed {
     pub(super) boot: Boot,
     /// The clusters to which the node belonged.
     pub(super) clusters: BTreeSet<ClusterId>,
+    /// The name of the file.
     pub(super) name: String,
+    /// The number of calls that were replayed.
     pub(super) calls: u64,
     /// The first call whose actions differ from the recorded ones.
     pub(super) differs: Option<u64>,
+    /// The message of a panic that ended the replay.
     pub(super) panic: Option<String>,
+    /// The time of the first event, or zero without any.
     pub(super) first: Time,
+    /// The time of the last event. During the replay, it is the current time.
     pub(super) last: Time,
     /// The periods whose events are in other recordings of the same process.
     known: Vec<RangeInclusive<Time>>,
@@ -64,7 +68,8 @@ impl Replayed {
     pub(super) fn new(name: &str, recording: &Recording, others: &[Self]) -> Self {
         let mut replay = recording.replay();
         let status = replay.node().status();
-        let (node, boot) = (recording.identity().member.node, status.boot);
+        let node = recording.identity().member.node;
+        let boot = status.boot;
         let same = others.iter().filter(|other| other.is_of(node, boot));
         let mut replayed = Self {
             node,
@@ -76,9 +81,12 @@ impl Replayed {
         if status.role == RoleKind::Leader {
             replayed.led.push((status.identity.cluster, status.term));
         }
-        let (mut promises, mut journal, mut drawn) = (Promises::new(&status), None, None);
+
+        let mut promises = Promises::new(&status);
+        let mut journal = None;
+        let mut noted_role = None;
         loop {
-            let step = match crate::base::panics::caught(|| replay.next()) {
+            let step = match caught(|| replay.next()) {
                 Ok(Some(step)) => step,
                 Ok(None) => break,
                 Err(text) => {
@@ -88,38 +96,65 @@ impl Replayed {
             };
             replayed.take(&step, &mut promises);
             let status = replay.node().status();
-            let (role, term) = (status.role, status.term);
-            if replayed.is_new() && drawn.replace((role, term)) != Some((role, term)) {
-                replayed.note(Happening::Role { node, role, term });
-            }
-            drawn = drawn.filter(|_| replayed.is_new());
-            replayed.settled = status.leader.map(|_| (role, term));
-            let mut known = replayed.known.iter();
-            if known.all(|known| replayed.last > *known.end()) && replayed.is_new() {
+            replayed.note_role(&status, &mut noted_role);
+            // The journal continues those of the earlier recordings, so it begins after all of them.
+            let is_after_others = replayed
+                .known
+                .iter()
+                .all(|known| replayed.last > *known.end());
+            if is_after_others && replayed.is_new() {
                 replayed.keep_journal(&mut journal, &step, &status);
             }
-            let leads = (status.identity.cluster, status.term);
-            if leads.0 != ClusterId::NONE && !replayed.clusters.contains(&leads.0) {
-                replayed.clusters.insert(leads.0);
-            }
-            if status.role == RoleKind::Leader && replayed.led.last() != Some(&leads) {
-                replayed.led.push(leads);
-            }
-            let change = status.leader_change;
-            if let Some(change) = change.filter(|change| Some(*change) != replayed.changes.last()) {
-                replayed.changes.push(change.clone());
-            }
+            replayed.observe(&status);
         }
+
         if let Some(mut journal) = journal {
             replayed.notes.extend(journal.take(replayed.last, true));
         }
-        // The node may have started long before.
+        // A journal begins with the note of a start, but the node may have started long before its recording.
         if let Some(first) = replayed.notes.first_mut() {
-            first.text = format!("{BEGINS}, of boot {}", boot.0);
+            first.text = format!("its recording begins, of boot {}", boot.0);
         }
         replayed
     }
 
+    /// Adds an event if the role or the term differs from the one that was `noted` last.
+    fn note_role(&mut self, status: &Status<'_>, noted: &mut Option<(RoleKind, Term)>) {
+        if !self.is_new() {
+            // Another recording shows this period. The role is noted again after it.
+            *noted = None;
+            return;
+        }
+        let Status { role, term, .. } = *status;
+        if *noted != Some((role, term)) {
+            *noted = Some((role, term));
+            self.note(Happening::Role {
+                node: self.node,
+                role,
+                term,
+            });
+        }
+    }
+
+    /// Keeps the facts of the status after a call: the role, the cluster, the term that it leads, and the change of leader.
+    fn observe(&mut self, status: &Status<'_>) {
+        self.settled = status.leader.map(|_| (status.role, status.term));
+
+        let cluster = status.identity.cluster;
+        if cluster != ClusterId::NONE {
+            self.clusters.insert(cluster);
+        }
+        if status.role == RoleKind::Leader && self.led.last() != Some(&(cluster, status.term)) {
+            self.led.push((cluster, status.term));
+        }
+        if let Some(change) = status.leader_change
+            && self.changes.last() != Some(change)
+        {
+            self.changes.push(change.clone());
+        }
+    }
+
+    /// Adds the notes that a server would have made after a call. The first call creates the journal.
     fn keep_journal(&mut self, journal: &mut Option<Journal>, step: &Step, status: &Status<'_>) {
         let now = self.last;
         let journal = journal.get_or_insert_with(|| Journal::new(status, now));
@@ -140,11 +175,18 @@ impl Replayed {
         (self.node, self.boot) == (node, boot)
     }
 
-    /// Returns whether the current call has a time, and is in no other recording.
-    fn is_new(&self) -> bool {
-        self.last > Time(0) && !self.known.iter().any(|known| known.contains(&self.last))
+    /// Returns whether the node has handled an event. Otherwise the replay has no times.
+    pub(super) fn has_events(&self) -> bool {
+        self.last > Time(0)
     }
 
+    /// Returns whether the current call has a time, and is in no other recording.
+    fn is_new(&self) -> bool {
+        self.has_events() && !self.known.iter().any(|known| known.contains(&self.last))
+    }
+
+    /// Takes one replayed call with its actions. The promises follow every call, but only calls that no other recording has are
+    /// reported.
     fn take(&mut self, step: &Step, promises: &mut Promises) {
         self.calls += 1;
         if !step.is_same {
@@ -173,6 +215,7 @@ impl Replayed {
         self.events.push((self.last, what));
     }
 
+    /// Returns the record of a message that the node sends to a peer, or receives from it, at the current time.
     fn message(&self, peer: NodeId, envelope: &Envelope) -> Message {
         Message {
             at: self.last,
@@ -183,6 +226,7 @@ impl Replayed {
         }
     }
 
+    /// Keeps an input that matters for the incident: a message, a change of the members, or a report of the transport or the disk.
     fn hear(&mut self, input: &Input) {
         let node = self.node;
         if let Input::Receive(envelope) = input {
@@ -203,10 +247,11 @@ impl Replayed {
         }
     }
 
+    /// Keeps an action that matters for the incident: a message, an alert or a halt.
     fn act(&mut self, action: &Action) {
         let node = self.node;
         if let Action::Send(envelope) = action
-            // Of their arrival, recordings have only a part.
+            // A recording shows the arrival of only some messages between replicas, so the others would seem lost.
             && !envelope.body.is_between_replicas()
         {
             let message = self.message(envelope.to.node, envelope);

@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 
 use raft_core::record::{Call, Recording};
-use raft_core::{Action, Body, Boot, EntryId, Input, Member, NodeId, Options, PersistId, Time};
+use raft_core::{
+    Action, Body, Boot, Bytes, EntryId, Envelope, Input, Member, NodeId, Options, PersistId, Time,
+};
 
 use super::Incident;
 use super::clocks::Shift;
@@ -67,40 +69,68 @@ impl fmt::Display for Repeated {
     }
 }
 
+/// A step of the schedule, with what the recording shows about its effect.
+#[derive(Debug)]
+struct RecordedStep {
+    step: Step,
+    effect: Effect,
+}
+
+/// An effect that a step had in the recording, and that has to be forced in the simulator.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Effect {
+    None,
+    /// After this step of the disk, all writes of the node were durable.
+    AllDurable,
+    /// This timer made the node ask for votes.
+    Campaign,
+}
+
 /// A recorded event of a node.
 #[derive(Debug)]
 enum Event {
-    /// A step of the schedule. `fully` says of a disk that all writes of the node are durable then, and of a timer that the node
-    /// began an election because of it.
-    Step { step: Step, fully: bool },
+    /// A step of the schedule.
+    Step(RecordedStep),
     /// A message was sent.
     Sent { key: u64, message: Sent },
     /// The message with this key arrived.
     Received { key: u64 },
 }
 
+impl Event {
+    /// Returns a step without a special effect.
+    const fn plain(step: Step) -> Self {
+        let effect = Effect::None;
+        Self::Step(RecordedStep { step, effect })
+    }
+}
+
 /// The recorded events of a node, in order, with their common time.
 type Lane = VecDeque<(i128, Event)>;
 
-/// Returns the events of a process. `number` gives each request a number of its own.
+/// Returns the events of a process that started at the common time `begin`. `number` gives each request a number of its own.
 fn events(
     recording: &Recording,
-    (shift, begin): (Shift, i128),
+    shift: Shift,
+    begin: i128,
     number: &mut impl FnMut(&Input) -> u64,
 ) -> Lane {
     let node = recording.identity().member.node;
-    let (mut lane, mut recorder) = (Lane::new(), Recorder::default());
-    let (mut at, mut handed, mut timer) = (begin, PersistId(0), None);
-    // Recorded commands do not contain the number of their request.
-    let mut ops = BTreeMap::new();
     let replay = recording.replay();
     let seed = replay.node().options().seed;
     let start = [Step::Seed { node, seed }, Step::Start { node }];
-    lane.extend(start.map(|step| (at, Event::Step { step, fully: false })));
-    for step in replay {
-        if let Call::Handle(event) = &step.call {
+    let mut lane = Lane::from(start.map(|step| (begin, Event::plain(step))));
+
+    let mut at = begin;
+    let mut recorder = Recorder::default();
+    let mut last_write = PersistId(0);
+    // The place in the lane of the latest timer since the last drain.
+    let mut timer = None;
+    // Recorded commands do not contain the number of their request.
+    let mut ops = BTreeMap::new();
+    for replayed in replay {
+        if let Call::Handle(event) = &replayed.call {
             at = shift.common(event.at);
-            let fully = matches!(event.input, Input::Persisted { id, .. } if id == handed);
             if let Input::Receive(envelope) = &event.input {
                 let key = key_of(envelope);
                 lane.push_back((at, Event::Received { key }));
@@ -108,33 +138,37 @@ fn events(
                 if let Step::Timeout { .. } = step {
                     timer = Some(lane.len());
                 }
-                if let (Input::Propose { command, .. }, Step::Request { op, .. }) =
-                    (&event.input, &step)
+                if let Input::Propose { command, .. } = &event.input
+                    && let Step::Request { op, .. } = step
                 {
-                    ops.insert(command.clone(), *op);
+                    ops.insert(command.clone(), op);
                 }
-                lane.push_back((at, Event::Step { step, fully }));
+                let is_last_write =
+                    matches!(event.input, Input::Persisted { id, .. } if id == last_write);
+                let effect = if is_last_write {
+                    Effect::AllDurable
+                } else {
+                    Effect::None
+                };
+                lane.push_back((at, Event::Step(RecordedStep { step, effect })));
             }
-        } else if let Call::Drain = &step.call {
-            // Other inputs may have come between the timer and the drain.
-            let timer = timer.take().and_then(|timer| lane.get_mut(timer));
-            if let Some((_, Event::Step { fully, .. })) = timer {
-                *fully = step.actions.iter().any(asks_for_votes);
+        } else if let Call::Drain = &replayed.call {
+            // The actions of a timer show only in the drain, and other inputs may have come between both.
+            if let Some(place) = timer.take()
+                && let Some((_, Event::Step(timeout))) = lane.get_mut(place)
+                && replayed.actions.iter().any(asks_for_votes)
+            {
+                timeout.effect = Effect::Campaign;
             }
-            let (step, fully) = (Step::Drain { node }, false);
-            lane.push_back((at, Event::Step { step, fully }));
+            lane.push_back((at, Event::plain(Step::Drain { node })));
         }
-        for action in &step.actions {
+
+        for action in &replayed.actions {
             if let Action::Persist(persist) = action {
-                handed = persist.id;
+                last_write = persist.id;
             } else if let Action::Send(envelope) = action {
-                let (key, mut message) = (key_of(envelope), named(envelope));
-                if let Body::ForwardProposals { commands } = &envelope.body {
-                    let ops = commands.iter().filter_map(|it| ops.get(it).copied());
-                    let kind = message_name(&envelope.body);
-                    message.text = format!("{kind} {}", forwarded_text(envelope.term, ops));
-                }
-                let message = recorder.count(message);
+                let key = key_of(envelope);
+                let message = recorder.count(simulated_name(envelope, &ops));
                 lane.push_back((at, Event::Sent { key, message }));
             }
         }
@@ -142,6 +176,21 @@ fn events(
     lane
 }
 
+/// Returns the name that a recorded message has in the simulator. There, forwarded commands are named by the numbers of their
+/// requests, which `ops` has for each command.
+fn simulated_name(envelope: &Envelope, ops: &BTreeMap<Bytes, u64>) -> Sent {
+    let mut message = named(envelope);
+    if let Body::ForwardProposals { commands } = &envelope.body {
+        let ops = commands
+            .iter()
+            .filter_map(|command| ops.get(command).copied());
+        let kind = message_name(&envelope.body);
+        message.text = format!("{kind} {}", forwarded_text(envelope.term, ops));
+    }
+    message
+}
+
+/// Whether an action sends a request for a vote or for a pre-vote.
 fn asks_for_votes(action: &Action) -> bool {
     let Action::Send(envelope) = action else {
         return false;
@@ -152,7 +201,7 @@ fn asks_for_votes(action: &Action) -> bool {
     )
 }
 
-/// Returns the step for an input, if it has one.
+/// Returns the step for an input, if it has one. `number` gives a request its number.
 #[expect(
     clippy::wildcard_enum_match_arm,
     reason = "the simulator causes all other inputs by itself"
@@ -181,12 +230,27 @@ fn step_of(node: NodeId, input: &Input, number: &mut impl FnMut(&Input) -> u64) 
     })
 }
 
-/// Puts the events of all nodes in one order. A message arrives after it was sent, even if the clocks say otherwise.
-fn merged(mut lanes: Vec<Lane>) -> Vec<(i128, Step, bool)> {
-    let (mut sent, mut all) = (BTreeMap::new(), Vec::new());
+/// Joins the events of a node's processes, with a kill before each restart.
+fn with_restarts(node: NodeId, processes: BTreeMap<Boot, Lane>) -> Lane {
+    let mut all = Lane::new();
+    for (boot, lane) in processes {
+        if boot > Boot(1) {
+            let at = lane.front().map_or(0, |(at, _)| *at);
+            all.push_back((at, Event::plain(Step::Kill { node })));
+        }
+        all.extend(lane);
+    }
+    all
+}
+
+/// Puts the steps of all nodes in one order, each with its common time. A message arrives after it was sent, even if the clocks
+/// say otherwise.
+fn merged(mut lanes: Vec<Lane>) -> Vec<(i128, RecordedStep)> {
+    let mut sent = BTreeMap::new();
+    let mut all = Vec::new();
     loop {
-        let fronts = lanes.iter().enumerate();
-        let fronts = fronts.filter_map(|(place, lane)| {
+        // The earliest event comes next. An arrival whose message has not been sent yet comes after all others.
+        let fronts = lanes.iter().enumerate().filter_map(|(place, lane)| {
             let (at, event) = lane.front()?;
             let waits = matches!(event, Event::Received { key, .. } if !sent.contains_key(key));
             Some((waits, *at, place))
@@ -194,11 +258,16 @@ fn merged(mut lanes: Vec<Lane>) -> Vec<(i128, Step, bool)> {
         let Some((_, _, place)) = fronts.min() else {
             return all;
         };
+
         match lanes[place].pop_front() {
-            Some((at, Event::Step { step, fully })) => all.push((at, step, fully)),
+            Some((at, Event::Step(step))) => all.push((at, step)),
             Some((at, Event::Received { key })) => {
-                let message = sent.get(&key).cloned();
-                all.extend(message.map(|message| (at, Step::Deliver { message }, false)));
+                // A message that no recording has sent cannot be delivered.
+                if let Some(message) = sent.get(&key).cloned() {
+                    let step = Step::Deliver { message };
+                    let effect = Effect::None;
+                    all.push((at, RecordedStep { step, effect }));
+                }
             }
             Some((_, Event::Sent { key, message })) => {
                 sent.insert(key, message);
@@ -219,13 +288,17 @@ impl Incident {
         if let Some(node) = self.nodes.iter().find(|node| node.changes_members) {
             return Err(ScheduleRefusal::Changed(node.node));
         }
+
         let mut schedule = Schedule::empty();
         schedule.plan.nodes = voters.len() as u64;
         schedule.plan.options = Options { seed: 0, ..options };
         if voters.values().any(|own| *own != options.priority) {
             schedule.plan.priorities = voters.values().copied().collect();
         }
-        let (mut op, mut requests) = (0, BTreeMap::new());
+
+        // Each command becomes a write of one register, and each query a read of it.
+        let mut op = 0;
+        let mut requests = BTreeMap::new();
         let mut number = |input: &Input| {
             op += 1;
             let request = if let Input::Propose { .. } = input {
@@ -236,12 +309,13 @@ impl Incident {
             requests.insert(op, request);
             op
         };
+
         let mut lanes = BTreeMap::<NodeId, BTreeMap<Boot, Lane>>::new();
         for (place, recording) in self.recordings.iter().enumerate() {
             let node = &self.nodes[place];
             let shift = self.shifts[place];
-            let begin = (shift, shift.common(node.first));
-            let lane = events(recording, begin, &mut number);
+            let begin = shift.common(node.first);
+            let lane = events(recording, shift, begin, &mut number);
             // Of two recordings of one process, the longer one has everything.
             let processes = lanes.entry(node.node).or_default();
             let known = processes.entry(node.boot).or_default();
@@ -249,32 +323,25 @@ impl Incident {
                 *known = lane;
             }
         }
-        let lanes = lanes.into_iter().map(|(node, processes)| {
-            let mut all = Lane::new();
-            for (boot, lane) in processes {
-                let at = lane.front().map_or(0, |(at, _)| *at);
-                let (step, fully) = (Step::Kill { node }, false);
-                if boot > Boot(1) {
-                    all.push_back((at, Event::Step { step, fully }));
-                }
-                all.extend(lane);
-            }
-            all
-        });
+        let lanes = lanes
+            .into_iter()
+            .map(|(node, processes)| with_restarts(node, processes));
         let mut steps = merged(lanes.collect());
+
         // The simulator numbers its nodes from 1.
         let number = |node: NodeId| {
             let place = voters.keys().position(|voter| *voter == node);
             place.map(|place| NodeId(place as u64 + 1))
         };
-        steps.retain_mut(|(_, step, _)| step.rename(&number).is_some());
+        steps.retain_mut(|(_, recorded)| recorded.step.rename(&number).is_some());
         schedule.requests = requests;
         Ok(played(schedule, steps))
     }
 
     /// Returns the voters with their priorities, and the options of a node, if the recordings have everything.
     fn beginning(&self) -> Result<(BTreeMap<NodeId, u32>, Options), ScheduleRefusal> {
-        let (mut priorities, mut members) = (BTreeMap::new(), BTreeSet::new());
+        let mut priorities = BTreeMap::new();
+        let mut members = BTreeSet::new();
         let mut boots = BTreeMap::<NodeId, BTreeSet<Boot>>::new();
         let mut options = Options::default();
         for recording in &self.recordings {
@@ -282,6 +349,7 @@ impl Incident {
             let status = replay.node().status();
             let node = status.identity.member.node;
             boots.entry(node).or_default().insert(status.boot);
+            // Only the first start shows how the node began.
             if status.boot > Boot(1) {
                 continue;
             }
@@ -295,6 +363,8 @@ impl Incident {
             options = *replay.node().options();
             priorities.insert(node, options.priority);
         }
+
+        // No start of a node may be missing.
         for (node, boots) in &boots {
             if boots.iter().copied().ne((1..=boots.len() as u64).map(Boot)) {
                 return Err(ScheduleRefusal::Begun(*node));
@@ -309,48 +379,63 @@ impl Incident {
 }
 
 /// Plays the steps, and keeps them with the messages that were delivered.
-fn played(mut schedule: Schedule, steps: Vec<(i128, Step, bool)>) -> Repeated {
+fn played(mut schedule: Schedule, steps: Vec<(i128, RecordedStep)>) -> Repeated {
     let simulation = Simulation::new(RegisterWorkload);
     let mut player = Player::new(simulation.setup(&schedule.plan));
     let requests = &schedule.requests;
     let ask = |op, _: &_| requests.get(&op).cloned();
     let begin = steps.first().map_or(0, |(at, ..)| *at);
-    let (mut recorder, mut messages, mut ahead) = (Recorder::default(), (0, 0), 0);
+
+    let mut recorder = Recorder::default();
+    let mut delivered = 0;
+    let mut as_recorded = 0;
+    // The nanoseconds by which the simulated clocks are ahead of the recorded times.
+    let mut ahead = 0;
     player.watch(|player| {
         let mut play = |player: &mut Player<Registers>, step: Step, at: Time| {
             recorder.note(step.clone(), at);
-            let (at, acts) = (Some(at), false);
-            player.play(&Line { step, at, acts }, &ask);
+            let line = Line {
+                step,
+                at: Some(at),
+                acts: false,
+            };
+            player.play(&line, &ask);
         };
-        for (at, mut step, fully) in steps {
+        for (at, RecordedStep { mut step, effect }) in steps {
             let node = step.node();
             let mut at = Time(u64::try_from(at - begin).unwrap_or(0) + 1 + ahead);
-            let mut times = 1;
             if let Step::Deliver { message } = &mut step {
                 let Some(sent) = player.sent_like(message) else {
                     continue;
                 };
-                messages.0 += 1;
-                messages.1 += usize::from(sent.text == message.text);
+                delivered += 1;
+                as_recorded += usize::from(sent.text == message.text);
                 *message = sent;
             } else if let Step::Timeout { .. } = step {
                 let deadline = player.world.next_deadline(node).unwrap_or(at);
                 let wait = deadline.0.saturating_sub(at.0);
-                if !fully && wait > schedule.plan.options.heartbeat_interval.0 {
+                // A timer that is far from due here would do nothing. Only a campaign is worth moving the clocks that far.
+                if effect != Effect::Campaign && wait > schedule.plan.options.heartbeat_interval.0 {
                     continue;
                 }
                 // A timer expires a little later than recorded. The clocks of all nodes go forward together.
                 ahead += wait;
                 at = at.max(deadline);
-            } else if fully {
-                times = SYNCS_MAX;
             }
+
+            // The simulated disk forms other batches, so it may need several steps to get as far as the recorded one.
+            let times = if effect == Effect::AllDurable {
+                SYNCS_MAX
+            } else {
+                1
+            };
             for _ in 0..times {
                 play(player, step.clone(), at);
                 if !player.world.lane_is_busy(node) {
                     break;
                 }
             }
+            // Recordings have no steps for the snapshot lane, so it works at once.
             if player.world.snapshot_lane_is_busy(node) {
                 play(player, Step::Snapshots { node }, at);
             }
@@ -360,5 +445,8 @@ fn played(mut schedule: Schedule, steps: Vec<(i128, Step, bool)>) -> Repeated {
         }
     });
     schedule.lines = recorder.lines;
-    Repeated { schedule, messages }
+    Repeated {
+        schedule,
+        messages: (delivered, as_recorded),
+    }
 }

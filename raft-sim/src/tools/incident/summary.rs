@@ -7,6 +7,7 @@ use raft_core::record::{Calendar, Kind, Note};
 use raft_core::{LeaderChangeReason, NodeId, Span, Time};
 
 use super::evidence::Gap;
+use super::links::{BadLink, Delivery};
 use super::members::Members;
 use super::{Incident, Outage, links};
 
@@ -16,6 +17,16 @@ const BROKEN_MAX: usize = 20;
 const LINKS_MAX: usize = 40;
 /// The number of causes that are listed for an outage.
 const CAUSES_MAX: usize = 4;
+
+/// A change of leader, from the notes of all nodes.
+struct Change {
+    /// The time of the first note.
+    at: Time,
+    /// The kind of the notes that know most about it.
+    kind: Kind,
+    /// The different reasons in the notes of that kind.
+    reasons: Vec<String>,
+}
 
 /// Returns a common time as date and time of day. Without a calendar, the date is in 1970.
 pub(super) fn moment(common: i128) -> Calendar {
@@ -33,7 +44,8 @@ fn length(span: Span) -> String {
 
 impl fmt::Display for Outage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (since, lasted) = (Calendar(self.since), length(self.until - self.since));
+        let since = Calendar(self.since);
+        let lasted = length(self.until - self.since);
         write!(f, "{since} for {lasted}")?;
         if self.is_open {
             write!(f, ", and has not ended")?;
@@ -57,9 +69,9 @@ impl fmt::Display for Gap {
 }
 
 impl Incident {
-    /// Returns the words for a list without entries, which the notes would have.
+    /// Returns the words for a list without entries. It is a plain "none" only if the files would show every entry.
     fn nothing_noted(&self) -> &'static str {
-        if self.notes.values().all(|(notes, _)| notes.is_empty()) {
+        if self.notes.values().all(|own| own.notes.is_empty()) {
             "not known: the files have no history and no recording"
         } else if !self.knows_members {
             "not known: the files do not name the members, so they may lack some; otherwise none"
@@ -70,9 +82,10 @@ impl Incident {
         }
     }
 
+    /// Returns the notes of all nodes whose kind meets a condition, in the order of time.
     fn notes_of(&self, kinds: impl Fn(Kind) -> bool) -> Vec<(NodeId, &Note)> {
         let all = self.notes.iter();
-        let all = all.flat_map(|(node, (notes, _))| notes.iter().map(|note| (*node, note)));
+        let all = all.flat_map(|(node, own)| own.notes.iter().map(|note| (*node, note)));
         let mut notes: Vec<_> = all.filter(|(_, note)| kinds(note.kind)).collect();
         notes.sort_by_key(|(_, note)| note.at);
         notes
@@ -80,34 +93,45 @@ impl Incident {
 
     /// Returns the changes of leader, each with the reasons of the nodes that know most about it.
     fn changes(&self) -> Vec<(Time, String)> {
-        let mut all = BTreeMap::<&str, (Time, Kind, Vec<String>)>::new();
+        // All nodes name a change in the same words, before the first colon of their note.
+        let mut all = BTreeMap::<&str, Change>::new();
         for (_, note) in self.notes_of(|kind| matches!(kind, Kind::Leader | Kind::LeaderHeard)) {
             let (subject, reason) = note.text.split_once(": ").unwrap_or((&note.text, ""));
-            let first = (note.at, note.kind, Vec::new());
-            let (_, kind, reasons) = all.entry(subject).or_insert(first);
-            if note.kind < *kind {
-                (*kind, *reasons) = (note.kind, Vec::new());
+            let change = all.entry(subject).or_insert(Change {
+                at: note.at,
+                kind: note.kind,
+                reasons: Vec::new(),
+            });
+            // A node that knows the cause outranks those that have only heard of the change.
+            if note.kind == Kind::Leader && change.kind == Kind::LeaderHeard {
+                change.kind = Kind::Leader;
+                change.reasons.clear();
             }
-            if note.kind == *kind && !reasons.iter().any(|known| known == reason) {
-                reasons.push(reason.to_string());
+            if note.kind == change.kind && !change.reasons.iter().any(|known| known == reason) {
+                change.reasons.push(reason.to_string());
             }
         }
-        let changes = all.into_iter().map(|(subject, (at, _, reasons))| {
-            let lost = self.lost_messages(subject);
-            let reason = lost.unwrap_or_else(|| reasons.join("; "));
-            (at, format!("leader: {subject}: {reason}"))
-        });
+
+        let changes = all
+            .into_iter()
+            .map(|(subject, Change { at, reasons, .. })| {
+                let lost = self.lost_messages(subject);
+                let reason = lost.unwrap_or_else(|| reasons.join("; "));
+                (at, format!("leader: {subject}: {reason}"))
+            });
         changes.collect()
     }
 
-    /// Returns the reason for a change of leader, if the replays show why a node heard nothing.
+    /// Returns the reason for a change of leader, if the replays show why a node heard nothing. `subject` names the change in the
+    /// words of a history, which has no other key for it.
     fn lost_messages(&self, subject: &str) -> Option<String> {
         for (node, shift) in self.nodes.iter().zip(&self.shifts) {
             for seen in &node.changes {
-                let (link, at) = ((seen.from, node.node), shift.common(seen.at));
+                let at = shift.common(seen.at);
                 if let (LeaderChangeReason::Silence(silence), Some(to)) = (&seen.reason, seen.to)
                     && subject == format!("node {} to node {to}, term {}", seen.from, seen.term)
-                    && let Some(held) = links::held(&self.messages, link, at, *silence)
+                    && let Some(held) =
+                        links::held(&self.messages, seen.from, node.node, at, *silence)
                 {
                     let why = seen.explain(node.node);
                     return Some(format!("{why}, because {held} messages were lost or late"));
@@ -140,20 +164,22 @@ impl Incident {
                 }
                 events.push((note.at, text));
             } else if Members::of(note).is_some() && configurations.insert(&note.text) {
+                // Every node notes each configuration, which is listed once.
                 events.push((note.at, format!("members: {}", note.text)));
             }
         }
-        events.extend(self.bad_links.iter().take(LINKS_MAX).map(|link| {
-            let (from, to, (arrived, back)) = (link.from, link.to, link.back);
-            let (since, until) = (moment(link.since).0, moment(link.until).0);
+
+        for link in self.bad_links.iter().take(LINKS_MAX) {
+            let BadLink { from, to, held, .. } = link;
+            let Delivery { sent, in_time } = link.back;
+            let since = moment(link.since).0;
+            let lasted = length(moment(link.until).0 - since);
             let text = format!(
-                "link: {} messages from node {from} to node {to} were lost or late in {}, while {arrived} of {back} in the \
-                 other direction arrived in time",
-                link.held,
-                length(until - since)
+                "link: {held} messages from node {from} to node {to} were lost or late in {lasted}, while {in_time} of {sent} in \
+                 the other direction arrived in time"
             );
-            (since, text)
-        }));
+            events.push((since, text));
+        }
         if let Some(link) = self.bad_links.get(LINKS_MAX) {
             let count = self.bad_links.len() - LINKS_MAX;
             let text = format!("link: {count} further periods with lost or late messages");
@@ -163,14 +189,16 @@ impl Incident {
         events
     }
 
+    /// Describes the recording at a place: its period, why it was saved, the result of its replay, and how its clock is aligned.
     fn write_node(&self, place: usize, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (node, shift) = (&self.nodes[place], self.shifts[place]);
-        let (first, last) = (shift.common(node.first), shift.common(node.last));
-        let (from, to) = (moment(first), moment(last));
-        if node.last == Time(0) {
-            writeln!(f, "node {} ({}), without any event", node.node, node.name)?;
-        } else {
+        let node = &self.nodes[place];
+        let shift = self.shifts[place];
+        if node.has_events() {
+            let from = moment(shift.common(node.first));
+            let to = moment(shift.common(node.last));
             writeln!(f, "node {} ({}), {from} to {to}", node.node, node.name)?;
+        } else {
+            writeln!(f, "node {} ({}), without any event", node.node, node.name)?;
         }
         let reason = &self.recordings[place].occasion().reason;
         writeln!(f, "  saved because: {reason}")?;
@@ -185,6 +213,7 @@ impl Incident {
             (None, None) => writeln!(f, "  the replay of {calls} calls does what the node did")?,
         }
         match shift.error {
+            // The clock is the reference, or is aligned exactly.
             Some(0) => Ok(()),
             Some(error) => writeln!(
                 f,
@@ -206,15 +235,20 @@ impl fmt::Display for Incident {
             let gaps = self.gaps.iter().map(Gap::to_string);
             write_list(f, "\nperiods without evidence", gaps, usize::MAX, "")?;
         }
+
         let events = self.events().into_iter();
         let events = events.map(|(at, text)| format!("{} {text}", Calendar(at)));
         write_list(f, "\nevents", events, usize::MAX, nothing)?;
+
         let failed = self.notes_of(|kind| matches!(kind, Kind::Failed | Kind::Refused));
         let failed = failed.into_iter().map(|(node, note)| {
-            let (at, count, lasted) = (Calendar(note.at), note.count, length(note.length));
+            let at = Calendar(note.at);
+            let count = note.count;
+            let lasted = length(note.length);
             format!("{at} {count} in {lasted} at node {node}: {}", note.text)
         });
         write_list(f, "\nfailed requests", failed, usize::MAX, nothing)?;
+
         let unbroken = if self.nodes.is_empty() {
             "not known: the files have no recording that can be replayed"
         } else {
@@ -227,6 +261,7 @@ impl fmt::Display for Incident {
             BROKEN_MAX,
             unbroken,
         )?;
+
         writeln!(f)?;
         if let Some((one, other)) = self.strangers() {
             writeln!(
