@@ -185,11 +185,15 @@ impl Schedule {
 
     fn take_step(&mut self, line: &str, mut words: Vec<&str>) -> Result<(), LineError> {
         // The command or query follows the number of the request.
-        let verb = words
+        let behind = words
             .iter()
-            .position(|word| *word == "request" || *word == "in-session");
-        let behind = verb.map(|verb| verb + if words[verb] == "request" { 3 } else { 7 });
-        let is_request = |at: &usize| words.get(*at).is_some_and(|it| !it.starts_with('@'));
+            .enumerate()
+            .find_map(|(place, word)| match *word {
+                "request" => Some(place + 3),
+                "in-session" => Some(place + 7),
+                _ => None,
+            });
+        let is_request = |at: &usize| words.get(*at).is_some_and(|word| !word.starts_with('@'));
         let Some(behind) = behind.filter(is_request) else {
             self.lines.push(line.parse()?);
             return Ok(());

@@ -16,7 +16,7 @@ use super::schedule::Schedule;
 use crate::base::panics::quietly;
 use crate::events::order::Order;
 use crate::events::step::{Line, Step};
-use crate::events::trace::{Happening, MEMBERS_AGREE};
+use crate::events::trace::Happening;
 use crate::judge::{Invariant, Violation};
 use crate::simulation::{
     AGAIN, Asked, Course, Fault, FaultKind, Keep, Plan, READY, REPETITIONS, Report, Simulation,
@@ -208,7 +208,12 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
             };
             self.attempt(shrunk, plan, &mut left);
         }
-        let ops: BTreeSet<u64> = shrunk.plan.requests.iter().map(|it| it.op).collect();
+        let ops: BTreeSet<u64> = shrunk
+            .plan
+            .requests
+            .iter()
+            .map(|request| request.op)
+            .collect();
         shrunk.faults.clear();
         shrunk
             .requests
@@ -372,12 +377,8 @@ fn alone(course: &Course, version: u32, pauses: bool) -> Plan {
     for event in course.trace.iter().flat_map(|trace| &trace.events) {
         if let Happening::Applied { op: Some(op), .. } = event.what {
             ordered.push((event.at, op));
-        } else if let Happening::Applied { text, .. } = &event.what
-            && text.starts_with(MEMBERS_AGREE)
-        {
-            agreement = text
-                .ends_with(&format!(" {version}"))
-                .then_some(ordered.len());
+        } else if let Some(agreed) = event.what.agreed_version() {
+            agreement = (agreed == version).then_some(ordered.len());
         } else if let Some((op, _)) = event.what.query() {
             ordered.push((event.at, op));
         } else if let Happening::Ask { op, .. } = event.what {
@@ -484,8 +485,8 @@ mod tests {
     quickcheck! {
         /// The remaining items fail, and each of them is necessary.
         fn minimizing_leaves_only_necessary_items(items: Vec<u8>, needed: Vec<u8>) -> bool {
-            let needed: Vec<u8> = needed.into_iter().filter(|n| items.contains(n)).collect();
-            let fails = |rest: &[u8]| Some(needed.iter().all(|n| rest.contains(n)));
+            let needed: Vec<u8> = needed.into_iter().filter(|item| items.contains(item)).collect();
+            let fails = |rest: &[u8]| Some(needed.iter().all(|item| rest.contains(item)));
             let mut left = minimize(items, fails);
             left.sort_unstable();
             let mut expected = needed.clone();

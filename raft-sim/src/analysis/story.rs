@@ -12,7 +12,7 @@ use super::shrink::Shrunk;
 use super::timeline::Timeline;
 use crate::base::panics::quietly;
 use crate::base::text::{joined, shortened};
-use crate::events::trace::{AS_OF, CLOCK_READS, Happening, Trace};
+use crate::events::trace::{Happening, Trace};
 use crate::judge::{OUTSIDE_THE_LOG, PART, Violation};
 use crate::simulation::{Asked, Keep, Simulation};
 use crate::workload::Workload;
@@ -147,7 +147,7 @@ pub(crate) fn lines(trace: &Trace, shows: impl Fn(u64) -> bool) -> Vec<(Time, St
                 format!("entry {index}: {text}")
             }
             Happening::Answer { node, op, text } if shows(*op) => match queries.remove(op) {
-                Some(query) if text.contains(AS_OF) => {
+                Some(query) if event.what.is_successful_answer() => {
                     format!("node {node} answers the query {query}: {text}")
                 }
                 Some(_) | None => continue,
@@ -162,11 +162,7 @@ pub(crate) fn lines(trace: &Trace, shows: impl Fn(u64) -> bool) -> Vec<(Time, St
             Happening::Up { node, .. } if !started.insert(*node) => {
                 format!("node {node} starts again")
             }
-            Happening::Disk { text, .. }
-                if !text.starts_with("restored") && !text.starts_with("the disk") =>
-            {
-                continue;
-            }
+            Happening::Disk { .. } if event.what.is_routine_disk_work() => continue,
             Happening::Down { .. } | Happening::Disk { .. } | Happening::Pause { .. } => {
                 format!("node {}", event.what)
             }
@@ -176,7 +172,7 @@ pub(crate) fn lines(trace: &Trace, shows: impl Fn(u64) -> bool) -> Vec<(Time, St
             _ => continue,
         };
         // Of consecutive changes of the clock, the last one is enough.
-        let is_time = matches!(&event.what, Happening::Applied { op: None, text, .. } if text.starts_with(CLOCK_READS));
+        let is_time = event.what.is_clock_entry();
         lines.pop_if(|_| is_time && is_time_last);
         lines.push((event.at, line));
         is_time_last = is_time;

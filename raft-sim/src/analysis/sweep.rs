@@ -229,7 +229,9 @@ impl Sweep {
     #[must_use]
     pub fn verdict(&self) -> Option<Verdict> {
         let verdicts = [Verdict::Violation, Verdict::Clean, Verdict::Hollow];
-        verdicts.into_iter().find(|v| self.count(*v) > 0)
+        verdicts
+            .into_iter()
+            .find(|verdict| self.count(*verdict) > 0)
     }
 
     fn sum(&self, of: impl Fn(&Record) -> u64) -> u64 {
@@ -237,7 +239,7 @@ impl Sweep {
     }
 
     fn count(&self, verdict: Verdict) -> u64 {
-        self.sum(|r| u64::from(r.verdict == verdict.as_str()))
+        self.sum(|record| u64::from(record.verdict == verdict.as_str()))
     }
 
     /// Returns a hash of all runs.
@@ -288,19 +290,19 @@ impl fmt::Display for Sweep {
             ("  clean", self.count(Verdict::Clean)),
             ("  proved nothing", self.count(Verdict::Hollow)),
             ("  violated an invariant", self.count(Verdict::Violation)),
-            ("events", self.sum(|r| r.events)),
-            ("messages", self.sum(|r| r.messages)),
-            ("entries committed", self.sum(|r| r.committed)),
-            ("requests answered", self.sum(|r| r.acknowledged)),
-            ("leaders elected", self.sum(|r| r.elections)),
-            ("node starts", self.sum(|r| r.starts)),
-            ("comparisons", self.sum(|r| r.checks)),
-            ("alerts and halts", self.sum(|r| r.alerts)),
+            ("events", self.sum(|record| record.events)),
+            ("messages", self.sum(|record| record.messages)),
+            ("entries committed", self.sum(|record| record.committed)),
+            ("requests answered", self.sum(|record| record.acknowledged)),
+            ("leaders elected", self.sum(|record| record.elections)),
+            ("node starts", self.sum(|record| record.starts)),
+            ("comparisons", self.sum(|record| record.checks)),
+            ("alerts and halts", self.sum(|record| record.alerts)),
         ];
         for (name, value) in rows {
             writeln!(f, "{name:<28} {:>16}", thousands(value))?;
         }
-        let time = simulated(Span(self.sum(|r| r.simulated_ns)));
+        let time = simulated(Span(self.sum(|record| record.simulated_ns)));
         writeln!(f, "{:<28} {time:>16}", "simulated time")?;
         writeln!(f, "{:<28} {:016x}", "hash of all runs", self.hash())?;
         let mut hits: BTreeMap<&str, u64> = BTreeMap::new();
@@ -314,8 +316,11 @@ impl fmt::Display for Sweep {
             writeln!(f, "  {name:<26} {:>16}", thousands(count))?;
         }
         if first.profile == Profile::Outside.as_str() {
-            let excused = self.records.values().filter(|r| r.excused.is_some());
-            let (excused, silent): (Vec<_>, Vec<_>) = excused.partition(|r| r.alerts > 0);
+            let excused = self
+                .records
+                .values()
+                .filter(|record| record.excused.is_some());
+            let (excused, silent): (Vec<_>, Vec<_>) = excused.partition(|record| record.alerts > 0);
             writeln!(
                 f,
                 "invariants violated after faults that no protocol can mask: {} runs with an alert, {} without",

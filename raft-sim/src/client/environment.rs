@@ -157,7 +157,7 @@ impl Environment {
             tasks: Tasks::default(),
             coverage: Coverage::default(),
             is_given: causes.is_some(),
-            causes: given.map(|it| (READY, it.clone())).collect(),
+            causes: given.map(|cause| (READY, cause.clone())).collect(),
             keep,
             sent: 0,
             sites: Vec::new(),

@@ -271,7 +271,10 @@ type Failed = (Violation, Environment);
 
 /// Returns what stays the same while a failure is shrunk: the client's own words without the numbers, and a panic's place.
 fn kind_of(violation: &Violation) -> (Invariant, String, Option<&str>) {
-    let words = violation.text.chars().filter(|it| it.is_alphabetic());
+    let words = violation
+        .text
+        .chars()
+        .filter(|character| character.is_alphabetic());
     let invariant = violation.invariant;
     let is_own = matches!(invariant, Invariant::Own | Invariant::NothingPanics);
     let chars = if is_own { KIND_CHARS } else { 0 };

@@ -53,7 +53,9 @@ impl<R: Runtime> Cluster<R> {
         history.first = Configuration::of_voters(members.into_iter().take(voters)).into();
         let mut draw = Draw::new(seed, 0);
         let options = options(&parts, &mut draw);
-        runtimes.iter_mut().for_each(|it| it.configure(options));
+        runtimes
+            .iter_mut()
+            .for_each(|runtime| runtime.configure(options));
         let seat = |(member, runtime)| Seat::new(runtime, member, &history.first, last_call);
         let seats = members.into_iter().zip(runtimes).map(seat).collect();
         Self {
@@ -128,7 +130,12 @@ impl<R: Runtime> Cluster<R> {
     fn blame(&self) -> Option<String> {
         let running = |seat| Some((seat, Seat::status(seat)?));
         let mut running: Vec<_> = self.seats.iter().filter_map(running).collect();
-        running.sort_by_key(|(_, it)| (it.pending_actions().next().ok_or(()), it.last_applied));
+        running.sort_by_key(|(_, status)| {
+            (
+                status.pending_actions().next().ok_or(()),
+                status.last_applied,
+            )
+        });
         let (seat, status) = running.first()?;
         let (found, expected) = (seat.ask("applied").applied(), &self.history.journal);
         Some(if let Some(action) = status.pending_actions().next() {
@@ -153,7 +160,8 @@ impl<R: Runtime> Cluster<R> {
         }
         let fails = seat.fuse == Some(0);
         seat.fuse = seat.fuse.and_then(|steps| steps.checked_sub(1));
-        sent.into_iter().for_each(|it| self.send(place, it));
+        sent.into_iter()
+            .for_each(|envelope| self.send(place, envelope));
         if fails {
             self.lose_power(place);
         } else {

@@ -111,7 +111,12 @@ impl History {
         if self.snapshots.contains(meta) {
             return Ok(());
         }
-        if installs && let Some(source) = self.snapshots.iter().find(|it| it.id == meta.id) {
+        if installs
+            && let Some(source) = self
+                .snapshots
+                .iter()
+                .find(|snapshot| snapshot.id == meta.id)
+        {
             let advice = "transfer a snapshot's metadata unchanged";
             return Err(format!("installs {meta:?}, expected {source:?}: {advice}"));
         }

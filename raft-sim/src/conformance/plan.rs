@@ -26,7 +26,9 @@ impl<R: Runtime> Cluster<R> {
             let place = self.pick();
             let member = self.seats[place].durable.0.member;
             let node = member.node;
-            self.change(&MemberChange::Demote { node }, |it| !it.is_voter(member))?;
+            self.change(&MemberChange::Demote { node }, |configuration| {
+                !configuration.is_voter(member)
+            })?;
             self.restart(place..=place)?;
             self.add_voter(place)?;
         }
@@ -210,7 +212,8 @@ impl<R: Runtime> Cluster<R> {
             }
         })?;
         if self.has(Part::Joining) {
-            let is_removed = |it: &Configuration| it.member_of(node).is_none();
+            let is_removed =
+                |configuration: &Configuration| configuration.member_of(node).is_none();
             self.change(&MemberChange::Remove { node }, is_removed)?;
             self.add_voter(place)?;
         }
@@ -241,7 +244,7 @@ impl<R: Runtime> Cluster<R> {
         let member = self.seats[place].durable.0.member;
         let address = format!("node {}", member.node);
         let change = MemberChange::AddVoter { member, address };
-        self.change(&change, |it| it.is_voter(member))?;
+        self.change(&change, |configuration| configuration.is_voter(member))?;
         self.restart(place..=place)
     }
 
@@ -253,9 +256,11 @@ impl<R: Runtime> Cluster<R> {
         self.allow_faults();
         let is_done = |cluster: &Self| {
             let leader = cluster.leader().map(|(_, status)| status);
-            let committed = leader.filter(|it| it.configured.index <= it.commit_index);
-            let configuration = committed.map(|it| it.configuration);
-            configuration.is_some_and(|it| it.outgoing.is_empty() && holds(it))
+            let committed = leader.filter(|status| status.configured.index <= status.commit_index);
+            let configuration = committed.map(|status| status.configuration);
+            configuration.is_some_and(|configuration| {
+                configuration.outgoing.is_empty() && holds(configuration)
+            })
         };
         self.reach("new members", is_done, |cluster| {
             cluster.request_change(change)

@@ -184,11 +184,15 @@ impl<R: Runtime> Seat<R> {
     /// Checks that the node has applied all commands that it has acknowledged.
     pub(super) fn find_acknowledged(&self) -> Result<(), String> {
         let applied = self.ask("applied").applied();
-        let Some(lost) = self.acknowledged.iter().find(|it| !applied.contains(it)) else {
+        let Some(lost) = self
+            .acknowledged
+            .iter()
+            .find(|request| !applied.contains(request))
+        else {
             return Ok(());
         };
         let advice = "acknowledge only `Outcome::Committed`, and apply every command";
-        let text = format!("{} was acknowledged, and no node has it", brief(lost));
+        let text = format!("{} was acknowledged, and no node has request", brief(lost));
         Err(format!("is wrong: {text}: {advice}; {}", advice::UNCHANGED))
     }
 

@@ -18,7 +18,7 @@ pub(crate) const CLOCK_READS: &str = "the replicated clock reads";
 pub(crate) const MEMBERS_AGREE: &str = "the members agree on version";
 
 /// The words between a reply and the last entry that it reflects.
-pub(crate) const AS_OF: &str = ", as of entry ";
+const AS_OF: &str = ", as of entry ";
 
 /// Outcome of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -187,6 +187,34 @@ impl Happening {
             return None;
         };
         Some((*op, text.strip_suffix('?')?))
+    }
+
+    // The variants are public and carry only text. So the next four functions read the words that this crate has written.
+
+    /// Whether the event is a reply with a result, and not an error.
+    pub(crate) fn is_successful_answer(&self) -> bool {
+        matches!(self, Self::Answer { text, .. } if text.contains(AS_OF))
+    }
+
+    /// Whether the event is an entry that advances the replicated clock.
+    pub(crate) fn is_clock_entry(&self) -> bool {
+        matches!(self, Self::Applied { op: None, text, .. } if text.starts_with(CLOCK_READS))
+    }
+
+    /// Returns the version on which the members agree, if the event is the entry of an agreement.
+    pub(crate) fn agreed_version(&self) -> Option<u32> {
+        let Self::Applied { text, .. } = self else {
+            return None;
+        };
+        text.strip_prefix(MEMBERS_AGREE)?.trim_start().parse().ok()
+    }
+
+    /// Whether the event is the work of a healthy disk: neither a restored snapshot, nor a disk that fills up, has space again or fails.
+    pub(crate) fn is_routine_disk_work(&self) -> bool {
+        let Self::Disk { text, .. } = self else {
+            return false;
+        };
+        !text.starts_with("restored") && !text.starts_with("the disk")
     }
 
     pub(crate) fn answer<R: fmt::Debug>(

@@ -161,7 +161,9 @@ impl Past<'_> {
     fn unwritten(&self, operation: &Operation, seen: &Value) -> String {
         let plain = |value: &Value| value.to_string().trim_matches('"').to_owned();
         let seen = plain(seen);
-        let mut written = self.others(operation).filter_map(|it| it.call.produced());
+        let mut written = self
+            .others(operation)
+            .filter_map(|other| other.call.produced());
         match written.find(|value| plain(value) == seen).map(brief) {
             Some(it) => format!(", which was never written: the type differs from that of {it}"),
             None => ", which was never written".to_owned(),
@@ -294,7 +296,11 @@ impl Counterexample {
 
     /// Returns clauses with the reasons why the order cannot continue.
     pub(super) fn obstacles(&self) -> Vec<String> {
-        let mut clauses: Vec<String> = self.impossible.iter().map(|it| it.reason.clone()).collect();
+        let mut clauses: Vec<String> = self
+            .impossible
+            .iter()
+            .map(|impossible| impossible.reason.clone())
+            .collect();
         if !self.useless.is_empty() {
             let first = self.useless.iter().take(IN_A_SENTENCE);
             let first = first.map(|place| &self.operations[*place].operation);

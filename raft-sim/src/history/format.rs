@@ -248,9 +248,11 @@ impl Place {
             ModelKind::Kv => &[Read, Write, Cas, Append],
         };
         let mut all = functions.iter().copied();
-        let named = all.find(|it| json.name() == Some(it.name()));
+        let named = all.find(|function| json.name() == Some(function.name()));
         named.ok_or_else(|| {
-            let quoted = functions.iter().map(|it| format!("`{}`", it.name()));
+            let quoted = functions
+                .iter()
+                .map(|function| format!("`{}`", function.name()));
             let names = list(&quoted.collect::<Vec<_>>(), "or");
             self.error(format!("{names} as `f` in the model `{model}`"), json)
         })
@@ -309,6 +311,26 @@ impl Head {
     }
 }
 
+/// The `type` of a line that is written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LineType {
+    Invoke,
+    Ok,
+    Fail,
+    Info,
+}
+
+impl LineType {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Invoke => "invoke",
+            Self::Ok => "ok",
+            Self::Fail => "fail",
+            Self::Info => "info",
+        }
+    }
+}
+
 /// Writes a history in the format that [`parse`] reads. Each process must have at most one open operation at a
 /// time.
 ///
@@ -326,15 +348,21 @@ impl Head {
 #[must_use]
 pub fn to_json_lines(operations: &[Operation]) -> String {
     let mut operations: Vec<&Operation> = operations.iter().collect();
-    operations.sort_by_key(|it| (it.invoked, it.returned.is_none(), it.returned));
-    let mut lines: Vec<(u64, &Operation, &str)> = Vec::new();
+    operations.sort_by_key(|operation| {
+        (
+            operation.invoked,
+            operation.returned.is_none(),
+            operation.returned,
+        )
+    });
+    let mut lines: Vec<(u64, &Operation, LineType)> = Vec::new();
     for operation in operations {
-        lines.push((operation.invoked, operation, "invoke"));
+        lines.push((operation.invoked, operation, LineType::Invoke));
         lines.push(match operation.returned {
             // The time at which an outcome became unknown is irrelevant, and the process may continue.
-            None => (operation.invoked, operation, "info"),
-            Some(time) if operation.call.is_failed_cas() => (time, operation, "fail"),
-            Some(time) => (time, operation, "ok"),
+            None => (operation.invoked, operation, LineType::Info),
+            Some(time) if operation.call.is_failed_cas() => (time, operation, LineType::Fail),
+            Some(time) => (time, operation, LineType::Ok),
         });
     }
     lines.sort_by_key(|(time, _, _)| *time);
@@ -342,7 +370,7 @@ pub fn to_json_lines(operations: &[Operation]) -> String {
     for (index, (time, operation, kind)) in lines.into_iter().enumerate() {
         let process = operation.process;
         let (function, value) = match &operation.call {
-            Call::Read(_) if kind == "invoke" => ("read", "null".to_owned()),
+            Call::Read(_) if kind == LineType::Invoke => ("read", "null".to_owned()),
             Call::Read(value) => ("read", value.to_string()),
             Call::Write(value) => ("write", value.to_string()),
             Call::Cas { old, new, .. } => ("cas", format!("[{old},{new}]")),
@@ -356,9 +384,10 @@ pub fn to_json_lines(operations: &[Operation]) -> String {
             key => format!(r#","key":{}"#, Value::from(key)),
         };
         let error = match kind {
-            "fail" => format!(r#","error":"{}""#, COMPARISON_FAILED[0]),
-            _ => String::new(),
+            LineType::Fail => format!(r#","error":"{}""#, COMPARISON_FAILED[0]),
+            LineType::Invoke | LineType::Ok | LineType::Info => String::new(),
         };
+        let kind = kind.name();
         writeln!(
             text,
             r#"{{"index":{index},"time":{time},"process":{process},"type":"{kind}","f":"{function}"{key},"value":{value}{error}}}"#,

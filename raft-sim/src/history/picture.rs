@@ -210,7 +210,7 @@ impl<'a> Drawing<'a> {
         }
         // Instants after the same invocation share the space up to the next event.
         let mut instants = Vec::new();
-        for group in starts.chunk_by(|a, b| a.0 == b.0) {
+        for group in starts.chunk_by(|(one, _), (next, _)| one == next) {
             for ((start, middle), number) in group.iter().zip(1..) {
                 instants.push((start + STEP * number / (group.len() + 1), *middle));
             }

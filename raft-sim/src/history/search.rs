@@ -398,8 +398,11 @@ mod tests {
                 // The order that was found is possible, and none of the operations that must come next is.
                 let mut value = Value::Null;
                 let call = |source: &usize| &operations[*source].call;
-                let ordered = refuted.order.iter().all(|it| apply(call(it), &mut value));
-                let is_refused = |it| !apply(call(it), &mut value.clone());
+                let ordered = refuted
+                    .order
+                    .iter()
+                    .all(|source| apply(call(source), &mut value));
+                let is_refused = |source| !apply(call(source), &mut value.clone());
                 let refused = refuted.refused.iter().all(is_refused);
                 !expected && stuck && ordered && refused
             }

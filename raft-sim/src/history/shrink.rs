@@ -243,10 +243,13 @@ impl<'a> Staying<'a> {
             return true;
         }
         if let Call::Append(suffix) = call {
-            let has = |it: &&Value| matches!(it, Value::Text(text) if text.contains(suffix));
+            let has = |value: &&Value| matches!(value, Value::Text(text) if text.contains(suffix));
             return self.compared.len() > LARGE || self.compared.iter().any(has);
         }
-        self.appends || call.produced().is_some_and(|it| self.compared.contains(it))
+        self.appends
+            || call
+                .produced()
+                .is_some_and(|value| self.compared.contains(value))
     }
 }
 

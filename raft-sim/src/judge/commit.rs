@@ -90,7 +90,9 @@ impl<S: Machine> Judge<S> {
     fn count_in(&self, used: &Configuration, status: &Status<'_>) -> Result<Member, String> {
         let (term, index) = (status.term, status.commit_index);
         let members = used.members();
-        let mut links = members.iter().filter_map(|m| self.durable_of(*m, index));
+        let mut links = members
+            .iter()
+            .filter_map(|member| self.durable_of(*member, index));
         let Some(link) = links.rfind(|link| link.term == term) else {
             return Err(format!(
                 "commits entry {index}, but no member has a durable entry of its term {term} there"
@@ -98,12 +100,12 @@ impl<S: Machine> Judge<S> {
         };
         let has = |member: &Member| self.durable_of(*member, index) == Some(link);
         if !quorum_has(used, has) {
-            let holders = members.iter().filter(|m| has(m));
-            let holders: Vec<u64> = holders.map(|m| m.node.0).collect();
+            let holders = members.iter().filter(|member| has(member));
+            let holders: Vec<u64> = holders.map(|member| member.node.0).collect();
             let text = format!("commits entry {index}, which is durable only on nodes {holders:?}");
             return Err(text);
         }
-        let holder = members.into_iter().find(|m| has(m));
+        let holder = members.into_iter().find(|member| has(member));
         Ok(holder.unwrap_or(status.identity.member))
     }
 
@@ -208,7 +210,7 @@ impl<S: Machine> Judge<S> {
     /// Applies a command as if it were the next committed entry, unless a leader would refuse it. No node may run any more.
     pub(crate) fn pretend(&mut self, node: NodeId, tagged: Tagged<S::Command>) -> Option<S::Reply> {
         let (op, change) = (tagged.op, Change::Command(tagged.encode()));
-        let command = Some(tagged.command).filter(|it| self.machines.accepts(it))?;
+        let command = Some(tagged.command).filter(|command| self.machines.accepts(command))?;
         self.requests.proposed(op, node, Time(0), command);
         self.pretend_entry(node, Deed::Executes(op), change)
     }

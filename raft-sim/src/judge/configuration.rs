@@ -37,7 +37,10 @@ impl Ghost {
 
     /// Whether a member is part of the latest configuration in the log, or of the last reported one.
     pub(super) fn knows(&self, member: Member) -> bool {
-        let last = self.configurations().next().map(|it| &it.configuration);
+        let last = self
+            .configurations()
+            .next()
+            .map(|known| &known.configuration);
         let mut known = self.shown_last().into_iter().chain(last);
         known.any(|known| known.contains(member))
     }
@@ -120,8 +123,9 @@ impl<S: Machine> Judge<S> {
     pub(crate) fn check_attached(&mut self, node: NodeId, member: Member, id: EntryId) {
         let (index, joiner) = (id.index, member.node);
         let known = self.ghost(node).configured_at(index);
-        let votes =
-            known.is_none_or(|it| it.index < index || it.configuration.voters.contains(&member));
+        let votes = known.is_none_or(|known| {
+            known.index < index || known.configuration.voters.contains(&member)
+        });
         if !self.is_stranger(node) && (index > self.commit_index() || !votes) {
             let text = format!("reports that entry {index} has attached node {joiner}");
             self.report(Some(node), Invariant::MembershipChanges, text);

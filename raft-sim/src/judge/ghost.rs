@@ -269,15 +269,20 @@ impl Ghost {
     /// Forgets the links below a committed index, and the configurations there that were truncated.
     pub(super) fn forget_below(&mut self, floor: Index) {
         let (log, forgotten) = (&self.handed, self.handed.base()..floor);
-        self.configurations
-            .retain(|it| !forgotten.contains(&it.index) || log.get(it.index) == Some(it.link));
+        self.configurations.retain(|entry| {
+            !forgotten.contains(&entry.index) || log.get(entry.index) == Some(entry.link)
+        });
         self.durable.forget_below(floor);
         self.handed.forget_below(floor);
     }
 
     fn check_contents(&self, restored: &Restored) -> Result<(), String> {
         for &EntryId { term, index } in restored.terms.runs() {
-            if self.durable.get(index).is_some_and(|it| it.term != term) {
+            if self
+                .durable
+                .get(index)
+                .is_some_and(|link| link.term != term)
+            {
                 let text = format!("entry {index} was written with a different term than {term}");
                 return Err(text);
             }

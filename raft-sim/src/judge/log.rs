@@ -44,7 +44,10 @@ impl<S: Machine> Judge<S> {
         }
         let ghost = self.ghost(node);
         let mut links = Vec::new();
-        let first = persist.entries.first().map_or(Index(0), |e| e.id.index);
+        let first = persist
+            .entries
+            .first()
+            .map_or(Index(0), |entry| entry.id.index);
         if !persist.entries.is_empty() {
             let last = ghost.handed.last_index();
             if first > last.next() {
@@ -58,7 +61,7 @@ impl<S: Machine> Judge<S> {
                 self.report(Some(node), Invariant::LeaderAppendOnly, text);
             }
             links = self.append(node, first, &persist.entries);
-            let changes = |e: &Entry| matches!(e.payload, Payload::Configuration(_));
+            let changes = |entry: &Entry| matches!(entry.payload, Payload::Configuration(_));
             if let Some(status) = leads
                 && leads_for_certain
                 && persist.entries.iter().any(changes)

@@ -491,7 +491,9 @@ impl<S: Machine> Judge<S> {
         after: Position,
     ) -> Option<impl Iterator<Item = (Position, &Bytes, &Bytes)> + Clone> {
         let all = &self.machines.events;
-        let later = all[all.partition_point(|it| it.0 <= (after.index, after.events))..].iter();
+        let later = all
+            [all.partition_point(|(position, _)| *position <= (after.index, after.events))..]
+            .iter();
         let at = move |(index, events)| Position {
             index,
             events,
@@ -553,13 +555,17 @@ impl<S: Machine> Judge<S> {
         }
         self.requests.forget_below(floor);
         self.state.forget_below(floor);
-        self.machines.events.retain(|it| it.0.0 > floor);
+        self.machines
+            .events
+            .retain(|((index, _), _)| *index > floor);
     }
 
     /// Returns the number of remembered facts, to test that it is bounded.
     pub(crate) fn remembered(&self) -> usize {
         let ghosts = self.ghosts.iter();
-        let links: usize = ghosts.map(|g| g.durable.len() + g.handed.len()).sum();
+        let links: usize = ghosts
+            .map(|ghost| ghost.durable.len() + ghost.handed.len())
+            .sum();
         let links = links + self.known.len() + self.committed.len();
         links + self.requests.len() + self.state.len()
     }

@@ -451,7 +451,9 @@ impl<S: Machine> Requests<S> {
             && *entry.key() <= self.executed
         {
             for (op, answer) in entry.remove() {
-                if let Some(Call::Read(query)) = self.requests.remove(&op).map(|it| it.call) {
+                if let Some(Call::Read(query)) =
+                    self.requests.remove(&op).map(|request| request.call)
+                {
                     self.compare(op, &query, &answer)?;
                 }
             }
@@ -554,7 +556,7 @@ impl<S: Machine> Requests<S> {
     }
 
     fn execute(&mut self, id: EntryId, op: OpId) -> Checked {
-        let command = match self.requests.get_mut(&op).map(|it| &mut it.call) {
+        let command = match self.requests.get_mut(&op).map(|request| &mut request.call) {
             Some(Call::Write(command)) => command.take(),
             Some(Call::Read(_)) | None => None,
         };
@@ -590,7 +592,11 @@ impl<S: Machine> Requests<S> {
 
     /// Returns the open requests: the operation, its node and the time of the request.
     pub(crate) fn open(&self) -> impl Iterator<Item = (OpId, NodeId, Time)> {
-        let request = |op| self.requests.get(op).map(|it| (*op, it.node, it.asked));
+        let request = |op| {
+            self.requests
+                .get(op)
+                .map(|request| (*op, request.node, request.asked))
+        };
         self.open.iter().filter_map(request)
     }
 

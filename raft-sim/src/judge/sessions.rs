@@ -90,7 +90,10 @@ impl GhostSessions {
         if serial.sequence < lowest {
             return Deed::Nothing;
         }
-        let earlier = session.executed.iter().find(|it| it.0 == serial.sequence);
+        let earlier = session
+            .executed
+            .iter()
+            .find(|(sequence, ..)| *sequence == serial.sequence);
         if let Some(&(_, first, at)) = earlier {
             return Deed::Repeats { op, first, at };
         }

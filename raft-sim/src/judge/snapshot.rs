@@ -65,7 +65,11 @@ impl<S: Machine> Judge<S> {
         let contents = self.hasher.hash(image, &image.machine().image);
         let machine = self.hasher.machine(image.machine());
         let index = meta.id.index;
-        if self.state.hash_at(index).is_some_and(|it| it != machine) {
+        if self
+            .state
+            .hash_at(index)
+            .is_some_and(|hash| hash != machine)
+        {
             let text = format!(
                 "its snapshot up to entry {index} differs from the state that results from the committed log"
             );

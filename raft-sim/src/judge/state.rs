@@ -224,7 +224,9 @@ mod tests {
     #[test]
     fn state_hashes_do_not_depend_on_the_query_order() {
         let mut in_order = ghost();
-        let hashes: Vec<_> = (0..=10).map(|i| in_order.hash_at(Index(i))).collect();
+        let hashes: Vec<_> = (0..=10)
+            .map(|index| in_order.hash_at(Index(index)))
+            .collect();
         let empty = Watched::new(Registers::default()).image();
         let hasher = ImageHasher { is_canonical: true };
         assert_eq!(hashes[0], Some(hasher.machine(&empty)));

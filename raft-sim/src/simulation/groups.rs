@@ -2,11 +2,12 @@
 //!
 //! Invariant: the group of a fault follows from its time, and that of a request from its number, so shrinking keeps both.
 
-use std::mem::{replace, take};
+use std::collections::BTreeSet;
+use std::mem::replace;
 
 use raft_core::groups::GroupsOptions;
 use raft_core::wal::SharedWalOptions;
-use raft_core::{GroupId, Index, NodeId, Span};
+use raft_core::{GroupId, Index, NodeId, Span, Time};
 
 use super::agenda::Act;
 use super::plan::fault::{Fault, FaultKind};
@@ -16,18 +17,35 @@ use crate::base::draw::Draw;
 use crate::base::hash::mix;
 use crate::events::order::Order;
 use crate::workload::machine::Machine;
-use crate::world::Hosting;
+use crate::world::{Deletion, Hosting};
 
 /// The number of consecutive requests that go to one group, so that the others are idle meanwhile.
 const BURST: u64 = 16;
 
+/// The damaged stores of a group that is not selected. Those of the selected group are fields of [`Run`].
+#[derive(Default)]
+pub(super) struct DamagedStores {
+    harmed: BTreeSet<NodeId>,
+    lost: BTreeSet<NodeId>,
+}
+
+/// Draws a number of groups within a range. It is the smaller of two draws, so small numbers are more frequent.
+fn draw_group_count(draw: &mut Draw, (fewest, most): (u64, u64)) -> u64 {
+    let first = draw.between(fewest, most);
+    let second = draw.between(fewest, most);
+    first.min(second)
+}
+
 impl Plan {
-    /// Draws the plan of a seed for hosts with the fewest to the most of these groups.
-    pub(super) fn draw_on_hosts(seed: u64, scope: &Scope, groups: (u64, u64)) -> Self {
+    /// Draws the plan of a seed for hosts. `group_range` has the fewest and the most groups.
+    ///
+    /// The faults are those of a single cluster. The commands of its operator are replaced by moves of groups between hosts.
+    pub(super) fn draw_on_hosts(seed: u64, scope: &Scope, group_range: (u64, u64)) -> Self {
         let mut draw = Draw::new(seed, MOVES);
         let hosts = draw.pick(&[3, 3, 4, 4, 5, 6, 7]);
         let nodes = scope.nodes.or(Some(hosts));
         let mut plan = Self::draw(seed, &Scope { nodes, ..*scope });
+        // Every host can take a replica of any group, so none is a spare.
         plan.spares = 0;
         plan.faults.retain(|fault| {
             !matches!(
@@ -35,22 +53,24 @@ impl Plan {
                 FaultKind::Order { .. } | FaultKind::SoloStopped { .. }
             )
         });
-        let (groups, gap) = (
-            plan.hosting(groups, false).groups,
-            draw.pick(&[1, 3, 10]) * SECOND,
-        );
-        let mut at = draw.below(gap);
+
+        let groups = plan.group_count(group_range);
+        let mean_gap = draw.pick(&[1, 3, 10]) * SECOND;
+        let mut at = draw.below(mean_gap);
         while at < plan.time.0 && plan.profile.is_swarm() {
             plan.draw_move(&mut draw, at, groups);
-            at += draw.below(2 * gap) + 1;
+            at += draw.below(2 * mean_gap) + 1;
         }
         plan.end_orders();
         plan
     }
 
-    /// Draws commands for one group: a host is added, another is removed and deleted, and may return at once.
+    /// Draws commands for one group, from the time `at` on: a host is added, another is removed and deleted, and may return at
+    /// once. Any of the commands may be left out.
     fn draw_move(&mut self, draw: &mut Draw, mut at: u64, groups: u64) {
-        let [new, old] = [(); 2].map(|()| NodeId(draw.between(1, self.nodes)));
+        let new = NodeId(draw.between(1, self.nodes));
+        let old = NodeId(draw.between(1, self.nodes));
+        // Each command with its probability in percent.
         let orders = [
             (10, Order::StepDown),
             (20, Order::Transfer { to: None }),
@@ -60,13 +80,15 @@ impl Plan {
             (90, Order::Reset),
             (50, Order::Attach { node: old }),
         ];
+
         if draw.percent(10) {
-            let at = raft_core::Time(at);
-            self.faults
-                .push(Fault::new(at, Target::Leader, FaultKind::Recreate, Span(0)));
+            let recreation = Fault::new(Time(at), Target::Leader, FaultKind::Recreate, Span(0));
+            self.faults.push(recreation);
         }
         for (percent, order) in orders {
+            // The group of a command is its time modulo `groups`, so a delay has to be a multiple of that number.
             at += draw.below(1_500 * MILLI) / groups * groups;
+            // A reset deletes the replica of the host that gets it.
             let at_leader = order != Order::Reset && draw.percent(80);
             if draw.percent(percent) {
                 self.push_order(at, Target::leader_or(old, at_leader), order);
@@ -74,19 +96,28 @@ impl Plan {
         }
     }
 
-    /// Draws the number of groups, more often a small one, and the options of the hosts.
-    pub(super) fn hosting(&self, (fewest, most): (u64, u64), shares_log: bool) -> Hosting {
-        let (mut draw, mut options) = (Draw::new(self.seed, HOSTS), GroupsOptions::default());
-        let groups = draw.between(fewest, most).min(draw.between(fewest, most));
+    /// Returns the number of groups that [`Plan::hosting`] draws for this seed.
+    pub(super) fn group_count(&self, group_range: (u64, u64)) -> u64 {
+        draw_group_count(&mut Draw::new(self.seed, HOSTS), group_range)
+    }
+
+    /// Draws the number of groups and the options of the hosts. `group_range` has the fewest and the most groups.
+    pub(super) fn hosting(&self, group_range: (u64, u64), shares_log: bool) -> Hosting {
+        let mut draw = Draw::new(self.seed, HOSTS);
+        let groups = draw_group_count(&mut draw, group_range);
+
+        let mut options = GroupsOptions::default();
         options.pulse_interval = self.options.heartbeat_interval;
         options.link_timeout = self.options.election_timeout;
         options.call_timeout = Span(20 * options.link_timeout.0);
+        // Each limit is either generous, or so small that a short run reaches it.
         options.drain_replicas_max = draw.pick(&[4, 16, 256]);
         options.campaigns_max = draw.pick(&[2, 512]);
         options.snapshots_received_max = draw.pick(&[1, 4]);
         options.tail_bytes_max = draw.pick(&[1_000, options.tail_bytes_max]);
         options.undurable_bytes_max = draw.pick(&[1_000, options.undurable_bytes_max]);
         options.requests_max = draw.pick(&[10, options.requests_max]);
+
         let log = shares_log.then(|| self.draw_shared_log(&mut draw, groups));
         Hosting {
             groups,
@@ -98,6 +129,7 @@ impl Plan {
     /// Draws a small shared log, so that it is cleaned often. The state of all stores takes a small part of a segment.
     fn draw_shared_log(&self, draw: &mut Draw, groups: u64) -> SharedWalOptions {
         let mut options = SharedWalOptions::default();
+        // A page has 4 KiB, which is a single block on a disk with large blocks.
         let pages = if self.disk_traits().large_blocks {
             8
         } else {
@@ -108,22 +140,26 @@ impl Plan {
         options
     }
 
-    /// Removes the faults that damage or replace the log of a single store. Half of the crashes between actions wait long, so
-    /// that they can meet a copy.
+    /// Adapts the faults to hosts with a shared log.
     pub(super) fn share_logs(&mut self) {
+        // Half of the crashes between actions wait a hundred times as long, so that they can meet a copy of entries.
         for fault in &mut self.faults {
             if let FaultKind::Crash { actions } | FaultKind::PowerLoss { actions, .. } =
                 &mut fault.kind
+                && let Some(actions) = actions
+                && *actions % 2 == 1
             {
-                *actions = actions.map(|it| if it % 2 == 1 { 100 * it } else { it });
+                *actions *= 100;
             }
         }
+
+        // No store has a log of its own that a fault could damage or replace.
         self.faults.retain(|fault| {
-            let is_outside = matches!(
+            let is_outside_the_model = matches!(
                 fault.kind,
                 FaultKind::Rollback { .. } | FaultKind::Lies { .. } | FaultKind::Clone
             );
-            !is_outside && !fault.kind.ends_a_store()
+            !is_outside_the_model && !fault.kind.ends_a_store()
         });
     }
 }
@@ -137,21 +173,23 @@ impl<S: Machine + 'static> Run<S> {
         result
     }
 
+    /// Does some work once for each group, with that group selected.
     pub(super) fn in_each_group(&mut self, mut work: impl FnMut(&mut Self)) {
         for group in self.cluster.groups() {
             self.in_group(group, &mut work);
         }
     }
 
+    /// Selects a group in the cluster, and swaps in its damaged stores. Returns the group that was selected.
     fn select(&mut self, group: GroupId) -> GroupId {
         let before = self.cluster.select(group);
         if before != group {
-            let (harmed, lost) = self.damaged.remove(&group).unwrap_or_default();
-            let own = (
-                replace(&mut self.harmed, harmed),
-                replace(&mut self.lost, lost),
-            );
-            self.damaged.insert(before, own);
+            let DamagedStores { harmed, lost } = self.damaged.remove(&group).unwrap_or_default();
+            let former = DamagedStores {
+                harmed: replace(&mut self.harmed, harmed),
+                lost: replace(&mut self.lost, lost),
+            };
+            self.damaged.insert(before, former);
         }
         before
     }
@@ -178,11 +216,13 @@ impl<S: Machine + 'static> Run<S> {
             if run.cluster.world.has_store(node) {
                 run.start_store(node);
             } else if run.harmed.contains(&node) {
+                // The damage has left no file, so the store counts as deleted.
                 run.discard(node);
             }
         });
     }
 
+    /// Whether the replicas of each host share one log.
     pub(super) fn has_shared_log(&self) -> bool {
         self.cluster.world.shared_options().is_some()
     }
@@ -190,9 +230,10 @@ impl<S: Machine + 'static> Run<S> {
     /// Returns the time for which a request to a host waits for other hosts; 0 without hosts.
     pub(super) fn call_timeout(&self) -> Span {
         let hosting = self.cluster.world.setup.hosting;
-        hosting.map_or(Span(0), |it| it.options.call_timeout)
+        hosting.map_or(Span(0), |hosting| hosting.options.call_timeout)
     }
 
+    /// Whether the process of a machine runs and is not paused.
     pub(super) fn is_awake(&self, node: NodeId) -> bool {
         self.cluster.is_up(node) && !self.cluster.is_paused(node)
     }
@@ -203,12 +244,15 @@ impl<S: Machine + 'static> Run<S> {
         if self.cluster.world.judge.commit_index() > Index(0) {
             return;
         }
-        let (mut draw, nodes) = (Draw::new(self.plan.seed ^ group.0, GROUPS), self.plan.nodes);
-        let (first, size) = (
-            draw.below(nodes),
-            draw.pick(&[1, 2, 3, 3, 3, 3, 5]).min(nodes),
-        );
+
+        // The hosts depend only on the seed and the group, so every attempt names the same ones.
+        let nodes = self.plan.nodes;
+        let mut draw = Draw::new(self.plan.seed ^ group.0, GROUPS);
+        let first = draw.below(nodes);
+        let size = draw.pick(&[1, 2, 3, 3, 3, 3, 5]).min(nodes);
         let hosts = (first..first + size).map(|host| NodeId(1 + host % nodes));
+
+        // Any host can be asked, even one that gets no replica.
         let node = NodeId(1 + self.cluster.draw(nodes));
         if self.is_awake(node) {
             self.cluster.create_group(node, hosts.collect());
@@ -216,39 +260,56 @@ impl<S: Machine + 'static> Run<S> {
         self.after(OPERATOR_DELAY, Act::Create(group));
     }
 
-    /// Deletes all stores of the selected group, and then creates it again.
+    /// Deletes all stores of the selected group, and then creates it again. While a store remains, this is repeated after
+    /// each election timeout.
     pub(super) fn recreate(&mut self) {
-        let (group, nodes) = (self.cluster.world.group, self.cluster.nodes());
+        let group = self.cluster.world.group;
+        let nodes = self.cluster.nodes();
         self.agenda
             .retain(|(_, act)| *act != Act::Create(group) && *act != Act::Recreate(group));
+
         // A removal that still runs would also remove the successor.
         let is_removing = self.cluster.world.runs_removal();
-        for node in nodes.iter().filter(|_| !is_removing) {
-            self.delete(*node, true);
+        if !is_removing {
+            for node in &nodes {
+                self.delete(*node, Deletion::Forced);
+            }
         }
         if is_removing || nodes.iter().any(|node| self.cluster.world.has_store(*node)) {
             return self.after(self.plan.options.election_timeout, Act::Recreate(group));
         }
+
         self.hit("recreated");
         self.cluster.forget_group();
-        let _ = (take(&mut self.harmed), take(&mut self.lost));
+        self.harmed.clear();
+        self.lost.clear();
         self.create();
     }
 
-    /// Deletes a replica of the selected group if its host agrees, and a store that has none. Returns whether it does.
-    pub(super) fn delete(&mut self, node: NodeId, force: bool) -> bool {
+    /// Asks a host to delete its replica of the selected group, and returns whether the host does. A damaged or lost store is
+    /// always deleted. So is a store without a replica, if the deletion is forced.
+    pub(super) fn delete(&mut self, node: NodeId, deletion: Deletion) -> bool {
         if !self.is_awake(node) {
             return false;
         }
         let is_useless = self.harmed.contains(&node) || self.lost.contains(&node);
-        let is_deleted = self.cluster.delete(node, force || is_useless);
-        // In a shared log, a store without a replica is being created or deleted.
-        if is_useless || (force && !is_deleted && !self.has_shared_log()) {
+        let asked = if is_useless {
+            Deletion::Forced
+        } else {
+            deletion
+        };
+        let is_deleted = self.cluster.delete(node, asked);
+
+        // A host refuses a forced deletion only if it has no replica. The operator then removes the files. In a shared log,
+        // however, a store without a replica is being created or deleted.
+        let has_no_replica = deletion == Deletion::Forced && !is_deleted;
+        if is_useless || (has_no_replica && !self.has_shared_log()) {
             self.discard(node);
         }
         is_deleted
     }
 
+    /// Removes the files of a node's store, and forgets its damage.
     fn discard(&mut self, node: NodeId) {
         self.cluster.world.discard_store(node);
         self.harmed.remove(&node);

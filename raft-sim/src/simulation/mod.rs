@@ -178,10 +178,10 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
             None => Plan::draw(seed, &self.scope),
         });
         if self.workload.has_old_program() && self.fixed.is_none() {
-            plan.draw_rolling_upgrade(self.groups.map(|groups| plan.hosting(groups, false).groups));
+            plan.draw_rolling_upgrade(self.groups.map(|groups| plan.group_count(groups)));
         }
         if let Some(groups) = self.groups.filter(|_| self.runs_procedures) {
-            plan.draw_procedures(plan.hosting(groups, false).groups);
+            plan.draw_procedures(plan.group_count(groups));
         }
         if self.shares_log {
             plan.share_logs();
@@ -270,7 +270,11 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         };
         let first = ending(&report);
         let differs = |_| ending(&quietly(|| self.run_plan(&plan))) != first;
-        if first.0.is_some_and(|(it, _)| it.concerns_machine()) && (0..REPETITIONS).any(differs) {
+        if first
+            .0
+            .is_some_and(|(invariant, _)| invariant.concerns_machine())
+            && (0..REPETITIONS).any(differs)
+        {
             report.violation = report.violation.map(Violation::unrepeatable);
         }
         (report, coverage)

@@ -23,6 +23,7 @@ use crate::world::{Cluster, Setup, World};
 
 use super::agenda::{Act, Agenda};
 use super::aim::Aim;
+use super::groups::DamagedStores;
 use super::plan::fault::Fault;
 use super::plan::profile::Profile;
 use super::plan::{IMAGES, Plan, Target};
@@ -91,7 +92,7 @@ pub(crate) struct Run<S: Machine + 'static> {
     /// Lost stores, which do not take part any more.
     pub(super) lost: BTreeSet<NodeId>,
     /// Both sets for the groups that are not selected.
-    pub(super) damaged: BTreeMap<GroupId, (BTreeSet<NodeId>, BTreeSet<NodeId>)>,
+    pub(super) damaged: BTreeMap<GroupId, DamagedStores>,
     hits: BTreeMap<&'static str, u64>,
     halts: u64,
     dooms: u64,
@@ -123,8 +124,8 @@ impl<S: Machine + 'static> Run<S> {
             cluster.start_trace();
         }
         for group in cluster.groups() {
-            cluster.in_group(group, |it| {
-                it.world.recordings.bytes_max = keep.recording_bytes
+            cluster.in_group(group, |cluster| {
+                cluster.world.recordings.bytes_max = keep.recording_bytes
             });
         }
         if keep.schedule && !is_hosted {
@@ -144,7 +145,12 @@ impl<S: Machine + 'static> Run<S> {
             halts: 0,
             dooms: 0,
             doomed: BTreeMap::new(),
-            last_op: plan.requests.iter().map(|it| it.op).max().unwrap_or(0),
+            last_op: plan
+                .requests
+                .iter()
+                .map(|request| request.op)
+                .max()
+                .unwrap_or(0),
             aim: Aim::default(),
             is_fuzzed: false,
             has_operator: false,
@@ -309,7 +315,9 @@ impl<S: Machine + 'static> Run<S> {
             return;
         }
         let mut alerts = world.alerts.iter();
-        if let Some((node, alert)) = alerts.find(|it| matches!(it.1, Alert::StatesDiffer { .. })) {
+        if let Some((node, alert)) =
+            alerts.find(|(_, alert)| matches!(alert, Alert::StatesDiffer { .. }))
+        {
             world.report(*node, Invariant::EqualLogsEqualStates, alert.to_string());
         }
     }
@@ -401,7 +409,9 @@ impl<S: Machine + 'static> Run<S> {
             Act::Recreate(_) => self.recreate(),
             Act::CopyDisks => {
                 let servers = self.cluster.world.servers().iter();
-                self.earlier_images = servers.map(|it| (it.member, it.disk.image())).collect();
+                self.earlier_images = servers
+                    .map(|server| (server.member, server.disk.image()))
+                    .collect();
             }
         }
     }
@@ -542,7 +552,7 @@ impl<S: Machine + 'static> Run<S> {
         if let Some(violation) = violation.as_mut().filter(|_| cluster.world.is_hosted()) {
             violation.text = format!("group {}: {}", cluster.world.group, violation.text);
         }
-        let sum = |of: fn(&Judge<S>) -> u64| cluster.worlds().map(|it| of(&it.judge)).sum();
+        let sum = |of: fn(&Judge<S>) -> u64| cluster.worlds().map(|world| of(&world.judge)).sum();
         let committed = sum(|judge| judge.commit_index().0);
         let acknowledged = sum(|judge| judge.requests.acknowledged);
         let report = Report {
@@ -556,7 +566,9 @@ impl<S: Machine + 'static> Run<S> {
                 None => Verdict::Clean,
             },
             violation,
-            excused: cluster.worlds().find_map(|it| it.judge.excused.clone()),
+            excused: cluster
+                .worlds()
+                .find_map(|world| world.judge.excused.clone()),
             events: cluster.events(),
             time: Span(cluster.now().0),
             committed,

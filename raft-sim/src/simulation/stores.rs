@@ -8,6 +8,7 @@ use raft_core::NodeId;
 use super::agenda::Act;
 use super::plan::fault::FaultKind;
 use super::run::Run;
+use crate::base::disk::SEGMENT_SUFFIX;
 use crate::events::order::Order;
 use crate::events::step::Step;
 use crate::events::trace::Happening;
@@ -27,7 +28,7 @@ impl<S: Machine + 'static> Run<S> {
         self.cluster.kill(node);
         let disk = self.cluster.disk(node);
         let mut names: Vec<String> = disk.names();
-        names.retain(|name| name.ends_with(".wal"));
+        names.retain(|name| name.ends_with(SEGMENT_SUFFIX));
         let place = usize::try_from(chance % names.len().max(1) as u64).unwrap_or(0);
         let Some(file) = names.get(place).cloned() else {
             return false;

@@ -9,7 +9,7 @@ use crate::events::order::Order;
 use crate::events::step::{Death, Step};
 use crate::events::trace::Happening;
 use crate::workload::machine::Machine;
-use crate::world::TRUE_RATE;
+use crate::world::{Deletion, TRUE_RATE};
 
 use super::agenda::Act;
 use super::plan::fault::{Fault, FaultKind};
@@ -105,7 +105,9 @@ impl<S: Machine + 'static> Run<S> {
             return false;
         }
         let takes = match order {
-            Order::Reset if self.cluster.world.is_hosted() => return self.delete(node, false),
+            Order::Reset if self.cluster.world.is_hosted() => {
+                return self.delete(node, Deletion::UnlessMember);
+            }
             Order::Reset => return self.reset(node),
             Order::Solo => return self.solo(node),
             Order::Install { version } => return self.install(node, version),
@@ -122,8 +124,8 @@ impl<S: Machine + 'static> Run<S> {
                 // A node of another cluster refuses to join this one. Joining that other cluster is excluded, because
                 // its members are not checked.
                 let joins = order.joins();
-                let refused =
-                    joins.is_some_and(|joins| [joins, node].iter().any(|n| self.is_stranger(*n)));
+                let refused = joins
+                    .is_some_and(|joins| [joins, node].iter().any(|node| self.is_stranger(*node)));
                 self.cluster.is_running(node) && !refused && self.is_complete()
             }
             Order::Transfer { .. } | Order::StepDown => self.cluster.is_running(node),

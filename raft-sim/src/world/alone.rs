@@ -88,7 +88,8 @@ impl<S: Machine> World<S> {
 
     /// Whether a node has received a snapshot completely, and its store still has to verify it.
     pub(crate) fn verifies(&self, node: NodeId) -> bool {
-        self.process(node).is_some_and(|it| it.snapshots.verifies())
+        self.process(node)
+            .is_some_and(|process| process.snapshots.verifies())
     }
 
     /// Checks that a cluster of one installs no snapshot: no node sends it one, so it would come from the old
@@ -120,8 +121,8 @@ impl<S: Machine> World<S> {
     pub(super) fn leaves(&mut self, member: Member) {
         let node = member.node;
         let identity = self.status(node).map(|status| status.identity);
-        let changed =
-            identity.filter(|it| it.member == member && self.server(node).member != member);
+        let changed = identity
+            .filter(|identity| identity.member == member && self.server(node).member != member);
         if let Some(Identity { cluster, .. }) = changed {
             self.leaving.insert(node, Leaving::new(member, cluster));
         }
@@ -200,7 +201,7 @@ impl<S: Machine> World<S> {
             .leaving
             .get(&node)
             .into_iter()
-            .flat_map(|it| &it.writes);
+            .flat_map(|leaving| &leaving.writes);
         let named = writes.find(|write| write.identity.is_some());
         let done = named.is_some_and(|write| write.id <= id);
         if done && let Some(leaving) = self.leaving.remove(&node) {

@@ -21,7 +21,8 @@ impl<S: Machine> World<S> {
 
     /// Whether a node's state machine is being called.
     pub(crate) fn is_calling(&self, node: NodeId) -> bool {
-        self.process(node).is_some_and(|it| it.call.is_some())
+        self.process(node)
+            .is_some_and(|process| process.call.is_some())
     }
 
     /// Completes the call of a node's state machine.
@@ -49,7 +50,9 @@ impl<S: Machine> World<S> {
     pub(super) fn check_restored(&mut self, node: NodeId) {
         let applied = self.status(node).map(|status| status.last_applied);
         if let Some(process) = self.process_mut(node)
-            && let Some((id, read)) = process.restoring.take_if(|it| Some(it.0.index) <= applied)
+            && let Some((id, read)) = process
+                .restoring
+                .take_if(|(id, _)| Some(id.index) <= applied)
             && let Some(machine) = self.replica(node).map(|replica| replica.machine().image())
         {
             self.judge.restored(node, id, read, &machine);

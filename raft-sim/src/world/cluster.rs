@@ -164,7 +164,7 @@ impl<S: Machine> Cluster<S> {
         let others = others.map(|group| World::of_group(setup.clone(), group).into());
         let hosts = setup
             .hosting
-            .and_then(|it| it.log)
+            .and_then(|hosting| hosting.log)
             .map_or(0, |_| setup.servers());
         let disks = (1..=hosts).map(|host| new_disk(NodeId(host), setup.disk_traits));
         Self {
@@ -307,7 +307,10 @@ impl<S: Machine> Cluster<S> {
     #[must_use]
     pub fn violation(&self) -> Option<&Violation> {
         match self.broken {
-            Some(group) => self.worlds().find(|it| it.group == group)?.violation(),
+            Some(group) => self
+                .worlds()
+                .find(|world| world.group == group)?
+                .violation(),
             None => self.world.violation(),
         }
     }

@@ -133,10 +133,10 @@ impl<S: Machine> Cluster<S> {
                     self.step_shared(node, timer);
                 }
             }
-            What::Process(group, node, boot, work) => self.in_group(group, |it| {
+            What::Process(group, node, boot, work) => self.in_group(group, |cluster| {
                 // The boot may be over, or the node paused.
-                if it.boot(node) == Some(boot) && !it.postponed(node, what) {
-                    it.work(node, work);
+                if cluster.boot(node) == Some(boot) && !cluster.postponed(node, what) {
+                    cluster.work(node, work);
                 }
             }),
         }
@@ -190,15 +190,17 @@ impl<S: Machine> Cluster<S> {
             Packet::Group(envelope) => envelope.from.group,
             Packet::Host(_) => self.world.group,
         };
-        self.in_group(group, |it| {
-            it.trace_message(&flight, None);
+        self.in_group(group, |cluster| {
+            cluster.trace_message(&flight, None);
             match flight.packet {
-                Packet::Group(envelope) => it.world.handle(at, to, Input::Receive(envelope)),
+                Packet::Group(envelope) => cluster.world.handle(at, to, Input::Receive(envelope)),
                 packet @ Packet::Host(_) => {
-                    it.world.tell_host(at, to, GroupsInput::Receive(packet))
+                    cluster
+                        .world
+                        .tell_host(at, to, GroupsInput::Receive(packet))
                 }
             }
-            it.settle(to);
+            cluster.settle(to);
         });
     }
 
@@ -282,7 +284,9 @@ impl<S: Machine> Cluster<S> {
             self.collect(node);
             return;
         }
-        self.plan(node, Work::Drain, |it| 1 + it.draw(it.network.batch_max));
+        self.plan(node, Work::Drain, |cluster| {
+            1 + cluster.draw(cluster.network.batch_max)
+        });
     }
 
     /// Collects the effects of a node's step, and schedules the events that follow.
@@ -341,7 +345,7 @@ impl<S: Machine> Cluster<S> {
 
     /// Schedules the ends of what the lanes and the state machine of a node are doing.
     fn schedule_work(&mut self, node: NodeId) {
-        let Some(process) = self.world.process(node).filter(|it| !it.is_stuck) else {
+        let Some(process) = self.world.process(node).filter(|process| !process.is_stuck) else {
             return;
         };
         let (snapshots, calls) = (process.snapshots.is_busy(), process.call.is_some());
@@ -361,7 +365,9 @@ impl<S: Machine> Cluster<S> {
         }
         if snapshots {
             let longest = READ_MAX.0 + sync_max;
-            self.plan(node, Work::Snapshots, |it| (1 + it.draw(longest)) * slow);
+            self.plan(node, Work::Snapshots, |cluster| {
+                (1 + cluster.draw(longest)) * slow
+            });
         }
         if calls {
             self.plan(node, Work::Call, Self::draw_call);

@@ -26,7 +26,8 @@ impl<S: Machine> Cluster<S> {
             }
         }
         let at = self.local(step.node());
-        let perform = |it: &mut Self| it.world.step(at, step).expect("only a start can fail");
+        let perform =
+            |cluster: &mut Self| cluster.world.step(at, step).expect("only a start can fail");
         let ends = matches!(step, Step::Kill { .. } | Step::LosePower { .. });
         // The stores of a host share its power.
         if !ends && !matches!(step, Step::TurnOff { .. }) {

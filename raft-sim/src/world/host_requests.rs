@@ -11,25 +11,30 @@ use super::state::World;
 use crate::judge::Invariant;
 use crate::workload::machine::Machine;
 
-/// The link timeouts after the end of its request in which a host may still create a store: those of a ticket, on a slow clock.
+/// For this many link timeouts after the end of its request, a host may still create a store. That is the lifetime of the
+/// ticket that entitles it to, measured on a slow clock.
 const LATE_TIMEOUTS: u64 = 5;
 
-/// A request to a host, with what its result has to be compared with.
+/// A request to a host, with the facts that are needed to check its result.
 #[derive(Clone, Debug)]
 pub(super) enum HostRequest {
+    /// Create the group on these hosts.
     Create(Vec<NodeId>),
+    /// Give the group a new voter on a host.
     Attach {
         host: NodeId,
         /// The index of the configuration that the asked replica knew to be committed.
         since: Index,
     },
+    /// Remove a member from the group.
     Detach,
-    Delete {
-        store: Member,
-        force: bool,
-    },
+    /// Delete a store. Without `force`, the host refuses that for a member.
+    Delete { store: Member, force: bool },
+    /// Run a procedure.
     Procedure {
+        /// The hosts on which it may create a store of the group.
         hosts: Vec<NodeId>,
+        /// Whether it removes the group.
         removes: bool,
     },
 }
@@ -45,86 +50,113 @@ impl HostRequest {
     }
 }
 
+/// A request without a result.
+#[derive(Debug)]
+struct OpenRequest {
+    /// The host that was asked.
+    node: NodeId,
+    request: HostRequest,
+}
+
 /// The requests about one group id. They outlast the deletion of the group.
 #[derive(Debug, Default)]
 pub(super) struct HostRequests {
-    /// The pending requests, each with the host that was asked.
-    open: BTreeMap<RequestId, (NodeId, HostRequest)>,
+    /// The pending requests, by the id of the operator's command.
+    open: BTreeMap<RequestId, OpenRequest>,
     /// For each host, the end of the last request that needed a store there.
     wanted_until: BTreeMap<NodeId, Time>,
 }
 
 impl HostRequests {
-    fn end(&mut self, order: RequestId, now: Time) -> Option<(NodeId, HostRequest)> {
-        let (node, request) = self.open.remove(&order)?;
-        self.wanted_until
-            .extend(request.hosts().iter().map(|host| (*host, now)));
-        Some((node, request))
+    /// Ends a request and returns it, unless it has ended before.
+    fn end(&mut self, order: RequestId, now: Time) -> Option<OpenRequest> {
+        let ended = self.open.remove(&order)?;
+        for host in ended.request.hosts() {
+            self.wanted_until.insert(*host, now);
+        }
+        Some(ended)
+    }
+
+    /// Whether a pending request meets a condition.
+    fn any(&self, condition: impl Fn(&HostRequest) -> bool) -> bool {
+        self.open.values().any(|open| condition(&open.request))
     }
 }
 
-/// Returns the command of an operator that a request to a host belongs to.
+/// Returns the command of an operator that a request to a host belongs to. It reverses [`World::begin_request`].
 pub(super) const fn order_of(request: RequestId) -> RequestId {
     RequestId(request.0 - 1)
 }
 
 impl<S: Machine> World<S> {
-    /// Records a request to a host, and returns its id there. That is the id of the operator's next command, which may go to a
-    /// replica of the same host: the ids of both need not differ.
+    /// Records a request to a host, and returns the id under which the host gets it.
+    ///
+    /// That id is the one of the operator's next command, which may go to a replica of the same host. This tests that the ids of
+    /// requests to a host need not differ from those of requests to its replicas.
     pub(super) fn begin_request(
         &mut self,
         node: NodeId,
         order: RequestId,
         request: HostRequest,
     ) -> RequestId {
-        self.host_requests.open.insert(order, (node, request));
+        self.host_requests
+            .open
+            .insert(order, OpenRequest { node, request });
         RequestId(order.0 + 1)
     }
 
+    /// Whether a procedure is pending.
     pub(crate) fn runs_procedures(&self) -> bool {
-        let mut open = self.host_requests.open.values();
-        open.any(|(_, request)| matches!(request, HostRequest::Procedure { .. }))
+        self.host_requests
+            .any(|request| matches!(request, HostRequest::Procedure { .. }))
     }
 
+    /// Whether a procedure that removes this group is pending.
     pub(crate) fn runs_removal(&self) -> bool {
-        let mut open = self.host_requests.open.values();
-        open.any(|(_, request)| matches!(request, HostRequest::Procedure { removes: true, .. }))
+        self.host_requests
+            .any(|request| matches!(request, HostRequest::Procedure { removes: true, .. }))
     }
 
     /// Ends the requests to a host whose process has ended.
     pub(super) fn abandon_requests(&mut self, node: NodeId) {
-        let open = self.host_requests.open.iter();
-        let own = open.filter(|(_, (asked, _))| *asked == node);
-        for order in Vec::from_iter(own.map(|(order, _)| *order)) {
+        let mut abandoned = Vec::new();
+        for (order, open) in &self.host_requests.open {
+            if open.node == node {
+                abandoned.push(*order);
+            }
+        }
+        for order in abandoned {
             self.host_requests.end(order, self.now);
         }
     }
 
-    /// Checks that a store which a host wants to create belongs to a request (G2). The host was paused until `awake`.
+    /// Checks that a store which a host wants to create belongs to a request that is pending or has just ended (G2). The host
+    /// was paused until `awake`.
     pub(super) fn check_wanted(&mut self, node: NodeId, awake: Time) {
         let Some(hosting) = self.setup.hosting else {
             return;
         };
         let requests = &self.host_requests;
-        let is_wanted = requests
-            .open
-            .values()
-            .any(|(_, request)| request.hosts().contains(&node));
-        let late = hosting.options.link_timeout.0 * LATE_TIMEOUTS;
+        let is_wanted = requests.any(|request| request.hosts().contains(&node));
+
+        // A paused host handles its messages late, so its time counts from the end of the pause.
+        let grace = hosting.options.link_timeout.0 * LATE_TIMEOUTS;
         let ended = requests.wanted_until.get(&node);
-        let was_wanted = ended.is_some_and(|ended| self.now.0 <= awake.max(*ended).0 + late);
-        if !is_wanted && !was_wanted {
+        let was_just_wanted = ended.is_some_and(|ended| self.now.0 <= awake.max(*ended).0 + grace);
+
+        if !is_wanted && !was_just_wanted {
             let text = "creates a store that no request needs".to_string();
             self.report(node, Invariant::DeletedStaysDeleted, text);
         }
     }
 
-    /// Checks the result of a request to a host.
+    /// Ends a request to a host, and checks that its result is the only one and is true.
     pub(super) fn check_result(&mut self, order: RequestId, result: Result<(), GroupsError>) {
-        let Some((node, request)) = self.host_requests.end(order, self.now) else {
+        let Some(OpenRequest { node, request }) = self.host_requests.end(order, self.now) else {
             let text = format!("request {order} to a host has a second outcome: {result:?}");
             return self.judge.report(None, Invariant::OutcomesInTime, text);
         };
+
         let is_true = match (&request, result) {
             (HostRequest::Create(hosts), Ok(())) => {
                 hosts.iter().all(|host| self.has_had_entries(*host))
@@ -135,8 +167,10 @@ impl<S: Machine> World<S> {
             }
             (HostRequest::Delete { store, .. }, Ok(())) => self.deleted.contains(store),
             (HostRequest::Delete { force, .. }, Err(error)) => {
+                // Membership is the only reason for a refusal, and force overrides it.
                 !force && matches!(error, GroupsError::StillAMember(_))
             }
+            // These results claim nothing that is checked here. A request that failed may still have had an effect.
             (HostRequest::Create(_) | HostRequest::Attach { .. }, Err(_))
             | (HostRequest::Detach | HostRequest::Procedure { .. }, _) => true,
         };
@@ -150,7 +184,9 @@ impl<S: Machine> World<S> {
     fn has_had_entries(&self, host: NodeId) -> bool {
         if self.judge.is_stranger(host) {
             // The checker follows only the disks of the first cluster with this group id.
-            return self.status(host).is_none_or(|it| it.durable > Index(0));
+            return self
+                .status(host)
+                .is_none_or(|status| status.durable > Index(0));
         }
         self.judge.has_durable_entries(host) || self.deleted.iter().any(|store| store.node == host)
     }

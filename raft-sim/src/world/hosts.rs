@@ -11,7 +11,7 @@ use std::mem::{swap, take};
 use raft_core::groups::{Groups, GroupsInput, GroupsOptions, GroupsOutput, Packet, ReplicaId};
 use raft_core::replica::{Output, SnapshotJob, Task};
 use raft_core::wal::{RecoveryError, SharedTask, SharedWalOptions};
-use raft_core::{Action, GroupId, Input, NodeId, Span, Time};
+use raft_core::{Action, GroupId, Input, NodeId, Span, StorageId, Time};
 use rand_core::Rng;
 
 use super::cluster::Cluster;
@@ -36,21 +36,26 @@ pub(crate) struct Hosting {
 /// The running process of a machine with many groups.
 pub(crate) struct Host<S: Machine> {
     pub(super) groups: Groups<Watched<S>>,
-    /// Requests to create and to delete stores, which take some time.
-    chores: Vec<GroupsOutput<Watched<S>>>,
+    /// Requests to create and to delete stores that were put off until the next drain, because they take some time.
+    store_requests: Vec<GroupsOutput<Watched<S>>>,
+    /// The log that its replicas share, if they do.
     pub(super) log: Option<SharedLane>,
-    /// The groups with new inputs, if the host drives them as that of `raft-threaded` does. Half of all processes do.
+    /// The groups with new inputs, if the host drains them in batches like the host of `raft-threaded`. Half of all processes
+    /// do. The others use only `handle` and `drain`, as a simple driver does.
     batch: Option<Vec<GroupId>>,
 }
 
 impl<S: Machine> Host<S> {
+    /// Passes an input to the groups. A host with batches also notes the group that now has work.
     fn handle(&mut self, at: Time, input: GroupsInput<Watched<S>>) {
         let Some(batch) = &mut self.batch else {
             return self.groups.handle(at, input);
         };
+        // `hold_back` keeps the inputs that need no turn of their replica.
         let Some(input) = self.groups.hold_back(input) else {
             return;
         };
+
         if let GroupsInput::Receive(Packet::Group(envelope)) = &input {
             batch.push(envelope.from.group);
         } else if let GroupsInput::Replica(id, _) | GroupsInput::TaskDone(id, _) = &input {
@@ -59,21 +64,28 @@ impl<S: Machine> Host<S> {
         self.groups.handle(at, input);
     }
 
+    /// Advances the clock of the host, and returns all outputs: first those of the batch, then the rest.
     fn drain(&mut self, at: Time) -> Vec<GroupsOutput<Watched<S>>> {
         let mut outputs = Vec::new();
         self.groups.handle(at, GroupsInput::Tick);
-        while let Some(batch) = self.batch.as_mut().filter(|batch| !batch.is_empty()) {
+
+        while let Some(batch) = &mut self.batch
+            && !batch.is_empty()
+        {
             batch.sort_unstable();
             batch.dedup();
             let mut tasks = Vec::new();
             self.groups.prefetch(batch);
             self.groups.drain_groups(batch, &mut outputs, &mut tasks);
             batch.clear();
+
+            // A replica that hands out a task gets its `Drained` only with its next drain, so it joins the next batch.
             for (id, task) in tasks {
                 batch.push(id.group);
                 outputs.push(GroupsOutput::Task(id, Box::new(task)));
             }
         }
+
         self.groups.drain(&mut outputs);
         outputs
     }
@@ -83,8 +95,10 @@ impl<S: Machine> Host<S> {
 struct Turn<S: Machine> {
     outputs: Vec<Output<Watched<S>>>,
     jobs: Vec<SnapshotJob<ImageOf<S>>>,
+    /// A call of the state machine that runs outside of the host.
     task: Option<Task<Watched<S>>>,
-    /// How often it is still to be reported as drained. Its status fits only all of its outputs together.
+    /// The `Drained` outputs of the replica that are still to come. Its status fits only all of its outputs together, so the
+    /// turn ends with the last of them.
     drains_left: usize,
 }
 
@@ -99,14 +113,47 @@ impl<S: Machine> Default for Turn<S> {
     }
 }
 
+/// The progress through the outputs of one drain of a host.
+struct Round<S: Machine> {
+    /// The outputs that were collected for each replica.
+    turns: BTreeMap<GroupId, Turn<S>>,
+    /// The first scheduled crash that was due among the outputs. It takes effect after the round.
+    death: Option<Death>,
+    /// The stores that procedures want to have deleted.
+    discarded: Vec<(GroupId, StorageId)>,
+}
+
+impl<S: Machine> Round<S> {
+    /// Begins a round, and counts how often each replica is reported as drained in it.
+    fn new(outputs: &[GroupsOutput<Watched<S>>]) -> Self {
+        let mut round = Self {
+            turns: BTreeMap::new(),
+            death: None,
+            discarded: Vec::new(),
+        };
+        for output in outputs {
+            if let GroupsOutput::Drained(id) = output {
+                round.turn(*id).drains_left += 1;
+            }
+        }
+        round
+    }
+
+    fn turn(&mut self, id: ReplicaId) -> &mut Turn<S> {
+        self.turns.entry(id.group).or_default()
+    }
+}
+
 /// The shortest time between two drains of a host.
 const DRAIN: Span = Span(1_000);
 
 impl<S: Machine> World<S> {
+    /// Whether the machines host many groups.
     pub(crate) const fn is_hosted(&self) -> bool {
         self.setup.hosting.is_some()
     }
 
+    /// Returns the groups of a node's host, if it runs.
     pub(crate) fn host(&self, node: NodeId) -> Option<&Groups<Watched<S>>> {
         Some(&self.hosts.get(place(node))?.as_ref()?.groups)
     }
@@ -123,23 +170,26 @@ impl<S: Machine> World<S> {
         }
     }
 
+    /// Passes an input to a node's host. A host that is down loses it.
     pub(super) fn tell_host(&mut self, at: Time, node: NodeId, input: GroupsInput<Watched<S>>) {
         if let Some(Some(host)) = self.hosts.get_mut(place(node)) {
             host.handle(at, input);
         }
     }
 
-    /// Passes an input of a node to its host.
+    /// Passes an input for a node's replica to its host, in the form in which a host gets it.
     pub(super) fn handle_at_host(&mut self, at: Time, node: NodeId, input: Input) {
         if let Input::Receive(envelope) = input {
-            let is_meant = envelope.to == self.server(node).member;
+            // The host may have replaced the store to which the message is addressed.
+            let is_for_current_store = envelope.to == self.server(node).member;
             let input = GroupsInput::Receive(Packet::Group(envelope));
-            if is_meant {
+            if is_for_current_store {
                 self.tell_host(at, node, input);
             } else {
-                self.tell_in_vain(at, node, input);
+                self.tell_for_absent_replica(at, node, input);
             }
         } else if let Input::PeerDown { peer } = input {
+            // Connections belong to hosts, so the report concerns all groups.
             self.tell_host(at, node, GroupsInput::HostDown(peer.node));
         } else if let Some(id) = self.id(node) {
             self.tell_host(at, node, GroupsInput::Replica(id, input));
@@ -147,7 +197,13 @@ impl<S: Machine> World<S> {
     }
 
     /// Gives a host an input for a replica that it does not have, and checks that no other one reacts (G1).
-    pub(super) fn tell_in_vain(&mut self, at: Time, node: NodeId, input: GroupsInput<Watched<S>>) {
+    pub(super) fn tell_for_absent_replica(
+        &mut self,
+        at: Time,
+        node: NodeId,
+        input: GroupsInput<Watched<S>>,
+    ) {
+        // A replica that takes an input becomes ready for a drain.
         let ready = |world: &Self| world.host(node).map(|groups| groups.status().ready);
         let before = ready(self);
         self.tell_host(at, node, input);
@@ -166,19 +222,23 @@ impl<S: Machine> World<S> {
         }
     }
 
-    /// Checks and executes the outputs of a replica. Then the completions for its predecessor arrive.
+    /// Checks and executes the outputs of a replica. Then the completions for its deleted predecessor arrive.
     fn end_turn(&mut self, at: Time, node: NodeId, turn: Turn<S>) {
-        if let Some(process) = self.process_mut(node) {
-            process.call = process.call.take().or(turn.task);
+        if let Some(process) = self.process_mut(node)
+            && process.call.is_none()
+        {
+            process.call = turn.task;
         }
+
         self.judge_outputs(node, &turn.outputs);
-        turn.jobs
-            .into_iter()
-            .for_each(|job| self.add_job(node, job));
+        for job in turn.jobs {
+            self.add_job(node, job);
+        }
         self.carry_out_all(node, turn.outputs);
         self.pass_log_notice(node);
+
         for input in take(&mut self.server_mut(node).late) {
-            self.tell_in_vain(at, node, input);
+            self.tell_for_absent_replica(at, node, input);
         }
     }
 }
@@ -194,14 +254,15 @@ impl<S: Machine> Cluster<S> {
         [&self.world]
             .into_iter()
             .chain(&self.others)
-            .map(|it| &**it)
+            .map(|world| &**world)
     }
 
     /// Returns what all groups together have tested.
     pub(crate) fn coverage(&self) -> Coverage {
         let mut coverage = Coverage::default();
-        self.worlds()
-            .for_each(|world| coverage.merge(&world.judge.coverage()));
+        for world in self.worlds() {
+            coverage.merge(&world.judge.coverage());
+        }
         coverage
     }
 
@@ -209,7 +270,8 @@ impl<S: Machine> Cluster<S> {
     #[inline]
     pub(crate) fn select(&mut self, group: GroupId) -> GroupId {
         let before = self.world.group;
-        if let Some(other) = self.others.iter_mut().find(|it| it.group == group) {
+        if let Some(other) = self.others.iter_mut().find(|other| other.group == group) {
+            // Remember the first group with a violation, so that it is still found while another one is selected.
             if self.world.violation().is_some() {
                 self.broken.get_or_insert(before);
             }
@@ -238,25 +300,33 @@ impl<S: Machine> Cluster<S> {
     ///
     /// If the shared log cannot be recovered. The host is down then.
     pub(crate) fn start_host(&mut self, node: NodeId) -> Result<(), RecoveryError> {
-        let Some(hosting) = self.world.setup.hosting.filter(|_| !self.is_up(node)) else {
+        let Some(hosting) = self.world.setup.hosting else {
             return Ok(());
         };
+        if self.is_up(node) {
+            return Ok(());
+        }
+
         let at = self.local(node);
         let seed = u128::from(self.rng.next_u64());
         let mut groups = Groups::new(at, node, hosting.options, seed).expect("legal options");
         groups.set_hosts(&self.nodes());
-        let (chores, log) = (Vec::new(), None);
+        let uses_batches = seed.is_multiple_of(2);
         self.world.hosts[place(node)] = Some(Host {
             groups,
-            chores,
-            log,
-            batch: seed.is_multiple_of(2).then(Vec::new),
+            store_requests: Vec::new(),
+            log: None,
+            batch: uses_batches.then(Vec::new),
         });
         self.schedule_tick(node);
-        let recovered = hosting
-            .log
-            .map_or(Ok(()), |log| self.recover_shared(node, log));
-        recovered.inspect_err(|_| self.kill(node))
+
+        if let Some(options) = hosting.log
+            && let Err(error) = self.recover_shared(node, options)
+        {
+            self.kill(node);
+            return Err(error);
+        }
+        Ok(())
     }
 
     /// Returns the time until a host with new inputs is drained.
@@ -264,90 +334,92 @@ impl<S: Machine> Cluster<S> {
         Span(DRAIN.0 + self.draw(self.network.batch_max + 1))
     }
 
-    /// Drains a host, and carries out its outputs. If it dies among those of one replica, that replica came last.
+    /// Drains a host, and carries out its outputs.
+    ///
+    /// If a scheduled crash is due among the outputs of one replica, the other replicas still complete their turns: the
+    /// result is the same as if that replica had come last.
     pub(super) fn drain_host(&mut self, node: NodeId) {
         let at = self.local(node);
         let serves_ports = self.worlds().any(|world| world.port_work.is_awaited());
         let Some(host) = &mut self.world.hosts[place(node)] else {
             return;
         };
-        // The position of a reply lasts only until the replica's next turn, and the outputs are carried out after all of them.
-        if let Some(batch) = host.batch.as_mut().filter(|_| serves_ports) {
+        // A port needs the position of each reply, which lasts only until the replica's next turn. A batch can give a replica
+        // several turns before any output is carried out, so it is skipped.
+        if serves_ports && let Some(batch) = &mut host.batch {
             batch.clear();
         }
         let outputs = host.drain(at);
-        let chores = take(&mut host.chores);
+        let store_requests = take(&mut host.store_requests);
         self.check_new_stores(node, &outputs);
+
         let selected = self.world.group;
-        let mut death = None;
-        let mut discarded = Vec::new();
-        let mut turns: BTreeMap<GroupId, Turn<S>> = BTreeMap::new();
-        for output in &outputs {
-            if let GroupsOutput::Drained(id) = output {
-                turns.entry(id.group).or_default().drains_left += 1;
-            }
-        }
-        for output in outputs.into_iter().chain(chores) {
-            #[expect(clippy::wildcard_enum_match_arm, reason = "the rest concerns stores")]
-            match output {
-                GroupsOutput::Send(Packet::Group(envelope)) => {
-                    let group = envelope.from.group;
-                    let output = Output::Action(Action::Send(envelope));
-                    match turns.get_mut(&group) {
-                        Some(turn) => turn.outputs.push(output),
-                        // A prepared reply needs no turn.
-                        None => {
-                            death = death
-                                .or(self
-                                    .act_in(node, group, |world| world.send_prepared(node, output)))
-                        }
-                    }
-                }
-                GroupsOutput::Send(packet) => self.transmit(packet),
-                // The clients of a deleted replica are gone, like those of one that has crashed.
-                GroupsOutput::Replica(id, _)
-                    if self
-                        .world
-                        .host(node)
-                        .and_then(|it| it.replica(id))
-                        .is_none() => {}
-                GroupsOutput::Replica(id, output) => {
-                    turns.entry(id.group).or_default().outputs.push(output)
-                }
-                GroupsOutput::Snapshot(id, job) => {
-                    turns.entry(id.group).or_default().jobs.push(job)
-                }
-                GroupsOutput::Task(id, task) => {
-                    turns.entry(id.group).or_default().task = Some(*task)
-                }
-                GroupsOutput::Drained(id) => {
-                    let turn = turns.entry(id.group).or_default();
-                    turn.drains_left -= 1;
-                    if turn.drains_left == 0 {
-                        death = death.or(self
-                            .act_in(node, id.group, |world| world.end_turn(at, node, take(turn))));
-                    }
-                }
-                GroupsOutput::Done { request, result } => {
-                    self.select(group_of_order(request));
-                    self.world.end_order(request, result);
-                }
-                GroupsOutput::Ended { request, result } => {
-                    self.end_procedure(node, request, *result)
-                }
-                GroupsOutput::Discard { group, store } => discarded.push((group, store)),
-                chore => self.do_chore(node, chore),
-            }
+        let mut round = Round::new(&outputs);
+        for output in outputs.into_iter().chain(store_requests) {
+            self.on_host_output(at, node, output, &mut round);
         }
         self.select(selected);
-        for (group, store) in discarded.into_iter().filter(|_| death.is_none()) {
-            self.discard(node, group, store);
+
+        if round.death.is_none() {
+            for (group, store) in round.discarded {
+                self.discard(node, group, store);
+            }
         }
         self.check_budgets(node);
         self.schedule_shared(node);
-        match death {
+        match round.death {
             Some(death) => self.die(node, death),
             None => self.schedule_tick(node),
+        }
+    }
+
+    /// Carries out one output of a host, or keeps it for the end of its replica's turn. Any group may be selected afterwards.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the rest concerns stores")]
+    fn on_host_output(
+        &mut self,
+        at: Time,
+        node: NodeId,
+        output: GroupsOutput<Watched<S>>,
+        round: &mut Round<S>,
+    ) {
+        match output {
+            GroupsOutput::Send(Packet::Group(envelope)) => {
+                let group = envelope.from.group;
+                let output = Output::Action(Action::Send(envelope));
+                if let Some(turn) = round.turns.get_mut(&group) {
+                    turn.outputs.push(output);
+                } else {
+                    // Only a prepared reply is sent without a turn of its replica.
+                    let death = self.act_in(node, group, |world| world.send_prepared(node, output));
+                    round.death = round.death.or(death);
+                }
+            }
+            GroupsOutput::Send(packet) => self.transmit(packet),
+            GroupsOutput::Replica(id, output) => {
+                // The clients of a deleted replica are gone, like those of a replica that has crashed.
+                let groups = self.world.host(node);
+                if groups.is_some_and(|groups| groups.replica(id).is_some()) {
+                    round.turn(id).outputs.push(output);
+                }
+            }
+            GroupsOutput::Snapshot(id, job) => round.turn(id).jobs.push(job),
+            GroupsOutput::Task(id, task) => round.turn(id).task = Some(*task),
+            GroupsOutput::Drained(id) => {
+                let turn = round.turn(id);
+                turn.drains_left -= 1;
+                if turn.drains_left == 0 {
+                    let turn = take(turn);
+                    let death = self.act_in(node, id.group, |world| world.end_turn(at, node, turn));
+                    round.death = round.death.or(death);
+                }
+            }
+            GroupsOutput::Done { request, result } => {
+                self.select(group_of_order(request));
+                self.world.end_order(request, result);
+            }
+            GroupsOutput::Ended { request, result } => self.end_procedure(node, request, *result),
+            GroupsOutput::Discard { group, store } => round.discarded.push((group, store)),
+            request => self.on_store_request(node, request),
         }
     }
 
@@ -359,14 +431,18 @@ impl<S: Machine> Cluster<S> {
         act: impl FnOnce(&mut World<S>),
     ) -> Option<Death> {
         self.select(group);
-        let dooms = self.world.counts.dooms;
-        let doom = self.world.server(node).death;
+        let crashes_before = self.world.counts.dooms;
+        // The crash removes itself from the server when it happens, so it is read first.
+        let scheduled = self.world.server(node).death;
         act(&mut self.world);
-        let death = doom.filter(|_| self.world.counts.dooms > dooms);
+        let has_crashed = self.world.counts.dooms > crashes_before;
+        let death = scheduled.filter(|_| has_crashed);
+
         self.collect(node);
         death
     }
 
+    /// Checks that a request needs each store that a host wants to create (G2).
     fn check_new_stores(&mut self, node: NodeId, outputs: &[GroupsOutput<Watched<S>>]) {
         let awake = self.paused_until(node);
         for output in outputs {
@@ -378,38 +454,41 @@ impl<S: Machine> Cluster<S> {
         }
     }
 
-    /// Creates or deletes a store, now or in a later drain.
-    fn do_chore(&mut self, node: NodeId, chore: GroupsOutput<Watched<S>>) {
-        let (at, is_later) = (self.local(node), self.draw(2) == 0);
-        if let Some(host) = self.world.hosts[place(node)].as_mut().filter(|_| is_later) {
-            host.chores.push(chore);
-        } else if let GroupsOutput::CreateStore(identity) = chore {
+    /// Creates or deletes a store. With a chance of one half, that is put off until the next drain.
+    fn on_store_request(&mut self, node: NodeId, request: GroupsOutput<Watched<S>>) {
+        let at = self.local(node);
+        let is_put_off = self.draw(2) == 0;
+        if is_put_off && let Some(host) = &mut self.world.hosts[place(node)] {
+            host.store_requests.push(request);
+        } else if let GroupsOutput::CreateStore(identity) = request {
             self.select(identity.group);
             self.world.create_store(at, identity);
-        } else if let GroupsOutput::DeleteStore(id) = chore {
+        } else if let GroupsOutput::DeleteStore(id) = request {
             self.select(id.group);
             if self.world.shared_options().is_some() {
-                return self.world.change_shared(node, id, SharedTask::Delete);
+                // The log reports the deletion once it is durable.
+                self.world.change_shared(node, id, SharedTask::Delete);
+            } else {
+                self.world.discard_store(node);
+                self.world
+                    .tell_host(at, node, GroupsInput::StoreDeleted(id));
             }
-            self.world.discard_store(node);
-            self.world
-                .tell_host(at, node, GroupsInput::StoreDeleted(id));
         }
     }
 
     /// Checks the number of snapshots that a host takes at the same time (G3).
     fn check_budgets(&mut self, node: NodeId) {
+        let Some(hosting) = self.world.setup.hosting else {
+            return;
+        };
         let processes = self.worlds().filter_map(|world| world.process(node));
         let jobs = processes.flat_map(|process| &process.snapshots.jobs);
         let taken = jobs
             .filter(|job| matches!(job, SnapshotJob::Take(..)))
             .count();
-        let limit = self
-            .world
-            .setup
-            .hosting
-            .map(|it| it.options.snapshots_taken_max);
-        if let Some(limit) = limit.filter(|limit| taken > *limit as usize) {
+
+        let limit = hosting.options.snapshots_taken_max;
+        if taken > limit as usize {
             let text = format!("takes {taken} snapshots at the same time, limit {limit}");
             self.world.report(node, Invariant::BudgetsHold, text);
         }

@@ -31,7 +31,11 @@ impl<S: Machine> World<S> {
         } else if let Some(replica) = self.replica_mut(node) {
             replica.handle(Event { at, input });
         }
-        if leases && let Some(token) = self.replica(node).and_then(|it| it.leadership(at).token) {
+        if leases
+            && let Some(token) = self
+                .replica(node)
+                .and_then(|replica| replica.leadership(at).token)
+        {
             self.judge.acts(node, token);
         }
         if is_tick {

@@ -22,6 +22,15 @@ use crate::workload::machine::Machine;
 /// Each group has so many numbers for commands of operators.
 pub(super) const ORDERS_OF_GROUP: u64 = 1 << 40;
 
+/// The condition under which a host deletes a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Deletion {
+    /// The host refuses if the replica is still a member of its group.
+    UnlessMember,
+    Forced,
+}
+
+/// Returns the group whose range of numbers contains a command of an operator.
 pub(super) const fn group_of_order(request: RequestId) -> GroupId {
     GroupId((request.0 - ORDERS) / ORDERS_OF_GROUP)
 }
@@ -29,11 +38,13 @@ pub(super) const fn group_of_order(request: RequestId) -> GroupId {
 impl<S: Machine> World<S> {
     /// Takes what all groups share from the world that was selected before.
     pub(super) fn take_over(&mut self, before: &mut Self) {
-        (self.now, self.counts) = (before.now, before.counts);
+        self.now = before.now;
+        self.counts = before.counts;
         swap(&mut self.hosts, &mut before.hosts);
         self.effects.died |= take(&mut before.effects.died);
     }
 
+    /// Whether a machine has a store of the group, or its shared log may have one.
     pub(crate) fn has_store(&self, node: NodeId) -> bool {
         let server = self.server(node);
         server.presence != Presence::Absent || !server.disk.names().is_empty()
@@ -60,15 +71,21 @@ impl<S: Machine> World<S> {
         self.tell_host(at, node, GroupsInput::StoreRefused(identity));
     }
 
-    /// Removes the files of a store that no replica uses.
+    /// Removes the files of a store that no replica uses, and records that it is deleted.
     pub(crate) fn discard_store(&mut self, node: NodeId) {
-        let (server, none) = (self.server_mut(node), member(node, 0));
+        let server = self.server_mut(node);
         server.disk.become_image(&MemoryDisk::new());
         server.machine_disk = MemoryDisk::new();
-        (server.halted, server.presence) = (None, Presence::Absent);
+        server.halted = None;
+        server.presence = Presence::Absent;
+
+        // A machine without a store has this member as a placeholder.
+        let placeholder = member(node, 0);
         let former = server.member;
-        self.deleted.extend((former != none).then_some(former));
-        self.is_now(node, none);
+        if former != placeholder {
+            self.deleted.insert(former);
+        }
+        self.is_now(node, placeholder);
     }
 
     /// Passes a command to the host if it is for the host, and returns whether it is.
@@ -105,32 +122,46 @@ impl<S: Machine> World<S> {
         let request = order_of(request);
         self.check_result(request, result);
         if let Some((node, order, _)) = self.orders.remove(&request) {
-            self.carried_out = result.map_or(self.carried_out, |()| Some(request));
+            if result.is_ok() {
+                self.carried_out = Some(request);
+            }
             self.note(|| Happening::remark(node, format!("{order}: {result:?}")));
         }
     }
 
     /// Asks a host to delete its replica. Returns whether it does. The work under way completes for the successor.
-    fn delete(&mut self, at: Time, node: NodeId, force: bool) -> bool {
-        let (group, request) = (self.group, self.next_order());
-        let find = |world: &Self| world.host(node).and_then(|groups| groups.id(group));
-        let Some(id) = find(self) else {
+    fn delete(&mut self, at: Time, node: NodeId, deletion: Deletion) -> bool {
+        let force = deletion == Deletion::Forced;
+        let group = self.group;
+        let order = self.next_order();
+        let find_replica = |world: &Self| world.host(node).and_then(|groups| groups.id(group));
+        let Some(id) = find_replica(self) else {
             return false;
         };
-        let status = self.status(node).filter(|it| !force && it.last.index.0 > 0);
-        let released = status.map(|it| it.identity.member);
+
+        // A host that deletes entries without force claims that the group can do without them.
+        let released = match self.status(node) {
+            Some(status) if !force && status.last.index.0 > 0 => Some(status.identity.member),
+            Some(_) | None => None,
+        };
         let store = Member {
             node,
             store: id.store,
         };
-        let request = self.begin_request(node, request, HostRequest::Delete { store, force });
+        let request = self.begin_request(node, order, HostRequest::Delete { store, force });
         self.tell_host(at, node, GroupsInput::Delete { request, id, force });
-        if find(self).is_some() {
+        let was_refused = find_replica(self).is_some();
+        if was_refused {
             return false;
         }
+
         self.released.extend(released);
-        let call = self.process_mut(node).and_then(|it| it.call.take());
+        let call = self
+            .process_mut(node)
+            .and_then(|process| process.call.take());
         self.end(node, "deleted");
+
+        // These completions arrive after a successor has started, which must not take them for its own (G1).
         let late = &mut self.server_mut(node).late;
         late.push(GroupsInput::Replica(id, Input::StorageFull));
         late.push(GroupsInput::SnapshotDone(
@@ -161,8 +192,8 @@ impl<S: Machine> Cluster<S> {
     }
 
     /// Asks a host to delete its replica of the selected group, and returns whether it does.
-    pub(crate) fn delete(&mut self, node: NodeId, force: bool) -> bool {
-        self.give(node, |world, at| world.delete(at, node, force))
+    pub(crate) fn delete(&mut self, node: NodeId, deletion: Deletion) -> bool {
+        self.give(node, |world, at| world.delete(at, node, deletion))
     }
 
     /// Begins a new history for the selected group, of which no store is left.
@@ -170,7 +201,10 @@ impl<S: Machine> Cluster<S> {
         let mut new = World::of_group(self.world.setup.clone(), self.world.group);
         new.take_over(&mut self.world);
         let mut old = replace(&mut *self.world, new);
-        (self.world.deleted, self.world.last_order) = (take(&mut old.deleted), old.last_order);
+
+        // Deleted stores must stay deleted, and requests may still be pending, so both outlast the group.
+        self.world.deleted = take(&mut old.deleted);
+        self.world.last_order = old.last_order;
         self.world
             .judge
             .machines

@@ -41,6 +41,7 @@ pub(crate) use self::capacity::{Loss, Traffic, time_of};
 pub(crate) use self::clock::TRUE_RATE;
 pub use self::cluster::Cluster;
 pub(crate) use self::hosts::Hosting;
+pub(crate) use self::lifecycle::Deletion;
 pub use self::network::Network;
 pub(crate) use self::port_work::WorkDone;
 pub(crate) use self::procedures::Ending;

@@ -178,8 +178,13 @@ fn bytes_of(packet: &Packet) -> u64 {
         reason = "only what carries payload is worth telling apart"
     )]
     let payload = match &envelope.body {
-        Body::AppendEntries { entries, .. } => entries.iter().map(|e| e.payload_bytes() + 16).sum(),
-        Body::ForwardProposals { commands } => commands.iter().map(|c| c.len() as u64 + 4).sum(),
+        Body::AppendEntries { entries, .. } => {
+            entries.iter().map(|entry| entry.payload_bytes() + 16).sum()
+        }
+        Body::ForwardProposals { commands } => commands
+            .iter()
+            .map(|command| command.len() as u64 + 4)
+            .sum(),
         _ => 0_u64,
     };
     HEADER_BYTES + payload

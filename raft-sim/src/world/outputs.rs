@@ -109,12 +109,16 @@ impl<S: Machine> World<S> {
         }
         for output in outputs {
             if let Output::Action(Action::Persist(persist)) = output
-                && !leaving.as_mut().is_some_and(|it| it.keeps(persist))
+                && !leaving
+                    .as_mut()
+                    .is_some_and(|leaving| leaving.keeps(persist))
             {
                 judge.persisting(node, persist, Some(&status));
             }
         }
-        let actions = outputs.iter().filter(|it| matches!(it, Output::Action(_)));
+        let actions = outputs
+            .iter()
+            .filter(|output| matches!(output, Output::Action(_)));
         if leaving.is_none() {
             judge.observe(node, &status, process.inputs, actions.count());
         }

@@ -7,11 +7,13 @@ use raft_core::{GroupId, NodeId, RequestId, StorageId};
 
 use super::cluster::Cluster;
 use super::host_requests::{HostRequest, order_of};
+use super::lifecycle::Deletion;
 use super::state::World;
 use crate::events::trace::Happening;
 use crate::judge::Invariant;
 use crate::workload::machine::Machine;
 
+/// The result of a procedure.
 pub(crate) type Ending = Result<Report, Obstacle>;
 
 /// Returns the hosts on which a procedure may create a store of a group.
@@ -25,17 +27,19 @@ fn new_hosts(procedure: &Procedure, group: GroupId) -> Vec<NodeId> {
 }
 
 impl<S: Machine> Cluster<S> {
-    /// Asks a host to run a procedure.
+    /// Asks a host to run a procedure. Returns the id under which its result will be in `endings`.
     pub(crate) fn run_procedure(&mut self, node: NodeId, procedure: &Procedure) -> RequestId {
         let order = self.world.next_order();
-        let mut request = order;
-        // An exchange also replaces the lost stores of the members that stay.
-        let is_exchange = matches!(
+        // A drain or a replacement also replaces the lost stores of the members that stay, so any host may get a store.
+        let may_use_any_host = matches!(
             procedure,
             Procedure::Drain { .. } | Procedure::Replace { .. }
         );
+
+        // Each group records the request, and all return the same id for the host.
+        let mut request = order;
         for group in self.groups() {
-            let hosts = if is_exchange {
+            let hosts = if may_use_any_host {
                 self.nodes()
             } else {
                 new_hosts(procedure, group)
@@ -49,6 +53,7 @@ impl<S: Machine> Cluster<S> {
                     world.begin_request(node, order, HostRequest::Procedure { hosts, removes });
             });
         }
+
         let procedure = Box::new(procedure.clone());
         self.give(node, |world, at| {
             world.tell_host(at, node, GroupsInput::Run { request, procedure });
@@ -56,11 +61,13 @@ impl<S: Machine> Cluster<S> {
         order
     }
 
+    /// Ends a procedure in all groups, and keeps its result for the operator, who checks it.
     pub(super) fn end_procedure(&mut self, node: NodeId, request: RequestId, ending: Ending) {
         let order = order_of(request);
         for group in self.groups() {
             self.in_group(group, |cluster| {
                 let world = &mut cluster.world;
+                // This checks only that the procedure ends once.
                 world.check_result(order, Ok(()));
                 world.note(|| Happening::remark(node, format!("a procedure ends: {ending:?}")));
             });
@@ -68,24 +75,26 @@ impl<S: Machine> Cluster<S> {
         self.endings.insert(order, ending);
     }
 
-    /// Deletes a store for a procedure, unless it is gone.
+    /// Deletes a store for a procedure, unless it is gone or was replaced.
     pub(super) fn discard(&mut self, node: NodeId, group: GroupId, store: StorageId) {
         self.in_group(group, |cluster| {
             let status = cluster.world.status(node);
             if status.is_some_and(|status| status.identity.member.store == store) {
                 cluster.world.release(node);
-                cluster.delete(node, true);
+                cluster.delete(node, Deletion::Forced);
             }
         });
     }
 }
 
 impl<S: Machine> World<S> {
-    /// Checks that the group can do without the store that a procedure deletes (G7).
+    /// Records that the group has to do without the store that a procedure deletes, and checks that it can (G7).
     fn release(&mut self, node: NodeId) {
+        // The removal of a group deletes its voters, too.
         if self.is_removed {
             return;
         }
+
         let member = self.server(node).member;
         self.released.insert(member);
         let mut committed = self.judge.committed_configurations();

@@ -187,8 +187,14 @@ impl<S: Machine> World<S> {
 
     /// Kills the process. Its writes stay in the page cache.
     pub(crate) fn kill(&mut self, node: NodeId) {
-        self.effects.died |= self.server(node).process.is_some();
-        self.end(node, "killed");
+        let was_running = self.server(node).process.is_some();
+        self.effects.died |= was_running;
+        let why = "killed";
+        self.drop_process(node, why);
+        // Killing a node that is down changes nothing, so the trace omits it.
+        if was_running {
+            self.note(|| Happening::down(node, why));
+        }
     }
 
     /// Turns the machine's power off. The pattern determines which unsynced data is lost.
@@ -198,7 +204,14 @@ impl<S: Machine> World<S> {
         self.server(node).machine_disk.lose_power(pattern);
     }
 
+    /// Ends the process if it runs, and notes the cause in the trace.
     pub(super) fn end(&mut self, node: NodeId, why: &str) {
+        self.drop_process(node, why);
+        self.note(|| Happening::down(node, why));
+    }
+
+    /// Drops the process with all that waits for it, and tells the checker. Its recording gets `why` as the reason.
+    fn drop_process(&mut self, node: NodeId, why: &str) {
         self.remember_removal(node);
         self.keep_recording(node, why);
         let server = self.server_mut(node);
@@ -206,12 +219,9 @@ impl<S: Machine> World<S> {
         server.late.clear();
         // A process that dies runs no destructors, so their writes must not count.
         server.machine_disk = server.machine_disk.image();
-        let ran = server.process.take().is_some();
+        server.process = None;
         self.judge.ended(node);
         self.orders.retain(|_, (taker, ..)| *taker != node);
-        if ran || why != "killed" {
-            self.note(|| Happening::down(node, why));
-        }
     }
 
     /// Tells the checker that a stopped node was removed as a voter, if nothing was left to write.

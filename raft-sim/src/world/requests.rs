@@ -38,12 +38,14 @@ impl<S: Machine> Cluster<S> {
 
     pub(crate) fn propose_as(&mut self, op: OpId, node: NodeId, command: S::Command) {
         self.record(|| Step::Request { node, op });
-        self.give(node, |it, at| it.propose(at, node, op, (command, None)));
+        self.give(node, |world, at| {
+            world.propose(at, node, op, (command, None))
+        });
     }
 
     pub(crate) fn query_as(&mut self, op: OpId, node: NodeId, query: S::Query) {
         self.record(|| Step::Request { node, op });
-        self.give(node, |it, at| it.query(at, node, op, query));
+        self.give(node, |world, at| world.query(at, node, op, query));
     }
 
     /// Returns the outcome of a request, or `None` if it is still open or its node stopped.
@@ -77,7 +79,7 @@ impl<S: Machine> Cluster<S> {
     /// [`Cluster::ordered`] returns the outcome.
     pub fn order(&mut self, node: NodeId, order: Order) -> RequestId {
         self.record(|| Step::Order { node, order });
-        self.give(node, |it, at| it.order(at, node, order))
+        self.give(node, |world, at| world.order(at, node, order))
     }
 
     /// Returns the outcome of a command, or `None` if it is still open or its node stopped.
@@ -89,7 +91,7 @@ impl<S: Machine> Cluster<S> {
     /// Requests a snapshot from a node. [`Cluster::snapshotted`] returns the outcome.
     pub fn snapshot(&mut self, node: NodeId) -> RequestId {
         self.record(|| Step::Snapshot { node });
-        self.give(node, |it, at| it.snapshot(at, node))
+        self.give(node, |world, at| world.snapshot(at, node))
     }
 
     /// Returns the outcome of a snapshot request, or `None` if the snapshot is not durable yet or its node stopped.

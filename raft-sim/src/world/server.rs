@@ -17,7 +17,7 @@ use raft_core::{
 use super::programs::Program;
 use super::shared_log::Presence;
 use super::snapshot_lane::SnapshotLane;
-use crate::base::disk::MemoryDisk;
+use crate::base::disk::{MemoryDisk, SEGMENT_SUFFIX};
 use crate::events::step::Death;
 use crate::workload::machine::{Machine, Watched};
 
@@ -220,7 +220,7 @@ impl<S: Machine> Process<S> {
         self.is_writing = false;
         step.events = take(&mut self.early_events);
         let mut result = lane.sync(&mut step.events);
-        step.is_real = disk.is_durable(".wal");
+        step.is_real = disk.is_durable(SEGMENT_SUFFIX);
         result = result.and_then(|()| prepare(lane, &mut step.events));
         if result.is_ok() {
             let reads = self.reads.drain(..);

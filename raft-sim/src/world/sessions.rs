@@ -60,7 +60,7 @@ impl<S: Machine> Cluster<S> {
 
     pub(crate) fn register_as(&mut self, op: OpId, node: NodeId) {
         self.record(|| Step::Register { node, op });
-        self.give(node, |it, at| it.register(at, node, op));
+        self.give(node, |world, at| world.register(at, node, op));
     }
 
     /// Asks a node to end a session. Returns `false` if the node does not run, or the members have not agreed on that kind
@@ -81,7 +81,7 @@ impl<S: Machine> Cluster<S> {
     pub fn propose_in(&mut self, node: NodeId, serial: Serial, command: S::Command) -> RequestId {
         self.last_op += 1;
         let (op, proposal) = (self.last_op, (command, Some(serial)));
-        self.give(node, |it, at| it.propose(at, node, op, proposal));
+        self.give(node, |world, at| world.propose(at, node, op, proposal));
         RequestId(op)
     }
 
@@ -93,7 +93,7 @@ impl<S: Machine> Cluster<S> {
         };
         self.record(|| Step::InSession { node, op, repeat });
         let proposal = (command, Some(repeat.serial(session)));
-        self.give(node, |it, at| it.propose(at, node, op, proposal));
+        self.give(node, |world, at| world.propose(at, node, op, proposal));
     }
 
     /// Returns the sessions of a running node.

@@ -20,18 +20,22 @@ use super::cluster::Cluster;
 use super::event_loop::{FULL_RETRY, What};
 use super::log_lane::refusing_once;
 use super::state::World;
-use crate::base::disk::{DiskTraits, MemoryDisk};
+use crate::base::disk::{DiskTraits, MemoryDisk, SEGMENT_SUFFIX};
 use crate::judge::Invariant;
 use crate::workload::machine::{Machine, place};
+
+/// The kind of event under which a step of a shared log enters the hash of a run.
+const STEP_EVENT_KIND: u64 = 8;
 
 /// The shared log of a running host. It stands for the thread that owns it in production.
 pub(super) struct SharedLane {
     wal: SharedWal<MemoryDisk>,
     /// Tasks that are not written yet.
     waiting: Vec<(ReplicaId, SharedTask)>,
+    /// Whether a round has begun, whose sync the next step completes.
     is_syncing: bool,
-    /// Whether there is background work to do.
-    has_more: bool,
+    /// Whether the log has more to do without new tasks, such as cleaning.
+    has_background_work: bool,
     /// The pause after an error, which only new tasks end.
     pause: Option<Span>,
     /// The number of the event of its next step. Other events are out of date.
@@ -50,9 +54,11 @@ pub(super) enum Presence {
 /// Numbers of events in shared logs so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SharedCounts {
-    /// Steps in which cleaning copied entries, and crashes before their sync.
+    /// Steps in which cleaning copied entries.
     pub(crate) copies: u64,
+    /// Crashes before such a copy was synced.
     pub(crate) interrupted: u64,
+    /// Stores that were deleted.
     pub(crate) deletions: u64,
     /// Stores that a start found.
     pub(crate) recovered: u64,
@@ -68,11 +74,17 @@ pub(super) fn new_disk(node: NodeId, traits: DiskTraits) -> MemoryDisk {
     disk
 }
 
-/// Returns the size of a log without its spare.
+/// Returns the size of the segments of a log, which leaves out its spare.
 fn segment_bytes(disk: &MemoryDisk) -> u64 {
-    let names = disk.names().into_iter().filter(|it| it.ends_with(".wal"));
-    let files = names.filter_map(|name| disk.file(&name));
-    files.map(|bytes| bytes.len() as u64).sum()
+    let mut total = 0;
+    for name in disk.names() {
+        if name.ends_with(SEGMENT_SUFFIX)
+            && let Some(bytes) = disk.file(&name)
+        {
+            total += bytes.len() as u64;
+        }
+    }
+    total
 }
 
 impl SharedLane {
@@ -81,16 +93,19 @@ impl SharedLane {
         self.waiting.is_empty() && !self.is_syncing && !self.wal.is_full()
     }
 
-    /// Writes the waiting tasks, and returns whether there is anything to do. The next step reports errors.
+    /// Begins a round: writes the waiting tasks. Returns whether there is anything to do, so that a step has to follow.
     fn begin(&mut self) -> bool {
+        // After an error, background work rests until the pause is over or a new task comes.
         if self.pause.is_some() && self.waiting.is_empty() {
             return false;
         }
+
         for (id, task) in self.waiting.drain(..) {
             self.wal.push(id, task);
         }
-        self.is_syncing = self.has_more || self.wal.has_work();
+        self.is_syncing = self.has_background_work || self.wal.has_work();
         if self.is_syncing {
+            // The sync of the next step reports an error of this write.
             let _ = self.wal.write();
         }
         self.is_syncing
@@ -98,14 +113,15 @@ impl SharedLane {
 
     /// Does a step of background work, and marks the log as idle if it is.
     fn maintain(&mut self, events: &mut Vec<SharedEvent>) -> Result<(), DiskError> {
-        self.has_more = self.wal.maintain(events)?;
-        if self.waiting.is_empty() && !self.has_more {
+        self.has_background_work = self.wal.maintain(events)?;
+        if self.waiting.is_empty() && !self.has_background_work {
             self.wal.rest()?;
         }
         Ok(())
     }
 
-    /// Completes a round after its sync. Returns the error that stops the host.
+    /// Completes a round after its sync, whose result is `synced`: does a step of background work, and sets the pause before the
+    /// next attempt. Returns the error that stops the host, if there is one.
     fn end_round(
         &mut self,
         at: Time,
@@ -118,11 +134,14 @@ impl SharedLane {
         if is_fatal(&synced) {
             return synced;
         }
+
         let maintained = self.maintain(events);
         if is_fatal(&maintained) {
             return maintained;
         }
-        self.has_more |= maintained.is_err();
+        // Work that a bad sector has interrupted is tried again.
+        self.has_background_work |= maintained.is_err();
+
         let review = self.wal.review(at)?;
         self.pause = review.retry_after.filter(|pause| *pause > Span(0));
         Ok(())
@@ -130,30 +149,38 @@ impl SharedLane {
 
     /// Reads all entries of a store into its tail, for the checker. Returns whether none is missing.
     fn read_back(&mut self, restored: &mut Restored) -> Result<bool, DiskError> {
-        let (base, to) = (restored.terms.base().index, restored.terms.last().index);
+        let base = restored.terms.base().index;
+        let last = restored.terms.last().index;
         let read = ReadLog {
             ticket: ReadTicket(0),
             from: base.next(),
-            to,
+            to: last,
             bytes_max: u64::MAX,
         };
-        let (id, mut events) = (id_of(restored.identity, restored.boot), Vec::new());
+        let id = id_of(restored.identity, restored.boot);
+        let mut events = Vec::new();
         self.wal.push(id, SharedTask::Read(read));
         self.wal.sync(&mut events)?;
+
         if let Some(SharedEvent::Input(_, Input::LogRead { outcome, .. })) = events.pop()
             && let LogReadOutcome::Entries(entries) = outcome
         {
             restored.tail = entries;
         }
-        Ok(restored.tail.len() as u64 == to.0 - base.0)
+        Ok(restored.tail.len() as u64 == last.0 - base.0)
     }
 }
 
+/// Returns the id of the replica that runs on a store in one boot.
 const fn id_of(identity: Identity, boot: Boot) -> ReplicaId {
-    let (group, store) = (identity.group, identity.member.store);
-    ReplicaId { group, store, boot }
+    ReplicaId {
+        group: identity.group,
+        store: identity.member.store,
+        boot,
+    }
 }
 
+/// Returns the group that an event of the log concerns.
 fn group_of(event: &SharedEvent) -> GroupId {
     match event {
         SharedEvent::Opened(restored) => restored.identity.group,
@@ -171,13 +198,14 @@ impl<S: Machine> World<S> {
         self.setup.hosting?.log
     }
 
+    /// Returns the shared log of a node's host, if the host runs and has one.
     pub(super) fn shared_lane(&mut self, node: NodeId) -> Option<&mut SharedLane> {
         self.hosts[place(node)].as_mut()?.log.as_mut()
     }
 
     /// Adds a task of a node's running replica. The tasks of one that hangs never reach the log.
     pub(super) fn push_shared(&mut self, node: NodeId, task: SharedTask) {
-        if self.process(node).is_some_and(|it| !it.is_stuck)
+        if self.process(node).is_some_and(|process| !process.is_stuck)
             && let Some(id) = self.id(node)
             && let Some(lane) = self.shared_lane(node)
         {
@@ -211,7 +239,8 @@ impl<S: Machine> World<S> {
         }
     }
 
-    /// Passes on an event of the log. `is_real` says whether its last sync has made everything durable.
+    /// Passes an event of the log to the host or to the replica of this group. `is_real` is false if the disk has lied about the
+    /// last sync, so that the checker does not count the writes as durable.
     fn on_shared(&mut self, at: Time, node: NodeId, event: SharedEvent, is_real: bool) {
         match event {
             SharedEvent::Opened(restored) => {
@@ -228,8 +257,9 @@ impl<S: Machine> World<S> {
                 self.discard_store(node);
                 self.tell_host(at, node, GroupsInput::StoreDeleted(id));
             }
+            // The completion is for a replica that was deleted meanwhile.
             SharedEvent::Input(id, input) if self.id(node) != Some(id) => {
-                self.tell_in_vain(at, node, GroupsInput::Replica(id, input));
+                self.tell_for_absent_replica(at, node, GroupsInput::Replica(id, input));
             }
             SharedEvent::Input(_, input) => self.on_log_input(at, node, input, is_real),
             SharedEvent::MakeRoom(id) if self.id(node) == Some(id) => {
@@ -242,7 +272,8 @@ impl<S: Machine> World<S> {
         }
     }
 
-    /// Checks what a start has found of this group (G2, D1), and starts its replica.
+    /// Compares the store of this group that a start has `found` with what was created and deleted before (G2, D1). Starts its
+    /// replica if the store may exist.
     fn restore_shared(
         &mut self,
         at: Time,
@@ -251,6 +282,7 @@ impl<S: Machine> World<S> {
     ) -> Result<(), RecoveryError> {
         let presence = self.server(node).presence;
         let Some(mut restored) = found else {
+            // A store whose creation or deletion was under way may be missing.
             if presence == Presence::Durable {
                 let text = "recovery does not find a store that was never deleted".to_string();
                 self.report(node, Invariant::RecoversWhatWasSynced, text);
@@ -263,12 +295,14 @@ impl<S: Machine> World<S> {
             self.report(node, Invariant::DeletedStaysDeleted, text);
             return Ok(());
         }
+
         if let Some(lane) = self.shared_lane(node)
             && !lane.read_back(&mut restored)?
         {
             let text = "recovery finds a log whose entries cannot all be read".to_string();
             self.report(node, Invariant::RecoversWhatWasSynced, text);
         }
+
         self.counts.shared.recovered += 1;
         self.server_mut(node).presence = Presence::Durable;
         self.start_replica(at, node, restored, None)
@@ -288,24 +322,30 @@ impl<S: Machine> Cluster<S> {
         node: NodeId,
         options: SharedWalOptions,
     ) -> Result<(), RecoveryError> {
-        let (at, disk) = (self.local(node), self.log_disk(node));
+        let at = self.local(node);
+        let disk = self.log_disk(node);
         let recover = || SharedWal::recover(disk.clone(), options);
         let before = segment_bytes(&disk);
         let recovered = refusing_once(&disk, self.world.setup.disk_traits, recover);
+        // Even a start that fails can add a segment, for which `check_files` has to allow.
         self.seat_mut(node).started_bytes += segment_bytes(&disk).saturating_sub(before);
         let (wal, stores) = recovered?;
+
         if let Some(host) = &mut self.world.hosts[place(node)] {
             host.log = Some(SharedLane {
                 wal,
                 waiting: Vec::new(),
                 is_syncing: false,
-                has_more: true,
+                has_background_work: true,
                 pause: None,
                 timer: None,
             });
         }
-        let stores = stores.into_iter().map(|it| (it.identity.group, it));
-        let mut stores: BTreeMap<_, _> = stores.collect();
+
+        let mut stores: BTreeMap<GroupId, Restored> = stores
+            .into_iter()
+            .map(|store| (store.identity.group, store))
+            .collect();
         for group in self.groups() {
             let selected = self.select(group);
             let started = self.world.restore_shared(at, node, stores.remove(&group));
@@ -317,52 +357,79 @@ impl<S: Machine> Cluster<S> {
         Ok(())
     }
 
-    /// Writes the waiting tasks unless a sync is in progress, and schedules the next step.
+    /// Writes the waiting tasks unless a sync is in progress, and schedules the next step if one is needed.
     pub(super) fn schedule_shared(&mut self, node: NodeId) {
-        let Some(lane) = self.world.shared_lane(node).filter(|it| !it.is_syncing) else {
+        let Some(lane) = self.world.shared_lane(node) else {
             return;
         };
-        let takes = if lane.begin() {
-            let (slow, lag) = (self.seat(node).slow, self.seat(node).lag);
-            Span((1 + self.draw(self.network.sync_max)) * slow + lag.0)
-        } else if let Some(pause) = lane.pause.filter(|_| lane.timer.is_none()) {
+        if lane.is_syncing {
+            return;
+        }
+
+        let has_begun_round = lane.begin();
+        let delay = if has_begun_round {
+            // The step of the new round replaces a scheduled retry.
+            self.draw_sync_time(node)
+        } else if lane.timer.is_some() {
+            // A retry is scheduled already.
+            return;
+        } else if let Some(pause) = lane.pause {
             pause
-        } else if lane.wal.is_delayed() && lane.timer.is_none() {
+        } else if lane.wal.is_delayed() {
             FULL_RETRY
         } else {
             return;
         };
+
         let timer = self.scheduled;
-        self.schedule(self.now() + takes, What::SharedLog(node, timer));
+        self.schedule(self.now() + delay, What::SharedLog(node, timer));
         if let Some(lane) = self.world.shared_lane(node) {
             lane.timer = Some(timer);
         }
     }
 
-    /// Completes the sync in progress, does a step of background work, and writes the waiting tasks.
+    /// Draws the time that a sync takes on the disk of a node, which a fault may have slowed down.
+    fn draw_sync_time(&mut self, node: NodeId) -> Span {
+        let healthy = 1 + self.draw(self.network.sync_max);
+        let seat = self.seat(node);
+        Span(healthy * seat.slow + seat.lag.0)
+    }
+
+    /// Completes the sync in progress, does a step of background work, and writes the waiting tasks. `timer` is the number of
+    /// the event; one that a later event has replaced does nothing.
     pub(super) fn step_shared(&mut self, node: NodeId, timer: u64) {
-        let (at, disk, mut events) = (self.local(node), self.log_disk(node), Vec::new());
-        let lane = self.world.shared_lane(node);
-        let Some(lane) = lane.filter(|it| it.timer == Some(timer)) else {
+        let at = self.local(node);
+        let disk = self.log_disk(node);
+        let Some(lane) = self.world.shared_lane(node) else {
             return;
         };
-        (lane.timer, lane.is_syncing) = (None, false);
-        let copied = lane.wal.space().copied_bytes;
+        if lane.timer != Some(timer) {
+            return;
+        }
+        lane.timer = None;
+        lane.is_syncing = false;
+
+        let mut events = Vec::new();
+        let copied_before = lane.wal.space().copied_bytes;
         let synced = lane.wal.sync(&mut events);
-        let is_real = disk.is_durable(".wal");
+        // This is read before the background work writes again.
+        let is_real = disk.is_durable(SEGMENT_SUFFIX);
         let result = lane.end_round(at, &disk, synced, &mut events);
-        let has_copied = lane.wal.space().copied_bytes > copied;
-        self.count(8, node);
+        let has_copied = lane.wal.space().copied_bytes > copied_before;
+        self.count(STEP_EVENT_KIND, node);
+
         for event in events {
-            self.in_group(group_of(&event), |it| {
-                it.world.on_shared(at, node, event, is_real);
-                it.collect(node);
+            self.in_group(group_of(&event), |cluster| {
+                cluster.world.on_shared(at, node, event, is_real);
+                cluster.collect(node);
             });
         }
+        // All replicas depend on this log, so its failure stops the whole host.
         if result.is_err() {
             self.kill(node);
             return self.world.halt(node, HaltReason::StorageFailed);
         }
+
         self.schedule_shared(node);
         self.check_files(node);
         if has_copied {
@@ -386,18 +453,17 @@ impl<S: Machine> Cluster<S> {
         let Some(options) = self.world.shared_options() else {
             return;
         };
-        let reserve = self
-            .world
-            .shared_lane(node)
-            .map(|lane| lane.wal.space().reserve_bytes);
-        let used = self
-            .log_disk(node)
-            .used()
-            .saturating_sub(reserve.unwrap_or(0));
+        // The space that the log reserves for a full disk does not count.
+        let lane = self.world.shared_lane(node);
+        let reserve = lane.map_or(0, |lane| lane.wal.space().reserve_bytes);
+        let used = self.log_disk(node).used().saturating_sub(reserve);
+
+        // Once the log is back at its usual size, cleaning has removed the segments that starts had added.
         let seat = self.seat_mut(node);
         if used <= options.log_bytes_max + options.segment_bytes {
             seat.started_bytes = 0;
         }
+
         let limit = options.log_bytes_max / 2 * 3 + 3 * options.segment_bytes + seat.started_bytes;
         if used > limit {
             let text = format!("its shared log takes {used} bytes, limit {limit}");

@@ -220,7 +220,9 @@ impl<S: Machine> World<S> {
     /// Adds the committed changes of the state to the trace.
     pub(crate) fn note_applied(&mut self) {
         if let (Some(trace), Some(applied)) = (&mut self.trace, &mut self.judge.machines.applied) {
-            applied.drain(..).for_each(|it| trace.note(self.now, it));
+            for change in applied.drain(..) {
+                trace.note(self.now, change);
+            }
         }
     }
 

@@ -45,7 +45,9 @@ impl<S: Machine> World<S> {
 
     /// Returns the running leader of the highest term, if there is one.
     pub(crate) fn leader(&self) -> Option<(NodeId, Term)> {
-        let leaders = self.statuses().filter(|it| it.1.role == RoleKind::Leader);
+        let leaders = self
+            .statuses()
+            .filter(|(_, status)| status.role == RoleKind::Leader);
         let terms = leaders.map(|(node, status)| (node, status.term));
         terms.max_by_key(|(_, term)| *term)
     }
@@ -72,6 +74,7 @@ impl<S: Machine> World<S> {
 
     /// Whether a node's snapshot lane has work to do.
     pub(crate) fn snapshot_lane_is_busy(&self, node: NodeId) -> bool {
-        self.process(node).is_some_and(|it| it.snapshots.is_busy())
+        self.process(node)
+            .is_some_and(|process| process.snapshots.is_busy())
     }
 }

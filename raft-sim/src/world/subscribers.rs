@@ -39,7 +39,7 @@ impl<S: Machine> World<S> {
     /// Checks the position of a query that saw the entry `read` last, and starts the waiting subscribers from it.
     pub(super) fn subscribe(&mut self, node: NodeId, op: OpId, read: Index) {
         let replica = self.replica(node);
-        if let Some(position) = replica.and_then(|it| it.position_of(RequestId(op))) {
+        if let Some(position) = replica.and_then(|replica| replica.position_of(RequestId(op))) {
             self.judge.positioned(node, read, position.index);
             for subscriber in &mut self.subscribers {
                 subscriber.position.get_or_insert(position);
@@ -53,7 +53,10 @@ impl<S: Machine> World<S> {
         for (number, pace) in PACES.into_iter().enumerate() {
             if self.drains.is_multiple_of(pace) {
                 let process = &self.servers[self.subscribers[number].place].process;
-                self.serve(process.as_ref().map_or(Time(0), |it| it.now), number);
+                self.serve(
+                    process.as_ref().map_or(Time(0), |process| process.now),
+                    number,
+                );
             }
         }
     }
@@ -61,18 +64,27 @@ impl<S: Machine> World<S> {
     /// Lets a subscriber ask its node once. Returns the batch, if it gets one.
     pub(crate) fn serve(&mut self, at: Time, number: usize) -> Option<Batch> {
         let answer = self.ask(at, number);
-        let it = &mut self.subscribers[number];
+        let subscriber = &mut self.subscribers[number];
         match &answer {
-            Some(Ok(batch)) => (it.position, it.refusals) = (Some(batch.end), 0),
+            Some(Ok(batch)) => {
+                subscriber.position = Some(batch.end);
+                subscriber.refusals = 0;
+            }
+            // These concern the node, and say nothing against the position.
             Some(Err(WatchRefusal::CutOff | WatchRefusal::WrongState)) | None => {}
-            Some(Err(_)) => it.refusals += 1,
+            Some(Err(_)) => subscriber.refusals += 1,
         }
-        if it.refusals >= self.servers.len() {
+        if subscriber.refusals >= self.servers.len() {
             // Every node has had its turn, so the subscriber reads the state again.
-            (it.position, it.refusals) = (None, 0);
+            subscriber.position = None;
+            subscriber.refusals = 0;
         }
+
         let batch = answer.and_then(Result::ok);
-        it.place = (it.place + usize::from(batch.is_none() || number == 0)) % self.servers.len();
+        // The first subscriber changes its node after each batch, the others only if they get none.
+        if batch.is_none() || number == 0 {
+            subscriber.place = (subscriber.place + 1) % self.servers.len();
+        }
         batch
     }
 
@@ -117,9 +129,13 @@ impl<S: Machine> World<S> {
         let own = |index| Position::after(status.identity, index);
         let (applied, is_own) = (own(status.last_applied), after.cluster == cluster);
         let known = self.judge.events_after(after)?;
-        let up_to = |end| known.clone().take_while(move |it| is_own && it.0 <= end);
-        let selected = |end| up_to(end).filter(|it| filter.matches(it.1));
-        let bytes = |end| up_to(end).map(|it| EVENT_BYTES + it.1.len() + it.2.len());
+        let up_to = |end| {
+            known
+                .clone()
+                .take_while(move |(position, ..)| is_own && *position <= end)
+        };
+        let selected = |end| up_to(end).filter(|(_, key, _)| filter.matches(key));
+        let bytes = |end| up_to(end).map(|(_, key, value)| EVENT_BYTES + key.len() + value.len());
         let exceeds = |end| bytes(end).sum::<usize>() > self.event_bytes_max;
         let batch = match answer {
             Ok(batch) => batch,
@@ -140,7 +156,7 @@ impl<S: Machine> World<S> {
         };
         let (end, commit) = (batch.end, own(self.judge.commit_index()));
         let limit = CUT_OFF_TIMEOUTS * self.setup.options.election_timeout.0;
-        let found = (batch.events.iter()).map(|it| (it.position, &it.key, &it.value));
+        let found = (batch.events.iter()).map(|event| (event.position, &event.key, &event.value));
         // On hosts, pulses keep a node up to date until it loses its leader, and the limit counts from then.
         let is_recent = (status.leader_change).is_some_and(|lost| (at - lost.at).0 <= limit);
         let is_linked = self.is_hosted() && (status.leader.is_some() || is_recent);
@@ -150,9 +166,12 @@ impl<S: Machine> World<S> {
             Some((Invariant::EqualLogsEqualStates, text.into()))
         } else if !found.clone().eq(selected(end)) {
             let lists: [Vec<_>; 2] = [found.collect(), selected(end).collect()];
-            let named = |it: (Position, _, _)| format!("{:?}={:?} of {}", it.1, it.2, it.0.index);
-            let lists = lists.map(|it| it.into_iter().map(named).collect::<Vec<_>>().join(", "));
-            let [found, expected] = contrasted(lists.map(|it| format!("[{it}]")));
+            let named = |(position, key, value): (Position, _, _)| {
+                format!("{key:?}={value:?} of {}", position.index)
+            };
+            let lists =
+                lists.map(|list| list.into_iter().map(named).collect::<Vec<_>>().join(", "));
+            let [found, expected] = contrasted(lists.map(|list| format!("[{list}]")));
             let text = format!("gets the events {found}, and the committed log has {expected}");
             Some((Invariant::EqualLogsEqualStates, text))
         } else if exceeds(applied) {

@@ -28,7 +28,10 @@ impl<S: Machine> Cluster<S> {
         let chosen = || self.rng.next_u64() & 1 == 0;
         let to = self.links.place_of(packet.to(), chosen);
         let name = match &packet {
-            Packet::Group(envelope) => self.recorder.as_mut().map(|r| r.name(envelope)),
+            Packet::Group(envelope) => self
+                .recorder
+                .as_mut()
+                .map(|recorder| recorder.name(envelope)),
             Packet::Host(_) => None,
         };
         let mut flight = Flight {
@@ -246,9 +249,11 @@ impl<S: Machine> Cluster<S> {
             let mut stray = flight.clone();
             stray.name = None;
             match &mut stray.packet {
-                Packet::Group(it) if chance & 1 == 0 => it.from.cluster = ClusterId(0xbad),
+                Packet::Group(envelope) if chance & 1 == 0 => {
+                    envelope.from.cluster = ClusterId(0xbad)
+                }
                 // The sender has reached the last term, or its memory is corrupted.
-                Packet::Group(it) if chance & 14 == 0 => it.term = Term(u64::MAX),
+                Packet::Group(envelope) if chance & 14 == 0 => envelope.term = Term(u64::MAX),
                 Packet::Group(_) | Packet::Host(_) => {
                     stray.to = NodeId(1 + (chance >> 32) % self.seats.len() as u64);
                 }

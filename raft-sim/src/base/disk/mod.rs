@@ -15,6 +15,9 @@ use raft_core::wal::DiskError;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 
+/// The end of the names of the files that hold the segments of a log.
+pub(crate) const SEGMENT_SUFFIX: &str = ".wal";
+
 /// The default unit that the device writes atomically.
 const SECTOR_BYTES: u64 = 512;
 /// The content of a destroyed block.
@@ -373,7 +376,7 @@ impl MemoryDisk {
     pub fn make_unreadable(&self) {
         let contents = &mut *self.contents();
         for (name, id) in &contents.names {
-            if name.ends_with(".wal")
+            if name.ends_with(SEGMENT_SUFFIX)
                 && let Some(file) = contents.files.get_mut(id)
                 && let Some(last) = file.bytes.iter().rposition(|byte| *byte != 0)
             {

@@ -106,11 +106,13 @@ fn tell(graph: Digraph, rounds: u64) -> Ending {
             None => "never commits steadily".to_string(),
         };
         let events = &mut trace.events;
-        events.retain(|it| matches!(it.what, Happening::Role { .. } | Happening::Cut { .. }));
+        events.retain(|event| matches!(event.what, Happening::Role { .. } | Happening::Cut { .. }));
         crate::print(&format!("{course}: {wait}\n{}\n", crate::lines("", events)));
         courses.push((course, outcome));
     }
-    let violations = courses.iter().filter_map(|(_, it)| it.violation.as_ref());
+    let violations = courses
+        .iter()
+        .filter_map(|(_, outcome)| outcome.violation.as_ref());
     crate::print(&crate::lines("", violations));
     let report = GraphReport { graph, courses };
     ending(&Survey::new(graph.nodes(), rounds, vec![report]))

@@ -21,8 +21,9 @@ const MILLISECOND: u64 = 1_000_000;
 
 /// Returns a text without the spaces and invisible characters around it, which come from copying.
 pub(crate) fn trimmed(text: &str) -> &str {
-    text.trim_matches(|c: char| {
-        c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}'..='\u{200f}' | '\u{2060}')
+    text.trim_matches(|character: char| {
+        character.is_whitespace()
+            || matches!(character, '\u{feff}' | '\u{200b}'..='\u{200f}' | '\u{2060}')
     })
 }
 
@@ -30,7 +31,8 @@ pub(crate) fn trimmed(text: &str) -> &str {
 pub(crate) fn whole<N: FromStr>(text: &str) -> Option<N> {
     let digits = trimmed(text);
     let digits = digits.strip_prefix('+').unwrap_or(digits);
-    let is_number = |group: &str| !group.is_empty() && group.bytes().all(|b| b.is_ascii_digit());
+    let is_number =
+        |group: &str| !group.is_empty() && group.bytes().all(|byte| byte.is_ascii_digit());
     let is_grouped = digits.split('_').all(is_number);
     is_grouped.then(|| digits.replace('_', ""))?.parse().ok()
 }
@@ -58,7 +60,7 @@ pub(crate) fn node(text: &str) -> Result<u64, String> {
 pub(crate) fn time(text: &str) -> Result<Span, String> {
     let text = trimmed(text);
     let parse = || {
-        let (number, unit) = text.split_at(text.find(|c: char| c.is_alphabetic())?);
+        let (number, unit) = text.split_at(text.find(|character: char| character.is_alphabetic())?);
         let mut units = TIMES.iter();
         let (_, nanos) = units.find(|(name, _)| name.eq_ignore_ascii_case(unit))?;
         whole::<u64>(number)?.checked_mul(*nanos).map(Span)

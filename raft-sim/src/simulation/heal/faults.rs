@@ -116,8 +116,9 @@ impl<S: Machine + 'static> Run<S> {
         self.restart(node, is_written.then_some(&image));
         let knows = self.wait(1, |run| {
             let world = &run.cluster.world;
-            world.status(node).and_then(|it| it.recovering) >= Some(written)
-                && (world.process(node)).is_some_and(|it| it.inputs == 0 && it.lane_is_done())
+            world.status(node).and_then(|status| status.recovering) >= Some(written)
+                && (world.process(node))
+                    .is_some_and(|process| process.inputs == 0 && process.lane_is_done())
         });
         if knows && !spared.is_empty() {
             self.cluster.kill(leader);

@@ -12,6 +12,7 @@ use crate::simulation::plan::FULL_DISKS;
 use crate::simulation::run::Run;
 use crate::workload::Request;
 use crate::workload::machine::Machine;
+use crate::world::Deletion;
 
 /// The commands after which a run goes on, even if some log still has space in its files.
 const COMMANDS_MAX: u64 = 300;
@@ -129,8 +130,12 @@ impl<S: Machine + 'static> Run<S> {
         let is_query = |_: &Self, request: &_| matches!(request, Request::Query(_));
         let nodes = self.cluster.nodes();
         // A node that was removed may have an old configuration.
-        let committed =
-            |node: &&NodeId| self.cluster.world.status(**node).map(|it| it.commit_index);
+        let committed = |node: &&NodeId| {
+            self.cluster
+                .world
+                .status(**node)
+                .map(|status| status.commit_index)
+        };
         let latest = nodes.iter().max_by_key(committed);
         let voters = latest.map(|node| self.voters_of(*node).len());
         // With an even number, the shortest log that can win may be longer than a majority can store.
@@ -179,7 +184,7 @@ impl<S: Machine + 'static> Run<S> {
         };
         // Its leader may have needed this store, of all that have space for its log.
         if let Some(node) = spared.first().copied()
-            && self.delete(node, true)
+            && self.delete(node, Deletion::Forced)
         {
             let is_gone = self.patiently(|run| !run.cluster.world.has_store(node));
             let text = format!("host {node} does not delete a replica on its full disk");

@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft_core::groups::Procedure;
 use raft_core::{GroupId, NodeId};
 
-use super::procedures::hosts_of;
+use super::procedures::{Committed, hosts_of};
 use crate::base::draw::Draw;
 use crate::simulation::run::Run;
 use crate::workload::machine::Machine;
 
 impl<S: Machine + 'static> Run<S> {
+    /// Returns the host that leads each group that has a leader.
     fn leaders_of_groups(&mut self) -> BTreeMap<GroupId, NodeId> {
         let groups = self.cluster.groups();
         let leaders = groups
@@ -28,7 +29,7 @@ impl<S: Machine + 'static> Run<S> {
         );
         let leaders = self.leaders_of_groups();
         let led_by = |host| leaders.values().filter(|leader| **leader == host).count();
-        for (group, (_, configuration)) in self.configurations() {
+        for (group, Committed { configuration, .. }) in self.configurations() {
             let (Some(&old), Some(&leader)) = (before.get(&group), leaders.get(&group)) else {
                 return self.require_true(false, "a group has no leader after a balancing");
             };
@@ -36,6 +37,7 @@ impl<S: Machine + 'static> Run<S> {
             let text = format!("a balancing has given group {group} to a host of lower priority");
             self.require_true(priority >= self.priority_of(old), &text);
             for host in hosts_of(&configuration).voters {
+                // A balancing gives no group to a host of priority 0, or of a lower priority than its leader has.
                 let is_willing = self.priority_of(host) >= priority.max(1);
                 let text = format!(
                     "host {host} could relieve host {leader} of group {group}: {leaders:?}"
@@ -54,11 +56,12 @@ impl<S: Machine + 'static> Run<S> {
             &format!("a hand-over fails: {report}"),
         );
         let leaders = self.leaders_of_groups();
-        for (group, (_, configuration)) in self.configurations() {
+        for (group, Committed { configuration, .. }) in self.configurations() {
             let leads = leaders.get(&group) == Some(&host);
             let text = format!("host {host} still leads group {group} after its hand-over");
             self.require_true(!leads || configuration.voters.len() == 1, &text);
         }
+        // A hand-over prepares a stop, so the host restarts.
         self.cluster.kill(host);
         self.start(host);
     }
@@ -73,6 +76,7 @@ impl<S: Machine + 'static> Run<S> {
         self.hosts_but(stopped)
     }
 
+    /// Starts the hosts that are down.
     fn start_all_hosts(&mut self) {
         for host in self.cluster.nodes() {
             self.start(host);
@@ -85,7 +89,7 @@ impl<S: Machine + 'static> Run<S> {
         let host = draw.pick(&running);
         let report = self.call(draw.pick(&running), &Procedure::CheckStop(host));
         let named: BTreeSet<GroupId> = report.unfinished.iter().map(|(group, _)| *group).collect();
-        for (group, (_, configuration)) in self.configurations() {
+        for (group, Committed { configuration, .. }) in self.configurations() {
             let voters = hosts_of(&configuration).voters;
             let left = voters
                 .iter()
@@ -110,7 +114,7 @@ impl<S: Machine + 'static> Run<S> {
         stopped.retain(|host| !running.contains(host));
         let configurations = self.configurations().into_iter();
         let expected = configurations
-            .map(|(group, (_, configuration))| (group, hosts_of(&configuration)))
+            .map(|(group, Committed { configuration, .. })| (group, hosts_of(&configuration)))
             .filter(|(_, hosts)| hosts.iter().any(|host| running.contains(&host)));
         let listed = report
             .groups

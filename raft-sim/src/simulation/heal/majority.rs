@@ -70,7 +70,10 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     fn is_majority(&self, nodes: &[NodeId], voters: &Members, since: Index) -> bool {
-        let chosen = voters.iter().copied().filter(|it| nodes.contains(&it.node));
+        let chosen = voters
+            .iter()
+            .copied()
+            .filter(|voter| nodes.contains(&voter.node));
         let able = chosen.filter(|voter| self.takes_part(*voter) && !self.has_left(*voter, since));
         2 * able.count() > voters.len()
     }

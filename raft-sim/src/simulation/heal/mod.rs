@@ -134,7 +134,7 @@ impl<S: Machine + 'static> Run<S> {
         let voters = self.voters_of(leader);
         let follow = voters.iter().filter(|voter| {
             let status = world.status(voter.node);
-            status.is_some_and(|s| s.term == term && s.leader.is_some())
+            status.is_some_and(|status| status.term == term && status.leader.is_some())
         });
         2 * follow.count() > voters.len()
     }
@@ -483,7 +483,7 @@ impl<S: Machine + 'static> Run<S> {
             let node = nodes[self.cluster.world.subscribers[number].place];
             let at = self.cluster.local(node);
             let batch = self.cluster.world.serve(at, number);
-            batch.is_some_and(|it| it.end.index >= committed && !away.contains(&node))
+            batch.is_some_and(|batch| batch.end.index >= committed && !away.contains(&node))
                 || self.cluster.world.subscribers[number].position.is_none()
         })
     }
@@ -510,7 +510,9 @@ impl<S: Machine + 'static> Run<S> {
         self.reconnect(away);
         self.wait(8, |_| false);
         let world = &self.cluster.world;
-        let terms = nodes.iter().filter_map(|it| Some(world.status(*it)?.term));
+        let terms = nodes
+            .iter()
+            .filter_map(|node| Some(world.status(*node)?.term));
         let later = terms.max().unwrap_or(term);
         let text = format!("term {later} follows term {term} in a healthy cluster");
         self.require(later <= term, Invariant::NoNeedlessTerms, &text);

@@ -13,7 +13,7 @@ use crate::simulation::plan::fault::{Fault, FaultKind, pattern};
 use crate::simulation::plan::{MILLI, OPERATION, Target};
 use crate::simulation::run::Run;
 use crate::workload::machine::{Machine, place};
-use crate::world::Ending;
+use crate::world::{Deletion, Ending};
 
 /// The calls without faults within which a procedure has to succeed. A leader gives up a catch-up that is slower than its limit.
 const ATTEMPTS: u64 = 4;
@@ -21,6 +21,33 @@ const ATTEMPTS: u64 = 4;
 const RIVALS: u64 = 16;
 /// The fewest voters that survive the loss of a host.
 const TOLERANT: u64 = 3;
+
+/// The latest committed configuration of a group.
+pub(super) struct Committed {
+    /// The index of its entry.
+    index: Index,
+    pub(super) configuration: Configuration,
+}
+
+/// The circumstances that keep a procedure from using all hosts, or from finishing all groups.
+#[derive(Default)]
+struct Limits {
+    /// A host that stays down, so that it neither calls the procedure nor is hit by a fault.
+    lost: Option<NodeId>,
+    /// The groups that the procedure has to report as unfinished, because no host can succeed their member.
+    stuck: BTreeSet<GroupId>,
+}
+
+impl Limits {
+    /// Whether a procedure has reached all hosts that it needs, and has finished all groups that it can.
+    fn is_success(&self, report: &Report) -> bool {
+        let unfinished = report.unfinished.iter().map(|(group, _)| group);
+        let mut obstacles = report.unfinished.iter().map(|(_, obstacle)| *obstacle);
+        unfinished.eq(&self.stuck)
+            && obstacles.all(|obstacle| obstacle == Obstacle::NoSuccessor)
+            && report.silent.is_empty()
+    }
+}
 
 impl<S: Machine + 'static> Run<S> {
     /// Starts a procedure of the plan. Returns whether its host takes it.
@@ -33,6 +60,7 @@ impl<S: Machine + 'static> Run<S> {
             return false;
         }
         self.cluster.run_procedure(node, procedure);
+        // The plan has further requests for a removed group, so it is created again once the removal has ended.
         if let Procedure::Remove(groups) = procedure {
             for group in groups {
                 self.in_group(*group, Self::recreate);
@@ -60,11 +88,15 @@ impl<S: Machine + 'static> Run<S> {
         Span(each * self.cluster.groups().count() as u64)
     }
 
-    /// Gives all groups new hosts, and then runs two other procedures.
+    /// Gives all groups new hosts. Then runs one procedure that moves or removes replicas, and one that moves leaders or only
+    /// reports.
     pub(super) fn operate(&mut self) {
         let draw = &mut Draw::new(self.plan.seed, OPERATION);
         let loses_disk = self.plan.nodes >= TOLERANT && draw.percent(30);
-        self.set_hosts(draw, if loses_disk { TOLERANT } else { 1 });
+        // Every group has to survive the loss of the disk.
+        let voters_min = if loses_disk { TOLERANT } else { 1 };
+        self.set_hosts(draw, voters_min);
+
         if loses_disk {
             self.replace_host(draw);
         } else if draw.percent(50) {
@@ -73,6 +105,7 @@ impl<S: Machine + 'static> Run<S> {
             self.remove_group(draw);
         }
         self.settle_groups();
+
         match draw.below(4) {
             _ if self.is_over() => {}
             0 => self.balance(draw),
@@ -83,9 +116,10 @@ impl<S: Machine + 'static> Run<S> {
         self.settle_groups();
     }
 
+    /// Checks that every group converges, and is then led by a node of the highest priority.
     pub(super) fn settle_groups(&mut self) {
         self.in_each_group(|run| {
-            let is_settled = run.patiently(|run| run.is_led_without(None));
+            let is_settled = run.await_convergence();
             run.require(
                 is_settled,
                 Invariant::IdleGroupsWake,
@@ -95,6 +129,7 @@ impl<S: Machine + 'static> Run<S> {
         });
     }
 
+    /// Moves every group to random hosts with at least `voters_min` voters, and checks that it gets exactly those.
     fn set_hosts(&mut self, draw: &mut Draw, voters_min: u64) {
         let groups = self.cluster.groups();
         let wanted: BTreeMap<_, _> = groups
@@ -104,31 +139,32 @@ impl<S: Machine + 'static> Run<S> {
         self.repeat(
             draw,
             &Procedure::SetHosts(wanted.clone()),
-            None,
-            &BTreeSet::new(),
+            &Limits::default(),
         );
         self.check_moves(&before, |group, _, after| {
             same_hosts(after, &wanted[&group])
         });
     }
 
+    /// Moves all replicas away from a random host. Checks that every group that can leave it does, and keeps its number of voters.
     fn drain_host(&mut self, draw: &mut Draw) {
         let from = self.plan.draw_host(draw);
         let to = self.hosts_but(Some(from));
         if to.is_empty() {
             return;
         }
+
         let before = self.configurations();
-        // A learner may succeed a voter, but no member may succeed a learner.
-        let is_everywhere = |known: &Configuration| {
-            let is_learner = known.learners.iter().any(|learner| learner.node == from);
-            known.voters.len() > to.len() || (is_learner && known.members().len() > to.len())
-        };
-        let stuck = before.iter().filter(|(_, (_, known))| is_everywhere(known));
-        let stuck: BTreeSet<GroupId> = stuck.map(|(group, _)| *group).collect();
-        self.repeat(draw, &Procedure::Drain { from, to }, None, &stuck);
+        let mut limits = Limits::default();
+        for (group, committed) in &before {
+            if lacks_successor(&committed.configuration, from, &to) {
+                limits.stuck.insert(*group);
+            }
+        }
+
+        self.repeat(draw, &Procedure::Drain { from, to }, &limits);
         self.check_moves(&before, |group, before, after| {
-            let has_left = after.member_of(from).is_none() || stuck.contains(&group);
+            let has_left = after.member_of(from).is_none() || limits.stuck.contains(&group);
             has_left && after.voters.len() == before.voters.len()
         });
     }
@@ -144,52 +180,55 @@ impl<S: Machine + 'static> Run<S> {
         };
         let before = self.configurations();
         self.in_each_group(|run| {
-            run.delete(old, true);
+            run.delete(old, Deletion::Forced);
             run.patiently(|run| !run.cluster.world.has_store(old));
         });
+
+        // The hosts of each group after the replacement, and the hosts that the operator has to name for it.
         let mut expected = BTreeMap::new();
         let mut wanted = BTreeMap::new();
-        for (group, (_, known)) in &before {
-            let mut hosts = hosts_of(known);
-            if old != new && known.member_of(old).is_some() && known.member_of(new).is_some() {
+        for (group, Committed { configuration, .. }) in &before {
+            let mut hosts = hosts_of(configuration);
+            // A host cannot have two replicas of a group, so a group that is on both hosts only loses the old one.
+            let is_on_both =
+                configuration.member_of(old).is_some() && configuration.member_of(new).is_some();
+            if old != new && is_on_both {
                 hosts.voters.retain(|host| *host != old);
                 hosts.learners.retain(|host| *host != old);
                 wanted.insert(*group, hosts.clone());
             }
-            let members = hosts.voters.iter_mut().chain(&mut hosts.learners);
-            members
-                .filter(|host| **host == old)
-                .for_each(|host| *host = new);
+            for host in hosts.voters.iter_mut().chain(&mut hosts.learners) {
+                if *host == old {
+                    *host = new;
+                }
+            }
             expected.insert(*group, hosts);
         }
+
+        // Under its own id, the host returns empty before the procedure. Otherwise it stays down until the procedure has ended.
+        let mut limits = Limits::default();
         self.cluster.kill(old);
         if old == new {
             self.start(old);
+        } else {
+            limits.lost = Some(old);
         }
-        let lost = (old != new).then_some(old);
-        self.repeat(
-            draw,
-            &Procedure::Replace { old, new, wanted },
-            lost,
-            &BTreeSet::new(),
-        );
+        self.repeat(draw, &Procedure::Replace { old, new, wanted }, &limits);
         self.start(old);
         self.check_moves(&before, |group, _, after| {
             same_hosts(after, &expected[&group])
         });
     }
 
+    /// Removes the last group, checks that none of its stores is left, and creates it again.
     fn remove_group(&mut self, draw: &mut Draw) {
         // The sessions of clients would go on in the successor of group 0.
         let Some(group) = self.cluster.groups().last().filter(|group| group.0 > 0) else {
             return;
         };
-        self.repeat(
-            draw,
-            &Procedure::Remove(BTreeSet::from([group])),
-            None,
-            &BTreeSet::new(),
-        );
+        let removal = Procedure::Remove(BTreeSet::from([group]));
+        self.repeat(draw, &removal, &Limits::default());
+
         self.in_group(group, |run| {
             let world = &run.cluster.world;
             let is_gone = !world.nodes().any(|node| world.has_store(node));
@@ -200,15 +239,10 @@ impl<S: Machine + 'static> Run<S> {
         });
     }
 
-    /// Runs a procedure until it has finished all groups but the `stuck` ones. Faults may interrupt the first calls.
-    fn repeat(
-        &mut self,
-        draw: &mut Draw,
-        procedure: &Procedure,
-        lost: Option<NodeId>,
-        stuck: &BTreeSet<GroupId>,
-    ) {
-        let hosts = self.hosts_but(lost);
+    /// Runs a procedure on random hosts until it succeeds. Faults interrupt up to three calls, and one of the next
+    /// [`ATTEMPTS`] has to succeed.
+    fn repeat(&mut self, draw: &mut Draw, procedure: &Procedure, limits: &Limits) {
+        let hosts = self.hosts_but(limits.lost);
         let interrupted = draw.below(4);
         let mut last = None;
         for attempt in 0..interrupted + ATTEMPTS {
@@ -225,28 +259,28 @@ impl<S: Machine + 'static> Run<S> {
                 };
                 self.interrupt(draw, victim);
             }
+
             last = self.ending_of(order);
-            if let Some(Ok(report)) = &last {
-                let unfinished = report.unfinished.iter().map(|(group, _)| group);
-                let mut obstacles = report.unfinished.iter().map(|(_, obstacle)| *obstacle);
-                let is_expected = unfinished.eq(stuck)
-                    && obstacles.all(|obstacle| obstacle == Obstacle::NoSuccessor);
-                if is_expected && report.silent.is_empty() {
-                    return;
-                }
+            if let Some(Ok(report)) = &last
+                && limits.is_success(report)
+            {
+                return;
             }
         }
+
         let text = format!("{procedure:?} does not succeed on healthy hosts: {last:?}");
         self.require(false, Invariant::MembershipChanges, &text);
     }
 
-    /// Lets a host fail and return, at any step of the procedure that runs.
+    /// Lets a host fail and return, at any step of the procedure that runs. Nothing happens if the procedure ends first.
     fn interrupt(&mut self, draw: &mut Draw, host: NodeId) {
+        // The delays span several orders of magnitude, so that they meet both early and late steps.
         let longest = draw.pick(&[1, 5 * MILLI, 50 * MILLI, 500 * MILLI, 2_000 * MILLI]);
         let at = self.cluster.now() + Span(draw.below(longest));
         if self.run_until(at, |run| !run.cluster.world.runs_procedures()) {
             return;
         }
+
         let kind = match draw.below(3) {
             0 => FaultKind::Crash { actions: None },
             1 => FaultKind::PowerLoss {
@@ -271,7 +305,7 @@ impl<S: Machine + 'static> Run<S> {
         self.cluster.endings.remove(&order)
     }
 
-    /// Runs a procedure once, and returns its report.
+    /// Runs a procedure once, and returns its report. If it fails, that is a violation, and the report is empty.
     pub(super) fn call(&mut self, caller: NodeId, procedure: &Procedure) -> Report {
         let order = self.cluster.run_procedure(caller, procedure);
         let ending = self.ending_of(order);
@@ -281,28 +315,40 @@ impl<S: Machine + 'static> Run<S> {
         report.unwrap_or_default()
     }
 
-    /// Returns the latest committed configuration of each group, with its index.
-    pub(super) fn configurations(&self) -> BTreeMap<GroupId, (Index, Configuration)> {
-        let worlds = self.cluster.worlds();
-        let latest = worlds.filter_map(|world| {
-            let (index, latest) = world.judge.committed_configurations().pop_last()?;
-            Some((world.group, (index, latest.clone())))
-        });
-        latest.collect()
+    /// Returns the latest committed configuration of each group that has one.
+    pub(super) fn configurations(&self) -> BTreeMap<GroupId, Committed> {
+        let mut all = BTreeMap::new();
+        for world in self.cluster.worlds() {
+            if let Some((index, latest)) = world.judge.committed_configurations().pop_last() {
+                let configuration = latest.clone();
+                all.insert(
+                    world.group,
+                    Committed {
+                        index,
+                        configuration,
+                    },
+                );
+            }
+        }
+        all
     }
 
-    /// Checks the members and the stores of all groups after a procedure, and the configurations on the way.
+    /// Checks the members and the stores of all groups after a procedure, and the configurations on the way. `is_wanted` gets a
+    /// group with its configurations before and after the procedure.
     fn check_moves(
         &mut self,
-        before: &BTreeMap<GroupId, (Index, Configuration)>,
+        before: &BTreeMap<GroupId, Committed>,
         is_wanted: impl Fn(GroupId, &Configuration, &Configuration) -> bool,
     ) {
-        for (group, (_, after)) in self.configurations() {
-            let (since, before) = &before[&group];
+        for (group, committed) in self.configurations() {
+            let after = committed.configuration;
+            let since = before[&group].index;
+            let before = &before[&group].configuration;
             self.in_group(group, |run| {
                 let text = format!("a procedure has changed {before} into {after}");
                 run.require_true(!after.is_joint() && is_wanted(group, before, &after), &text);
 
+                // Exactly the members have stores.
                 let world = &run.cluster.world;
                 let hosts = world.nodes().filter(|node| world.has_store(*node));
                 let stores: BTreeSet<Member> =
@@ -310,6 +356,7 @@ impl<S: Machine + 'static> Run<S> {
                 let text = format!("a procedure has left {after} with the stores {stores:?}");
                 run.require_true(stores.iter().eq(after.members().iter()), &text);
 
+                // No configuration on the way is more fragile than both the first and the last.
                 let least = failures_survived(&before.voters).min(failures_survived(&after.voters));
                 let committed = run.cluster.world.judge.committed_configurations();
                 let mut on_the_way = committed.range(since..).map(|(_, known)| known);
@@ -322,20 +369,24 @@ impl<S: Machine + 'static> Run<S> {
         }
     }
 
+    /// Reports that a procedure has broken its promise, unless a condition holds.
     pub(super) fn require_true(&mut self, holds: bool, text: &str) {
         self.require(holds, Invariant::ProceduresKeepTheirWord, text);
     }
 
+    /// Returns the priority of the replicas on a host.
     pub(super) fn priority_of(&self, host: NodeId) -> u32 {
         let own = self.plan.priorities.get(place(host)).copied();
         own.unwrap_or(self.plan.options.priority)
     }
 }
 
+/// Returns how many of these voters can fail while a majority remains.
 fn failures_survived(voters: &Members) -> usize {
     voters.len().saturating_sub(1) / 2
 }
 
+/// Returns the hosts of the voters and of the learners of a configuration.
 pub(super) fn hosts_of(configuration: &Configuration) -> GroupHosts {
     let mut hosts = GroupHosts::of_voters(configuration.voters.iter().map(|voter| voter.node));
     hosts.learners = configuration
@@ -346,9 +397,22 @@ pub(super) fn hosts_of(configuration: &Configuration) -> GroupHosts {
     hosts
 }
 
+/// Whether a configuration has exactly the wanted voters and learners, in any order.
 fn same_hosts(configuration: &Configuration, wanted: &GroupHosts) -> bool {
     let mut sorted = wanted.clone();
     sorted.voters.sort_unstable();
     sorted.learners.sort_unstable();
     hosts_of(configuration) == sorted
+}
+
+/// Whether none of the hosts `to`, which are all but `from`, can succeed the member of a group on `from`.
+fn lacks_successor(configuration: &Configuration, from: NodeId, to: &[NodeId]) -> bool {
+    // A learner may succeed a voter, so a voter is stuck only if all hosts vote.
+    let all_hosts_vote = configuration.voters.len() > to.len();
+    // No member may succeed a learner.
+    let is_learner = configuration
+        .learners
+        .iter()
+        .any(|learner| learner.node == from);
+    all_hosts_vote || (is_learner && configuration.members().len() > to.len())
 }

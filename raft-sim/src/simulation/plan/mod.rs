@@ -204,7 +204,11 @@ impl Plan {
         plan.draw_solo();
         plan.draw_upgrades();
         plan.draw_idleness();
-        if plan.faults.iter().any(|f| f.kind == FaultKind::Clone) {
+        if plan
+            .faults
+            .iter()
+            .any(|fault| fault.kind == FaultKind::Clone)
+        {
             plan.spares = plan.spares.max(1);
         }
         plan

@@ -27,6 +27,7 @@ impl Plan {
         self.end_orders();
     }
 
+    /// Draws a procedure of any kind. One that concerns a single group gets `group`, of `groups` in all.
     fn draw_procedure(&self, draw: &mut Draw, group: GroupId, groups: u64) -> Procedure {
         let host = self.draw_host(draw);
         match draw.below(12) {
@@ -62,6 +63,7 @@ impl Plan {
     pub(in crate::simulation) fn draw_hosts(&self, draw: &mut Draw, voters_min: u64) -> GroupHosts {
         let voters = draw.pick(&[1, 2, 3, 3, 3, 3, 4, 5]).max(voters_min);
         let learners = draw.pick(&[0, 0, 0, 1]);
+        // Sorting by random keys shuffles the hosts.
         let mut order = Vec::from_iter((1..=self.nodes).map(|host| (draw.number(), NodeId(host))));
         order.sort_unstable();
         let mut shuffled = order.into_iter().map(|(_, host)| host);

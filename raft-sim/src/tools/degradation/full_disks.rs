@@ -8,6 +8,7 @@ use super::sickness::FILLING_TIMEOUTS;
 use super::testbed::{Checked, FOLLOWER, LAGGARD, LEADER, Testbed};
 use crate::events::order::Order;
 use crate::workload::machine::Machine;
+use crate::world::Deletion;
 
 /// The election timeouts for which commands go on against full disks.
 const PRESSED_TIMEOUTS: u64 = 20;
@@ -43,7 +44,7 @@ pub(super) fn check<S: Machine>(testbed: &mut Testbed<S>) -> Checked {
         !can_answer.contains(&false)
     })?;
     if testbed.shape.is_hosted {
-        testbed.cluster.delete(LEADER, true);
+        testbed.cluster.delete(LEADER, Deletion::Forced);
         testbed.wait_for("a deletion on a full disk", |testbed| {
             !testbed.cluster.world.has_store(LEADER)
         })?;

@@ -217,7 +217,10 @@ impl Catalogue {
     /// Returns the fingerprint of a value at a time, for each renaming.
     fn prints(&self, value: &impl Hash, now: Time) -> Box<[u64]> {
         let tokens = Tokens::of(value, now);
-        self.namings.iter().map(|it| tokens.named(it)).collect()
+        self.namings
+            .iter()
+            .map(|naming| tokens.named(naming))
+            .collect()
     }
 
     /// Returns the state of a node. Adds it if it is new.
@@ -229,7 +232,9 @@ impl Catalogue {
         }
         let status = host.node.status();
         let length = |index: Index| usize::try_from(index.0).unwrap_or(usize::MAX);
-        let matches = status.peers().map(|(it, at, _)| (place_of(it), length(at)));
+        let matches = status
+            .peers()
+            .map(|(peer, at, _)| (place_of(peer), length(at)));
         let matches = matches.collect();
         let places = |members: &Members| members.iter().map(|member| place_of(*member)).collect();
         let voters = [&status.configuration.voters, &status.configuration.outgoing].map(places);

@@ -347,7 +347,10 @@ impl Host {
         // Hosts of many groups send a reply that the node has only forecast.
         self.node.check_forecast();
         let needed = |file: &File| {
-            let mut marks = self.writes.iter().filter_map(|it| it.snapshot.as_deref());
+            let mut marks = self
+                .writes
+                .iter()
+                .filter_map(|write| write.snapshot.as_deref());
             marks.any(|mark| *mark.meta() == file.meta)
         };
         self.arrived.retain(needed);
@@ -413,7 +416,8 @@ impl Host {
             Outcome::Committed(id) => {
                 let log = self.log();
                 let entry = log.iter().find(|entry| entry.id == id);
-                let has = entry.is_some_and(|e| e.payload == Payload::Command(command(request)));
+                let has =
+                    entry.is_some_and(|entry| entry.payload == Payload::Command(command(request)));
                 if !has || self.node.status().commit_index < id.index {
                     let text = format!(
                         "request {request} is acknowledged as entry {id}, which is not committed or has another command"

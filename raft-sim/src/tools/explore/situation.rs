@@ -460,7 +460,7 @@ impl<'a> Walker<'a> {
             let committed = self.reader.local(ghost.committed);
             let mut committed = committed.log.iter().take(ghost.length.into());
             if committed.any(|link| link.request == refused) {
-                let text = format!("request {refused} is rejected, although it was committed");
+                let text = format!("request {refused} is rejected, although request was committed");
                 return broken(Invariant::RefusedHasNoEffect, text);
             }
         }
@@ -477,7 +477,7 @@ impl<'a> Walker<'a> {
         let differing = || {
             self.here
                 .iter()
-                .find_map(|it| differing_term(&to.log, &it.log))
+                .find_map(|other| differing_term(&to.log, &other.log))
         };
         if done.writes
             && let Some(term) = differing()
@@ -552,11 +552,17 @@ impl<'a> Walker<'a> {
             return Err(to.host.broken(Invariant::QuorumCommits, text));
         }
         let mut requests = committed.iter().map(|link| link.request);
-        if let Some(request) = requests.find(|it| *it > 0 && ghost.refused >> it & 1 == 1) {
+        if let Some(request) =
+            requests.find(|request| *request > 0 && ghost.refused >> request & 1 == 1)
+        {
             let text = format!("request {request} is committed, although it was rejected");
             return Err(to.host.broken(Invariant::RefusedHasNoEffect, text));
         }
-        for later in self.here.iter().filter(|it| it.leads && it.term > to.term) {
+        for later in self
+            .here
+            .iter()
+            .filter(|other| other.leads && other.term > to.term)
+        {
             check_complete(later, committed)?;
         }
         for place in usize::from(ghost.length)..to.commit.min(ENTRIES) {

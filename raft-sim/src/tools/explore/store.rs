@@ -92,7 +92,7 @@ impl Store {
     /// Compacts the log.
     pub(super) fn compact(&mut self, begins: CompactLog) -> Result<(), String> {
         let base = begins.base;
-        if self.snapshot.as_ref().map(|it| it.id.index) < Some(base.index) {
+        if self.snapshot.as_ref().map(|snapshot| snapshot.id.index) < Some(base.index) {
             let unsaved = "are compacted before a snapshot of them is durable";
             return Err(format!("entries up to {base} {unsaved}"));
         }

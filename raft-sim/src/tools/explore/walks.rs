@@ -100,7 +100,8 @@ pub fn wander(bounds: &Bounds, seed: u64, steps: u64) -> Explored {
         locals: catalogue.names_aside(walker.reached()),
         steps: catalogue.steps(),
         sometimes,
-        counterexample: broken.map(|(way, it)| Counterexample::new(&mut walker, &way, it)),
+        counterexample: broken
+            .map(|(way, violation)| Counterexample::new(&mut walker, &way, violation)),
     }
 }
 

@@ -222,7 +222,12 @@ impl Digraph {
     pub fn kinds_of_nodes(self) -> Vec<NodeId> {
         let mut renamings = Renaming::all(self.nodes);
         renamings.retain(|renaming| renaming.image(self.bits) == self.bits);
-        let least = |node: u32| renamings.iter().map(|r| r.names[node as usize]).min();
+        let least = |node: u32| {
+            renamings
+                .iter()
+                .map(|renaming| renaming.names[node as usize])
+                .min()
+        };
         let kinds: BTreeSet<u32> = (0..self.nodes).filter_map(least).collect();
         kinds.into_iter().map(name).collect()
     }
@@ -270,7 +275,13 @@ mod tests {
     fn every_shape_is_listed_exactly_once() {
         let renamings = Renaming::all(4);
         assert_eq!(renamings.len(), 24);
-        let least = |bits: u32| renamings.iter().map(|r| r.image(bits)).min().unwrap();
+        let least = |bits: u32| {
+            renamings
+                .iter()
+                .map(|renaming| renaming.image(bits))
+                .min()
+                .unwrap()
+        };
         let naive: BTreeSet<u32> = (0..1 << 12).map(least).collect();
         let shapes = Digraph::shapes(4);
         let listed: BTreeSet<u32> = shapes.iter().map(|graph| graph.bits).collect();

@@ -113,7 +113,9 @@ impl Survey {
     }
 
     fn of(&self, wanted: impl Fn(Digraph) -> bool) -> impl Iterator<Item = &GraphReport> {
-        self.reports.iter().filter(move |it| wanted(it.graph))
+        self.reports
+            .iter()
+            .filter(move |report| wanted(report.graph))
     }
 
     /// Returns the totals of some graphs as cells: the numbers of graphs, runs, runs with a new commit and steady runs,
@@ -145,7 +147,11 @@ impl Survey {
             "median wait",
             "longest wait",
         ];
-        let classes: BTreeSet<Class> = self.reports.iter().map(|r| Class::of(r.graph)).collect();
+        let classes: BTreeSet<Class> = self
+            .reports
+            .iter()
+            .map(|report| Class::of(report.graph))
+            .collect();
         let rows = classes.into_iter().map(|class| {
             let mut row = vec![class.name(self.nodes)];
             row.extend(self.tally(|graph| Class::of(graph) == class));
@@ -166,7 +172,11 @@ impl Survey {
             "runs",
             "steady",
         ];
-        let counts: BTreeSet<u32> = self.reports.iter().map(|r| r.graph.links()).collect();
+        let counts: BTreeSet<u32> = self
+            .reports
+            .iter()
+            .map(|report| report.graph.links())
+            .collect();
         let rows = counts.into_iter().map(|links| {
             let of = |graph: &Digraph| graph.links() == links;
             let demanded = self.tally(|graph| of(&graph) && graph.has_mutual_majority());
@@ -229,7 +239,7 @@ fn show<T>(
 
 impl fmt::Display for Survey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let courses: usize = self.reports.iter().map(|r| r.courses.len()).sum();
+        let courses: usize = self.reports.iter().map(|report| report.courses.len()).sum();
         let (graphs, nodes, rounds) = (self.reports.len(), self.nodes, self.rounds);
         let size = format!("{graphs} graphs of {nodes} nodes, {courses} runs");
         writeln!(f, "{size} (rounds: {rounds})\n")?;

@@ -140,7 +140,9 @@ fn carry_out(stage: &mut Option<Stage>, line: usize, command: &str) -> Result<()
         Some(stage) => stage.command(command),
     });
     let violation = match carried_out {
-        Ok(Ok(())) => stage.as_ref().and_then(|it| it.world.violation().cloned()),
+        Ok(Ok(())) => stage
+            .as_ref()
+            .and_then(|stage| stage.world.violation().cloned()),
         Ok(Err(error)) => return Err(ScenarioError::Command { line, error }),
         Err(text) => Some(Violation::new(Invariant::NothingPanics, None, text)),
     };

@@ -167,7 +167,10 @@ impl Stage {
 
     fn log(&mut self, line: &str, node: &str, terms: &[&str]) -> Result<(), CommandError> {
         let node = self.node(node)?;
-        let terms: Option<Vec<Term>> = terms.iter().map(|t| t.parse().ok().map(Term)).collect();
+        let terms: Option<Vec<Term>> = terms
+            .iter()
+            .map(|term| term.parse().ok().map(Term))
+            .collect();
         let terms = terms.filter(|terms| terms.is_sorted() && terms.first() > Some(&Term(0)));
         let terms = terms.ok_or_else(|| wrong("non-decreasing terms from 1", line))?;
         if self.world.counts.starts > 0 {

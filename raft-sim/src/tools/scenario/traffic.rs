@@ -28,7 +28,7 @@ impl Flight {
         let said = || text.split(' ').chain([message_name(&self.envelope.body)]);
         words
             .iter()
-            .all(|word| said().any(|it| it == word.as_ref()))
+            .all(|word| said().any(|said_word| said_word == word.as_ref()))
     }
 
     pub(super) fn happening(&self, fate: Fate) -> Happening {
