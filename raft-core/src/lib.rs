@@ -9,7 +9,7 @@
 //!
 //! | task | items to start with |
 //! | --- | --- |
-//! | write a state machine | [`replica::SimpleMachine`], [`replica::StateMachine`], [`replica::Described`] |
+//! | write a state machine | [`replica::StateMachine`], and its helpers in [`replica`](replica#items-by-task) |
 //! | create a node | [`Options`], [`Configuration`], [`Restored`] |
 //! | drive it | [`Node`], [`Input`], [`Action`], [`Outcome`] |
 //! | drive it with a state machine and files | [`replica::Replica`], [`replica::Output`], [`wal::Wal`] |
@@ -93,6 +93,16 @@
 //!   then become one write, and one append for each peer.
 //! - **One outcome.** Every request ends in exactly one `Resolve`. "Rejected" means that the request never takes
 //!   effect, "unknown" that the node does not know whether it did or will.
+//!
+//! # Features
+//!
+//! All are on by default.
+//!
+//! | feature | effect |
+//! | --- | --- |
+//! | `std` | faster dependencies, and replicas can catch panics; the API is the same |
+//! | `described` | adds `SimpleMachine` and `Described`, for serde types that may change; needs `std` |
+//! | `processors` | adds `Processors`, a state machine of named handlers with JSON parameters |
 //!
 //! # Glossary
 //!

@@ -32,6 +32,12 @@ pub mod driving {}
 #[doc = include_str!("storing.md")]
 pub mod storing {}
 
+#[cfg_attr(
+    not(feature = "described"),
+    doc = "[`SimpleMachine`]: crate#features\n[`Described`]: crate#features\n[`Migrating`]: crate#features"
+)]
+#[cfg_attr(not(feature = "processors"), doc = "[`Processors`]: crate#features")]
+#[doc = ""]
 #[doc = include_str!("state_machine.md")]
 pub mod state_machine {}
 

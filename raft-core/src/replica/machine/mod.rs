@@ -166,10 +166,11 @@ pub trait StateMachine {
         let _ = (id, clock);
     }
 
-    /// Returns the field into which the machine [emits events](crate::guide::watching) while it applies a command or handles
+    /// Returns the field into which the machine emits events while it applies a command or handles
     /// time or an agreement. The replica empties it after each entry. Events must be as deterministic as the state.
     ///
     /// Events from `restore` and `settle` are dropped. Return it always or never. By default the machine emits no events.
+    /// The [guide](crate::guide::watching) describes their subscribers.
     fn outbox(&mut self) -> Option<&mut Outbox> {
         None
     }
