@@ -12,13 +12,13 @@ use crate::entry::Entry;
 use crate::event::Input;
 use crate::membership::change::{ChangeRefusal, Laggards};
 use crate::membership::configuration::Configuration;
+use crate::membership::versions::Versions;
 use crate::message::Envelope;
 use crate::snapshot::{SnapshotMark, SnapshotMeta};
 use crate::types::{
     Boot, ClusterId, EntryId, HardState, Identity, Index, Member, NodeId, PersistId, ReadTicket,
     RequestId, SnapshotTicket, StorageId, Term,
 };
-use crate::versions::Versions;
 
 /// An operation for the driver.
 #[derive(Clone, Debug, Hash, PartialEq, Eq)]

@@ -1,8 +1,8 @@
 //! Errors, grouped by who has to act.
 
 use crate::entry::RunError;
+use crate::membership::versions::Versions;
 use crate::types::{EntryId, Index, Term};
-use crate::versions::Versions;
 
 /// An option is out of its range. The author of the configuration has to correct it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -115,13 +115,14 @@
 //! | module | contents |
 //! | --- | --- |
 //! | `types` `entry` `message` `snapshot` | terms, indexes and ids; log entries; the messages between nodes; the metadata of snapshots |
-//! | `membership/` `quorum` `versions` | configurations and their changes; majorities; versions of commands, on which the members agree |
+//! | `membership/` `quorum` | configurations and their changes, and the versions on which the members agree; majorities |
 //! | `event` `action` `options` `error` | inputs, outputs, tunables, errors |
 //! | `node/` `log/` | consensus, with one submodule for each section of the paper or each task; its data structures (`node/parts/`); the log in memory |
+//! | `state/` | the contents of snapshots: images of state machines, and the sessions of clients |
 //! | `replica/` | the host of a `StateMachine`: requests, sessions, applying, snapshots, comparison of states, administration |
 //! | `groups/` | many replicas in one process: scheduling, pulses between hosts, budgets, creation and deletion |
 //! | `remote/` | clients in other processes and their port: format, retries, sessions, limits |
-//! | `wal/` | the log files: records, segments, recovery; the snapshot files |
+//! | `wal/` | the log of one store (`single/`) and of many (`shared/`), their segments and disk space; snapshot files; tools for damaged logs |
 //! | `store` | the state of a store besides its entries, for a log in a database |
 //! | `record/` | recordings of a node, and their replay |
 //! | `codec/` | the encoding of messages and records |
@@ -159,9 +160,9 @@ pub mod record;
 pub mod remote;
 pub mod replica;
 mod snapshot;
+mod state;
 mod store;
 mod types;
-mod versions;
 pub mod wal;
 
 /// The messages between nodes.
@@ -191,6 +192,7 @@ pub use self::membership::change::{
 };
 pub use self::membership::configuration::{Configuration, Configurations};
 pub use self::membership::members::Members;
+pub use self::membership::versions::Versions;
 pub use self::node::parts::inflight::Inflight;
 pub use self::node::parts::progress::ProgressState;
 pub use self::node::{
@@ -204,7 +206,6 @@ pub use self::types::{
     Boot, ClusterId, EntryId, GroupId, HardState, Identity, IdentityError, Index, Member, NodeId,
     PersistId, ReadTicket, RequestId, Round, SnapshotTicket, Span, StorageId, Term, Time,
 };
-pub use self::versions::Versions;
 #[doc(no_inline)]
 pub use self::wire::{
     AppendOutcome, Body, Cause, Control, ControlOutcome, DiskHealth, Envelope, ForwardOutcome,

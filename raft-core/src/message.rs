@@ -14,10 +14,10 @@ use crate::action::TransferRefusal;
 use crate::entry::Entry;
 use crate::event::Consistency;
 use crate::membership::change::{ChangeRefusal, MembershipChange};
+use crate::membership::versions::Versions;
 use crate::types::{
     Boot, ClusterId, EntryId, GroupId, Identity, Index, Member, NodeId, Round, Span, Term,
 };
-use crate::versions::Versions;
 
 /// A message with its sender, receiver and session, so that the receiver can refuse misdirected or outdated ones.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, Serialize, Deserialize)]

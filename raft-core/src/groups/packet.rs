@@ -9,9 +9,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, DecodeError};
+use crate::membership::versions::Versions;
 use crate::message::Envelope;
 use crate::types::{ClusterId, GroupId, Member, NodeId, StorageId};
-use crate::versions::Versions;
 
 use super::link::Pulse;
 use super::procedures::messages::{Answer, Order};

@@ -4,3 +4,4 @@ pub(crate) mod change;
 pub(crate) mod configuration;
 pub(crate) mod hashing;
 pub(crate) mod members;
+pub(crate) mod versions;

@@ -19,11 +19,11 @@ use crate::action::{Action, Alert, Observation};
 use crate::entry::Payload;
 use crate::membership::change::{ChangeRefusal, ChangeWay, MembershipChange};
 use crate::membership::configuration::Configuration;
+use crate::membership::versions::Versions;
 use crate::message::{Body, ControlOutcome, DiskHealth, Session};
 use crate::node::parts::by_member::ByMember;
 use crate::node::parts::progress::Progress;
 use crate::types::{EntryId, Index, Member, NodeId, Span, Time};
-use crate::versions::Versions;
 
 use super::outgoing::Kind;
 use super::quorum_check::{Checked, QuorumCheck};

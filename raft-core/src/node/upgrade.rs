@@ -18,9 +18,9 @@ use crate::action::{HaltReason, Outcome, Rejection};
 use crate::entry::Payload;
 use crate::membership::change::{ChangeRefusal, Laggards, MEMBERS_MAX, MembershipChange};
 use crate::membership::configuration::Configuration;
+use crate::membership::versions::{SESSION_ENDS, Versions};
 use crate::message::{Body, Control, ControlOutcome, Envelope};
 use crate::types::{Boot, EntryId, Member, RequestId, Time};
-use crate::versions::{SESSION_ENDS, Versions};
 
 use super::membership::Stage;
 use super::requests::Ticket;

@@ -15,11 +15,11 @@ use serde::{Deserialize, Serialize};
 use crate::action::Refusal;
 use crate::codec::{DecodeError, encode_number, encode_value, outline, take_value};
 use crate::event::{Event, Input};
+use crate::membership::versions::Versions;
 use crate::message::{Body, Envelope, Session};
 use crate::types::{
     Boot, EntryId, Identity, Index, Member, PersistId, RequestId, StorageId, Term, Time,
 };
-use crate::versions::Versions;
 
 use super::commands::{COMMANDS, take_commands};
 use super::form::{Near, Read, Written, put_body, take_body};

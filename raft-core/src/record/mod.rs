@@ -67,10 +67,10 @@ use self::ring::Ring;
 use crate::action::{Action, Refusal};
 use crate::codec::outline;
 use crate::event::Event;
+use crate::membership::versions::Versions;
 use crate::message::{Body, Envelope, Session};
 use crate::node::{Acknowledgement, Node};
 use crate::types::{EntryId, Member, RequestId, Time};
-use crate::versions::Versions;
 
 /// A node whose calls can be recorded. It dereferences to [`Node`] for reading.
 #[derive(Clone, Debug)]

@@ -157,14 +157,14 @@ pub use self::snapshots::table::{SnapshotTable, TableSnapshots};
 use self::snapshots::transfer::Transfer;
 
 use crate::action::{Action, Quota, Refusal, Rejection};
-pub use crate::snapshot::contents::ReplicaImage;
-pub use crate::snapshot::image::{
+pub use crate::state::image::{
     Image, ImageError, Sink, Source, Verified, read_exact, read_part, write_part,
 };
-pub use crate::snapshot::sessions::client::{
+pub use crate::state::replica_image::ReplicaImage;
+pub use crate::state::sessions::client::{
     ClientSession, SESSION_WINDOW, Sequence, Serial, SessionId,
 };
-pub use crate::snapshot::sessions::table::Sessions;
+pub use crate::state::sessions::table::Sessions;
 
 use crate::error::RestoreError;
 use crate::event::{Consistency, Event, Input};

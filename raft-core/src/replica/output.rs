@@ -8,8 +8,8 @@ use bytes::Bytes;
 use crate::action::{Action, Outcome, Rejection};
 use crate::message::Session;
 use crate::snapshot::SnapshotMeta;
-use crate::snapshot::contents::ReplicaImage;
-use crate::snapshot::sessions::client::{SESSION_WINDOW, Sequence, SessionId};
+use crate::state::replica_image::ReplicaImage;
+use crate::state::sessions::client::{SESSION_WINDOW, Sequence, SessionId};
 use crate::types::{EntryId, Member, RequestId};
 
 #[cfg(doc)]

@@ -38,7 +38,8 @@
 //! }
 //! ```
 //!
-//! `docs/wal-format.md` and `docs/shared-log-format.md` describe every byte and every crash window.
+//! The guide describes every byte of [the log](crate::guide::log_format) and of [the shared log](crate::guide::shared_log_format),
+//! and [every crash window](crate::guide::log_recovery).
 //!
 //! Invariant: one sync makes all records before it durable, and a record is durable as a whole or not at all. Data
 //! that may be in the page cache only is synced again before it is used. Damage to synced data is reported, never

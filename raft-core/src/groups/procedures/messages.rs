@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::membership::change::{ChangeRefusal, MembershipChange};
 use crate::membership::configuration::Configuration;
+use crate::membership::versions::Versions;
 use crate::types::{ClusterId, EntryId, GroupId, Member, NodeId, Span, StorageId, Term};
-use crate::versions::Versions;
 
 /// A message from the host that runs a procedure. A `call` is a random number that the answer repeats.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -13,11 +13,11 @@ use crate::groups::slot::Place;
 use crate::groups::stores::Caller;
 use crate::groups::{Groups, GroupsOutput};
 use crate::membership::change::MembershipChange;
+use crate::membership::versions::Versions;
 use crate::message::DiskHealth;
 use crate::node::Node;
 use crate::replica::{RequestError, StateMachine};
 use crate::types::{EntryId, GroupId, Member, NodeId, StorageId, Term};
-use crate::versions::Versions;
 
 use super::messages::{Answer, Leading, Membership, Order, Page, StoreState, View};
 

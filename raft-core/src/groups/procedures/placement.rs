@@ -12,9 +12,9 @@ use alloc::vec::Vec;
 
 use crate::membership::change::{MemberChange, MembershipChange};
 use crate::membership::configuration::Configuration;
+use crate::membership::versions::Versions;
 use crate::quorum::Tally;
 use crate::types::{Member, NodeId};
-use crate::versions::Versions;
 
 use super::interface::{GroupHosts, Obstacle};
 use super::inventory::{Inventory, Leader, Stores, hosts_of};

@@ -12,9 +12,9 @@ use bytes::Bytes;
 
 use crate::action::{Outcome, Rejection};
 use crate::error::RestoreError;
+use crate::membership::versions::Versions;
 use crate::node::Node;
 use crate::types::{EntryId, Member, RequestId, Time};
-use crate::versions::Versions;
 
 use super::executor::Executor;
 use crate::replica::machine::panics::named;

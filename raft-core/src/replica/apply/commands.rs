@@ -8,8 +8,8 @@ use crate::replica::machine::panics::{contain, named};
 use crate::replica::requests::encoding::{PLAIN, PLAIN_BYTES, ReplicatedRequest};
 use crate::replica::requests::sessions::{Effect, Executed, SessionRequest};
 use crate::replica::{Applied, Command, RequestError, StateMachine};
-use crate::snapshot::sessions::client::SessionId;
-use crate::snapshot::sessions::table::{Answer, Turn};
+use crate::state::sessions::client::SessionId;
+use crate::state::sessions::table::{Answer, Turn};
 use crate::types::{EntryId, Index};
 
 use super::executor::Executor;

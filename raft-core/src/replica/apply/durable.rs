@@ -11,11 +11,11 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use crate::error::RestoreError;
+use crate::membership::versions::{CLUSTER_NAMES, Versions};
 use crate::node::Restored;
-use crate::snapshot::image::Image;
-use crate::snapshot::sessions::table::Sessions;
+use crate::state::image::Image;
+use crate::state::sessions::table::Sessions;
 use crate::types::{EntryId, Index};
-use crate::versions::{CLUSTER_NAMES, Versions};
 
 use super::executor::Executor;
 use super::origin::{Kinship, Origin, Origins};

@@ -11,10 +11,10 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use crate::entry::{Entry, Payload};
-use crate::snapshot::contents::ReplicaImage;
-use crate::snapshot::sessions::table::Sessions;
+use crate::membership::versions::Versions;
+use crate::state::replica_image::ReplicaImage;
+use crate::state::sessions::table::Sessions;
 use crate::types::{EntryId, Index, RequestId, Span, Time};
-use crate::versions::Versions;
 
 use super::agreed_version::tell_restored;
 use super::durable::{Opened, Store};

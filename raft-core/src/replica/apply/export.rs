@@ -7,7 +7,7 @@ use core::fmt;
 
 use crate::replica::{Image, Replica, SnapshotRefusal, StateMachine};
 use crate::snapshot::SnapshotMeta;
-use crate::snapshot::contents::ReplicaImage;
+use crate::state::replica_image::ReplicaImage;
 use crate::types::{EntryId, Index};
 use crate::wal::{DiskError, SnapshotError, write_snapshot};
 

@@ -14,8 +14,8 @@ use core::hash::Hasher;
 )]
 use core::hash::SipHasher;
 
-use crate::snapshot::contents::ReplicaImage;
-use crate::snapshot::image::{Image, ImageError, Sink};
+use crate::state::image::{Image, ImageError, Sink};
+use crate::state::replica_image::ReplicaImage;
 use crate::types::Index;
 
 use super::executor::Executor;

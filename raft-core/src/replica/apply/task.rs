@@ -15,7 +15,7 @@ use core::mem::ManuallyDrop;
 use crate::entry::Entry;
 use crate::event::{Event, Input};
 use crate::snapshot::SnapshotMeta;
-use crate::snapshot::contents::ReplicaImage;
+use crate::state::replica_image::ReplicaImage;
 use crate::types::{EntryId, Index, Time};
 
 use super::executor::{Executor, Progress};

@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::SerializeTupl
 
 use crate::codec::described::{decode, decode_leniently, encode, encode_or_refusal};
 use crate::codec::typed::MARKED;
-use crate::snapshot::image::{Image, ImageError, Sink, Source, read_part};
+use crate::state::image::{Image, ImageError, Sink, Source, read_part};
 
 use super::command::{Command, CommandError};
 use super::serde_image::write_checked;

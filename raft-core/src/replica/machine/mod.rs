@@ -18,7 +18,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use crate::snapshot::image::Image;
+use crate::state::image::Image;
 use crate::types::{EntryId, Span};
 
 use self::command::Command;

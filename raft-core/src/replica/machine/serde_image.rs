@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use crate::codec;
 use crate::codec::fingerprint::check_unchanged;
 use crate::codec::typed::cause;
-use crate::snapshot::image::{Image, ImageError, Sink, Source, read_part, write_part};
+use crate::state::image::{Image, ImageError, Sink, Source, read_part, write_part};
 
 use super::command::Serde;
 

@@ -12,8 +12,8 @@ use alloc::vec::Vec;
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::entry::{Entry, Payload};
-use crate::snapshot::sessions::client::{SESSION_WINDOW, Sequence, Serial, SessionId};
-use crate::snapshot::sessions::encoding::{get_entry_id, put_entry_id};
+use crate::state::sessions::client::{SESSION_WINDOW, Sequence, Serial, SessionId};
+use crate::state::sessions::encoding::{get_entry_id, put_entry_id};
 use crate::types::Span;
 
 use crate::replica::RequestError;
@@ -23,7 +23,7 @@ pub(crate) const PLAIN: u8 = 0;
 const IN_SESSION: u8 = 1;
 const REGISTER: u8 = 2;
 const ELAPSED: u8 = 3;
-/// Kind 4 is an agreement, see `versions`. Kind 6 begins a session, see `mark`.
+/// Kind 4 is an agreement, see `membership::versions`. Kind 6 begins a session, see `mark`.
 const END: u8 = 5;
 
 /// Size of the header of a command outside of a session.

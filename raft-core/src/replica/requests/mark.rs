@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 
 use bytes::{Buf, BufMut, Bytes};
 
-use crate::snapshot::sessions::client::SessionId;
+use crate::state::sessions::client::SessionId;
 use crate::types::{EntryId, Identity, Term};
 
 use super::encoding::ReplicatedRequest;

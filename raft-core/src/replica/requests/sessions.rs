@@ -1,15 +1,15 @@
 //! Requests that begin, use and end the sessions of clients.
 //!
-//! The sessions themselves are part of every snapshot: see `crate::snapshot::sessions`.
+//! The sessions themselves are part of every snapshot: see `crate::state::sessions`.
 
 use bytes::Bytes;
 
 use crate::event::{Event, Input};
+use crate::membership::versions::{CLUSTER_NAMES, SESSION_ENDS};
 use crate::replica::{Output, Replica, RequestError, StateMachine};
-use crate::snapshot::sessions::client::{Serial, SessionId};
-use crate::snapshot::sessions::table::{SerialRefusal, Sessions};
+use crate::state::sessions::client::{Serial, SessionId};
+use crate::state::sessions::table::{SerialRefusal, Sessions};
 use crate::types::{RequestId, Term, Time};
-use crate::versions::{CLUSTER_NAMES, SESSION_ENDS};
 
 use super::encoding::{IN_SESSION_BYTES, PLAIN_BYTES, ReplicatedRequest};
 use super::mark::Mark;

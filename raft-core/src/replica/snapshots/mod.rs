@@ -18,7 +18,7 @@ use alloc::vec::Vec;
 
 use crate::event::{Event, Input};
 use crate::snapshot::SnapshotMeta;
-use crate::snapshot::contents::ReplicaImage;
+use crate::state::replica_image::ReplicaImage;
 use crate::types::{EntryId, Index, Member, NodeId, RequestId, Span, Time};
 use crate::wal::SharedTask;
 

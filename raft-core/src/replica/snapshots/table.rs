@@ -199,10 +199,10 @@ mod tests {
     use alloc::vec::Vec;
 
     use super::{TableSnapshots, decode, encode};
+    use crate::membership::versions::Versions;
     use crate::node::tests::snapshot;
     use crate::replica::{ReplicaImage, Serde, Sessions};
     use crate::types::EntryId;
-    use crate::versions::Versions;
 
     #[test]
     fn a_value_that_is_changed_cut_or_of_another_snapshot_is_refused() {

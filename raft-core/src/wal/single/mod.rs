@@ -1,6 +1,6 @@
 //! The log of one store: appending and syncing its records.
 //!
-//! Read first: `docs/wal-format.md`, which describes every byte and every crash window.
+//! Read first: `docs/wal-format.md`, which describes every byte, and `docs/wal-recovery.md` for every crash window.
 
 mod compaction;
 mod growth;

@@ -2,7 +2,7 @@
 
 use alloc::string::String;
 
-use crate::snapshot::image::ImageError;
+use crate::state::image::ImageError;
 use crate::wal::disk::DiskError;
 use crate::wal::segments::error::RecoveryError;
 

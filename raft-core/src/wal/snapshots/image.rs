@@ -5,7 +5,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use crate::snapshot::SnapshotMeta;
-use crate::snapshot::image::{ImageError, Sink, Source};
+use crate::state::image::{ImageError, Sink, Source};
 use crate::types::EntryId;
 use crate::wal::disk::{Disk, DiskError};
 

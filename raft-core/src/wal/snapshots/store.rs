@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use crate::snapshot::SnapshotMeta;
-use crate::snapshot::image::{Image, ImageError, Sink};
+use crate::state::image::{Image, ImageError, Sink};
 use crate::types::EntryId;
 use crate::wal::disk::{Disk, DiskError, no_retry};
 

@@ -6,8 +6,8 @@ use alloc::sync::Arc;
 
 use crate::membership::configuration::Configuration;
 use crate::snapshot::SnapshotMeta;
-use crate::snapshot::contents::copy_without_sessions;
-use crate::snapshot::image::{ImageError, Sink, Source};
+use crate::state::image::{ImageError, Sink, Source};
+use crate::state::replica_image::copy_without_sessions;
 use crate::types::{EntryId, Identity, Span, Term};
 use crate::wal::disk::Disk;
 use crate::wal::single::options::WalOptions;

@@ -6,8 +6,8 @@ use alloc::vec::Vec;
 
 use crate::action::Persist;
 use crate::entry::Entry;
-use crate::snapshot::image::{ImageError, Sink};
 use crate::snapshot::{SnapshotMark, SnapshotMeta};
+use crate::state::image::{ImageError, Sink};
 use crate::types::{Boot, EntryId, HardState, Identity, PersistId, Term};
 use crate::wal::disk::{Disk, DiskError};
 use crate::wal::segments::error::RecoveryError;

@@ -1,11 +1,4 @@
-//! Snapshots (§7): their metadata and their contents.
-//!
-//! The node knows only the metadata in this file: the position in the log and the membership there. The replica makes
-//! the contents. The files of `wal` store them, and a restore from a backup rewrites them.
-
-pub(crate) mod contents;
-pub(crate) mod image;
-pub(crate) mod sessions;
+//! The metadata of snapshots (§7): the position in the log, and the membership there. The node knows nothing of their contents.
 
 use alloc::sync::Arc;
 

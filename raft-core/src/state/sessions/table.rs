@@ -274,7 +274,7 @@ impl Sessions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::snapshot::image::Image;
+    use crate::state::image::Image;
     use alloc::vec::Vec;
 
     /// Returns one session, begun by entry 1.

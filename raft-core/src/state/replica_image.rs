@@ -9,10 +9,10 @@ use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec;
 
-use crate::snapshot::image::{Image, ImageError, Sink, Source, read_exact};
-use crate::snapshot::sessions::table::Sessions;
+use crate::membership::versions::Versions;
+use crate::state::image::{Image, ImageError, Sink, Source, read_exact};
+use crate::state::sessions::table::Sessions;
 use crate::types::Span;
-use crate::versions::Versions;
 
 /// Layout without an agreement.
 const PLAIN: u8 = 1;
@@ -109,9 +109,9 @@ impl<I: Image> Image for ReplicaImage<I> {
 #[cfg(test)]
 mod tests {
     use super::{ReplicaImage, copy_without_sessions};
+    use crate::membership::versions::Versions;
     use crate::replica::{Image, ImageError, Serde, Sessions};
     use crate::types::{EntryId, Span};
-    use crate::versions::Versions;
     use alloc::vec::Vec;
 
     const AGREED: Versions = Versions {

@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::codec::put_length;
-use crate::snapshot::image::{Image, ImageError, Sink, Source, read_exact};
+use crate::state::image::{Image, ImageError, Sink, Source, read_exact};
 use crate::types::{EntryId, Index, Span, Term};
 
 use super::client::{SESSION_WINDOW, Sequence, SessionId};
