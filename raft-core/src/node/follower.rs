@@ -106,15 +106,15 @@ impl Follower {
     #[inline(always)]
     pub(super) fn owe(&mut self, leader: Member, session: Session) {
         if let Some(owed) = &mut self.owed {
-            (owed.leader, owed.session, owed.waits) = (leader, session, true);
+            owed.leader = leader;
+            owed.session = session;
+            owed.waits = true;
         } else {
-            let waits = true;
-            let spares = SpareEnvelopes::default();
             self.owed = Some(Box::new(Owed {
                 leader,
                 session,
-                waits,
-                spares,
+                waits: true,
+                spares: SpareEnvelopes::default(),
             }));
         }
     }

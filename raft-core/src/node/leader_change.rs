@@ -127,7 +127,8 @@ impl Node {
             let to = leader.node;
             let term = self.hard_state.term;
             if (lost.from, lost.term) != (to, term) {
-                (lost.to, lost.term) = (Some(to), term);
+                lost.to = Some(to);
+                lost.term = term;
                 reports.leader_change = Some(lost);
             }
         }

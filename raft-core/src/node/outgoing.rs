@@ -306,7 +306,8 @@ impl Outgoing {
     pub(super) fn look_soon(&mut self, now: Time) {
         let newest = self.newest_read();
         if let (Some(look), Some(newest)) = (&mut self.look, newest) {
-            (look.at, look.known) = (now, newest);
+            look.at = now;
+            look.known = newest;
         }
     }
 

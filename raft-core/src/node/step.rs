@@ -472,8 +472,10 @@ impl Node {
             cluster: self.cluster(),
             ..self.identity
         };
-        (envelope.boot, envelope.to) = (self.boot, to);
-        (envelope.term, envelope.session) = (self.hard_state.term, session);
+        envelope.boot = self.boot;
+        envelope.to = to;
+        envelope.term = self.hard_state.term;
+        envelope.session = session;
         // A spare has a body without memory.
         core::mem::forget(core::mem::replace(&mut envelope.body, body));
         envelope

@@ -273,7 +273,8 @@ impl Context {
             peer.exchange = take_value(rest)?;
             self.remember(place, peer);
         }
-        let ((from, boot, to), (term, session)) = (peer.ends, peer.exchange);
+        let (from, boot, to) = peer.ends;
+        let (term, session) = peer.exchange;
         Ok(Box::new(Envelope {
             from,
             boot,

@@ -275,12 +275,10 @@ impl EventLog {
             }
             bytes += EVENT_BYTES;
             if bytes >= bytes_max {
-                let end = event.position;
-                let has_more = true;
                 return Ok(Batch {
                     events,
-                    end,
-                    has_more,
+                    end: event.position,
+                    has_more: true,
                 });
             }
         }
@@ -289,11 +287,10 @@ impl EventLog {
         }
         // The subscriber may come from a node that is further.
         let end = self.end.max(after);
-        let has_more = false;
         Ok(Batch {
             events,
             end,
-            has_more,
+            has_more: false,
         })
     }
 

@@ -125,7 +125,8 @@ pub fn read_part(source: &mut dyn Source) -> Result<Vec<u8>, ImageError> {
     let mut part = Vec::new();
     let mut left = length;
     while left > 0 {
-        let (start, step) = (part.len(), left.min(STEP));
+        let start = part.len();
+        let step = left.min(STEP);
         part.resize(start + usize::try_from(step).unwrap_or(usize::MAX), 0);
         read_exact(source, &mut part[start..])?;
         left -= step;

@@ -45,7 +45,8 @@ impl Report {
     /// had ended and is extended only now, because the receiver may have seen its end.
     fn update(&mut self, now: Time, state: Leadership, until: Option<Time>) -> bool {
         let before = (self.state, self.at(now));
-        (self.state, self.until) = (Some(state), until);
+        self.state = Some(state);
+        self.until = until;
         (self.state, self.at(now)) != before
     }
 }
@@ -199,7 +200,8 @@ mod tests {
     /// Otherwise a job that stopped at the end of the lease would not start again, although its node still leads.
     #[test]
     fn extending_an_expired_token_wakes_its_receiver() {
-        let (leads, idle) = (state(Some(3)), state(None));
+        let leads = state(Some(3));
+        let idle = state(None);
         let mut report = Report::default();
         assert!(report.update(Time(0), leads, Some(Time(10))));
         assert_eq!(report.next(Time(5), None), Some(Some(leads)));
@@ -222,7 +224,8 @@ mod tests {
     #[test]
     fn stopping_the_server_ends_the_token_first() {
         let (subscriber, mut events) = reports();
-        let (leads, idle) = (state(Some(3)), state(None));
+        let leads = state(Some(3));
+        let idle = state(None);
         assert!(subscriber.report(leads, Some(Time(u64::MAX))));
         assert_eq!(events.token(), Some(Term(3)));
         assert_eq!(events.wait(), Some(leads));

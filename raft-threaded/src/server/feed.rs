@@ -103,7 +103,8 @@ impl State {
             }));
             roster.cluster = update.cluster;
             roster.members = update.members.unwrap_or(roster.members);
-            (self.current_until, self.is_outdated) = (update.current_until, false);
+            self.current_until = update.current_until;
+            self.is_outdated = false;
             self.request_timeout = Some(update.request_timeout);
         }
         roster.is_current =
@@ -135,7 +136,8 @@ impl Feeds {
 
     /// Keeps one request for an update under way for each feed.
     fn run(notes: &Receiver<Note>) {
-        let (mut followed, mut check_at) = (BTreeMap::new(), clock::after(CHECK));
+        let mut followed = BTreeMap::new();
+        let mut check_at = clock::after(CHECK);
         loop {
             match notes.recv_timeout(clock::until(check_at)) {
                 Ok(Note::Follow(key, feed, ask)) => {
@@ -170,7 +172,8 @@ impl Feed {
     ) -> io::Result<Subscription> {
         let mut state = lock(&self.0);
         if !state.is_followed {
-            let (thread, key) = (self.1.thread()?, Arc::as_ptr(self).addr());
+            let thread = self.1.thread()?;
+            let key = Arc::as_ptr(self).addr();
             let sender = Arc::clone(&thread);
             let ask = move || {
                 let sender = Arc::clone(&sender);
@@ -192,7 +195,8 @@ impl Feed {
         self.update(update);
         let mut state = lock(&self.0);
         if state.subscribers == 0 && !has_stopped {
-            (state.is_followed, state.is_outdated) = (false, true);
+            state.is_followed = false;
+            state.is_outdated = true;
             state.update(None);
         }
         state.is_followed && !has_stopped

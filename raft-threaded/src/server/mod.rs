@@ -284,7 +284,8 @@ where
             front.unused_passwords(),
             log_outlet.clone(),
         );
-        let (node, served) = ((options.node, restored), (machine, front));
+        let node = (options.node, restored);
+        let served = (machine, front);
         let (replicas, handle, SnapshotThreads { threads, ended }) =
             start_replica(node, served, store, &wakeup, None)?;
         let mut io = Io::new(registry, transport, resources);
@@ -521,7 +522,8 @@ impl<S: StateMachine> Server<S> {
         let panicked = |thread| StopError::Panicked { thread };
         if self.replica.is_some() && self.handle.calls.service().would_deadlock() {
             // The threads end by themselves.
-            (self.replica, self.log) = (None, None);
+            self.replica = None;
+            self.log = None;
             self.snapshots.clear();
             self.ports.close();
             return Err(StopError::WouldDeadlock);

@@ -144,7 +144,8 @@ impl Network {
                 second: node,
             });
         }
-        let (cluster, mut configuration) = (ClusterId(random()?), Configuration::default());
+        let cluster = ClusterId(random()?);
+        let mut configuration = Configuration::default();
         let mut members = Vec::new();
         for &node in nodes {
             let member = new_member(node)?;
@@ -163,7 +164,8 @@ impl Network {
     ///
     /// If the operating system provides no random numbers.
     pub fn init_joiner(node: NodeId) -> Result<MemoryDisk, StartError> {
-        let (member, nobody) = (new_member(node)?, Configuration::default());
+        let member = new_member(node)?;
+        let nobody = Configuration::default();
         Ok(MemoryDisk::with_log(ClusterId::NONE, member, &nobody)?)
     }
 
@@ -215,8 +217,10 @@ impl Network {
 
         let registry = self.registry.try_clone();
         let registry = registry.map_err(StartError::system("cannot create a poller"))?;
-        let (wakeup, shared) = (self.shared.wakeup(), Some(Arc::clone(&self.shared)));
-        let (node, served) = ((options.node, restored), (machine, NoFront));
+        let wakeup = self.shared.wakeup();
+        let shared = Some(Arc::clone(&self.shared));
+        let node = (options.node, restored);
+        let served = (machine, NoFront);
         let (replicas, handle, SnapshotThreads { threads, ended }) =
             start_replica(node, served, snapshots, wakeup, shared)?;
         let (log_outlet, log_events) = inbox::silent(LOG_EVENTS_WAITING);

@@ -152,7 +152,9 @@ impl<I: Image> SnapshotWorkers<I> {
         let mut start = |name: &str| {
             // Unbounded, but the replica limits the jobs: one snapshot at a time, and few chunks in flight.
             let (jobs, taken) = crossbeam_channel::unbounded();
-            let (store, ending, alive) = (store.clone(), Arc::clone(&ending), alive.clone());
+            let store = store.clone();
+            let ending = Arc::clone(&ending);
+            let alive = alive.clone();
             let outlet: Outlet<_> = outlet.clone();
             let thread = thread::Builder::new().name(name.to_string());
             let service = Service::of(wakeup);
@@ -163,7 +165,8 @@ impl<I: Image> SnapshotWorkers<I> {
             })?);
             Ok::<_, io::Error>(Some(jobs))
         };
-        let (jobs, reads) = (start("raft-snapshots")?, start("raft-chunks")?);
+        let jobs = start("raft-snapshots")?;
+        let reads = start("raft-chunks")?;
         let snapshots = Self {
             jobs,
             reads,

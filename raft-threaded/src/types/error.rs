@@ -576,12 +576,11 @@ mod tests {
     #[test]
     fn errors_of_the_library_name_its_calls() {
         let node = NodeId(3);
-        let address = String::new();
         let error = String::new();
         let directory = PathBuf::new();
         let silent = JoinerError::Silent {
             node,
-            address,
+            address: String::new(),
             error,
         };
         let missing = StartError::data(&directory, io::ErrorKind::NotFound.into());

@@ -144,7 +144,8 @@ mod tests {
     quickcheck! {
         /// Compared with the standard library's map, with few members and with many.
         fn by_member_behaves_like_an_ordered_map(steps: Vec<(u8, u8)>) -> bool {
-            let (mut by_member, mut map) = (ByMember::default(), BTreeMap::new());
+            let mut by_member = ByMember::default();
+            let mut map = BTreeMap::new();
             for (kind, node) in steps {
                 let member = Member { node: NodeId((node % 24).into()), store: StorageId(1) };
                 match kind % 32 {

@@ -53,7 +53,9 @@ mod tests {
 
     quickcheck! {
         fn each_recent_number_is_accepted_exactly_once(numbers: Vec<u16>) -> bool {
-            let (mut window, mut seen, mut greatest) = (ForwardWindow::default(), BTreeSet::new(), 0);
+            let mut window = ForwardWindow::default();
+            let mut seen = BTreeSet::new();
+            let mut greatest = 0;
             numbers.into_iter().map(|number| u64::from(number % 512)).all(|number| {
                 let recent = number + super::WINDOW > greatest;
                 let new = seen.insert(number);

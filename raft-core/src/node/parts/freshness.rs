@@ -106,7 +106,9 @@ mod tests {
         /// everything committed is applied.
         fn the_reported_age_is_never_too_low(steps: Vec<(bool, u8)>) -> bool {
             let mut freshness = Freshness::default();
-            let (mut now, mut committed, mut applied) = (Time(0), Index(0), Index(0));
+            let mut now = Time(0);
+            let mut committed = Index(0);
+            let mut applied = Index(0);
             let mut marks: Vec<(Index, Time)> = Vec::new();
             for (noted, by) in steps {
                 now = now + Span(1);

@@ -185,7 +185,8 @@ mod tests {
         /// The remembered time of a round is its start or earlier by less than one interval, and memory is bounded.
         fn the_remembered_start_of_a_round_is_never_too_late(steps: alloc::vec::Vec<u8>, window: u16) -> bool {
             let window = Span(u64::from(window));
-            let (mut rounds, mut now) = (Rounds::new(), Time(0));
+            let mut rounds = Rounds::new();
+            let mut now = Time(0);
             let mut truth = alloc::vec::Vec::new();
             for step in steps {
                 now = now + Span(u64::from(step));
@@ -275,7 +276,8 @@ mod tests {
 
     #[test]
     fn a_round_is_forgotten_after_its_window() {
-        let (window, mut rounds) = (Span(640), Rounds::new());
+        let window = Span(640);
+        let mut rounds = Rounds::new();
         rounds.begin(Round(1), Time(0), window);
         rounds.begin(Round(2), Time(640), window);
         assert_eq!(rounds.begun_at(Round(1)), Some(Time(0)));

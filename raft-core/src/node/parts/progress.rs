@@ -526,7 +526,8 @@ mod tests {
             let mut round = 0;
             for (kind, one, other) in steps {
                 let before = peer.match_index;
-                let (one, other) = (Index((one % 41).into()), Index((other % 41).into()));
+                let one = Index((one % 41).into());
+                let other = Index((other % 41).into());
                 match kind % 8 {
                     0 if peer.may_send(4, 1_000) && peer.next_index <= last => {
                         let end = last.min(Index(peer.next_index.0 + 3));
@@ -554,7 +555,8 @@ mod tests {
 
     #[test]
     fn has_all_requires_the_last_entry_and_the_wanted_commit_index() {
-        let (last, commit) = (Index(9), Index(8));
+        let last = Index(9);
+        let commit = Index(8);
         let has_all = |peer: &Progress| peer.has_all(last, commit);
         let mut peer = probed(10);
         assert!(!has_all(&peer), "where the logs agree is not known");

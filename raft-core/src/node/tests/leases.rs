@@ -37,7 +37,8 @@ impl Subject {
 
     /// Handles an input and the completions of the resulting writes. Returns all actions.
     fn step(&mut self, input: Input) -> Vec<Action> {
-        let (mut all, mut inputs) = (Vec::new(), vec![input]);
+        let mut all = Vec::new();
+        let mut inputs = vec![input];
         while let Some(input) = inputs.pop() {
             let at = self.now;
             let actions = self.node.step(Event { at, input });
@@ -61,7 +62,8 @@ impl Subject {
 
     /// Returns the node as the leader, with the vote of node 2, which has acknowledged the first entry.
     fn leader() -> Self {
-        let (mut subject, granted) = (Self::new(), true);
+        let mut subject = Self::new();
+        let granted = true;
         let asked = subject.step(Input::Campaign);
         let asked = subject.receive(0, sent(&asked)[0].session, Body::PreVoteReply { granted });
         subject.receive(1, sent(&asked)[0].session, Body::VoteReply { granted });

@@ -144,7 +144,8 @@ fn the_replica_sees_its_nodes_new_identity() {
     let mut node = node(0);
     let speaks_as = (ClusterId(1), StorageId(1));
     assert_eq!(node.speaks_as(), speaks_as);
-    let (cluster, store) = (ClusterId(2), StorageId(9));
+    let cluster = ClusterId(2);
+    let store = StorageId(9);
     let input = Input::Solo {
         request: RequestId(1),
         expect: ClusterId(1),

@@ -26,7 +26,8 @@ quickcheck! {
     fn each_request_leaves_the_table_once_and_not_early(steps: Vec<(u8, u8)>) -> bool {
         let mut table = Table::new();
         let mut list: Vec<(Ticket, Time)> = Vec::new();
-        let (mut now, mut last) = (Time(0), 0);
+        let mut now = Time(0);
+        let mut last = 0;
         for (kind, chance) in steps {
             let place = usize::from(chance) % list.len().max(1);
             now = Time(now.0 + u64::from(chance % 4));

@@ -192,7 +192,9 @@ fn the_encoding_of_version_1_0_is_stable() {
 fn the_encoding_of_version_1_2_is_stable() {
     use crate::replica::{Batch, Emitted, Position, WatchRefusal};
 
-    let (cluster, wait, node) = (ClusterId(9), Span(5), NodeId(4));
+    let cluster = ClusterId(9);
+    let wait = Span(5);
+    let node = NodeId(4);
     let after = Position {
         cluster,
         group: GroupId(8),

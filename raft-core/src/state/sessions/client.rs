@@ -111,7 +111,8 @@ impl ClientSession {
     /// Returns the serial with which to send a command again, or `None` if the command has a reply or never began.
     #[must_use]
     pub fn again(&self, sequence: Sequence) -> Option<Serial> {
-        let (session, lowest) = (self.id, self.lowest());
+        let session = self.id;
+        let lowest = self.lowest();
         self.open.contains(&sequence).then_some(Serial {
             session,
             sequence,

@@ -110,7 +110,8 @@ pub(crate) fn put_entry_id(out: &mut Vec<u8>, id: EntryId) {
 
 /// Takes an id from bytes that are long enough.
 pub(crate) fn get_entry_id(bytes: &mut impl Buf) -> EntryId {
-    let (term, index) = (Term(bytes.get_u64_le()), Index(bytes.get_u64_le()));
+    let term = Term(bytes.get_u64_le());
+    let index = Index(bytes.get_u64_le());
     EntryId { term, index }
 }
 
@@ -136,7 +137,8 @@ fn read_marks(
     let mut marks = VecDeque::new();
     for _ in 0..count {
         let mut bytes = take::<16>(source)?;
-        let (index, clock) = (Index(bytes.get_u64_le()), Span(bytes.get_u64_le()));
+        let index = Index(bytes.get_u64_le());
+        let clock = Span(bytes.get_u64_le());
         let (before, since) = marks.back().copied().unwrap_or_default();
         if index <= before || clock < since || clock > now {
             return malformed("marks are in the order in which time passed");

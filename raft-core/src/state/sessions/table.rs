@@ -295,7 +295,8 @@ mod tests {
         sessions.elapse(Index(2), Span(1), Span(100));
         sessions.elapse(Index(3), Span(1), Span(100));
         assert_eq!(marks(&sessions), [2, 3]);
-        let (sequence, lowest) = (Sequence(1), Sequence(1));
+        let sequence = Sequence(1);
+        let lowest = Sequence(1);
         let serial = Serial {
             session,
             sequence,

@@ -162,7 +162,8 @@ impl Header {
         };
         let mut header = Self::new(number, identity, former, link);
         header.version = version;
-        (header.begun, header.allocated) = (begun, allocated);
+        header.begun = begun;
+        header.allocated = allocated;
         Ok((header, found))
     }
 }

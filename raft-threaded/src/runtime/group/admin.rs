@@ -56,7 +56,8 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
 
     fn change_leader(&mut self, io: &mut Io, request: RequestId, op: &LeaderOp) {
         let status = self.replica.status();
-        let (own, term) = (status.identity.member.node, status.term);
+        let own = status.identity.member.node;
+        let term = status.term;
         let to = match (op, status.role == RoleKind::Leader) {
             (LeaderOp::StepDown, _) => {
                 return self.ask_leader(io, request, Input::StepDown { request });

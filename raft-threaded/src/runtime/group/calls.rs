@@ -59,7 +59,8 @@ pub(crate) struct CallOutlet<S: StateMachine> {
 
 impl<S: StateMachine> Clone for CallOutlet<S> {
     fn clone(&self) -> Self {
-        let (outlet, to) = (self.outlet.clone(), self.to);
+        let outlet = self.outlet.clone();
+        let to = self.to;
         Self { outlet, to }
     }
 }

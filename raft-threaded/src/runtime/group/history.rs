@@ -18,7 +18,8 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
     /// Looks at the node, and passes on what is new.
     #[cold]
     pub(crate) fn keep_history(&mut self, io: &mut Io) {
-        let (now, view) = (io.now, io.view(self.replica.status()));
+        let now = io.now;
+        let view = io.view(self.replica.status());
         let troubles = self.replica.troubles(now, ABANDONED_AFTER);
         let no_room = self.state.front.served().no_room;
         self.state

@@ -215,7 +215,8 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
         if self.state.asking >= ASKING_MAX {
             return Err(BUSY.into());
         }
-        let (outlet, inquiry) = (self.state.outlet.clone(), io.transport.inquiry());
+        let outlet = self.state.outlet.clone();
+        let inquiry = io.transport.inquiry();
         let cluster = io.transport.identity().cluster;
         let spawned = spawn("raft-asking", move || {
             outlet.send(Call::Asked(request, cluster, ask(&*inquiry)));
@@ -246,7 +247,8 @@ fn check_leader_address(io: &Io, status: &Status<'_>) -> Result<(), ClientError>
 /// Returns whether an earlier request created the cluster: the node is a member at this address. Fails while there is
 /// no leader, because that request may not be durable yet.
 fn is_created(status: &Status<'_>, place: &Move, now: Time) -> Result<bool, ClientError> {
-    let (own, cluster) = (status.identity.member, status.identity.cluster);
+    let own = status.identity.member;
+    let cluster = status.identity.cluster;
     let node = place.node;
     if own.node != node {
         let found = own.node;

@@ -79,7 +79,8 @@ impl Publisher {
         if self.waiting.is_none() {
             return;
         }
-        let (members, current_until) = (take_members(replica), replica.current_until());
+        let members = take_members(replica);
+        let current_until = replica.current_until();
         let latest = replica.event_log().map(EventLog::latest);
         let state = (latest, now < current_until);
         let has_news = state != self.seen || members.is_some() || self.due <= now;
@@ -92,7 +93,8 @@ impl Publisher {
             Ok((log.start(), next.map_or_else(|| read(log.start()), Ok)?))
         });
         let batch = events.as_ref().ok().map(|(_, batch)| batch);
-        (self.seen, self.sent) = (state, batch.map(|batch| batch.end));
+        self.seen = state;
+        self.sent = batch.map(|batch| batch.end);
         let has_more = batch.is_some_and(|batch| batch.has_more);
         self.due = if has_more {
             now

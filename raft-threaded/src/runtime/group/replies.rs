@@ -139,7 +139,8 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
 
     /// Sends an error to the client, for any type of request.
     pub(super) fn fail(&mut self, io: &Io, request: RequestId, error: ClientError) {
-        let (view, audit) = (io.view(self.replica.status()), &self.state.reporter.audit);
+        let view = io.view(self.replica.status());
+        let audit = &self.state.reporter.audit;
         let better = audit.no_majority_left(&view, request, &error);
         let error = better.unwrap_or(error);
         if let ClientError::Panicked(panic) = &error {

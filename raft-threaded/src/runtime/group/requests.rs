@@ -120,7 +120,8 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
     /// Returns an error if the leader is known but not connected to this node. Another node may be connected to it.
     pub(super) fn out_of_reach(&self, io: &Io) -> Option<Rejection> {
         let status = self.replica.status();
-        let (own, leader) = (status.identity.member, status.leader?);
+        let own = status.identity.member;
+        let leader = status.leader?;
         let reached = leader == own || io.transport.reaches(leader);
         let leader = Some(leader.node);
         (!reached).then_some(Rejection::NotLeader { leader })

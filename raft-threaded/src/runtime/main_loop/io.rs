@@ -83,11 +83,10 @@ impl Io {
 
     /// Returns what reports about a node need.
     pub(crate) fn view<'a>(&'a self, status: Status<'a>) -> View<'a> {
-        let (transport, now) = (&*self.transport, self.now);
         View {
             status,
-            transport,
-            now,
+            transport: &*self.transport,
+            now: self.now,
         }
     }
 }

@@ -227,8 +227,10 @@ impl MainLoop {
 
     /// Processes readiness events and reads from the transport. Nothing is passed to the replica yet.
     fn read_sockets(&mut self, events: &Events) {
-        let (now, io) = (clock::now(), &mut self.io);
-        let (registry, found) = (&io.registry, &mut io.transport_events);
+        let now = clock::now();
+        let io = &mut self.io;
+        let registry = &io.registry;
+        let found = &mut io.transport_events;
         // The inboxes are always checked.
         for event in events.iter().filter(|event| event.token() != WAKER) {
             if io.transport.owns(event.token()) {
@@ -259,7 +261,8 @@ impl MainLoop {
     }
 
     fn pass_transport_events(&mut self) {
-        let (now, mut found) = (self.io.now, core::mem::take(&mut self.io.transport_events));
+        let now = self.io.now;
+        let mut found = core::mem::take(&mut self.io.transport_events);
         for event in found.drain(..) {
             match event {
                 TransportEvent::Received(envelope) => self.replicas.receive(now, envelope),
@@ -294,7 +297,8 @@ impl MainLoop {
 
     /// Looks up the name of a peer.
     fn resolve(&mut self, member: Member, name: String) {
-        let (outlet, wanted) = (self.lookups.0.clone(), name.clone());
+        let outlet = self.lookups.0.clone();
+        let wanted = name.clone();
         let asked = Names::of_system().look_up(&name, move |addresses| {
             outlet.send(Lookup::Resolved(member, wanted, addresses));
         });
@@ -305,7 +309,8 @@ impl MainLoop {
 
     /// Asks the node at an address whether it is the member.
     fn identify(&self, member: Member, address: String) {
-        let (outlet, inquiry) = (self.lookups.0.clone(), self.io.transport.inquiry());
+        let outlet = self.lookups.0.clone();
+        let inquiry = self.io.transport.inquiry();
         let spawned = spawn("raft-asking", move || {
             let found = inquiry.who_is(&address, IDENTIFY_TIMEOUT);
             if found.is_ok_and(|found| found.identity.member == member) {

@@ -191,7 +191,9 @@ fn is_before(due: Option<Time>, alarm: Option<Time>) -> bool {
 impl Servers {
     /// Runs one turn of each server. Returns when the next round is due.
     fn round(&mut self) -> Next {
-        let (mut now, mut earliest, mut at) = (false, None::<Time>, 0);
+        let mut now = false;
+        let mut earliest = None::<Time>;
+        let mut at = 0;
         while let Some(entry) = self.entries.get_mut(at) {
             // A panic stops only its own server.
             let turn = catch_unwind(AssertUnwindSafe(|| entry.main_loop.turn(&self.none)));

@@ -17,7 +17,8 @@ impl Reporter {
             Observation::Role { term, role } => {
                 let before = self.role.replace(*role);
                 let is_leadership = [Some(*role), before].contains(&Some(RoleKind::Leader));
-                let (term, role) = (term.0, role.as_str());
+                let term = term.0;
+                let role = role.as_str();
                 // Elections take a node through other roles, over a bad link several times a minute.
                 if is_leadership {
                     info!(term, role, "role");
@@ -51,7 +52,8 @@ impl Reporter {
         divergence: Option<&Divergence>,
     ) {
         let status = &view.status;
-        let (own, disk) = (status.identity.member, status.disk);
+        let own = status.identity.member;
+        let disk = status.disk;
         if *alert == Alert::DiskStalled && disk == DiskHealth::Stalled {
             self.stall = Some(Stall::Found(view.now));
             return;
@@ -106,7 +108,8 @@ impl Reporter {
             } else {
                 "will be removed from its cluster when the change is committed"
             };
-            let (attach, reset) = (Advised::Attach, Advised::Reset);
+            let attach = Advised::Attach;
+            let reset = Advised::Reset;
             warn!("this node {removed}; {attach} adds it again, {reset} empties it");
         }
     }
@@ -142,7 +145,9 @@ pub(crate) fn urgency(alert: &Alert) -> Level {
 
 /// Returns what an alert of the node `own` means, and what to do.
 fn words(alert: &Alert, own: Member, disk: DiskHealth) -> String {
-    let (node, attach, reset) = (own.node, Advised::Attach, Advised::Reset);
+    let node = own.node;
+    let attach = Advised::Attach;
+    let reset = Advised::Reset;
     match alert {
         Alert::Removed { by, configured } => format!(
             "this node was removed from its cluster by entry {configured}, as node {} says; {attach} adds it again with its \
@@ -268,7 +273,8 @@ mod tests {
             let from = member(2);
             assert_eq!(urgency(&Alert::Refused { from, refusal }), expected);
         }
-        let (by, configured) = (member(2), entry_id(2, 7));
+        let by = member(2);
+        let configured = entry_id(2, 7);
         let removed = said(&Alert::Removed { by, configured }, DiskHealth::Healthy);
         assert_contains(&removed, "`Client::attach`");
         assert_contains(&removed, "2.7");

@@ -254,7 +254,8 @@ fn describe(order: &AdminOp) -> Option<String> {
     Some(match order {
         AdminOp::Members(MemberOp::Attach { joiners, .. }) => {
             let joiners = joiners.iter().map(|joiner| {
-                let (node, address) = (joiner.node, &joiner.address);
+                let node = joiner.node;
+                let address = &joiner.address;
                 match joiner.part {
                     Part::Voter => format!("add node {node} at {address}"),
                     Part::Learner => format!("add node {node} at {address} as a learner"),
@@ -316,7 +317,8 @@ mod tests {
         let mut audit = Audit::default();
         let mut lines = Vec::new();
         let mut order = |at: u64, port: u64, error: Option<&str>| {
-            let (request, now) = (RequestId(at), Time(at * 200_000_000));
+            let request = RequestId(at);
+            let now = Time(at * 200_000_000);
             let ordered = Ordered {
                 by: format!("client 10.0.0.7:{port}"),
                 what: "remove node 4".to_string(),

@@ -225,7 +225,8 @@ pub(crate) fn writes_fail(
     transport: &dyn Transport,
     is_stuck: bool,
 ) -> Option<String> {
-    let (leader, own) = (status.leader?, status.identity.member);
+    let leader = status.leader?;
+    let own = status.identity.member;
     let now = clock::now();
     if own != leader
         && let Some(why) = why_no_request(leader, transport, now)
@@ -294,7 +295,8 @@ pub(crate) fn writes_fail(
 
 /// Describes the change of membership in progress, as far as this node knows.
 pub(crate) fn membership_change(status: &Status<'_>) -> Option<String> {
-    let (present, to) = (status.configuration, status.change_to?);
+    let present = status.configuration;
+    let to = status.change_to?;
     let before = if present.is_joint() {
         &present.outgoing
     } else {
@@ -307,7 +309,8 @@ pub(crate) fn membership_change(status: &Status<'_>) -> Option<String> {
     let change = if *before == to.voters {
         format!("configuration {} is not committed yet", status.configured)
     } else {
-        let (before, after) = (list(before), list(&to.voters));
+        let before = list(before);
+        let after = list(&to.voters);
         format!("the voters change from {before} to {after}")
     };
     let place = status.change_requested_at;

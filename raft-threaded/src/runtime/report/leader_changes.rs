@@ -183,13 +183,15 @@ impl Reporter {
         let own = status.identity.member.node;
         let leader = leader.map(|leader| leader.node);
         let change = status.leader_change.filter(|change| change.to == leader);
-        let (term, leader) = (term.0, leader.map(|leader| leader.0));
+        let term = term.0;
+        let leader = leader.map(|leader| leader.0);
         let title = leader.map_or("no leader", |_| "leader");
         let changes = &self.leader_changes;
         let (before, reason) = match change.filter(|change| changes.is_news(change)) {
             Some(change) => {
                 let (kind, reason) = self.explain_change_of_leader(view, change, own);
-                let (before, change) = (change.from.0, change.clone());
+                let before = change.from.0;
+                let change = change.clone();
                 self.leader_changes.add(change, kind, reason.clone());
                 (Some(before), Some(reason))
             }
@@ -225,12 +227,14 @@ impl Reporter {
         change: &LeaderChange,
         own: NodeId,
     ) -> (&'static str, String) {
-        let (from, changes) = (change.from, &self.leader_changes);
+        let from = change.from;
+        let changes = &self.leader_changes;
         let is_own = from == own;
         if is_own && changes.is_stopping || !is_own && view.transport.is_stopping(from) {
             return ("stopping", format!("node {from} was stopping"));
         }
-        let (kind, mut reason) = (kind(&change.reason), change.explain(own));
+        let kind = kind(&change.reason);
+        let mut reason = change.explain(own);
         if let (LeaderChangeReason::Delayed(late), Some(busy)) = (&change.reason, &self.busy)
             && busy.explains(change.at, *late)
         {

@@ -71,7 +71,8 @@ impl Reporter {
         if status.identity.cluster == ClusterId::NONE {
             info!("this node belongs to no cluster and waits to be attached to one");
         } else if !is_member && !status.configuration.voters.is_empty() {
-            let (attach, reset) = (Advised::Attach, Advised::Reset);
+            let attach = Advised::Attach;
+            let reset = Advised::Reset;
             warn!(
                 "this node is not a member of its cluster; {attach} adds it again, {reset} empties it"
             );

@@ -53,7 +53,8 @@ pub(crate) struct Recorder {
 
 impl Recorder {
     pub(crate) fn start(data: PathBuf, node: NodeId) -> Self {
-        let ((jobs, waiting), (running, ended)) = (bounded(JOBS_MAX), bounded(0));
+        let (jobs, waiting) = bounded(JOBS_MAX);
+        let (running, ended) = bounded(0);
         let mut writer = Writer {
             data,
             node,
@@ -216,7 +217,8 @@ impl Writer {
 
     /// Adds notes with the times of the calendar. If too many wait, the newest are dropped, and the last one has their period.
     fn add(&mut self, notes: Vec<Note>) {
-        let (now, unix) = (clock::now(), unix_nanos());
+        let now = clock::now();
+        let unix = unix_nanos();
         for mut note in notes {
             note.at = Time(unix.saturating_sub((now - note.at).0));
             let is_full = self.unwritten.len() == JOBS_MAX;

@@ -35,7 +35,9 @@ impl fmt::Display for Busy {
         let millis = |span: Span| span.0 / 1_000_000;
         match self.call.filter(|call| call.took.0 > self.took.0 / 2) {
             Some(call) => {
-                let (method, took, applied) = (call.method, millis(call.took), call.applied);
+                let method = call.method;
+                let took = millis(call.took);
+                let applied = call.applied;
                 write!(
                     f,
                     "`StateMachine::{method}` took {took} ms, up to entry {applied}"
@@ -56,7 +58,8 @@ impl Reporter {
     /// machine during which another thread went on with the node.
     pub(crate) fn note_turn(&mut self, start: Time, call: Option<MachineCall>) {
         let until = clock::now();
-        let (took, long) = (until - start, self.election_timeout);
+        let took = until - start;
+        let long = self.election_timeout;
         if took >= long {
             let busy = Busy { until, took, call };
             warn!(
@@ -69,7 +72,8 @@ impl Reporter {
             && until >= self.quiet_until
         {
             self.quiet_until = until + QUIET;
-            let (took, call) = (call.took, Some(call));
+            let took = call.took;
+            let call = Some(call);
             let busy = Busy { until, took, call };
             let text = format!("{busy}; commands and queries had to wait");
             warn!("{text}");

@@ -239,7 +239,8 @@ fn divergence(divergence: &Divergence) -> DivergenceStatus {
 }
 
 fn replication(status: &Status<'_>) -> BTreeMap<Member, ReplicationStatus> {
-    let (now, last) = (clock::now(), status.last.index.0);
+    let now = clock::now();
+    let last = status.last.index.0;
     let peers = status.peers().zip(status.replication());
     let peers = peers.zip(status.contacts());
     let peers = peers.map(|(((member, matched, _), (_, state)), (_, contact, disk))| {

@@ -109,7 +109,8 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
     }
 
     const fn group(&mut self) -> Group<'_, S, F> {
-        let (replica, state) = (&mut self.replica, &mut self.state);
+        let replica = &mut self.replica;
+        let state = &mut self.state;
         Group { replica, state }
     }
 
@@ -319,7 +320,9 @@ impl<S: SendMachine, F: Front<S>> LocalReplicas for Single<S, F> {
 
     fn take_requests(&mut self, io: &mut Io) {
         let mut requests = core::mem::take(&mut self.requests);
-        let (replica, served, backoff) = (&self.replica, self.state.front.served(), &self.backoff);
+        let replica = &self.replica;
+        let served = self.state.front.served();
+        let backoff = &self.backoff;
         let status = || {
             self.state
                 .reporter

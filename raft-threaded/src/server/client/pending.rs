@@ -81,7 +81,8 @@ impl<T, E> Future for Pending<T, E> {
             }
             if !self.has_yielded {
                 // Let the other tasks make their requests first, so that the servers handle all of them together.
-                (self.shared, self.has_yielded) = (Some(shared), true);
+                self.shared = Some(shared);
+                self.has_yielded = true;
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             }
@@ -114,7 +115,8 @@ mod tests {
         let wakeup = Wakeup::new(poller.registry(), Token(0)).unwrap();
         let shared = Arc::new(SharedThread::new(wakeup));
         let outcome = Arc::new(Slot::new(None));
-        let (service, refuse) = (Service::of(shared.wakeup()), || ClientError::Stopped);
+        let service = Service::of(shared.wakeup());
+        let refuse = || ClientError::Stopped;
         let pending = Pending::new(outcome, Some(Arc::clone(&shared)), service, refuse);
         (shared, pending, poller)
     }

@@ -154,7 +154,9 @@ mod tests {
         let poll = Poll::new().unwrap();
         let wakeup = Wakeup::new(poll.registry(), Token(0)).unwrap();
         let (outlet, calls) = inbox::inbox(room, &wakeup);
-        let (group, store, boot) = (GroupId(0), StorageId(1), Boot(1));
+        let group = GroupId(0);
+        let store = StorageId(1);
+        let boot = Boot(1);
         let to = ReplicaId { group, store, boot };
         let handle = ServerHandle {
             calls: CallOutlet { outlet, to },

@@ -92,7 +92,8 @@ impl<S: StateMachine> Session<S> {
             };
             let failure = error.failure();
             if failure == Failure::SessionEnded {
-                (self.account, serial) = (None, None);
+                self.account = None;
+                serial = None;
             }
             match attempts.failed(failure, clock::now(), jitter()) {
                 Next::Again(pause) => sleep(Duration::from_nanos(pause.0)),

@@ -147,7 +147,8 @@ impl Source for Local {
                 Poll::Ready(Err(WatchError::Stopped))
             }
             Err(error @ WatchError::Unavailable(_)) => {
-                let (now, limit) = (clock::now(), state.request_timeout);
+                let now = clock::now();
+                let limit = state.request_timeout;
                 let since = since.unwrap_or(now);
                 if limit.is_some_and(|limit| since + limit <= now) {
                     return Poll::Ready(Err(error));
@@ -269,7 +270,8 @@ impl<E: Command> Watch<E> {
             }
             match ready!(self.sources[0].0.poll(context, self.fetched, &self.filter)) {
                 Ok(batch) => {
-                    (self.events, self.fetched) = (batch.events.into(), batch.end);
+                    self.events = batch.events.into();
+                    self.fetched = batch.end;
                     self.errors.clear();
                 }
                 Err(WatchError::Gap(lost @ WatchRefusal::Behind { after, start }))

@@ -30,11 +30,13 @@ impl Format {
             .iter()
             .filter(|header| header.name.eq_ignore_ascii_case("accept"));
         let accept = accept.filter_map(|header| core::str::from_utf8(header.value).ok());
-        let (mut text, mut open_metrics) = (0.0_f32, 0.0_f32);
+        let mut text = 0.0_f32;
+        let mut open_metrics = 0.0_f32;
         for choice in accept.flat_map(|value| value.split(',')) {
             let mut parts = choice.split(';').map(str::trim);
             let kind = parts.next().unwrap_or_default().to_ascii_lowercase();
-            let (mut weight, mut version) = (1.0_f32, "");
+            let mut weight = 1.0_f32;
+            let mut version = "";
             for (name, value) in parts.filter_map(|part| part.split_once('=')) {
                 match name.trim().to_ascii_lowercase().as_str() {
                     "q" => weight = value.trim().parse().unwrap_or(0.0),
@@ -149,7 +151,8 @@ impl Flags {
 #[rustfmt::skip]
 fn gauges(status: &ServerStatus) -> [Plain; 39] {
     let flag = |holds: bool| Some(u64::from(holds));
-    let (space, certificates) = (status.space.as_ref(), status.certificates.as_ref());
+    let space = status.space.as_ref();
+    let certificates = status.certificates.as_ref();
     let received = status.receiving.as_ref().map_or(0, |snapshot| snapshot.received_bytes);
     let expected = status.receiving.as_ref().map_or(0, |snapshot| snapshot.total_bytes);
     let troubles = Flags::of(status);
@@ -291,7 +294,8 @@ pub(crate) fn encode_expiries(
     status: Option<&CertificateStatus>,
 ) -> fmt::Result {
     let Some(status) = status else { return Ok(()) };
-    let (name, help) = ("certificate_expiry_timestamp", "Expiry of a certificate");
+    let name = "certificate_expiry_timestamp";
+    let help = "Expiry of a certificate";
     let mut to = encoder.encode_descriptor(name, help, Some(&Unit::Seconds), MetricType::Gauge)?;
     for (certificate, expires) in [
         ("node", status.expires),
@@ -346,7 +350,8 @@ fn encode_machine_calls(encoder: &mut DescriptorEncoder<'_>, status: &ServerStat
         let labels = [("method", calls.method)];
         ConstCounter::new(calls.calls).encode(to.encode_family(&labels)?)?;
     }
-    let (help, unit) = ("Duration of all these calls", Some(&Unit::Seconds));
+    let help = "Duration of all these calls";
+    let unit = Some(&Unit::Seconds);
     let mut to = encoder.encode_descriptor("machine_time", help, unit, MetricType::Counter)?;
     for calls in all {
         let labels = [("method", calls.method)];

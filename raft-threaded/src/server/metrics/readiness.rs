@@ -107,7 +107,8 @@ fn why_new(status: &ServerStatus) -> String {
     if status.node.identity.cluster == ClusterId::NONE {
         return "the node waits to be attached to a cluster".to_string();
     }
-    let (applied, awaited) = (status.applied_index, status.awaited_index);
+    let applied = status.applied_index;
+    let awaited = status.awaited_index;
     let awaited = awaited.unwrap_or(applied);
     format!("the node is being attached, and receives the log: entry {applied} of {awaited}")
 }
@@ -136,7 +137,8 @@ pub(crate) fn why_no_read(failure: String, status: &ServerStatus, troubles: &[Tr
 
 fn why_receiving(status: &ServerStatus) -> Option<String> {
     let snapshot = status.receiving.as_ref()?;
-    let (received, total) = (snapshot.received_bytes, snapshot.total_bytes);
+    let received = snapshot.received_bytes;
+    let total = snapshot.total_bytes;
     Some(format!(
         "the node is receiving a snapshot: {received} of {total} bytes"
     ))

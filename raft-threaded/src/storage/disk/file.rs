@@ -217,7 +217,8 @@ impl FileDisk {
             },
             fs::TryLockError::Error(error) => data(error),
         })?;
-        (disk.only_reads, disk.lock) = (only_reads, Some(Arc::new(Lock(lock))));
+        disk.only_reads = only_reads;
+        disk.lock = Some(Arc::new(Lock(lock)));
         Ok(disk)
     }
 
@@ -415,7 +416,8 @@ fn block_bytes(directory: &File) -> io::Result<u64> {
 /// `None` for file systems without a device.
 #[cfg(target_os = "linux")]
 fn physical_block(device: u64) -> Option<u64> {
-    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+    let major = rustix::fs::major(device);
+    let minor = rustix::fs::minor(device);
     let device = PathBuf::from(format!("/sys/dev/block/{major}:{minor}"));
     let queues = ["queue", "../queue"].map(|queue| device.join(queue).join("physical_block_size"));
     let text = queues

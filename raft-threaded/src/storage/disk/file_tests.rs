@@ -76,7 +76,8 @@ fn a_deleted_file_cannot_be_synced() {
 fn a_deleted_file_is_noticed_although_its_writes_sync_themselves() {
     let folder = tempfile::tempdir().unwrap();
     let mut disk = FileDisk::open(folder.path()).unwrap().direct();
-    let (file, block) = (disk.create("log").unwrap(), vec![1; 64 << 10]);
+    let file = disk.create("log").unwrap();
+    let block = vec![1; 64 << 10];
     disk.sync(&file).unwrap();
     disk.remove("log").unwrap();
     let noticed_by = clock::now() + CHECK_INTERVAL;
@@ -95,10 +96,8 @@ fn a_deleted_file_is_noticed_although_its_writes_sync_themselves() {
 fn direct_and_buffered_writes_agree_and_only_whole_blocks_leave_a_file_clean() {
     let folder = tempfile::tempdir().unwrap();
     let mut disk = FileDisk::open(folder.path()).unwrap().direct();
-    let (file, block) = (
-        disk.create("log").unwrap(),
-        usize::try_from(disk.block_bytes).unwrap(),
-    );
+    let file = disk.create("log").unwrap();
+    let block = usize::try_from(disk.block_bytes).unwrap();
     let mut expected = vec![0; 5 << 19];
     let writes = [
         (0, expected.len(), true),
@@ -136,7 +135,8 @@ fn direct_and_buffered_writes_agree_and_only_whole_blocks_leave_a_file_clean() {
 fn a_write_that_extends_a_file_needs_a_sync() {
     let folder = tempfile::tempdir().unwrap();
     let mut disk = FileDisk::open(folder.path()).unwrap().direct();
-    let (file, blocks) = (disk.create("log").unwrap(), vec![1; 64 << 10]);
+    let file = disk.create("log").unwrap();
+    let blocks = vec![1; 64 << 10];
     for offset in [0, 64 << 10, 96 << 10] {
         disk.sync(&file).unwrap();
         disk.write_at(&file, offset, &blocks).unwrap();
@@ -151,7 +151,8 @@ fn a_write_that_extends_a_file_needs_a_sync() {
 fn a_write_to_an_unknown_file_system_needs_a_sync() {
     let folder = tempfile::tempdir_in("/dev/shm").unwrap();
     let mut disk = FileDisk::open(folder.path()).unwrap().direct();
-    let (file, blocks) = (disk.create("log").unwrap(), vec![1; 64 << 10]);
+    let file = disk.create("log").unwrap();
+    let blocks = vec![1; 64 << 10];
     for _ in 0..3 {
         disk.write_at(&file, 0, &blocks).unwrap();
         assert!(file.is_dirty.load(Ordering::Relaxed));
@@ -224,7 +225,8 @@ fn a_deleted_spare_is_replaced() {
 fn a_shared_log_that_was_written_with_smaller_blocks_opens() {
     let folder = tempfile::tempdir().unwrap();
     let mut disk = FileDisk::open(folder.path()).unwrap();
-    let (node, store) = (NodeId(1), StorageId(1));
+    let node = NodeId(1);
+    let store = StorageId(1);
     disk.block_bytes = 4 << 10;
     SharedWal::create(&mut disk, node, ClusterId(1)).unwrap();
     for (group, kibibytes) in (0..).zip([4, 16, 64, 4, 16]) {
@@ -232,7 +234,8 @@ fn a_shared_log_that_was_written_with_smaller_blocks_opens() {
         let recovered = SharedWal::recover(disk.clone(), SharedWalOptions::default());
         let (mut wal, stores) = recovered.unwrap();
         assert_eq!(stores.len() as u64, group);
-        let (group, boot) = (GroupId(group), wal.boot());
+        let group = GroupId(group);
+        let boot = wal.boot();
         let identity = Identity {
             group,
             cluster: ClusterId::NONE,

@@ -57,7 +57,8 @@ impl MemoryDisk {
     /// Creates the disk of a cluster of one.
     #[cfg(test)]
     pub(crate) fn of_one_voter() -> Self {
-        let (node, store) = (raft_core::NodeId(1), raft_core::StorageId(1));
+        let node = raft_core::NodeId(1);
+        let store = raft_core::StorageId(1);
         let member = Member { node, store };
         Self::with_log(ClusterId(1), member, &Configuration::of_voters([member])).unwrap()
     }

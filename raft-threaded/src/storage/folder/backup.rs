@@ -118,7 +118,8 @@ fn save<E: From<BackupError>>(
     }
     let last = verify(file.path())?;
     if last.index < least {
-        let (expected, found) = (least, last.index);
+        let expected = least;
+        let found = last.index;
         return Err(BackupError::Behind { expected, found }.into());
     }
     file.publish().map_err(failed)?;
@@ -219,7 +220,8 @@ pub(crate) fn restore_snapshot(
 ///
 /// If the backup is damaged, or has an image of another type.
 pub fn load_backup<I: Image>(backup: &Path) -> Result<(EntryId, ReplicaImage<I>), BackupError> {
-    let ((mut disk, name), new) = (opened(backup)?, MemoryDisk::new());
+    let (mut disk, name) = opened(backup)?;
+    let new = MemoryDisk::new();
     let identity = identity_in(ClusterId(1), new_member(NodeId(1))?);
     let from = (&mut disk, name.as_str());
     let last = wal::restore_backup(from, new.clone(), identity, "", WalOptions::default());

@@ -45,7 +45,8 @@ impl SnapshotFolder {
         if self.is_empty() {
             return Ok(());
         }
-        let (group, taken) = (self.group.0, self.parent.list()?);
+        let group = self.group.0;
+        let taken = self.parent.list()?;
         let mut names = (1..=u64::MAX).map(|number| format!("{group}{UNKNOWN}{number}"));
         let Some(aside) = names.find(|name| !taken.contains(name)) else {
             unreachable!("a folder has fewer names than there are numbers");

@@ -64,7 +64,8 @@ impl ReadAhead {
 
     fn take(&mut self, read: &ReadLog) -> Option<Vec<Entry>> {
         let (bytes_max, entries) = self.ready.take()?;
-        let (first, last) = (entries.first()?.id.index, entries.last()?.id.index);
+        let first = entries.first()?.id.index;
+        let last = entries.last()?.id.index;
         let is_asked = first == read.from && last <= read.to && bytes_max == read.bytes_max;
         is_asked.then_some(entries)
     }
@@ -159,7 +160,8 @@ mod tests {
     fn sequential_reads_are_read_ahead_up_to_the_last_entry() {
         let mut reading = Reading::new();
         reading.append(1, 1..=200);
-        let (mut from, mut ahead) = (1, Vec::new());
+        let mut from = 1;
+        let mut ahead = Vec::new();
         while from <= 150 {
             let found = reading.read(from, 150);
             from += found.len() as u64;
@@ -176,7 +178,8 @@ mod tests {
     fn alternating_readers_cause_no_read_ahead() {
         let mut reading = Reading::new();
         reading.append(1, 1..=200);
-        let (mut one, mut other) = (1, 101);
+        let mut one = 1;
+        let mut other = 101;
         for _ in 0..3 {
             one += reading.read(one, 100).len() as u64;
             assert!(!reading.is_ahead());

@@ -73,7 +73,9 @@ impl<D: Disk> SharedLog<D> {
     /// Syncs, does a step of background work, and returns how long to wait for the next job. If the log `rests`, it gets the
     /// idle marker.
     fn work(&mut self, rests: bool) -> Result<Duration, DiskError> {
-        let (begun, syncs, mut events) = (clock::now(), self.wal.stats().syncs, Vec::new());
+        let begun = clock::now();
+        let syncs = self.wal.stats().syncs;
+        let mut events = Vec::new();
         // The review below deals with the errors of both steps.
         let _ = self.wal.sync(&mut events);
         if self.wal.stats().syncs != syncs {
@@ -105,7 +107,9 @@ impl<D: Disk> SharedLog<D> {
     /// Passes on events. Without any, it sends the counters only if they have to be `exact`.
     fn report(&self, events: Vec<SharedEvent>, exact: bool) {
         if exact || !events.is_empty() {
-            let (wal, sync_times, space) = (self.wal.stats(), self.sync_times, self.wal.space());
+            let wal = self.wal.stats();
+            let sync_times = self.sync_times;
+            let space = self.wal.space();
             let stats = LogStats { wal, sync_times };
             self.events.send(LogEvent::Shared(
                 SharedResults {

@@ -148,8 +148,10 @@ mod tests {
 
     /// Returns the gauge of a host with one store, and the id of that store.
     fn gauge_of(data: &Path) -> (DiskGauge, ReplicaId) {
-        let (mut disk, options) = (MemoryDisk::new(), SharedWalOptions::default());
-        let (node, store) = (NodeId(1), StorageId(1));
+        let mut disk = MemoryDisk::new();
+        let options = SharedWalOptions::default();
+        let node = NodeId(1);
+        let store = StorageId(1);
         SharedWal::create(&mut disk, node, ClusterId(1)).unwrap();
         let (mut wal, _) = SharedWal::recover(disk, options).unwrap();
         let identity = Identity {
