@@ -91,13 +91,15 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
 
     /// Sends the first requests of seed 0 straight to a new machine. Returns them in words, with their replies.
     fn rehearse(&self) -> Vec<(String, Reply<W>)> {
-        let (source, mut answers) = (self.source(&self.plan(0)), Answers::default());
+        let source = self.source(&self.plan(0));
+        let mut answers = Answers::default();
         let mut machine = source.workload.machine();
         let ask = |op| {
             let request = source.request(op, &answers);
             let text = format!("{request:?}");
             answers.asked(op, &request);
-            let (term, index) = (Term(1), Index(op));
+            let term = Term(1);
+            let index = Index(op);
             let id = EntryId { term, index };
             let reply = match request {
                 Request::Command(command) if machine.version_of(&command) > 0 => return None,

@@ -271,7 +271,8 @@ impl fmt::Display for Schedule {
         }
         for line in &self.lines {
             // The command or query follows the number of the request.
-            let (text, op) = (line.to_string(), line.step.asks());
+            let text = line.to_string();
+            let op = line.step.asks();
             let (head, at) = text.split_at(text.find(" @").unwrap_or(text.len()));
             match op.and_then(|op| self.requests.get(&op)) {
                 Some(Request::Command(command)) => writeln!(f, "{head} {command}{at}")?,

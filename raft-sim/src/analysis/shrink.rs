@@ -173,7 +173,8 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         let Some(violation) = violation else {
             return Some(false);
         };
-        (shrunk.violation, shrunk.plan) = (violation, plan);
+        shrunk.violation = violation;
+        shrunk.plan = plan;
         Some(true)
     }
 
@@ -222,7 +223,8 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     }
 
     fn shrink_plan(&self, shrunk: &mut Shrunk, mut left: u64, progress: &mut impl FnMut(u64)) {
-        let (all, tries_max) = (shrunk.plan.clone(), shrunk.tries + PLAN_TRIES);
+        let all = shrunk.plan.clone();
+        let tries_max = shrunk.tries + PLAN_TRIES;
         let mut fails = |shrunk: &mut Shrunk, change: &dyn Fn(&mut Plan)| {
             progress(shrunk.tries);
             let mut plan = shrunk.plan.clone();
@@ -257,7 +259,8 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         let Some(mut lines) = reduced else {
             return;
         };
-        let (mut tries, mut played) = (0, 0);
+        let mut tries = 0;
+        let mut played = 0;
         let broken = |plan: &Plan, lines: &[Line]| {
             let world = play(self.setup(plan), lines, false, ask);
             let violation = world.violation().cloned();
@@ -287,7 +290,8 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
                 ..shrunk.plan.clone()
             };
             if fails(&plan, &fewer) == Some(true) {
-                (shrunk.plan, lines) = (plan, fewer);
+                shrunk.plan = plan;
+                lines = fewer;
             }
         }
         lines = minimize(lines, |lines| fails(&shrunk.plan, lines));
@@ -315,7 +319,8 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         // Without clock times many more lines can be removed, but some failures need them.
         let timeless = strip_times(lines, &BTreeSet::new());
         let lines = attempt(&timeless).or_else(|| attempt(lines))?;
-        let (mut tries, mut played) = (0, 0);
+        let mut tries = 0;
+        let mut played = 0;
         Some(reduce(lines, |lines| {
             tries += 1;
             played += lines.len() as u64;
@@ -370,7 +375,8 @@ impl Schedule {
 /// Returns a plan for a single node that gets the commands of a traced run in the order of its log, with the queries between
 /// them. Commands that were not applied come last: a node may have panicked at one of them.
 fn alone(course: &Course, version: u32, pauses: bool) -> Plan {
-    let (mut ordered, mut rest) = (Vec::new(), Vec::new());
+    let mut ordered = Vec::new();
+    let mut rest = Vec::new();
     let end = Time(course.report.time.0);
     // The number of requests before the agreement on the program's version.
     let mut agreement = None;
@@ -387,7 +393,9 @@ fn alone(course: &Course, version: u32, pauses: bool) -> Plan {
     }
     let mut plan = Plan::plain(course.report.seed, 1);
     let earliest = |time: Time| READY + Span(if pauses { time.0 } else { 0 });
-    let (mut at, mut sent, target) = (READY, BTreeSet::new(), Target::Leader);
+    let mut at = READY;
+    let mut sent = BTreeSet::new();
+    let target = Target::Leader;
     let agree = |at| {
         Fault::new(
             at,

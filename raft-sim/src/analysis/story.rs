@@ -68,8 +68,8 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
             if shrunk.lines.is_empty() || shrunk.plan.servers() == 1 {
                 let course = self.course(&shrunk.plan, Keep::TRACE);
                 if shrunk.lines.is_empty() || course.report.violation.is_some() {
-                    let (violation, trace) =
-                        (course.report.violation, course.trace.unwrap_or_default());
+                    let violation = course.report.violation;
+                    let trace = course.trace.unwrap_or_default();
                     return Play { violation, trace };
                 }
             }
@@ -115,7 +115,8 @@ impl Shrunk {
                 let _ = writeln!(story, "at {} ms: {fault}", fault.at.0 / 1_000_000);
             }
             for Asked { at, target, op } in &self.plan.requests {
-                let (at, text) = (at.0 / 1_000_000, text(*op));
+                let at = at.0 / 1_000_000;
+                let text = text(*op);
                 let _ = writeln!(story, "at {at} ms: request {op} to {target}{text}");
             }
         }
@@ -135,7 +136,9 @@ pub(crate) fn title(violation: &Violation) -> String {
 /// Returns the events of a trace that the author of a state machine or a client cares about. `shows` selects the requests.
 pub(crate) fn lines(trace: &Trace, shows: impl Fn(u64) -> bool) -> Vec<(Time, String)> {
     let mut lines: Vec<(Time, String)> = Vec::new();
-    let (mut queries, mut started, mut leader) = (BTreeMap::new(), BTreeSet::new(), None::<NodeId>);
+    let mut queries = BTreeMap::new();
+    let mut started = BTreeSet::new();
+    let mut leader = None::<NodeId>;
     let mut is_time_last = false;
     for event in &trace.events {
         queries.extend(event.what.query());

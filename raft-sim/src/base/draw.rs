@@ -22,7 +22,8 @@ impl Draw {
         let mut key = [0; 32];
         key[..8].copy_from_slice(&seed.to_le_bytes());
         key[8..16].copy_from_slice(&stream.to_le_bytes());
-        let (random, input) = (ChaCha8Rng::from_seed(key), Bytes::new());
+        let random = ChaCha8Rng::from_seed(key);
+        let input = Bytes::new();
         Self(Numbers { random, input })
     }
 

@@ -14,10 +14,8 @@ pub(crate) fn shortened(text: &str) -> String {
     if chars.len() <= CHARS_MAX {
         return text.to_string();
     }
-    let (head, tail) = (
-        &chars[..CHARS_MAX / 2],
-        &chars[chars.len() - CHARS_MAX / 2..],
-    );
+    let head = &chars[..CHARS_MAX / 2];
+    let tail = &chars[chars.len() - CHARS_MAX / 2..];
     head.iter().chain(&['…']).chain(tail).collect()
 }
 

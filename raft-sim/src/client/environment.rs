@@ -135,7 +135,8 @@ impl Environment {
 
     /// Adds a line to the story of the run.
     pub fn note(&self, text: impl fmt::Display) {
-        let (text, state) = (text.to_string(), &mut *self.0.borrow_mut());
+        let text = text.to_string();
+        let state = &mut *self.0.borrow_mut();
         state.notes.push((state.now, text));
     }
 
@@ -172,12 +173,14 @@ impl Environment {
         load: Span,
     ) -> Connection<W::Machine> {
         let mut state = self.0.borrow_mut();
-        let (number, now) = (state.sites.len(), state.now);
+        let number = state.sites.len();
+        let now = state.now;
         let mut plan = Plan::plain(state.next_seed(), NODES);
         let mut draw = Draw::new(plan.seed, 0);
         for op in 1..=load.0 / LOAD_GAP.0 {
             let at = now + Span((op - 1) * LOAD_GAP.0 + draw.below(LOAD_GAP.0));
-            let (cause, target) = (Cause::Load(number, op), Target::Leader);
+            let cause = Cause::Load(number, op);
+            let target = Target::Leader;
             if !state.is_given {
                 state.causes.push((at, cause));
             } else if !state.causes.iter().any(|(_, given)| *given == cause) {
@@ -261,7 +264,8 @@ impl Environment {
         let state = &mut *self.0.borrow_mut();
         state.now = end;
         let advance = |site: &Rc<RefCell<dyn AnySite>>| site.borrow_mut().advance(end);
-        let (took, limit) = ((end - READY).0 / MILLI, state.time_max.0 / MILLI);
+        let took = (end - READY).0 / MILLI;
+        let limit = state.time_max.0 / MILLI;
         let late = (took >= limit || state.sent > REQUESTS_MAX).then(|| {
             let text = format!(
                 "the client does not return within {limit} simulated ms (`ClientSimulation::time`) and {REQUESTS_MAX} requests"

@@ -161,7 +161,8 @@ impl<S: Machine + 'static> Site<S> {
                 continue;
             }
             self.expire_sessions();
-            let (calls, open) = (&mut self.calls, &mut self.open);
+            let calls = &mut self.calls;
+            let open = &mut self.open;
             let until = arrival.map_or(end, |at| at.min(end));
             self.run.watch(|run| {
                 run.run_until(until, |run| {
@@ -215,7 +216,8 @@ impl<S: Machine + 'static> Site<S> {
         let Some(call) = self.calls.get_mut(&number) else {
             return;
         };
-        let (node, awake) = (call.node, self.run.cluster.paused_until(call.node));
+        let node = call.node;
+        let awake = self.run.cluster.paused_until(call.node);
         if awake > now {
             self.travelling.insert((awake, number), message);
         } else if self.run.cluster.is_running(node) {

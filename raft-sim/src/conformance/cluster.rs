@@ -98,7 +98,8 @@ impl<R: Runtime> Cluster<R> {
         is_reached: impl Fn(&Self) -> bool,
         request: impl Fn(&mut Self),
     ) -> Result<(), String> {
-        let (mut again, end) = (self.now, self.now + Span(PATIENCE * self.timeout.0));
+        let mut again = self.now;
+        let end = self.now + Span(PATIENCE * self.timeout.0);
         while !is_reached(self) {
             if self.now >= end && self.is_idle() {
                 let cause = self.blame().unwrap_or("does not run".into());
@@ -137,7 +138,8 @@ impl<R: Runtime> Cluster<R> {
             )
         });
         let (seat, status) = running.first()?;
-        let (found, expected) = (seat.ask("applied").applied(), &self.history.journal);
+        let found = seat.ask("applied").applied();
+        let expected = &self.history.journal;
         Some(if let Some(action) = status.pending_actions().next() {
             format!("waits for {action}: report every completion")
         } else if status.last_applied == status.last.index && found != expected {
@@ -177,7 +179,8 @@ impl<R: Runtime> Cluster<R> {
         }
         // Pre-votes for term 1 are refused in a high term, so that all terms need more than 32 bits.
         if envelope.session.term == Term(1) && matches!(envelope.body, Body::PreVoteReply { .. }) {
-            (envelope.term, envelope.body) = (Term(1 << 32), Body::PreVoteReply { granted: false });
+            envelope.term = Term(1 << 32);
+            envelope.body = Body::PreVoteReply { granted: false };
         }
         self.network
             .send(self.now, self.timeout, &envelope, &mut self.draw);

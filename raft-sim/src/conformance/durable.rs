@@ -67,13 +67,15 @@ impl Crash {
                 "has lost the writes since its previous start, which were reported as durable";
             return Err(format!("{text}: {NEVER_SYNCS}"));
         }
-        let (had, has) = (identity, start.identity);
+        let had = identity;
+        let has = start.identity;
         if has != had && has != self.identity {
             return Err(format!(
                 "starts with {has:?} after {had:?}: {IDENTITY}; {SYNC}"
             ));
         }
-        let (had, has) = (self.boot.0, start.boot.0);
+        let had = self.boot.0;
+        let has = start.boot.0;
         if has <= had {
             let advice =
                 "store the number of each start, and sync it before the node sends a message";
@@ -83,7 +85,8 @@ impl Crash {
         self.compare_log(start)?;
         // A store without a cluster has promised nothing, and may go back to an earlier term.
         let had = (identity.cluster != ClusterId::NONE).then_some(hard_state);
-        let (had, has) = (had.unwrap_or_default(), start.hard_state());
+        let had = had.unwrap_or_default();
+        let has = start.hard_state();
         let (field, loss) = if has.term < had.term {
             ("term", "forgot its term")
         } else if has.term == had.term && had.voted_for.is_some() && has.voted_for != had.voted_for
@@ -104,7 +107,9 @@ impl Crash {
     }
 
     fn compare_log(&self, start: &Status<'_>) -> Result<(), String> {
-        let (last, found, durable) = (self.terms.last(), start.last, self.durable);
+        let last = self.terms.last();
+        let found = start.last;
+        let durable = self.durable;
         let terms = self.terms.term(durable).zip(start.terms().term(durable));
         let reported = "which was reported as durable";
         Err(if start.snapshot < self.snapshot {

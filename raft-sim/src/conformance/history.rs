@@ -52,7 +52,8 @@ impl History {
             let sent = (previous, entry.payload.clone());
             let known = self.entries.entry(entry.id).or_insert_with(|| sent.clone());
             if *known != sent {
-                let (found, first) = (brief(&(previous, entry)), brief(known));
+                let found = brief(&(previous, entry));
+                let first = brief(known);
                 return Err(format!("sends {found} after {first}: {UNCHANGED}"));
             }
             previous = entry.id;
@@ -71,14 +72,16 @@ impl History {
 
     /// Compares the terms and configurations of a log with those that lead to its last entry.
     pub(super) fn compare_log(&self, status: &Status<'_>) -> Result<(), String> {
-        let (terms, base) = (status.terms(), status.terms().base().index);
+        let terms = status.terms();
+        let base = status.terms().base().index;
         let id_at = |index| terms.term(index).map(|term| EntryId { term, index });
         // A leader may have entries that it never sent.
         let ids = (base.0..=status.last.index.0).rev().map(Index);
         let mut ids = ids.filter_map(id_at);
         let sent = ids.find(|id| self.entries.contains_key(id));
         let last = sent.unwrap_or(terms.base());
-        let (mut id, mut expected) = (last, Vec::new());
+        let mut id = last;
+        let mut expected = Vec::new();
         while id.index > Index(0) {
             if id_at(id.index).is_some_and(|own| own != id) {
                 return Err(format!("lacks {id:?}, which precedes {last:?}: {TRUNCATE}"));

@@ -289,7 +289,8 @@ pub fn run<R: Runtime>(seed: u64, new: impl FnMut(NodeId) -> R) -> Result<(), Mi
     reason = "a real clock is the subject of this test"
 )]
 pub fn check_clock(mut clock: impl FnMut() -> Time) {
-    let (begun, first) = (Instant::now(), clock());
+    let begun = Instant::now();
+    let first = clock();
     std::thread::park_timeout(Duration::from_millis(50));
     let last = clock();
     let expected = u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX);

@@ -42,7 +42,8 @@ impl<R: Runtime> Cluster<R> {
         }
         self.restart(0..=2)?;
         self.commit_more()?;
-        let (joins, wipes) = (self.has(Part::Joining), self.has(Part::Wipe));
+        let joins = self.has(Part::Joining);
+        let wipes = self.has(Part::Wipe);
         if joins && wipes {
             (1..=3).try_for_each(|round| self.wipe(StorageId(u128::MAX - round)))?;
         }
@@ -84,7 +85,8 @@ impl<R: Runtime> Cluster<R> {
         self.commit_more()?;
         let (old, shared) = self.end_of_log();
         if self.has(Part::Membership) {
-            let (node, address) = (self.seats[old].node(), format!("lost after {shared}"));
+            let node = self.seats[old].node();
+            let address = format!("lost after {shared}");
             self.request_change(&MemberChange::SetAddress { node, address });
         }
         self.cut_off = Some(old);
@@ -222,7 +224,9 @@ impl<R: Runtime> Cluster<R> {
 
     /// Makes a node a cluster of one, with a new store id.
     fn leave(&mut self) -> Result<(), String> {
-        let (place, cluster, store) = (self.pick(), ClusterId(u128::MAX), StorageId(u128::MAX));
+        let place = self.pick();
+        let cluster = ClusterId(u128::MAX);
+        let store = StorageId(u128::MAX);
         let expect = CLUSTER;
         let solo = |request| Input::Solo {
             request,
@@ -323,7 +327,8 @@ impl<R: Runtime> Cluster<R> {
 
     fn propose_command(&mut self, place: usize, command: Bytes) {
         self.history.requests += 1;
-        let (at, request) = (self.now, RequestId(self.history.requests));
+        let at = self.now;
+        let request = RequestId(self.history.requests);
         self.history.proposed.insert(request, command.clone());
         self.seats[place].tell("propose", |runtime| runtime.propose(at, request, command));
     }

@@ -51,7 +51,8 @@ pub(super) struct Seat<R> {
 impl<R: Runtime> Seat<R> {
     /// Creates a seat whose store has no cluster, unless the first configuration contains it.
     pub(super) fn new(runtime: R, member: Member, first: &Configuration, last: &LastCall) -> Self {
-        let (group, cluster) = (GroupId(0), CLUSTER);
+        let group = GroupId(0);
+        let cluster = CLUSTER;
         let identity = Identity {
             group,
             cluster,
@@ -59,7 +60,8 @@ impl<R: Runtime> Seat<R> {
         };
         let mut new = Restored::new(identity, first.clone());
         if !first.contains(member) {
-            (new.identity.cluster, new.configuration) = (ClusterId::NONE, Default::default());
+            new.identity.cluster = ClusterId::NONE;
+            new.configuration = Default::default();
         }
         Self {
             runtime,
@@ -112,7 +114,9 @@ impl<R: Runtime> Seat<R> {
         if self.down_until.is_none() {
             self.crash = self.status().as_ref().map(Crash::of);
             self.tell("lose_power", |runtime| runtime.lose_power(pattern));
-            (self.down_until, self.busy, self.fuse) = (Some(until), 0, None);
+            self.down_until = Some(until);
+            self.busy = 0;
+            self.fuse = None;
         }
     }
 
@@ -121,7 +125,9 @@ impl<R: Runtime> Seat<R> {
         self.ask("start");
         let started = self.runtime.start(at, &self.new);
         started.map_err(|error| advice::failed_start(&error, self.crash.is_some()))?;
-        (self.down_until, self.compared, self.busy) = (None, None, 1);
+        self.down_until = None;
+        self.compared = None;
+        self.busy = 1;
         self.ask("status");
         let status = self.runtime.status();
         let is_empty = (status.last, status.configuration.members().len()) == (EntryId::ZERO, 0);
@@ -218,7 +224,8 @@ impl<R: Runtime> Seat<R> {
         if status.waits_for(PendingAction::ReadLog) {
             history.tested.insert(Part::LogReads);
         }
-        let (before, base) = (self.seen, status.terms().base());
+        let before = self.seen;
+        let base = status.terms().base();
         self.seen = (base, status.hard_state(), status.snapshot);
         let installs = base != before.0 && status.restoring.is_some();
         if let Some(meta) = self.ask("reported_snapshot").reported_snapshot() {

@@ -47,7 +47,8 @@ impl Recorder {
 
 /// Returns the name of a message, assuming that no equal message was sent before.
 pub(crate) fn named(envelope: &Envelope) -> Sent {
-    let (name, text) = (message_name(&envelope.body), message_text(envelope));
+    let name = message_name(&envelope.body);
+    let text = message_text(envelope);
     Sent {
         from: envelope.from.member.node,
         to: envelope.to.node,

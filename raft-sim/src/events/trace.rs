@@ -396,7 +396,8 @@ pub(crate) fn message_text(envelope: &Envelope) -> String {
             entries,
         } => {
             let last = entries.last().map_or(*previous, |entry| entry.id);
-            let (previous, last) = (id(*previous), id(last));
+            let previous = id(*previous);
+            let last = id(last);
             format!("term={term} previous={previous} last={last} commit={commit}")
         }
         Body::AppendReply(outcome) => format!("term={term} {}", outcome_text(outcome)),

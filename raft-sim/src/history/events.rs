@@ -189,7 +189,8 @@ mod tests {
 
     quickcheck! {
         fn completed_operations_match_a_plain_set(steps: Vec<(bool, u8)>) -> bool {
-            let (mut set, mut done) = (BTreeSet::new(), Done::new(256));
+            let mut set = BTreeSet::new();
+            let mut done = Done::new(256);
             // Insert most of the low operations, so that some words are full.
             for operation in (0..130).filter(|operation| operation % 40 != 7) {
                 set.insert(operation);

@@ -66,7 +66,9 @@ pub(super) fn counterexample(
     shrunk: Shrunk<'_>,
     model: ModelKind,
 ) -> Counterexample {
-    let (mut items, start, refuted) = (shrunk.items, shrunk.start, shrunk.refuted);
+    let mut items = shrunk.items;
+    let start = shrunk.start;
+    let refuted = shrunk.refuted;
     items.sort_by_key(|item| (item.invoked, item.source));
     let mut value = start.value.clone();
     for source in &refuted.order {
@@ -108,7 +110,8 @@ struct Past<'a> {
 impl Past<'_> {
     /// Returns the reason why `operation` cannot come next while the key has this value.
     fn reason(&self, operation: &Operation, value: &Value) -> String {
-        let (verb, by) = (verb(&operation.call), by(operation));
+        let verb = verb(&operation.call);
+        let by = by(operation);
         let found = |seen| brief(seen) + &self.fate(operation, seen, value);
         match &operation.call {
             Call::Read(seen) => format!("read {by} returned {}", found(seen)),
@@ -248,7 +251,8 @@ fn by(operation: &Operation) -> String {
 
 /// Describes an operation with its process and its lines or times.
 pub(super) fn named(operation: &Operation) -> String {
-    let (verb, origin) = (verb(&operation.call), origin(operation));
+    let verb = verb(&operation.call);
+    let origin = origin(operation);
     format!("{verb} (process {}, {origin})", operation.process)
 }
 

@@ -122,7 +122,9 @@ impl History {
     /// Those of [`parse`].
     pub fn parse(mut text: impl BufRead, model: ModelKind) -> Result<Self, HistoryError> {
         let mut events = Vec::new();
-        let (mut nemesis, mut timed, mut untimed) = (0, false, None);
+        let mut nemesis = 0;
+        let mut timed = false;
+        let mut untimed = None;
         let mut bytes = Vec::new();
         for line in 1.. {
             bytes.clear();

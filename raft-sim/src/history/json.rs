@@ -35,7 +35,9 @@ impl fmt::Display for Json {
             Self::Scalar(value) => f.write_str(&brief(value)),
             Self::Pair(first, second) => write!(f, "[{},{}]", brief(first), brief(second)),
             Self::Keyed(key, first, second) => {
-                let (key, first, second) = (brief(key), brief(first), brief(second));
+                let key = brief(key);
+                let first = brief(first);
+                let second = brief(second);
                 write!(f, "[{key},[{first},{second}]]")
             }
             Self::Listed(_) => f.write_str("an array"),

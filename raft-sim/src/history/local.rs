@@ -94,7 +94,8 @@ mod tests {
     fn a_stale_read_far_from_the_start_is_found() {
         let mut operations = Vec::new();
         for number in 0..500_u64 {
-            let (at, process) = (number * 10, number % 5);
+            let at = number * 10;
+            let process = number % 5;
             let call = Call::Write(number.into());
             operations.push(Operation::new(process, "x", call, at, Some(at + 25)));
         }

@@ -293,7 +293,8 @@ mod tests {
                     return false;
                 }
                 if let Some(next) = next {
-                    (state, value) = (next, changed);
+                    state = next;
+                    value = changed;
                 }
             }
             true

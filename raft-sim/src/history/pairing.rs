@@ -73,9 +73,11 @@ struct Open {
 pub(super) fn pair(events: Vec<Event>) -> Result<History, HistoryError> {
     let mut open: BTreeMap<u64, Open> = BTreeMap::new();
     let mut history = History::default();
-    let (operations, skipped) = (&mut history.operations, &mut history.skipped);
+    let operations = &mut history.operations;
+    let skipped = &mut history.skipped;
     for (head, kind) in events {
-        let (place, process) = (Place(head.line), head.process);
+        let place = Place(head.line);
+        let process = head.process;
         if let Kind::Invoke(call) = kind {
             if let Some(earlier) = open.get(&process) {
                 let line = earlier.head.line;
@@ -95,7 +97,8 @@ pub(super) fn pair(events: Vec<Event>) -> Result<History, HistoryError> {
         };
         let same_key = head.key.is_none() || head.key == invoked.head.key;
         if invoked.head.function != head.function || !same_key {
-            let (line, invoke) = (invoked.head.line, invoked.head.described("invoke"));
+            let line = invoked.head.line;
+            let invoke = invoked.head.described("invoke");
             return Err(found(format!("a completion of line {line}, {invoke}")));
         }
         operations.extend(complete(invoked, &head, kind, skipped)?);

@@ -87,7 +87,8 @@ fn write_page(page: &mut String, found: &Counterexample) -> fmt::Result {
     Drawing::new(found).write(page)?;
     page.push_str("</div>\n");
     if let Some(operation) = &found.started_by {
-        let (value, witness) = (brief(&found.start), named(operation));
+        let value = brief(&found.start);
+        let witness = named(operation);
         let start = format!("The initial value is {value}, as shown by {witness}.");
         writeln!(page, "<p>{}</p>", escaped(&start))?;
     }
@@ -117,7 +118,8 @@ enum Moment {
 
 impl<'a> Drawing<'a> {
     fn new(found: &'a Counterexample) -> Self {
-        let (mut processes, mut moments) = (BTreeSet::new(), BTreeSet::new());
+        let mut processes = BTreeSet::new();
+        let mut moments = BTreeSet::new();
         for shown in &found.operations {
             processes.insert(shown.operation.process);
             moments.insert((shown.operation.invoked, Moment::Invoked));
@@ -150,7 +152,8 @@ impl<'a> Drawing<'a> {
     }
 
     fn write(&self, page: &mut String) -> fmt::Result {
-        let (width, height) = (self.width(), TOP * 2 + self.lanes.len() * LANE);
+        let width = self.width();
+        let height = TOP * 2 + self.lanes.len() * LANE;
         writeln!(
             page,
             "<svg role=\"img\" aria-label=\"operations of each process over time\" width=\"{width}\" \
@@ -178,7 +181,9 @@ impl<'a> Drawing<'a> {
     }
 
     fn write_bar(&self, page: &mut String, place: usize, shown: &Shown) -> fmt::Result {
-        let (start, end, middle) = (self.start(shown), self.end(shown), self.middle(shown));
+        let start = self.start(shown);
+        let end = self.end(shown);
+        let middle = self.middle(shown);
         let mut hover = named(&shown.operation);
         if !shown.required {
             hover.push_str("; may or may not have taken effect here");
@@ -190,9 +195,12 @@ impl<'a> Drawing<'a> {
             class = " class=\"bad\"";
         }
         let open = if shown.required { "" } else { " open" };
-        let (top, width, hover) = (middle - BAR / 2, end - start, escaped(&hover));
+        let top = middle - BAR / 2;
+        let width = end - start;
+        let hover = escaped(&hover);
         let label = escaped(&fitted(&verb(&shown.operation.call), width));
-        let (label_x, label_y) = (start + 4, top - 4);
+        let label_x = start + 4;
+        let label_y = top - 4;
         writeln!(
             page,
             "<g{class}><title>{hover}</title><rect class=\"bar{open}\" x=\"{start}\" y=\"{top}\" \
@@ -202,7 +210,8 @@ impl<'a> Drawing<'a> {
 
     /// Returns the instants of the longest order. Each is as early as the previous ones allow.
     fn instants(&self) -> Vec<(usize, usize)> {
-        let (mut latest, mut starts) = (0, Vec::new());
+        let mut latest = 0;
+        let mut starts = Vec::new();
         for place in &self.found.order {
             let shown = &self.found.operations[*place];
             latest = latest.max(self.start(shown));
@@ -226,7 +235,9 @@ impl<'a> Drawing<'a> {
         }
         page.push_str("\"/>\n");
         for ((x, y), number) in instants.iter().zip(1..) {
-            let (top, bottom, baseline) = (y - BAR / 2, y + BAR / 2, y + 4);
+            let top = y - BAR / 2;
+            let bottom = y + BAR / 2;
+            let baseline = y + 4;
             writeln!(
                 page,
                 "<line class=\"tick\" x1=\"{x}\" y1=\"{top}\" x2=\"{x}\" y2=\"{bottom}\"/>\

@@ -145,7 +145,9 @@ impl<'a> Search<'a> {
         items.sort_by_key(|item| (item.returned.is_none(), item.invoked));
         let calls = || items.iter().map(|item| item.call);
         let states = States::new(model, calls());
-        let (mut required, mut times, mut optional) = (Vec::new(), Vec::new(), Vec::new());
+        let mut required = Vec::new();
+        let mut times = Vec::new();
+        let mut optional = Vec::new();
         let mut twins = BTreeMap::new();
         for item in &items {
             let mut candidate = Candidate {

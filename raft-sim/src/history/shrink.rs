@@ -141,7 +141,8 @@ impl Shrinker<'_, '_> {
     /// Removes as many operations as possible.
     pub(super) fn minimise(&mut self, shrunk: &mut Shrunk<'_>) {
         // Usually, of the observations only those that cannot come next are relevant.
-        let (mut blamed, refused) = (shrunk.items.clone(), &shrunk.refuted.refused);
+        let mut blamed = shrunk.items.clone();
+        let refused = &shrunk.refuted.refused;
         blamed.retain(|item| !item.call.only_observes() || refused.contains(&item.source));
         self.accept(shrunk, blamed);
         self.leave_out(shrunk, Call::only_observes);
@@ -152,7 +153,8 @@ impl Shrinker<'_, '_> {
     fn leave_out(&mut self, shrunk: &mut Shrunk<'_>, kind: Kind) {
         let mut size = shrunk.items.len().div_ceil(2);
         while size > 0 {
-            let (mut from, before) = (0, shrunk.items.len());
+            let mut from = 0;
+            let before = shrunk.items.len();
             while from < shrunk.items.len() && !self.budget.is_spent() {
                 let to = (from + size).min(shrunk.items.len());
                 self.budget.spend(1 + shrunk.items.len() as u64 / 16);
@@ -357,7 +359,8 @@ mod tests {
         let mut operations = Vec::new();
         for number in 0..100_u64 {
             let at = number * 10;
-            let (write, read) = (Call::Write(number.into()), Call::Read(number.into()));
+            let write = Call::Write(number.into());
+            let read = Call::Read(number.into());
             operations.push(Operation::new(0, "x", write, at, Some(at + 1)));
             operations.push(Operation::new(0, "x", read, at + 3, Some(at + 4)));
         }

@@ -321,7 +321,8 @@ impl<'a, 'b, 'c> Blocks<'a, 'b, 'c> {
         let mut ordered = Vec::with_capacity(forward.len() + backward.len());
         for chain in backward {
             let zone = &chain.zone;
-            let (mut earliest, latest) = (zone.last_invocation.time, zone.first_return.time);
+            let mut earliest = zone.last_invocation.time;
+            let latest = zone.first_return.time;
             if let Some(other) = covering(&forward, earliest) {
                 if zone.must_precede(other) {
                     return Err(Obstacle::between(&[other.ends(), zone.ends()].concat()));
@@ -486,7 +487,8 @@ mod tests {
 
     #[test]
     fn verdicts_match_the_search_and_an_exhaustive_check() {
-        let (mut good, mut bad) = (0, 0);
+        let mut good = 0;
+        let mut bad = 0;
         for seed in 0..5_000 {
             let drawn = Vec::arbitrary(&mut Gen::from_size_and_seed(8, seed));
             // A history with values that are written twice, and one without.
@@ -534,8 +536,10 @@ mod tests {
             };
             value = call.produced().cloned().unwrap_or(value);
             // The return is at least 25, and the next invocation of the client after it.
-            let (before, after) = (number * 7 % 25, number * 11 % 25);
-            let (invoked, returned) = (25 + number - before, 25 + number + after);
+            let before = number * 7 % 25;
+            let after = number * 11 % 25;
+            let invoked = 25 + number - before;
+            let returned = 25 + number + after;
             let process = number % 50;
             operations.push(Operation::new(process, "x", call, invoked, Some(returned)));
         }

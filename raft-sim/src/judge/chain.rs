@@ -56,7 +56,8 @@ impl Chain {
 
     /// Returns the ID of the last entry.
     pub(crate) fn last_id(&self) -> EntryId {
-        let (term, index) = (self.last().term, self.last_index());
+        let term = self.last().term;
+        let index = self.last_index();
         EntryId { term, index }
     }
 
@@ -118,7 +119,8 @@ mod tests {
     use raft_core::{Bytes, Entry, EntryId, Index, Payload, Term};
 
     fn entry(term: u64, index: u64, command: &'static str) -> Entry {
-        let (term, index) = (Term(term), Index(index));
+        let term = Term(term);
+        let index = Index(index);
         let id = EntryId { term, index };
         let payload = Payload::Command(Bytes::from_static(command.as_bytes()));
         Entry { id, payload }

@@ -88,7 +88,8 @@ impl<S: Machine> Judge<S> {
     }
 
     fn count_in(&self, used: &Configuration, status: &Status<'_>) -> Result<Member, String> {
-        let (term, index) = (status.term, status.commit_index);
+        let term = status.term;
+        let index = status.commit_index;
         let members = used.members();
         let mut links = members
             .iter()
@@ -191,7 +192,8 @@ impl<S: Machine> Judge<S> {
     /// Checks that a command can ever be applied. Nodes would only refuse it, and the run would not test it.
     pub(crate) fn check_acceptable(&mut self, command: &S::Command, encoded: &Bytes) {
         let machine = self.machines.original();
-        let (needed, known) = (machine.version_of(command), machine.commands_version());
+        let needed = machine.version_of(command);
+        let known = machine.commands_version();
         let text = match S::Command::decode(encoded) {
             Err(error) => {
                 format!("`decode` cannot read what `encode` writes for {command:?}: {error}")
@@ -209,7 +211,8 @@ impl<S: Machine> Judge<S> {
 
     /// Applies a command as if it were the next committed entry, unless a leader would refuse it. No node may run any more.
     pub(crate) fn pretend(&mut self, node: NodeId, tagged: Tagged<S::Command>) -> Option<S::Reply> {
-        let (op, change) = (tagged.op, Change::Command(tagged.encode()));
+        let op = tagged.op;
+        let change = Change::Command(tagged.encode());
         let command = Some(tagged.command).filter(|command| self.machines.accepts(command))?;
         self.requests.proposed(op, node, Time(0), command);
         self.pretend_entry(node, Deed::Executes(op), change)

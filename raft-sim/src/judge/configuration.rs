@@ -93,7 +93,8 @@ impl<S: Machine> Judge<S> {
     /// Checks that a leader changes the voters only if the promoted ones, and a majority of all, have answered recently.
     pub(crate) fn check_voters(&mut self, id: EntryId, new: &Configuration, status: &Status<'_>) {
         let own = status.identity.member;
-        let (ghost, recent) = (self.ghost(own.node), self.limits.recent);
+        let ghost = self.ghost(own.node);
+        let recent = self.limits.recent;
         let leads =
             status.role == RoleKind::Leader && ghost.leading == Some(id.term) && !ghost.stranger;
         let shown = ghost.shown.as_ref().filter(|_| leads);
@@ -121,7 +122,8 @@ impl<S: Machine> Judge<S> {
 
     /// Checks that the entry which a node reports for an attachment is committed, and makes the member a voter.
     pub(crate) fn check_attached(&mut self, node: NodeId, member: Member, id: EntryId) {
-        let (index, joiner) = (id.index, member.node);
+        let index = id.index;
+        let joiner = member.node;
         let known = self.ghost(node).configured_at(index);
         let votes = known.is_none_or(|known| {
             known.index < index || known.configuration.voters.contains(&member)
@@ -259,7 +261,9 @@ mod tests {
 
     #[test]
     fn majorities_overlap_if_one_voter_differs_or_in_joint_consensus() {
-        let (three, four, five) = (of(&[1, 2, 3]), of(&[1, 2, 3, 4]), of(&[1, 2, 3, 4, 5]));
+        let three = of(&[1, 2, 3]);
+        let four = of(&[1, 2, 3, 4]);
+        let five = of(&[1, 2, 3, 4, 5]);
         assert_eq!(apart(&three, &four), None);
         assert_eq!(apart(&four, &three), None);
         assert!(apart(&three, &five).is_some());

@@ -182,13 +182,15 @@ impl Ghost {
     /// Returns how many of the unsynced writes a start has found; `None` if no number explains its result.
     fn survivors(&self, restored: &Restored) -> Option<usize> {
         let found = restored.terms.last();
-        let (term, vote) = (restored.hard_state.term, restored.hard_state.voted_for);
+        let term = restored.hard_state.term;
+        let vote = restored.hard_state.voted_for;
         let snapshot = restored.snapshot.as_ref().map(|snapshot| snapshot.id);
         let matches = |end: EntryId, state: HardState, mark: Option<EntryId>| {
             (end, state.term, state.voted_for, mark) == (found, term, vote, snapshot)
         };
-        let (mut end, mut hard_state, mut mark) =
-            (self.durable.last_id(), self.hard_state, self.mark);
+        let mut end = self.durable.last_id();
+        let mut hard_state = self.hard_state;
+        let mut mark = self.mark;
         let mut survived = matches(end, hard_state, mark).then_some(0);
         for (place, pending) in self.lane.iter().enumerate() {
             end = pending.end(end);
@@ -227,7 +229,8 @@ impl Ghost {
             *self = ahead;
         }
         let found = restored.terms.last();
-        let (term, vote) = (restored.hard_state.term, restored.hard_state.voted_for);
+        let term = restored.hard_state.term;
+        let vote = restored.hard_state.voted_for;
         let Some(survived) = self.survivors(restored) else {
             return Err(format!(
                 "recovery found a log that ends with entry {} of term {} and term {term} with a vote \
@@ -263,12 +266,14 @@ impl Ghost {
     /// Starts a new boot from a disk that lost durable data, and has this log.
     pub(super) fn rolled_back(&mut self, log: Chain) {
         self.lane.clear();
-        (self.durable, self.handed) = (log.clone(), log);
+        self.durable = log.clone();
+        self.handed = log;
     }
 
     /// Forgets the links below a committed index, and the configurations there that were truncated.
     pub(super) fn forget_below(&mut self, floor: Index) {
-        let (log, forgotten) = (&self.handed, self.handed.base()..floor);
+        let log = &self.handed;
+        let forgotten = self.handed.base()..floor;
         self.configurations.retain(|entry| {
             !forgotten.contains(&entry.index) || log.get(entry.index) == Some(entry.link)
         });

@@ -55,7 +55,8 @@ impl<S: Machine> MachineCheck<S> {
         if deadline(&probe) >= deadline(restored) {
             return Ok(());
         }
-        let (found, expected) = (restored.next_deadline(), self.original().next_deadline());
+        let found = restored.next_deadline();
+        let expected = self.original().next_deadline();
         let finding =
             format!("returns {found:?} from `next_deadline`, and the original {expected:?}");
         Err(self.blame(kind, &finding))

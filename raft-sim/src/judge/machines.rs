@@ -399,10 +399,10 @@ impl<S: Machine> MachineCheck<S> {
 
     pub(super) fn note(&mut self, node: NodeId, op: Option<OpId>, text: impl FnOnce() -> String) {
         if let Some(applied) = &mut self.applied {
-            let (index, text) = (self.last.index, text());
+            let text = text();
             applied.push(Happening::Applied {
                 node,
-                index,
+                index: self.last.index,
                 op,
                 text,
             });
@@ -414,7 +414,8 @@ impl<S: Machine> MachineCheck<S> {
             return Ok(());
         };
         let texts = [&replies[0], &replies[place]].map(|reply| format!("{reply:?}"));
-        let (name, [expected, found]) = (name(), contrasted(texts));
+        let name = name();
+        let [expected, found] = contrasted(texts);
         if replies[0] != replies[0].clone() {
             let text = format!(
                 "the reply {expected} to {name} is not equal to itself, so replies cannot be compared"
@@ -521,7 +522,8 @@ impl<S: Machine> MachineCheck<S> {
                 self.last,
                 version,
             ) {
-                let (index, state) = (self.last.index, self.states(Kind::Original));
+                let index = self.last.index;
+                let state = self.states(Kind::Original);
                 let text = format!("the image of entry {index} cannot be read back: {error}");
                 return Err(broken(text + &state));
             }
@@ -534,7 +536,9 @@ impl<S: Machine> MachineCheck<S> {
 
     /// Explains why a machine differs from the original.
     pub(super) fn blame(&self, kind: Kind, finding: &str) -> Broken {
-        let (last, at, states) = (self.last.index, self.restored_at, self.states(kind));
+        let last = self.last.index;
+        let at = self.restored_at;
+        let states = self.states(kind);
         let (cause, which) = match kind {
             Kind::RestoredNew if at > Index(0) => {
                 ("`image` or `restore` loses a part of the state", "new")

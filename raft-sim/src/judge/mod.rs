@@ -351,7 +351,8 @@ impl<S: Machine> Judge<S> {
             return;
         }
         let ghost = self.ghost_mut(node);
-        let (term, commit) = (ghost.term, ghost.commit);
+        let term = ghost.term;
+        let commit = ghost.commit;
         ghost.term = status.term;
         let is_shorter = status.last.index < ghost.handed.last_index();
         if is_shorter && status.disk == DiskHealth::Full && status.role != RoleKind::Leader {
@@ -400,7 +401,8 @@ impl<S: Machine> Judge<S> {
                 self.report(Some(node), Invariant::BoundedMemory, text);
             }
         };
-        let (open, tail) = (u64::from(status.pending_requests), status.tail_bytes);
+        let open = u64::from(status.pending_requests);
+        let tail = status.tail_bytes;
         check(open, "requests without an outcome", limits.requests.into());
         check(tail, "bytes of entries in memory", limits.tail_bytes);
         check(actions as u64, "actions after one event", actions_max);

@@ -92,7 +92,8 @@ impl<S: Machine> Judge<S> {
         self.checks += 1;
         let durable = self.ghost(node).hard_state.promised;
         if promised > durable {
-            let (promised, durable) = (promised.0, durable.0);
+            let promised = promised.0;
+            let durable = durable.0;
             let text = format!(
                 "promises its leader a lease of {promised} ns, but only {durable} ns are durable"
             );
@@ -147,7 +148,8 @@ impl<S: Machine> Judge<S> {
             self.report(Some(node), Invariant::CountedIsDurable, text);
         }
         let ghost = self.ghost(node);
-        let (durable, known_term) = (ghost.durable.last_index(), ghost.hard_state.term);
+        let durable = ghost.durable.last_index();
+        let known_term = ghost.hard_state.term;
         if matched > durable || known_term < term {
             let text = format!(
                 "acknowledges entry {matched} in term {term}, but only entry {durable} and \

@@ -219,7 +219,8 @@ impl<S: Machine> Requests<S> {
             return Ok(());
         }
         if let Call::Write(_) = request.call {
-            (request.committed, request.repeats) = (Some(at), Some(first));
+            request.committed = Some(at);
+            request.repeats = Some(first);
         }
         if request.ending == Ending::Refused {
             let text = format!("request {op} was refused, but is committed");
@@ -625,7 +626,9 @@ mod tests {
         if rests_on_a_lease {
             requests.rests_on_a_lease(3);
         }
-        let (at, clock, reply) = (Index(1), Span(0), Some(5));
+        let at = Index(1);
+        let clock = Span(0);
+        let reply = Some(5);
         let answered = requests.answered(3, &Ok(Witnessed { at, clock, reply }));
         answered.err().map(|(invariant, _)| invariant)
     }

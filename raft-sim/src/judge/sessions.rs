@@ -83,7 +83,8 @@ impl GhostSessions {
         let Some(session) = sessions.find(|session| session.id == serial.session) else {
             return Deed::Nothing;
         };
-        (session.last, session.idle_since) = (index, None);
+        session.last = index;
+        session.idle_since = None;
         session.lowest = session.lowest.max(serial.lowest);
         let lowest = session.lowest;
         session.executed.retain(|(known, ..)| *known >= lowest);

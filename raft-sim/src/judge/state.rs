@@ -215,7 +215,8 @@ mod tests {
     fn ghost() -> GhostState<Registers> {
         let mut ghost = GhostState::new(Some(Arc::new(RegisterWorkload)));
         for index in 1..=10 {
-            let (term, index) = (Term(1), Index(index));
+            let term = Term(1);
+            let index = Index(index);
             ghost.happens(EntryId { term, index }, Change::Command(command(index.0)));
         }
         ghost

@@ -297,7 +297,8 @@ impl<S: Machine + 'static> Run<S> {
             self.hear();
             self.aim();
             let counts = &self.cluster.world.counts;
-            let (halts, differs) = (counts.halts, counts.differences > 0);
+            let halts = counts.halts;
+            let differs = counts.differences > 0;
             if replace(&mut self.halts, halts) != halts {
                 self.in_each_group(Self::check_halts);
             }
@@ -495,7 +496,8 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     pub(super) fn note(&mut self, text: &str) {
-        let (world, text) = (&mut self.cluster.world, text.to_string());
+        let world = &mut self.cluster.world;
+        let text = text.to_string();
         world.note(|| Happening::Note { node: None, text });
     }
 
@@ -513,9 +515,12 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     fn finish(self) -> Course {
-        let (plan, mut cluster) = (self.plan, self.cluster);
-        let (mut hits, clients) = (self.hits, self.clients);
-        let (odd, counts) = (cluster.odd, cluster.world.counts);
+        let plan = self.plan;
+        let mut cluster = self.cluster;
+        let mut hits = self.hits;
+        let clients = self.clients;
+        let odd = cluster.odd;
+        let counts = cluster.world.counts;
         let counted = [
             ("full-disk", counts.full),
             ("written-ahead", counts.ahead),

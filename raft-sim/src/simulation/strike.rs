@@ -37,7 +37,8 @@ impl<S: Machine + 'static> Run<S> {
 
     /// Starts a fault. Returns true if it had an effect, and is counted now.
     fn strike(&mut self, place: usize, node: NodeId, fault: &Fault, links: &[Link]) -> bool {
-        let (runs, now) = (self.cluster.is_running(node), self.cluster.now());
+        let runs = self.cluster.is_running(node);
+        let now = self.cluster.now();
         match &fault.kind {
             FaultKind::Crash { actions } => return self.crash(node, fault, *actions, None),
             FaultKind::PowerLoss { actions, pattern } => {

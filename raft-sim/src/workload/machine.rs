@@ -267,7 +267,8 @@ impl<S: Machine> Watched<S> {
         self.require(id.index > self.at, "`apply` or `elapsed` out of order");
         let rule = "no `version_agreed` after a start or `restore`";
         self.require(!self.owed.version_agreed, rule);
-        (self.at, self.owed.settle) = (id.index, true);
+        self.at = id.index;
+        self.owed.settle = true;
     }
 
     fn executed(&mut self, id: EntryId, op: OpId, reply: S::Reply) -> Witnessed<S::Reply> {
@@ -277,7 +278,8 @@ impl<S: Machine> Watched<S> {
         self.advance(id);
         self.needs_time |=
             op.is_multiple_of(5) && uses(self.methods, Methods::DEADLINES) == Some(true);
-        let (at, clock) = (id.index, Span(0));
+        let at = id.index;
+        let clock = Span(0);
         self.executions.get_mut().push(Execution {
             at,
             op,
@@ -344,7 +346,8 @@ impl<S: Machine> Watched<S> {
         if let Some(image) = image {
             watched.restore(Image::read(&mut &*image)?);
         }
-        (watched.store, watched.owed.settle) = (Some(store), false);
+        watched.store = Some(store);
+        watched.owed.settle = false;
         Ok(watched)
     }
 }
@@ -355,8 +358,11 @@ impl<S: Machine> StateMachine for Watched<S> {
     type Reply = Witnessed<S::Reply>;
 
     fn apply(&mut self, entry: Applied<Self::Command>) -> Self::Reply {
-        let (id, tagged) = (entry.id, entry.command);
-        let (op, command, encoded) = (tagged.op, tagged.command, tagged.encoded);
+        let id = entry.id;
+        let tagged = entry.command;
+        let op = tagged.op;
+        let command = tagged.command;
+        let encoded = tagged.encoded;
         let name = || call_name::<S>("apply", id, &encoded);
         let reply = naming(name, || self.machine.apply(Applied { id, command }));
         self.executed(id, op, reply)

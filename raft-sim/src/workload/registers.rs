@@ -162,7 +162,8 @@ impl Command for RegisterCommand {
         let ([one, other], []) = rest.as_chunks() else {
             return Err(wrong());
         };
-        let (one, other) = (u64::from_le_bytes(*one), u64::from_le_bytes(*other));
+        let one = u64::from_le_bytes(*one);
+        let other = u64::from_le_bytes(*other);
         let change = match kind {
             0 => Change::Set(one),
             1 => Change::Add(one),

@@ -26,12 +26,14 @@ impl MachineStore {
     /// Opens the store. Returns the saved state, too, if there is one.
     pub(crate) fn open(disk: MemoryDisk) -> (Self, Option<Vec<u8>>) {
         let bytes = disk.file(NAME).unwrap_or_default();
-        let (mut durable, mut image) = (Durable::default(), None);
+        let mut durable = Durable::default();
+        let mut image = None;
         if let Some((head, rest)) = bytes.split_first_chunk::<HEAD_BYTES>() {
             let (words, _) = head.as_chunks();
             let [term, index, length] = [0, 1, 2].map(|at| u64::from_le_bytes(words[at]));
             let (sessions, state) = rest.split_at(usize::try_from(length).unwrap_or(usize::MAX));
-            (durable.applied.term, durable.applied.index) = (Term(term), Index(index));
+            durable.applied.term = Term(term);
+            durable.applied.index = Index(index);
             durable.sessions = sessions.to_vec();
             image = Some(state.to_vec());
         }

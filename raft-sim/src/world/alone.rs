@@ -189,7 +189,9 @@ impl<S: Machine> World<S> {
         }
         wal.append(persist).ok()?;
         wal.sync().ok()?;
-        let (store, boot, id) = (persist.store, persist.boot, persist.id);
+        let store = persist.store;
+        let boot = persist.boot;
+        let id = persist.id;
         self.settle_synced(node, id);
         self.judge.synced(node, id);
         Some(Input::Persisted { store, boot, id })
@@ -224,7 +226,8 @@ impl<S: Machine> World<S> {
 
     /// Handles a node that is certainly a cluster of its own.
     fn is_alone(&mut self, leaving: Leaving) {
-        let (member, node) = (leaving.member, leaving.member.node);
+        let member = leaving.member;
+        let node = leaving.member.node;
         self.alone.insert(node, member);
         if !self.judge.may_be_judged_by(node) {
             self.counts.alone.behind += 1;

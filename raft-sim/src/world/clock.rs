@@ -17,7 +17,9 @@ pub(crate) struct LocalClock {
 
 impl Default for LocalClock {
     fn default() -> Self {
-        let (world, local, rate) = (Time(0), Time(0), TRUE_RATE);
+        let world = Time(0);
+        let local = Time(0);
+        let rate = TRUE_RATE;
         Self { world, local, rate }
     }
 }

@@ -407,7 +407,8 @@ impl<S: Machine> Cluster<S> {
     }
 
     pub(super) fn trace_message(&mut self, flight: &Flight, fate: Option<Fate>) {
-        let (to, runs) = (flight.to, self.is_running(flight.to));
+        let to = flight.to;
+        let runs = self.is_running(flight.to);
         let fate = fate.unwrap_or(if runs { Fate::Delivered } else { Fate::Nobody });
         if let Packet::Group(envelope) = &flight.packet {
             self.world

@@ -348,8 +348,10 @@ impl<S: Machine> Cluster<S> {
         let Some(process) = self.world.process(node).filter(|process| !process.is_stuck) else {
             return;
         };
-        let (snapshots, calls) = (process.snapshots.is_busy(), process.call.is_some());
-        let (slow, lag) = (self.seat(node).slow, self.seat(node).lag.0);
+        let snapshots = process.snapshots.is_busy();
+        let calls = process.call.is_some();
+        let slow = self.seat(node).slow;
+        let lag = self.seat(node).lag.0;
         let sync_max = self.network.sync_max;
         if process.lane_is_busy() {
             let syncs = process.is_syncing();

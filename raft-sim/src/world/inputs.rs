@@ -24,7 +24,8 @@ impl<S: Machine> World<S> {
         let is_tick = matches!(input, Input::Tick);
         self.judge.given(node, at, &input);
         if let Some(process) = self.process_mut(node) {
-            (process.inputs, process.now) = (process.inputs + 1, at);
+            process.inputs += 1;
+            process.now = at;
         }
         if self.is_hosted() {
             self.handle_at_host(at, node, input);
@@ -44,7 +45,8 @@ impl<S: Machine> World<S> {
     }
 
     pub(crate) fn propose(&mut self, at: Time, node: NodeId, op: OpId, proposal: Proposal<S>) {
-        let (now, (command, serial)) = (self.now, proposal);
+        let now = self.now;
+        let (command, serial) = proposal;
         let text = || match serial {
             Some(serial) => format!("{command:?} as {}:{}", serial.session, serial.sequence),
             None => format!("{command:?}"),

@@ -177,7 +177,8 @@ impl<S: Machine> Cluster<S> {
     /// Asks a host to create the selected group.
     pub(crate) fn create_group(&mut self, node: NodeId, hosts: Vec<NodeId>) {
         self.give(node, |world, at| {
-            let (group, request) = (world.group, world.next_order());
+            let group = world.group;
+            let request = world.next_order();
             let request = world.begin_request(node, request, HostRequest::Create(hosts.clone()));
             world.tell_host(
                 at,

@@ -32,7 +32,8 @@ const NUMBERS_USED: u64 = (1 << 32) - 20;
 impl<S: Machine> World<S> {
     /// Starts a node from the contents of its disk.
     pub(crate) fn start(&mut self, at: Time, node: NodeId) -> Result<(), RecoveryError> {
-        let (server, setup) = (self.server(node), &self.setup);
+        let server = self.server(node);
+        let setup = &self.setup;
         assert!(server.process.is_none(), "node {node} is already running");
         let disk = server.disk.clone();
         let recover = || Wal::recover(disk.clone(), setup.wal_options);
@@ -80,7 +81,8 @@ impl<S: Machine> World<S> {
             .filter(|_| self.setup.old_version.is_none());
         machine.horizon = self.horizon.clone();
         machine.has_versions = self.has_versions;
-        (machine.methods, machine.is_hosted) = (self.setup.methods, true);
+        machine.methods = self.setup.methods;
+        machine.is_hosted = true;
         let priority = self.setup.priorities.get(place(node)).copied();
         let options = Options {
             priority: priority.unwrap_or(self.setup.options.priority),

@@ -67,7 +67,8 @@ impl<S: Machine> Cluster<S> {
     /// of entry. Schedules do not record this.
     pub fn end_session(&mut self, node: NodeId, session: SessionId) -> bool {
         self.last_op += 1;
-        let (request, at) = (RequestId(self.last_op), self.local(node));
+        let request = RequestId(self.last_op);
+        let at = self.local(node);
         let replica = self.world.given(node);
         let is_sent = replica.is_some_and(|replica| replica.end_session(at, request, session));
         self.settle(node);
@@ -80,7 +81,8 @@ impl<S: Machine> Cluster<S> {
     /// verifies that it takes effect once.
     pub fn propose_in(&mut self, node: NodeId, serial: Serial, command: S::Command) -> RequestId {
         self.last_op += 1;
-        let (op, proposal) = (self.last_op, (command, Some(serial)));
+        let op = self.last_op;
+        let proposal = (command, Some(serial));
         self.give(node, |world, at| world.propose(at, node, op, proposal));
         RequestId(op)
     }

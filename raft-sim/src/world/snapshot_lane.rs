@@ -96,7 +96,8 @@ impl<S: Machine> World<S> {
             return;
         };
         let done = job.run(&mut lane.store);
-        let (text, is_hash) = (describe(&done), matches!(done, SnapshotDone::Hashed(_)));
+        let text = describe(&done);
+        let is_hash = matches!(done, SnapshotDone::Hashed(_));
         let is_restored = matches!(done, SnapshotDone::Restored(_, Ok(_)));
         if let SnapshotDone::Restored(id, Ok(image)) = &done {
             process.restoring = Some((*id, hasher.machine(image.machine())));

@@ -93,7 +93,8 @@ impl<S: Machine> World<S> {
         let after = self.subscribers[number].position?;
         let node = self.servers[self.subscribers[number].place].member.node;
         let replica = self.replica(node)?;
-        let (cluster, is_current) = (replica.identity().cluster, at < replica.current_until());
+        let cluster = replica.identity().cluster;
+        let is_current = at < replica.current_until();
         let is_foreign = cluster != self.cluster || self.judge.is_stranger(node);
         if self.is_leaving(node) || (is_foreign && cluster == after.cluster) {
             return None;
@@ -124,10 +125,13 @@ impl<S: Machine> World<S> {
         filter: &Filter,
         answer: &Answer,
     ) -> Option<(Invariant, String)> {
-        let (process, status) = (self.process(node)?, self.status(node)?);
-        let (replica, cluster) = (self.replica(node)?, status.identity.cluster);
+        let process = self.process(node)?;
+        let status = self.status(node)?;
+        let replica = self.replica(node)?;
+        let cluster = status.identity.cluster;
         let own = |index| Position::after(status.identity, index);
-        let (applied, is_own) = (own(status.last_applied), after.cluster == cluster);
+        let applied = own(status.last_applied);
+        let is_own = after.cluster == cluster;
         let known = self.judge.events_after(after)?;
         let up_to = |end| {
             known
@@ -154,7 +158,8 @@ impl<S: Machine> World<S> {
                 return (!is_true).then(|| (Invariant::FollowersCatchUp, text()));
             }
         };
-        let (end, commit) = (batch.end, own(self.judge.commit_index()));
+        let end = batch.end;
+        let commit = own(self.judge.commit_index());
         let limit = CUT_OFF_TIMEOUTS * self.setup.options.election_timeout.0;
         let found = (batch.events.iter()).map(|event| (event.position, &event.key, &event.value));
         // On hosts, pulses keep a node up to date until it loses its leader, and the limit counts from then.

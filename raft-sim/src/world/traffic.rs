@@ -230,7 +230,8 @@ impl<S: Machine> Cluster<S> {
     /// Simulates rare faults: late, misdirected and corrupted messages. Returns false if the message itself does not
     /// arrive.
     fn transmit_odd(&mut self, flight: &Flight) -> bool {
-        let (network, chance) = (self.network, self.rng.next_u64());
+        let network = self.network;
+        let chance = self.rng.next_u64();
         if self.old.len() < OLD_KEPT {
             self.old.push(flight.clone());
         } else if chance.is_multiple_of(37) {

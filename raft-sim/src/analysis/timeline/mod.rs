@@ -68,7 +68,8 @@ pub(crate) fn page(data: &Value) -> String {
 /// Returns an event as data for the page: its fields, its time `t`, its kind `k` and its node `n`.
 pub(crate) fn event(at: Time, what: &Happening) -> Value {
     let mut value = json!(what);
-    (value["t"], value["k"]) = (json!(at.0), json!(what.kind()));
+    value["t"] = json!(at.0);
+    value["k"] = json!(what.kind());
     if let Some(node) = value.as_object_mut().and_then(|all| all.remove("node")) {
         value["n"] = node;
     }

@@ -306,7 +306,8 @@ impl MemoryDisk {
         let named: BTreeSet<u64> = contents.names.values().copied().collect();
         let files = contents.files.keys().copied();
         contents.unlinked = files.filter(|id| !named.contains(id)).collect();
-        let (size, is_destroyed) = (contents.block_bytes(), contents.block.is_some());
+        let size = contents.block_bytes();
+        let is_destroyed = contents.block.is_some();
         for file in contents.files.values_mut() {
             let mut bytes = core::mem::take(&mut file.synced);
             for (offset, length) in core::mem::take(&mut file.unsynced) {
@@ -512,7 +513,8 @@ impl MemoryDisk {
         let mut contents = self.contents();
         contents.names = image.names;
         contents.durable_names = image.durable_names;
-        (contents.changed_names, contents.unlinked) = (image.changed_names, image.unlinked);
+        contents.changed_names = image.changed_names;
+        contents.unlinked = image.unlinked;
         contents.files = image.files;
         contents.next_file = image.next_file.max(contents.next_file);
     }

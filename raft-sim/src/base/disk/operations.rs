@@ -117,7 +117,8 @@ impl Disk for MemoryDisk {
             return Ok(());
         }
         if let Some(open) = contents.files.get_mut(&file.0) {
-            let (bytes, synced) = (&open.bytes, &mut open.synced);
+            let bytes = &open.bytes;
+            let synced = &mut open.synced;
             synced.resize(bytes.len(), 0);
             for (offset, length) in open.unsynced.drain(..) {
                 let range = index(offset)..index(offset + length);

@@ -51,7 +51,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
     let reader = reader.map_err(|error| Failure::reading(path, &error))?;
     let history = History::parse(reader, arguments.model);
     let history = history.map_err(|error| Failure::invalid(path, &error))?;
-    let (operations, skipped) = (history.operations, history.skipped);
+    let operations = history.operations;
+    let skipped = history.skipped;
     if skipped.total() > 0 {
         crate::print(&format!("{skipped}\n"));
     }

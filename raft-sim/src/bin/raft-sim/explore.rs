@@ -141,13 +141,15 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
     let explored = match &arguments.walks {
         Some(seeds) => walk(&bounds, seeds, arguments)?,
         None => explore(&bounds, limits, |progress| {
-            let (distinct, depth) = (progress.distinct, progress.depth);
+            let distinct = progress.distinct;
+            let depth = progress.depth;
             let rate = per_second(distinct, bar.elapsed());
             bar.set_message(format!("{distinct} states, {rate}/s, depth {depth}"));
         }),
     };
     bar.finish_and_clear();
-    let (distinct, took) = (explored.progress.distinct, bar.elapsed());
+    let distinct = explored.progress.distinct;
+    let took = bar.elapsed();
     let rate = per_second(distinct, took);
     eprintln!(
         "{distinct} states in {took:.1?}, {rate}/s; raft-core computed {} steps of single nodes",
@@ -204,7 +206,8 @@ fn per_second(states: u64, took: Duration) -> u128 {
 
 /// Formats the result. The text is the same in every run.
 fn table(explored: &Explored) -> String {
-    let (progress, sometimes) = (&explored.progress, &explored.sometimes);
+    let progress = &explored.progress;
+    let sometimes = &explored.sometimes;
     let is_closed = explored.is_closed;
     let closed = if is_closed { "complete" } else { "incomplete" };
     let rows = [

@@ -26,7 +26,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
         let text = crate::read(path)?;
         let lines = text.lines().zip(1_u64..);
         for (line, number) in lines.filter(|(line, _)| !line.trim().is_empty()) {
-            let (path, expected) = (path.display(), "a record of raft-sim run --json");
+            let path = path.display();
+            let expected = "a record of raft-sim run --json";
             let told = |error| format!("{path} line {number}: expected {expected}: {error}");
             let record = serde_json::from_str(line).map_err(told);
             records.push(record.map_err(Failure::Usage)?);

@@ -92,7 +92,8 @@ impl Helper for Words {}
 
 pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
     arguments.planting.plant()?;
-    let (nodes, spares) = (arguments.nodes, arguments.spares);
+    let nodes = arguments.nodes;
+    let spares = arguments.spares;
     let beginning = match &arguments.file {
         Some(path) => crate::read(path)?,
         // `wait` starts the nodes.

@@ -63,7 +63,8 @@ impl Shard {
 pub(crate) fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
     let parse = || {
         let (from, to) = text.split_once("..")?;
-        let (from, to) = (whole(from)?, whole(to)?);
+        let from = whole(from)?;
+        let to = whole(to)?;
         (from < to).then_some(from..to)
     };
     parse().ok_or_else(|| "expected two ascending numbers like 0..2000".to_string())
@@ -72,7 +73,8 @@ pub(crate) fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
 pub(crate) fn parse_shard(text: &str) -> Result<Shard, String> {
     let parse = || {
         let (number, of) = text.split_once('/')?;
-        let (number, of) = (whole(number)?, whole(of)?);
+        let number = whole(number)?;
+        let of = whole(of)?;
         (1 <= number && number <= of).then_some(Shard { number, of })
     };
     parse().ok_or_else(|| "expected k/n with k from 1 to n, like 1/4".to_string())
@@ -97,7 +99,8 @@ impl Done {
     fn rates(&self, bar: &ProgressBar) -> String {
         let millis = bar.elapsed().as_millis().max(1);
         let rate = |total: &AtomicU64| u128::from(total.load(Relaxed)) / millis;
-        let (events, seconds) = (rate(&self.events), rate(&self.simulated_ms));
+        let events = rate(&self.events);
+        let seconds = rate(&self.simulated_ms);
         let faults = self.faults.load(Relaxed);
         format!("{events} k events/s, {seconds} simulated s/s, {faults} faults injected")
     }

@@ -56,7 +56,8 @@ fn shrink_file(arguments: &Arguments, path: &Path) -> Result<Ending, Failure> {
         return Ok(Ending::NothingProved);
     };
     crate::print(&format!("# {violation}\n{shrunk}"));
-    let (before, after) = (schedule.lines.len(), shrunk.lines.len());
+    let before = schedule.lines.len();
+    let after = shrunk.lines.len();
     eprintln!("reduced {before} steps to {after}");
     if let Some(path) = &arguments.emit_test {
         let planting = scope::planting_lines(shrunk.plant.as_deref());
@@ -82,8 +83,11 @@ fn shrink_seed(arguments: &Arguments, seed: u64) -> Result<Ending, Failure> {
     } else {
         crate::print(&format!("# {}\n{schedule}", shrunk.violation));
     }
-    let (events, steps, tries) = (shrunk.events_before, shrunk.lines.len(), shrunk.tries);
-    let (faults, requests) = (shrunk.plan.faults.len(), shrunk.plan.requests.len());
+    let events = shrunk.events_before;
+    let steps = shrunk.lines.len();
+    let tries = shrunk.tries;
+    let faults = shrunk.plan.faults.len();
+    let requests = shrunk.plan.requests.len();
     eprintln!(
         "reduced {events} events to {steps} steps, {faults} faults and {requests} requests in {tries} attempts"
     );

@@ -44,7 +44,8 @@ where
 {
     move |text| {
         let found = whole(text).filter(|found| range.contains(found));
-        let (low, high) = (range.start(), range.end());
+        let low = range.start();
+        let high = range.end();
         found.ok_or_else(|| format!("expected a number from {low} to {high}"))
     }
 }

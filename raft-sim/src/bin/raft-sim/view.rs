@@ -35,7 +35,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
         violation: seen.violation.as_ref(),
     };
     crate::write(&arguments.html, page.html())?;
-    let (path, events) = (arguments.html.display(), seen.trace.events.len());
+    let path = arguments.html.display();
+    let events = seen.trace.events.len();
     crate::print(&format!("{path}: {events} events; open it in a browser\n"));
     Ok(seen.ending())
 }

@@ -104,7 +104,8 @@ impl<S: Machine + 'static> Run<S> {
         (leader, node, spared): (NodeId, NodeId, &[NodeId]),
         draw: &mut Draw,
     ) {
-        let (image, lag) = (self.cluster.disk(node).image(), draw.percent(50));
+        let image = self.cluster.disk(node).image();
+        let lag = draw.percent(50);
         if lag {
             self.disconnect(spared);
         }
@@ -168,7 +169,8 @@ impl<S: Machine + 'static> Run<S> {
         let Some((leader, follower, mut others)) = cast else {
             return;
         };
-        let (priorities, has_spare) = (self.plan.priorities.clone(), !others.is_empty());
+        let priorities = self.plan.priorities.clone();
+        let has_spare = !others.is_empty();
         let priority = |node: NodeId| priorities[place(node)];
         others.push(follower);
         let best = others.into_iter().map(priority).max();

@@ -82,7 +82,8 @@ impl<S: Machine + 'static> Run<S> {
                 let room = draw.pick(&[0, ROOM_BYTES_MAX / 10, ROOM_BYTES_MAX]);
                 self.set_room(*node, Some(draw.below(room + 1)));
             }
-            let (group, node) = (self.any_group(draw), self.any_node(draw));
+            let group = self.any_group(draw);
+            let node = self.any_node(draw);
             self.in_group(group, |run| {
                 let op = run.next_command();
                 run.ask(node, op);
@@ -144,7 +145,8 @@ impl<S: Machine + 'static> Run<S> {
         }
         let before = self.cluster.world.judge.requests.read;
         let is_answered = |run: &mut Self| run.cluster.world.judge.requests.read > before;
-        let (mut timeouts, committed) = (0, self.cluster.world.judge.commit_index());
+        let mut timeouts = 0;
+        let committed = self.cluster.world.judge.commit_index();
         while timeouts < QUERY_TIMEOUTS {
             let applied = self.most_applied();
             for node in &nodes {

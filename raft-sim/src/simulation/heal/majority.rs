@@ -58,7 +58,8 @@ impl<S: Machine + 'static> Run<S> {
 
     /// Returns the configurations that the nodes of this cluster use, with their indexes.
     fn believed(&self) -> impl Iterator<Item = (Index, &Configuration)> {
-        let (nodes, judge) = (self.takers().into_iter(), &self.cluster.world.judge);
+        let nodes = self.takers().into_iter();
+        let judge = &self.cluster.world.judge;
         nodes.filter_map(|node| judge.configuration_of(node))
     }
 

@@ -160,7 +160,8 @@ impl<S: Machine + 'static> Run<S> {
 
     /// Returns a removed node that still considers itself a member.
     fn uninformed(&self) -> Option<NodeId> {
-        let (world, leader) = (&self.cluster.world, self.leader_status()?);
+        let world = &self.cluster.world;
+        let leader = self.leader_status()?;
         let mut nodes = world.nodes().filter(|node| !self.is_stranger(*node));
         nodes.find(|node| {
             let Some(status) = world.status(*node) else {

@@ -379,7 +379,8 @@ impl<S: Machine + 'static> Run<S> {
         let (world, Some(leader)) = (&self.cluster.world, self.leader_status()) else {
             return false;
         };
-        let (last, configuration) = (leader.last, leader.configuration);
+        let last = leader.last;
+        let configuration = leader.configuration;
         let is_level = |member: Member| {
             world.status(member.node).is_some_and(|status| {
                 status.last == last

@@ -22,7 +22,8 @@ impl<S: Machine + 'static> Run<S> {
     /// Returns the leader, a follower of the smallest majority, and the followers that this majority does not need.
     pub(super) fn cast(&self) -> Option<(NodeId, NodeId, Vec<NodeId>)> {
         let electorate = self.electorate().filter(|_| !self.is_over())?;
-        let (leader, mut others) = (electorate.leader, electorate.others);
+        let leader = electorate.leader;
+        let mut others = electorate.others;
         let needed = electorate.voters / 2;
         let spared = others.split_off(needed.min(others.len()));
         let follower = *others.first()?;

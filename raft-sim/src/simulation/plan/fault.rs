@@ -303,7 +303,9 @@ fn isolate(draw: &mut Draw) -> FaultKind {
 
 /// Cuts all links between two random groups, or a random set of links.
 fn any_links(draw: &mut Draw, nodes: u64) -> Vec<(NodeId, NodeId)> {
-    let (halves, side, share) = (draw.percent(50), draw.number(), draw.between(10, 70));
+    let halves = draw.percent(50);
+    let side = draw.number();
+    let share = draw.between(10, 70);
     let mut links = Vec::new();
     for from in 1..=nodes {
         for to in 1..=nodes {

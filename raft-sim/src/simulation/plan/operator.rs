@@ -14,7 +14,8 @@ use crate::events::order::Order;
 impl Plan {
     /// Draws changes of membership and leadership for some runs.
     pub(super) fn draw_orders(&mut self, draw: &mut Draw) {
-        let (changes, transfers) = (draw.percent(35), draw.percent(25));
+        let changes = draw.percent(35);
+        let transfers = draw.percent(25);
         let ended = self.faults.iter().any(|fault| fault.kind.ends_a_store());
         // If stores are lost, only replacements on the same nodes are safe. With other changes, the remaining stores
         // might not be a majority.
@@ -191,7 +192,8 @@ impl Plan {
 
     /// Kills most nodes while they leave: at one of their next actions, or during a disk write.
     fn push_death(&mut self, at: u64, node: NodeId, draw: &mut Draw) {
-        let (actions, pattern) = (few(draw), pattern(draw));
+        let actions = few(draw);
+        let pattern = pattern(draw);
         let while_it_writes = Time(at + 1 + draw.below(2 * self.network.sync_max.max(1)));
         let way = draw.below(6);
         let (at, actions) = match way {
@@ -203,7 +205,8 @@ impl Plan {
             2 | 4 => FaultKind::Crash { actions },
             _ => FaultKind::PowerLoss { actions, pattern },
         };
-        let (target, lasts) = (Target::Node(node), Span(draw.between(MILLI, 2 * SECOND)));
+        let target = Target::Node(node);
+        let lasts = Span(draw.between(MILLI, 2 * SECOND));
         self.faults.push(Fault::new(at, target, kind, lasts));
     }
 

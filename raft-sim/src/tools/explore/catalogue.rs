@@ -238,11 +238,13 @@ impl Catalogue {
         let matches = matches.collect();
         let places = |members: &Members| members.iter().map(|member| place_of(*member)).collect();
         let voters = [&status.configuration.voters, &status.configuration.outgoing].map(places);
-        let (term, commit) = (status.term.0, length(status.commit_index));
+        let term = status.term.0;
+        let commit = length(status.commit_index);
         let leads = status.role == RoleKind::Leader;
         let due = host.node.next_deadline().unwrap_or(now);
         let follows = !leads && status.leader.is_some() && due.0 - now.0.min(due.0) > 1;
-        let (log, durable) = (links(&host.log()), links(&host.store.entries));
+        let log = links(&host.log());
+        let durable = links(&host.store.entries);
         self.shelves().locals.find_or_put(prints[0], |id| Local {
             id,
             now,
@@ -273,7 +275,8 @@ impl Catalogue {
     }
 
     fn work_out(&self, from: &Local, cause: Cause, parcel: Option<&Parcel>, after: After) -> Step {
-        let (mut host, mut now) = (from.host.clone(), from.now);
+        let mut host = from.host.clone();
+        let mut now = from.now;
         let said = panics::caught(|| {
             let mut said = host.happen(&mut now, cause, parcel);
             if let After::Crashed(durable) = after {
@@ -318,7 +321,9 @@ impl Catalogue {
 fn broken_alone(from: &Local, to: &Local) -> Option<Violation> {
     let committed = &from.log[..from.commit.min(from.log.len())];
     if to.commit < from.commit || !to.log.starts_with(committed) {
-        let (before, commit, length) = (from.commit, to.commit, to.log.len());
+        let before = from.commit;
+        let commit = to.commit;
+        let length = to.log.len();
         let text = format!(
             "entries up to {before} were committed, but the commit index is {commit}, in a log of {length} entries"
         );

@@ -324,7 +324,9 @@ impl Host {
         }
         self.store.put(&write, &self.arrived);
         said.installed |= matches!(write.snapshot.as_deref(), Some(SnapshotMark::Installed(_)));
-        let (store, boot, id) = (write.store, write.boot, write.id);
+        let store = write.store;
+        let boot = write.boot;
+        let id = write.id;
         Some(Input::Persisted { store, boot, id })
     }
 
@@ -370,7 +372,8 @@ impl Host {
                 return Some(Input::Applied { index });
             }
             Action::ReadLog(read) => {
-                let (ticket, entries) = (read.ticket, self.store.read(read.from, read.to));
+                let ticket = read.ticket;
+                let entries = self.store.read(read.from, read.to);
                 let outcome = entries.map_or(LogReadOutcome::Compacted, LogReadOutcome::Entries);
                 return Some(Input::LogRead { ticket, outcome });
             }

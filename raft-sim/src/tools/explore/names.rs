@@ -48,7 +48,8 @@ const OWN: Names = [0, 1, 2, 3, 4];
 
 /// Returns all renamings of `nodes` nodes, beginning with the original names.
 pub(crate) fn namings(nodes: u8) -> Vec<Names> {
-    let (mut names, mut all) = (OWN, Vec::new());
+    let mut names = OWN;
+    let mut all = Vec::new();
     permute(&mut names, 0, usize::from(nodes), &mut all);
     all
 }
@@ -105,7 +106,8 @@ impl Tokens {
     /// Returns the hash under a renaming. Collections sorted by member are hashed independently of their order.
     pub(super) fn named(&self, names: &Names) -> u64 {
         let mut outer = Vec::new();
-        let (mut hash, mut first) = (1, None);
+        let mut hash = 1;
+        let mut first = None;
         for token in &self.list {
             match *token {
                 Token::Number(number) => hash = mix(hash, number),

@@ -58,7 +58,8 @@ struct Found {
 /// the first block that no thread has taken.
 fn work(walker: &mut Walker<'_>, known: &Known, layer: &[Vec<u32>], next: &AtomicUsize) -> Found {
     let mut found = Found::default();
-    let (mut from, mut block) = (Situation::default(), Vec::new());
+    let mut from = Situation::default();
+    let mut block = Vec::new();
     let nodes = usize::from(walker.bounds.nodes);
     while let Some(words) = layer.get(next.fetch_add(1, Ordering::Relaxed)) {
         let mut place = 0;
@@ -113,8 +114,9 @@ pub fn explore(bounds: &Bounds, limits: Limits, mut tell: impl FnMut(Progress)) 
     let walkers = (0..limits.threads.max(1)).map(|_| Walker::new(bounds, &catalogue));
     let mut walkers: Vec<Walker<'_>> = walkers.collect();
     known.add(walkers[0].print_of(&start), 0);
-    let (mut progress, mut sometimes, mut broken) =
-        (Progress::default(), Sometimes::default(), None);
+    let mut progress = Progress::default();
+    let mut sometimes = Sometimes::default();
+    let mut broken = None;
     while !blocks.is_empty() && broken.is_none() && progress.distinct < limits.situations {
         let next = AtomicUsize::new(0);
         let ended: Vec<_> = thread::scope(|scope| {
@@ -156,7 +158,8 @@ fn tell_course(
     (from, last, violation): Broken,
 ) -> Counterexample {
     let way = known.way_to(from);
-    let (mut course, mut here) = (Vec::new(), start);
+    let mut course = Vec::new();
+    let mut here = start;
     for wanted in &way[1..] {
         let mut next = None;
         walker.follow(&here, |_, step, what| {
@@ -188,7 +191,8 @@ impl Counterexample {
         steps: &[(Situation, Move)],
         violation: Violation,
     ) -> Self {
-        let (mut story, mut course) = (Story::default(), Course::new(walker.bounds.nodes));
+        let mut story = Story::default();
+        let mut course = Course::new(walker.bounds.nodes);
         for (here, step) in steps {
             story.tell(walker, here, *step);
             course.tell(walker, here, *step);

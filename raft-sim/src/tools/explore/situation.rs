@@ -205,7 +205,8 @@ impl<'a> Walker<'a> {
         terms.dedup();
         let rank = |term| terms.partition_point(|other| *other < term) as u64;
         let shapes = self.here.iter().map(|local| {
-            let (commit, durable) = (local.commit as u64, local.durable.len() as u64);
+            let commit = local.commit as u64;
+            let durable = local.durable.len() as u64;
             let state = [u64::from(local.leads), rank(local.term), commit, durable];
             let log = local.log.iter().map(|link| rank(link.term));
             state.into_iter().chain(log).fold(0, mix)
@@ -249,13 +250,16 @@ impl<'a> Walker<'a> {
         let nodes = self.bounds.nodes;
         self.moves.clear();
         for equal in from.messages.chunk_by(|one, other| one == other) {
-            let (to, cause) = (self.reader.message(equal[0]).to, Cause::Message(equal[0]));
+            let to = self.reader.message(equal[0]).to;
+            let cause = Cause::Message(equal[0]);
             self.add_moves(from, to, cause, false);
             self.add_moves(from, to, cause, true);
         }
         for node in 0..self.here.len() {
             let local = &self.here[node];
-            let (leads, follows, has_new) = (local.leads, local.follows, local.has_new);
+            let leads = local.leads;
+            let follows = local.follows;
+            let has_new = local.has_new;
             let waits = local.host.writes() > 0;
             let mut add = |cause| self.add_moves(from, node, cause, false);
             add(Cause::Ticked);
@@ -453,7 +457,8 @@ impl<'a> Walker<'a> {
 
     /// Checks the invariants that concern several nodes.
     fn judge(&mut self, ghost: &mut Ghost, step: Move, done: &Step) -> Result<(), Violation> {
-        let (to, refused) = (&done.to, done.said.refused);
+        let to = &done.to;
+        let refused = done.said.refused;
         let broken = |invariant, text: String| Err(to.host.broken(invariant, text));
         if refused > 0 {
             ghost.refused |= 1 << refused;
@@ -502,7 +507,8 @@ impl<'a> Walker<'a> {
         }
         if to.leads {
             for (peer, matched) in to.matches.iter().filter(|(_, matched)| *matched > 0) {
-                let (other, number) = (&self.here[*peer], peer + 1);
+                let other = &self.here[*peer];
+                let number = peer + 1;
                 let is_durable = other.durable.get(matched - 1) == to.log.get(matched - 1);
                 if other.term == to.term && !is_durable {
                     let text = format!(
@@ -521,7 +527,8 @@ impl<'a> Walker<'a> {
         node: usize,
         to: &Local,
     ) -> Result<(), Violation> {
-        let (known, term) = (usize::from(ghost.length), to.term);
+        let known = usize::from(ghost.length);
+        let term = to.term;
         let shift = 4 * (term - 1);
         let leader = ghost.leaders >> shift & 15;
         let own = u32::try_from(node + 1).unwrap_or(u32::MAX);
@@ -537,7 +544,8 @@ impl<'a> Walker<'a> {
     }
 
     fn judge_commit(&self, ghost: &mut Ghost, done: &Step) -> Result<(), Violation> {
-        let (to, commit) = (&done.to, done.to.commit);
+        let to = &done.to;
+        let commit = done.to.commit;
         let committed = &to.log[..commit];
         let has = |place: &&usize| self.here[**place].durable.get(commit - 1) == committed.last();
         let count = |voters: &Vec<usize>| (voters.iter().filter(has).count(), voters.len());
@@ -582,7 +590,8 @@ fn differing_term(one: &[Link], other: &[Link]) -> Option<u64> {
 
 /// Checks that a leader has the last of these committed entries, and therefore all.
 fn check_complete(leader: &Local, committed: &[Link]) -> Result<(), Violation> {
-    let (term, last) = (leader.term, committed.len());
+    let term = leader.term;
+    let last = committed.len();
     if last == 0 || leader.log.get(last - 1) == committed.last() {
         return Ok(());
     }

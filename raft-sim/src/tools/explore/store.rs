@@ -59,7 +59,8 @@ impl Store {
     pub(super) fn restored(&self) -> Restored {
         let begins = &self.begins;
         let behind = usize::try_from(begins.base.index.0).unwrap_or(usize::MAX);
-        let (mut terms, mut configurations) = (TermRuns::new(begins.base), Vec::new());
+        let mut terms = TermRuns::new(begins.base);
+        let mut configurations = Vec::new();
         for entry in &self.entries[behind..] {
             terms.append(entry.id);
             if let Payload::Configuration(configuration) = &entry.payload {
@@ -128,7 +129,8 @@ impl Store {
     pub(super) fn check(&self, write: &Persist) -> Result<(), (Invariant, String)> {
         if let Some(SnapshotMark::Taken(snapshot)) = write.snapshot.as_deref() {
             // The configuration of a snapshot has to match the log.
-            let (id, found) = (snapshot.id, snapshot.configured);
+            let id = snapshot.id;
+            let found = snapshot.configured;
             let configured = self.entries.iter().rev().find(|entry| {
                 entry.id.index <= id.index && matches!(entry.payload, Payload::Configuration(_))
             });

@@ -81,8 +81,10 @@ impl Story {
     }
 
     fn tell_changes(&mut self, node: NodeId, was: &Local, to: &Local) {
-        let (before, after) = (was.host.node.status(), to.host.node.status());
-        let (role, term) = (after.role, after.term);
+        let before = was.host.node.status();
+        let after = to.host.node.status();
+        let role = after.role;
+        let term = after.term;
         if (before.role, before.term) != (role, term) {
             self.note(Happening::Role { node, role, term });
         }

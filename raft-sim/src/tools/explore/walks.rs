@@ -50,12 +50,17 @@ pub fn wander(bounds: &Bounds, seed: u64, steps: u64) -> Explored {
         depth: 0,
     }];
     let mut draw = Draw::new(seed, 0);
-    let (mut prints, mut shapes, mut corners) = (BTreeSet::new(), BTreeSet::new(), vec![0]);
-    let (mut progress, mut sometimes) = (Progress::default(), Sometimes::default());
-    let (mut here, mut broken) = (0, None);
+    let mut prints = BTreeSet::new();
+    let mut shapes = BTreeSet::new();
+    let mut corners = vec![0];
+    let mut progress = Progress::default();
+    let mut sometimes = Sometimes::default();
+    let mut here = 0;
+    let mut broken = None;
     for step in 1..=steps {
         let from = &places[here].situation;
-        let (mut chosen, mut weights) = (None, 0);
+        let mut chosen = None;
+        let mut weights = 0;
         walker.keep(from);
         walker.follow(from, |_, step, what| {
             progress.generated += 1;

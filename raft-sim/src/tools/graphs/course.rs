@@ -73,7 +73,8 @@ struct Run {
 
 impl fmt::Display for Course {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (graph, leader) = (self.graph, self.leader);
+        let graph = self.graph;
+        let leader = self.leader;
         write!(f, "`{graph}` led by {leader}, round {}", self.round)
     }
 }
@@ -308,7 +309,8 @@ impl Run {
     }
 
     fn collect_answers(&mut self) {
-        let (cluster, commits) = (&self.cluster, &mut self.commits);
+        let cluster = &self.cluster;
+        let commits = &mut self.commits;
         self.open.retain(|request| {
             let reply = cluster.reply(*request);
             commits.extend(reply.is_some_and(Result::is_ok).then(|| cluster.now()));

@@ -139,7 +139,8 @@ impl Digraph {
             let number = text.parse::<u32>().ok()?;
             (1..=self.nodes).contains(&number).then(|| number - 1)
         };
-        let (from, to) = (number(&word[..at])?, number(&word[at + 1..])?);
+        let from = number(&word[..at])?;
+        let to = number(&word[at + 1..])?;
         if from == to {
             return None;
         }

@@ -240,7 +240,9 @@ fn show<T>(
 impl fmt::Display for Survey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let courses: usize = self.reports.iter().map(|report| report.courses.len()).sum();
-        let (graphs, nodes, rounds) = (self.reports.len(), self.nodes, self.rounds);
+        let graphs = self.reports.len();
+        let nodes = self.nodes;
+        let rounds = self.rounds;
         let size = format!("{graphs} graphs of {nodes} nodes, {courses} runs");
         writeln!(f, "{size} (rounds: {rounds})\n")?;
         write!(f, "{}\n{}", self.by_class(), self.by_links())?;
@@ -251,7 +253,8 @@ impl fmt::Display for Survey {
         })?;
         let title = "Other graphs that commit in some runs only";
         show(f, title, &self.undecided(), |report| {
-            let (commits, of) = (report.commits().count(), report.courses.len());
+            let commits = report.commits().count();
+            let of = report.courses.len();
             format!("`{}`: in {commits} of {of}", report.graph)
         })?;
         let title = "Runs that commit, but not steadily, or that begin terms after the time limit";

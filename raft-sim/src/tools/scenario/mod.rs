@@ -102,7 +102,8 @@ pub fn run(text: &str) -> Result<(), ScenarioError> {
 /// The first command that fails.
 pub fn updated(text: &str) -> Result<String, ScenarioError> {
     let mut states = walk(text)?.into_iter().map(|(_, _, found)| found);
-    let (mut out, mut skipping) = (String::new(), false);
+    let mut out = String::new();
+    let mut skipping = false;
     for line in text.lines() {
         if line.trim() == "----" {
             let _ = writeln!(out, "----");
@@ -118,7 +119,8 @@ pub fn updated(text: &str) -> Result<String, ScenarioError> {
 
 /// Executes all commands. Returns the line number, the expected states and the actual ones for each `----`.
 fn walk(text: &str) -> Result<Vec<(usize, String, String)>, ScenarioError> {
-    let (mut stage, mut comparisons) = (None, Vec::new());
+    let mut stage = None;
+    let mut comparisons = Vec::new();
     let mut lines = text.lines().map(str::trim).zip(1..);
     while let Some((line, number)) = lines.next() {
         if line == "----" {

@@ -174,7 +174,8 @@ impl Playground {
 
     fn replay(&mut self) {
         let lines = std::mem::take(&mut self.lines);
-        (self.stage, self.violation) = (None, None);
+        self.stage = None;
+        self.violation = None;
         for (place, line) in lines.iter().enumerate() {
             // This cannot fail: each line succeeded before in the same state.
             let _ = self.play(place + 1, line);

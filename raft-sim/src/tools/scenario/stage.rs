@@ -212,7 +212,8 @@ impl Stage {
 
     /// Sends a client's query if `reads`, and otherwise its command.
     fn request(&mut self, node: &str, text: &str, reads: bool) -> Result<(), CommandError> {
-        let (node, op) = (self.running(node)?, self.last_op + 1);
+        let node = self.running(node)?;
+        let op = self.last_op + 1;
         if reads {
             let expected = |_| wrong("a register from a to z", text);
             let query = text.parse().map_err(expected)?;
@@ -338,7 +339,8 @@ impl Stage {
     fn settle(&mut self, line: &str) -> Result<(), CommandError> {
         for _ in 0..STEPS_MAX {
             self.collect();
-            let (world, nodes) = (&self.world, || self.world.nodes());
+            let world = &self.world;
+            let nodes = || self.world.nodes();
             let busy = nodes().find(|node| world.lane_is_busy(*node));
             let moves = nodes().find(|node| world.snapshot_lane_is_busy(*node));
             if let Some(node) = busy {
