@@ -98,7 +98,7 @@ impl<S: StateMachine> Replica<S> {
     /// Asks the members that have not replied, if that is due.
     #[inline]
     pub(super) fn ask_for_addresses(&mut self) {
-        let is_due = |it: &&mut Directory| it.ask_at.is_some_and(|at| at <= self.now);
+        let is_due = |directory: &&mut Directory| directory.ask_at.is_some_and(|at| at <= self.now);
         let Some(directory) = self.directory.as_deref_mut().filter(is_due) else {
             return;
         };

@@ -68,7 +68,8 @@ fn lead_up(pieces: &[&TermRuns], mut piece: usize, base: Base) -> Option<Vec<Par
             return follows(pieces[piece], base).then_some(parts);
         }
         let term = pieces[piece].term(first);
-        let meets = |it: &TermRuns| it.term(first) == term || it.term(first.previous()) == term;
+        let meets =
+            |terms: &TermRuns| terms.term(first) == term || terms.term(first.previous()) == term;
         let others = pieces.iter().enumerate();
         let earlier = others.filter(|(_, other)| first_of(other) < first && meets(other));
         (piece, _) = earlier.min_by_key(|(_, other)| first_of(other))?;

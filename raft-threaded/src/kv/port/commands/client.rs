@@ -112,7 +112,10 @@ fn line(connection: &Connection, now: Time) -> String {
 /// Returns a text without characters that would end its field or line.
 fn plain(text: &[u8]) -> String {
     let text = String::from_utf8_lossy(text);
-    text.replace(|it: char| it.is_whitespace() || it.is_control(), "_")
+    text.replace(
+        |letter: char| letter.is_whitespace() || letter.is_control(),
+        "_",
+    )
 }
 
 /// The connections to end: all that match every given filter.
