@@ -76,7 +76,7 @@ pub(crate) fn page<'a, Keys: Iterator<Item = Place<'a>>>(
     let mut found = Vec::new();
     let mut last = 0;
     let mut found_bytes = 0;
-    for (looked_at, (hash, key)) in keys_from(first_hash(cursor)).enumerate() {
+    for (looked_at, (hash, key)) in (0_u64..).zip(keys_from(first_hash(cursor))) {
         // Return keys with the same cursor together. So a later page never has the cursor 0, which ends the scan.
         let next = hash >> CURSOR_SHIFT;
         if (looked_at >= count || found_bytes >= PAGE_BYTES_MAX) && next != last {
