@@ -514,13 +514,10 @@ impl<S: Machine + 'static> Run<S> {
         }
     }
 
-    fn finish(self) -> Course {
-        let plan = self.plan;
-        let mut cluster = self.cluster;
-        let mut hits = self.hits;
-        let clients = self.clients;
-        let odd = cluster.odd;
-        let counts = cluster.world.counts;
+    /// Returns how often each of the events happened that the world counts itself.
+    fn counted_events(&self) -> Vec<(&'static str, u64)> {
+        let odd = self.cluster.odd;
+        let counts = self.cluster.world.counts;
         let counted = [
             ("full-disk", counts.full),
             ("written-ahead", counts.ahead),
@@ -529,7 +526,10 @@ impl<S: Machine + 'static> Run<S> {
             ("solo-behind", counts.alone.behind),
             (
                 SHARED_LOG,
-                cluster.world.shared_options().map_or(0, |_| plan.nodes),
+                self.cluster
+                    .world
+                    .shared_options()
+                    .map_or(0, |_| self.plan.nodes),
             ),
             (OPERATOR, u64::from(self.has_operator)),
             ("log-copy", counts.shared.copies),
@@ -547,10 +547,23 @@ impl<S: Machine + 'static> Run<S> {
             ("told-down", odd.down),
             ("slow-call", odd.slow_calls),
             ("hashed-state", counts.hashed),
-            ("repeated-command", clients.repeated.len() as u64),
-            ("ended-session", clients.ended),
+            ("repeated-command", self.clients.repeated.len() as u64),
+            ("ended-session", self.clients.ended),
         ];
-        hits.extend(counted.into_iter().filter(|(_, count)| *count > 0));
+        counted
+            .into_iter()
+            .filter(|(_, count)| *count > 0)
+            .collect()
+    }
+
+    fn finish(self) -> Course {
+        let counted = self.counted_events();
+        let plan = self.plan;
+        let mut cluster = self.cluster;
+        let mut hits = self.hits;
+        let clients = self.clients;
+        let counts = cluster.world.counts;
+        hits.extend(counted);
         // The trace and the recordings are those of the group that has broken an invariant.
         cluster.select(cluster.broken.unwrap_or(cluster.world.group));
         let mut violation = cluster.violation().cloned();

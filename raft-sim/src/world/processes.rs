@@ -44,6 +44,20 @@ impl<S: Machine> World<S> {
         self.start_replica(at, node, restored, Some(wal))
     }
 
+    /// Turns on the optional features of a new replica that this run uses.
+    fn configure(&self, replica: &mut Replica<Watched<S>>) {
+        if self.setup.slow_calls > Span(0) {
+            replica.defer_calls();
+        }
+        if self.setup.options.seed % 8 == 5 {
+            replica.skip_numbers(NUMBERS_USED);
+        }
+        replica.apply_from_memory();
+        replica.keep_events(self.event_bytes_max);
+        replica.record(self.recordings.bytes_max);
+        replica.compare_states(self.setup.compare_interval);
+    }
+
     /// Starts the replica of a store that is open, in its own log or in the shared one.
     pub(super) fn start_replica(
         &mut self,
@@ -91,16 +105,7 @@ impl<S: Machine> World<S> {
         };
         match Replica::new(at, options, restored, machine) {
             Ok(mut replica) => {
-                if self.setup.slow_calls > Span(0) {
-                    replica.defer_calls();
-                }
-                if self.setup.options.seed % 8 == 5 {
-                    replica.skip_numbers(NUMBERS_USED);
-                }
-                replica.apply_from_memory();
-                replica.keep_events(self.event_bytes_max);
-                replica.record(self.recordings.bytes_max);
-                replica.compare_states(self.setup.compare_interval);
+                self.configure(&mut replica);
                 if let Some(index) = verdict {
                     replica.recall_verdict(index);
                 }
