@@ -4,6 +4,9 @@
 //! and segments are removed only from the oldest on. So the log replaces such a segment by one that holds only what is still
 //! needed, and gets its file back for the reserve.
 //!
+//! [`Room`] is the class of a record, which says what space it may take. `Whole` is the lowest, for commands and new stores.
+//! `Urgent` and `Last` are the highest, for votes, compactions and deletions. `files/spare.rs` lists all classes.
+//!
 //! Invariant: the replacement has the same number and is synced before one rename, so a crash leaves either of them.
 
 use alloc::vec;
@@ -23,6 +26,8 @@ use super::format::{PLACE_BYTES, Place, Write, encode_start};
 use super::store::Store;
 
 /// The first records of a segment: the state of all stores, and entries that this state already includes.
+///
+/// A start of the host builds them for its fresh segment, and so does the replacement of a small segment.
 pub(super) struct FirstRecords {
     /// The start record, and then the records with entries.
     pub(super) records: Vec<NewRecord>,
@@ -55,7 +60,8 @@ impl FirstRecords {
     pub(super) fn push(&mut self, write: &Write, entries: &[Entry]) -> Place {
         // The start record has the effect of the hard state and the operation already.
         let only_entries = Write::of_entries(write.slot, write.first);
-        // The header of the segment says that its first records are synced, so they need no watermark.
+        // The header of the segment says that its first records are synced, so they need no watermark (the offset up
+        // to which a segment was synced when a record was written).
         let watermark = 0;
         let mut payload = Vec::new();
         only_entries.encode(watermark, entries, &mut payload);
@@ -91,6 +97,8 @@ pub(super) const fn is_worth_replacing(kept_bytes: u64, file_bytes: u64) -> bool
 impl<D: Disk> SharedWal<D> {
     /// Appends one record, in a new segment if it does not fit into the current one. Returns its place, or [`DiskError::Full`] if
     /// there is no space for a record of the class `room`. The caller applies the record to its store.
+    ///
+    /// All tasks and copies are written through it. The record is only buffered: it becomes durable with the next sync.
     pub(super) fn record(
         &mut self,
         write: &Write,
@@ -157,7 +165,8 @@ impl<D: Disk> SharedWal<D> {
         self.start_record();
     }
 
-    /// Replaces the current segment if it is small, and that makes space for `needed` bytes. Returns whether it did.
+    /// Replaces the current segment if it is small, and that makes space for `needed` bytes. Returns whether it did; if not, the
+    /// caller begins the next segment.
     fn replace_small_segment(&mut self, needed: u64, room: Room) -> Result<bool, DiskError> {
         let segment = self.current_segment();
         // With enough space, the next segment can be a whole one.

@@ -6,6 +6,14 @@
 //! shared log, under a new slot, and then switches the store to that slot. A *pass* empties all segments that were sealed when
 //! it began. Copies are paid with *credit*: one byte for each byte that was written.
 //!
+//! There are two kinds of lack of space, and either can occur without the other:
+//!
+//! - The disk is *short of space* (`is_short_of_space`) while it has none for the reserve and the next whole segment. Commands
+//!   may still fit into the current one. The reserve is a set of small files, which become segments for urgent records then.
+//! - Replicas *wait for space* (`is_full`) after `StorageFull`: the disk has refused a write, or their stores retain too much.
+//!
+//! A store *retains* the entries that it has not compacted. It is *stuck* if its replica cannot take a snapshot.
+//!
 //! Invariant: a copy has no effect before the record that switches to its slot. A segment is removed only while every
 //! record is synced, and only if it is the oldest one. Cleaning waits for no replica.
 
@@ -25,14 +33,18 @@ const STEP_BYTES: u64 = 1 << 20;
 const CATCH_UP_FACTOR: u64 = 2;
 /// Size up to which small records are merged in a copy. A read of one entry reads its whole record.
 const MERGED_BYTES: u64 = 32 << 10;
-/// Merging also ends at this part of a segment, so that the records of a copy fit into tiny segments.
+/// Merging also ends at this part of a segment. A record that takes more than half of a segment gets a larger one, and copies
+/// should not enlarge the segments of a log with a tiny `segment_bytes`.
 const MERGED_DIVISOR: u64 = 16;
-/// Fruitless attempts to continue after which a copy may take the space of snapshots, because its replicas take none.
+/// Fruitless syncs after which a copy may take the space of snapshots. Each has asked for them, so the replicas take none.
 const FRUITLESS_MAX: u32 = 10;
 /// The log is crowded when it retains this many times as much as is left of its limit: at three quarters of the limit. Many
 /// small replicas need the last quarter for the time that their snapshots take.
 const CROWDED_RATIO: u64 = 3;
 /// Copies are tiny if they take at most this part of the segment that they free, and of a file of the reserve.
+///
+/// Tiny copies are made without a check of the free space, and may use the reserve. So they have to free much more than they
+/// take, and leave most of such a file to votes.
 const TINY_DIVISOR: u64 = 8;
 /// The reserve is sized again after more changes than this part of the number of stores. Sizing encodes every store, so each
 /// change pays for a few of them.
@@ -57,7 +69,7 @@ pub(super) struct Cleaner {
     new_bytes: u64,
     /// Bytes copied since the log was opened.
     pub(super) copied_bytes: u64,
-    /// Whether the last step found no space.
+    /// Whether the last step of copying found no space.
     is_blocked: bool,
     /// Whether the next sync looks for replicas that should compact.
     pub(super) wants_room: bool,
@@ -67,7 +79,7 @@ pub(super) struct Cleaner {
     is_tiny: bool,
     /// The segment to which a copy was last appended, until it is complete.
     copied_to: Option<u64>,
-    /// Attempts to continue on a full disk since the last compaction of a replica in the oldest segment.
+    /// Fruitless syncs since `stores_in_oldest` last changed: they appended nothing, although replicas waited for space.
     fruitless_attempts: u32,
     /// The number of stores with entries in the oldest segment when it was last examined.
     stores_in_oldest: usize,
@@ -119,7 +131,7 @@ impl Pressure {
         if self.is_crowded && store.places.bytes >= self.compactable_bytes / self.store_count {
             return true;
         }
-        // On a full disk, even one entry matters if it keeps a sealed segment from being removed.
+        // While the disk is short of space, even one entry matters if it keeps a sealed segment from being removed.
         self.is_short_of_space && store.places.begins_before(self.current_segment)
     }
 }
@@ -152,7 +164,7 @@ impl Cleaner {
     /// Accounts for a record of a copy.
     const fn charge(&mut self, bytes: u64) {
         self.copied_bytes += bytes;
-        // Copies on a full disk need no credit, and a log may grow while it is copied.
+        // Copies need no credit while the disk is short of space, and a log may grow while it is copied.
         self.credit = self.credit.saturating_sub(bytes);
         self.pending_bytes = self.pending_bytes.saturating_sub(bytes);
     }
@@ -169,6 +181,7 @@ impl<D: Disk> SharedWal<D> {
     }
 
     /// Returns whether entries have to wait, because cleaning needs the rest of the space that the log may take.
+    /// Their tasks then stay queued, without `StorageFull`.
     #[inline]
     pub(super) fn is_throttled(&self) -> bool {
         // Entries wait only for cleaning that makes progress. Otherwise they could wait for ever.
@@ -197,11 +210,11 @@ impl<D: Disk> SharedWal<D> {
         self.cleaner.new_bytes += bytes;
     }
 
-    /// Asks replicas to compact, if there is an occasion for that. It is called after each sync; `has_appended` says whether
-    /// there were new records since the one before.
+    /// Asks replicas to compact, with `MakeRoom`, if there is an occasion for that. It is called after each sync, even one that
+    /// had no space; `has_appended` says whether there were new records since the one before.
     ///
     /// A request may come at a time when the replica can do nothing. So it is repeated with every new segment, and with
-    /// every fruitless attempt to continue.
+    /// every fruitless sync.
     pub(super) fn ask_for_room(&mut self, has_appended: bool) {
         let unretained = self.unretained();
         let is_crowded = self.files.retained > CROWDED_RATIO * unretained;
@@ -239,7 +252,7 @@ impl<D: Disk> SharedWal<D> {
     }
 
     /// Does one step of each kind of background work: removing segments, preparing the next one, and copying. Returns whether
-    /// there may be more to do at once.
+    /// there may be more to do at once. It is the work of `maintain`, which the driver calls after each sync.
     pub(super) fn do_background_work(&mut self) -> Result<bool, DiskError> {
         let new_bytes = core::mem::take(&mut self.cleaner.new_bytes);
         let budget = STEP_BYTES.max(CATCH_UP_FACTOR * new_bytes);
@@ -309,6 +322,9 @@ impl<D: Disk> SharedWal<D> {
     }
 
     /// Decides whether to empty the oldest segment. If so, it queues the replicas that have entries there.
+    ///
+    /// It runs in each background step, which then copies for the queue. It also runs after each new segment of a log above
+    /// `log_bytes_max`, so that `is_throttled` sees the queue in the middle of a batch of writes.
     pub(super) fn plan_cleaning(&mut self) {
         // The last plan is not carried out yet.
         if !self.cleaner.queue.is_empty() {
@@ -329,7 +345,7 @@ impl<D: Disk> SharedWal<D> {
         self.examine_oldest();
         self.cleaner.is_tiny = is_short_of_space && self.is_copy_tiny();
         let is_affordable = if is_short_of_space {
-            // Little is written to a full disk, so no credit would come.
+            // Little is written while the disk is short of space, so no credit would come.
             self.cleaner.is_tiny || (self.is_copy_useful(is_due) && self.has_space_for_copy())
         } else {
             self.cleaner.credit >= self.cleaner.price
@@ -397,20 +413,21 @@ impl<D: Disk> SharedWal<D> {
         self.cleaner.price <= smaller / TINY_DIVISOR
     }
 
-    /// Returns whether emptying the oldest segment leads to free space on a full disk. It counts as useful in any case if
-    /// cleaning `is_due` by the size of the log.
+    /// Returns whether emptying the oldest segment leads to free space on a disk that is short of it. It counts as useful in any
+    /// case if cleaning `is_due` by the size of the log.
     fn is_copy_useful(&mut self, is_due: bool) -> bool {
         // Garbage that has gone since the last pass must not hide new garbage.
         let garbage = self.garbage();
         self.cleaner.garbage_left = self.cleaner.garbage_left.min(garbage);
 
-        // A new pass has to free at least one segment, or a full log would be copied again and again. One that has begun goes on,
-        // because the garbage may be in its later segments.
+        // A new pass has to free at least one segment, or a log without garbage would be copied again and again. One
+        // that has begun goes on, because the garbage may be in its later segments.
         let frees_segment = garbage >= self.cleaner.garbage_left + self.options.segment_bytes;
         is_due || self.is_in_pass() || frees_segment
     }
 
-    /// Returns whether a full disk has space for the whole copy. One that is interrupted would free nothing.
+    /// Returns whether a disk that is short of space has enough for all copies out of the oldest segment. Only a part of them
+    /// would free nothing.
     fn has_space_for_copy(&mut self) -> bool {
         // A replica may take its snapshot during the copy, and would then need the space twice.
         let price = self.cleaner.price;
@@ -488,7 +505,7 @@ impl<D: Disk> SharedWal<D> {
             }
         };
 
-        // A tiny copy may use the reserve, because it frees much more than it takes.
+        // A tiny copy may use the reserve, because it frees much more than it takes. Others may take only free space.
         let room = if self.cleaner.is_tiny {
             Room::Urgent
         } else {

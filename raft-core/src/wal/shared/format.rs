@@ -1,4 +1,7 @@
 //! The payloads of records in format 2. `docs/shared-log-format.md` describes the bytes.
+//!
+//! Format 2 is that of the shared log. A *place* is the position of a record with entries, and the *footer* of a segment lists
+//! its places. Cleaning frees old segments by copying the entries of a store into a new slot.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;

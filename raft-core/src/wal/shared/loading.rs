@@ -3,6 +3,9 @@
 //! The newest segment gives the state of all stores: its start record, and the records after that. The footers of all segments
 //! give the places of their entries. The result includes the *fresh* segment, with which a start continues the log.
 //!
+//! A *start* is an opening of the log, whereas a *start record* begins every segment. A *slot* is the number under which the
+//! records of a store are written. Cleaning copies a store's entries into a new slot, and then *switches* the store to it.
+//!
 //! Invariant: nothing is written, and no contents of the disk cause a panic.
 
 use alloc::boxed::Box;
@@ -137,6 +140,7 @@ impl Newest {
     /// are kept and those that are copied.
     fn read(segment: &Segment, bytes: &Bytes, keeping: Keeping) -> Result<Self, RecoveryError> {
         let walk = walk(segment.seed, bytes, u64::MAX);
+        // The walk ends at the first invalid record. That is an error unless it is a write that a crash has torn.
         check_torn(segment, bytes, &walk)?;
         let kept_end = match keeping {
             Keeping::Synced => known_synced(&segment.header, bytes, &walk),
@@ -235,7 +239,7 @@ impl Stores {
         self.by_slot.insert(slot, store).is_none()
     }
 
-    /// Applies a record of the newest segment. Returns false if it does not fit the stores.
+    /// Applies a record of the newest segment. Returns false if it does not fit the stores; the log is then refused as damaged.
     fn follow(&mut self, write: &Write, entries: &[Entry]) -> bool {
         let slot = write.slot;
         if slot >= COUNTER_LIMIT {

@@ -5,6 +5,9 @@
 //! A write goes through `tasks.rs`, which decides whether it has to wait, and `appending.rs`, which finds a segment for it, to
 //! `files/`. `store.rs` has the state of each replica in memory. `cleaning.rs` frees old segments.
 //!
+//! A *round* is one call of `sync` and one of `maintain`. The log is *stalled* while the disk has no space for records that are
+//! appended already; it appends no others then.
+//!
 //! Invariant: the newest segment alone says which stores exist, and holds all their state except the contents of
 //! entries. Older segments only supply entries, and only for the slots that this state names.
 
@@ -158,7 +161,7 @@ impl<D: Disk> SharedWal<D> {
         can_sync || can_retry || has_queued
     }
 
-    /// Returns whether some replica waits for space.
+    /// Returns whether some replica waits for space: on the disk, or within the limit for the entries that it retains.
     pub fn is_full(&self) -> bool {
         self.files.is_stalled || !self.waiting.is_empty()
     }
@@ -225,7 +228,7 @@ impl<D: Disk> SharedWal<D> {
             self.report_stall();
         }
 
-        // This comes after the sync, because its padding counts, too.
+        // Cleaning may copy as much as was written. This comes after the sync, because its padding counts, too.
         if has_appended {
             self.earn_credit(before);
         }

@@ -36,7 +36,7 @@ struct Answer {
 
 impl<D: Disk> SharedWal<D> {
     /// Answers queued reads, up to about [`READ_BYTES`]. One that fails stays queued, and holds back only those of its own replica.
-    /// Returns the first error.
+    /// Returns the first error. It runs at the end of each `sync`.
     pub(super) fn answer_reads(&mut self, events: &mut Vec<SharedEvent>) -> Result<(), DiskError> {
         let mut bytes = 0;
         let mut held = Vec::new();
@@ -125,6 +125,8 @@ impl Store {
 
     /// Reads consecutive entries from `from` on. It stops after `to`, before the first damaged entry, or at the end of the record
     /// that reaches `bytes_max`.
+    ///
+    /// It serves the reads of replicas and the copies of cleaning. The result is empty if the entry at `from` is damaged.
     pub(super) fn read_records<D: Disk>(
         &self,
         files: &mut Files<D>,

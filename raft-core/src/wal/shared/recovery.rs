@@ -2,6 +2,9 @@
 //!
 //! Read first: "Starting" in `docs/shared-log-format.md`. `loading.rs` reads and verifies the log; this file writes.
 //!
+//! A *start* is one call of `recover`. It never continues the *newest* segment that it finds, but begins a *fresh* one. That is
+//! written under the name of the *spare*, and then renamed. The *reserve* is a set of small files that are kept for a full disk.
+//!
 //! Invariant: as in the log of one store, replicas start only from data that was synced. Entries after the last offset
 //! known to be synced are copied into a fresh segment, which begins with the state of all stores and is synced first.
 
@@ -99,6 +102,7 @@ impl<D: Disk> SharedWal<D> {
 
         // Everything above only reads. Names that may be in a cache only are made durable before anything depends on them.
         disk.sync_directory()?;
+        // Stale segments were left behind by a crash, and no other one refers to them.
         remove_segments(&mut disk, &chain.stale)?;
 
         let extra_bytes = options.segment_bytes.min(FRESH_BYTES);
@@ -211,6 +215,7 @@ impl<F> Loaded<F> {
         chain: &Chain,
         reserve: &mut Reserve,
     ) -> Result<Begun<F>, RecoveryError> {
+        // Plan again, with a copy of all entries of the newest segment. That pays if they leave a third of the file free.
         let replacing = Self::read(disk, chain, Keeping::Nothing)?;
         if is_worth_replacing(replacing.fresh_records.bytes(), reserve.longest()) {
             *self = replacing;

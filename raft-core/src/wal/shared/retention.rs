@@ -1,5 +1,7 @@
 //! The space that each replica takes in a shared log, and when a host should warn of a lack of space.
 //!
+//! A store *retains* the entries that it has not compacted. All stores have one limit for those, of which `unretained` is left.
+//!
 //! Invariant: a warning is due before commands are refused, but only after replicas were asked to make room.
 
 use crate::types::ReplicaId;

@@ -2,6 +2,9 @@
 //!
 //! Read first: "Errors of the disk" in `docs/shared-log-format.md`.
 //!
+//! A round is one `sync` and one `maintain`. A record that is *given up* counts as damaged, because the medium does not return it.
+//! A full disk is not among these errors: replicas wait for space without a timeout.
+//!
 //! Invariant: no task waits for a failing operation for longer than [`RETRY_TIMEOUT`].
 
 use alloc::vec::Vec;

@@ -1,5 +1,8 @@
 //! The state of one replica in the shared log, and the places of its records: their segments and offsets.
 //!
+//! The contents of entries stay on the disk. The *base* of a log is its last compacted entry. An [`Image`] is a store as a
+//! record holds it, without places. The *start record* begins each segment, and has the images of all stores.
+//!
 //! Invariant: places ascend in index and in position. An entry is in the last place that begins at or before it.
 
 use alloc::collections::VecDeque;
@@ -78,7 +81,7 @@ impl Store {
     }
 
     /// Returns whether the store should compact: it retains more than half of its limit. The other half lasts while its
-    /// replica takes a snapshot.
+    /// replica takes a snapshot. The limit is what all stores together may still add.
     pub(super) const fn is_large(&self, limit: u64) -> bool {
         2 * self.places.bytes > limit
     }
@@ -112,7 +115,8 @@ impl Store {
 
     /// Applies the hard state, the change and the entries of a write, in this order. The caller updates the places.
     ///
-    /// Returns false if the write does not fit the store. A part of it may be applied then.
+    /// It runs for each write that was just appended, and for those in the newest segment at a start. Returns false if the write
+    /// does not fit the store, with a part of it possibly applied. The first caller then panics, and the second reports damage.
     #[must_use]
     pub(super) fn follow(&mut self, write: &Write, entries: &[Entry]) -> bool {
         if let Some(hard_state) = write.hard_state {
@@ -149,6 +153,7 @@ impl Store {
             self.terms = TermRuns::new(meta.id);
             self.configurations.clear();
         }
+        // This records the snapshot and the base, which the checks below read.
         self.state.follow(UNUSED_SEGMENT, None, Some(change));
 
         // The new base has to be an entry of this log, and the snapshot has to contain it.
@@ -296,6 +301,8 @@ impl Places {
     }
 
     /// Forgets the records at both ends that hold no entry of the log that `terms` describes.
+    ///
+    /// It runs after an operation such as a compaction, at the end of a copy, and at a start.
     pub(super) fn trim(&mut self, terms: &TermRuns, usage: &mut Usage) {
         let first = terms.base().index.next();
         let last = terms.last().index;

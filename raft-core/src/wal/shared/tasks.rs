@@ -3,6 +3,10 @@
 //! A replica whose task has no space gets `StorageFull`. That task and its later ones wait in a [`Backlog`], which is tried again
 //! in every round. Once it is empty and commands have space, the replica gets `StorageAvailable`.
 //!
+//! A task has no space if the disk has none for it, or if its store retains too many entries. Both are `DiskError::Full` here,
+//! and both depend on its class, [`Room`]. `Whole` is the lowest, for commands. `Carried` is for commands that hold up a later
+//! urgent entry. `Urgent` is for votes and compactions, and `Last` for deletions. A round is one `sync` and one `maintain`.
+//!
 //! Invariant: the writes of one replica stay in order, and a replica that waits for space holds back no other.
 
 use alloc::boxed::Box;
@@ -68,6 +72,8 @@ impl Waiting {
 
 impl<D: Disk> SharedWal<D> {
     /// Appends the records of all tasks that have space: first of the new tasks, then of those that wait for space.
+    ///
+    /// Each `write` and each `sync` begins with it.
     pub(super) fn perform_all(&mut self) -> Result<(), DiskError> {
         self.accept_queued()?;
 
@@ -81,6 +87,8 @@ impl<D: Disk> SharedWal<D> {
     }
 
     /// Accepts the queued tasks in order. Those that wait for cleaning stay queued. So do a task that fails and all later ones.
+    ///
+    /// Waiting for cleaning is not waiting for space: the replica is not told, and its writes only take longer.
     #[inline]
     fn accept_queued(&mut self) -> Result<(), DiskError> {
         let mut held = Vec::new();
@@ -162,6 +170,7 @@ impl<D: Disk> SharedWal<D> {
             Waiting::Backlog(backlog) => backlog.perform(stored, |step| match step {
                 Step::Compact(log) => self.compact(id, log),
                 Step::Write(persist, room) => self.persist(id, persist, room, persist.persisted()),
+                // The latest hard state and snapshot mark pass the commands that still wait.
                 Step::Ahead(head) => self.persist(id, head, Room::Urgent, head.persisted_ahead()),
             }),
         };
@@ -186,6 +195,8 @@ impl<D: Disk> SharedWal<D> {
     }
 
     /// Tells the replicas whose writes could not be synced that the disk is full.
+    ///
+    /// Their records stay in the buffer for the next sync, so their backlogs begin empty.
     pub(super) fn report_stall(&mut self) {
         for position in 0..self.unsynced.len() {
             if let SharedEvent::Input(id, _) = self.unsynced[position]
@@ -373,6 +384,7 @@ impl<D: Disk> SharedWal<D> {
         let Some(store) = self.stores.get_mut(id.group) else {
             unreachable!("only a store that exists is written to");
         };
+        // This applies the hard state, the operation and the terms of the entries, but not their place.
         let fits = store.follow(write, entries);
         assert!(
             fits,

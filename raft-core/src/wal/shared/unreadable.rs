@@ -102,6 +102,9 @@ impl Unreadable {
     }
 
     /// Ends a round, and decides whether the next one gives records up. Returns the groups that this round could not read.
+    ///
+    /// `SharedWal::review` calls it. It asks the new ones among these groups for a snapshot, and reports those with a record
+    /// that was given up.
     pub(super) fn end_round(&mut self, now: Time) -> Affected {
         let failed = core::mem::take(&mut self.failed);
         let given_up = core::mem::take(&mut self.given_up);

@@ -6,6 +6,9 @@
 //! A *mark* records a snapshot that was taken or installed. The *head* of a backlog is a write without entries that has its latest
 //! hard state and mark. A commit index beyond the end of the log marks a *loss*: the disk has lost acknowledged entries.
 //!
+//! [`Room`] is the class of a record, which says what space it may take. `Whole`, for commands, is the first to be refused.
+//! `Carried` may take a small part of the files that are reserved for a full disk, and `Urgent` most of them.
+//!
 //! Invariant: entries reach the disk in order. A hard state that goes ahead never calls an entry committed that still waits,
 //! except with the mark of a loss, which lies beyond the log in any case.
 
@@ -30,7 +33,7 @@ pub(crate) struct Backlog {
     ahead: Option<PersistId>,
 }
 
-/// The commit index and the last entry in the log.
+/// The commit index and the last entry in the log, without the writes that wait. They need not be synced.
 #[derive(Clone, Copy)]
 pub(crate) struct Stored {
     pub(crate) commit: Index,
@@ -91,6 +94,8 @@ impl Backlog {
     }
 
     /// Passes everything that has space to `record`, which appends it to the log. `stored` is the state of that log before.
+    ///
+    /// Both kinds of log call it at each attempt to continue. A step that `record` accepts is removed, and the others stay.
     ///
     /// # Errors
     ///

@@ -2,6 +2,10 @@
 //!
 //! Free space is no reserve, because snapshots and other programs take it. Earlier releases ignore these files.
 //!
+//! Both kinds of log use it in two steps: `choose` opens a file, and `take` renames it to the *spare*, the file of the next segment.
+//! [`Room`] is the class of a record: `Whole` and `Scarce` may take no file, `Carried` (commands that hold up an urgent entry) the
+//! first ones, `Urgent` (votes and compactions) all but the last ones, and `Last` (deletions) all.
+//!
 //! Invariant: each class of records leaves its share of the files, and new commands get no segment until all are there.
 
 use alloc::format;
@@ -68,7 +72,8 @@ impl Reserve {
         self.lengths.iter().copied().max().unwrap_or(0)
     }
 
-    /// Fills the first file that is shorter than `file_bytes`, or missing. Returns false if there is none.
+    /// Fills the first file that is shorter than `file_bytes`, or missing. Returns false if there is none, so that the reserve is
+    /// complete.
     pub(crate) fn refill<D: Disk>(
         &mut self,
         disk: &mut D,
@@ -121,7 +126,7 @@ impl Reserve {
         Ok(Spare { file, filled })
     }
 
-    /// Returns whether records of a class may go into a segment that was taken from the reserve.
+    /// Returns whether records of a class may go into the current segment, given that it was taken from the reserve.
     pub(crate) fn admits(&self, room: Room) -> bool {
         match room {
             Room::Whole | Room::Scarce => false,

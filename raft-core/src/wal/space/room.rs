@@ -1,4 +1,7 @@
 //! The classes of records on a nearly full disk, by the space that they may take.
+//!
+//! The *reserve* is a set of small files that become segments when the disk has no space for new ones. A *mark* records a snapshot
+//! in the log. A *start* opens the log, and begins a segment.
 
 use crate::action::Persist;
 use crate::entry::{Entry, Payload};
@@ -15,13 +18,15 @@ const LAST_FILES: usize = 2;
 pub(crate) enum Room {
     /// Segments that leave space for the next snapshots: for commands.
     Whole,
-    /// All free space: for copies.
+    /// All free space: for the copies of cleaning in a shared log. The log of one store uses it for commands that come with a
+    /// mark, or that hold up an urgent task.
     Scarce,
-    /// The first files of the reserve, too: for commands in front of a leader's first entry.
+    /// The first files of the reserve, too: for commands that hold up a new identity or an entry that is no command, such as a
+    /// leader's first one. Entries are written in order, so that entry carries them along.
     Carried,
     /// The reserve, except its last files: for votes, first entries of leaders, marks and compactions.
     Urgent,
-    /// Everything: for deletions.
+    /// Everything: for deleting or wiping a store.
     Last,
 }
 

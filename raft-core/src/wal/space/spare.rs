@@ -1,5 +1,9 @@
 //! The spare: the file of the next segment, which is prepared while the log is idle, and the steps of a switch to it.
 //!
+//! A *start* opens the log. *Sealing* ends a segment with a footer, which summarizes its records. Only the log of one store uses the
+//! functions that leave space for the next snapshot, `begin_whole`, `begin_small` and kept segments. The shared log has its own
+//! rules, in `shared/files/spare.rs`.
+//!
 //! Invariant: space for later segments is the first to be given up on a full disk: votes need it more, and so do
 //! snapshots.
 
@@ -94,7 +98,7 @@ pub(crate) fn begin_small<D: Disk>(disk: &mut D, needed: u64) -> Result<Spare<D:
     Ok(Spare { file, filled })
 }
 
-/// Returns the file name under which a removed segment is kept.
+/// Returns the file name under which a removed segment is kept, to become a later spare without being filled again.
 pub(crate) fn kept_name(number: u64) -> String {
     format!("{SPARE_NAME}-{number:020}")
 }
@@ -202,6 +206,7 @@ pub(crate) fn name_segment<D: Disk>(disk: &mut D, number: u64) -> Result<(), Dis
     disk.rename(SPARE_NAME, &segment_name(number))
         .map_err(no_retry)?;
     disk.sync_directory().map_err(no_retry)?;
+    // The witness lets a start notice that the newest segment is missing.
     witness::raise(disk, number);
     Ok(())
 }
@@ -226,7 +231,7 @@ pub(crate) fn recycle<D: Disk>(
 }
 
 /// Opens the spare if it is among `names`, or else creates it if it leaves space for the next snapshot. Then fills it with zeros
-/// to full size.
+/// to full size. A start calls it for the segment that it begins.
 pub(crate) fn begin_whole<D: Disk>(
     disk: &mut D,
     names: &[String],

@@ -4,6 +4,9 @@
 //! footer, which lists the places of its records with entries. The spare is the prepared file of the next segment. The
 //! reserve is a set of small files that become segments on a full disk.
 //!
+//! [`Room`] is the class of a record, which says what space it may take. It ascends from `Whole`, for commands, to `Urgent`, for
+//! votes and compactions, and `Last`, for deletions. `spare.rs` lists all classes.
+//!
 //! Invariant: a segment never grows. Its records and its footer fit into the file as it was synced before it was named.
 
 mod reading;
@@ -90,13 +93,13 @@ enum Space {
 /// The size class of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SegmentSize {
-    /// It takes all kinds of records.
+    /// It takes all kinds of records. The one that a start begins may still be much shorter than `segment_bytes`.
     Whole,
     /// It was begun on a full disk, and takes only the records that may use the reserve.
     Small,
 }
 
-/// The segment that a start has begun.
+/// The segment that a start of the host has begun, in `SharedWal::recover`.
 pub(super) struct Fresh<F> {
     pub(super) file: F,
     pub(super) beginning: Beginning,
@@ -244,7 +247,7 @@ impl<D: Disk> Files<D> {
         self.segment_bytes - start_bytes - urgent_bytes(self.segment_bytes)
     }
 
-    /// Returns whether a nearly full disk has space for copies of this size, and still some for urgent records.
+    /// Returns whether a disk that is short of space has enough for copies of this size, and still some for urgent records.
     pub(super) fn has_space_for(&mut self, copy_bytes: u64) -> bool {
         // If the disk cannot tell, assume the two segments that commands are meant to leave for cleaning.
         let free_bytes = self.disk.free_bytes().unwrap_or(2 * self.segment_bytes);
@@ -319,7 +322,8 @@ impl<D: Disk> Files<D> {
             return allocated;
         }
         if end == begun {
-            // The segment may have been sized for exactly this record, and another new one would be no larger.
+            // The segment has only its first records. It may have been sized for exactly this one, and another new segment
+            // would be no larger.
             return 0;
         }
         match room {
@@ -357,6 +361,8 @@ impl<D: Disk> Files<D> {
     }
 
     /// Writes a `Close` record, which says that everything is synced, if it is. The record itself is not synced.
+    ///
+    /// It runs when the log is idle. With the record, a start takes damage in the last sync for damage and not for a torn write.
     pub(super) fn rest(&mut self) -> Result<(), DiskError> {
         let written = self.current.rest(&mut self.disk, &self.file);
         self.remember_failure(written).map(drop)
@@ -372,6 +378,8 @@ impl<D: Disk> Files<D> {
     }
 
     /// Seals the current segment and begins the next one, with `needed` bytes after `start` for a record of the class `room`.
+    ///
+    /// `start` is the start record of the new segment. Sealing syncs all records so far, and writes the footer.
     pub(super) fn rotate(
         &mut self,
         start: NewRecord,
@@ -405,6 +413,8 @@ impl<D: Disk> Files<D> {
 
     /// Replaces the current segment, which must be synced, by a small one with the same number. That begins with `records`,
     /// whose places are in `footer`, and has `needed` more bytes for a record of the class `room`.
+    ///
+    /// It runs when a small segment is used up. `records` hold all that is still needed of it, so its space becomes free.
     pub(super) fn replace_current(
         &mut self,
         records: &[NewRecord],
@@ -447,6 +457,8 @@ impl<D: Disk> Files<D> {
     }
 
     /// Removes the oldest segment durably. Its file may become the spare, which saves filling a new one with zeros.
+    ///
+    /// The caller has checked that the segment is sealed, and that no store needs it.
     pub(super) fn remove_oldest(&mut self) -> Result<(), DiskError> {
         let Header {
             number, allocated, ..

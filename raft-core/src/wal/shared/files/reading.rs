@@ -24,6 +24,9 @@ pub(super) struct OpenSegment<F> {
 
 impl<D: Disk> Files<D> {
     /// Reads and decodes a record of a group. Returns `None` if it is damaged, or unreadable and given up.
+    ///
+    /// It serves the reads of replicas, and copies of records. The group only says whom an error of the medium concerns: the caller
+    /// has to know whether the record belongs to it.
     pub(crate) fn read(
         &mut self,
         group: GroupId,
@@ -74,6 +77,7 @@ impl<D: Disk> Files<D> {
             return Ok(None);
         }
 
+        // The seed of the checksums identifies a segment.
         let is_sealed = seed != self.current.seed;
         let bytes = if is_sealed {
             match self.read_sealed(place) {

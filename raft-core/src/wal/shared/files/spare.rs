@@ -1,7 +1,14 @@
 //! Preparing the reserve, and the spare: the file of the next segment.
 //!
 //! The reserve is a set of small files that become segments on a full disk. [`Room`] is the class of a record, which says
-//! what space it may take: commands have `Whole`, copies `Scarce`, and the classes from `Carried` on may use the reserve.
+//! what space it may take. In ascending order:
+//!
+//! - `Whole`: commands and new stores. Their segments have to leave free space for cleaning and snapshots.
+//! - `Scarce`: the copies of cleaning. They may take all free space.
+//! - `Carried`: commands that hold up a later urgent entry of their replica, such as a leader's first one. They may also take
+//!   the first files of the reserve.
+//! - `Urgent`: votes, other writes without commands, compactions, and tiny copies. They may take all but its last files.
+//! - `Last`: deletions of stores. They may take every file.
 //!
 //! Invariant: the reserve comes first. The spare grows only while the reserve is complete.
 
@@ -26,6 +33,8 @@ const UNLIMITED_BYTES: u64 = u64::MAX / 2;
 impl<D: Disk> Files<D> {
     /// Completes a spare of at least `needed` bytes for a record of the class `room`, and returns its size class. It is small
     /// if there is no space for a whole one and the record may use the reserve.
+    ///
+    /// It runs when that record does not fit into the current segment, and does all steps that the background has not done yet.
     pub(super) fn make_spare(&mut self, needed: u64, room: Room) -> Result<SegmentSize, DiskError> {
         // The start record and one record take at most half of a segment.
         let size = self.segment_bytes.max(2 * needed);
@@ -48,13 +57,18 @@ impl<D: Disk> Files<D> {
     }
 
     /// Makes a small spare of at least `needed` bytes for a record of the class `room`. It takes a file of the reserve if the
-    /// class may have one. Otherwise only an urgent record gets a spare, from the last free space.
+    /// class may have one. Otherwise only `Urgent` and `Last` get a spare, from the last free space. An earlier spare is replaced.
+    ///
+    /// It runs if there is no space for a whole spare, and for each replacement of a small segment by `replace_current`.
     pub(super) fn make_small_spare(&mut self, needed: u64, room: Room) -> Result<(), DiskError> {
+        // `files_kept` files have to remain for higher classes. `Whole` and `Scarce` may take none at all.
         let Some(files_kept) = room.files_kept() else {
             return Err(full());
         };
+        // This opens the longest file. If that is too short, it is extended, if necessary at the cost of other files.
         let chosen = self.reserve.choose(&mut self.disk, needed, files_kept);
         if let Some(chosen) = unless_full(chosen)? {
+            // This renames the file. An error other than a full disk fails the log: the name on the disk is unknown then.
             let taken = self.reserve.take(&mut self.disk, chosen);
             self.spare = Some(self.remember_failure(taken)?);
             return Ok(());
@@ -93,9 +107,10 @@ impl<D: Disk> Files<D> {
     }
 
     /// Does one step of completing the reserve, and then a spare of this size for records of the class `room`. Returns whether
-    /// there is more to do.
+    /// there is more to do. Each background step calls it for a usual segment for commands.
     ///
-    /// A lack of space is noted, and returned as [`DiskError::Full`]. It ends once a spare for commands is complete.
+    /// A lack of space is noted, and returned as [`DiskError::Full`]. `is_short_of_space` is true from then on, until a
+    /// spare for commands is complete.
     pub(crate) fn prepare(&mut self, size: u64, room: Room) -> Result<bool, DiskError> {
         if self.refill_reserve()? {
             return Ok(true);
