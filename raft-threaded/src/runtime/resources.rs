@@ -29,7 +29,8 @@ use crate::types::trouble::Trouble;
 
 /// Interval of the measurements.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// A disk is small unless it has room for this many files of the log, beside the snapshots.
+/// A disk is small unless it has this many times the space that the log needs to begin a file, beside the snapshots. That space is
+/// one segment on a server, and three on a host.
 const SEGMENTS_MIN: u64 = 4;
 
 /// The results of one measurement; a value is `None` if the server has no such thing, or the system does not report it.
@@ -265,7 +266,7 @@ struct Shortage {
     needed_bytes: u64,
 }
 
-/// Returns the shortage if the disk lacks room for [`SEGMENTS_MIN`] files of the log and `snapshot_copies` times the present snapshots.
+/// Returns the shortage if the disk lacks room for [`SEGMENTS_MIN`] times `segment_bytes` and `snapshot_copies` times the present snapshots.
 fn shortage(space: &SpaceStatus, segment_bytes: u64, snapshot_copies: u64) -> Option<Shortage> {
     let available_bytes = space.free_bytes + space.log_bytes + space.snapshot_bytes;
     let needed_bytes = SEGMENTS_MIN * segment_bytes + snapshot_copies * space.snapshot_bytes;
