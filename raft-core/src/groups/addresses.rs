@@ -32,7 +32,7 @@ impl<S: StateMachine> Groups<S> {
         all.filter_map(|(host, address)| Some((host, address.as_deref()?)))
     }
 
-    /// Sends the address to the hosts that have not confirmed it. It is called with each pulse.
+    /// Sends the address to the hosts that have not confirmed it. It is called once in each `pulse_interval`.
     pub(super) fn repeat_address(&mut self) {
         let Some(address) = &self.address else {
             return;

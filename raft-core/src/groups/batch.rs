@@ -1,6 +1,9 @@
 //! Serving a few groups at a time, from their inputs to their replies, while their replicas stay in the processor's cache.
 //!
 //! Read first: "Many active groups" in the [guide](crate::guide::many_groups). No driver has to use these methods.
+//!
+//! A *turn* collects the outputs of one replica: `serve` begins it, and `end_turn` ends it (`serve.rs`). A *task* takes the
+//! state machine out of its replica, with the calls that are due.
 
 use alloc::vec::Vec;
 

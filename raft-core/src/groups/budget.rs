@@ -63,7 +63,7 @@ fn allowance(budget: u64, total: u64, own: u64) -> u64 {
 }
 
 impl<S: StateMachine> Groups<S> {
-    /// Measures the usage of a replica, and updates the sum of the host.
+    /// Measures the usage of a replica, and updates the sum of the host. Each turn of the replica ends with this.
     #[inline]
     pub(super) fn account(&mut self, place: Place) {
         let slot = &mut self.slots[place];
@@ -81,7 +81,8 @@ impl<S: StateMachine> Groups<S> {
         }
     }
 
-    /// Tells a replica how many more requests it may accept, and whether it has to refuse entries.
+    /// Tells a replica how many more requests it may accept, and whether it has to refuse entries. It is called before each
+    /// input that can take from the budgets, and in each turn of a replica that refuses entries or commands.
     #[inline]
     pub(super) fn apply_budgets(&mut self, place: Place) {
         self.account_last_admitted();

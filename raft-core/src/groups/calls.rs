@@ -7,6 +7,9 @@
 //! A *call* is such a request while it is under way. Messages may be lost, so it repeats its open questions until its timeout.
 //! `stores.rs` has the side of the hosts that answer, and `survey.rs` the search for the group id.
 //!
+//! A store is *blank* while its cluster is `ClusterId::NONE`. A host sends `Confirm` with a *ticket* before it creates a store,
+//! to learn whether the `Prepare` is still wanted. `finish` gives the driver the result of its request.
+//!
 //! Invariant: no configuration is sent while a host is known to have a store of another cluster.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -344,7 +347,8 @@ impl<S: StateMachine> Groups<S> {
         survey
     }
 
-    /// Begins the calls that have room in the window and repeats those that are due, at most `calls_max` in all.
+    /// Begins the calls that have room in the window and repeats those that are due, at most `calls_max` in all. It is called
+    /// at each drain.
     pub(super) fn repeat_calls(&mut self, calls_max: usize) {
         for _ in 0..calls_max {
             if self.calls.can_begin() {
@@ -532,7 +536,8 @@ impl<S: StateMachine> Groups<S> {
         Some(call.group)
     }
 
-    /// Handles the reply of a host to `Prepare` or `Bootstrap`: its store, or the reason why it offers none.
+    /// Handles the reply of a host to `Prepare` or `Bootstrap`: its store, or the reason why it offers none. `NoStore::Full`
+    /// means `replicas_max`, and `NoSpace` a full disk.
     pub(super) fn on_prepared(&mut self, host: NodeId, number: u64, store: Result<Store, NoStore>) {
         // Procedures prepare stores with the same messages, and know their own replies by the number.
         self.procedures

@@ -5,6 +5,9 @@
 //!
 //! A *ballot* is a reply to a request for a vote or a pre-vote. A reply is *prompt* if it has spent hardly any time in queues.
 //!
+//! `campaigns.rs` reports the events, and grants a *permit* to campaign only while fewer than `size` are in use. A campaign is
+//! *open* while it holds its permit. A *ping* is a message to a voter's host that waits in the same queues as ballots.
+//!
 //! Invariant: silence shrinks the window only for a bounded time. Groups whose other members are gone must not starve the rest.
 
 use alloc::collections::BTreeMap;
@@ -25,7 +28,8 @@ const LOST_TIMEOUTS: u64 = 20;
 /// The length of a break, as a multiple of the delay that has caused it. That delay counts up to one link timeout.
 const BREAK_FACTOR: u64 = 4;
 
-// The following spans are the link timeout divided by these numbers. Hosts use the election timeout as their link timeout.
+// The following spans are the link timeout divided by these numbers. Their reasons assume that it equals the election timeout,
+// as the documentation of that option advises.
 
 /// A ballot that has spent more than this in queues shows congestion, well before campaigns expire.
 const CONGESTED_DIVISOR: u64 = 4;

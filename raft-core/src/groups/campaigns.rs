@@ -5,6 +5,10 @@
 //! A *ballot* is a reply to a request for a vote or a pre-vote. The usual stages of a replica are `Absent`, `Waiting`, `Granted`,
 //! `Open`, and `Absent` again.
 //!
+//! `Candidacy` is the state of the node: `Leaderless` while its timer runs, `Suspended` while this host has stopped it, `Asks`
+//! or `StoresVote` as a candidate, `Elected` until its first commit as the leader, and `Decided` after that, under another
+//! leader, or after a halt. A *turn* is the drain of one replica (`serve.rs`).
+//!
 //! Invariant: a replica without an election timer and without a leader is in a queue. Every permit ends within a bounded time.
 
 use alloc::collections::BTreeMap;
@@ -55,7 +59,7 @@ pub(super) struct Campaigns {
     last_number: u64,
     /// For each [`Queue`]: the number of permits that its replicas hold.
     open: [u32; 3],
-    /// The number of permits since the last pulse, which `campaigns_max` limits.
+    /// The number of permits since this host last sent its pulses, which `campaigns_max` limits.
     pub(super) granted_since_pulse: u32,
     /// The random number of the latest ping, which its answer repeats.
     ping_call: u64,
@@ -109,7 +113,7 @@ impl Campaigner {
         self.attempts > 0 && now < self.begun + Span(election_timeout.0 / 2)
     }
 
-    /// Returns whether the host has to follow its elections.
+    /// Returns whether the host has to follow its elections. `follow_campaign` then runs after each of its drains.
     #[inline]
     pub(super) fn is_active(&self) -> bool {
         self.attempts > 0 || self.stage != Stage::Absent
@@ -271,7 +275,8 @@ impl<S: StateMachine> Groups<S> {
         }
     }
 
-    /// Grants the free permits to the replicas that have waited longest, queue by queue. They campaign in their next turn.
+    /// Grants the free permits to the replicas that have waited longest, queue by queue. They campaign in their next turn. It
+    /// is called at the end of each drain.
     pub(super) fn grant_campaigns(&mut self) {
         for queue in [Queue::Fresh, Queue::Failing, Queue::Unlinked] {
             while self.may_grant(queue)

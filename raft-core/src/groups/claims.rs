@@ -3,6 +3,10 @@
 //! Read first: `link.rs`. A *claim* states that a store leads or follows another one in a term, and replaces the heartbeats of an
 //! idle group. A *partner* of a replica is a member with which it exchanges claims: the leader, and for a leader also its peers.
 //!
+//! A replica is known by its *place* in the table of slots. To *queue* it is to have it drained soon, in its *turn*
+//! (`serve.rs`). `Partner::claims` tells whether the replica makes its own claim, and `Partner::link` is the state that it was
+//! last given.
+//!
 //! Invariant: after each drain of a replica, its view of the links and its own claims are compared with the links. So no
 //! change is missed, in whichever order messages and pulses arrive.
 
@@ -55,7 +59,8 @@ impl<S: StateMachine> Groups<S> {
         self.links.iter().map(|(host, link)| (*host, link.is_up()))
     }
 
-    /// Takes down the links whose time is over, and appends pulses to `outputs` if they are due.
+    /// Takes down the links whose time is over, and appends pulses to `outputs` if they are due. A drain begins with this once
+    /// `links_due` has come.
     pub(super) fn tick_links(&mut self, outputs: &mut Vec<GroupsOutput<S>>) {
         self.expire_links();
 
@@ -216,7 +221,8 @@ impl<S: StateMachine> Groups<S> {
         }
     }
 
-    /// Tells a replica what has changed on the links, and the links what has changed in its claims.
+    /// Tells a replica what has changed on the links, and the links what has changed in its claims. It is called at the end of
+    /// each full turn. With `has_link_news`, it is also called before the replica's next input or drain.
     #[inline]
     pub(super) fn exchange_claims(&mut self, place: Place) {
         let slot = &self.slots[place];

@@ -1,5 +1,7 @@
 //! An index from each other host to the replicas that the state of its link may concern.
 //!
+//! The host uses it to find the replicas to wake when a link goes up or down (`claims.rs`), without a scan of all of them.
+//!
 //! Invariant: the index may name too many places, also empty ones, but never too few.
 
 use alloc::collections::BTreeMap;

@@ -4,6 +4,9 @@
 //! this end forgets all claims and begins a new session, as a restarted host does. A link that is up is bound to one
 //! session of the other end, so that end goes down too, and both begin with empty sets.
 //!
+//! The host sends `next_pulse` once in each `pulse_interval`, and calls `reset` when `deadline` has passed (`claims.rs`). A
+//! claim replaces the heartbeats of an idle group.
+//!
 //! Invariant: once a pulse is echoed, the other end has applied its changes and all earlier ones of this session.
 
 use alloc::collections::BTreeMap;
@@ -150,7 +153,8 @@ impl Link {
         self.up.is_some()
     }
 
-    /// Returns whether the other host can answer questions. One of version 0 would take them for requests to create a store.
+    /// Returns whether the link is up, and the other host knows `AskClusters` and `Confirm`. One of version 0 creates a store
+    /// for any `Prepare`, so it cannot merely be asked about one.
     pub(super) fn can_answer(&self) -> bool {
         self.is_up() && self.peer_version == PeerVersion::Current
     }

@@ -26,8 +26,8 @@ const BUDGET_DIVISOR: u64 = 4;
 
 /// The inputs that wait for one replica, and the facts that tell which others may wait.
 ///
-/// It is one cache line apart from the replica, so that holding an input back does not load the replica. It is *open* from the
-/// end of a turn until the next input or turn. A closed mailbox is empty, and accepts nothing.
+/// It fills one cache line and is stored apart from the replica, so that holding an input back does not load the replica. It is
+/// *open* from the end of a turn until the next input or turn. A closed mailbox is empty, and accepts nothing.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub(super) struct Mailbox {
@@ -145,7 +145,7 @@ impl<S: StateMachine> Groups<S> {
         true
     }
 
-    /// Adds the replies for the completed writes to the outputs.
+    /// Adds the replies for the completed writes to the outputs, in each drain before the turns.
     pub(super) fn send_prepared_replies(&mut self) {
         // Load all replies into the cache together, before the driver encodes them one by one. `black_box` keeps the reads.
         let mut sum = 0;
@@ -191,7 +191,8 @@ impl<S: StateMachine> Groups<S> {
         slot.has_open_mailbox = true;
     }
 
-    /// Gives a replica the inputs that wait, and lets no others wait.
+    /// Gives a replica the inputs that wait, and lets no others wait. It is called before any other input of the replica, and
+    /// at the start of its turn.
     #[inline(never)]
     pub(super) fn close_mailbox(&mut self, place: Place) {
         let slot = &mut self.slots[place];

@@ -1,6 +1,9 @@
 //! Adding and removing the hosts of a group, with an [`Admin`] for each replica that has such a request. The changes and
 //! transfers of procedures take the same way.
 //!
+//! A *turn* is the drain of one replica (`serve.rs`). `finish` sends the `Done` to the driver. For a procedure, `answer_order`
+//! sends the outcome to its host instead.
+//!
 //! Invariant: each of these requests ends in one `Done`, and its outcome is not also returned as an output of the replica. The
 //! replica knows it by a random id, because the program may use the request's own id for another request to the replica.
 
@@ -135,7 +138,7 @@ impl<S: StateMachine> Groups<S> {
         // The program may use the id of its request to the host for another request to the replica.
         let inner_id = RequestId(self.random.next_u64());
         match next {
-            // `admin` decides when the replica gets the change.
+            // `admin` decides when the replica gets the change. Its `attach` begins any change, also a removal.
             Next::Change(change) => {
                 changes.open.insert(inner_id, Change { asker, next: None });
                 let status = slot.replica.status();

@@ -4,8 +4,11 @@
 //!
 //! Invariant: an input reaches only the replica that it was meant for, and its cost does not depend on idle replicas.
 
-// Before an input, one of the `admit` methods queues its replica. A drain gives each queued replica a *turn*, which collects its
-// outputs: see `serve.rs`. A replica is known by its *place*, which is the index of its slot in the table of the host.
+// Before an input, one of the `admit` methods queues its replica. A drain gives each queued replica a *turn*, which collects
+// its outputs: see `serve.rs`. A replica is known by its *place*, which is the index of its slot in the table of the host.
+// *Pulses* are the heartbeats between hosts (`link.rs`). The *budgets* limit the memory and the requests of all replicas
+// together (`budget.rs`). *Rare work* is all that a replica does beyond requests and replication, such as snapshots
+// (`replica/drain.rs`).
 
 mod addresses;
 mod batch;
@@ -108,7 +111,7 @@ pub struct Groups<S: StateMachine> {
     stores: BTreeMap<GroupId, PendingStore>,
     /// The tickets for new stores. Only groups without a store here have one.
     tickets: BTreeMap<GroupId, Ticket>,
-    /// The requests that wait for answers of other hosts.
+    /// The requests that wait for answers of other hosts, such as `Create`. They are not the calls of state machines.
     calls: Calls,
     twins: Twins,
     procedures: Procedures,
@@ -318,7 +321,8 @@ impl<S: StateMachine> Groups<S> {
         self.end_outputs(outputs);
     }
 
-    /// Gives a turn to the replicas that have waited longest, at most `turns_max` of them.
+    /// Gives a turn to the replicas that have waited longest, at most `turns_max` of them. A *task* has the due calls of a
+    /// state machine that the driver runs.
     #[inline(always)]
     fn serve_ready_replicas(&mut self, turns_max: usize) {
         // The number is fixed here, so a replica that is queued during these turns waits for the next drain.

@@ -30,8 +30,8 @@ pub enum Packet {
     Host(Box<HostMessage>),
 }
 
-/// A pulse, a step in the creation of a store or a group, a comparison of the clusters of groups, a step of a procedure, or the
-/// address of a client port.
+/// A pulse (the heartbeat between hosts), a step in the creation of a store or a group, a comparison of the clusters of groups,
+/// a step of a procedure, or the address of a client port.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostMessage {
     pub(super) from: NodeId,

@@ -3,6 +3,10 @@
 //! A host has one set of [`Permits`] for each of the two. Taking a snapshot has two steps: the state machine produces an *image*,
 //! and a job of the driver writes it.
 //!
+//! An image *pauses* while its job has written nothing for an election timeout. A call of a state machine is *slow* once it has
+//! lasted as long, unless it takes the image. An *offer* is the leader's `InstallSnapshot`, which names the member to fetch the
+//! snapshot from.
+//!
 //! Invariant: a hanging state machine or a silent source keeps a permit only for a bounded time. Slow state machines leave one
 //! permit to the others, unless there is only one.
 
@@ -205,7 +209,8 @@ const fn source_of(offer: &Envelope) -> Option<Member> {
 }
 
 impl<S: StateMachine> Groups<S> {
-    /// Requests the permits that a replica has begun to need, and releases those that it no longer needs.
+    /// Requests the permits that a replica has begun to need, and releases those that it no longer needs. It is called after
+    /// each full turn (`serve.rs`), and when the replica is removed.
     #[inline(always)]
     pub(super) fn update_permits(&mut self, place: Place, needs: SnapshotNeeds) {
         let slot = &mut self.slots[place];
@@ -290,6 +295,7 @@ impl<S: StateMachine> Groups<S> {
     }
 
     /// Passes the job that writes an image to the driver. An image whose task has outlasted its permit waits for a new one.
+    /// Each full turn of its replica then tries again.
     #[cold]
     pub(super) fn write_image(&mut self, place: Place, job: SnapshotJob<S::Image>) {
         let slot = &mut self.slots[place];
@@ -304,7 +310,8 @@ impl<S: StateMachine> Groups<S> {
         }
     }
 
-    /// Gives a replica with a permit the offer that was kept for it, so that it fetches the snapshot.
+    /// Gives a replica with a permit the offer that was kept for it, so that it fetches the snapshot. It is called before each
+    /// drain of a replica that has or awaits that permit.
     ///
     /// If the link to its source is down and other replicas wait, it gives the source up instead, which frees the permit.
     #[cold]

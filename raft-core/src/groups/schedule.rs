@@ -43,7 +43,8 @@ enum State {
 }
 
 impl Schedule {
-    /// Cancels the timer and the pending turn of a place. The tables grow if the place is a new one.
+    /// Cancels the timer and the pending turn of a place. The tables grow if the place is a new one. It is called when a
+    /// replica is inserted or removed.
     pub(super) fn clear(&mut self, place: Place) {
         let length = self.states.len().max(place + 1);
         self.states.resize(length, State::Absent);
@@ -135,7 +136,7 @@ impl Schedule {
     }
 
     /// Handles at most `timers_max` timers that have expired, and queues the replicas that are due. `deadline_of` returns the
-    /// present deadline of a replica.
+    /// present deadline of a replica. It is called at each drain, before the turns.
     pub(super) fn expire(
         &mut self,
         now: Time,

@@ -6,6 +6,10 @@
 //!
 //! One of the `admit` methods comes before each input. A turn is [`Groups::serve`], followed by [`Groups::end_turn`].
 //!
+//! *Rare work* is all that a replica does beyond requests and replication, such as snapshots (`replica/drain.rs`). The
+//! *budgets* are those of `budget.rs`. A *mailbox* keeps inputs that need no turn of their own (`mailbox.rs`). `Slot::give`
+//! passes an input to the replica, and makes the turn a full one.
+//!
 //! Invariant: after a turn, the status of the replica shows nothing that its outputs do not.
 
 use alloc::boxed::Box;
@@ -229,6 +233,7 @@ impl<S: StateMachine> Groups<S> {
         if let Some(job) = self.slots[place].late_image.take() {
             self.write_image(place, *job);
         }
+        // A state waits to be hashed, for the comparison with those of the other members.
         if let Some(state) = self.slots[place].replica.take_frozen() {
             self.outbox
                 .push(GroupsOutput::Snapshot(id, SnapshotJob::Hash(state)));

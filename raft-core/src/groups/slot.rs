@@ -62,7 +62,7 @@ pub(super) struct Slot<S: StateMachine> {
     pub(super) offer: Option<Box<Envelope>>,
     /// Its part in the admission of campaigns.
     pub(super) campaigner: Campaigner,
-    /// The host that waits for the identity of the store.
+    /// The host that waits for the identity of the store, after its `Prepare` or `Bootstrap`. A later one replaces it.
     pub(super) caller: Option<Caller>,
     /// The changes of membership and the transfers that the host has requested at it.
     pub(super) changes: Option<Box<Changes>>,
@@ -126,7 +126,8 @@ impl<S: StateMachine> Slot<S> {
         self.replica.handle(Event { at, input });
     }
 
-    /// Returns whether the host has any work for it that only a full turn does.
+    /// Returns whether the host has any work for it that only a full turn does. At the end of a full turn, the result becomes
+    /// `needs_full_turn`.
     pub(super) fn has_host_work(&self) -> bool {
         let Self {
             // These fields stand for no work.

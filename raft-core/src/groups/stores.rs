@@ -7,6 +7,9 @@
 //! A new store takes the messages `Prepare`, `Confirm` with the ticket, `Confirmed` and `Prepared`. `calls.rs` has the side of the
 //! caller, which repeats its request until it has an answer. A store is *blank* until it belongs to a cluster.
 //!
+//! `twins.unopened` has the stores whose replicas the driver could not start. A host of `PeerVersion::Older` runs a release
+//! without tickets, and one of `Unknown` has sent no pulse yet.
+//!
 //! Invariant: a host has at most one store of a group, including those that are being created or deleted.
 
 use alloc::boxed::Box;
@@ -260,7 +263,8 @@ impl<S: StateMachine> Groups<S> {
         self.slots[place].caller = Some(caller);
     }
 
-    /// Replies to the host that waits for the identity of a replica's store, if there is one and the answer is known.
+    /// Replies to the host that waits for the identity of a replica's store, if there is one and the answer is known. It is
+    /// called at the end of each full turn of the replica (`serve.rs`).
     #[inline]
     pub(super) fn answer_caller(&mut self, place: Place) {
         let slot = &mut self.slots[place];
@@ -389,6 +393,7 @@ fn may_be_needed<S: StateMachine>(replica: &Replica<S>) -> bool {
     // have reported.
     let is_configuration_final =
         status.configured.index <= status.commit_index || status.removed.is_some();
+    // This check fails exactly if the replica counts as a member.
     let is_member = Admin::check_reset(&status).is_err();
     !is_configuration_final || is_member
 }

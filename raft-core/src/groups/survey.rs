@@ -3,6 +3,9 @@
 //! The hosts answer at different times. A group that moves meanwhile can be on none of them when it answers. So a survey that finds
 //! nothing asks again. A group escapes both rounds only if it leaves all of its hosts during each.
 //!
+//! `calls.rs` sends the questions. It ends a round as soon as `awaited` is empty, and calls `check` before it confirms a new
+//! store or sends a configuration. A blank store belongs to no cluster, so its host answers as if it had none.
+//!
 //! Invariant: a survey that ends without an answer of some host has waited for it while it could still answer in time.
 
 use alloc::collections::{BTreeMap, BTreeSet};

@@ -28,7 +28,7 @@ pub(super) struct Twins {
     known: BTreeSet<Twin>,
     /// When the hosts are asked about the known twins again.
     recheck_due: Time,
-    /// The stores of this host that have no replica.
+    /// The stores of this host whose replicas the driver could not start.
     pub(super) unopened: BTreeMap<GroupId, Identity>,
     /// The hosts that have to answer.
     queues: BTreeMap<NodeId, Queue>,
@@ -118,7 +118,7 @@ impl<S: StateMachine> Groups<S> {
         self.twins.known.retain(|twin| twin.group != group);
     }
 
-    /// Sends each host its next question. It is called with each pulse.
+    /// Sends each host its next question. It is called once in each `pulse_interval`.
     pub(super) fn look_for_twins(&mut self) {
         if self.now >= self.twins.recheck_due {
             self.recheck_known_twins();
@@ -191,7 +191,8 @@ impl<S: StateMachine> Groups<S> {
 
     /// Answers a host with those of the `asked` groups that belong to another cluster here than the question names.
     ///
-    /// A survey before a creation names `ClusterId::NONE`, so it learns of any cluster. A ping names no groups.
+    /// A survey before a creation (`survey.rs`) names `ClusterId::NONE`, so it learns of any cluster. A ping, which only
+    /// measures the delay (`campaigns.rs`), names no groups.
     pub(super) fn on_ask_clusters(
         &mut self,
         host: NodeId,

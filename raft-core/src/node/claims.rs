@@ -3,6 +3,9 @@
 //! Read first: `groups/link.rs`, which carries them. A leader claims to lead each of its peers. A follower claims to follow
 //! once its leader's claim is in force, so a leader stops its heartbeats only for followers that have no election timer.
 //!
+//! A claim is *in force* from the `Input::Link` with which the host reports it. `is_claimed` says so of the leader's claim. The
+//! host reports a leader's own claim to it too, so on a leader the flag means that it takes part in claims.
+//!
 //! Invariant: claims affect timers, the refusal of votes, stepping down, the choice of a successor and the entries in
 //! memory. No commit, read, promise or change of membership depends on them.
 
@@ -81,8 +84,8 @@ impl Node {
         leader.into_iter().chain(peers)
     }
 
-    /// Returns a summary if this node makes all of its claims. While it stays the same, the partners change only with an
-    /// observation.
+    /// Returns a summary if this node makes all of its claims. The host compares it after each drain, and skips the comparison
+    /// of the partners while it stays the same. They then change only with an `Observation`, which the host notices anyway.
     #[inline]
     pub(crate) fn steady_claims(&self) -> Option<SteadyClaims> {
         let mut boots = 0_u64;
@@ -109,12 +112,13 @@ impl Node {
         Some(SteadyClaims { boots, links })
     }
 
-    /// Returns whether a follower has nothing to learn from a heartbeat, and nothing to say in a reply.
+    /// Returns whether a follower has nothing to learn from a heartbeat, and nothing to say in a reply. It makes its claim
+    /// exactly then.
     #[inline]
     fn needs_no_heartbeats(&self, follower: &Follower) -> bool {
         let is_voter = || self.configuration().voters.contains(&self.me());
         let aside = follower.aside.as_deref();
-        // Requests for leadership and reports of fitness are only sent in reply to heartbeats.
+        // A follower asks for leadership, and repeats a report of its fitness, only in reply to a heartbeat.
         let wants_to_lead = aside.is_some_and(|aside| aside.ask_after.is_some() && is_voter());
         let reported = aside.and_then(|aside| aside.reported);
         // Only heartbeats find out that a state machine hangs.
@@ -183,7 +187,8 @@ impl Node {
         }
     }
 
-    /// Returns whether claims stand for the heartbeats by which this node would know that its state is up to date.
+    /// Returns whether claims stand for the heartbeats by which this node would know that its state is up to date. The replica
+    /// does not count as cut off meanwhile.
     pub(crate) fn is_kept_current(&self) -> bool {
         let has_majority = self.leads().is_none() || self.has_claims_of_a_majority();
         self.is_claimed && has_majority && self.freshness.awaits().is_none()
@@ -198,8 +203,8 @@ impl Node {
         self.configuration().tally(|voter| Some(has_claim(voter))) == Tally::Won
     }
 
-    /// Evicts the entries that are applied and that every peer has. With the tails of thousands of groups in memory, each new
-    /// entry would take a page that is in no cache.
+    /// Evicts from memory the entries that are applied and that every peer has. It is called at each drain while `is_claimed`.
+    /// With the tails of thousands of groups in memory, each new entry would take a page that is in no cache.
     #[inline]
     pub(super) fn evict_unneeded(&mut self) {
         // An entry can only be read again once it is on the disk.

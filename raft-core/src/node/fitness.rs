@@ -111,8 +111,9 @@ impl Successor {
 }
 
 impl Follower {
-    /// Returns whether this follower has to report its `own` fitness now, and remembers the report. `assumed` is the fitness that
-    /// the leader's heartbeat implies. A report that differs from it is repeated once in each `interval`.
+    /// Returns whether this follower has to report its `own` fitness now, and remembers the report. `assumed` is the fitness
+    /// that the leader assumes, as far as this follower knows. A report that differs from it is repeated once in each
+    /// `interval`.
     #[inline]
     fn schedule_report(
         &mut self,
@@ -277,8 +278,9 @@ impl Node {
         }
     }
 
-    /// Tells the leader the fitness of this follower, unless it is healthy and has the priority that the leader assumes. That
-    /// priority comes with the heartbeat `from_leader`.
+    /// Tells the leader the fitness of this follower, at intervals, while that differs from the assumed one, and once when it
+    /// no longer does. It is called for each heartbeat, which carries `assumed_priority`, and for the first message of a new
+    /// leader. That priority is not known then, so the caller passes this node's own, and at least 1.
     pub(super) fn report_fitness(&mut self, from_leader: &Envelope, assumed_priority: u32) {
         let keeps_up = self.track_apply_lag();
         let is_healthy = keeps_up && self.is_machine_sound();
@@ -359,7 +361,8 @@ impl Node {
         self.options.election_timeout.times(PACE)
     }
 
-    /// Raises an alert if the disk stalls. A leader that is unfit transfers leadership if that helps.
+    /// Raises an alert if the disk stalls. A leader that is unfit transfers leadership if that helps. It is called in any role:
+    /// at each tick, when a write finds no space, and after a comparison of states.
     pub(super) fn check_fitness(&mut self) {
         if self.disk_stalls() && !self.stall_said {
             self.stall_said = true;
@@ -440,7 +443,8 @@ impl Node {
         self.rare_mut().unwell.fail(now, pause);
     }
 
-    /// Asks the leader for leadership, at intervals, if this node has a higher priority than the one in its `heartbeat`.
+    /// Asks the leader for leadership, at intervals, if this node has a higher priority than the one in its `heartbeat`. It is
+    /// called for each heartbeat. `leader_priority` comes from `priority_for`, so it can be lower than the leader's own.
     pub(super) fn maybe_request_leadership(&mut self, heartbeat: &Envelope, leader_priority: u32) {
         let priority = self.options.priority;
         if priority <= leader_priority {
@@ -479,6 +483,7 @@ impl Node {
     /// Returns whether this follower would be a good leader: it is a healthy voter, its state is up to date, and it has had no
     /// trouble recently.
     fn is_ready_to_lead(&self) -> bool {
+        // The age is the staleness of the state: see `Replica::staleness`.
         let age = self.freshness.age(self.now);
         let is_up_to_date = age.is_some_and(|age| age < self.options.election_timeout);
         self.configuration().voters.contains(&self.me())

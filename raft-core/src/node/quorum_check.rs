@@ -4,6 +4,9 @@
 //! other one can revert the change. So the leader first appends a no-op entry as a probe. A round of heartbeats would not be
 //! enough: a disk that hangs shows only when something is written.
 //!
+//! The check is a step of a change of membership (`membership.rs`). It is unrelated to the rule by which a leader without a
+//! majority steps down.
+//!
 //! Invariant: a member counts only if the probe is on its disk, and the leader still has contact with it.
 
 use serde::{Deserialize, Serialize};
@@ -31,7 +34,7 @@ pub(super) struct QuorumCheck {
     probe: Index,
     /// When the check fails, if a needed voter still lacks the probe.
     until: Time,
-    /// The limit for `until` while the needed voters are only slow.
+    /// The time up to which `until` is extended while the needed voters are only slow. `until` may be later from the start.
     latest: Time,
 }
 
@@ -39,15 +42,19 @@ pub(super) struct QuorumCheck {
 pub(super) enum Checked {
     /// The new voters can commit, so the change may go on.
     Passed,
-    /// The result is not known yet. The caller asks again later.
+    /// The result is not known yet. The caller renews the timeout of the request, and asks again at the next drain.
     Pending,
-    /// This node is needed, and has not answered or cannot store entries.
+    /// This node is needed, and has not answered or cannot store entries. The caller reverts the change, and refuses it with
+    /// `NotCaughtUp`.
     Failed(NodeId),
 }
 
 impl Node {
-    /// Begins or continues the check of `new`, the configuration that is to follow the present one. The caller keeps `check`
-    /// between the calls, and passes `None` in the first.
+    /// Begins or continues the check of `new`, which is the final configuration of the change and never a joint one. The leader
+    /// calls it at each drain, once all new voters have caught up as learners. It keeps `check` between the calls, and passes
+    /// `None` in the first.
+    ///
+    /// The request does not time out meanwhile. So only `until` limits a probe, and the number of probes has no limit.
     pub(super) fn check_quorum(
         &mut self,
         check: &mut Option<QuorumCheck>,
@@ -89,12 +96,12 @@ impl Node {
         let present = &self.configuration().voters;
         let adds_voters = new.voters.difference(present).next().is_some();
         let patience = if adds_voters {
-            // A new voter has as much time for the probe as for a round of catching up.
+            // A new voter has as much time for the probe as it may be silent while it catches up.
             self.options.catch_up_timeout
         } else {
             self.options.election_timeout.times(WAIT_TIMEOUTS)
         };
-        // However slow the disks are, the request needs its outcome in time.
+        // `request_timeout` caps only the extension for slow disks. It does not shorten `patience`.
         let stalls = self.options.disk_stall_timeout.times(WAIT_STALLS);
         let patience_if_slow = stalls.min(self.options.request_timeout);
 

@@ -120,7 +120,8 @@ impl Note {
         self.count = self.count.saturating_add(later.count);
     }
 
-    /// Reads one line of a file. Returns `None` if it is cut or damaged.
+    /// Reads one line of a file. Returns `None` if it ends before its kind, or if its time, length or count cannot be read.
+    /// Other damage is not noticed.
     fn parse(line: &str) -> Option<Self> {
         let mut fields = line.splitn(5, ' ');
         let at = Calendar::parse(fields.next()?)?.0;
@@ -234,7 +235,8 @@ fn month_of(mut day: u64) -> (Month, u64) {
 }
 
 impl Calendar {
-    /// Reads the alternate form. Returns `None` for any other text, and for a time of 2^63 nanoseconds or more.
+    /// Reads the alternate form: seven numbers and a `Z`. It checks neither which separator stands where nor the ranges of the
+    /// numbers, apart from day 0. Returns `None` for a time of 2^63 nanoseconds or more.
     fn parse(text: &str) -> Option<Self> {
         let fields = text.strip_suffix('Z')?.split(['-', 'T', ':', '.']);
         let number = |field: &str| field.parse::<u16>().ok().map(u64::from);

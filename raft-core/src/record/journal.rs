@@ -1,5 +1,8 @@
 //! Finds the notable events of a node in its status, and merges repetitions.
 //!
+//! An *outage* is a period in which a member has no leader or its writes fail. An *incident* is an unplanned change of leader
+//! or a lasting outage; a driver can save a recording of it. A *series* is an event with its repetitions.
+//!
 //! Invariant: the first of equal events is reported at once. Repetitions follow as one note, less and less often.
 
 use alloc::collections::BTreeMap;
@@ -308,7 +311,8 @@ impl Journal {
         self.incident.take()
     }
 
-    /// Notes a new change of leader, and the first leader after the start. `reason` replaces the node's own explanation.
+    /// Notes a new change of leader, and the first leader after the start. `reason` replaces the node's own explanation. The
+    /// status keeps showing the latest change, so `self.change` tells whether it is new.
     fn observe_leader(&mut self, status: &Status<'_>, now: Time, reason: Option<&str>) {
         if let Some(change) = status.leader_change
             && self.change.is_none_or(|seen| seen.is_outdated_by(change))
@@ -442,6 +446,7 @@ impl Journal {
     }
 
     /// Reports an outage once it lasts, so that it is known even if the process is killed, and again with each new cause.
+    /// `since` is its beginning, unless one is under way already.
     fn go_on_failing(&mut self, failure: Failure, since: Time, trouble: Option<&str>, now: Time) {
         let is_start = match failure {
             // Each node starts without a leader, which is no incident.

@@ -46,7 +46,8 @@ impl Load {
 }
 
 impl<S: StateMachine> Groups<S> {
-    /// Looks at the load once in each `balance_interval`, and begins a balancing if it is unfair. It is called with each pulse.
+    /// Looks at the load once in each `balance_interval`, and begins a balancing if it is unfair. It is called once in each
+    /// `pulse_interval`.
     pub(in crate::groups) fn balance_if_due(&mut self) {
         let interval = self.options.balance_interval;
         let is_enabled = interval != Span(0);

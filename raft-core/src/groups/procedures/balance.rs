@@ -3,6 +3,9 @@
 //! Each step finds a chain of transfers from a host to one with at least two leaders fewer, as an augmenting path does in a
 //! matching. A chain is needed where the two have no group in common.
 //!
+//! Each pass of a balancing plans from a new inventory (`leadership.rs`). It carries out the plan for `Targets::Fit`, and only
+//! reports the one for `Targets::Answering` as the work that is left.
+//!
 //! Invariant: each step lowers the sum of the squares of these numbers, and no group moves twice in one plan.
 
 use alloc::collections::{BTreeMap, BTreeSet};

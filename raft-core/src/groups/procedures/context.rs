@@ -1,4 +1,7 @@
 //! The part of a host that a procedure uses: its time, its links and its way to send.
+//!
+//! A *procedure* is an operation on the groups of all hosts, such as moving or balancing them. It has no timers: each time that
+//! it is continued, it has to schedule its next deadline again.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;

@@ -1,5 +1,8 @@
 //! Collects what the hosts have of a range of groups. Every procedure decides from such an inventory.
 //!
+//! A procedure polls its `Collector` after each answer and at the times that it has scheduled in the `Context`. A `View` is the
+//! state of one group on one host, and a `Page` has some of a host's views. A store is *blank* while it belongs to no cluster.
+//!
 //! Invariant: a host counts as having no store of a group only if it has answered for the whole range.
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -87,6 +90,7 @@ impl Cursor {
 
     /// Returns when its host counts as silent, unless the page arrives before.
     fn deadline(&self, context: &Context<'_>, host: NodeId) -> Time {
+        // `heard` is the last time at which the link was known to work. `context.begun` is the start of the whole procedure.
         let alive_at = match context.links.get(&host) {
             Some(link) => link.heard.max(link.created),
             // This host has no link to itself.

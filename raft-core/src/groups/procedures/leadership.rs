@@ -1,5 +1,9 @@
 //! The procedures about leadership, which work in passes: take an inventory, judge it, transfer, and begin again.
 //!
+//! The procedure calls `poll` after each answer and at the times that it has scheduled in the `Context`. In an inventory,
+//! `answered` maps each host to those to which its links are up. A leader's `successors` are the other voters that it knows to
+//! be healthy and up to date. `is_fit` is a replica's own judgment, and is false on a host that is about to stop.
+//!
 //! Invariant: success is reported only from an inventory that shows it, never from the answers to transfers.
 
 use alloc::collections::{BTreeMap, BTreeSet};

@@ -17,7 +17,7 @@ pub(crate) enum Order {
         call: u64,
         first: GroupId,
         last: GroupId,
-        /// The claim of the procedure, and its age.
+        /// The claim of the procedure, and the time for which the procedure has run.
         claim: Option<(Claim, Span)>,
     },
     /// Asks a leader for a change. `expect` in it names the configuration.
@@ -44,7 +44,7 @@ pub(crate) enum Order {
     Discard { group: GroupId, store: StoreState },
 }
 
-/// The work that a procedure takes from older ones.
+/// The work that a procedure takes from older ones. It has nothing to do with the claims on links.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Claim {
     /// All work on a group that it moves or removes.
@@ -91,7 +91,8 @@ pub(crate) struct View {
     pub(super) leader: Option<NodeId>,
     pub(super) leading: Option<Leading>,
     pub(super) priority: u32,
-    /// Whether it could lead, as far as it knows itself.
+    /// Whether it could lead, as far as it knows itself: it runs, has its state and is healthy, and its host is not about to
+    /// stop.
     pub(super) is_fit: bool,
     /// False if its state machine hangs, or its state is wrong.
     pub(super) is_machine_sound: bool,

@@ -3,6 +3,10 @@
 //! Read first: [`placement`]. The host that runs a procedure collects an [`inventory`], decides from it, and sends orders, which
 //! the other hosts carry out in [`orders`]. It treats itself like any other host.
 //!
+//! A parameter `call` is the random number that an answer repeats. A `Claim` takes work from older procedures, and has nothing
+//! to do with the claims on links. A *relocation* is the work on one group, and a *pass* is one inventory with the transfers
+//! that follow from it.
+//!
 //! Invariant: each procedure ends in one `Ended`, unless the host stops. It keeps no state that a repetition would need.
 
 mod automatic;
@@ -120,7 +124,8 @@ impl Default for Procedures {
 }
 
 impl Procedures {
-    /// Returns the group for which a call still needs a new store on a host.
+    /// Returns the group for which a call still needs a new store on a host. That host asks before it creates the store, and
+    /// creates none if nothing needs it.
     pub(super) fn wanted_store(&mut self, host: NodeId, call: u64) -> Option<GroupId> {
         let relocation = self.relocation(call)?;
         relocation.wants_store_on(host).then_some(relocation.group)
@@ -193,8 +198,9 @@ impl Procedures {
     /// Takes the claimed work from the procedures that are older than the one which claims it. That procedure has run for `age`, and
     /// its inventory has the number `call`.
     ///
-    /// A call succeeds only if all hosts have answered its inventory. So no copy of it, which a crashed caller may have left
-    /// running, outlives its success and undoes the caller's next step. A late claim looks younger than it is, which costs only a repetition.
+    /// A procedure succeeds only if all hosts have answered its inventory. So no copy of it, which a crashed caller may have
+    /// left running, outlives its success and undoes the caller's next step. A late claim looks younger than it is, which costs
+    /// only a repetition.
     fn supersede(&mut self, now: Time, call: u64, claim: Claim, age: Span) {
         for running in &mut self.running {
             let is_older = running.begun + age < now;
@@ -372,7 +378,7 @@ fn first_stage(
     }
 }
 
-/// Turns the wanted hosts of each group into its goal. Fails if any list is not valid, or names an unknown host.
+/// Turns the wanted hosts of each group into its goal. Fails if any list is not valid, or names a host without a link.
 fn goals_of(
     context: &Context<'_>,
     wanted: &BTreeMap<GroupId, GroupHosts>,
@@ -450,7 +456,8 @@ impl<S: StateMachine> Groups<S> {
         self.now < self.procedures.leaves_until
     }
 
-    /// Keeps replicas of a high priority from taking their leadership back before the host stops.
+    /// Keeps replicas of a high priority from taking their leadership back before the host stops. It is called at the end of
+    /// each drain while `is_leaving`.
     #[cold]
     pub(super) fn drop_requests_for_leadership(&mut self) {
         self.outbox.retain(|output| !asks_for_leadership(output));
@@ -465,7 +472,8 @@ impl<S: StateMachine> Groups<S> {
         }
     }
 
-    /// Lets each procedure go on as far as possible. Then it sends their messages, and reports those that have ended.
+    /// Lets each procedure go on as far as possible. Then it sends their messages, and reports those that have ended. A drain
+    /// calls it once `Procedures::due` has come.
     #[cold]
     pub(super) fn continue_procedures(&mut self) {
         let mut context = Context {

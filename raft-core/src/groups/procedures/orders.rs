@@ -1,5 +1,9 @@
 //! Carries out the orders of a procedure, which may run on another host.
 //!
+//! A *procedure* is an operation on the groups of all hosts, such as moving, draining or balancing them. Its host first takes
+//! an *inventory*: it asks each host for the pages that describe its stores. A `call` is the random number that an answer
+//! repeats. The `claim` of an `Inspect` takes work from the older procedures of this host.
+//!
 //! Invariant: an order has an effect only in the state that it names, and this host keeps nothing for it but a pending change.
 
 use alloc::boxed::Box;
@@ -23,7 +27,8 @@ use super::messages::{Answer, Leading, Membership, Order, Page, StoreState, View
 
 /// The most stores in one page.
 const PAGE_STORES_MAX: usize = 256;
-/// The number of members of its groups that ends a page early. With both limits, a page has less than 100 kB.
+/// The number of members of its groups that ends a page early. With both limits, a page has less than 100 kB. It is built at
+/// once and sent as one message, so a page of thousands of groups would delay the pulses, which keep the links up.
 const PAGE_MEMBERS_MAX: usize = 1_024;
 
 impl<S: StateMachine> Groups<S> {
@@ -133,7 +138,8 @@ impl<S: StateMachine> Groups<S> {
         leads.then_some(place)
     }
 
-    /// Describes the groups from `first` to `last` that this host has, as far as they fit into one page.
+    /// Describes the groups from `first` to `last` that this host has, as far as they fit into one page. The procedure asks
+    /// again from `next`. It recognizes a late or repeated page by `call` and `first`.
     fn page(&self, call: u64, first: GroupId, last: GroupId) -> Page {
         let mut groups = self.groups_for_page(first, last);
         let mut views = Vec::new();
@@ -147,6 +153,7 @@ impl<S: StateMachine> Groups<S> {
             views.push((group, view));
         }
 
+        // `can_elect_without` needs the links to tell whether the other voters reach each other when a host stops.
         let linked = self.links().filter(|(_, is_up)| *is_up);
         Page {
             call,
@@ -176,7 +183,7 @@ impl<S: StateMachine> Groups<S> {
         groups
     }
 
-    /// Returns the state of a group on this host.
+    /// Returns the state of a group on this host. Procedures decide from it, and `Discard` is checked against it.
     fn view(&self, group: GroupId) -> View {
         let Some(slot) = self.slots.get(group) else {
             return self.view_without_replica(group);
@@ -185,6 +192,8 @@ impl<S: StateMachine> Groups<S> {
         let status = node.status();
 
         let is_running = status.halted.is_none();
+        // A replica is `recovering` while it lacks entries that its disk has lost, and `restoring` until its state machine has
+        // loaded a snapshot.
         let has_its_state = status.recovering.is_none() && status.restoring.is_none();
         // An idle replica notices a full disk only when a write fails, so the report of the driver counts, too.
         let is_disk_full = status.disk == DiskHealth::Full || self.procedures.is_disk_full;

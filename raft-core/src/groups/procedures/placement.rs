@@ -4,6 +4,10 @@
 //! joint change (§6) keeps the old voters until the new ones have caught up, so the group never survives fewer failures than
 //! both before and after.
 //!
+//! `relocation.rs` sends the orders of the step, takes a new inventory, and asks again. `Stores` has the `View` of each host
+//! that has reported the group, each from another moment. A store is *blank* while it belongs to no cluster, and *runs* unless
+//! its replica has halted or could not be started. *Twins* are different clusters with the same group id.
+//!
 //! Invariant: only a store that is missing from a committed configuration is deleted, unless the whole group is removed.
 
 use alloc::collections::BTreeSet;
@@ -140,6 +144,7 @@ fn place(
         check_election(stores, inventory)?;
         return Ok(Step::Wait(Obstacle::NoLeader));
     };
+    // `committed` is the last entry that the leader had committed when it answered.
     let committed = match leader.leading.members {
         Membership::Settled(committed) => committed,
         Membership::CatchingUp => return Ok(Step::WaitForCatchUp),

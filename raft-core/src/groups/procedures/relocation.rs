@@ -2,6 +2,10 @@
 //!
 //! Read first: [`placement`](super::placement), which decides the steps.
 //!
+//! `relocations.rs` polls it after each answer and at the times that it has scheduled in the `Context`. Each inventory carries
+//! a *claim*, which takes the group from older procedures. An *exchange* is the goal of a drain or a replacement: one host
+//! gives its place to one of several others.
+//!
 //! Invariant: it ends after `call_timeout` without progress. Only a catch-up, which the leader limits, counts as progress.
 
 use alloc::collections::BTreeSet;
@@ -94,7 +98,7 @@ impl Relocation {
         self.call == call || self.collector.as_ref().map(Collector::call) == Some(call)
     }
 
-    /// Returns whether it still waits for a new store on a host.
+    /// Returns whether it still waits for a new store on a host. That host asks before it creates the store.
     pub(super) fn wants_store_on(&self, host: NodeId) -> bool {
         self.creating.contains(&host)
     }
@@ -106,7 +110,7 @@ impl Relocation {
         }
     }
 
-    /// Handles the answer of a host that was asked for a store.
+    /// Handles the answer of a host that was asked for a store. `Full` means `replicas_max`, and `NoSpace` a full disk.
     pub(super) fn on_prepared(&mut self, now: Time, host: NodeId, result: Result<(), NoStore>) {
         // The answer is late or repeated.
         if !self.wants_store_on(host) {

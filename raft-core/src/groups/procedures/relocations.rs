@@ -1,5 +1,9 @@
 //! Relocates many groups, a few at a time, and finds those that a drain or a replacement concerns.
 //!
+//! A `Relocation` brings one group to its `Goal`. The procedure calls `poll` after each answer and at the times that it has
+//! scheduled in the `Context`. The `Report` is its progress and its result. A later procedure *supersedes* this one with a
+//! `Claim` on a group or a host.
+//!
 //! Invariant: the groups follow from the stores that exist, so a repetition also finds what an interrupted call has left over.
 
 use alloc::collections::{BTreeMap, VecDeque};

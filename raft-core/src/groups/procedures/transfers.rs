@@ -1,4 +1,7 @@
 //! Carries out many transfers of leadership, a few at a time.
+//!
+//! A procedure about leadership works in *passes*: it takes an inventory of the hosts, queues the transfers that follow from
+//! it, and polls them until all have ended (`leadership.rs`).
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
