@@ -160,6 +160,8 @@ impl Pair {
     }
 
     /// Drains the client and passes its bytes to the port, and then the other way round. A new link replaces the previous one.
+    ///
+    /// The port needs no tick: each input sets its clock, even one for an unknown link, and the drain runs its timers.
     fn exchange(&mut self) {
         let mut outputs = Vec::new();
         self.client.handle(self.now, ClientInput::Tick);
@@ -169,6 +171,7 @@ impl Pair {
                 self.port.handle(self.now, PortInput::Closed(self.far));
                 self.near = link;
                 self.far = self.port.accept(self.now);
+                // The password is empty: `Idle` accepts any.
                 self.client
                     .handle(self.now, ClientInput::Connected(link, Bytes::new()));
             }

@@ -83,7 +83,8 @@ pub struct Attempts {
 pub enum Next {
     /// Ask the next node after this pause. After [`Failure::SessionEnded`], use another session.
     Again(Span),
-    /// Report the error of the attempt: another one would fail, too.
+    /// Report the error of the attempt: another one would fail, too. The request had no effect, unless that error is
+    /// [`Failure::ReplyLost`].
     Fail,
     /// Report that the request had no effect in time.
     NotDone,

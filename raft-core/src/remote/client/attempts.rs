@@ -3,6 +3,10 @@
 //! Read first: [`crate::remote::retry`], which decides about the next attempt.
 //!
 //! An [`Ask`] is a request in progress. Each transmission of it to a server is an attempt. In one round, each server gets one attempt.
+//! A poll is a request for events or members. Its *gap* is the report of a server that lacks the events after its position.
+//!
+//! Of the failures, `NotDone` had no effect and may pass, `NotHere` had none and lasts at that server, and `Refused` holds for all
+//! servers. After `Unknown` and `Stopped`, the attempt may have taken effect.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -97,6 +101,7 @@ impl Client {
     }
 
     /// Lets commands continue that wait for a session. Opens another one if all are full.
+    /// Runs in a drain, for each group in `with_room`.
     pub(super) fn use_sessions(&mut self, key: Option<GroupId>) {
         while let Some(group) = self.groups.get_mut(&key)
             && let Some(id) = group.without_session.front().copied()
@@ -143,6 +148,7 @@ impl Client {
         if !is_roster {
             group_of(&mut self.groups, attempt.group).servers[server].failed = None;
         }
+        // This also learns from the reply, and may start a search for a server that has a leader.
         self.screen(server, id, &reply)?;
         self.end(id, Ok(reply));
         Ok(())
@@ -172,6 +178,7 @@ impl Client {
     }
 
     /// Handles the failure of a request's latest attempt: ends the request, or prepares another attempt.
+    /// A request that could not be sent at all fails here, too.
     pub(super) fn failed(&mut self, id: RequestId, failed: Failed) {
         self.dequeue(id);
         let Some(ask) = self.asks.get_mut(&id) else {

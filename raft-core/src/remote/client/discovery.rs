@@ -1,5 +1,9 @@
 //! Learns the client ports of further hosts, which each host tells its clients unasked.
 //!
+//! A host is a node with replicas of many groups. It sends its list after its welcome, and whenever the list changes. `Client::hosts`
+//! begins with the hosts in the options. A host has a link from the moment at which the client begins to connect, not only after
+//! the welcome.
+//!
 //! Invariant: a host has the same index in all groups. An address from the options is never forgotten, and a learned one only
 //! when no host with a link names it.
 
@@ -51,6 +55,9 @@ impl Client {
     }
 
     /// Returns the addresses that the hosts with a link name, apart from those of the hosts in the options.
+    ///
+    /// A host keeps its last list when its link ends, so that list counts again while the client reconnects. The id of a host is known only
+    /// from its welcome. Until then, another spelling of its address counts as a further host.
     fn named_addresses(&self) -> BTreeSet<String> {
         let given = &self.hosts[..self.options.nodes.len()];
         let mut addresses = BTreeSet::new();
@@ -70,6 +77,7 @@ impl Client {
 
     /// Forgets the id of a host that cannot be reached, and adds the addresses that were left out for that id. They counted as other
     /// spellings of its address, but the host may have moved there.
+    /// Called when a connection to the host could not be opened, or has gone silent.
     pub(super) fn look_elsewhere(&mut self, index: usize) {
         if self.hosts[index].id.take().is_none() {
             return;

@@ -39,7 +39,7 @@ pub(super) struct Failed {
 pub(super) enum Cause {
     #[error("no answer came in time")]
     Silence,
-    /// The connection failed, or could not be opened.
+    /// The connection failed, could not be opened, or has reached a server of another cluster than the known one.
     #[error("{0}")]
     Broken(String),
     /// The answer of a server, or a setting, rules the request out.
@@ -107,7 +107,8 @@ impl Failed {
         Self::new(Failure::NotDone, Cause::Broken(why))
     }
 
-    /// Returns how much this error helps the user. An error that lasts outranks those that may pass by themselves.
+    /// Returns how much this error helps the user. An error that lasts (`NotHere`) outranks those that may pass by themselves.
+    /// The weight only chooses the text of an error, never the next attempt.
     pub(super) fn weight(&self) -> Weight {
         let is_lasting = self.failure == Failure::NotHere;
         match self.cause {
@@ -124,6 +125,14 @@ impl Failed {
 
 impl Next {
     /// Returns the pause before the next attempt. `failure` is that of the last one, and `why` gives the text for an error.
+    ///
+    /// `self` comes from `Attempts::failed`. When the attempts end, it is:
+    ///
+    /// - `Fail` after `ReplyLost`, even if an earlier attempt was in doubt.
+    /// - Otherwise `Unknown` if any attempt may have taken effect, whether the time is over or the last attempt was refused.
+    /// - Otherwise `Fail` if another attempt would fail, too, and `NotDone` if only the time is over.
+    ///
+    /// This is public for `KvClient` of `raft-threaded`, which has its own retry loop.
     ///
     /// # Errors
     ///

@@ -1,4 +1,7 @@
 //! A client's connection to one server, with a channel for each group that uses it.
+//!
+//! The client sends a hello, and the server answers with a welcome, whose `Terms` have its limits. An attempt is one transmission of a
+//! request. A poll is a request for events or members, which the server keeps until it has news.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::string::String;
@@ -111,7 +114,7 @@ impl Link {
         }
     }
 
-    /// Removes the next request that may be sent now. The channels take turns, with one request each.
+    /// Removes the next request that may be sent now, for the caller to send or fail. The channels take turns, with one request each.
     pub(super) fn next_request(&mut self) -> Option<RequestId> {
         let terms = self.terms.as_ref()?;
         if self.output.len() >= OUTPUT_BYTES_MAX {
@@ -189,6 +192,7 @@ impl Link {
     }
 
     /// Returns whether a ping has had no answer for `span`.
+    /// Any received bytes count as the answer.
     pub(super) fn is_silent(&self, span: Span, now: Time) -> bool {
         let Some(pinged) = self.pinged else {
             return false;

@@ -3,6 +3,9 @@
 //! The first group that needs a host names itself in the hello. If the welcome has format 1.4, all groups share that link.
 //! Otherwise each opens its own.
 //!
+//! A `key` names a group of hosts, or with `None` a cluster of servers. `link.terms` is set when the welcome is accepted. A link is
+//! *silent* once a ping has had no answer for half the patience. `Client::failed` fails one attempt, and usually leads to another.
+//!
 //! Invariant: a group's server has a link exactly if that link has a channel for the group, and is not silent.
 
 use alloc::boxed::Box;
@@ -67,6 +70,7 @@ impl Host {
         }
     }
 
+    /// Returns whether the groups share a link to this host. That link may still be connecting.
     pub(super) const fn has_link(&self) -> bool {
         self.shared.is_some()
     }
@@ -74,6 +78,7 @@ impl Host {
 
 impl Client {
     /// Moves the new requests of a group on from a host that any group has found dead, or that has left. They stay if all hosts are so.
+    /// Runs before each request of the caller, and changes only the group's choice for new requests.
     pub(super) fn avoid_dead_host(&mut self, key: Option<GroupId>) {
         // A cluster of servers has no hosts.
         if key.is_none() {
@@ -190,7 +195,7 @@ impl Client {
         self.disconnect(id, &failed);
     }
 
-    /// Closes a link. The outcome of the requests on it is unknown, and those in its queues fail.
+    /// Closes a link. The attempts on it fail with an unknown outcome, and the requests in its queues with `failed`. Both may be retried.
     pub(super) fn disconnect(&mut self, id: LinkId, failed: &Failed) {
         self.leave(id, failed);
         self.remove_link(id);
@@ -221,7 +226,7 @@ impl Client {
         first.address == second.address && only_group(first) == only_group(second)
     }
 
-    /// Closes the silent links for which no request waits.
+    /// Closes the silent links for which no request waits. Runs at the end of each drain.
     pub(super) fn close_unneeded_links(&mut self) {
         for id in core::mem::take(&mut self.silent) {
             if self.is_awaited(id) {
@@ -266,6 +271,7 @@ impl Client {
     }
 
     /// Notes the format in which a host has answered a hello, and moves the groups that this link does not serve to other links.
+    /// Closes this link if the groups already share another one.
     fn note_format(&mut self, id: LinkId, minor: u16) {
         let Some(link) = self.links.get(&id) else {
             return;

@@ -3,6 +3,9 @@
 //! Read first: [`attempts`] for the course of a request. [`links`] opens and closes connections, [`traffic`] uses them,
 //! [`overdue`] decides about requests without an answer, and [`polls`] has what is special about events and members.
 //!
+//! A *server* is a node with one replica, and a *host* has replicas of many groups. Fields named `server` are indexes into the list of a
+//! group, whichever kind it has. A *poll* is a request for events or members, which the server keeps until it has news.
+//!
 //! Invariant: each request ends once, at the latest at its deadline. A command keeps its serial number until then. A request
 //! that is bound to a cluster is sent to no server that names another one.
 

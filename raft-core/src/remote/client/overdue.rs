@@ -3,6 +3,9 @@
 //! A ping after half the patience tells whether the port is alive. After the whole patience, the request is withdrawn. The port
 //! answers that by itself, so it does so even if its node hangs.
 //!
+//! The patience is an option, 2 s by default. The program's code is the user's state machine. `Client::failed` fails only the present
+//! attempt: the request goes on to the next server if the retry rules and its deadline allow that.
+//!
 //! Invariant: a request that the program's code is executing goes to no other server while its port answers. It would stop one
 //! node after another. A query that was found executing goes to none afterwards either: it may be why the server was restarted.
 
@@ -16,7 +19,7 @@ use crate::remote::link_id::LinkId;
 use crate::remote::retry::Failure;
 
 impl Client {
-    /// Handles the links and requests whose time has come.
+    /// Handles the links and requests whose time has come, at each drain. A link has a timer only until its welcome.
     pub(super) fn run_timers(&mut self) {
         // Each handler removes the timer or sets a later one, or leads to a stage that does.
         while let Some(link) = self.opening.first_due(self.now) {
@@ -50,6 +53,7 @@ impl Client {
                 self.failed(id, Failed::NO_ANSWER);
             }
             Stage::Executed => {
+                // A server has reported that the request took effect, and no earlier attempt has brought the reply.
                 let why = ask.lost.clone().unwrap_or_default();
                 self.end(id, Err(TaskError::ReplyLost(why)));
             }
@@ -60,6 +64,9 @@ impl Client {
     }
 
     /// Handles the answer to the withdrawal of an attempt. Ignores it if the request no longer waits for that attempt.
+    ///
+    /// `Released`: the program's code does not have the request. `Executing`: it has. `Delayed`: the request has only just reached the
+    /// port, or waits there for this client to read.
     pub(super) fn withdrawn(&mut self, id: RequestId, attempt: u64, withdrawal: Withdrawal) {
         let (Some(sent), Some(ask)) = (self.latest(id, attempt), self.asks.get_mut(&id)) else {
             return;
@@ -132,6 +139,7 @@ impl Client {
 
         let needs_decision = sent.overdue <= self.now && !sent.is_withdrawn;
         if needs_decision {
+            // `is_recent` is about the format: withdrawals need 1.4.
             if may_hang && link.is_recent() {
                 // The port's answer tells whether the request may move on. It keeps one that has only just arrived.
                 sent.is_withdrawn = true;

@@ -21,6 +21,7 @@ pub(super) struct Pacing {
 
 impl Pacing {
     /// Returns the least pause of a request that has failed at all hosts. It leaves time for more attempts before `until`.
+    /// Called after each such round. The request counts as failing from the first call until it ends.
     pub(super) fn pause(&mut self, id: RequestId, now: Time, until: Time, random: u64) -> Span {
         let since = *self.failing.entry(id).or_insert(now);
         let for_all = PAUSE_EACH.times(self.failing.len() as u64).0;

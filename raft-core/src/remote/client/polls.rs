@@ -1,4 +1,8 @@
 //! Follows the members of the cluster, and finds a server that has a leader, or the events for a subscriber.
+//!
+//! A poll is a request that a server keeps until it has news. A roster is one node's list of the members, and is *current* if that node
+//! has contact with a leader. Only a client of servers follows the members; its group has the key `None`. A *gap* means that a server
+//! lacks the events after the position of a poll. The subscriber gets it as a reply, not as an error.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -110,6 +114,7 @@ impl Client {
 
     /// Notes for the polls that wait for a link that its server belongs to another cluster, for example after a restore. That gap is
     /// their result unless another server serves them.
+    /// Called when the client rejects the welcome on that link, before it closes the link.
     pub(super) fn note_other_cluster(&mut self, link: LinkId, cluster: ClusterId) {
         // A server that names no cluster says nothing about the events.
         if cluster == ClusterId::NONE {
@@ -173,6 +178,7 @@ impl Group {
 impl Ask {
     /// Returns whether a round of attempts has ended, and the other members have had their time to fill the gap of a poll. Reading
     /// the state again costs less than waiting for a dead one, which would have few events after its start.
+    /// The caller then ends the poll with its gap.
     pub(super) fn has_lasting_gap(&self, patience: Span, now: Time) -> bool {
         let Some(gap) = &self.gap else {
             return false;
@@ -212,6 +218,7 @@ impl Ask {
         // replaces an earlier one.
         if let WatchRefusal::Behind { after, start } = refusal {
             gap.reply = encode_events(&Err(refusal));
+            // Usually `start` is the later position: the server no longer keeps the events.
             if after > start {
                 // The cluster has lost the position. The next server may have passed it with other events.
                 return Failure::Refused;

@@ -1,7 +1,11 @@
 //! The servers that a client knows: those in its options, and the members that it has learned from them.
 //!
+//! Each group has its own list. A client of servers has one, which grows from rosters: a roster is one node's list of the members, and is
+//! *current* if that node has contact with a leader. For a group of hosts, the list grows only by `set_host`, and its roster stays empty.
+//!
 //! Invariant: the addresses in the options are never forgotten. A learned one is used only for the cluster that named it,
 //! and a given one for another cluster only if attempts to reach all members of the known one have failed since it answered.
+//! Only the welcome is checked for that: see [`Servers::check`] for a server that names no cluster there.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -100,6 +104,7 @@ impl Servers {
     /// unreachable or have left the cluster come last.
     ///
     /// Adds `failed` to `tried`, and empties that set when the round is complete.
+    /// The result may be `failed` itself in the new round.
     pub(super) fn next(&self, failed: usize, tried: &mut BTreeSet<usize>) -> usize {
         tried.insert(failed);
         if self.after(failed).all(|server| tried.contains(&server)) {
@@ -124,6 +129,7 @@ impl Servers {
     }
 
     /// Returns whether members are known, and all are among these nodes. One without a known address counts: it may still serve clients.
+    /// A poll for events uses this to find out whether all members have refused it.
     pub(super) fn are_all(&self, nodes: &BTreeSet<NodeId>) -> bool {
         let members = &self.roster.members;
         !members.is_empty() && members.iter().all(|(node, _)| nodes.contains(node))
@@ -146,8 +152,14 @@ impl Servers {
         }
     }
 
-    /// Checks that the client may use a server that was just connected, and belongs to the cluster `found`. That is
-    /// [`ClusterId::NONE`] if the server names none, as those of earlier releases do.
+    /// Checks that the client may use a server whose welcome names the cluster `found`. Runs only for a cluster of servers, never for
+    /// hosts. After an error, the caller closes the link, and the server counts as unreachable.
+    ///
+    /// `found` is [`ClusterId::NONE`] if the server runs an earlier release, is still starting, or belongs to no cluster. Once a
+    /// cluster is known, such a server is accepted only at a given address.
+    ///
+    /// `NotHere` means that the failure lasts: a request ends if all servers fail so in one round. `NotDone` may pass, so it lets
+    /// the request go on until its deadline. After either, the next round tries the server again.
     pub(super) fn check(&mut self, server: usize, found: ClusterId) -> Result<(), Failed> {
         let expected = self.roster.cluster;
         self[server].cluster = found;

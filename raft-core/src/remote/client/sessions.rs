@@ -1,5 +1,8 @@
 //! The sessions of a client: together they allow more commands in flight than one.
 //!
+//! A cluster applies each serial number of a session once, and keeps the reply, so a command can be sent again. Each group has its own
+//! sessions.
+//!
 //! Invariant: a session is known only together with its cluster, because another one may have a session with the same id.
 
 use alloc::collections::BTreeMap;
@@ -56,8 +59,8 @@ impl Sessions {
             .insert(SessionKey { cluster, session }, ClientSession::new(session));
     }
 
-    /// Returns the serial number with which to send a command now. Its `lowest` is brought up to date, so that the cluster can drop the
-    /// replies that have arrived since.
+    /// Returns the serial number with which to send a command now. Its `lowest`, the first sequence number without a reply, is brought
+    /// up to date, so that the cluster can drop the replies that have arrived since.
     pub(super) fn again(&self, cluster: ClusterId, serial: Serial) -> Serial {
         let session = self.open.get(&SessionKey {
             cluster,

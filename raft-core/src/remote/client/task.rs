@@ -129,6 +129,7 @@ impl Kind {
     }
 
     /// Returns how long a server may take, besides the time for an ordinary request.
+    /// This has no limit for most orders.
     pub(super) const fn wait(&self) -> Span {
         if let Self::Call(call, _) = self {
             call.wait()

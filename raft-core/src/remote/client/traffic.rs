@@ -1,4 +1,7 @@
 //! Sends requests on the links, and receives the answers.
+//!
+//! A drain calls `send`, and the inputs of the driver call `written` and `received`. An `Ask` is a request in progress, and an attempt is
+//! one transmission of it. `Terms` are the content of the server's welcome, and a channel is the part of a link for one group.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -113,7 +116,7 @@ impl Client {
         let cluster = link.channels[&ask.group].cluster;
         ask.check_server(terms, cluster)?;
 
-        // Hosts name no cluster in their welcome, and servers that have just started. Those before format 1.2 cannot be asked.
+        // The welcome of a host names no cluster, nor does that of a starting server. Servers before format 1.2 cannot be asked.
         let asks_cluster =
             ask.needs_cluster() && cluster == ClusterId::NONE && terms.member.is_some();
         let message = if asks_cluster {
@@ -271,7 +274,8 @@ impl Ask {
         }
     }
 
-    /// Checks that this request may be sent to a server, which belongs to the cluster `found`.
+    /// Checks that this request may be sent to a server, which belongs to the cluster `found`; [`ClusterId::NONE`] if that is not
+    /// known. An error fails only this attempt, and the link stays open.
     fn check_server(&self, terms: &Terms, found: ClusterId) -> Result<(), Failed> {
         // A server that does not introduce itself has a format before 1.2.
         if matches!(self.kind, Kind::Call(..)) && terms.member.is_none() {
@@ -320,6 +324,7 @@ fn check_size(request: &Request, terms: &Terms) -> Result<(), Failed> {
 }
 
 /// Removes the next complete answer, and returns it with the number of its attempt. An error says why the connection ends.
+/// Of a refusal, only the text counts here: the caller treats it as a broken connection, whatever its code is.
 fn next_answer(input: &mut BytesMut) -> Result<Option<(u64, Answer)>, String> {
     fn invalid(error: impl Display) -> String {
         format!("the server sent an invalid answer: {error}")

@@ -47,7 +47,7 @@ impl Intake {
         body + FRAME_HEADER_BYTES as u64
     }
 
-    /// Returns the length of the incomplete frame at the start of the buffer; 0 if it is not known yet.
+    /// Returns the whole length of the frame at the start of the buffer, with its header; 0 if it is not known yet.
     pub(crate) fn begun(&self) -> usize {
         first_length(&self.buffer).map_or(0, |length| FRAME_HEADER_BYTES + length as usize)
     }

@@ -102,7 +102,6 @@ pub(crate) struct Introduction {
 }
 
 /// A message of a client after its hello.
-
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Request {
     /// Begins a session.
@@ -167,6 +166,7 @@ pub(crate) enum Refusal {
     NoGroup,
     #[error("this port belongs to a server, which has no groups: unset `RemoteOptions::group`")]
     NoHost,
+    /// The host lacks the group in the hello, or its replica has halted. Only a connection before format 1.4 is refused for that.
     #[error("{0}")]
     NoReplica(String),
     #[error("the password of this connection is no longer valid")]
@@ -175,6 +175,8 @@ pub(crate) enum Refusal {
     LeftCluster,
     #[error("the server is full: its limit for clients is {0}")]
     Full(usize),
+    /// The port's memory budget ends the connection: its answers stay unread, or others need its memory. This is no breach of the
+    /// [`Terms`]. A request that is too long gets `Frame`, and with too many requests the port only stops reading.
     #[error("{0}")]
     Excess(String),
 }
@@ -197,7 +199,13 @@ impl From<TryGetError> for Refusal {
 }
 
 impl Refusal {
-    /// Returns the bytes that tell the client, in a form that it probably understands.
+    /// Returns the last bytes of a refused connection, in a form that the client probably understands.
+    ///
+    /// `minor` is the minor version of the connection, or that of the port before a hello. It tells a client whether a host is too old
+    /// for its groups to share a connection.
+    ///
+    /// The code of the failure counts only in place of a welcome. After the welcome, a client takes only the text, and the outcome of
+    /// its requests without an answer is unknown.
     pub(crate) fn answer(&self, minor: u16) -> BytesMut {
         let sentence = self.to_string();
         let failure = match self {
@@ -205,7 +213,8 @@ impl Refusal {
             Self::Foreign(Protocol::Peer) => {
                 return frame(|out| out.put_slice(sentence.as_bytes()));
             }
-            // This is an error in the protocol of Redis, and readable text for any other program.
+            // The store `raft-kv` serves Redis clients, so one may come here by mistake. This is an error in their protocol, and readable
+            // text for any other program.
             Self::Foreign(Protocol::Other) => {
                 return format!("-ERR {sentence}\r\n").as_bytes().into();
             }
@@ -215,7 +224,7 @@ impl Refusal {
             | Self::Frame(_)
             | Self::Malformed
             | Self::Excess(_) => Failure::NotDone,
-            // These last until a setting or the placement of the group changes.
+            // These last until a setting changes, or until the host gets a working replica of the group.
             Self::Encrypted
             | Self::Tls(_)
             | Self::Version { .. }

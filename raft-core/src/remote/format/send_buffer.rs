@@ -52,6 +52,7 @@ impl SendBuffer {
     }
 
     /// Releases all frames but one that was sent in part.
+    /// A port does so before it refuses a client for its memory.
     pub(crate) fn drop_whole_frames(&mut self) {
         self.bytes = BytesMut::from(&self.bytes[..self.begun]);
     }

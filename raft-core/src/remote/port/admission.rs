@@ -1,5 +1,8 @@
 //! The beginning and the end of a client's connection.
 //!
+//! A client begins with a hello, and gets a welcome or a refusal. A server has one replica, and a host has those of many groups. A roster
+//! is a node's cluster and its list of the members. The backend is the driver's access to passwords and replicas.
+//!
 //! Invariant: a connection is served for at most a second after the backend has stopped accepting its password.
 
 use alloc::string::ToString;
@@ -120,6 +123,7 @@ impl Connection {
 
     /// Gives up all requests of the client, frees their memory and the client's place, and marks the connection as refused. Commands
     /// that a replica has go on, and get no answer.
+    /// Also runs when any connection is removed.
     pub(super) fn abandon(&mut self, shared: &mut Shared) {
         if self.stage == Stage::Client {
             shared.clients -= 1;
@@ -165,10 +169,11 @@ impl Connection {
                 roster.members.truncate(WELCOME_MEMBERS_MAX);
                 Ok(roster)
             }
+            // The host does not have the group, or its replica has halted.
             Err(absence) if absence.failure() == Failure::NotHere => {
                 Err(Refusal::NoReplica(absence.to_string()))
             }
-            // A replica that is starting or restarting is no reason to refuse the client.
+            // A replica that is starting or restarting is no reason to refuse the client. The welcome then names no cluster.
             Ok(_) | Err(_) => Ok(Roster::default()),
         }
     }

@@ -7,6 +7,9 @@
 //! A connection ends with an error if it neither reads nor fits, or reads nothing for too long. If all together exceed
 //! the budget nevertheless, or if one waits for memory, idle ones that occupy more than an equal part end, the largest
 //! first. So unfinished uploads do not keep others waiting.
+//!
+//! The port of `raft-kv` for Redis clients uses this, too. A port counts each change of a connection, and when `is_due`, ends the
+//! connections that `over` returns.
 
 use alloc::format;
 use alloc::string::String;
@@ -51,7 +54,7 @@ pub struct Use {
     pub is_blocked: bool,
     /// When anything was last received or sent.
     pub active: Time,
-    /// When the connection was ended with an error.
+    /// When the connection was ended with an error, if it is still open so that its client can read that.
     pub ended: Option<Time>,
 }
 
@@ -146,7 +149,7 @@ impl Budget {
         self.share()
     }
 
-    /// Notes that a connection waits until it may occupy `bytes` more. Must be repeated after each check.
+    /// Notes that a connection waits until `bytes` of the budget are free. Must be repeated after each check.
     pub fn lack(&mut self, bytes: usize, now: Time) {
         self.wanted = Some(self.wanted.map_or(bytes, |least| least.min(bytes)));
         self.check_at.get_or_insert(now + CHECK);

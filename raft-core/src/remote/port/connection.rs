@@ -2,6 +2,10 @@
 //!
 //! A port limits a client by not reading on. Clients know the limits of a group, and stay within them. They do not know the
 //! budget, so a request that would wait for the memory of stuck ones fails: withdrawals and other groups wait behind it.
+//!
+//! The budget is the memory of all connections, and its `share` is the part that is still free. A connection is *stuck* if its oldest
+//! request has waited a second for its replica. A withdrawal asks the port to give up an earlier request, and a ping is a withdrawal of
+//! the id 0. A poll is a request for events or members, which waits at the port for news.
 
 use alloc::collections::{BTreeMap, VecDeque};
 
@@ -181,6 +185,7 @@ impl Connection {
     }
 
     /// Takes the client's messages, starts the queries and polls that have room, and tells the driver when to read and write.
+    /// A drain calls it for each connection that has changed, has a due timer, or may now get memory.
     pub(super) fn serve(&mut self, shared: &mut Shared, backend: &mut impl Backend) {
         self.tell_hosts(shared);
         // Input comes first, or queries that keep the output full would keep all commands out.
@@ -230,7 +235,7 @@ impl Connection {
             .count(&mut self.counted, bytes, has_unread, shared.now);
     }
 
-    /// Returns the state that decides whether the connection of a client must end.
+    /// Returns the state from which the budget's check decides whether the connection of a client must end.
     pub(super) fn usage(&self, now: Time) -> Use {
         // A client that waits for the server is not idle. One that leaves its answers unread waits for nobody.
         let waits_for_server = !self.pending.is_empty() && self.turns.is_empty();
@@ -244,6 +249,7 @@ impl Connection {
             unread: self.unread,
             is_blocked,
             active: if waits_for_server { now } else { self.active },
+            // The budget sees no refused connections: `ends_at` has their deadline.
             ended: None,
         }
     }

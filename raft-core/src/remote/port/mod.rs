@@ -3,6 +3,9 @@
 //! Read first: [`connection`] for the limits of one client. [`requests`] takes its messages, [`replies`] answers them, and
 //! [`polls`] keeps those that wait for news.
 //!
+//! The budget is the memory for all connections, and its `share` is the part that is still free. A topic is a replica whose events and
+//! members the port follows. A refused connection stays open for some time, so that its client can read the reason.
+//!
 //! Invariant: the memory exceeds the budget by at most one request of 64 KiB and one reply for each connection, besides short
 //! errors and the replies to commands. Replies that the driver has not passed to the port yet are only estimated.
 

@@ -1,5 +1,8 @@
 //! The polls of clients for events and members, which wait at the port until there is news.
 //!
+//! A roster is a node's list of the members, and is *current* if the node has contact with a leader. The backend is the driver's access
+//! to the replicas. The group is `None` on a server. A *gap* means that the node lacks the events after the position of a poll.
+//!
 //! Invariant: events are read only when their connection has room for them, so a slow client has no queue here. A poll without
 //! room waits for it, and is never told that there is no news.
 
@@ -104,7 +107,7 @@ impl Poll {
         // Polls end together, and up to a quarter early, so that all are looked at only a few times in one wait.
         let wait = wait.min(WAIT_MAX);
         let end = (now + wait).0;
-        // The end is rounded down to a power of two between an eighth and a quarter of the wait.
+        // The end is rounded down to a multiple of `step`, which is a power of two between an eighth and a quarter of the wait.
         let step = (wait.0 / 8).next_power_of_two();
         Self {
             link,
@@ -281,6 +284,7 @@ impl Shared {
     }
 
     /// Removes the polls that may have an answer now, and stops following replicas without any.
+    /// Runs at each drain, which passes the polls to `resume_poll`.
     pub(super) fn take_due_polls(&mut self, backend: &mut impl Backend) -> Vec<Poll> {
         let mut polls = Vec::new();
         while let Some(group) = self.topics.timers.pop_due(self.now)
@@ -306,7 +310,7 @@ impl Shared {
 }
 
 impl Connection {
-    /// Looks at a poll that is new or may have news, as soon as it is its turn.
+    /// Looks at a poll that is new or may have news, as soon as it is its turn. Drops it if the client has been refused.
     pub(super) fn resume_poll(
         &mut self,
         mut poll: Poll,

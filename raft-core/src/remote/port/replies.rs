@@ -4,6 +4,9 @@
 //! much as recent replies took. A reply that finds no room all the same is dropped, and its query runs again later.
 //! Polls and new queries then wait for it, or they could take its room each time.
 //!
+//! The output is the connection's buffer of unsent answers. A poll is a request for events or members. The program's code is the user's
+//! state machine. A client withdraws a request that has had no answer for long, before it tries another node.
+//!
 //! Invariant: queries and polls get the room in the output in the order in which they came to need it.
 
 use alloc::boxed::Box;
@@ -317,7 +320,7 @@ impl Connection {
         may_follow && self.output.len() + self.window.reserved <= self.room(shared)
     }
 
-    /// Runs queries and looks at polls, in their order, while the output has room.
+    /// Runs queries and looks at polls, in their order, while the output has room. Runs whenever a drain serves the connection.
     pub(super) fn take_turns(&mut self, shared: &mut Shared, backend: &mut impl Backend) {
         self.window.expire_reservations(shared.now);
         while let Some(turn) = self.next_turn(shared) {
@@ -352,7 +355,7 @@ impl Connection {
         self.turns.pop_front()
     }
 
-    /// Handles the response to a request. Ignores it if the request was given up.
+    /// Handles the driver's response to the work for a request. Ignores it if the request was given up.
     pub(super) fn done(&mut self, id: u64, response: Response, shared: &mut Shared) {
         let Some(pending) = self.pending.remove(&id) else {
             return;
@@ -461,6 +464,7 @@ impl Connection {
     }
 
     /// Returns whether the oldest request has waited long for its replica, and not for the client to read.
+    /// The connection then fails new requests for which it has no memory, instead of letting them wait.
     pub(super) fn is_stuck(&self, now: Time) -> bool {
         // Ids ascend with time.
         let Some(oldest) = self.pending.values().next() else {

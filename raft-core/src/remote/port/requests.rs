@@ -1,4 +1,7 @@
 //! Checks the requests of a client, and turns them into work or polls.
+//!
+//! Work goes to a replica through the driver. A poll waits at the port for events or members. An order is an administrator's request. A
+//! client takes a request to the next server after `NotDone` (may pass) and `NotHere` (lasts at this server), but not after `Refused`.
 
 use alloc::format;
 use alloc::string::{String, ToString};

@@ -35,7 +35,8 @@ impl Throughput {
         self.present = self.present.saturating_add(bytes);
     }
 
-    /// Returns the output from which the link is busy. On a fast one, it doubles with each round of replies.
+    /// Returns the unsent output from which the link is busy, so that further queries and polls wait. On a fast link, it doubles with
+    /// each round of replies.
     pub(super) fn bytes_max(&self) -> usize {
         self.present.saturating_add(self.before).max(BYTES_MIN)
     }

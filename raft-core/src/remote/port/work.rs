@@ -1,5 +1,8 @@
 //! The requests that a port passes on, their translation into calls of a replica, and the way back.
 //!
+//! A driver takes each work through `decode` and `submit`, the output of the replica through `Receipt::respond`, and the response
+//! through `encode`. It then gives that to the port as `PortInput::Done`.
+//!
 //! Invariant: work that is bound to a cluster has no effect in another one, and the log gets the bytes of the client.
 
 use alloc::format;
