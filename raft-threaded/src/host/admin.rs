@@ -1,6 +1,9 @@
 //! The procedures of an operator, for a host in this process or in another one.
 //!
 //! Read first: `raft_core::groups::Procedure`. The decisions are there; this only names them, and turns reports into results.
+//!
+//! This code runs on the caller's thread, as does `progress`. The procedure itself runs on the driving thread of one host, which
+//! gives orders to the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -13,7 +16,8 @@ use crate::types::admin_error::AdminError;
 
 /// The way to the host that carries out the calls of a [`HostAdmin`]: directly in this process, or through its client port.
 pub(crate) trait Operator: Send + Sync {
-    /// Runs a procedure to its end, and calls `progress` a few times a second.
+    /// Runs a procedure to its end, and calls `progress` a few times a second. The result is `Ok` even if work was left undone:
+    /// only the report shows that.
     fn run(
         &self,
         procedure: Procedure,

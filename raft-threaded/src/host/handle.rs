@@ -2,6 +2,9 @@
 //!
 //! The driving thread owns all replicas. Other threads send it functions to run, called steps. Only the directory of the replicas is
 //! shared, so that getting a client never waits for that thread.
+//!
+//! This code runs on the thread that has the handle: one of the program, of a client port or its jobs, or of the metrics. Only the
+//! closures that get `replicas` and `io` run on the driving thread.
 
 use std::ops::Bound;
 use std::path::Path;

@@ -1,4 +1,6 @@
 //! The metrics and health checks of a host. No metric has a label for each group.
+//!
+//! The thread `raft-metrics` asks the host for its status, and runs `readiness` and `encode` on that copy.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -38,7 +40,9 @@ impl Report for Metrics {
         is_healthy: false,
     };
 
-    /// A host is ready while any of its replicas serves clients, because one failed group must not keep them from all others.
+    /// Returns the text for `/ready`, as an error if the host is not ready. A host is ready while any of its replicas serves
+    /// clients, because one failed group must not keep them from all others. `troubled` counts the replicas with any trouble, and
+    /// `unavailable` those of them that cannot serve.
     fn readiness(&self, _: Option<&mut Reads>) -> Poll<Result<String, String>> {
         let HostStatus {
             replicas,

@@ -2,6 +2,8 @@
 //!
 //! Read first: [`Host`]. Its methods use a [`HostHandle`] to send functions to the thread that drives the replicas, whose side is in
 //! `runtime/hosted/`.
+//!
+//! The code of this file runs on the caller's thread, except for the closures that get `replicas`.
 
 pub(crate) mod admin;
 pub(crate) mod handle;

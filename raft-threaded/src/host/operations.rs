@@ -1,4 +1,8 @@
 //! The calls that operate a host and block until they have ended. A program makes them, or the client port for an administrator.
+//!
+//! This code runs on the caller's thread: one of the program, or the thread `raft-admin` of a job. The closures that get `replicas`
+//! run on the driving thread. In `wait()??`, the first error means that the host has stopped or cannot be awaited, and the second
+//! that the request has failed. A procedure is a long operation on many groups, such as moving all replicas off a host.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -115,7 +119,8 @@ impl<S: SendMachine> HostHandle<S> {
             .wait()?
     }
 
-    /// Advertises a client port, and passes it the addresses of all hosts whenever they change.
+    /// Advertises a client port, and passes it the addresses of all hosts whenever they change. It does not wait for the result,
+    /// and `listener` runs on the driving thread.
     pub(crate) fn advertise(&self, address: String, listener: Listener) {
         self.steps.send(Box::new(|replicas, _| {
             replicas.advertise(address, listener)

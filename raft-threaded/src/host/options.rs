@@ -1,4 +1,6 @@
 //! The options of a host.
+//!
+//! This code runs on the caller's thread.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

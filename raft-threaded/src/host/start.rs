@@ -1,4 +1,7 @@
 //! The data folder of a host, and its start.
+//!
+//! This code runs on the caller's thread, which owns the replicas until `threads::start` hands them to the driving thread. A store
+//! is the durable state of one replica, and the boot number counts the starts of the host.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};

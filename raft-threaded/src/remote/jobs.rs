@@ -3,6 +3,9 @@
 //! The bytes of `Order::Host` are a [`Request`] in JSON, a zero byte, and a part of an upload. The reply is a [`State`] in JSON.
 //! The client names each job by a random ticket, and asks for its state until it has ended.
 //!
+//! The administrator's thread encodes a request, and the thread of the host's client port answers it. A job has nothing to do with
+//! those of the pools: it is one call of the administrator, which may outlast many requests.
+//!
 //! Invariant: a host answers each request at once, and each may be repeated, also at another host.
 
 use std::time::Duration;
@@ -17,7 +20,7 @@ use serde::{Deserialize, Serialize};
 pub(super) struct Request {
     /// The random number that names the job.
     pub(super) ticket: u128,
-    /// The job, in the first request. It begins with the second.
+    /// The job, only in the first request. The host begins it with the second.
     pub(super) job: Option<Job>,
     /// The position of the bytes after this request in the upload of the job.
     pub(super) offset: u64,
@@ -32,7 +35,8 @@ pub(super) enum Job {
     /// Replaces the host's list of the ids and addresses of all hosts.
     SetHosts(Vec<(NodeId, String)>),
     Status,
-    /// Hands over and stops. A repetition must not stop the next process of the host, so it names the boot.
+    /// Transfers the leadership of the host's groups for at most `limit`, and stops the host. A repetition must not stop the next
+    /// process of the host, so it names the boot: the number of the host's start.
     Stop {
         boot: u64,
         limit: Duration,

@@ -1,6 +1,8 @@
 //! Clients in other processes, for any state machine.
 //!
 //! [`raft_core::remote`] makes the decisions. [`port`] and [`client`] add sockets, TLS, passwords and a thread each.
+//!
+//! Those threads are `raft-clients` for a port, and `raft-remote` for a client and its clones. Neither drives replicas.
 
 mod client;
 mod jobs;

@@ -1,4 +1,6 @@
 //! Options of a client port, and of clients.
+//!
+//! The checks run on the thread that opens a port or creates a client. `is_admin` runs on the thread of the port.
 
 use std::net::SocketAddr;
 #[cfg(feature = "tls")]

@@ -1,4 +1,7 @@
 //! A non-blocking connection and its readiness, for ports and clients.
+//!
+//! This code runs on the thread of the port or client that owns the socket. A link is one connection, as the sans-IO port or client
+//! numbers it.
 
 use std::io::{self, Write};
 
@@ -57,7 +60,8 @@ impl Socket {
         self.is_writable |= event.is_writable() || event.is_error();
     }
 
-    /// Reads once. Returns `None` if nothing has arrived, and zero at the end. `InvalidData` means that TLS has failed.
+    /// Reads once. Returns `None` if nothing has arrived or the buffer is empty, and zero at the end of the stream. `InvalidData`
+    /// means that TLS has failed.
     pub(super) fn read(&mut self, buffer: &mut [u8]) -> io::Result<Option<usize>> {
         if !self.is_readable || buffer.is_empty() {
             return Ok(None);
@@ -67,8 +71,9 @@ impl Socket {
         Ok(count)
     }
 
-    /// Writes until all is sent or the socket is full. Returns how many of the bytes were taken. Closes the sending side if the socket
-    /// is finishing, and TLS has nothing left to send.
+    /// Writes until all is sent or the socket is full. Returns how many of the bytes were taken; zero is no error, and means that
+    /// there were none or that the socket is full. Even without bytes, it sends those that TLS still holds, and closes the sending
+    /// side if the socket is finishing and TLS has nothing left.
     pub(super) fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let mut written = 0;
         while self.is_writable && (written < bytes.len() || self.stream.has_unsent()) {

@@ -1,4 +1,6 @@
 //! The sleep of the thread of a port or client.
+//!
+//! That thread calls `wait` at the end of each turn of its loop.
 
 use std::io::ErrorKind;
 use std::time::Duration;

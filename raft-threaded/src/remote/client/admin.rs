@@ -1,4 +1,8 @@
 //! Administration of a cluster from another process.
+//!
+//! This code runs on the caller's thread, and blocks while the thread of the client sends each order and repeats it. An order is a
+//! request of an administrator, and a `Task` is any request to that thread. A position is a cluster and an index in its log. An
+//! export is a backup that a node streams from its state, without a snapshot on its disk.
 
 use std::cell::Cell;
 use std::ops::ControlFlow;

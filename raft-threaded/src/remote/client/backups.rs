@@ -3,6 +3,10 @@
 //! The folder has the list `groups.json`, which is written first, and a file `<group>.backup` for each group in it. While a host does
 //! not answer, the list may lack groups, and is named `groups.partial.json`.
 //!
+//! This code runs on the caller's thread, including `progress`. Only `back_up` and `restore` run on the threads of `in_parallel`. A
+//! silent host is one that has not answered when the groups were listed. Each group is a cluster with an id of its own, and a twin
+//! is a second cluster with the same group id.
+//!
 //! Invariant: a file has its name only once it is complete, so a repeated call goes on where the last one has ended.
 
 use std::collections::BTreeMap;
@@ -158,7 +162,7 @@ impl RemoteHosts {
         };
         let mut failed = in_parallel(wanted.keys().copied(), restore, &mut progress).failed;
 
-        // The second step gives these groups their other hosts.
+        // The second step gives the groups that have not failed their other hosts.
         for (group, _) in &failed {
             wanted.remove(group);
         }

@@ -1,4 +1,9 @@
 //! The thread of a client: gives the sans-IO [`Client`] its sockets and its time.
+//!
+//! This code runs on that thread, `raft-remote`, and so do the callbacks of callers. Only `Driver::new` runs before it, and `open`
+//! on a thread `raft-connect` for each attempt. `Client` chooses servers, repeats requests and buffers bytes, and does no I/O. A
+//! link is one connection to a server. After `ClientInput::Closed`, the socket stays until the client answers with
+//! `ClientOutput::Close`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
@@ -228,7 +233,9 @@ impl Driver {
         self.ready.insert(link);
     }
 
-    /// Writes as much of a link's output as its socket takes, and tells the client the result.
+    /// Writes as much of a link's output as its socket takes, and tells the client the result. It is called when the client has new
+    /// output, and after each read, which continues a write for which the socket had no room. A count of zero is no error. Even
+    /// without output, it sends the bytes that TLS still holds.
     fn write(&mut self, link: LinkId) {
         let Some(socket) = self.sockets.get_mut(&link) else {
             return;

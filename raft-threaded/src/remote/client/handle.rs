@@ -1,4 +1,8 @@
 //! The callers' side of a client: passes their requests to its event loop, and limits their number.
+//!
+//! The driver is that event loop, on the thread `raft-remote`. The methods of `Handle` run on the callers' threads, and
+//! `Caller::end` on the driver's. Several `RemoteClient`s can share one driver. A poll is a subscriber's request for its next
+//! events.
 
 use std::io;
 use std::sync::Arc;
@@ -45,7 +49,8 @@ impl<T> Answered<T> {
 }
 
 impl<T> Drop for Answered<T> {
-    /// The thread or the code that decodes the reply panicked, unless the request was refused.
+    /// Stores an error if there is no result yet: the driver's thread or the code that decodes the reply has panicked. It also runs
+    /// for a request that was never sent, and `RemoteClient::pend` then replaces the error.
     fn drop(&mut self) {
         if self.outcome.is_some() {
             self.with(Err(RemoteError::Unknown {
@@ -67,7 +72,7 @@ pub(super) struct Submission {
 pub(super) struct Caller {
     pub(super) timeout: Duration,
     pub(super) done: Done,
-    /// `None` for a poll, which does not count.
+    /// `None` for a poll, which does not count for `requests_max`.
     pub(super) place: Option<Place>,
 }
 

@@ -1,4 +1,7 @@
 //! One client for all groups of a cluster of hosts.
+//!
+//! This code runs on the caller's thread. A job is one call of an administrator that a host carries out; the caller asks for its
+//! state until it has ended.
 
 use std::sync::Arc;
 use std::time::Duration;

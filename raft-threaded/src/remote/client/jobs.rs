@@ -1,5 +1,8 @@
 //! Runs a [job](crate::remote::jobs) on a host in another process, and asks for its state until it has ended.
 //!
+//! This code runs on the caller's thread, including `progress`, and blocks. The thread of the client repeats each single request,
+//! and may send it to another host unless it names one. A host has lost a job if it does not know its ticket, or has cancelled it.
+//!
 //! Invariant: a job that its host has lost is begun again, a limited number of times.
 
 use std::fs::File;

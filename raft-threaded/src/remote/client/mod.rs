@@ -1,4 +1,7 @@
 //! Clients of a replicated state machine in other processes: [`RemoteClient`] blocks, [`AsyncRemoteClient`] is awaited.
+//!
+//! This code runs on the caller's thread. The driver is the thread `raft-remote`, which all clones share: it sends and repeats the
+//! requests, and calls each `done`. A `Task` is one encoded request.
 
 pub(super) mod admin;
 mod backups;
@@ -67,7 +70,7 @@ pub struct RemoteClient<S> {
     group: Option<GroupId>,
     /// The requests of this client and its clones without a reply.
     waiting: Arc<AtomicUsize>,
-    /// Whether its requests are polls, which do not count.
+    /// Whether its requests are a subscriber's polls for events, which do not count for `requests_max`.
     is_subscriber: bool,
     machine: PhantomData<fn() -> S>,
 }

@@ -1,4 +1,7 @@
 //! The source of a remote subscriber: one poll after another, each retried like a query.
+//!
+//! This code runs on the thread or task that waits for the events of a `Watch`, and never blocks. A poll is a request that the
+//! server answers when it has events, or after a while without any. The thread of the client sends and repeats it.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -22,7 +25,7 @@ struct Polled {
 pub(super) struct Remote {
     client: RemoteClient<()>,
     polled: Option<Polled>,
-    /// Whether that poll was sent in advance, and the subscriber has not waited for it yet.
+    /// Whether that poll was sent in advance, and the program has not waited for it yet.
     is_ahead: bool,
 }
 
@@ -62,6 +65,7 @@ impl Source for Remote {
                 .map_err(|error| RemoteError::of(error, self.client.timeout))
         };
         let batch = match result.and_then(advance) {
+            // The inner error is the server's refusal to give the events after this position.
             Ok(batch) => batch.map_err(WatchError::from),
             // A poll that was sent in advance may have failed long ago. A new one tells whether the cluster is still unavailable.
             Err(RemoteError::NotDone { .. }) if was_ahead => {

@@ -1,4 +1,8 @@
 //! The passwords and replicas behind a port.
+//!
+//! The sans-IO port calls the [`Backend`] during its drains, on the thread of the port, so nothing here waits for a replica. It
+//! reads feeds instead: copies of a replica's events and of its roster, the list of the members with their client ports. The thread
+//! `raft-events` updates those, and runs the waker `Changed`. The group is `None` on a server.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -73,6 +77,7 @@ impl<S: SendMachine> Owner<S> {
 }
 
 impl<S: SendMachine> Backend for Replicas<S> {
+    /// Returns the rights of a password, which is empty if the client has none. `Open` means that the port requires no password.
     fn access(&self, password: &[u8]) -> Access {
         if self.options.is_admin(password) {
             return Access::Admin;
@@ -84,7 +89,8 @@ impl<S: SendMachine> Backend for Replicas<S> {
         }
     }
 
-    /// Returns the roster of a replica, and subscribes to its changes with the first call.
+    /// Returns the roster of a replica, and subscribes to its changes with the first call. Returns `Ok(None)` until the feed has
+    /// had its first update; the waker reports that.
     fn roster(&mut self, group: Option<GroupId>) -> Result<Option<Roster>, Absence> {
         let followed = match self.followed.entry(group) {
             Entry::Occupied(known) => known.into_mut(),
@@ -121,6 +127,7 @@ impl<S: SendMachine> Backend for Replicas<S> {
         }
     }
 
+    /// Ends the subscription to a replica of a host, until the next call of `roster`.
     fn release(&mut self, group: Option<GroupId>) {
         // The subscription of a server stays, because each welcome needs its roster.
         if group.is_some() {

@@ -1,5 +1,9 @@
 //! The thread of a client port: gives the sans-IO [`Port`] its sockets and its time.
 //!
+//! `start` and `announce` run on the caller's thread, and all else on `raft-clients`. `Port` parses, limits and buffers, and does
+//! no I/O. A link or a peer is the connection of one client, not of a Raft peer. Work is a request for a replica, and an order is a
+//! request of an administrator. A roster is the list of a cluster's members with their client ports.
+//!
 //! Invariant: the thread that drives the server only passes results on; encoding and sockets cost it no time.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,13 +59,14 @@ pub(super) struct Done {
 pub(super) struct Peer {
     socket: Socket,
     pub(super) from: SocketAddr,
-    /// Whether its TLS handshake has failed, so that only an unencrypted refusal can follow.
+    /// Whether TLS has failed, usually in the handshake, so that only an unencrypted refusal can follow.
     has_tls_failed: bool,
 }
 
 /// The state of the thread of a port.
 pub(super) struct Driver<S: StateMachine> {
     port: Port,
+    /// The passwords and the way to the replicas, which another thread owns.
     pub(super) replicas: Replicas<S>,
     security: Security,
     poll: Poll,
@@ -73,7 +78,7 @@ pub(super) struct Driver<S: StateMachine> {
     ready: BTreeSet<LinkId>,
     results: Receiver<Done>,
     pub(super) to_results: Sender<Done>,
-    /// The replicas whose roster or events have changed.
+    /// The replicas whose roster or events have changed. `None` is the replica of a server.
     changes: Receiver<Option<GroupId>>,
     /// On a host: each new list of the client ports of all hosts.
     hosts: Receiver<Vec<(NodeId, String)>>,
@@ -262,12 +267,14 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
                 if let Some(peer) = self.peers.get_mut(&link) {
                     peer.socket.is_finishing = true;
                 }
-                // The write closes the sending side, once TLS has sent all that it holds.
+                // The socket has taken all of a refusal, so the port has no output. The write closes the sending side, once TLS
+                // has sent all that it holds. Reading goes on.
                 self.write(link);
             }
             PortOutput::Close(link) => self.close(link),
             PortOutput::Work(work) => {
                 let id = work.id();
+                // `Err` is a response that is ready at once, and need not be a failure. Others arrive through `results`.
                 if let Err(response) = self.pass_on(work) {
                     self.port.handle(self.now, PortInput::Done(id, response));
                 }
@@ -350,13 +357,15 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
         Ok(())
     }
 
-    /// Reads once, as much as the port allows. Then goes on with any write for which the socket had no room.
+    /// Reads once, as much as the port allows. Then goes on with any write for which the socket had no room: each event of a socket
+    /// leads here, also one that only reports room.
     fn read(&mut self, link: LinkId, buffer: &mut [u8]) {
         let Some(peer) = self.peers.get_mut(&link) else {
             return;
         };
         let allowed = self.port.readable(link).min(READ_BYTES);
         match peer.socket.read(&mut buffer[..allowed]) {
+            // Nothing has arrived, or the port allows no input now. An event or `PortOutput::Read` makes the link ready again.
             Ok(None) => {}
             Ok(Some(count @ 1..)) => {
                 self.port
@@ -378,17 +387,24 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
         self.write(link);
     }
 
-    /// Writes as much of a connection's output as its socket takes. Closes the connection after an error, or after a failed TLS handshake.
+    /// Writes as much of a connection's output as its socket takes, and tells the port how much that was. Closes the connection
+    /// after an error, or after a failure of TLS.
+    ///
+    /// It is called when the port has new output, and after each read. It has work even without output: `Socket::write` also sends
+    /// the bytes that TLS still holds, and then closes the sending side if `PortOutput::Finish` has asked for that.
     fn write(&mut self, link: LinkId) {
         let Some(peer) = self.peers.get_mut(&link) else {
             return;
         };
         if peer.has_tls_failed {
-            // A client without TLS can read this; others have received an alert.
+            // `read` has reported the failure, upon which the port has put its refusal into `unsent`. It gets one attempt, without
+            // encryption. A client without TLS can read it; others have received an alert.
             peer.socket.write_plain(self.port.unsent(link));
             return self.close(link);
         }
         match peer.socket.write(self.port.unsent(link)) {
+            // There was no output, or the socket is full; the connection has not ended. The port keeps any output. Once the socket
+            // has room, its event leads to `read`, which calls this again.
             Ok(0) => {}
             Ok(count) => self.port.handle(self.now, PortInput::Written(link, count)),
             Err(_) => self.close(link),

@@ -1,5 +1,9 @@
 //! Runs the [jobs](crate::remote::jobs) of remote administrators on a host, each on a thread of its own.
 //!
+//! `Jobs`, `Running` and `log` run on the thread of the port, for each request of an administrator. `Worker` runs on the job's
+//! thread, `raft-admin`. The client names a job by a random ticket, and asks for its state until it has ended. A procedure is a
+//! long operation on many groups, and an upload is the backup for a restore.
+//!
 //! Invariant: the thread of the port never waits for a job. A procedure or an upload whose client has stopped asking is given up.
 
 use std::collections::BTreeMap;
@@ -70,7 +74,7 @@ struct Shared {
 struct Worker<S: SendMachine> {
     host: HostHandle<S>,
     shared: Arc<Mutex<Shared>>,
-    /// It ends when the port has passed on the result.
+    /// The parts of the upload. The channel closes when the port has passed on the result, or has forgotten the job.
     upload: Receiver<Bytes>,
 }
 
@@ -82,7 +86,8 @@ impl Shared {
 }
 
 impl Jobs {
-    /// Announces, begins or continues a job, and returns its state. `part` is a part of its upload, or empty.
+    /// Announces, begins or continues a job, and returns its state for the client. `part` is a part of its upload, or empty. After
+    /// `State::Unknown`, the client begins the job again under a new ticket.
     pub(super) fn answer<S: SendMachine>(
         &mut self,
         host: &HostHandle<S>,

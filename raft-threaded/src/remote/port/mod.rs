@@ -1,4 +1,6 @@
 //! The port that serves clients in other processes: `serve_clients` of a [`Server`] or [`Host`] starts its [`event_loop`].
+//!
+//! The code of this file runs on the caller's thread. The port then has its own, `raft-clients`.
 
 mod backend;
 mod event_loop;

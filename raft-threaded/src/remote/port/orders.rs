@@ -1,4 +1,7 @@
 //! The requests of remote administrators, on the server's side.
+//!
+//! These conversions run on the thread of the port: `execution` before an order goes to the replica's thread, and `response` or
+//! `failure` when its result has come back.
 
 use raft_core::remote::{self, Order, Response};
 use raft_core::replica::RequestError;
@@ -57,7 +60,8 @@ fn joiner(joiner: remote::Joiner) -> Joiner {
     }
 }
 
-/// Returns the answer to an order that the node has carried out.
+/// Returns the answer to an order that the node has carried out: a value, followed by bytes. A `Part` is a piece of a snapshot for
+/// a backup, and `Recorded` a recording or one of its attachments.
 pub(super) fn response<R>(outcome: AdminOutcome) -> Response<R> {
     match outcome {
         AdminOutcome::Node(Outcome::Changed(id)) | AdminOutcome::Snapshot(id) => {
@@ -77,8 +81,8 @@ pub(super) fn response<R>(outcome: AdminOutcome) -> Response<R> {
     }
 }
 
-/// Returns what an error means for the next attempt. The leader's refusals of orders go to the administrator at once, unless
-/// they end by themselves in a moment.
+/// Returns what the error of any call, not only of an order, means for the client's next attempt. After `NotDone`, the client tries
+/// again; `Refused` is final. The leader's refusals of orders are final, unless they end by themselves in a moment.
 pub(super) const fn failure(error: &ClientError) -> Failure {
     let ClientError::Request(RequestError::Rejected(rejection)) = error else {
         return error.failure();

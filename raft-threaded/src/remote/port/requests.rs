@@ -1,4 +1,8 @@
 //! Passes the work of a port to the thread of its replica.
+//!
+//! This code runs on the thread of the port, for each `PortOutput::Work`. Only the callback in `completion` runs where the call
+//! ends, usually on the replica's thread. Work is one request of a client, and an order is that of an administrator, whose password
+//! the port has checked. A roster is the list of a cluster's members with their client ports.
 
 use std::sync::Arc;
 
@@ -87,6 +91,7 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
             Execution::Operation(operation) => Request::Admin(operation),
         };
         let waiter = Waiter::Admin(self.completion(work, orders::response));
+        // A client can bind its order to one cluster. The replica's thread then refuses it if the node belongs to another one.
         match work.cluster() {
             Some(cluster) => Ok(Call::InCluster(cluster, request, waiter)),
             None => Ok(Call::Request(request, waiter)),
@@ -122,6 +127,7 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
         Completion::call(move |result| {
             let encode = move || match result {
                 Ok(result) => respond(result).encode::<S>(),
+                // This is how the replica's thread refuses work that is bound to another cluster.
                 Err(ClientError::NoCluster { .. }) if is_bound => Response::other_cluster(),
                 Err(error) => Response::failed(orders::failure(&error), error),
             };

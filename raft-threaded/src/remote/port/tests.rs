@@ -1,4 +1,6 @@
 //! The memory of clients, with connections that `RemoteClient` would not make.
+//!
+//! The clients run on the threads of the tests, against a port with its own thread.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

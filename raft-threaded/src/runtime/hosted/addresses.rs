@@ -1,4 +1,7 @@
 //! Tells the client ports of this host the addresses of those of all hosts.
+//!
+//! This code, including the listeners, runs on the driving thread: whenever the list of hosts is set, or `Groups` reports that an
+//! advertised address may have changed. The ports pass the list on to their clients.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +23,8 @@ pub(super) struct Addresses {
 }
 
 impl<S: SendMachine> Replicas<S> {
-    /// Advertises a client port. If its address is `:port`, the others add the name at which they reach this host.
+    /// Advertises a client port. If its address is `:port`, the others add the name at which they reach this host. The listener
+    /// gets its first list after the next drain.
     pub(crate) fn advertise(&mut self, address: String, listener: Listener) {
         self.addresses.listeners.push(listener);
         self.groups.advertise(address);

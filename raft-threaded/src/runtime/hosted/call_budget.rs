@@ -2,6 +2,9 @@
 //!
 //! A direct call needs both: a small [`CallDebt`] of its state machine, and room in the [`CallBudget`] of the whole host.
 //!
+//! This code runs on the driving thread, except for `call_limits`, which the start of a host calls. A call here is one task: all
+//! calls that are due for one state machine, measured together.
+//!
 //! Invariant: calls that turn out to be slow take about a tenth of that thread's time at most, however many groups have them.
 
 use raft_core::{Options, Span, Time};

@@ -2,6 +2,10 @@
 //!
 //! Read first: [`Active`]. The first use of a replica creates it, and a timer drops it once the replica is idle.
 //!
+//! This code runs on the driving thread. "Active" and "idle" refer only to that state: a replica without it still takes part in
+//! Raft. A call is a request from another thread, and an order is a request of an administrator. A `Group` is one replica together
+//! with its state for clients, as a server has it, too.
+//!
 //! Invariant: a replica whose state for clients has work after a drain has `needs_settling` set. Plain requests and their replies
 //! therefore skip all checks for rare work.
 
@@ -159,7 +163,8 @@ impl<S: SendMachine> Replicas<S> {
             active.used_at = io.now;
             let state = &mut active.state;
             Group { replica, state }.on_call(io, call);
-            // This flag lets further writes skip their check. It must not outlast the next drain, so `settle` has to clear it.
+            // `takes_writes` means that a write was accepted, and lets further ones skip their check. It must not outlast the next
+            // drain, so `settle` has to clear it.
             entry.needs_settling |= state.takes_writes;
         } else {
             self.on_any_call(io, id, call);
@@ -221,7 +226,8 @@ impl<S: SendMachine> Replicas<S> {
         }
     }
 
-    /// Does the work that follows the last output of a replica in a drain.
+    /// Does the work that follows the last output of a replica in a drain. It runs for each replica that was drained, also for one
+    /// without a state for clients.
     #[inline]
     pub(super) fn on_drained(&mut self, io: &mut Io, id: ReplicaId) {
         self.store_verdict(io, id);
@@ -267,13 +273,15 @@ impl<S: SendMachine> Replicas<S> {
         // The drain may have changed the node, so the next write has to be checked again.
         group.state.takes_writes = false;
         report_to_clients(io, &mut group);
+        // The image is the program's view of its state for a snapshot. The replica goes on after a panic while taking one.
         if let Some(panic) = group.replica.take_image_panic() {
             self.summary
                 .warn("replicas cannot take snapshots", id.group, &panic);
             group.state.reporter.note_snapshot_panic(panic);
         }
 
-        // These two jobs are started last, because that needs all of `self`.
+        // An export is a backup without a snapshot on the disk. The read for a backup and the task are only taken here, and started
+        // last, because that needs all of `self`.
         group.begin_export(io);
         let backup_read = group.state.copies.pop();
         // The replica does not know of inspections and stale queries, so it asks for no task on their behalf.
@@ -359,7 +367,8 @@ impl<S: SendMachine> Replicas<S> {
         }
     }
 
-    /// Halts a replica because of a failure that it does not know of.
+    /// Halts a replica because of a failure that it does not know of, such as one of its snapshots. The input is `StorageFailed`
+    /// for any cause; the status shows `failure` instead. Other replicas go on.
     pub(super) fn halt(&mut self, io: &Io, id: ReplicaId, failure: String) {
         self.groups
             .handle(io.now, GroupsInput::Replica(id, Input::StorageFailed));
@@ -423,7 +432,8 @@ fn queue_for_drain<S: StateMachine>(groups: &mut Groups<S>, id: ReplicaId) {
     let _ = groups.replica_mut(id);
 }
 
-/// Returns the error for an order that names an address: only hosts have addresses, not their replicas. The order is not changed.
+/// Returns the error for an order that names an address: only hosts have addresses, not their replicas. Returns `None` if the order
+/// may go on. The order is not changed: `pop` takes from a temporary list of references.
 fn address_error(order: &mut AdminOp) -> Option<ClientError> {
     let address = match order {
         AdminOp::Local(LocalOp::Init { address, .. }) => address,

@@ -1,4 +1,6 @@
 //! The program's function that runs after the deletion of a replica.
+//!
+//! It runs in the pool `raft-removals`, once the log has deleted the store and the snapshots are removed.
 
 use std::fmt;
 use std::panic::AssertUnwindSafe;

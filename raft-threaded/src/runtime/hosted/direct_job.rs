@@ -1,5 +1,9 @@
 //! The tasks of a few replicas, which the driving thread runs one after another.
 //!
+//! A task is a state machine with its calls that are due. The main loop calls `run` on the driving thread, in the middle of a
+//! round. If a call lasts too long, a thread that stands by takes over the main loop, and empties `waiting` and `finished`. The
+//! first thread then only completes its call, and sends the job back.
+//!
 //! Invariant: a call that does not return holds only its own state machine. The tasks behind it and the results before it stay
 //! within reach of the thread that takes over.
 

@@ -1,6 +1,8 @@
 //! A hash table by group, whose hash takes one multiplication.
 //!
 //! Only the program and its hosts choose the ids of groups, so no protection against chosen collisions is needed.
+//!
+//! The tables belong to the driving thread.
 
 use std::hash::{BuildHasherDefault, Hasher};
 

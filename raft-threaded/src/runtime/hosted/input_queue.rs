@@ -1,5 +1,7 @@
 //! The inputs of one round, collected by group, so that each replica is loaded into the processor's cache once.
 //!
+//! Only the driving thread uses it. A round is one pass over the groups that have inputs, see `round.rs`.
+//!
 //! Invariant: the inputs of a group keep their order, and groups come in the order of their first inputs.
 
 use std::collections::hash_map::Entry;

@@ -3,6 +3,10 @@
 //! Read first: [`call_budget`](super::call_budget) for the choice, and `main_loop/standby.rs` for a call that does not return. A
 //! task is a state machine with its calls that are due; the replica lacks its state machine until the result is put back.
 //!
+//! This code runs on the driving thread, except for the closure that is pushed to the pool. A direct call is one on the driving
+//! thread. Reads are inspections and stale queries, which wait outside the replica. An image is the program's view of its state for
+//! a snapshot.
+//!
 //! Invariant: the driving thread calls a state machine only while another thread stands by.
 
 use std::any::Any;
@@ -44,7 +48,8 @@ impl<S: StateMachine> Default for DirectCalls<S> {
 
 impl<S: SendMachine> Replicas<S> {
     /// Returns a job for the driving thread with the due tasks that are likely to be quick, and passes the others to the pool.
-    /// Returns `None` if no task is left for the driving thread.
+    /// Returns `None` if no task is left for the driving thread. It is called after each drain of a batch of groups. The main loop
+    /// runs the job, and passes it to `take_direct_job`.
     pub(super) fn call_machines(&mut self, io: &Io) -> Option<Job> {
         if self.direct.due.is_empty() {
             return None;
@@ -81,7 +86,8 @@ impl<S: SendMachine> Replicas<S> {
     }
 
     /// Stops waiting for the present job, if this thread has taken over from the one that runs it. The slow call then counts like
-    /// one in the pool, and the round goes on without its replica.
+    /// one in the pool, and the round goes on without its replica. It is called whenever a round begins or goes on, and usually
+    /// does nothing.
     pub(super) fn leave_slow_call(&mut self, io: &Io) {
         // A job that returns clears this flag. So it is still set only after a takeover.
         if !core::mem::take(&mut self.direct.is_awaited) {
@@ -101,7 +107,8 @@ impl<S: SendMachine> Replicas<S> {
         }
     }
 
-    /// Takes state machines back from the driving thread, or from one that was left behind in its call.
+    /// Takes a job back after it has run, and returns its state machines to their replicas. The job comes either from this thread
+    /// at once, or at the start of a later turn from a thread that was left behind in a slow call.
     pub(super) fn take_direct_job(&mut self, io: &Io, job: Job) {
         let job: Box<dyn Any> = job;
         let job = job

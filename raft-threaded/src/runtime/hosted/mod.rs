@@ -4,6 +4,13 @@
 //! serves them in a [`round`], and carries out the outputs. [`machines`] calls the state machines, [`clients`] answers requests,
 //! and [`stores`] creates and deletes replicas.
 //!
+//! This code runs on the driving thread: the one that runs the main loop at the moment, `raft-replica` or a `raft-standby` that has
+//! taken over. Only the start of a host uses it earlier, on the caller's thread. A turn is the work after one poll of the sockets.
+//! It has up to eight rounds: `serve_inputs`, then `carry_out`, and then the main loop writes to the sockets and the log.
+//!
+//! A store is the durable state of one replica. A drain collects the outputs of replicas. A pulse is the heartbeat between two
+//! hosts, for all of their groups. The program is the user of this library.
+//!
 //! Invariant: the driving thread never waits for the disk, and only for a bounded time for a state machine. A turn does no work
 //! for idle replicas.
 
@@ -90,11 +97,12 @@ pub(crate) struct Listed {
 // The fields of every turn come first, next to the key in the table.
 #[repr(C)]
 struct Entry<S: StateMachine> {
-    /// Whether `active` may have work after the next drain. Any use sets this, except for plain requests and their replies.
+    /// Whether `settle` has to run after the next drain, because `active` may have work. Any use sets this, except for plain
+    /// commands and queries and their replies.
     needs_settling: bool,
     /// Whether another thread has the state machine of a replica that has halted, and the pool will drop it.
     is_dropping: bool,
-    /// Whether its folder says that the state is wrong, or soon will.
+    /// Whether its folder says, or soon will, that a comparison with the other members has found its state wrong.
     has_stored_verdict: bool,
     /// The state for clients, the state machine and snapshots, while the replica needs it.
     active: Option<Box<Active<S>>>,
@@ -190,7 +198,7 @@ pub(crate) struct Replicas<S: StateMachine> {
     log_tasks: Vec<(ReplicaId, SharedTask)>,
     /// The space that the log takes, as of its latest report.
     pub(crate) space: SharedSpace,
-    /// The log lines about groups.
+    /// Counts the events of all groups, and logs them together after a second.
     summary: Summary,
     /// The number of messages that replicas have sent.
     sent_messages: u64,
@@ -271,7 +279,8 @@ impl<S: SendMachine> Replicas<S> {
         io.transport.set_members(&peers, io.now);
     }
 
-    /// Passes a request to [`Groups`]. `input` builds it from its new id, and `done` gets its result.
+    /// Passes a request to [`Groups`]. `input` builds it from its new id, and `done` gets its result. That happens after a later
+    /// drain, with `GroupsOutput::Done`.
     pub(crate) fn ask(
         &mut self,
         io: &Io,
@@ -351,7 +360,7 @@ impl<S: SendMachine> Replicas<S> {
         }
     }
 
-    /// Carries out a rare action of a replica: any but a message, a write of the log, or the end of a request.
+    /// Carries out a rare action of a replica: any but a message, a write of the log, a job on snapshots, or the end of a request.
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "no other action reaches a host"
@@ -421,6 +430,7 @@ impl<S: SendMachine> Replicas<S> {
                 self.queue_log_input(id, input);
             }
             SharedEvent::MakeRoom(id) => self.round.push_make_room(id),
+            // The store that `write_store` has asked for is durable. Recovered stores do not come this way.
             SharedEvent::Opened(restored) => self.on_opened(io, &restored),
             // The log is never asked for a second store of a group, so it lacks space.
             SharedEvent::Refused(identity) => self.refuse_store(io, identity, NotCreated::DiskFull),
@@ -452,11 +462,13 @@ impl<S: SendMachine> LocalReplicas for Replicas<S> {
         }
     }
 
+    /// Takes a message from a replica on another host. It usually waits for the next round.
     fn receive(&mut self, _now: Time, envelope: Box<Envelope>) {
         self.queue_message(envelope);
     }
 
-    /// Handles a packet of another host. One that is damaged, or names another sender than its connection has, is only counted.
+    /// Handles a packet that is from another host itself, and not from one of its replicas. One that is damaged, or names another
+    /// sender than its connection has, is only counted.
     fn receive_opaque(&mut self, now: Time, from: Member, message: Bytes) {
         match Packet::decode(&message) {
             Ok(packet) if packet.sender() == from.node => {
@@ -484,7 +496,9 @@ impl<S: SendMachine> LocalReplicas for Replicas<S> {
         self.refused_messages += 1;
     }
 
-    /// Begins a turn: runs the timers, and takes the work that other threads have sent. Returns true if more may be waiting.
+    /// Runs the timers, and takes the work that other threads have sent. The main loop calls it once in each turn, after it has
+    /// passed on the messages and the results of the log, and before the first round. Returns true if more may be waiting: the next
+    /// turn then begins at once.
     fn take_input(&mut self, io: &mut Io) -> bool {
         self.groups.handle(io.now, GroupsInput::Tick);
         self.round
@@ -505,12 +519,13 @@ impl<S: SendMachine> LocalReplicas for Replicas<S> {
         self.serve_round(io)
     }
 
+    /// Takes a job back that `serve_inputs` has returned, after it has run.
     fn take_back(&mut self, io: &mut Io, done: Job) {
         self.take_direct_job(io, done);
     }
 
     /// Ends a round: carries out the remaining work of [`Groups`], and passes the jobs of the whole round to the log and the pools.
-    /// Returns true if the round had any outputs.
+    /// Returns true if the round had any outputs, after which the main loop runs another round.
     fn carry_out(&mut self, io: &mut Io) -> bool {
         self.groups.drain(&mut self.outputs);
         self.pass_outputs(io);

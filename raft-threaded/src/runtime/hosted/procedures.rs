@@ -1,6 +1,9 @@
 //! Connects the procedures of [`Groups`](raft_core::groups::Groups) with the threads that wait for them.
 //!
 //! A procedure is a long operation of an administrator, such as moving all replicas off a host.
+//!
+//! This code runs on the driving thread. The waiting thread sends it steps to begin, follow and cancel a procedure
+//! (`HostHandle::run_procedure`).
 
 use std::collections::BTreeMap;
 

@@ -5,6 +5,10 @@
 //!
 //! Read first: [`Replicas::serve_round`]. A turn of the main loop has one or more rounds, and a round has batches of groups.
 //!
+//! This code runs on the driving thread. To serve a replica is to drain it and carry out its outputs. A task is its state machine
+//! with the calls that are due, and a job is a list of tasks that this thread runs itself. A call is a request of a client in this
+//! process, or of a client port. `Groups::drain` follows each round, and serves the replicas that the round has left.
+//!
 //! Invariant: a replica gets all of its inputs in a round before its timers run.
 
 use raft_core::groups::{GroupsInput, Packet, ReplicaId};
@@ -155,8 +159,8 @@ impl<S: SendMachine> Replicas<S> {
         self.round.inputs.push(group, Queued::Message(envelope));
     }
 
-    /// Queues an input from the log for the next round, unless `Groups` can take it without serving its replica. That is so for most
-    /// completed writes.
+    /// Queues an input from the log for the next round, unless `Groups` can take it without serving its replica. That is so for
+    /// most completed writes. `hold_back` returns `None` if it has taken the input, and otherwise the input itself.
     #[inline(always)]
     pub(super) fn queue_log_input(&mut self, replica: ReplicaId, input: Input) {
         if self.round.inputs.contains(replica.group) {
@@ -169,8 +173,9 @@ impl<S: SendMachine> Replicas<S> {
         }
     }
 
-    /// Begins a round, or goes on with the present one. Returns a job if this thread has to call state machines: run it, give it back,
-    /// and call this again. Returns `None` when the round is over.
+    /// Begins a round, or goes on with the present one. Returns a job if this thread has to call state machines: the main loop runs
+    /// it, gives it back, and calls this again. If the job lasts too long, another thread takes over and calls this without the
+    /// job. Returns `None` when the round is over.
     pub(super) fn serve_round(&mut self, io: &mut Io) -> Option<Job> {
         self.leave_slow_call(io);
         // A round that goes on after a job still has the groups of that job in its batch.
@@ -219,7 +224,7 @@ impl<S: SendMachine> Replicas<S> {
         }
     }
 
-    /// Sends the replies for completed writes before a long round, so that their leaders can go on meanwhile.
+    /// Sends the followers' acknowledgments of completed writes before a long round, so that their leaders can go on meanwhile.
     fn send_prepared_replies(&mut self, io: &mut Io) {
         if self.round.inputs.upcoming().len() <= SHORT_ROUND_GROUPS_MAX {
             return;

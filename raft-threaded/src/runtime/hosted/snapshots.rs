@@ -1,5 +1,12 @@
 //! Work on the snapshots of a host's replicas, each of which has a folder of its own.
 //!
+//! This code runs on the driving thread, except for `open_store` and the closure that is pushed to the pool `raft-snapshots`. That
+//! returns a `Step`, which runs on the driving thread again.
+//!
+//! An image is the program's view of its state, from which a snapshot is written. A copy is a snapshot that a backup reads part by
+//! part. The queue of a replica is part of its state for clients: `activate` creates that state if needed, and returns `None` only
+//! if the replica has halted or is gone.
+//!
 //! Invariant: one job of a replica runs at a time, in order. Jobs of different replicas run side by side.
 
 use std::collections::VecDeque;
@@ -72,8 +79,8 @@ impl<I> SnapshotQueue<I> {
         self.is_running
     }
 
-    /// Returns for how long the job that runs has not used its disk, which means that it waits for the program's code. Call it at
-    /// intervals: a pause counts from the first call that sees it.
+    /// Returns for how long the job that runs has not used its disk, which means that it waits for the program's code. The timer of
+    /// the replica calls it at intervals, and tells the replica the result. A pause counts from the first call that sees it.
     pub(super) fn measure_pause(&mut self, now: Time) -> Span {
         let Some(operations) = self.activity.at_rest() else {
             // The job waits for the disk, which is no fault of the program.
@@ -228,6 +235,7 @@ impl<S: SendMachine> Replicas<S> {
         };
         match event {
             SnapshotEvent::Nothing => {}
+            // This answers the backup's request for one part.
             SnapshotEvent::Copied(copied) => group.copied(io, copied),
             SnapshotEvent::Done(SnapshotDone::Restored(_, Err(error))) => {
                 self.halt(io, id, format!("cannot restore its snapshot: {error}"))

@@ -1,4 +1,7 @@
 //! The status of a host and of its replicas, and their recordings.
+//!
+//! This code runs on the driving thread, in steps that a `HostHandle` sends and waits for. A recording is the latest calls of a
+//! replica, for a replay in the simulator.
 
 use std::ops::Bound;
 
@@ -23,7 +26,7 @@ use crate::types::trouble::{Causes, Trouble, Troubles};
 const PAGE_REPLICAS: usize = 1_024;
 
 impl<S: SendMachine> Replicas<S> {
-    /// Returns the status of the host, without the counts of replicas.
+    /// Returns the status of the host, without the counts of replicas. The caller adds those from the results of `page`.
     pub(crate) fn status(&self, io: &Io) -> HostStatus {
         let groups = self.groups.status();
         let log = io.log_stats;

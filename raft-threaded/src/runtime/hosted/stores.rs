@@ -8,6 +8,10 @@
 //!
 //! A marked folder counts as a leftover of a crash: the next start removes it, unless the log has a store of its group.
 //!
+//! The methods of `Replicas` run on the driving thread, except for `start`. A closure that is pushed to a pool runs there, and
+//! returns a second one, a `Step`, which runs on the driving thread again. The methods of `Setup` that block run in a pool, or
+//! during the start of the host.
+//!
 //! Invariant: a group is in at most one of `opening`, `entries` and `deleting`, and only then does the host write to its folder.
 
 use std::convert::Infallible;
@@ -172,7 +176,8 @@ impl<S: SendMachine> Setup<S> {
 }
 
 impl<S: SendMachine> Replicas<S> {
-    /// Adds a store that the log has recovered, at the start of the host. If its replica cannot be made, it counts as halted.
+    /// Adds a store that the log has recovered. If its replica cannot be made, it counts as halted. It runs on the thread that
+    /// calls `Host::start`, before the main loop exists, so it may read the disk and call the program's code.
     pub(crate) fn start(&mut self, restored: Restored) {
         let id = id_of(&restored);
         let identity = restored.identity;
@@ -199,8 +204,8 @@ impl<S: SendMachine> Replicas<S> {
         }
     }
 
-    /// Updates the verdict in the folder of a replica, if a comparison has newly found its state wrong, or equal again. A wrong state
-    /// would otherwise serve clients after a restart.
+    /// Updates the verdict in the folder of a replica, if a comparison has newly found its state wrong, or equal again. A wrong
+    /// state would otherwise serve clients after a restart. It is called after each drain of the replica.
     #[inline]
     pub(super) fn store_verdict(&mut self, io: &Io, id: ReplicaId) {
         let compares_states = self.setup.compare_interval > Span(0);
@@ -255,8 +260,8 @@ impl<S: SendMachine> Replicas<S> {
         Ok(())
     }
 
-    /// Creates a blank store for which `Groups` has asked, usually on behalf of another host. It is refused if the group has a store
-    /// here.
+    /// Creates a blank store for which `Groups` has asked, usually on behalf of another host. It is refused if the group has a
+    /// store here. A blank store has no entries and no members.
     pub(super) fn create_store(&mut self, io: &Io, identity: Identity) {
         if self.has_store(identity.group) {
             let refusal = GroupsInput::StoreRefused(identity);
@@ -347,7 +352,8 @@ impl<S: SendMachine> Replicas<S> {
         self.log_tasks.push((id, SharedTask::Open(restored)));
     }
 
-    /// Starts the replica of a store that has become durable. A restored one first loses the mark that makes its folder a leftover.
+    /// Starts the replica of a new store, once the log has made it durable. A store from a backup, the only kind with a snapshot,
+    /// first loses the mark that makes its folder a leftover. `Restored` is the contents of any store, also of a blank one.
     pub(super) fn on_opened(&mut self, io: &Io, restored: &Restored) {
         let id = id_of(restored);
         if restored.snapshot.is_none() {
@@ -433,7 +439,8 @@ impl<S: SendMachine> Replicas<S> {
         let request = self.requests.begin(done);
         let force = force == Force::Yes;
 
-        // The task takes the state machine out of the replica. Dropping it runs the program's code, which must not block this thread.
+        // The task takes the state machine out of the replica, even if no call is due. Dropping it runs the program's code, which
+        // must not block this thread. There is no task while another thread has the state machine.
         let mut task = None;
         if let Some(replica) = self.groups.replica_mut(id) {
             task = replica.take_task();
@@ -445,7 +452,8 @@ impl<S: SendMachine> Replicas<S> {
             return self.requests.finish(request, Err(error.into()));
         }
 
-        // If the replica is still there, `Groups` has refused, and ends the request with its next drain.
+        // `Groups` removes the replica at once if it accepts. If the replica is still there, `Groups` has refused, and ends the
+        // request with its next drain.
         if self.groups.replica(id).is_none() {
             let has_machine = task.is_some() || self.is_machine_on_other_thread(id.group);
             let (machine_alive, machine_dropped) = bounded(0);
