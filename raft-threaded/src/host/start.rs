@@ -207,7 +207,7 @@ fn watch_resources(
 ) -> Resources {
     let gauge = DiskGauge::new(changes, options.data.join(SNAPSHOTS), options.log);
     let needed_bytes = SEGMENTS_NEEDED * options.log.segment_bytes;
-    // Only the port of `raft-kv` reports passwords that no client uses.
+    // Only the port of `raft-kv` reports why a changed password file is not used.
     let unused_passwords = Box::new(|| None);
     Resources::watch(
         options.data.clone(),

@@ -131,7 +131,7 @@ impl<S: SendMachine> Setup<S> {
         replica.contain_panics();
         // The host chooses the thread for each call of the state machine.
         replica.defer_calls();
-        // The replica answers queries even while its disk is full.
+        // While the disk is full, the replica still applies committed entries, unless its state machine is durable.
         replica.apply_from_memory();
         replica.compare_states(self.compare_interval);
         replica.keep_events(self.event_bytes_max);
