@@ -159,8 +159,10 @@ impl<S: StateMachine> Groups<S> {
         }
     }
 
-    /// Reports a failed process to the followers of its replicas. A repeated report wakes nobody.
+    /// Handles `GroupsInput::HostDown`, the driver's optional and possibly false report that a host's process has ended. The followers
+    /// of its leaders get `PeerDown`, so they campaign without waiting for a whole election timeout.
     pub(super) fn on_host_down(&mut self, host: NodeId) {
+        // A repeated report wakes nobody. Without a link that is up, no claim is in force, so the election timeouts already run.
         if !self.links.get(&host).is_some_and(Link::is_up) {
             return;
         }

@@ -225,7 +225,7 @@ impl<S: StateMachine> Groups<S> {
     }
 
     /// Shows an output of a replica to its pending changes. Returns whether it is the outcome of one of them, which the driver
-    /// must not get.
+    /// must not get. It runs for each output of a full turn, and for the last outcomes of a replica that is removed.
     #[inline]
     pub(super) fn consume_for_changes(&mut self, place: Place, output: &Output<S>) -> bool {
         let slot = &mut self.slots[place];
@@ -233,7 +233,8 @@ impl<S: StateMachine> Groups<S> {
             return false;
         };
 
-        // `admin` has to know of every configuration, and the driver gets the observation too.
+        // `admin` has to see even a configuration that is replaced at once: otherwise it could repeat an addition that has succeeded
+        // and was undone since. The driver gets the observation too.
         if let Output::Action(Action::Observed(observation)) = output
             && let Observation::Configuration { id, configuration } = observation
         {
@@ -265,7 +266,7 @@ impl<S: StateMachine> Groups<S> {
             return false;
         }
 
-        // Without a step, the change waits until `admin` is polled.
+        // Only a failed addition gets no step: it waits for a leader, until `admin` is polled. Any other result is the answer.
         let status = slot.replica.status();
         if let Some(step) = changes.admin.finished(self.now, &status, request, result) {
             self.take_step(place, request, step);

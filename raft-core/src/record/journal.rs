@@ -195,7 +195,8 @@ impl MembersId {
 impl Outage {
     /// Describes the outage again, from the present failure and the `trouble` that the driver knows of.
     fn update_cause(&mut self, failure: Failure, trouble: Option<&str>, now: Time) {
-        // During an election, the driver has nothing to add to the loss of the leader.
+        // While this may be an ordinary election, the loss of the leader explains it, and `trouble` is ignored. That counts once the
+        // outage has been known for `LASTING`.
         let may_be_election = self.loss.is_some() && now < self.noticed + LASTING;
         if let Some(trouble) = trouble
             && !may_be_election

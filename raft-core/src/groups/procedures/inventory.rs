@@ -243,7 +243,8 @@ impl Collector {
 
     /// Starts over with a new call, for the second and last round. `first` is the result of the first one.
     fn begin_next_round(&mut self, context: &mut Context<'_>, first: Inventory) {
-        // A silent host stays so: the claim would reach it only after the others have answered again.
+        // A silent host stays so. The claim would reach it only after the others have answered again. Without a claim, too, a host
+        // that answers in only one round could miss a moving group.
         let hosts = Vec::from_iter(context.hosts().filter(|host| !first.silent.contains(host)));
         *self = Self {
             claim: self.claim,

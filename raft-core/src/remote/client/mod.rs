@@ -342,13 +342,15 @@ impl Client {
         self.forget_groups();
 
         let mut servers = Servers::new(&self.options.nodes);
-        // A group of hosts also gets the hosts that the client has learned, at the same indexes.
+        // A group of hosts also gets the hosts that the client has learned, at the same indexes. A forgotten one, which no host
+        // names any more, keeps its index but is not asked.
         if key.is_some() {
             for index in self.options.nodes.len()..self.hosts.len() {
                 let host = &self.hosts[index];
                 servers.set_host(index, &host.address, host.is_forgotten);
             }
         }
+        // This may choose a forgotten or dead host. `avoid_dead_host` moves on from it before the request begins.
         let first_server = match key {
             Some(group) if self.options.spreads_groups => group.0 % servers.len() as u64,
             Some(_) | None => 0,

@@ -26,7 +26,8 @@ pub struct PortOptions {
     pub request_bytes_max: u64,
     /// The most requests without an answer, for each client and group.
     pub requests_max: u32,
-    /// The size of these requests, or of a client's unread answers, from which no more requests are read.
+    /// The size of these requests, or of a client's unread answers, from which no more requests are read. It also limits the
+    /// memory of a client's subscribers.
     pub waiting_bytes_max: usize,
     /// The memory for all clients. It is raised so that the largest request fits.
     pub memory_bytes_max: usize,

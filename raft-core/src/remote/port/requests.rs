@@ -113,8 +113,10 @@ impl Connection {
         }
     }
 
-    /// Checks that the client may have another poll. Its polls may occupy half of the free memory, and a few are always allowed.
+    /// Checks that the client may have another poll. Polls do not count among its pending requests, so they have their own limit:
+    /// `waiting_bytes_max`, or half of the free memory if that is less. [`SMALL_BYTES`] are always allowed.
     fn check_poll_memory(&self, shared: &Shared) -> Result<(), Answer> {
+        // A connection may occupy as much as is free. The other half remains for its requests and answers.
         let half_free = shared.budget.share() / 2;
         let limit = shared
             .options
