@@ -487,6 +487,8 @@ pub enum Alert {
     /// A node lacks an entry that it had acknowledged as durable: its disk was rolled back, or ignored a sync. Both
     /// the leader and the node itself issue this alert. Until the node has the entries again, it does not campaign, and
     /// votes only for candidates that have them.
+    ///
+    /// The leader issues it at the first sign. If the transport reorders messages, that can be a late reply, and the alert false.
     #[error(
         "node {} acknowledged entry {acknowledged} and now lacks entry {lacks}; its disk lost durable data",
         peer.node

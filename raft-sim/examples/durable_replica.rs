@@ -98,18 +98,18 @@ impl Server {
         let mut outputs = Vec::new();
         loop {
             self.replica.drain(&mut outputs);
+            // The outputs of a round give the replica further inputs, so it has settled only after a round without any.
+            if outputs.is_empty() {
+                return Ok(());
+            }
             for output in outputs.drain(..) {
                 self.carry_out(output)?;
             }
             // One sync covers all writes of this round. Report them as durable only afterwards.
-            let Some(persisted) = self.sync()? else {
-                return Ok(());
-            };
-            let at = self.now;
-            self.replica.handle(Event {
-                at,
-                input: persisted,
-            });
+            if let Some(input) = self.sync()? {
+                let at = self.now;
+                self.replica.handle(Event { at, input });
+            }
         }
     }
 

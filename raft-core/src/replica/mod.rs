@@ -204,7 +204,7 @@ use crate::types::{EntryId, Identity, Index, RequestId, Term, Time};
 ///
 /// | poll | if the driver uses | then | otherwise |
 /// | --- | --- | --- | --- |
-/// | [`take_task`](Self::take_task) | [`defer_calls`](Self::defer_calls) | run the [`Task`], and call [`put_back`](Self::put_back) | nothing is applied |
+/// | [`has_calls`](Self::has_calls) | [`defer_calls`](Self::defer_calls) | run the [`Task`] of [`take_task`](Self::take_task), and call [`put_back`](Self::put_back) | nothing is applied |
 /// | [`take_frozen`](Self::take_frozen) | [`compare_states`](Self::compare_states) | hash the state, and call [`hashed`](Self::hashed) | this replica is not compared |
 /// | [`verdict`](Self::verdict) | [`compare_states`](Self::compare_states) | store it if it has changed | a restart forgets that the state is wrong |
 /// | [`take_export`](Self::take_export) | [`export`](Self::export) | write the backup | the frozen state stays in memory |
@@ -222,7 +222,7 @@ use crate::types::{EntryId, Identity, Index, RequestId, Term, Time};
 /// fn settle<S: StateMachine>(replica: &mut Replica<S>, outputs: &mut Vec<Output<S>>, now: fn() -> Time) {
 ///     loop {
 ///         replica.drain(outputs);
-///         if let Some(task) = replica.take_task() {
+///         if replica.has_calls() && let Some(task) = replica.take_task() {
 ///             let done = task.run();
 ///             replica.put_back(now(), done);
 ///         } else if let Some(state) = replica.take_frozen() {
@@ -233,6 +233,26 @@ use crate::types::{EntryId, Identity, Index, RequestId, Term, Time};
 ///         }
 ///     }
 /// }
+/// # use raft_core::{ClusterId, Configuration, GroupId, Identity, Member, NodeId, Options, Restored, Span, StorageId};
+/// # use raft_core::replica::{Applied, Serde};
+/// # struct Idle;
+/// # impl StateMachine for Idle {
+/// #     type Command = Serde<()>;
+/// #     type Query = ();
+/// #     type Reply = ();
+/// #     type Image = Serde<()>;
+/// #     fn apply(&mut self, _: Applied<Serde<()>>) {}
+/// #     fn query(&self, _: &()) {}
+/// #     fn image(&self) -> Serde<()> { Serde(()) }
+/// #     fn restore(&mut self, _: Serde<()>) {}
+/// # }
+/// # let member = Member { node: NodeId(1), store: StorageId(0xa1) };
+/// # let identity = Identity { group: GroupId(0), cluster: ClusterId(0xc1), member };
+/// # let restored = Restored::new(identity, Configuration::of_voters([member]));
+/// # let mut replica = Replica::new(Time(0), Options::default(), restored, Idle).unwrap();
+/// # replica.defer_calls();
+/// # replica.compare_states(Span::from_millis(1_000));
+/// # settle(&mut replica, &mut Vec::new(), || panic!("an idle replica has no work"));
 /// ```
 #[derive(Debug)]
 // A host with many replicas mostly waits for their cache lines. So the fields of every turn come first, up to `node`, and then

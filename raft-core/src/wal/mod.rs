@@ -3,7 +3,7 @@
 //! | task | items |
 //! | --- | --- |
 //! | supply the files | [`Disk`], [`DiskError`] |
-//! | create and open the log of one store | [`Wal::create`], [`Wal::recover`], [`WalOptions`], [`RecoveryError`] |
+//! | create and open the log of one store | [`Wal`]: [`Wal::create`], [`Wal::recover`], [`WalOptions`], [`RecoveryError`] |
 //! | write, read and compact it | [`Wal::append`], [`Wal::sync`], [`Wal::try_read`], [`Wal::compact`], [`WalStats`] |
 //! | keep it working on a full disk | [`LogLane`], [`LogTask`], [`LaneEvent`] |
 //! | keep the stores of many groups in one log | [`SharedWal`], [`SharedWalOptions`], [`SharedTask`], [`SharedEvent`] |

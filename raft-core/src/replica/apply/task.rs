@@ -290,7 +290,8 @@ impl<S: StateMachine> Replica<S> {
         self.executor.is_none()
     }
 
-    /// Returns the state machine and the calls that are due, if there are any; `None` while an earlier task runs.
+    /// Returns the state machine and the calls that are due; `None` while an earlier task runs. The task may have no calls: check
+    /// [`Replica::has_calls`] first.
     #[inline]
     pub fn take_task(&mut self) -> Option<Task<S>> {
         let mut executor = self.executor.take()?;

@@ -60,7 +60,14 @@ where
     /// # }
     /// ```
     ///
-    /// [`ServerOptions::tls`]: crate::ServerOptions#structfield.tls
+    #[cfg_attr(
+        feature = "tls",
+        doc = "[`ServerOptions::tls`]: crate::ServerOptions::tls"
+    )]
+    #[cfg_attr(
+        not(feature = "tls"),
+        doc = "[`ServerOptions::tls`]: crate::ServerOptions"
+    )]
     ///
     /// # Errors
     ///
