@@ -122,6 +122,9 @@ pub trait Disk {
     ///
     /// The log then leaves space for the next snapshot. Otherwise both find out by writing, as they do if the result is too
     /// high because it ignores a quota.
+    ///
+    /// Without it, the log can take the space that the next snapshot needs. The log cannot be compacted then, and only more
+    /// space helps. So keep [`snapshot_log_bytes`](crate::Options::snapshot_log_bytes) far below the size of such a disk.
     fn free_bytes(&mut self) -> Option<u64> {
         None
     }

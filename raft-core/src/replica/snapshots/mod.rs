@@ -208,8 +208,10 @@ impl<S: StateMachine> Replica<S> {
         snapshots.refused.push_back((request, refusal));
     }
 
-    /// Takes a snapshot early, because [`crate::wal::Wal::maintain`] reported that the disk has no space for another
-    /// segment. The log is then compacted as far as possible.
+    /// Takes a snapshot early, because the disk has no space for another segment. The log is then compacted as far as possible.
+    ///
+    /// Call it after [`LaneEvent::RunningOut`](crate::wal::LaneEvent::RunningOut), or when
+    /// [`Wal::maintain`](crate::wal::Wal::maintain) reports a full disk.
     pub fn make_room(&mut self, at: Time) {
         self.now = self.now.max(at);
         self.snapshots.wanted = true;

@@ -90,8 +90,13 @@ pub enum LaneEvent {
     /// [`Replica::make_room`](crate::replica::Replica::make_room). Writes go on until the current segment is full.
     RunningOut,
     /// Commands wait until this many bytes are free: report `Input::StorageFull`. It is repeated when the number changes.
+    ///
+    /// With a `SnapshotBackoff`, report the result of [`log_needs(Some(bytes))`](crate::replica::SnapshotBackoff::log_needs) instead.
     Full(u64),
     /// The disk has space again, after one of the two events above: report `Input::StorageAvailable`.
+    ///
+    /// With a `SnapshotBackoff`, report the result of [`log_needs(None)`](crate::replica::SnapshotBackoff::log_needs) instead: a
+    /// snapshot may still lack space.
     Available,
 }
 
