@@ -27,6 +27,10 @@
 // A page defines its links as paths of files, which the HTML lacks. The first definition of a label counts, so the lines before each
 // page replace them with paths of items. An inline link to another file cannot be replaced: `.ci/doc-links` reports it.
 
+// The guide of raft-core exists only in its own documentation, so no path of an item leads there.
+/// [core-driving]: ../../../raft_core/guide/driving/index.html
+/// [core-replica]: raft_core::replica
+/// [core-many-groups]: ../../../raft_core/guide/many_groups/index.html
 /// [embedding]: embedding
 /// [slow-state-machines]: embedding#slow-state-machines
 /// [hosts]: hosts
