@@ -60,14 +60,8 @@ where
     /// # }
     /// ```
     ///
-    #[cfg_attr(
-        feature = "tls",
-        doc = "[`ServerOptions::tls`]: crate::ServerOptions::tls"
-    )]
-    #[cfg_attr(
-        not(feature = "tls"),
-        doc = "[`ServerOptions::tls`]: crate::ServerOptions"
-    )]
+    /// [`ServerOptions::tls`]: crate::ServerOptions
+    ///
     ///
     /// # Errors
     ///
