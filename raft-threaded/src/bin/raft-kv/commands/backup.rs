@@ -19,8 +19,8 @@ use crate::request::{CallError, ask, confirming_read, text};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 The backup has every write that was acknowledged before, and its checksums are verified. The command fails if the node is not
-a member, is cut off from the leader, or does not catch up in time. The node goes on, and needs disk space for a second
-snapshot. An existing file is not replaced, and a failed or interrupted backup leaves no file.
+a member, is cut off from the leader, or does not catch up in time. The node goes on. Without disk space for a second
+snapshot, it sends its state from memory. An existing file is not replaced, and a failed or interrupted backup leaves no file.
 
 Examples:
   raft-kv backup --to db2:6379 monday.backup
