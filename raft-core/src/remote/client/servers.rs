@@ -5,7 +5,7 @@
 //!
 //! Invariant: the addresses in the options are never forgotten. A learned one is used only for the cluster that named it,
 //! and a given one for another cluster only if attempts to reach all members of the known one have failed since it answered.
-//! A server that names no cluster in its welcome is checked when it first names one. Until then it may get queries, but no command.
+//! Only the welcome is checked for that: see [`Servers::check`] for a server that names no cluster there.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -152,7 +152,7 @@ impl Servers {
         }
     }
 
-    /// Checks that the client may use a server that names the cluster `found`. Runs only for a cluster of servers, never for
+    /// Checks that the client may use a server whose welcome names the cluster `found`. Runs only for a cluster of servers, never for
     /// hosts. After an error, the caller closes the link, and the server counts as unreachable.
     ///
     /// `found` is [`ClusterId::NONE`] if the server runs an earlier release, is still starting, or belongs to no cluster. Once a

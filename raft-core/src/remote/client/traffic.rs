@@ -15,7 +15,7 @@ use super::link::Attempt;
 use super::sessions::Sessions;
 use super::task::{Kind, invalid_reply};
 use super::{Ask, Client, Sent, Stage, group_of};
-use crate::remote::format::calls::{Call, Order, Roster, encode, take};
+use crate::remote::format::calls::{Call, Order, encode, take};
 use crate::remote::format::frame::take_frame;
 use crate::remote::format::messages::{
     ANSWER_BYTES_MAX, Answer, PING, Refusal, Request, Terms, Welcome,
@@ -45,7 +45,7 @@ impl Client {
         }
     }
 
-    /// Removes the bytes that the driver has written from the output of a link.
+    /// Removes the bytes that the driver has written from the output of a link. A count beyond the output only empties it.
     pub(super) fn written(&mut self, id: LinkId, count: usize) {
         if count == 0 {
             return;
@@ -57,7 +57,8 @@ impl Client {
         if link.output.is_empty() {
             link.is_writing = false;
         } else {
-            // A large upload makes progress, so a late answer is no sign of a dead server.
+            // A large upload makes progress, so a late answer is no sign of a dead server. Only a partial write counts:
+            // otherwise each small request or ping would keep the link from counting as silent.
             link.uploaded = self.now;
         }
         // Requests may have waited for room in the output.
@@ -187,9 +188,7 @@ impl Client {
             Answer::Reply(reply) if attempt.asks_cluster => {
                 self.cluster_named(id, number, attempt, reply)
             }
-            Answer::Reply(reply) => self
-                .check_first_roster(id, attempt, &reply)
-                .and_then(|()| self.replied(server, attempt, reply)),
+            Answer::Reply(reply) => self.replied(server, attempt, reply),
             Answer::Registered(session) => {
                 let group = group_of(&mut self.groups, attempt.group);
                 group.sessions.opened(attempt.cluster, session);
@@ -222,7 +221,7 @@ impl Client {
     }
 
     /// Handles the reply to an attempt that only asked for a server's cluster: stores the cluster in the channel, and queues the request
-    /// that has waited for it. Returns an error if the reply is no position in a cluster that the client may use.
+    /// that has waited for it. Returns an error if the reply is no position in a cluster.
     fn cluster_named(
         &mut self,
         id: LinkId,
@@ -234,8 +233,6 @@ impl Client {
             Some(position) if position.cluster != ClusterId::NONE => position.cluster,
             Some(_) | None => return Err(Failed::refusal(Failure::NotHere, invalid_reply())),
         };
-        self.check_late_cluster(id, attempt, cluster)?;
-
         // Several requests may have asked. The first answer counts, until the server reports another cluster.
         if let Some(link) = self.links.get_mut(&id)
             && let Some(channel) = link.channels.get_mut(&attempt.group)
@@ -247,46 +244,6 @@ impl Client {
             self.advance(attempt.request);
         }
         Ok(())
-    }
-
-    /// Checks the cluster in a reply, if that is a roster from a server whose cluster is not known. The client would follow that cluster.
-    fn check_first_roster(
-        &mut self,
-        id: LinkId,
-        attempt: Attempt,
-        reply: &Bytes,
-    ) -> Result<(), Failed> {
-        if attempt.cluster == ClusterId::NONE
-            && let Some(ask) = self.asks.get(&attempt.request)
-            && ask.kind.is_roster()
-            && let Some(roster) = take::<Roster>(&mut reply.clone())
-        {
-            return self.check_late_cluster(id, attempt, roster.cluster);
-        }
-        Ok(())
-    }
-
-    /// Checks a cluster that a server names only after its welcome, as if the welcome had named it. Closes the link if the client
-    /// must not use that cluster.
-    fn check_late_cluster(
-        &mut self,
-        id: LinkId,
-        attempt: Attempt,
-        cluster: ClusterId,
-    ) -> Result<(), Failed> {
-        // The groups of hosts have no rosters with which to compare.
-        if attempt.group.is_some() || cluster == ClusterId::NONE {
-            return Ok(());
-        }
-        let Some(link) = self.links.get(&id) else {
-            return Ok(());
-        };
-        let servers = &mut group_of(&mut self.groups, None).servers;
-        let checked = servers.check(link.server, cluster);
-        if let Err(failed) = &checked {
-            self.disconnect(id, failed);
-        }
-        checked
     }
 }
 
