@@ -421,7 +421,8 @@ impl<S: StateMachine> Groups<S> {
     }
 
     /// Begins the second round of a call's survey, or ends the survey, if it waits for no host. Returns the questions for the
-    /// hosts that it waits for, so the result is empty unless the survey goes on.
+    /// hosts that it waits for, so the result is empty unless the survey goes on. A second round follows if the first found
+    /// nothing, because the group may have moved between two answers.
     fn advance_survey(&mut self, number: u64) -> Vec<Question> {
         let Some(group) = self.calls.open.get(&number).map(|call| call.group) else {
             return Vec::new();

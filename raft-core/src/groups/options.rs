@@ -115,7 +115,8 @@ impl GroupsOptions {
     pub fn validate(&self) -> Result<(), OptionsError> {
         let link = self.link_timeout.0;
         let count = |option, value: u32| (option, value.into(), 1, u32::MAX.into());
-        // Each row has the name of an option, its value, and the least and the greatest legal value.
+        // Each row has the name of an option, its value, and the least and the greatest legal value. The bounds of `link_timeout` are
+        // those of an election timeout, which can be doubled without an overflow.
         check_ranges([
             ("link_timeout", link, 2, u64::MAX / 4),
             ("pulse_interval", self.pulse_interval.0, 1, link / 2),

@@ -14,7 +14,7 @@ use crate::net::stream::{Stream, non_blocking};
 
 /// The most bytes that are read from a connection before others get their turn.
 pub(super) const READ_BYTES: usize = 64 << 10;
-/// Links have their numbers as tokens, which never get so high.
+/// Links have their numbers as tokens, which never get so high with 64 bits.
 pub(super) const WAKER: Token = Token(usize::MAX - 1);
 
 /// A connection in a poller. The poller reports only changes, so the socket counts as ready until a call would block.

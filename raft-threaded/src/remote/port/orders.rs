@@ -82,7 +82,8 @@ pub(super) fn response<R>(outcome: AdminOutcome) -> Response<R> {
 }
 
 /// Returns what the error of any call, not only of an order, means for the client's next attempt. After `NotDone`, the client tries
-/// again; `Refused` is final. The leader's refusals of orders are final, unless they end by themselves in a moment.
+/// again; `Refused` is final. The leader's refusals of orders are final, unless they end by themselves in a moment: a transfer does,
+/// but another change of members may take hours. `ClientError::failure` alone would let the client repeat them all until its deadline.
 pub(super) const fn failure(error: &ClientError) -> Failure {
     let ClientError::Request(RequestError::Rejected(rejection)) = error else {
         return error.failure();
