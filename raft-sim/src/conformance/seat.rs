@@ -198,7 +198,7 @@ impl<R: Runtime> Seat<R> {
             return Ok(());
         };
         let advice = "acknowledge only `Outcome::Committed`, and apply every command";
-        let text = format!("{} was acknowledged, and no node has request", brief(lost));
+        let text = format!("{} was acknowledged, and no node has it", brief(lost));
         Err(format!("is wrong: {text}: {advice}; {}", advice::UNCHANGED))
     }
 

@@ -465,7 +465,7 @@ impl<'a> Walker<'a> {
             let committed = self.reader.local(ghost.committed);
             let mut committed = committed.log.iter().take(ghost.length.into());
             if committed.any(|link| link.request == refused) {
-                let text = format!("request {refused} is rejected, although request was committed");
+                let text = format!("request {refused} is rejected, although it was committed");
                 return broken(Invariant::RefusedHasNoEffect, text);
             }
         }
