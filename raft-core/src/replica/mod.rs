@@ -39,7 +39,7 @@
 //! A sum in a cluster of one, without a disk. `raft-sim/examples/durable_replica.rs` adds the log and snapshots.
 //!
 //! ```
-//! use raft_core::replica::{Applied, Output, Replica, Serde, StateMachine};
+//! use raft_core::replica::{Applied, Output, Replica, RequestError, Serde, StateMachine};
 //! use raft_core::{Action, Configuration, Event, Input, Options, RequestId, Restored, Time};
 //! # use raft_core::{ClusterId, GroupId, Identity, Member, NodeId, StorageId};
 //!
@@ -60,30 +60,38 @@
 //!     fn restore(&mut self, image: Serde<u64>) { self.0 = image.0; }
 //! }
 //!
-//! # let member = Member { node: NodeId(1), store: StorageId(0xa1) };
-//! # let identity = Identity { group: GroupId(0), cluster: ClusterId(0xc1), member };
-//! let now = Time(0);
-//! let restored = Restored::new(identity, Configuration::of_voters([member]));
-//! let mut replica = Replica::new(now, Options::default(), restored, Sum(40))?;
-//! replica.handle(Event { at: now, input: Input::Campaign });
-//! // The command waits until there is a leader.
-//! replica.propose(now, RequestId(1), &Serde(2));
+//! /// A real driver reads a monotonic clock.
+//! const NOW: Time = Time(0);
 //!
-//! let mut outputs = Vec::new();
-//! let mut reply = None;
-//! replica.drain(&mut outputs);
-//! while !outputs.is_empty() {
-//!     for output in outputs.drain(..) {
-//!         match output {
-//!             // Write and sync here, and report it afterwards.
-//!             Output::Action(Action::Persist(persist)) => replica.handle(Event { at: now, input: persist.persisted() }),
-//!             Output::Reply { result, .. } => reply = Some(result),
-//!             _ => {}
+//! /// Carries out outputs until there are no more. Returns the replies among them.
+//! fn settle(replica: &mut Replica<Sum>) -> Vec<Result<u64, RequestError>> {
+//!     let mut replies = Vec::new();
+//!     loop {
+//!         let mut outputs = Vec::new();
+//!         replica.drain(&mut outputs);
+//!         if outputs.is_empty() {
+//!             return replies;
+//!         }
+//!         for output in outputs {
+//!             match output {
+//!                 // Write and sync here, and report it afterwards.
+//!                 Output::Action(Action::Persist(write)) => replica.handle(Event { at: NOW, input: write.persisted() }),
+//!                 Output::Reply { result, .. } => replies.push(result),
+//!                 _ => {}
+//!             }
 //!         }
 //!     }
-//!     replica.drain(&mut outputs);
 //! }
-//! assert_eq!(reply, Some(Ok(42)));
+//!
+//! # let member = Member { node: NodeId(1), store: StorageId(0xa1) };
+//! # let identity = Identity { group: GroupId(0), cluster: ClusterId(0xc1), member };
+//! let restored = Restored::new(identity, Configuration::of_voters([member]));
+//! let mut replica = Replica::new(NOW, Options::default(), restored, Sum(40))?;
+//! replica.handle(Event { at: NOW, input: Input::Campaign });
+//! settle(&mut replica);
+//!
+//! replica.propose(NOW, RequestId(1), &Serde(2));
+//! assert_eq!(settle(&mut replica), [Ok(42)]);
 //! # Ok::<(), raft_core::RestoreError>(())
 //! ```
 
