@@ -112,8 +112,8 @@ impl<S: Machine + 'static> Run<S> {
         self.answer_everything();
     }
 
-    /// Whether the selected group is excused from recovery: it has lost stores that it never agreed to do without, and the
-    /// remaining ones cannot elect a leader.
+    /// Whether the selected group is excused from recovery: it has lost stores that it never agreed to do without, and it has
+    /// committed nothing yet or the remaining ones cannot elect a leader.
     fn may_be_lost(&self) -> bool {
         let world = &self.cluster.world;
         // Only a store with entries has a vote.
