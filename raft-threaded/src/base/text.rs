@@ -142,13 +142,36 @@ mod tests {
         }
     }
 
+    /// Returns whether a text is read in both encodings. UTF-16 is refused instead if its last two characters have the bytes of
+    /// an appended line of ASCII.
+    fn is_read_in_each_encoding(text: &str) -> bool {
+        let text = text.trim_start_matches('\u{feff}');
+        let marked = format!("\u{feff}{text}");
+        let units: Vec<u16> = marked.encode_utf16().collect();
+        let is_printable = |unit: &u16| {
+            let bytes = unit.to_le_bytes();
+            bytes.iter().all(|byte| (b' '..=b'~').contains(byte))
+        };
+        let is_ambiguous =
+            matches!(&units[..], [.., before, 0x0a01..=0x0a7e] if is_printable(before));
+
+        let utf_16 = units.into_iter().flat_map(u16::to_le_bytes).collect();
+        let expected = Some(text.as_bytes().to_vec());
+        decode(marked.into_bytes()).ok() == expected
+            && decode(utf_16).ok() == expected.filter(|_| !is_ambiguous)
+    }
+
+    #[test]
+    fn utf_16_that_ends_like_a_line_of_ascii_is_refused_unless_a_line_end_follows() {
+        assert!(decode(vec![0xff, 0xfe, 0x20, 0x20, 0x01, 0x0a]).is_err());
+        for text in ["\u{2020}\u{a01}", "\u{2020}\u{a01}\n", "a\u{a01}"] {
+            assert!(is_read_in_each_encoding(text), "{text:?}");
+        }
+    }
+
     quickcheck::quickcheck! {
         fn any_text_is_read_in_each_encoding(text: String) -> bool {
-            let text = text.trim_start_matches('\u{feff}');
-            let marked = format!("\u{feff}{text}");
-            let utf_16 = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
-            let read = [marked.clone().into_bytes(), utf_16].map(|file| decode(file).ok());
-            read.iter().all(|read| read.as_deref() == Some(text.as_bytes()))
+            is_read_in_each_encoding(&text)
         }
 
         fn any_bytes_are_decoded_or_refused(bytes: Vec<u8>) -> bool {
