@@ -142,6 +142,11 @@ extern crate alloc;
 #[cfg(feature = "std")]
 extern crate std;
 
+#[cfg(test)]
+#[macro_use]
+#[path = "../tests/seeded/mod.rs"]
+mod seeded;
+
 mod action;
 pub mod codec;
 mod entry;

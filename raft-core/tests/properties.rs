@@ -5,10 +5,13 @@
     reason = "a test may panic, and handles only the cases that it checks"
 )]
 
+#[macro_use]
+mod seeded;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quickcheck::{Arbitrary, Gen, TestResult, quickcheck};
+use quickcheck::{Arbitrary, Gen, TestResult};
 use raft_core::codec::DecodeError;
 use raft_core::quorum::{Tally, majority, reached, tally};
 use raft_core::{
@@ -45,7 +48,7 @@ fn runs(terms: &[u64]) -> TermRuns {
     runs
 }
 
-quickcheck! {
+properties! {
     fn term_runs_agree_with_a_list_of_terms(steps: Vec<u8>, cut: u8) -> bool {
         let mut terms = naive_terms(&steps);
         let mut compressed = runs(&terms);

@@ -94,6 +94,11 @@
 
 #![forbid(unsafe_code)]
 
+#[cfg(test)]
+#[macro_use]
+#[path = "../tests/seeded/mod.rs"]
+mod seeded;
+
 mod analysis;
 mod base;
 pub mod client;

@@ -132,6 +132,11 @@
     )
 )]
 
+#[cfg(test)]
+#[macro_use]
+#[path = "../tests/seeded/mod.rs"]
+mod seeded;
+
 mod base;
 #[cfg(any(doc, doctest))]
 pub mod guide;

@@ -248,8 +248,6 @@ mod tests {
     use alloc::vec::Vec;
     use core::net::IpAddr;
 
-    use quickcheck::quickcheck;
-
     use super::*;
 
     #[derive(Serialize)]
@@ -282,7 +280,7 @@ mod tests {
         }
     }
 
-    quickcheck! {
+    properties! {
         fn a_fingerprint_is_the_sum_of_the_compact_encoding(
             signed: (i8, i16, i32, i64, i128),
             unsigned: (u8, u16, u32, u64, u128),

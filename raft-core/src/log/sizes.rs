@@ -233,14 +233,13 @@ impl LogSizes {
 mod tests {
     use super::*;
     use alloc::vec::Vec;
-    use quickcheck::quickcheck;
 
     /// Returns the exact size of the entries after `from` up to `to`.
     fn truth(list: &[u64], from: u64, to: u64) -> u64 {
         list[from as usize..to.max(from) as usize].iter().sum()
     }
 
-    quickcheck! {
+    properties! {
         /// Compared with a plain list of sizes: enough is kept, and little more.
         fn behind_leaves_the_requested_bytes_and_little_more(steps: Vec<(u8, u16)>, bytes: u16) -> bool {
             let mut sizes = LogSizes::new(Index(0));

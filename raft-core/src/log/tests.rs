@@ -4,7 +4,6 @@ use super::*;
 use crate::entry::Payload;
 use alloc::vec;
 use bytes::Bytes;
-use quickcheck::quickcheck;
 
 fn entry(term: u64, index: u64, bytes: u8) -> Entry {
     Entry {
@@ -13,7 +12,7 @@ fn entry(term: u64, index: u64, bytes: u8) -> Entry {
     }
 }
 
-quickcheck! {
+properties! {
     /// Compared with a plain list: entries are appended, truncated, made durable, evicted and compacted in any order,
     /// or replaced by a snapshot, and unused memory is freed in between.
     fn the_log_agrees_with_a_plain_list(steps: Vec<(u8, u8)>) -> bool {

@@ -179,7 +179,6 @@ mod tests {
     use alloc::collections::BTreeSet;
     use alloc::format;
     use alloc::string::ToString;
-    use quickcheck::quickcheck;
     use serde::de::value::{Error, U8Deserializer};
 
     fn member(node: u8) -> Member {
@@ -189,7 +188,7 @@ mod tests {
         }
     }
 
-    quickcheck! {
+    properties! {
         /// Compared with the standard library's set.
         fn members_behave_like_an_ordered_set(first: Vec<u8>, steps: Vec<(bool, u8)>) -> bool {
             let mut members = Members::from_iter(first.iter().copied().map(member));

@@ -79,8 +79,6 @@ impl Node {
 mod tests {
     use alloc::vec::Vec;
 
-    use quickcheck::quickcheck;
-
     use super::*;
 
     /// Returns one of a few states, so that equal ones are frequent.
@@ -95,7 +93,7 @@ mod tests {
         }
     }
 
-    quickcheck! {
+    properties! {
         fn a_leadership_token_is_withdrawn_before_the_next_is_reported(changes: Vec<(u8, u8)>) -> bool {
             let mut known = None;
             changes.into_iter().all(|(number, fetches)| {

@@ -187,11 +187,9 @@ impl<T> IndexMut<Place> for GroupMap<T> {
 mod tests {
     use alloc::collections::BTreeMap;
 
-    use quickcheck::quickcheck;
-
     use super::*;
 
-    quickcheck! {
+    properties! {
         fn it_agrees_with_an_ordered_map(toggled: Vec<u8>) -> bool {
             let mut map = GroupMap::default();
             let mut oracle = BTreeMap::new();

@@ -1,5 +1,9 @@
 //! Whole clusters in one process: replicas with real logs on a virtual network.
 
+#[macro_use]
+#[path = "../seeded/mod.rs"]
+mod seeded;
+
 mod api;
 mod faults;
 mod groups;

@@ -2,7 +2,6 @@
 
 use std::sync::OnceLock;
 
-use quickcheck::quickcheck;
 use raft_core::record::{Call, Occasion, RecordedNode, Recording, RecordingError};
 use raft_core::{
     Bytes, ClusterId, Configuration, Event, GroupId, Identity, Input, Member, Node, NodeId,
@@ -270,7 +269,7 @@ fn a_recording_contains_its_occasion_and_identity() {
     assert_eq!(recording.identity().member.node, NodeId(1));
 }
 
-quickcheck! {
+properties! {
     fn a_damaged_recording_is_refused(place: usize, flip: u8) -> bool {
         let mut damaged = small().to_vec();
         let place = place % damaged.len();

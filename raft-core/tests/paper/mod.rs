@@ -8,6 +8,10 @@
     reason = "a test may panic, and handles only the cases that it checks"
 )]
 
+#[macro_use]
+#[path = "../seeded/mod.rs"]
+mod seeded;
+
 mod changes;
 mod clocks;
 mod compaction;

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use quickcheck::quickcheck;
 use raft_core::{
     Action, AppendOutcome, Body, Boot, Bytes, CompactLog, Configuration, Entry, EntryId, HardState,
     Index, Input, LogReadOutcome, Options, Payload, Persist, RequestId, Restored, Round, Session,
@@ -379,7 +378,7 @@ fn entry(term: u64, index: u64, kind: u64) -> Entry {
     entry
 }
 
-quickcheck! {
+properties! {
     /// Contradicting leaders may halt the node. It must never panic, nor leave a store from which no node can start.
     fn no_sequence_of_events_breaks_a_node_or_its_store(steps: Vec<(u8, u8, u8, u8)>) -> bool {
         let mut storm = Storm::new();

@@ -92,7 +92,7 @@ impl Scanned {
     }
 }
 
-quickcheck::quickcheck! {
+properties! {
     fn deadlines_agree_with_a_scan_even_after_a_restore(steps: Vec<(u8, u8)>) -> bool {
         let (mut deadlines, mut scanned, mut clock) = (Deadlines::default(), Scanned::default(), 0);
         steps.into_iter().all(|(key, step)| {

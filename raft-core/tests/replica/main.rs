@@ -6,6 +6,10 @@
     reason = "a test may panic, and handles only the cases that it checks"
 )]
 
+#[macro_use]
+#[path = "../seeded/mod.rs"]
+mod seeded;
+
 mod admin;
 mod catching_up;
 mod comparisons;

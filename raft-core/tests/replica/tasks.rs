@@ -227,7 +227,7 @@ fn a_snapshot_is_taken_before_later_entries_are_applied() {
     assert_eq!(subject.replica.machine().0, [3, 4]);
 }
 
-quickcheck::quickcheck! {
+properties! {
     /// However long calls take, every command takes effect once, in the order of the requests, and every request has one
     /// reply.
     fn every_command_takes_effect_once_despite_slow_calls(steps: Vec<u8>) -> bool {

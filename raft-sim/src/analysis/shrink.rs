@@ -488,9 +488,8 @@ impl Shrunk {
 #[cfg(test)]
 mod tests {
     use super::minimize;
-    use quickcheck::quickcheck;
 
-    quickcheck! {
+    properties! {
         /// The remaining items fail, and each of them is necessary.
         fn minimizing_leaves_only_necessary_items(items: Vec<u8>, needed: Vec<u8>) -> bool {
             let needed: Vec<u8> = needed.into_iter().filter(|item| items.contains(item)).collect();

@@ -184,10 +184,9 @@ impl Done {
 #[cfg(test)]
 mod tests {
     use super::{Done, Event, Events};
-    use quickcheck::quickcheck;
     use std::collections::BTreeSet;
 
-    quickcheck! {
+    properties! {
         fn completed_operations_match_a_plain_set(steps: Vec<(bool, u8)>) -> bool {
             let mut set = BTreeSet::new();
             let mut done = Done::new(256);

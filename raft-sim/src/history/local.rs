@@ -72,7 +72,6 @@ mod tests {
     use crate::history::model::ModelKind::{self, Kv, Register};
     use crate::history::naive::{self, Drawn};
     use crate::history::operation::{Call, Operation, Value};
-    use quickcheck::quickcheck;
 
     fn refutation_is_correct(drawn: &[Drawn], model: ModelKind) -> bool {
         let operations = naive::operations(drawn, model);
@@ -84,7 +83,7 @@ mod tests {
         })
     }
 
-    quickcheck! {
+    properties! {
         fn only_non_linearizable_histories_are_refuted(drawn: Vec<Drawn>) -> bool {
             refutation_is_correct(&drawn, Register) && refutation_is_correct(&drawn, Kv)
         }

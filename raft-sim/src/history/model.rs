@@ -257,7 +257,6 @@ impl<'a> States<'a> {
 mod tests {
     use super::{ModelKind, State, States, apply};
     use crate::history::operation::{Call, Value};
-    use quickcheck::quickcheck;
 
     fn call((kind, first, second): (u8, u8, u8)) -> Call {
         let value = |number: u8| match number % 6 {
@@ -280,7 +279,7 @@ mod tests {
         }
     }
 
-    quickcheck! {
+    properties! {
         fn compact_states_behave_like_values(calls: Vec<(u8, u8, u8)>) -> bool {
             let calls: Vec<Call> = calls.into_iter().map(call).collect();
             let states = States::new(ModelKind::Kv, calls.iter());

@@ -384,7 +384,6 @@ mod tests {
     use crate::history::model::apply;
     use crate::history::naive::{self, Drawn};
     use crate::history::operation::Value;
-    use quickcheck::quickcheck;
 
     fn matches_naive_check(drawn: &[Drawn], model: ModelKind) -> bool {
         let operations = naive::operations(drawn, model);
@@ -412,7 +411,7 @@ mod tests {
         }
     }
 
-    quickcheck! {
+    properties! {
         fn verdicts_match_an_exhaustive_search(drawn: Vec<Drawn>) -> bool {
             matches_naive_check(&drawn, Register) && matches_naive_check(&drawn, Kv)
         }

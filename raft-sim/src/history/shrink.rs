@@ -289,7 +289,7 @@ mod tests {
     use crate::history::naive::{self, Drawn};
     use crate::history::operation::{Call, Operation, Value};
     use crate::history::search::{Item, Outcome, search};
-    use quickcheck::{TestResult, quickcheck};
+    use quickcheck::TestResult;
 
     /// Checks that each single change preserves linearizability.
     fn changes_keep_linearizability(drawn: &[Drawn], model: ModelKind) -> TestResult {
@@ -328,7 +328,7 @@ mod tests {
         TestResult::from_bool(!naive::is_linearizable(&small.items, small.start.value))
     }
 
-    quickcheck! {
+    properties! {
         fn shrinking_steps_keep_registers_linearizable(drawn: Vec<Drawn>) -> TestResult {
             changes_keep_linearizability(&drawn, Register)
         }

@@ -55,10 +55,9 @@ impl LocalClock {
 #[cfg(test)]
 mod tests {
     use super::LocalClock;
-    use quickcheck::quickcheck;
     use raft_core::{Span, Time};
 
-    quickcheck! {
+    properties! {
         fn a_clock_reaches_deadlines_at_the_predicted_time(changes: Vec<(u32, u32, u32)>) -> bool {
             let mut clock = LocalClock::default();
             let mut now = Time(0);

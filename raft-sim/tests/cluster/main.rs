@@ -1,5 +1,9 @@
 //! Clusters on virtual networks and disks, and the tools that run and explain them.
 
+#[macro_use]
+#[path = "../seeded/mod.rs"]
+mod seeded;
+
 mod alone;
 mod comparison;
 mod conformance;

@@ -3,7 +3,6 @@
 use std::fs::read_to_string;
 use std::path::Path;
 
-use quickcheck::quickcheck;
 use raft_sim::history::{ModelKind, parse};
 use raft_sim::{Invariant, Schedule, scenario};
 
@@ -31,7 +30,7 @@ fn file(name: &str) -> String {
 const SCHEDULE: &str = "nodes 3\noption seed 31\nsegment_bytes 4096\nstart 1\nstart 3\ntimeout 3\n\
     deliver 3>1 RequestPreVote term=1 last=0@0\ndisk 3\nroom 1 5000\nkill 1\nflip 1 00000000000000000002.wal 8352\nstart 1\n";
 
-quickcheck! {
+properties! {
     fn schedules_with_mistakes_are_read_or_refused(mistakes: Vec<(u16, u8, u8)>) -> bool {
         let text = mangled(SCHEDULE, &mistakes);
         Schedule::parse(&text).is_err() || Schedule::parse(&text).is_ok_and(|schedule| {

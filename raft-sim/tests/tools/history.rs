@@ -3,7 +3,6 @@
 use std::fs::File;
 use std::io::BufReader;
 
-use quickcheck::quickcheck;
 use raft_sim::history::{
     Call, Counterexample, ModelKind, Operation, Value, Verdict, check, parse, picture,
     to_json_lines,
@@ -476,7 +475,7 @@ fn the_picture_shows_each_operation_and_escapes_text() {
     assert_eq!(page.matches("<circle").count(), found.order.len());
 }
 
-quickcheck! {
+properties! {
     /// A file preserves the recorded operations if the operations of each process do not overlap.
     fn a_written_history_parses_to_the_same_operations(drawn: Vec<(u8, u8, u8)>) -> bool {
         let mut operations = Vec::new();

@@ -1,5 +1,9 @@
 //! The command `raft-sim`, and the checker of histories.
 
+#[macro_use]
+#[path = "../seeded/mod.rs"]
+mod seeded;
+
 mod command;
 mod history;
 mod history_command;

@@ -101,10 +101,9 @@ impl<W> RequestMap<W> {
 mod tests {
     use super::*;
 
-    /// Compares the type with a `BTreeMap`.
-    #[test]
-    fn pending_answers_match_a_plain_map() {
-        fn holds(steps: Vec<(u16, u16)>) -> bool {
+    properties! {
+        /// Compares the type with a `BTreeMap`.
+        fn pending_answers_match_a_plain_map(steps: Vec<(u16, u16)>) -> bool {
             let mut answers = RequestMap::default();
             let mut map = BTreeMap::new();
             let mut last = 0;
@@ -121,7 +120,6 @@ mod tests {
                     .all(|request| answers.remove(request) == map.remove(&request))
             })
         }
-        quickcheck::quickcheck(holds as fn(Vec<(u16, u16)>) -> bool);
     }
 
     #[test]

@@ -169,7 +169,7 @@ mod tests {
         }
     }
 
-    quickcheck::quickcheck! {
+    properties! {
         fn any_text_is_read_in_each_encoding(text: String) -> bool {
             is_read_in_each_encoding(&text)
         }

@@ -11,15 +11,20 @@ mod inbox;
 mod sync;
 
 use inbox::{Wakeup, inbox, silent};
+use shuttle::scheduler::{PctScheduler, RandomScheduler};
+use shuttle::{Config, Runner};
 use sync::{Arc, AtomicUsize, Ordering, Registry, Token};
 
+const SEED: u64 = 0;
 const ORDERS: usize = 5_000;
 /// Preemptions per schedule, in addition to the switches where a thread waits.
 const SWITCHES: usize = 3;
 
 fn in_many_orders(test: impl Fn() + Send + Sync + Copy + 'static) {
-    shuttle::check_random(test, ORDERS);
-    shuttle::check_pct(test, ORDERS, SWITCHES);
+    let random = RandomScheduler::new_from_seed(SEED, ORDERS);
+    Runner::new(random, Config::default()).run(test);
+    let few_switches = PctScheduler::new_from_seed(SEED, SWITCHES, ORDERS);
+    Runner::new(few_switches, Config::default()).run(test);
 }
 
 /// Otherwise, the replica's thread would not reply until its next deadline.

@@ -145,7 +145,7 @@ fn an_incomplete_or_disabled_authority_is_neither_dropped_silently_nor_trusted()
     }
 }
 
-quickcheck::quickcheck! {
+properties! {
     /// A file may be read while it is being written, or have been edited by mistake.
     fn damaged_files_are_read_or_refused(index: usize, byte: u8, cuts: bool, is_key: bool) -> bool {
         let folder = tempfile::tempdir().unwrap();

@@ -3,6 +3,10 @@
 #![cfg(feature = "raft-kv")]
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
+#[macro_use]
+#[path = "../seeded/mod.rs"]
+mod seeded;
+
 mod attachments;
 mod backups;
 mod bench;

@@ -379,7 +379,7 @@ const PARTS: [&[u8]; 12] = [
     b"\0\xff:",
 ];
 
-quickcheck::quickcheck! {
+properties! {
     fn each_request_gets_a_complete_response_or_none(parts: Vec<u8>) -> bool {
         let parts = parts.iter().map(|part| PARTS[usize::from(*part) % PARTS.len()]);
         let request: Vec<u8> = parts.take(40).flatten().copied().collect();

@@ -139,9 +139,8 @@ mod tests {
     use crate::types::{NodeId, StorageId};
     use alloc::collections::BTreeMap;
     use alloc::format;
-    use quickcheck::quickcheck;
 
-    quickcheck! {
+    properties! {
         /// Compared with the standard library's map, with few members and with many.
         fn by_member_behaves_like_an_ordered_map(steps: Vec<(u8, u8)>) -> bool {
             let mut by_member = ByMember::default();

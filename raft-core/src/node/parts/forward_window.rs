@@ -49,9 +49,8 @@ mod tests {
     use super::ForwardWindow;
     use alloc::collections::BTreeSet;
     use alloc::vec::Vec;
-    use quickcheck::quickcheck;
 
-    quickcheck! {
+    properties! {
         fn each_recent_number_is_accepted_exactly_once(numbers: Vec<u16>) -> bool {
             let mut window = ForwardWindow::default();
             let mut seen = BTreeSet::new();

@@ -99,9 +99,8 @@ impl Freshness {
 mod tests {
     use super::*;
     use alloc::vec::Vec;
-    use quickcheck::quickcheck;
 
-    quickcheck! {
+    properties! {
         /// Compared with all marks: the state is never reported as newer than it is, and its age is exact once
         /// everything committed is applied.
         fn the_reported_age_is_never_too_low(steps: Vec<(bool, u8)>) -> bool {

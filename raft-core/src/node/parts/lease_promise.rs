@@ -161,7 +161,6 @@ mod tests {
     use super::*;
     use crate::options::Options;
     use crate::types::{Member, Term};
-    use quickcheck::quickcheck;
 
     fn asked(term: u64, round: u64) -> LeaderRound {
         LeaderRound {
@@ -171,7 +170,7 @@ mod tests {
         }
     }
 
-    quickcheck! {
+    properties! {
         /// S39: the lease ends before the promise, even if the follower's clock is faster by the whole bound and its
         /// first unit of time was almost over.
         fn a_lease_ends_before_the_promise_does(promised: u64, drift: u32) -> bool {

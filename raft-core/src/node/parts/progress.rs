@@ -515,9 +515,8 @@ impl Progress {
 mod tests {
     use super::*;
     use alloc::vec::Vec;
-    use quickcheck::quickcheck;
 
-    quickcheck! {
+    properties! {
         /// S50, S52: for every sequence of events, `match_index` never decreases, and `next_index` stays above it. The
         /// assertions in `Progress` check the rest.
         fn match_index_never_decreases_and_next_index_stays_above_it(steps: Vec<(u8, u8, u8)>) -> bool {

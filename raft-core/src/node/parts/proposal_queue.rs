@@ -139,9 +139,8 @@ mod tests {
     use super::*;
     use alloc::collections::BTreeSet;
     use alloc::vec::Vec;
-    use quickcheck::quickcheck;
 
-    quickcheck! {
+    properties! {
         /// The final log decides every proposal at most once. Each outcome is the one found in the full log, or
         /// unknown if the entry was compacted.
         fn each_proposal_is_decided_according_to_the_committed_log(

@@ -74,11 +74,10 @@ impl<T> ShortQueue<T> {
 
 #[cfg(test)]
 mod tests {
-    use quickcheck::quickcheck;
 
     use super::*;
 
-    quickcheck! {
+    properties! {
         fn it_agrees_with_a_plain_queue(steps: alloc::vec::Vec<Option<u8>>) -> bool {
             let mut queue = ShortQueue::default();
             let mut oracle = VecDeque::new();

@@ -2,8 +2,6 @@
 
 use alloc::vec;
 
-use quickcheck::quickcheck;
-
 use super::super::tests::session_of;
 use super::*;
 
@@ -14,7 +12,7 @@ fn unsent(number: u64, bytes: usize) -> Unsent {
     }
 }
 
-quickcheck! {
+properties! {
     /// In any order of operations, the counted bytes are those of the queued proposals.
     fn queued_bytes_equal_those_of_the_queued_proposals(steps: Vec<(u8, u8)>) -> bool {
         let mut outgoing = Outgoing::new();

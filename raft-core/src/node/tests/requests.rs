@@ -2,8 +2,6 @@
 
 use alloc::vec::Vec;
 
-use quickcheck::quickcheck;
-
 use super::super::tests::node;
 use super::*;
 
@@ -21,7 +19,7 @@ fn name(asker: &Asker) -> u64 {
     }
 }
 
-quickcheck! {
+properties! {
     /// In any order of events, each request has one outcome, and none expires before its deadline.
     fn each_request_leaves_the_table_once_and_not_early(steps: Vec<(u8, u8)>) -> bool {
         let mut table = Table::new();

@@ -68,9 +68,8 @@ impl Arena {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quickcheck::quickcheck;
 
-    quickcheck! {
+    properties! {
         fn commands_in_an_arena_keep_their_bytes(commands: Vec<(Vec<u8>, u16)>) -> bool {
             let mut arena = Arena::default();
             let long = |(bytes, copies): &(Vec<u8>, u16)| bytes.repeat(usize::from(*copies % 512));

@@ -9,7 +9,6 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use quickcheck::quickcheck;
 
 use super::{Fetch, Receiving, Taken};
 use crate::message::Body;
@@ -121,7 +120,7 @@ fn receiving_reports_the_bytes_written_until_the_fetch_fails() {
     assert_eq!(fetch.receiving(), None);
 }
 
-quickcheck! {
+properties! {
     /// Even if replies are lost, the parts are written in order and form the file, and the window never exceeds its
     /// limit.
     fn a_file_arrives_complete_despite_lost_replies(length: u16, stride: u8, has: u16, luck: Vec<bool>) -> bool {

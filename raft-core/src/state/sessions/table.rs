@@ -319,7 +319,7 @@ mod tests {
         assert_eq!(marks(&sessions), expected);
     }
 
-    quickcheck::quickcheck! {
+    properties! {
         fn the_memory_of_sessions_equals_that_of_their_restored_image(steps: Vec<(u8, u8)>) -> bool {
             let mut sessions = Sessions::default();
             for (index, (kind, size)) in (1..).zip(steps) {

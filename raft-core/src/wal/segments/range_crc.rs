@@ -55,9 +55,8 @@ mod tests {
     use super::RangeCrc;
     use alloc::vec::Vec;
     use crc32fast::Hasher;
-    use quickcheck::quickcheck;
 
-    quickcheck! {
+    properties! {
         fn a_range_checksum_equals_that_of_direct_hashing(
             before: Vec<u8>,
             bytes: Vec<u8>,

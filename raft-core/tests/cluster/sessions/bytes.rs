@@ -1,6 +1,5 @@
 //! Encodings of requests and of the sessions in snapshots.
 
-use quickcheck::quickcheck;
 use raft_core::replica::{
     Command, Image, ReplicatedRequest, SESSION_WINDOW, Sequence, Serde, Serial, SessionId,
     Sessions, command_of,
@@ -132,7 +131,7 @@ fn sessions_in_a_snapshot_keep_their_bytes() {
     assert_eq!(hex(&image), expected.concat());
 }
 
-quickcheck! {
+properties! {
     fn each_request_has_only_one_encoding(tag: u8, rest: Vec<u8>) -> bool {
         let mut bytes = vec![tag % 5];
         bytes.extend(rest);

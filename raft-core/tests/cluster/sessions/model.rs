@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quickcheck::{Arbitrary, Gen, quickcheck};
+use quickcheck::{Arbitrary, Gen};
 use raft_core::replica::{Image, RequestError, SESSION_WINDOW, Sequence, Sessions, encode_reply};
 use raft_core::{EntryId, Index, Options};
 
@@ -191,7 +191,7 @@ fn check_image(sessions: &Sessions) {
     assert!(Sessions::read(&mut short).is_err());
 }
 
-quickcheck! {
+properties! {
     fn sessions_agree_with_a_model_that_forgets_nothing(ops: Vec<Op>) -> bool {
         let options = Options {
             sessions_max: SESSIONS_MAX as u32,

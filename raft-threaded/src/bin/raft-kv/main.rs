@@ -21,6 +21,11 @@ macro_rules! eprintln {
     }};
 }
 
+#[cfg(test)]
+#[macro_use]
+#[path = "../../../tests/seeded/mod.rs"]
+mod seeded;
+
 mod args;
 mod bench;
 mod clock;

@@ -123,7 +123,7 @@ mod tests {
         }
     }
 
-    quickcheck::quickcheck! {
+    properties! {
         fn printed_decimals_parse_to_the_same_value(number: i64, exponent: u8) -> bool {
             let text = format!("{number}e-{}", exponent % 17);
             let read = Decimal::parse(text.as_bytes()).unwrap();

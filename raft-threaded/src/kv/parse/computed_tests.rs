@@ -43,7 +43,7 @@ fn command(kind: u8, key: u8, value: u8) -> Parsed {
     parse_text(&text).unwrap()
 }
 
-quickcheck::quickcheck! {
+properties! {
     /// Programs that run one after the other, and whose writes are applied as one transaction, are as good as the
     /// same commands executed directly.
     fn programs_have_the_same_effect_as_their_commands(before: Vec<(u8, u8, u8)>, programs: Vec<Vec<(u8, u8, u8)>>) -> bool {

@@ -81,7 +81,6 @@ const fn is_space(byte: &u8) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use quickcheck::quickcheck;
 
     use super::*;
 
@@ -113,7 +112,7 @@ mod tests {
         }
     }
 
-    quickcheck! {
+    properties! {
         fn escaped_bytes_are_decoded_unchanged(bytes: Vec<u8>) -> bool {
             let escaped: String = bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect();
             words(format!("\"{escaped}\"").as_bytes()) == Some(vec![bytes.into()])

@@ -3,8 +3,6 @@
 use super::*;
 use crate::base::fixtures::assert_matches;
 
-use quickcheck::quickcheck;
-
 type Outcome = Result<Request, ParseError>;
 
 /// Returns the requests in bytes that arrive in these pieces, up to the first error.
@@ -106,7 +104,7 @@ fn memory_for_many_arguments_is_released_after_the_command() {
     check(parser.arguments.capacity(), "a command received in pieces");
 }
 
-quickcheck! {
+properties! {
     fn requests_do_not_depend_on_how_the_bytes_are_split(cuts: Vec<u8>) -> bool {
         let input = b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$10\r\n0123456789\r\nPING hello\r\n*1\r\n$4\r\nQUIT\r\n";
         let whole = all(input).unwrap();

@@ -546,7 +546,7 @@ mod tests {
         }
     }
 
-    quickcheck::quickcheck! {
+    properties! {
         fn decoding_arbitrary_bytes_never_panics(bytes: Vec<u8>) -> bool {
             let bytes = Bytes::from(bytes);
             let decoded = KvCommand::decode(&bytes);

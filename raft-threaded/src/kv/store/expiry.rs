@@ -319,7 +319,7 @@ mod tests {
         }
     }
 
-    quickcheck::quickcheck! {
+    properties! {
         fn restored_expiries_behave_like_the_original(steps: Vec<(u8, u8)>) -> bool {
             let mut expiries = Expiries::default();
             let mut clock = 0;

@@ -98,7 +98,7 @@ mod tests {
         assert_eq!(bytes(Reply::Error("ERR".to_string()))[..], *b"\x05ERR");
     }
 
-    quickcheck::quickcheck! {
+    properties! {
         fn arbitrary_bytes_are_refused_or_encode_back_unchanged(bytes: Vec<u8>, kind: u8, digest: bool) -> bool {
             let mut bytes = bytes;
             bytes.insert(0, (kind % 7) | if digest { kind::DIGEST } else { 0 });

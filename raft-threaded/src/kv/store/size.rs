@@ -168,7 +168,7 @@ mod tests {
         }
     }
 
-    quickcheck::quickcheck! {
+    properties! {
         /// Regression: `EXPIRE` counted as free, and almost tripled the data of full nodes, which aborted.
         fn no_command_adds_more_than_its_growth(steps: Vec<(u8, u8, u8)>) -> bool {
             let mut store = KvStore::default();

@@ -152,11 +152,10 @@ impl<T> InputQueue<T> {
 
 #[cfg(test)]
 mod tests {
-    use quickcheck::quickcheck;
 
     use super::*;
 
-    quickcheck! {
+    properties! {
         fn each_round_is_sorted_stably_by_the_first_input_of_each_group(rounds: Vec<Vec<u8>>) -> bool {
             let mut queue = InputQueue::default();
             rounds.iter().all(|round| {

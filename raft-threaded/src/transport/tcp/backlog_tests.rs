@@ -151,9 +151,8 @@ fn small_messages_on_a_free_link_go_straight_into_the_queue() {
     assert_eq!(link.carry(), small_frame(b"heartbeat").len());
 }
 
-#[test]
-fn each_group_gets_its_messages_whole_and_in_order() {
-    fn holds(steps: Vec<(u8, u8, u8)>) -> bool {
+properties! {
+    fn each_group_gets_its_messages_whole_and_in_order(steps: Vec<(u8, u8, u8)>) -> bool {
         let sizes = [
             0,
             1,
@@ -184,5 +183,4 @@ fn each_group_gets_its_messages_whole_and_in_order() {
             link.backlog.group_bytes == 0 && !link.backlog.slots_in_use.contains(&true);
         link.arrived == sent && is_released
     }
-    quickcheck::quickcheck(holds as fn(_) -> _);
 }

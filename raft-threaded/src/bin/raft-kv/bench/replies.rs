@@ -112,7 +112,6 @@ impl Replies {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quickcheck::quickcheck;
 
     /// Parses input that arrives in pieces, and checks that the memory stays bounded.
     fn in_pieces<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Result<Vec<Outcome>, Nonsense> {
@@ -175,7 +174,7 @@ mod tests {
         assert_eq!(in_pieces(long.as_bytes().chunks(1_000)), Ok(expected));
     }
 
-    quickcheck! {
+    properties! {
         fn outcomes_do_not_depend_on_how_replies_are_split(cuts: Vec<u8>) -> bool {
             let mut rest = EVERY_KIND;
             let cuts = cuts.iter().map(|cut| usize::from(*cut % 16)).chain([usize::MAX]);

@@ -97,7 +97,6 @@ impl Schedule {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quickcheck::quickcheck;
 
     fn taken(schedule: &mut Schedule, now: u64) -> Vec<u64> {
         std::iter::from_fn(|| schedule.take(now)).collect()
@@ -141,7 +140,7 @@ mod tests {
         assert_eq!(taken(&mut open, SECOND).last(), Some(&11));
     }
 
-    quickcheck! {
+    properties! {
         fn due_times_do_not_depend_on_polling_times(rate: u32, looks: Vec<u32>) -> bool {
             let rate = u64::from(rate).max(1);
             let end = End::After(100);

@@ -532,7 +532,7 @@ mod tests {
         "\r\n",
     ];
 
-    quickcheck::quickcheck! {
+    properties! {
         fn any_settings_file_is_read_or_refused_with_its_name(parts: Vec<u8>) -> bool {
             let parts = parts.iter().map(|part| PARTS[usize::from(*part) % PARTS.len()]);
             let file = file(parts.collect::<String>().as_bytes());

@@ -167,7 +167,7 @@ mod tests {
         assert!(socket.0 == expected);
     }
 
-    quickcheck::quickcheck! {
+    properties! {
         fn output_written_in_parts_equals_the_encoded_replies(lengths: Vec<u8>, step: u16) -> bool {
             let value = |length: &u8| Reply::Bulk(vec![*length; usize::from(*length) << 8].into());
             let values: Vec<Reply> = lengths.iter().take(8).map(value).collect();

@@ -170,7 +170,7 @@ mod tests {
         assert!(pairs.eq(shards.iter().map(|pair| (pair.key(), pair.value()))));
     }
 
-    quickcheck::quickcheck! {
+    properties! {
         fn shards_match_a_plain_map_and_clones_stay_unchanged(steps: Vec<(u64, u8)>) -> bool {
             let mut shards = Shards::default();
             let mut plain = Plain::new();

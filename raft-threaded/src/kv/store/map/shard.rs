@@ -224,7 +224,7 @@ fn search(slots: &[Slot], guess: usize, order: impl Fn(&Slot) -> Ordering) -> Re
 mod tests {
     use super::*;
 
-    quickcheck::quickcheck! {
+    properties! {
         fn a_search_from_any_guess_equals_binary_search(hashes: Vec<u8>, wanted: u8, guess: u8) -> bool {
             let mut hashes = hashes;
             hashes.sort_unstable();
