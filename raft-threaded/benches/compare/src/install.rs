@@ -29,6 +29,8 @@ const ROOM: u64 = 12;
 /// Bytes per write and per send of the baselines.
 const PIECE_BYTES: usize = 256 << 10;
 const PATIENCE: Duration = Duration::from_secs(1_800);
+/// The leader discards the entries in a snapshot as soon as that is durable.
+const COMPACTION_PATIENCE: Duration = Duration::from_secs(30);
 
 /// Durations of one transfer and of its baselines, in microseconds.
 #[derive(Clone, Copy, Debug)]
@@ -60,7 +62,7 @@ pub(crate) const fn room(mib: u64) -> u64 {
 ///
 /// # Errors
 ///
-/// A process ends, a command is refused, or the run was interrupted.
+/// A process ends, a command is refused, the state is too small to be sent as a snapshot, or the run was interrupted.
 pub(crate) fn measure(scene: &Scene, mib: u64, trials: u64) -> Result<Vec<Install>, Failure> {
     let mut cluster = ours::Cluster::start(scene)?;
     let receiver = (cluster.settle()? + 1) % NODES;
@@ -69,6 +71,7 @@ pub(crate) fn measure(scene: &Scene, mib: u64, trials: u64) -> Result<Vec<Instal
     let leader = cluster.leader()?;
     eprintln!("the leader takes a snapshot");
     cluster.order(leader, "snapshot", &[])?;
+    await_compaction(scene, &cluster, leader)?;
     let mut installs = Vec::new();
     for trial in 1..=trials {
         if trial > 1 {
@@ -84,6 +87,17 @@ pub(crate) fn measure(scene: &Scene, mib: u64, trials: u64) -> Result<Vec<Instal
         installs.push(install);
     }
     Ok(installs)
+}
+
+/// Waits until the leader lacks the first entry. Otherwise an empty node would get the log, and the figures would be about that.
+fn await_compaction(scene: &Scene, cluster: &ours::Cluster, leader: usize) -> Result<(), Failure> {
+    let what =
+        "the leader to shorten its log, without which it sends no snapshot; raise --snapshot-mib";
+    within(&scene.stage, COMPACTION_PATIENCE, what, || {
+        let status = cluster.status(leader);
+        let first = status.and_then(|status| index(&status, "first_index"));
+        Ok(first.filter(|first| *first > 1).map(drop))
+    })
 }
 
 /// Detaches the node from the cluster and resets it.
