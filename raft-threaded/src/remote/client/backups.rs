@@ -43,7 +43,7 @@ const WORKERS: usize = 8;
 /// The upper half of the id of a restored cluster is that of its backup, and the lower half is random. So a repeated restore
 /// recognizes its groups, and no two restores make the same cluster.
 const RANDOM_BITS: u32 = 64;
-/// The bits of the id of a backup. Any program for JSON reads numbers of this size exactly.
+/// The bits of the ids in the list. Any program for JSON reads numbers of this size exactly.
 const ID_BITS: u32 = 53;
 
 /// The list of the groups in a backup, with their hosts at that time.
@@ -53,6 +53,9 @@ struct Manifest {
     /// A random number above 0, which names the backup.
     id: u64,
     groups: BTreeMap<GroupId, GroupHosts>,
+    /// The [`short_id`] of each group's cluster, by which a repeated backup recognizes the group. A restore does not need them.
+    #[serde(default)]
+    clusters: BTreeMap<GroupId, u64>,
 }
 
 /// The result of some work for each of many groups.
@@ -71,7 +74,7 @@ impl RemoteHosts {
     ///
     /// If a group has no leader, or a host does not answer and may have further groups. The files of the other groups are usable.
     /// A repetition adds the missing files, so those in the folder count from the first call. It refuses a folder without any
-    /// missing file.
+    /// missing file, and fails for a group that has another cluster than in the first call.
     pub fn backup_all(
         &self,
         folder: &Path,
@@ -88,12 +91,16 @@ impl RemoteHosts {
         };
 
         let save = |group| {
+            let info = found.get(&group);
+            if let Some(info) = info {
+                manifest.check_cluster(info)?;
+            }
             let file = file_of(folder, group);
             // An earlier call has saved this group.
             if file.exists() {
                 return Ok(());
             }
-            let info = found.get(&group).ok_or(
+            let info = info.ok_or(
                 "no host that answers has the group; if it was removed, choose a new folder",
             )?;
             self.back_up(info, &file)
@@ -246,28 +253,24 @@ impl Manifest {
             ));
         }
 
-        let mut groups = BTreeMap::new();
+        let mut manifest = Self {
+            format: FORMAT,
+            id: short_id(draw()?).max(1),
+            groups: BTreeMap::new(),
+            clusters: BTreeMap::new(),
+        };
         for info in &listed.groups {
             // A group with only blank stores has no contents yet.
             if info.cluster != ClusterId::NONE {
-                groups.insert(info.group, info.hosts.clone());
+                let cluster = short_id(info.cluster.0);
+                manifest.groups.insert(info.group, info.hosts.clone());
+                manifest.clusters.insert(info.group, cluster);
             }
         }
         if has_begun {
-            for (group, hosts) in Self::parse(&partial)?.groups {
-                // The hosts of a group may be gone for good, and its file the only copy.
-                if file_of(folder, group).exists() {
-                    groups.entry(group).or_insert(hosts);
-                }
-            }
+            manifest.keep_saved_groups(folder, Self::parse(&partial)?);
         }
 
-        let id = u64::try_from(draw()? % (1 << ID_BITS)).expect("it has 53 bits");
-        let manifest = Self {
-            format: FORMAT,
-            id: id.max(1),
-            groups,
-        };
         let write = || {
             // An interrupted call may have left this file.
             let next = folder.join(NEXT_MANIFEST);
@@ -289,6 +292,35 @@ impl Manifest {
         };
         write().map_err(|error| unusable(&partial, error))?;
         Ok(manifest)
+    }
+
+    /// Takes over the groups of an earlier list whose files are in the folder.
+    fn keep_saved_groups(&mut self, folder: &Path, earlier: Self) {
+        for (group, hosts) in earlier.groups {
+            if !file_of(folder, group).exists() {
+                continue;
+            }
+            // The hosts of a group may be gone for good, and its file the only copy.
+            self.groups.entry(group).or_insert(hosts);
+            // The file has the cluster of that time, whichever has the group id now.
+            if let Some(&cluster) = earlier.clusters.get(&group) {
+                self.clusters.insert(group, cluster);
+            }
+        }
+    }
+
+    /// Checks that a group is still the one in this list. Otherwise the file of the one would pass for a backup of the other.
+    fn check_cluster(&self, info: &GroupInfo) -> Result<(), &'static str> {
+        // Blank stores show no cluster, and the members may be on silent hosts.
+        if info.cluster != ClusterId::NONE
+            && let Some(&listed) = self.clusters.get(&info.group)
+            && listed != short_id(info.cluster.0)
+        {
+            return Err(
+                "the group was created again, restored or rescued with `solo` since this backup began; choose a new folder",
+            );
+        }
+        Ok(())
     }
 
     /// Reads the list of a backup that was interrupted. A complete one may be old, so it must not pass for the result of this call.
@@ -386,6 +418,11 @@ fn first_host(group: GroupId, voters: &[NodeId]) -> Option<NodeId> {
 /// Returns the id of the backup from which a cluster was restored. For any other cluster, it is a number without meaning.
 const fn backup_of(cluster: ClusterId) -> u128 {
     cluster.0 >> RANDOM_BITS
+}
+
+/// Returns the lowest [`ID_BITS`] of a random id.
+fn short_id(id: u128) -> u64 {
+    u64::try_from(id % (1 << ID_BITS)).expect("it has 53 bits")
 }
 
 /// Returns the path of a group's backup in a folder.

@@ -290,6 +290,36 @@ fn all_groups_are_restored_from_a_backup_that_was_interrupted() {
     assert_eq!(admin.group(GroupId(0)), Ok(None));
 }
 
+/// Regression: the repetition kept the file of a removed group, and succeeded. The backup lacked all writes of the new group.
+#[test]
+fn a_repeated_backup_names_a_group_that_was_created_again() {
+    let hosts = Hosts::start(1, false);
+    hosts.create(1, &[1]);
+    hosts.create(2, &[1]);
+    let remote = hosts.administrator(1);
+    for list_name in ["groups.json", "groups.partial.json"] {
+        let folder = hosts.folder.path().join(format!("backup-{list_name}"));
+        list(&remote.admin());
+        remote.backup_all(&folder, |_| {}).unwrap();
+        // An interrupted call leaves the same state.
+        fs::remove_file(folder.join("2.backup")).unwrap();
+        fs::rename(folder.join("groups.json"), folder.join(list_name)).unwrap();
+        let former = fs::read(folder.join("1.backup")).unwrap();
+
+        remote.admin().remove_group(GroupId(1)).unwrap();
+        hosts.create(1, &[1]);
+        let repeated = remote.backup_all(&folder, |_| {});
+        let Err(AdminError::Groups(failed)) = &repeated else {
+            panic!("{list_name}: {repeated:?}");
+        };
+        assert!(
+            matches!(&failed[..], [(GroupId(1), cause)] if cause.contains("created again")),
+            "{failed:?}"
+        );
+        assert_eq!(fs::read(folder.join("1.backup")).unwrap(), former);
+    }
+}
+
 #[test]
 fn a_backup_without_a_host_counts_only_once_it_is_repeated_with_that_host() {
     let mut hosts = Hosts::start(2, false);
