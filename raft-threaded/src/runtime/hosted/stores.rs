@@ -358,18 +358,18 @@ impl<S: SendMachine> Replicas<S> {
         let id = id_of(restored);
         if restored.snapshot.is_none() {
             // A blank store has no folder yet.
-            return self.finish_opening(id);
+            return self.finish_opening(io, id);
         }
 
         let mut folder = self.setup.snapshot_folder(id.group);
         self.removal_pool.push(io.now, move || -> Step<S> {
             folder.unmark();
-            Box::new(move |replicas, _| replicas.finish_opening(id))
+            Box::new(move |replicas, io| replicas.finish_opening(io, id))
         });
     }
 
     /// Ends the creation of a store: adds its replica to the others, and answers the program if that has asked for it.
-    fn finish_opening(&mut self, id: ReplicaId) {
+    fn finish_opening(&mut self, io: &Io, id: ReplicaId) {
         let Some(Opening {
             replica: Some(replica),
             done,
@@ -380,8 +380,17 @@ impl<S: SendMachine> Replicas<S> {
 
         self.summary.note("replicas were created", id.group);
         let inserted = self.insert(id, Ok(*replica));
-        if let Some(done) = done {
-            done(inserted.map_err(HostError::from));
+        let Some(done) = done else {
+            return;
+        };
+        match inserted {
+            Ok(()) => done(Ok(())),
+            // `Groups` reserves no place for a restore, so a creation may have taken the last one. No procedure would find this
+            // store, and the next start would exceed `replicas_max`.
+            Err(error) => {
+                let report_failure = Box::new(move |_| done(Err(error.into())));
+                self.delete(io, id, Force::Yes, report_failure);
+            }
         }
     }
 

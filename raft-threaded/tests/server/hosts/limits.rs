@@ -387,6 +387,41 @@ fn a_restore_that_succeeds_has_made_a_replica_that_runs() {
     assert_eq!(host.status().unwrap().halted, 0);
 }
 
+/// Regression: the failed restore left a halted store, which `remove_group` did not find, and which blocked each repetition.
+#[test]
+fn a_restore_that_loses_the_last_place_to_a_creation_leaves_no_store() {
+    let mut hosts = Hosts::new(1);
+    hosts.options.get_mut(&1).unwrap().groups.replicas_max = 2;
+    let restored = GroupId(9);
+    let (has_begun, begun) = crossbeam_channel::unbounded();
+    let (gate, opened) = crossbeam_channel::unbounded::<()>();
+    let machine = move |group| {
+        if group == restored {
+            has_begun.send(()).unwrap();
+            let _ = opened.recv();
+        }
+        Some(Simple(Bulky(0, Arc::default())))
+    };
+    let host: Bulkies = Host::start(hosts.options[&1].clone(), machine).unwrap();
+    host.create(GroupId(0), &[NodeId(1)]).unwrap();
+    add_bulky(&host, 0, 8).unwrap();
+    let file = hosts.folder.path().join("backup");
+    host.client(GroupId(0)).unwrap().backup(&file).unwrap();
+
+    let result = std::thread::scope(|scope| {
+        let restore = scope.spawn(|| host.restore(restored, &file));
+        begun.recv_timeout(PATIENCE).unwrap();
+        host.create(GroupId(1), &[NodeId(1)]).unwrap();
+        drop(gate);
+        restore.join().unwrap()
+    });
+    assert_eq!(result, Err(HostError::Groups(GroupsError::Full(NodeId(1)))));
+
+    host.delete(GroupId(1), Force::Yes).unwrap();
+    host.restore(restored, &file).unwrap();
+    assert_eq!(add_bulky(&host, restored.0, 1), Ok(9));
+}
+
 #[test]
 fn a_group_that_has_lost_its_majority_is_rescued_as_the_guide_says() {
     let mut hosts = Hosts::new(3).with_groups(2);
