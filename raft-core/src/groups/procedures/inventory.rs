@@ -263,6 +263,12 @@ impl Inventory {
     pub(super) fn has_answered(&self, host: NodeId) -> bool {
         self.answered.contains_key(&host)
     }
+
+    /// Returns whether a host was not asked although it runs, as the link of another host shows. The lists of hosts differ then.
+    pub(super) fn has_overlooked(&self, host: NodeId) -> bool {
+        let was_asked = self.has_answered(host) || self.silent.contains(&host);
+        !was_asked && self.answered.values().any(|linked| linked.contains(&host))
+    }
 }
 
 impl Stores {

@@ -84,11 +84,24 @@ impl Goal {
             Self::Exchange { from, to } => place(stores, inventory, |present| {
                 exchange_preferring_space(present, *from, to, inventory)
             }),
-            // A removal needs no leader, and deletes members, too.
-            Self::Removed => Ok(discard(stores, |_host| true).unwrap_or(Step::Done)),
+            Self::Removed => remove(stores, inventory),
         };
         planned.unwrap_or_else(Step::Fail)
     }
+}
+
+/// Returns the next step of a removal, which needs no leader, and deletes members, too. Fails if a member on a host that was not
+/// asked would go on serving the group.
+fn remove(stores: &Stores, inventory: &Inventory) -> Result<Step, Obstacle> {
+    // This comes before any deletion, because a repetition learns of that member only from the configurations of these stores.
+    for (_, view) in stores.iter() {
+        for member in view.configuration.members() {
+            if inventory.has_overlooked(member.node) {
+                return Err(Obstacle::UnknownHost(member.node));
+            }
+        }
+    }
+    Ok(discard(stores, |_host| true).unwrap_or(Step::Done))
 }
 
 /// Does the same as [`exchange`], but chooses a host with a full disk only if no other one is suitable.

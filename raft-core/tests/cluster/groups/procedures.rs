@@ -186,6 +186,28 @@ fn a_host_that_is_down_keeps_a_call_from_succeeding_unless_it_is_the_lost_one() 
     assert_eq!(world.voters(4, 2), [1, 2, 4]);
 }
 
+/// Regression: the call succeeded, and the member on the host that was missing from the list kept the group.
+#[test]
+fn a_removal_names_a_member_on_a_running_host_that_it_does_not_know() {
+    let world = World::with(3, |number, program| {
+        if number != 2 {
+            program.listed = nodes(&[2]);
+        }
+    });
+    let mut world = world.with_groups(1, &[2, 3]);
+    assert_eq!(
+        world.call(1, remove(1)).unwrap().unfinished,
+        [(GroupId(1), Obstacle::UnknownHost(NodeId(3)))]
+    );
+    assert_eq!(world.hosts_with(1), [2, 3]);
+
+    // A host that is gone for good is no obstacle.
+    world.crash(3);
+    world.run(1_000);
+    world.complete(1, remove(1));
+    assert_eq!(world.hosts_with(1), [3]);
+}
+
 /// Regression: each round of an inventory waited for it again.
 #[test]
 fn a_host_that_sends_only_pulses_is_replaced_within_the_timeout() {
