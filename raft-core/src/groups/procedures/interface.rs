@@ -173,11 +173,16 @@ pub enum Obstacle {
         "the leadership did not move as planned for host {0}; a replica may lag or be in trouble"
     )]
     NotTransferred(NodeId),
-    /// The group would lose its majority without this host.
+    /// The group would lose its majority without this host, and no single voter is to blame.
     #[error(
-        "without host {0}, no majority of the voters is healthy, up to date and linked; look at the troubles and the disks of the other hosts"
+        "the group needs host {0}: it has too few other voters, they do not reach each other, or it has no leader"
     )]
     Needed(NodeId),
+    /// The group would lose its majority in a stop, because it cannot count on its voter on this other host.
+    #[error(
+        "the voter on host {0} does not answer, lags or is in trouble, so the group can spare no other; look at that host and its disk"
+    )]
+    Unfit(NodeId),
 }
 
 impl GroupHosts {

@@ -330,11 +330,39 @@ fn judge_stop(
         // A group that was safe before probably only lags for a moment, unless one of its voters has failed since.
         let only_lags = safe.contains(&group) && has_fit_majority_without(stores, host);
         if !only_lags {
-            verdict.remaining.push((group, Obstacle::Needed(host)));
+            let obstacle = match unfit_voter(stores, host) {
+                Some(voter) => Obstacle::Unfit(voter.node),
+                None => Obstacle::Needed(host),
+            };
+            verdict.remaining.push((group, obstacle));
         }
     }
     verdict.work = verdict.remaining.len();
     Ok(verdict)
+}
+
+/// Returns a voter beside `host` that is not fit, or else one that lags. Returns `None` if the other voters would be too few even
+/// with it.
+fn unfit_voter(stores: &Stores, host: NodeId) -> Option<Member> {
+    let configuration = &stores.latest()?.configuration;
+    if configuration.tally(|voter| Some(voter.node != host)) != Tally::Won {
+        return None;
+    }
+
+    let voters = configuration.voters.iter().copied();
+    let mut others = voters.filter(|voter| voter.node != host);
+    let is_unfit = |voter: &Member| !stores.has_at(voter.node, |view| view.is_fit);
+    // Under load, a sound voter lags for a moment, too. So it is the less likely cause.
+    if let Some(unfit) = others.clone().find(is_unfit) {
+        return Some(unfit);
+    }
+    let leader = stores.leader()?;
+    others.find(|voter| !is_up_to_date(leader, *voter))
+}
+
+/// Returns whether a voter is the leader, or one that the leader knows to be healthy and up to date.
+fn is_up_to_date(leader: Leader<'_>, voter: Member) -> bool {
+    leader.view.member(leader.host) == Some(voter) || leader.leading.has_successor(voter)
 }
 
 /// Returns whether the stop of a host costs a group nothing: no voter runs there, or the other voters can go on without it.
@@ -365,9 +393,8 @@ fn can_elect_without(
 ) -> bool {
     let configuration = &leader.view.configuration;
     let remains = |voter: Member| {
-        let is_leader = leader.view.member(leader.host) == Some(voter);
-        let is_up_to_date = is_leader || leader.leading.has_successor(voter);
-        voter.node != host && is_up_to_date && stores.has_at(voter.node, |view| view.is_fit)
+        let is_fit = stores.has_at(voter.node, |view| view.is_fit);
+        voter.node != host && is_up_to_date(leader, voter) && is_fit
     };
     // The leader's view says nothing about the links between its followers.
     let reaches = |candidate: Member, voter: Member| {

@@ -357,10 +357,27 @@ fn a_host_may_not_stop_until_the_one_before_it_has_caught_up() {
     let report = world.call(1, Procedure::CheckStop(NodeId(2))).unwrap();
     assert_eq!(
         report.unfinished,
-        [(GroupId(2), Obstacle::Needed(NodeId(2)))]
+        [(GroupId(2), Obstacle::Unfit(NodeId(3)))]
     );
     world.release();
     world.complete(1, Procedure::CheckStop(NodeId(2)));
+}
+
+/// Regression: both groups got the same error, which named only the host to stop. The operator had to search all other hosts.
+#[test]
+fn a_check_names_the_unfit_voter_unless_the_voters_are_too_few() {
+    let mut world = World::new(3).with_groups(1, &[1, 2, 3]);
+    world.create(1, 2, &[2, 3]).unwrap();
+    world.settle();
+    world.crash(3);
+    let report = world.call(1, Procedure::CheckStop(NodeId(2))).unwrap();
+    assert_eq!(
+        report.unfinished,
+        [
+            (GroupId(1), Obstacle::Unfit(NodeId(3))),
+            (GroupId(2), Obstacle::Needed(NodeId(2)))
+        ]
+    );
 }
 
 #[test]
@@ -452,7 +469,7 @@ fn a_check_does_not_rely_on_answers_from_before_a_long_wait() {
     world.crash(3);
     assert_eq!(
         world.ending(request).unwrap().unfinished,
-        [(GroupId(1), Obstacle::Needed(NodeId(2)))]
+        [(GroupId(1), Obstacle::Unfit(NodeId(3)))]
     );
 }
 
@@ -477,7 +494,7 @@ fn no_procedure_counts_on_an_idle_host_with_a_full_disk() {
         world.groups_mut(host).set_disk_full(true);
     }
     let cases = [
-        (Procedure::CheckStop(NodeId(2)), Obstacle::Needed(NodeId(2))),
+        (Procedure::CheckStop(NodeId(2)), Obstacle::Unfit(NodeId(3))),
         (set_hosts(1, &[1, 3]), Obstacle::NoSpace(NodeId(3))),
         (drain(1, &[4]), Obstacle::NoSpace(NodeId(4))),
     ];
@@ -594,6 +611,6 @@ fn a_check_does_not_rely_on_answers_from_before_a_slow_one() {
     world.heal();
     assert_eq!(
         world.ending(request).unwrap().unfinished,
-        [(GroupId(1), Obstacle::Needed(NodeId(2)))]
+        [(GroupId(1), Obstacle::Unfit(NodeId(3)))]
     );
 }

@@ -137,7 +137,7 @@ fn a_host_is_replaced_under_its_own_id() {
     };
     assert_eq!(
         report.unfinished,
-        [0, 1, 2].map(|group| (GroupId(group), Obstacle::Needed(NodeId(1))))
+        [0, 1, 2].map(|group| (GroupId(group), Obstacle::Unfit(NodeId(3))))
     );
 
     assert_eq!(
