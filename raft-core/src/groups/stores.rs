@@ -151,7 +151,7 @@ impl<S: StateMachine> Groups<S> {
         // An existing replica answers at the end of a full turn: see `answer_caller`.
         if let Some(place) = self.slots.of_group(group) {
             self.slots[place].needs_full_turn = true;
-            self.slots[place].caller = Some(caller);
+            self.set_caller(place, caller);
             self.schedule.mark_ready(place);
             return;
         }
@@ -260,6 +260,15 @@ impl<S: StateMachine> Groups<S> {
         self.admit(place);
         let cluster = cluster_of(group, &voters);
         self.slots[place].give(self.now, Input::Bootstrap { cluster, voters });
+        self.set_caller(place, caller);
+    }
+
+    /// Lets a caller wait for the identity of a replica's store. A replica keeps only one, so an earlier caller gets its answer now if
+    /// that is known. Otherwise it asks again after a link timeout.
+    fn set_caller(&mut self, place: Place, caller: Caller) {
+        if self.slots[place].caller != Some(caller) {
+            self.answer_caller(place);
+        }
         self.slots[place].caller = Some(caller);
     }
 

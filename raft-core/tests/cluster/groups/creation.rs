@@ -121,6 +121,18 @@ fn repetitions_from_any_host_continue_the_same_group() {
     assert_eq!(world.read(2, 1), Ok(1));
 }
 
+/// Regression: a replica answered one of them in each link timeout, so the last ones failed with `NoAnswer` on healthy hosts.
+#[test]
+fn many_simultaneous_creations_of_a_group_end_within_a_few_link_timeouts() {
+    let mut world = World::new(3);
+    let requests = Vec::from_iter((0..30).map(|number| world.begin_create(1 + number % 3, 1, ALL)));
+    world.run(2_000);
+    for request in requests {
+        assert_eq!(world.done.get(&request), Some(&Ok(())));
+    }
+    check_group(&mut world, ALL);
+}
+
 #[test]
 fn a_wrong_list_of_hosts_is_refused_before_any_store_is_created() {
     let mut world = World::new(2);
