@@ -1,22 +1,23 @@
 //! The mutants that cargo-mutants lists.
 
+use std::collections::BTreeMap;
 use std::process::Command;
 
 use serde::Deserialize;
 
 #[derive(Clone, Debug, Deserialize)]
 pub struct Mutant {
+    /// Selects the mutant in the tests. Counted from 1, because 0 selects none.
+    #[serde(skip)]
+    pub id: u32,
+    /// Identifies the mutant from one run to the next: its file, its description, and its number among equal ones.
+    #[serde(skip)]
+    pub key: String,
     pub file: String,
-    pub function: Option<Function>,
     pub genre: Genre,
     pub name: String,
     pub replacement: String,
     pub span: Span,
-}
-
-#[derive(Clone, Debug, Deserialize)]
-pub struct Function {
-    pub function_name: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -52,6 +53,17 @@ pub fn mutants(package: &str) -> Result<Vec<Mutant>, String> {
             "cannot list the mutants; install cargo-mutants with `cargo install --locked cargo-mutants`\n{said}"
         ));
     }
-    serde_json::from_slice(&listed.stdout)
-        .map_err(|error| format!("unexpected output format of cargo-mutants: {error}"))
+    let mut mutants: Vec<Mutant> = serde_json::from_slice(&listed.stdout)
+        .map_err(|error| format!("unexpected output format of cargo-mutants: {error}"))?;
+    let mut counts: BTreeMap<String, u32> = BTreeMap::new();
+    for (id, mutant) in (1..).zip(&mut mutants) {
+        // The name is `FILE:LINE:COLUMN: DESCRIPTION`.
+        let description = mutant.name.splitn(4, ':').last().unwrap_or_default();
+        let known = format!("{}:{description}", mutant.file);
+        let count = counts.entry(known.clone()).or_default();
+        *count += 1;
+        mutant.id = id;
+        mutant.key = format!("{known} #{count}");
+    }
+    Ok(mutants)
 }

@@ -1,4 +1,4 @@
-//! Divides the mutants into parts of equal size, each with mutants from all files.
+//! Divides the mutants into parts of about the same size, each with mutants from all files.
 
 use std::str::FromStr;
 
@@ -6,13 +6,14 @@ use std::str::FromStr;
 #[derive(Clone, Copy, Debug)]
 pub struct Part {
     /// Counted from 1.
-    number: u32,
-    parts: u32,
+    number: u64,
+    parts: u64,
 }
 
 impl Part {
-    pub const fn contains(self, mutant: u32) -> bool {
-        mutant % self.parts == self.number % self.parts
+    /// Takes the hash of a mutant, which does not change with unrelated code.
+    pub const fn contains(self, hash: u64) -> bool {
+        hash % self.parts == self.number % self.parts
     }
 }
 

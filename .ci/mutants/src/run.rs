@@ -1,25 +1,34 @@
 //! Runs the tests with one mutant at a time.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
+use rustix::process::{Pid, Resource, Rlimit, prlimit};
+use serde::{Deserialize, Serialize};
 use wait_timeout::ChildExt as _;
 
+use crate::list::Mutant;
+use crate::tree::told;
+
+/// A mutant may allocate without end.
+const MEMORY_BYTES_MAX: u64 = 8 << 30;
+
 /// A test, with its duration and the mutants it reaches, measured without a mutant.
+#[derive(Serialize, Deserialize)]
 pub struct Test {
     program: PathBuf,
     folder: PathBuf,
-    pub name: String,
-    pub time: Duration,
+    name: String,
+    time: Duration,
     reaches: BTreeSet<u32>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fate {
     /// A test failed.
     Caught,
@@ -51,6 +60,16 @@ impl Test {
             .stderr(Stdio::null())
             .spawn()
             .expect("a program that just ran");
+        // The programs that a test starts inherit these limits. Nothing else ends them if a mutant makes them loop.
+        let seconds = (limit.as_secs() + 1) * cores() as u64;
+        for (resource, most) in [(Resource::As, MEMORY_BYTES_MAX), (Resource::Cpu, seconds)] {
+            let limit = Rlimit {
+                current: Some(most),
+                maximum: Some(most),
+            };
+            // It fails if the limit is lower already.
+            let _ = prlimit(Some(Pid::from_child(&child)), resource, limit);
+        }
         if let Some(status) = child.wait_timeout(limit).expect("a child of ours") {
             return Some(status.success());
         }
@@ -60,41 +79,84 @@ impl Test {
     }
 }
 
-/// Returns all tests that pass within a time without a mutant, with the mutants that each reaches.
+/// The tests of one build of a program. They are stored, because measuring them takes minutes.
+#[derive(Serialize, Deserialize)]
+struct Measured {
+    built: SystemTime,
+    within: Duration,
+    tests: Vec<Test>,
+}
+
+/// Returns all tests that pass within a time without a mutant, the fastest first, with the mutants that each reaches.
+pub fn look(
+    programs: &[(PathBuf, PathBuf)],
+    within: Duration,
+    scratch: &Path,
+) -> Result<Vec<Test>, String> {
+    let mut tests = Vec::new();
+    for (program, folder) in programs {
+        let built = fs::metadata(program).and_then(|file| file.modified());
+        let built = built.map_err(told(program))?;
+        let path = program.with_extension("tests.json");
+        let stored = serde_json::from_slice::<Measured>(&fs::read(&path).unwrap_or_default());
+        let measured = match stored {
+            Ok(stored) if stored.built == built && stored.within == within => stored,
+            Ok(_) | Err(_) => {
+                let measured = Measured {
+                    built,
+                    within,
+                    tests: measure(program, folder, within, scratch)?,
+                };
+                let json = serde_json::to_string(&measured).map_err(|error| error.to_string())?;
+                fs::write(&path, json).map_err(told(&path))?;
+                measured
+            }
+        };
+        tests.extend(measured.tests);
+    }
+    tests.sort_by_key(|test| test.time);
+    Ok(tests)
+}
+
 #[expect(
     clippy::disallowed_methods,
     reason = "tests run in the order of their duration"
 )]
-pub fn look(programs: &[(PathBuf, PathBuf)], within: Duration, scratch: &Path) -> Vec<Test> {
-    let mut names = Vec::new();
-    for (program, folder) in programs {
-        let listed = Command::new(program)
-            .args(["--list", "--format", "terse"])
-            .current_dir(folder)
-            .output();
-        let listed = listed.expect("a program that was just built").stdout;
-        for line in String::from_utf8_lossy(&listed).lines() {
-            if let Some(name) = line.strip_suffix(": test") {
-                names.push((program, folder, name.to_owned()));
-            }
-        }
-    }
+fn measure(
+    program: &Path,
+    folder: &Path,
+    within: Duration,
+    scratch: &Path,
+) -> Result<Vec<Test>, String> {
+    let listed = Command::new(program)
+        .args(["--list", "--format", "terse"])
+        .current_dir(folder)
+        .output()
+        .map_err(told(program))?;
+    let listed = String::from_utf8_lossy(&listed.stdout);
+    let names = listed
+        .lines()
+        .filter_map(|line| line.strip_suffix(": test"));
+    let names: Vec<_> = names.collect();
     let tests = Mutex::new(Vec::new());
-    each(&names, |place, (program, folder, name)| {
+    each(&names, |place, name| {
         let reached = scratch.join(format!("reached-{place}"));
         let _ = fs::remove_file(&reached);
         let mut test = Test {
-            program: PathBuf::clone(program),
-            folder: PathBuf::clone(folder),
-            name: name.clone(),
+            program: program.to_owned(),
+            folder: folder.to_owned(),
+            name: (*name).to_owned(),
             time: Duration::ZERO,
             reaches: BTreeSet::new(),
         };
         let started = Instant::now();
         match test.passes("0", within) {
             Some(true) => test.time = started.elapsed(),
-            Some(false) => return eprintln!("skipped, fails without a mutant: {name}"),
-            None => return,
+            Some(false) => {
+                eprintln!("skipped, fails without a mutant: {name}");
+                return Ok(());
+            }
+            None => return Ok(()),
         }
         test.passes(&reached.to_string_lossy(), Duration::from_secs(600));
         let ids = fs::read(&reached).unwrap_or_default();
@@ -104,28 +166,33 @@ pub fn look(programs: &[(PathBuf, PathBuf)], within: Duration, scratch: &Path) -
             .map(|id| u32::from_le_bytes([id[0], id[1], id[2], id[3]]))
             .collect();
         tests.lock().expect("no thread panics").push(test);
-    });
-    let mut tests = tests.into_inner().expect("no thread panics");
-    tests.sort_by_key(|test| test.time);
-    tests
+        Ok(())
+    })?;
+    let tests = tests.into_inner().expect("no thread panics");
+    eprintln!(
+        "{} of {} tests are used: {}",
+        tests.len(),
+        names.len(),
+        program.display()
+    );
+    Ok(tests)
 }
 
 /// Tests every mutant; calls `tell` with each result as soon as it is known.
 pub fn run(
     tests: &[Test],
-    mutants: &BTreeSet<u32>,
-    tell: impl Fn(u32, Fate) + Sync,
-) -> BTreeMap<u32, Fate> {
-    let fates = Mutex::new(BTreeMap::new());
-    // The test that caught the last mutant probably catches its neighbors.
-    let latest = AtomicUsize::new(0);
-    let mutants: Vec<_> = mutants.iter().copied().collect();
-    each(&mutants, |_, &mutant| {
+    mutants: &[&Mutant],
+    tell: impl Fn(&Mutant, Fate) -> Result<(), String> + Sync,
+) -> Result<(), String> {
+    // A test that has caught a mutant probably catches others in the same file.
+    let catchers = Mutex::new(BTreeSet::new());
+    each(mutants, |_, &mutant| {
         let mut order: Vec<_> = (0..tests.len())
-            .filter(|&test| tests[test].reaches.contains(&mutant))
+            .filter(|&test| tests[test].reaches.contains(&mutant.id))
             .collect();
-        let first = latest.load(Ordering::Relaxed);
-        order.sort_by_key(|&test| test != first);
+        let known = catchers.lock().expect("no thread panics");
+        order.sort_by_key(|&test| !known.contains(&(&mutant.file, test)));
+        drop(known);
         let mut fate = if order.is_empty() {
             Fate::Unreached
         } else {
@@ -133,33 +200,41 @@ pub fn run(
         };
         for test in order {
             let limit = tests[test].time * 10 + Duration::from_secs(2);
-            match tests[test].passes(&mutant.to_string(), limit) {
+            match tests[test].passes(&mutant.id.to_string(), limit) {
                 Some(true) => continue,
                 Some(false) => fate = Fate::Caught,
                 None => fate = Fate::Hung,
             }
-            latest.store(test, Ordering::Relaxed);
+            let mut known = catchers.lock().expect("no thread panics");
+            known.insert((&mutant.file, test));
             break;
         }
-        fates.lock().expect("no thread panics").insert(mutant, fate);
-        tell(mutant, fate);
-    });
-    fates.into_inner().expect("no thread panics")
+        tell(mutant, fate)
+    })
 }
 
-/// Calls `work` for each item, on all cores.
-fn each<T: Sync>(all: &[T], work: impl Fn(usize, &T) + Sync) {
+fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
+/// Calls `work` for each item, on all cores. Each core stops at its first failure.
+fn each<T: Sync>(
+    all: &[T],
+    work: impl Fn(usize, &T) -> Result<(), String> + Sync,
+) -> Result<(), String> {
     let next = AtomicUsize::new(0);
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    std::thread::scope(|scope| {
-        for _ in 0..cores {
-            scope.spawn(|| {
-                while let place = next.fetch_add(1, Ordering::Relaxed)
-                    && let Some(one) = all.get(place)
-                {
-                    work(place, one);
-                }
-            });
+    let take_turns = || {
+        while let place = next.fetch_add(1, Ordering::Relaxed)
+            && let Some(one) = all.get(place)
+        {
+            work(place, one)?;
         }
-    });
+        Ok(())
+    };
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = (0..cores()).map(|_| scope.spawn(take_turns)).collect();
+        threads
+            .into_iter()
+            .try_for_each(|thread| thread.join().expect("no thread panics"))
+    })
 }

@@ -1,4 +1,6 @@
 //! Selects a mutant. The environment is read when the first mutant is reached.
+//!
+//! `weave::runtime` appends `ID_MAX`.
 
 extern crate std;
 
@@ -9,7 +11,7 @@ const UNREAD: u32 = u32::MAX;
 const RECORDING: u32 = u32::MAX - 1;
 
 static CHOSEN: AtomicU32 = AtomicU32::new(UNREAD);
-static REACHED: [AtomicBool; 1 << 14] = [const { AtomicBool::new(false) }; 1 << 14];
+static REACHED: [AtomicBool; ID_MAX + 1] = [const { AtomicBool::new(false) }; ID_MAX + 1];
 
 #[inline]
 pub(crate) fn on(id: u32) -> bool {

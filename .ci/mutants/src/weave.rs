@@ -13,45 +13,57 @@ use syn::{
 
 use crate::list::{Genre, Mutant};
 
-/// Source of the module that selects the mutant; it is added to the mutated crate.
-pub const RUNTIME: &str = include_str!("runtime.rs");
+/// Returns the source of the module that selects the mutant; it is added to the mutated crate.
+pub fn runtime(id_max: usize) -> String {
+    let source = include_str!("runtime.rs");
+    format!("{source}\nconst ID_MAX: usize = {id_max};\n")
+}
 
 /// Returns the source with its mutants, and their IDs. Mutants that cannot coexist with the others are left out.
-pub fn weave(source: &str, mutants: &[(u32, &Mutant)]) -> (String, BTreeSet<u32>) {
+///
+/// A constant cannot read the selected mutant. So a `const fn` with a name in `constant` stays as it is, and the others lose `const`.
+pub fn weave(
+    source: &str,
+    mutants: &[&Mutant],
+    constant: &BTreeSet<String>,
+) -> (String, BTreeSet<u32>) {
     let mut file = syn::parse_file(source).expect("cargo-mutants read it too");
-    let mut weaver = Weaver::default();
-    for &(id, mutant) in mutants {
+    let mut weaver = Weaver {
+        at: BTreeMap::new(),
+        constant,
+        woven: BTreeSet::new(),
+    };
+    for &mutant in mutants {
         let place = (mutant.span.start.line, mutant.span.start.column - 1);
-        weaver
-            .at
-            .entry(place)
-            .or_default()
-            .push((id, mutant.clone()));
+        weaver.at.entry(place).or_default().push(mutant);
     }
     weaver.visit_file_mut(&mut file);
     (prettyplease::unparse(&file), weaver.woven)
 }
 
-#[derive(Default)]
-struct Weaver {
-    at: BTreeMap<(usize, usize), Vec<(u32, Mutant)>>,
+struct Weaver<'a> {
+    at: BTreeMap<(usize, usize), Vec<&'a Mutant>>,
+    constant: &'a BTreeSet<String>,
     woven: BTreeSet<u32>,
 }
 
-impl Weaver {
+impl Weaver<'_> {
     fn take(&mut self, span: Span, genre: Genre) -> Vec<(u32, String)> {
         let LineColumn { line, column } = span.start();
         let here = self.at.get(&(line, column)).into_iter().flatten();
         let found: Vec<_> = here
-            .filter(|(_, m)| m.genre == genre)
-            .map(|(id, m)| (*id, m.replacement.clone()))
+            .filter(|mutant| mutant.genre == genre)
+            .map(|mutant| (mutant.id, mutant.replacement.clone()))
             .collect();
         self.woven.extend(found.iter().map(|(id, _)| *id));
         found
     }
 
     fn function(&mut self, signature: &mut Signature, block: &mut Block) {
-        let before = self.woven.len();
+        if signature.constness.is_some() && self.constant.contains(&signature.ident.to_string()) {
+            return;
+        }
+        signature.constness = None;
         // A function that returns `impl Trait` cannot return two different types.
         let values = match block.stmts.first() {
             Some(first) if !hides(&signature.output) => self.take(first.span(), Genre::FnValue),
@@ -65,13 +77,10 @@ impl Weaver {
                 parse_quote!(if crate::mutants::on(#id) { return #value; }),
             );
         }
-        if self.woven.len() > before {
-            signature.constness = None;
-        }
     }
 }
 
-impl VisitMut for Weaver {
+impl VisitMut for Weaver<'_> {
     fn visit_item_fn_mut(&mut self, item: &mut ItemFn) {
         self.function(&mut item.sig, &mut item.block);
     }
@@ -181,46 +190,92 @@ fn binds(operand: &Expr) -> bool {
     }
 }
 
-/// Returns the mutants whose code is at these places of a combined source: the compiler rejects them.
-pub fn mutants_at(woven: &str, places: &[(usize, usize)]) -> BTreeSet<u32> {
-    let file = syn::parse_file(woven).expect("it was just written");
-    let mut finder = Finder {
-        branches: Vec::new(),
-    };
-    finder.visit_file(&file);
-    let mut found = BTreeSet::new();
-    for place in places {
-        let around = |(start, end, _): &&(LineColumn, LineColumn, u32)| {
-            (start.line, start.column) <= *place && *place <= (end.line, end.column)
-        };
-        let closest = finder
+/// The places of the mutants in a combined source, to find those that the compiler rejects.
+#[derive(Default)]
+pub struct Places {
+    branches: Vec<(Span, u32)>,
+    /// The calls that ask whether a mutant is selected.
+    calls: Vec<(LineColumn, u32)>,
+    functions: Vec<Span>,
+}
+
+impl Places {
+    pub fn of(woven: &str) -> Self {
+        let mut places = Self::default();
+        if let Ok(file) = syn::parse_file(woven) {
+            places.visit_file(&file);
+        }
+        places
+    }
+
+    /// Returns the mutant of the innermost branch around a place.
+    pub fn mutant_at(&self, place: LineColumn) -> Option<u32> {
+        let around = self
             .branches
             .iter()
-            .filter(around)
-            .max_by_key(|(start, ..)| (start.line, start.column));
-        found.extend(closest.map(|(.., id)| *id));
+            .filter(|(span, _)| contains(*span, place));
+        let innermost = around.max_by_key(|(span, _)| span.start());
+        innermost.map(|(_, id)| *id)
     }
-    found
+
+    /// Returns all mutants of the function around a place.
+    pub fn mutants_near(&self, place: LineColumn) -> Vec<u32> {
+        let Some(function) = self.functions.iter().find(|span| contains(**span, place)) else {
+            return Vec::new();
+        };
+        let inside = self
+            .calls
+            .iter()
+            .filter(|(call, _)| contains(*function, *call));
+        inside.map(|(_, id)| *id).collect()
+    }
 }
 
-struct Finder {
-    branches: Vec<(LineColumn, LineColumn, u32)>,
+fn contains(span: Span, place: LineColumn) -> bool {
+    (span.start()..=span.end()).contains(&place)
 }
 
-impl<'ast> Visit<'ast> for Finder {
+/// Returns the ID in a call of `crate::mutants::on`.
+fn selected_by(call: &syn::ExprCall) -> Option<u32> {
+    if let Expr::Path(path) = &*call.func
+        && path
+            .path
+            .segments
+            .iter()
+            .any(|part| part.ident == "mutants")
+        && let Some(Expr::Lit(syn::ExprLit {
+            lit: syn::Lit::Int(id),
+            ..
+        })) = call.args.first()
+    {
+        return id.base10_parse().ok();
+    }
+    None
+}
+
+impl<'ast> Visit<'ast> for Places {
+    fn visit_item_fn(&mut self, item: &'ast ItemFn) {
+        self.functions.push(item.span());
+        syn::visit::visit_item_fn(self, item);
+    }
+
+    fn visit_impl_item_fn(&mut self, item: &'ast ImplItemFn) {
+        self.functions.push(item.span());
+        syn::visit::visit_impl_item_fn(self, item);
+    }
+
+    fn visit_expr_call(&mut self, call: &'ast syn::ExprCall) {
+        if let Some(id) = selected_by(call) {
+            self.calls.push((call.span().start(), id));
+        }
+        syn::visit::visit_expr_call(self, call);
+    }
+
     fn visit_expr_if(&mut self, branch: &'ast syn::ExprIf) {
         if let Expr::Call(call) = &*branch.cond
-            && let Expr::Path(path) = &*call.func
-            && path.path.segments.last().is_some_and(|s| s.ident == "on")
-            && let Some(Expr::Lit(syn::ExprLit {
-                lit: syn::Lit::Int(id),
-                ..
-            })) = call.args.first()
+            && let Some(id) = selected_by(call)
         {
-            let id = id.base10_parse().expect("a number of ours");
-            let (all, then) = (branch.span(), branch.then_branch.span());
-            self.branches.push((all.start(), all.end(), id));
-            self.branches.push((then.start(), then.end(), id));
+            self.branches.push((branch.span(), id));
         }
         syn::visit::visit_expr_if(self, branch);
     }
