@@ -452,6 +452,9 @@ pub enum Refusal {
 #[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, thiserror::Error)]
 pub enum Alert {
     /// Messages are being refused. Issued once for each cause.
+    ///
+    /// `EarlierBoot`, `StaleSession` and `Undurable` need no action: a healthy cluster has them after a restart, a change of
+    /// leader or the removal of a member, and while a disk is slow.
     #[error("a message from node {} (store {}) was refused: {refusal}", from.node, from.store)]
     Refused {
         /// The sender of the first refused message.
@@ -488,7 +491,7 @@ pub enum Alert {
     /// the leader and the node itself issue this alert. Until the node has the entries again, it does not campaign, and
     /// votes only for candidates that have them.
     ///
-    /// The leader issues it at the first sign. If the transport reorders messages, that can be a late reply, and the alert false.
+    /// The leader first asks the node again, so a late or repeated reply never causes it.
     #[error(
         "node {} acknowledged entry {acknowledged} and now lacks entry {lacks}; its disk lost durable data",
         peer.node

@@ -157,20 +157,19 @@ impl Node {
         let acknowledged = peer.match_index;
         let is_lost = lacks > Index(0) && peer.has_lost(lacks);
         let is_suspect = lacks <= acknowledged && peer.next_index == lacks.next();
-        if (is_lost || is_suspect) && !peer.forgot {
-            peer.forgot = true;
-            // The peer's log usually ends just before `next`.
-            let lacks = lacks.min(next);
-            self.outbox.push(Action::Alert(Alert::Forgot {
-                peer: member,
-                acknowledged,
-                lacks,
-            }));
-        }
-        if is_lost {
-            peer.lost(next);
-        } else {
+        peer.forgot |= is_lost || is_suspect;
+        if !is_lost {
+            // A suspicion raises no alert, because an operator would replace a healthy disk.
             peer.rejected(lacks, next);
+            return;
         }
+        // This ends the proof, so the same loss raises no second alert.
+        peer.lost(next);
+        self.outbox.push(Action::Alert(Alert::Forgot {
+            peer: member,
+            acknowledged,
+            // The peer's log usually ends just before `next`.
+            lacks: lacks.min(next),
+        }));
     }
 }

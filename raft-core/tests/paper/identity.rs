@@ -1,12 +1,12 @@
 //! Identity checks of messages (P6).
 
 use raft_core::{
-    Action, Alert, Body, Boot, ClusterId, Envelope, GroupId, Index, Input, Refusal, RoleKind,
-    StorageId,
+    Action, Alert, AppendOutcome, Body, Boot, ClusterId, Envelope, GroupId, Index, Input, Refusal,
+    RoleKind, Session, StorageId,
 };
 
 use super::membership::{configuration_entry, of};
-use super::subject::{Subject, append, heartbeat, id, log, member, session};
+use super::subject::{Subject, append, heartbeat, id, log, member, sent, session};
 
 fn heard(subject: &Subject) -> Envelope {
     *subject.envelope(2, 1, session(1), heartbeat(0, 1))
@@ -81,7 +81,7 @@ fn a_message_from_an_earlier_boot_is_refused() {
 fn a_vote_of_another_store_of_the_same_node_does_not_count() {
     let mut subject = Subject::new(3);
     let asking = subject.settle(Input::Campaign);
-    let question = super::subject::sent(&asking).next().unwrap().session;
+    let question = sent(&asking).next().unwrap().session;
     let mut reply = subject.envelope(2, 0, question, Body::PreVoteReply { granted: true });
     reply.from.member.store = StorageId(999);
     subject.settle(Input::Receive(reply));
@@ -98,35 +98,54 @@ fn a_second_leader_in_one_term_is_reported_and_not_followed() {
     assert_eq!(subject.node.status().leader, Some(member(2)));
 }
 
-/// The follower's disk was probably rolled back.
-#[test]
-fn a_follower_that_lost_acknowledged_entries_raises_an_alert() {
+/// Returns a leader whose peer 2 has acknowledged entry 2 and then reported that it lacks it, and the session in which the
+/// leader asks again.
+fn suspicious_leader() -> (Subject, Session) {
     let mut subject = Subject::new(3);
     subject.elect();
     subject.propose(1);
     subject.matched(2, 2);
     subject.step(Input::PeerUnreachable { peer: member(2) });
-    let lacking = raft_core::AppendOutcome::Conflict {
+    let suspected = subject.receive(2, 1, session(1), lacks_all());
+    assert_eq!(alerts(&suspected), [], "the reply may be late");
+    assert_eq!(sent(&suspected).count(), 0);
+    let asked = subject.time_out();
+    let question = sent(&asked).find(|envelope| envelope.to == member(2));
+    let again = question.unwrap().session;
+    (subject, again)
+}
+
+fn lacks_all() -> Body {
+    Body::AppendReply(AppendOutcome::Conflict {
         previous: Index(2),
         hint: id(0, 0),
-    };
-    let reply = subject.envelope(2, 1, session(1), Body::AppendReply(lacking));
-    let again = reply.clone();
-    let actions = subject.step(Input::Receive(reply));
+    })
+}
+
+/// The follower's disk was probably rolled back.
+#[test]
+fn a_follower_that_lost_acknowledged_entries_raises_an_alert() {
+    let (mut subject, again) = suspicious_leader();
+    let proven = subject.receive(2, 1, again, lacks_all());
     // The follower itself reports the same entry: the first one that it lacks.
     let alert = Alert::Forgot {
         peer: member(2),
         acknowledged: Index(2),
         lacks: Index(1),
     };
-    assert_eq!(alerts(&actions), [alert]);
-    assert!(
-        actions
-            .iter()
-            .all(|action| !matches!(action, Action::Send(_)))
-    );
-    let repeated = subject.step(Input::Receive(again));
+    assert_eq!(alerts(&proven), [alert]);
+    let repeated = subject.receive(2, 1, again, lacks_all());
     assert_eq!(alerts(&repeated), [], "only the first raises an alert");
+}
+
+/// An acknowledgement overtook an earlier refusal, and the leader reported lost data. The operator was advised to replace a
+/// healthy disk.
+#[test]
+fn a_refusal_that_an_acknowledgement_has_overtaken_raises_no_alert() {
+    let (mut subject, again) = suspicious_leader();
+    let has_all = Body::AppendReply(AppendOutcome::Matched(Index(2)));
+    assert_eq!(alerts(&subject.receive(2, 1, again, has_all)), []);
+    assert_eq!(alerts(&subject.time_out()), []);
 }
 
 /// An answer sent before the peer had the entry does not prove that its disk lost data.
@@ -138,7 +157,7 @@ fn a_late_reply_does_not_count_as_data_loss() {
         subject.propose(request);
     }
     subject.matched(2, 4);
-    let lacking = raft_core::AppendOutcome::Conflict {
+    let lacking = AppendOutcome::Conflict {
         previous: Index(2),
         hint: id(0, 0),
     };

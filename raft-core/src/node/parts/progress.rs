@@ -112,7 +112,7 @@ pub(crate) struct Progress {
     /// The offered snapshot, in the state `Snapshot`.
     pub(crate) offer: Option<Box<Offer>>,
     pub(crate) pace: HeartbeatPace,
-    /// An alert was issued because the peer lacks entries that it had acknowledged. Reset if a late answer caused it.
+    /// Whether the peer has reported that it lacks entries that it had acknowledged. The report may be a late answer.
     pub(crate) forgot: bool,
 }
 
