@@ -402,7 +402,7 @@ fn may_be_needed<S: StateMachine>(replica: &Replica<S>) -> bool {
     // have reported.
     let is_configuration_final =
         status.configured.index <= status.commit_index || status.removed.is_some();
-    // This check fails exactly if the replica counts as a member.
+    // With a final configuration, this check fails exactly if the replica counts as a member.
     let is_member = Admin::check_reset(&status).is_err();
     !is_configuration_final || is_member
 }

@@ -123,6 +123,13 @@ impl<'a> Status<'a> {
         known.any(|configuration| configuration.contains(own))
     }
 
+    /// Returns whether this node is a voter in the committed configuration, or in a later one of its log.
+    pub(crate) fn may_be_voter(&self) -> bool {
+        let own = self.identity.member;
+        let mut possible = self.configurations.since(self.commit_index);
+        possible.any(|configuration| configuration.is_voter(own))
+    }
+
     /// Returns the other members whose disk is full, as far as this node knows. A leader knows it of all that answer it;
     /// the others are told by these members, unless those run the first release (commit 56d1120).
     pub fn full_disks(&self) -> impl Iterator<Item = Member> + 'a {

@@ -2,8 +2,8 @@
 
 use raft_core::replica::{Admin, AdminStep, LeaveRefusal, RequestError};
 use raft_core::{
-    ChangeRefusal, Configuration, Entry, EntryId, MemberChange, MembershipChange, NodeId, Options,
-    Outcome, Payload, Rejection, RequestId, Span,
+    Body, ChangeRefusal, Configuration, Entry, EntryId, MemberChange, MembershipChange, NodeId,
+    Options, Outcome, Payload, Rejection, RequestId, Span,
 };
 
 use super::journal::Journal;
@@ -178,6 +178,32 @@ fn a_node_may_leave_only_after_its_removal() {
     );
     follower.configure(configuration(&[2, 3], &[]));
     assert_eq!(Admin::check_reset(&follower.0.replica.status()), Ok(()));
+}
+
+/// A voter could be reset as soon as it had stored its removal. If the leader failed before the commit, the others could need
+/// its vote for an election, and stayed without a leader.
+#[test]
+fn a_voter_may_leave_only_once_its_removal_is_committed() {
+    let removal = id(1, 1);
+    let commit = append(removal, 1, Vec::new());
+    let report = Body::NotAMember {
+        configured: removal,
+    };
+    for news in [commit, report] {
+        let Follower(mut subject, _) = Follower::new();
+        let entry = Entry {
+            id: removal,
+            payload: Payload::Configuration(configuration(&[2, 3], &[]).into()),
+        };
+        subject.receive(2, LEADS, append(EntryId::ZERO, 0, vec![entry]));
+        assert_eq!(subject.replica.status().configured, removal);
+        assert_eq!(
+            Admin::check_reset(&subject.replica.status()),
+            Err(LeaveRefusal::StillAMember(NodeId(1)))
+        );
+        subject.receive(2, LEADS, news);
+        assert_eq!(Admin::check_reset(&subject.replica.status()), Ok(()));
+    }
 }
 
 /// The wait for the first leader must not count against the wait for the next one.

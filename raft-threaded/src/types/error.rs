@@ -436,7 +436,8 @@ pub enum ClientError {
     /// The node's data was to be deleted, but the node is still a member.
     #[error(
         "node {node} is a member according to its log: a reset would delete its data, and the cluster would lose \
-         its vote; detach it first, or use force if it was detached while it was offline, or is the only member"
+         its vote; detach it first and let that finish, or use force if it was detached while it was offline, or is the \
+         only member"
     )]
     StillAMember {
         /// The node.

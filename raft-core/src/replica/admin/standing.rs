@@ -76,10 +76,14 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// If the node is a member. One that was removed while it was offline learns that from the others.
+    /// If the node is a member, or was a voter and does not know yet that its removal is committed. One that was removed while it
+    /// was offline learns that from the others.
     pub fn check_reset(status: &Status<'_>) -> Result<(), LeaveRefusal> {
         // The time only tells the nodes apart that are no members.
-        if Standing::of(status, Time(0), Span(0)) == Standing::Member {
+        let is_member = Standing::of(status, Time(0), Span(0)) == Standing::Member;
+        // The next leader may lack a removal that is not committed, and then need this vote to be elected at all.
+        let may_be_needed = status.may_be_voter() && status.removed.is_none();
+        if is_member || may_be_needed {
             return Err(LeaveRefusal::StillAMember(status.identity.member.node));
         }
         Ok(())
