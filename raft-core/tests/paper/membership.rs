@@ -127,6 +127,19 @@ fn a_second_concurrent_membership_change_is_refused() {
 /// In a joint configuration, a majority of only one side decides nothing (S27).
 #[test]
 fn a_joint_configuration_commits_only_with_both_majorities() {
+    // The leader is among both the old voters 1, 2, 3 and the new ones 1, 4, 5.
+    for (one_side, other_side) in [([2, 3], 4), ([4, 5], 2)] {
+        let mut subject = Subject::joint(Options::default());
+        let joint = subject.last().index.0;
+        subject.confirm(&one_side);
+        assert!(subject.commit() < joint, "{one_side:?} decide alone");
+        subject.matched(other_side, joint);
+        assert_eq!(subject.commit(), joint);
+    }
+}
+
+#[test]
+fn a_joint_phase_ends_when_the_old_voters_return() {
     let mut group = Group::led(3);
     for node in [4, 5] {
         group.add_outsider(node);
@@ -141,9 +154,6 @@ fn a_joint_configuration_commits_only_with_both_majorities() {
     let before = group.nodes[&1].status().commit_index;
     let proposal = group.propose(1);
     assert_eq!(group.nodes[&1].status().commit_index, before);
-    // The reverse: all old voters are reachable, but of the new ones only the leader.
-    group.cut.clear();
-    group.cut.extend([4, 5]);
     assert_eq!(group.outcome(proposal), None);
     group.cut.clear();
     group.pass(SECOND);
