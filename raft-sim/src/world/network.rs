@@ -67,6 +67,11 @@ impl Network {
         }
     }
 
+    /// Whether a link that is neither cut nor healed loses messages: by chance, by damage, or because its queue is full.
+    pub(crate) const fn loses_messages(&self) -> bool {
+        self.lost_per_mille > 0 || self.flipped_per_mille > 0 || self.nanos_per_byte > 0
+    }
+
     /// Whether the network has faults other than loss and duplication.
     pub(crate) const fn is_odd(&self) -> bool {
         self.old_per_mille + self.flipped_per_mille + self.stray_per_mille > 0

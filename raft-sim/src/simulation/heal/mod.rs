@@ -26,6 +26,9 @@ use crate::world::TRUE_RATE;
 /// The number of election timeouts that a healed cluster has to elect a leader and commit.
 const ELECTION_TIMEOUTS: u64 = 30;
 
+/// The most repetitions of the usual wait for a leader that loses messages. Retries of clients could feed its log without end.
+const LOSSY_WAITS_MAX: u64 = 100;
+
 /// The longest duration of a call of a state machine in a healed cluster.
 const QUICK_CALLS: Span = Span(100_000);
 
@@ -86,20 +89,20 @@ impl<S: Machine + 'static> Run<S> {
     /// The usual limit allows a round trip for each entry. A leader outside the healed majority may lose messages by chance and
     /// stay, and each loss costs it a heartbeat. It gets more time while it commits an entry in each election timeout on average.
     fn leader_commits_its_log(&mut self, healed: &[NodeId]) -> bool {
-        loop {
+        for _ in 0..LOSSY_WAITS_MAX {
             let timeouts = self.patience().0 / self.plan.options.election_timeout.0;
             let least = Index(self.cluster.commit_index().0 + timeouts);
             if self.patiently(Self::leader_has_committed_all) {
                 return true;
             }
-            let has_faults = self
-                .cluster
-                .leader()
-                .is_some_and(|leader| !healed.contains(&leader));
-            if !has_faults || self.cluster.commit_index() < least {
+            let leader = self.cluster.leader();
+            let is_outside = leader.is_some_and(|leader| !healed.contains(&leader));
+            let loses_messages = is_outside && self.plan.network.loses_messages();
+            if !loses_messages || self.cluster.commit_index() < least {
                 return false;
             }
         }
+        false
     }
 
     pub(super) fn is_stranger(&self, node: NodeId) -> bool {
