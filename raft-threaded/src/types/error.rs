@@ -367,7 +367,8 @@ pub enum ClientError {
     /// A node that was to be attached did not answer as expected; nothing was changed.
     #[error(transparent)]
     Joiner(#[from] JoinerError),
-    /// Nodes were to be added, but could not connect to the leader; nothing was changed.
+    /// Nodes were to be added, but could not connect to the leader. Nothing was changed, unless an earlier leader had begun the
+    /// attachment: the nodes may then be learners until it is repeated.
     #[error(
         "node {node} leads the cluster and has no address at which new nodes can reach it: set it with {}, then try \
          again",
@@ -379,8 +380,9 @@ pub enum ClientError {
     },
     /// Too few of the voters that would remain after a change answer the leader and can store entries; nothing was changed.
     #[error(
-        "the remaining voters would have no majority, because the leader has no contact with {}; nothing was changed: start \
-         the missing nodes and let them catch up, or remove them first with {}",
+        "the remaining voters would have no majority, because the leader has no contact with {}; a node that lacks entries \
+         counts as missing, too; nothing was changed: start the missing nodes and let them catch up, or remove them first \
+         with {}",
         names(missing),
         Advised::Detach
     )]
