@@ -264,6 +264,8 @@ pub enum TransferRefusal {
     #[error("the disk of node {0} stalls; name another node, or try again when it is healthy")]
     DiskStalls(NodeId),
     /// The target did not take over in time. The leader continues to lead, but the target may still take over.
+    ///
+    /// A transfer to a member whose [state is wrong](crate::replica::Replica::is_wrong) ends like this, too.
     #[error("node {0} did not take over in time")]
     TimedOut(NodeId),
     /// The target was removed or demoted during the transfer (S34).
