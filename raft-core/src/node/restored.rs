@@ -39,6 +39,10 @@ pub struct Restored {
 
 impl Restored {
     /// Returns the contents of a new store: its identity and the initial configuration.
+    ///
+    /// The first voters need a cluster id other than [`ClusterId::NONE`], and a start does not check that while the log is empty.
+    /// Voters without a cluster refuse each other's messages. A single one elects itself, and its next start fails with
+    /// [`RestoreError::NoCluster`].
     #[must_use]
     pub fn new(identity: Identity, configuration: Configuration) -> Self {
         Self {
