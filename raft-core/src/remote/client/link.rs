@@ -26,6 +26,9 @@ pub(super) struct Link {
     pub(super) group: Option<GroupId>,
     /// `None` before the welcome.
     pub(super) terms: Option<Terms>,
+    /// The cluster that a server has last named on this link: in its welcome, a roster or a position. The client has accepted it.
+    /// Unlike the cluster of a channel, it binds no request.
+    pub(super) named_cluster: ClusterId,
     /// The deadline for the connection, and then for the welcome.
     pub(super) opens_by: Time,
     pub(super) input: BytesMut,

@@ -28,7 +28,7 @@ use crate::remote::format::messages::{
 };
 use crate::remote::link_id::LinkId;
 use crate::remote::retry::Failure;
-use crate::{GroupId, NodeId, RequestId, Span, Time};
+use crate::{ClusterId, GroupId, NodeId, RequestId, Span, Time};
 
 /// The number of silent links of a group to one server that are kept for late replies.
 const SILENT_MAX: usize = 4;
@@ -332,6 +332,7 @@ impl Client {
         }
         let roster = terms.member.as_ref().map(|member| member.roster.clone());
         link.terms = Some(terms);
+        link.named_cluster = cluster;
         self.opening.remove(link.opens_by, id);
 
         if is_server
@@ -340,6 +341,34 @@ impl Client {
         {
             self.learn_from_welcome(roster);
         }
+        Ok(())
+    }
+
+    /// Checks the cluster that a server names after its welcome, in a roster or a position. If the client must not use that
+    /// cluster, closes the link and returns an error.
+    pub(super) fn check_cluster(&mut self, id: LinkId, found: ClusterId) -> Result<(), Failed> {
+        // The groups of hosts have no rosters with which to compare.
+        let Some(link) = self.links.get_mut(&id).filter(|link| link.group.is_none()) else {
+            return Ok(());
+        };
+        let servers = &mut group_of(&mut self.groups, None).servers;
+        let before = core::mem::replace(&mut link.named_cluster, found);
+        if found == ClusterId::NONE {
+            // The link stays, because an administrator may ask the node for its status or make it a cluster.
+            servers.note_no_member(link.server);
+            return Ok(());
+        }
+        // The client knows a new cluster only from a current roster. Until then, a second check would take the first one back.
+        if found == before {
+            return Ok(());
+        }
+
+        if let Err(failed) = servers.check(link.server, found) {
+            servers.note_attempt(link.server, Reach::Failed);
+            self.disconnect(id, &failed);
+            return Err(failed);
+        }
+        servers.note_attempt(link.server, Reach::Connected);
         Ok(())
     }
 

@@ -4,8 +4,8 @@
 //! *current* if that node has contact with a leader. For a group of hosts, the list grows only by `set_host`, and its roster stays empty.
 //!
 //! Invariant: the addresses in the options are never forgotten. A learned one is used only for the cluster that named it,
-//! and a given one for another cluster only if attempts to reach all members of the known one have failed since it answered.
-//! Only the welcome is checked for that: see [`Servers::check`] for a server that names no cluster there.
+//! and a given one for another cluster only if all members of the known one were unreachable or without a cluster since it answered.
+//! That is checked whenever a server names a cluster that it has not named before on its link.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -41,7 +41,7 @@ pub(super) struct Server {
 /// The outcome of an attempt to connect to a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reach {
-    /// The server has sent its welcome, and the client has accepted it.
+    /// The client has accepted the server's welcome, or the cluster that it has named later.
     Connected,
     Failed,
 }
@@ -152,7 +152,20 @@ impl Servers {
         }
     }
 
-    /// Checks that the client may use a server whose welcome names the cluster `found`. Runs only for a cluster of servers, never for
+    /// Notes that a server has sent a roster without a cluster. It may be a former member that waits to be attached, which must not
+    /// keep the client from a new cluster. So it counts as unreachable.
+    pub(super) fn note_no_member(&mut self, server: usize) {
+        if self.knows_cluster() {
+            self.note_attempt(server, Reach::Failed);
+        }
+    }
+
+    /// Returns whether the client has a cluster to stay with. It has none unless it follows the members of servers.
+    pub(super) fn knows_cluster(&self) -> bool {
+        self.roster.cluster != ClusterId::NONE
+    }
+
+    /// Checks that the client may use a server that names the cluster `found`. Runs only for a cluster of servers, never for
     /// hosts. After an error, the caller closes the link, and the server counts as unreachable.
     ///
     /// `found` is [`ClusterId::NONE`] if the server runs an earlier release, is still starting, or belongs to no cluster. Once a

@@ -128,6 +128,16 @@ impl Kind {
         )
     }
 
+    /// Returns whether it may go to a server that has not named its cluster yet. Asking for that needs a leader.
+    pub(super) const fn skips_cluster_check(&self) -> bool {
+        if let Self::Call(Call::Order(node, order), _) = self {
+            // `Init` and the orders that only read from one node have to work without a cluster or a leader.
+            return matches!(order, Order::Init(..)) || (node.is_some() && !order.has_effect());
+        }
+        // A poll for events names its cluster, and the reply to one for the members is checked.
+        self.is_poll()
+    }
+
     /// Returns how long a server may take, besides the time for an ordinary request.
     /// This has no limit for most orders.
     pub(super) const fn wait(&self) -> Span {

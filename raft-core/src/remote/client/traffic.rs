@@ -15,7 +15,7 @@ use super::link::Attempt;
 use super::sessions::Sessions;
 use super::task::{Kind, invalid_reply};
 use super::{Ask, Client, Sent, Stage, group_of};
-use crate::remote::format::calls::{Call, Order, encode, take};
+use crate::remote::format::calls::{Call, Order, Roster, encode, take};
 use crate::remote::format::frame::take_frame;
 use crate::remote::format::messages::{
     ANSWER_BYTES_MAX, Answer, PING, Refusal, Request, Terms, Welcome,
@@ -118,8 +118,12 @@ impl Client {
         ask.check_server(terms, cluster)?;
 
         // The welcome of a host names no cluster, nor does that of a starting server. Servers before format 1.2 cannot be asked.
-        let asks_cluster =
-            ask.needs_cluster() && cluster == ClusterId::NONE && terms.member.is_some();
+        let can_ask = cluster == ClusterId::NONE && terms.member.is_some();
+        let may_be_foreign = ask.group.is_none()
+            && link.named_cluster == ClusterId::NONE
+            && self.groups[&None].servers.knows_cluster();
+        let needs_check = may_be_foreign && !ask.kind.skips_cluster_check();
+        let asks_cluster = can_ask && (needs_check || ask.needs_cluster());
         let message = if asks_cluster {
             Request::Call(encode(&Call::Position, &[]))
         } else {
@@ -188,6 +192,10 @@ impl Client {
             Answer::Reply(reply) if attempt.asks_cluster => {
                 self.cluster_named(id, number, attempt, reply)
             }
+            // Only polls have no size.
+            Answer::Reply(reply) if attempt.bytes.is_none() => self
+                .check_roster(id, attempt, &reply)
+                .and_then(|()| self.replied(server, attempt, reply)),
             Answer::Reply(reply) => self.replied(server, attempt, reply),
             Answer::Registered(session) => {
                 let group = group_of(&mut self.groups, attempt.group);
@@ -221,7 +229,7 @@ impl Client {
     }
 
     /// Handles the reply to an attempt that only asked for a server's cluster: stores the cluster in the channel, and queues the request
-    /// that has waited for it. Returns an error if the reply is no position in a cluster.
+    /// that has waited for it. Returns an error if the reply is no position in a cluster that the client may use.
     fn cluster_named(
         &mut self,
         id: LinkId,
@@ -233,6 +241,8 @@ impl Client {
             Some(position) if position.cluster != ClusterId::NONE => position.cluster,
             Some(_) | None => return Err(Failed::refusal(Failure::NotHere, invalid_reply())),
         };
+        self.check_cluster(id, cluster)?;
+
         // Several requests may have asked. The first answer counts, until the server reports another cluster.
         if let Some(link) = self.links.get_mut(&id)
             && let Some(channel) = link.channels.get_mut(&attempt.group)
@@ -242,6 +252,17 @@ impl Client {
         }
         if self.latest(attempt.request, number).is_some() {
             self.advance(attempt.request);
+        }
+        Ok(())
+    }
+
+    /// Checks the cluster in a reply if that is a roster, before the client follows it.
+    fn check_roster(&mut self, id: LinkId, attempt: Attempt, reply: &Bytes) -> Result<(), Failed> {
+        if let Some(ask) = self.asks.get(&attempt.request)
+            && ask.kind.is_roster()
+            && let Some(roster) = take::<Roster>(&mut reply.clone())
+        {
+            return self.check_cluster(id, roster.cluster);
         }
         Ok(())
     }
