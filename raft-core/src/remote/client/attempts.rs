@@ -297,7 +297,7 @@ impl Client {
         match ask.owner {
             Owner::Caller => {
                 self.awaited -= 1;
-                let has_effect = ask.kind.is_command();
+                let has_effect = ask.kind.has_effect();
                 let result = match (result, ask.gap) {
                     (Ok(bytes), _) => Ok(Reply { bytes, has_effect }),
                     // If a server has reported a gap to a poll and no other has filled it, the subscriber gets the gap.

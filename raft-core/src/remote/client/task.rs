@@ -14,6 +14,8 @@ use crate::remote::retry::Attempts;
 use crate::replica::{Command, MachineFailure, SessionId, StateMachine, encode_reply};
 use crate::{ClusterId, Consistency, NodeId, Span, Time};
 
+const INVALID_REPLY: &str = "the server sent an invalid reply";
+
 /// A request for [`Client::ask`](super::Client::ask).
 #[derive(Clone, Debug)]
 pub struct Task {
@@ -39,7 +41,7 @@ pub(crate) enum Kind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reply {
     pub(in crate::remote) bytes: Bytes,
-    /// Whether it is the reply to a command, which has taken effect even if the reply cannot be read.
+    /// Whether its request has taken effect, which holds even if the reply cannot be read.
     pub(in crate::remote) has_effect: bool,
 }
 
@@ -117,6 +119,15 @@ impl Kind {
         matches!(self, Self::Command(_))
     }
 
+    /// Returns whether the request changes the state or the cluster, so that the outcome of each attempt matters.
+    pub(super) const fn has_effect(&self) -> bool {
+        match self {
+            Self::Command(_) => true,
+            Self::Call(Call::Order(_, order), _) => order.has_effect(),
+            Self::Register | Self::End(_) | Self::Query(..) | Self::Call(..) => false,
+        }
+    }
+
     /// Returns whether the request changes the members or their agreement, which no other cluster must do in its place.
     pub(super) const fn is_change(&self) -> bool {
         let Self::Call(Call::Order(_, order), _) = self else {
@@ -152,17 +163,13 @@ impl Kind {
     pub(super) fn attempts(&self, until: Time) -> Attempts {
         // The client sets the true number of servers after each failure.
         let nodes = 1;
-        match self {
-            // The outcome of each attempt at these matters.
-            Self::Command(_) => Attempts::at_command(nodes, until),
-            Self::Call(Call::Order(_, order), _) if order.has_effect() => {
-                Attempts::at_command(nodes, until)
-            }
+        if self.has_effect() {
+            Attempts::at_command(nodes, until)
+        } else if self.is_poll() {
             // The time for which a server keeps a poll does not count for its timeout.
-            Self::Call(call, _) if self.is_poll() => Attempts::at_query(nodes, until + call.wait()),
-            Self::Register | Self::End(_) | Self::Query(..) | Self::Call(..) => {
-                Attempts::at_query(nodes, until)
-            }
+            Attempts::at_query(nodes, until + self.wait())
+        } else {
+            Attempts::at_query(nodes, until)
         }
     }
 }
@@ -172,9 +179,9 @@ impl Reply {
     ///
     /// # Errors
     ///
-    /// If the reply does not begin with such a value.
+    /// If the reply does not begin with such a value. An order that [has an effect](Order::has_effect) has had it all the same.
     pub fn take_value<T: DeserializeOwned>(&mut self) -> Result<T, TaskError> {
-        take(&mut self.bytes).ok_or_else(invalid_reply)
+        take(&mut self.bytes).ok_or_else(|| self.unreadable(INVALID_REPLY.to_string()))
     }
 
     /// Decodes the reply of the state machine.
@@ -198,17 +205,22 @@ impl Reply {
             Ok(None) => self.why_unreadable(),
             Err(panic) => panic.to_string(),
         };
-        if self.has_effect {
-            Err(TaskError::ReplyLost(why))
-        } else {
-            Err(TaskError::Refused(why))
-        }
+        Err(self.unreadable(why))
     }
 
     /// Returns the bytes that are left.
     #[must_use]
     pub fn into_bytes(self) -> Bytes {
         self.bytes
+    }
+
+    /// Returns the error for this reply if it cannot be read. `Refused` would say that the request had no effect.
+    const fn unreadable(&self, why: String) -> TaskError {
+        if self.has_effect {
+            TaskError::ReplyLost(why)
+        } else {
+            TaskError::Refused(why)
+        }
     }
 
     /// Explains why the decoder has rejected this reply. A server that could not encode one sends the cause in its place.
@@ -223,5 +235,5 @@ impl Reply {
 
 /// Returns the error for a reply that does not have the format.
 pub(crate) fn invalid_reply() -> TaskError {
-    TaskError::Refused("the server sent an invalid reply".to_string())
+    TaskError::Refused(INVALID_REPLY.to_string())
 }

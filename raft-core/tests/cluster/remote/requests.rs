@@ -1,7 +1,7 @@
 //! Requests to replicas that hang, behind ports that answer.
 
-use raft_core::Span;
 use raft_core::remote::{Order, Task, TaskError, Work};
+use raft_core::{Span, Term};
 
 use super::network::{Network, query};
 
@@ -125,4 +125,20 @@ fn a_slow_upload_behind_a_buffer_is_not_given_up() {
     let large = network.ask(0, query(1_000_000));
     network.wait_for(large).unwrap();
     assert_eq!(network.client.retries(), 0);
+}
+
+/// An order whose reply could not be read ended as `Refused`, which told the administrator that it had no effect.
+#[test]
+fn an_order_with_an_unreadable_reply_has_taken_effect() {
+    let mut network = Network::new(1, 1 << 20);
+    network.hosts[0].replies.insert(0, (Span(0), 0));
+    let mut error_of = |order| {
+        let request = network.ask(0, Task::order(None, order));
+        let mut reply = network.wait_for(request).unwrap();
+        reply.take_value::<Term>().unwrap_err()
+    };
+    let changing = error_of(Order::Transfer(None));
+    assert!(matches!(changing, TaskError::ReplyLost(_)), "{changing}");
+    let reading = error_of(Order::Status);
+    assert!(matches!(reading, TaskError::Refused(_)), "{reading}");
 }

@@ -55,6 +55,8 @@ struct FollowedJob<'a> {
     upload: Option<Upload<'a>>,
     /// The present size of the parts of the upload.
     part_bytes: u64,
+    /// Whether a host has accepted it, under any ticket. Each later request may begin it.
+    is_announced: bool,
 }
 
 impl JobClient {
@@ -86,6 +88,7 @@ impl JobClient {
             job,
             upload,
             part_bytes: PART_BYTES_MAX,
+            is_announced: false,
         };
         for _ in 0..BEGINNINGS_MAX {
             if let Some(outcome) = self.run_once(&mut followed, progress)? {
@@ -110,7 +113,8 @@ impl JobClient {
         };
         let mut pause = PAUSE_MIN;
         loop {
-            match self.ask_with_part(followed, &request)? {
+            let state = self.ask_with_part(followed, &request);
+            match state.map_err(|error| followed.error_after(error))? {
                 // A host also gives a job up, and cancels it, while this process is paused.
                 State::Unknown | State::Ended(Err(JobError::Obstacle(Obstacle::Cancelled))) => {
                     return Ok(None);
@@ -127,6 +131,7 @@ impl JobClient {
                     }
                     // Only the first request has the job.
                     request.job = None;
+                    followed.is_announced = true;
 
                     // While the host takes parts of the upload, the next one follows at once.
                     let has_taken_part = request.offset < received;
@@ -198,6 +203,18 @@ impl Operator for JobClient {
 
     fn create_all(&self, groups: Vec<(GroupId, Vec<NodeId>)>) -> Result<(), AdminError> {
         self.run_on(None, &Job::Create(groups)).map(drop)
+    }
+}
+
+impl FollowedJob<'_> {
+    /// Returns the error of the job after that of one request. "Nothing was done" holds only for that request.
+    fn error_after(&self, error: AdminError) -> AdminError {
+        let may_have_effect = self.is_announced && !matches!(self.job, Job::Status);
+        if may_have_effect && let AdminError::Remote(RemoteError::NotDone { timeout, last }) = error
+        {
+            return RemoteError::Unknown { timeout, last }.into();
+        }
+        error
     }
 }
 

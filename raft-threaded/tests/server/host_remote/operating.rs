@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
+use std::time::Duration;
 
 use crossbeam_channel::unbounded;
 use raft_core::groups::{GroupHosts, GroupInfo, Obstacle};
@@ -103,6 +104,26 @@ fn procedures_need_the_password_of_the_administrator() {
         "{refused:?}"
     );
     assert!(hosts.hosts[0].admin().group(GroupId(1)).unwrap().is_some());
+}
+
+/// The hosts stopped in the middle of a call. Its error said that nothing was done, and that nothing would be.
+#[test]
+fn a_call_that_loses_its_hosts_has_an_unknown_outcome() {
+    let mut hosts = Hosts::start(2, false);
+    hosts.create(1, &[1]);
+    // The drain cannot end without its target.
+    hosts.stop_last();
+    hosts.options.timeout = Duration::from_millis(200);
+    let admin = hosts.administrator(1).admin();
+    // On a busy machine, a request may time out before the call reports any progress.
+    let result = eventually("a call that is under way", || {
+        let result = admin.drain(NodeId(1), &ids([2]), |_| hosts.hosts.clear());
+        hosts.hosts.is_empty().then_some(result)
+    });
+    assert!(
+        matches!(result, Err(AdminError::Remote(RemoteError::Unknown { .. }))),
+        "{result:?}"
+    );
 }
 
 #[test]
