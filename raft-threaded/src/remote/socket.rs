@@ -3,6 +3,7 @@
 //! This code runs on the thread of the port or client that owns the socket. A link is one connection, as the sans-IO port or client
 //! numbers it.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use mio::event::Event;
@@ -14,8 +15,10 @@ use crate::net::stream::{Stream, non_blocking};
 
 /// The most bytes that are read from a connection before others get their turn.
 pub(super) const READ_BYTES: usize = 64 << 10;
-/// Links have their numbers as tokens, which never get so high with 64 bits.
-pub(super) const WAKER: Token = Token(usize::MAX - 1);
+/// The number of tokens for links. The token of a link is its number modulo this, which matters only with 32 bits.
+const LINK_TOKENS: usize = usize::MAX - 2;
+pub(super) const LISTENER: Token = Token(LINK_TOKENS);
+pub(super) const WAKER: Token = Token(LINK_TOKENS + 1);
 
 /// A connection in a poller. The poller reports only changes, so the socket counts as ready until a call would block.
 #[derive(Debug)]
@@ -27,22 +30,36 @@ pub(super) struct Socket {
     pub(super) is_finishing: bool,
 }
 
-/// Returns the link whose socket has caused an event.
-pub(super) fn link_of(event: &Event) -> LinkId {
-    LinkId(event.token().0 as u64)
+/// Returns the links that have the token of an event, up to the newest open one. With 32 bits there can be several. The event then
+/// counts for all of them, which costs the others only a call that would block.
+pub(super) fn links_of<T>(
+    event: &Event,
+    open: &BTreeMap<LinkId, T>,
+) -> impl Iterator<Item = LinkId> + use<T> {
+    let newest = open.last_key_value().map_or(0, |(link, _)| link.0);
+    links_with(event.token(), LINK_TOKENS, LinkId(newest))
+}
+
+/// Returns the token of a link, if there are so many tokens.
+fn token_of(link: LinkId, tokens: usize) -> Token {
+    Token(usize::try_from(link.0 % tokens as u64).expect("a remainder is below its divisor"))
+}
+
+/// Returns the links up to `newest` that have a token, if there are so many tokens.
+fn links_with(token: Token, tokens: usize, newest: LinkId) -> impl Iterator<Item = LinkId> {
+    (token.0 as u64..=newest.0).step_by(tokens).map(LinkId)
 }
 
 impl Socket {
-    /// Registers a connection with the poller, under the number of its link.
+    /// Registers a connection with the poller, under the token of its link.
     pub(super) fn new(
         mut stream: Stream<TcpStream>,
         registry: &Registry,
         link: LinkId,
     ) -> io::Result<Self> {
-        let token = Token(usize::try_from(link.0).map_err(io::Error::other)?);
         registry.register(
             stream.socket_mut(),
-            token,
+            token_of(link, LINK_TOKENS),
             Interest::READABLE | Interest::WRITABLE,
         )?;
         // Data may have arrived before the registration.
@@ -100,5 +117,23 @@ impl Socket {
 
     pub(super) fn close(mut self, registry: &Registry) {
         let _ = registry.deregister(self.stream.socket_mut());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// With 32 bits, a client or port could open no connection once the numbers of its links had passed the largest token.
+    #[test]
+    fn a_link_is_found_after_the_tokens_have_wrapped() {
+        const TOKENS: usize = u32::MAX as usize - 2;
+        let newest = LinkId(2 * TOKENS as u64 + 9);
+        for link in [1, TOKENS as u64 - 1, TOKENS as u64, 1 << 32, newest.0].map(LinkId) {
+            let token = token_of(link, TOKENS);
+            assert!(token.0 < TOKENS);
+            let found = Vec::from_iter(links_with(token, TOKENS, newest));
+            assert!(found.contains(&link) && found.len() <= 3, "{found:?}");
+        }
     }
 }

@@ -249,7 +249,8 @@ impl Client {
 
     /// Adds a link to a server of a group, and asks the driver to connect it.
     fn open(&mut self, group: Option<GroupId>, server: usize) -> LinkId {
-        let id = LinkId(self.next_number());
+        self.last_link += 1;
+        let id = LinkId(self.last_link);
         let servers = &group_of(&mut self.groups, group).servers;
         let link = Link {
             address: servers[server].address.clone(),

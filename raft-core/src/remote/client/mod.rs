@@ -81,8 +81,10 @@ pub struct Client {
     timers: Timers<RequestId>,
     /// Groups whose sessions may have room for commands that wait.
     with_room: BTreeSet<Option<GroupId>>,
-    /// The last number of a request, a link or an attempt.
+    /// The last number of a request or an attempt.
     last_number: u64,
+    /// The last number of a link. Links have their own, which grow slowly: a driver may have only 32 bits for them.
+    last_link: u64,
     retries: u64,
     pacing: Pacing,
     is_closing: bool,
@@ -213,6 +215,7 @@ impl Client {
             timers: Timers::default(),
             with_room: BTreeSet::new(),
             last_number: 0,
+            last_link: 0,
             retries: 0,
             pacing: Pacing::default(),
             is_closing: false,
@@ -328,7 +331,7 @@ impl Client {
         Span(self.options.patience.0.div_ceil(2))
     }
 
-    /// Returns a new number for a request, a link or an attempt. The first is 1, because 0 is the id of pings.
+    /// Returns a new number for a request or an attempt. The first is 1, because 0 is the id of pings.
     const fn next_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number

@@ -27,7 +27,7 @@ use crate::net::password::Password;
 use crate::net::socket_options::{give_up, keep_alive};
 use crate::net::stream::Stream;
 use crate::remote::options::RemoteOptions;
-use crate::remote::socket::{READ_BYTES, Socket, link_of};
+use crate::remote::socket::{READ_BYTES, Socket, links_of};
 use crate::remote::waiting::{EVENTS_MAX, wait};
 
 /// The reads from one socket in a turn. The second usually finds nothing, which saves another turn.
@@ -98,9 +98,11 @@ impl Driver {
             self.wakeup.clear();
             self.now = clock::now();
             for event in &events {
-                if let Some(socket) = self.sockets.get_mut(&link_of(event)) {
-                    socket.on_ready(event);
-                    self.ready.insert(link_of(event));
+                for link in links_of(event, &self.sockets) {
+                    if let Some(socket) = self.sockets.get_mut(&link) {
+                        socket.on_ready(event);
+                        self.ready.insert(link);
+                    }
                 }
             }
             while let Ok(Dialed { link, result }) = self.dialed.try_recv() {

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use mio::net::{TcpListener, TcpStream};
-use mio::{Events, Interest, Poll, Token};
+use mio::{Events, Interest, Poll};
 use raft_core::remote::{Backend, LinkId, Port, PortInput, PortOutput, Response, WorkId};
 use raft_core::replica::StateMachine;
 use raft_core::{GroupId, NodeId, Span, Time};
@@ -32,14 +32,13 @@ use crate::net::listener::{accept, listen};
 use crate::net::socket_options::{limit_unsent, prepare_client};
 use crate::net::stream::Security;
 use crate::remote::options::ClientPort;
-use crate::remote::socket::{READ_BYTES, Socket, WAKER, link_of};
+use crate::remote::socket::{LISTENER, READ_BYTES, Socket, WAKER, links_of};
 use crate::remote::waiting::{EVENTS_MAX, wait};
 use crate::runtime::group::SendMachine;
 use crate::server::client::futures::AsyncClient;
 use crate::server::ports::{Counts, Open, Ports};
 use crate::types::error::StartError;
 
-const LISTENER: Token = Token(WAKER.0 - 1);
 /// Pause after `accept` failed, usually because there are too many open files.
 const PAUSE: Span = Span::from_millis(200);
 /// The unsent output that the kernel takes. It would take megabytes, which the replies of other groups cannot pass.
@@ -235,9 +234,13 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
         for event in events {
             if event.token() == LISTENER {
                 self.accept_at = Some(Time(0));
-            } else if let Some(peer) = self.peers.get_mut(&link_of(event)) {
-                peer.socket.on_ready(event);
-                self.ready.insert(link_of(event));
+                continue;
+            }
+            for link in links_of(event, &self.peers) {
+                if let Some(peer) = self.peers.get_mut(&link) {
+                    peer.socket.on_ready(event);
+                    self.ready.insert(link);
+                }
             }
         }
         // Each list replaces the earlier ones.
