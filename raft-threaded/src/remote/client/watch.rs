@@ -67,8 +67,8 @@ impl Source for Remote {
         let batch = match result.and_then(advance) {
             // The inner error is the server's refusal to give the events after this position.
             Ok(batch) => batch.map_err(WatchError::from),
-            // A poll that was sent in advance may have failed long ago. A new one tells whether the cluster is still unavailable.
-            Err(RemoteError::NotDone { .. }) if was_ahead => {
+            // A poll that was sent in advance may have failed long ago. A new one tells whether the cause still holds.
+            Err(_) if was_ahead => {
                 self.polled = None;
                 return self.poll(context, after, filter);
             }
@@ -84,5 +84,42 @@ impl Source for Remote {
             self.polled = None;
         }
         Poll::Ready(batch)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+    use std::sync::Arc;
+    use std::task::Waker;
+
+    use raft_core::{ClusterId, GroupId, Index};
+
+    use super::*;
+    use crate::base::slot::Slot;
+    use crate::remote::options::RemoteOptions;
+
+    /// The servers refused the poll that was sent in advance, while a password was replaced. The program got that refusal long after
+    /// it had passed, and gave the subscriber up.
+    #[test]
+    fn the_refusal_of_a_poll_that_was_sent_in_advance_is_not_reported() {
+        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+        let options = RemoteOptions::new([silent.local_addr().unwrap().to_string()]);
+        let mut remote = Remote::new(RemoteClient::new(options).unwrap());
+        let after = Position {
+            cluster: ClusterId(1),
+            group: GroupId(0),
+            index: Index(1),
+            events: u32::MAX,
+        };
+        let refusal = || RemoteError::Refused("wrong password".to_string());
+        let outcome = Arc::new(Slot::new(Some(Err(refusal()))));
+        remote.polled = Some(Polled {
+            subscriber: Subscriber::new(after, Filter::ALL),
+            reply: Pending::new(outcome, None, remote.client.driver.service(), refusal),
+        });
+        remote.is_ahead = true;
+        let fetched = remote.poll(&mut Context::from_waker(Waker::noop()), after, &Filter::ALL);
+        assert!(fetched.is_pending(), "{fetched:?}");
     }
 }
