@@ -331,9 +331,10 @@ fn a_command_beyond_a_quota_before_a_first_entry_holds_up_no_vote() {
     });
 }
 
-/// Regression: the start failed at the sync of the segment that the footer had extended.
+/// Regression: the footer extended its segment, and was synced together with records. That sync failed each time, so the node
+/// neither voted nor started.
 #[test]
-fn a_footer_beyond_a_quota_acknowledges_no_unsynced_record_and_holds_up_no_start() {
+fn a_footer_beyond_a_quota_in_the_middle_of_a_batch_holds_up_no_vote_and_no_start() {
     let mut disk = MemoryDisk::new();
     Wal::create(&mut disk, IDENTITY, &Configuration::default()).unwrap();
     let mut replica = Replica::start(Kind::OfServer, &disk).unwrap();
@@ -363,7 +364,15 @@ fn a_footer_beyond_a_quota_acknowledges_no_unsynced_record_and_holds_up_no_start
             entries: vec![entry].into(),
         }));
     }
-    assert!(replica.settle().is_empty());
+    replica.writes = 2_000;
+    assert!(!replica.settle().is_empty());
+    assert_eq!(replica.vote(), Report::Persisted);
+    let crashed = disk.image();
+    crashed.lose_power(0);
+    assert_eq!(
+        Replica::start(Kind::OfServer, &crashed).unwrap().last,
+        Index(2_000)
+    );
     assert_eq!(elections(Kind::OfServer, &disk, 3), 3);
 }
 

@@ -71,7 +71,12 @@ impl<D: Disk> Wal<D> {
             self.remember_failure(result)?;
         }
         let result = self.disk.sync_directory();
-        self.remember_failure(result)
+        self.remember_failure(result)?;
+        // A short log keeps its spare in any case: it needs that for deletions, and has nothing else to compact.
+        if self.is_long() {
+            self.release_spare();
+        }
+        Ok(())
     }
 
     /// Opens the file of a segment for reuse; returns `None` if it is too short or cannot be opened.
@@ -101,6 +106,8 @@ impl<D: Disk> Wal<D> {
             self.kept.push(kept);
         } else {
             self.disk.remove(&name)?;
+            let removed = self.segments.get(&number);
+            self.freed_bytes += removed.map_or(0, |segment| segment.header.allocated);
         }
 
         // Remove the former store's segments durably before the others, as a start does.

@@ -1,7 +1,7 @@
 //! The size of all records since the latest snapshot, by which the next one can be larger.
 //!
-//! Invariant: padding does not count. After a start, only the length of the log is known, which includes padding. On a disk
-//! with little space, the records are read to find their size.
+//! Invariant: padding does not count. After a start or a snapshot, only the length of the log is known, which includes padding.
+//! On a disk with little space, the records are read to find their size.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -12,20 +12,22 @@ use crate::wal::segments::record::{Kind, Seed};
 use crate::wal::segments::segment::segment_name;
 use crate::wal::segments::walk::{read_range, walk};
 
+use super::reading::Point;
+
 /// The bytes of records since the latest snapshot.
 #[derive(Debug, Default)]
 pub(crate) struct Growth {
     counted: u64,
-    /// Parts of the log from before the start.
+    /// Parts of the log from before the start, or from before the mark of the snapshot.
     uncounted: Vec<Part>,
 }
 
 /// Records of one segment.
 #[derive(Debug)]
-pub(crate) struct Part {
-    pub(crate) segment: u64,
-    pub(crate) from: u64,
-    pub(crate) to: u64,
+struct Part {
+    segment: u64,
+    from: u64,
+    to: u64,
 }
 
 impl Part {
@@ -35,7 +37,21 @@ impl Part {
 }
 
 impl Growth {
-    pub(super) const fn new(uncounted: Vec<Part>) -> Self {
+    /// Returns the growth by the records from a point, if there is one, up to the offset `end` in the newest segment.
+    pub(super) fn since(point: Option<Point>, segments: &BTreeMap<u64, Segment>, end: u64) -> Self {
+        let (Some(point), Some((newest, _))) = (point, segments.last_key_value()) else {
+            return Self::default();
+        };
+        let part = |segment, to| {
+            let is_first = segment == point.segment;
+            let from = if is_first { point.offset } else { 0 };
+            Part { segment, from, to }
+        };
+        // The header of each segment says where the records of the previous one end.
+        let later = segments.range(point.segment + 1..);
+        let links = later.map(|(_, segment)| segment.header.link);
+        let mut uncounted: Vec<Part> = links.map(|link| part(link.previous, link.end)).collect();
+        uncounted.push(part(*newest, end));
         Self {
             counted: 0,
             uncounted,

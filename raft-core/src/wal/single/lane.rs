@@ -245,7 +245,8 @@ impl<D: Disk> LogLane<D> {
 
     /// Returns whether the reserve and the next segment are ready.
     pub fn is_prepared(&self) -> bool {
-        self.preparation == Preparation::DoneIn(self.segment())
+        // A compaction may have given the spare up for the next snapshot.
+        self.preparation == Preparation::DoneIn(self.segment()) && self.wal.spare.is_some()
     }
 
     /// Returns whether tasks or the next segment wait for the disk, and should be tried again after a pause.

@@ -11,6 +11,7 @@ mod reading;
 pub(super) mod rebuilt;
 pub(super) mod recovery;
 mod rotation;
+mod snapshot_space;
 pub(super) mod task;
 mod wipe;
 
@@ -70,13 +71,15 @@ pub struct Wal<D: Disk> {
     reserve: Reserve,
     /// Whether the reserve is refilled. That takes a `LogLane`, in which votes do not wait behind commands.
     keeps_reserve: bool,
+    /// The length of the files that the log has removed since the reserve was last complete. Its refill may take that space again.
+    freed_bytes: u64,
     /// By how much the last command that was refused is larger than a segment, until a command is appended.
     excess_bytes: u64,
     origin: Origin,
     /// Files of removed segments, kept as later spares.
     kept: Vec<String>,
     kept_max: usize,
-    /// Bytes of records since the latest snapshot mark: an upper limit for the growth of the state.
+    /// Bytes of records since the latest snapshot: an upper limit for the growth of the state.
     since_snapshot: Growth,
     failed: Option<DiskError>,
     stats: WalStats,
@@ -257,8 +260,11 @@ impl<D: Disk> Wal<D> {
             self.points.clear();
             self.last = meta.id.index;
         }
-        if change.is_some_and(|change| change.snapshot.is_some()) {
-            self.since_snapshot = Growth::default();
+        if let Some(mark) = change.and_then(|change| change.snapshot.as_ref()) {
+            // Entries were appended while the snapshot was written.
+            let first_lacking = self.point_of(mark.meta().id.index.next());
+            let point = first_lacking.map(|place| self.points[place]);
+            self.since_snapshot = Growth::since(point, &self.segments, offset);
         }
 
         // A store without a cluster may join one with a lower term than that of the last leader it heard.
@@ -313,10 +319,7 @@ impl<D: Disk> Wal<D> {
         if self.current.is_synced() {
             return Ok(());
         }
-        self.current.pad(self.block);
-        self.flush()?;
-        let result = self.disk.sync(&self.file);
-        self.settle(result)?;
+        self.sync_records()?;
         self.stats.syncs += 1;
 
         // The record that has made segments unneeded is durable now.
@@ -324,9 +327,15 @@ impl<D: Disk> Wal<D> {
         self.drop_unneeded()
     }
 
-    /// Updates the log after a sync of all written records.
-    fn settle(&mut self, synced: Result<(), DiskError>) -> Result<(), DiskError> {
-        let settled = self.current.settle(synced);
+    /// Writes and syncs the records that are not durable yet.
+    fn sync_records(&mut self) -> Result<(), DiskError> {
+        if self.current.is_synced() {
+            return Ok(());
+        }
+        self.current.pad(self.block);
+        self.flush()?;
+        let result = self.disk.sync(&self.file);
+        let settled = self.current.settle(result);
         self.remember_failure(settled)
     }
 

@@ -5,9 +5,7 @@
 
 use crate::wal::disk::{Disk, DiskError, no_retry, unless_full};
 use crate::wal::space::room::Room;
-use crate::wal::space::spare::{
-    HEADROOM_BYTES, SPARE_NAME, Spare, begin_small, check_room, fill_step, room_needed,
-};
+use crate::wal::space::spare::{HEADROOM_BYTES, SPARE_NAME, Spare, begin_small, fill_step};
 
 use super::{Origin, Wal};
 
@@ -20,16 +18,20 @@ impl<D: Disk> Wal<D> {
     /// Zeros are written, not only reserved, because turning reserved blocks into written ones costs a journal commit
     /// at every sync.
     pub(super) fn fill_spare(&mut self) -> Result<bool, DiskError> {
+        match self.prepare_files() {
+            // The next step tries again, with a better estimate.
+            Err(DiskError::Full { .. }) if self.refine_growth() => Ok(true),
+            prepared => prepared,
+        }
+    }
+
+    /// As [`Wal::fill_spare`], with the present estimate of the next snapshot.
+    fn prepare_files(&mut self) -> Result<bool, DiskError> {
         if self.refill_reserve()? {
             return Ok(true);
         }
-
         if self.spare.is_none() {
-            match self.begin_spare() {
-                // The next step tries again, with a better estimate.
-                Err(DiskError::Full { .. }) if self.refine_growth() => return Ok(true),
-                begun => self.spare = Some(begun?),
-            }
+            self.spare = Some(self.begin_spare()?);
         }
         // After an error, the partly filled file would only take space from others.
         self.grow_spare().inspect_err(|_| self.drop_spare())
@@ -53,8 +55,7 @@ impl<D: Disk> Wal<D> {
     fn begin_spare(&mut self) -> Result<Spare<D::File>, DiskError> {
         self.release_kept()?;
         let Some(kept) = self.kept.pop() else {
-            let since_snapshot = self.since_snapshot.bytes_max();
-            check_room(&mut self.disk, self.options.segment_bytes, since_snapshot)?;
+            self.check_room(self.options.segment_bytes)?;
             let file = self.disk.create(SPARE_NAME)?;
             return Ok(Spare { file, filled: 0 });
         };
@@ -70,28 +71,30 @@ impl<D: Disk> Wal<D> {
 
     /// Deletes kept files while the next snapshot may need their space.
     fn release_kept(&mut self) -> Result<(), DiskError> {
-        let since_snapshot = self.since_snapshot.bytes_max();
-        while let Some(name) = self.kept.last() {
-            let removed = match check_room(&mut self.disk, 0, since_snapshot) {
-                Err(DiskError::Full { .. }) => self.disk.remove(name),
-                checked => return checked,
-            };
-            // Also after an error, which could repeat for ever. The next start removes what is left.
-            self.kept.pop();
-            removed?;
+        while !self.kept.is_empty() && unless_full(self.check_room(0))?.is_none() {
+            self.remove_last_kept()?;
         }
         Ok(())
     }
 
-    /// Counts the records in one more part of the log, if a lower estimate of the next snapshot could leave space for a segment.
-    /// Returns whether it did.
-    fn refine_growth(&mut self) -> bool {
-        let least = self.since_snapshot.bytes_min();
-        let could_fit = check_room(&mut self.disk, self.options.segment_bytes, least).is_ok();
-        could_fit
-            && self
-                .since_snapshot
-                .count_next(&mut self.disk, &self.segments)
+    /// Deletes one kept file. It is forgotten also after an error, which could repeat for ever. The next start removes what is left.
+    fn remove_last_kept(&mut self) -> Result<(), DiskError> {
+        if let Some(name) = self.kept.pop() {
+            self.disk.remove(&name)?;
+            self.freed_bytes += self.options.segment_bytes;
+        }
+        Ok(())
+    }
+
+    /// Deletes the files of removed segments while the next snapshot may need their space, the spare last. An error leaves them as
+    /// they are: the log itself is intact.
+    pub(super) fn release_spare(&mut self) {
+        if self.spare.is_some()
+            && self.release_kept().is_ok()
+            && matches!(self.check_room(0), Err(DiskError::Full { .. }))
+        {
+            self.drop_spare();
+        }
     }
 
     /// Returns how much free space is enough for a log that has reported [`DiskError::Full`]: the size of the next segment, what
@@ -101,15 +104,15 @@ impl<D: Disk> Wal<D> {
     ///
     /// The error of the disk.
     pub fn needed_bytes(&mut self) -> Result<u64, DiskError> {
-        let since_snapshot = self.since_snapshot.bytes_max();
         let files =
             self.options.segment_bytes + self.reserve.missing_bytes(self.reserve_file_bytes());
-        room_needed(&mut self.disk, files + self.excess_bytes, since_snapshot)
+        let snapshot = self.next_snapshot_bytes(self.since_snapshot.bytes_max())?;
+        Ok(files + self.excess_bytes + snapshot)
     }
 
     /// Removes the spare. A file that could not be removed is overwritten by the next spare.
     pub(super) fn drop_spare(&mut self) {
-        self.spare = None;
+        self.freed_bytes += self.spare.take().map_or(0, |spare| spare.filled);
         let _ = self.disk.remove(SPARE_NAME);
     }
 
@@ -133,7 +136,14 @@ impl<D: Disk> Wal<D> {
             return Ok(Origin::Reserve);
         }
 
-        let small = begin_small(&mut self.disk, needed);
+        let headroom = if self.keeps_reserve {
+            self.reserve_file_bytes().min(HEADROOM_BYTES)
+        } else {
+            HEADROOM_BYTES
+        };
+        let small = begin_small(&mut self.disk, needed, headroom);
+        // Some file systems refuse it only at the sync, which has to be known before the current segment is sealed.
+        let small = small.and_then(|spare| self.disk.sync(&spare.file).map(|()| spare));
         self.spare = Some(small.inspect_err(|_| self.drop_spare())?);
         // Only a `LogLane` can keep commands out of this segment. Without one, votes would wait behind them.
         if self.keeps_reserve {
@@ -172,14 +182,18 @@ impl<D: Disk> Wal<D> {
     /// Does one step of completing the reserve, at the cost of the files for later segments. Returns false if it is complete.
     fn refill_reserve(&mut self) -> Result<bool, DiskError> {
         let file_bytes = self.reserve_file_bytes();
-        let refilled = self.reserve.refill(&mut self.disk, file_bytes);
+        if self.reserve.missing_bytes(file_bytes) == 0 {
+            self.freed_bytes = 0;
+            return Ok(false);
+        }
+        let refilled = self.refill_file(file_bytes);
         if !matches!(refilled, Err(DiskError::Full { .. })) {
             return refilled;
         }
 
         // Free one file, and try again in the next step. The spare goes last, because it is needed first.
-        if let Some(kept) = self.kept.pop() {
-            self.disk.remove(&kept)?;
+        if !self.kept.is_empty() {
+            self.remove_last_kept()?;
             return Ok(true);
         }
         if self.spare.is_some() {
@@ -187,5 +201,15 @@ impl<D: Disk> Wal<D> {
             return Ok(true);
         }
         refilled
+    }
+
+    /// Fills one file of the reserve, with space that the log has freed or that the next snapshot does not need.
+    fn refill_file(&mut self, file_bytes: u64) -> Result<bool, DiskError> {
+        if self.freed_bytes < file_bytes {
+            self.check_room(file_bytes)?;
+        }
+        let refilled = self.reserve.refill(&mut self.disk, file_bytes)?;
+        self.freed_bytes = self.freed_bytes.saturating_sub(file_bytes);
+        Ok(refilled)
     }
 }

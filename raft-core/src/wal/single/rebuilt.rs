@@ -1,6 +1,5 @@
 //! The state of a log while a start loads its segments.
 
-use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -18,7 +17,6 @@ use crate::wal::segments::segment::{HEADER_BYTES, Header, Link, Summary, segment
 use crate::wal::segments::state::State;
 use crate::wal::segments::walk::{read_all, read_footer, summarize, walk};
 
-use super::growth::Part;
 use super::reading::Point;
 
 /// The store's state according to the newest segment, and the index of the entries above the base.
@@ -50,26 +48,12 @@ impl Recovered {
         &self.points[place.saturating_sub(1)..]
     }
 
-    /// Returns the log from the last point before the first entry that the snapshot lacks.
-    pub(crate) fn since_snapshot(&self, segments: &BTreeMap<u64, Segment>) -> Vec<Part> {
+    /// Returns the last point before the first entry that the snapshot lacks.
+    pub(super) fn point_after_snapshot(&self) -> Option<Point> {
         let covered = self.state.snapshot.as_ref().map(|meta| meta.id.index);
         let first = covered.unwrap_or(self.state.base.id.index).next();
         let mut points = self.points().iter();
-        let point = points.rfind(|point| point.first <= first);
-        let (Some(point), Some((_, newest))) = (point, segments.last_key_value()) else {
-            return Vec::new();
-        };
-        let part = |segment, to| {
-            let is_first = segment == point.segment;
-            let from = if is_first { point.offset } else { 0 };
-            Part { segment, from, to }
-        };
-        // The header of each segment says where the records of the previous one end.
-        let later = segments.range(point.segment + 1..);
-        let links = later.map(|(_, segment)| segment.header.link);
-        let mut parts: Vec<Part> = links.map(|link| part(link.previous, link.end)).collect();
-        parts.push(part(newest.header.number, newest.header.begun));
-        parts
+        points.rfind(|point| point.first <= first).copied()
     }
 
     /// Returns the state from which the node starts, with the latest entries in `tail`.

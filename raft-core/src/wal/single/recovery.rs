@@ -28,13 +28,14 @@ use crate::wal::snapshots::file::SnapshotFile;
 use crate::wal::snapshots::name::snapshot_name;
 use crate::wal::space::reserve::Reserve;
 use crate::wal::space::spare::{
-    HEADROOM_BYTES, SPARE_NAME, Spare, begin_small, begin_whole, forgo_footer, full, is_kept,
-    name_segment, recycle, seal,
+    HEADROOM_BYTES, SPARE_NAME, Spare, begin_small, begin_whole, full, is_kept, name_segment,
+    recycle, seal,
 };
 
 use super::growth::Growth;
 use super::options::WalOptions;
 use super::rebuilt::Recovered;
+use super::snapshot_space::left_by_start;
 use super::wipe::remove_snapshots;
 use super::{Origin, Wal};
 
@@ -64,6 +65,18 @@ struct Plan {
     summary: Summary,
     /// Whether it copies synced records, only to save a segment.
     copies_more: bool,
+    /// The length up to which the newest segment was to be copied as a whole.
+    short_max: u64,
+}
+
+/// The space from which a start makes the fresh segment.
+struct Space {
+    segment_bytes: u64,
+    /// The free space that the next snapshot may need. The reserve is taken instead.
+    left_bytes: u64,
+    reserve: Reserve,
+    /// Whether the disk has refused space that it reports as free. The next attempt then prefers the reserve.
+    is_over_quota: bool,
 }
 
 /// The fresh segment, before its rename.
@@ -75,28 +88,21 @@ struct Begun<F> {
 
 impl Plan {
     /// Writes the fresh segment into the spare file, before its rename. On a full disk it is small, but has space for votes.
-    ///
-    /// The reported space ignores quotas. If the disk refuses it, this sets `is_over_quota`, and the next attempt prefers the reserve.
-    fn begin<D: Disk>(
-        &self,
-        disk: &mut D,
-        names: &[String],
-        options: WalOptions,
-        reserve: &mut Reserve,
-        is_over_quota: &mut bool,
-    ) -> Result<Begun<D::File>, DiskError> {
-        let whole = begin_whole(disk, names, options.segment_bytes);
+    fn begin<D: Disk>(&self, disk: &mut D, space: &mut Space) -> Result<Begun<D::File>, DiskError> {
+        let reserve = &mut space.reserve;
+        let whole = begin_whole(disk, space.segment_bytes, space.left_bytes);
         let whole = whole.and_then(|spare| self.write(disk, spare, Origin::Ordinary));
         if let Some(begun) = unless_full(whole)? {
             return Ok(begun);
         }
+        discard_spare(disk);
 
         // The disk has no space for a whole segment. If it lacks even that for a small one with votes, take a file of the reserve.
         let needed = Beginning::size(&self.records, block_of(disk));
-        let is_tight = *is_over_quota
+        let is_tight = space.is_over_quota
             || disk
                 .free_bytes()
-                .is_some_and(|free| free < needed + HEADROOM_BYTES);
+                .is_some_and(|free| free < needed + HEADROOM_BYTES + space.left_bytes);
         // A copy that only saves a segment is worth one file of the reserve, because it frees one.
         let is_worth = !self.copies_more || 2 * needed <= reserve.longest();
         if is_tight && reserve.bytes() > 0 {
@@ -109,14 +115,14 @@ impl Plan {
             }
         }
 
-        let small = begin_small(disk, needed).and_then(|spare| {
+        let small = begin_small(disk, needed, HEADROOM_BYTES).and_then(|spare| {
             // The reported space for votes is not there, but a file of the reserve has it.
             if !is_tight && spare.filled < needed + HEADROOM_BYTES && reserve.bytes() > 0 {
                 return Err(full());
             }
             self.write(disk, spare, Origin::Ordinary)
         });
-        *is_over_quota |= !is_tight && matches!(small, Err(DiskError::Full { .. }));
+        space.is_over_quota |= !is_tight && matches!(small, Err(DiskError::Full { .. }));
         small
     }
 
@@ -130,7 +136,7 @@ impl Plan {
         let Spare { file, filled } = spare;
         let beginning = Beginning::new(self.header, filled, block_of(disk), &self.records);
         disk.write_at(&file, 0, &beginning.bytes)?;
-        disk.sync(&file)?;
+        disk.sync(&file).inspect_err(|_| discard_spare(disk))?;
         Ok(Begun {
             file,
             beginning,
@@ -139,23 +145,24 @@ impl Plan {
     }
 }
 
+/// Removes a spare that could not be completed. After a failed sync, the file has its length, but may lack the blocks for it. A later
+/// sync would not say so.
+fn discard_spare<D: Disk>(disk: &mut D) {
+    let _ = disk.remove(SPARE_NAME);
+}
+
 /// Returns the length up to which a start copies the newest segment into the fresh one.
-fn copy_limit<D: Disk>(
-    disk: &mut D,
-    names: &[String],
-    options: WalOptions,
-    reserve: &Reserve,
-) -> u64 {
+fn copy_limit<D: Disk>(disk: &mut D, names: &[String], space: &Space) -> u64 {
     // A start that takes a file of the reserve replaces the newest segment if it can, and so frees another one.
-    let is_from_reserve = reserve.bytes() > 0
+    let is_from_reserve = space.reserve.bytes() > 0
         && !names.iter().any(|name| name == SPARE_NAME)
         && disk
             .free_bytes()
-            .is_some_and(|free| free < reserve.longest());
+            .is_some_and(|free| free < space.reserve.longest() + space.left_bytes);
     if is_from_reserve {
         u64::MAX
     } else {
-        options.segment_bytes / SHORT_DIVISOR
+        space.segment_bytes / SHORT_DIVISOR
     }
 }
 
@@ -210,9 +217,15 @@ impl<D: Disk> Wal<D> {
         recovered.take_in_chain(&mut disk, &chain)?;
         check_snapshot(&mut disk, &mut recovered.state)?;
         let unplanned = recovered.clone();
-        let mut reserve = Reserve::find(&mut disk, &names)?;
-        let mut short_max = copy_limit(&mut disk, &names, options, &reserve);
-        let mut plan = newest.plan(&mut recovered, short_max)?;
+        let mut segments = by_number(&chain);
+        let growth = newest.growth_max(&recovered, &segments);
+        let mut space = Space {
+            segment_bytes: options.segment_bytes,
+            left_bytes: left_by_start(&mut disk, &segments, options.segment_bytes, growth)?,
+            reserve: Reserve::find(&mut disk, &names)?,
+            is_over_quota: false,
+        };
+        let plan = newest.plan(&mut recovered, copy_limit(&mut disk, &names, &space))?;
         let valid = &newest.walk.records[newest.valid..];
         let tail = load_tail(valid, newest.state.base.id.index, options.tail_bytes_max)?;
 
@@ -220,39 +233,25 @@ impl<D: Disk> Wal<D> {
         // durable before anything depends on them, and the fresh segment before anything that it replaces is changed.
         disk.sync_directory()?;
         remove_stale(&mut disk, &names, &chain, newest.identity.cluster)?;
-        let mut is_over_quota = false;
-        let begun = loop {
-            let was_over_quota = is_over_quota;
-            let begun = plan.begin(&mut disk, &names, options, &mut reserve, &mut is_over_quota);
-            short_max = match begun {
-                // The next attempt takes a file of the reserve, so it replaces the newest segment to free another.
-                Err(DiskError::Full { .. }) if is_over_quota && !was_over_quota => u64::MAX,
-                // Copying only to save a segment must not prevent the start.
-                Err(DiskError::Full { .. }) if plan.footer.is_none() && short_max > 0 => 0,
-                Ok(_) | Err(_) => break begun,
-            };
-            recovered = unplanned.clone();
-            plan = newest.plan(&mut recovered, short_max)?;
-        };
-        let Begun {
-            file,
-            beginning,
-            origin,
-        } = begun?;
+        let (plan, begun) =
+            newest.begin_next(&mut disk, &mut space, plan, &unplanned, &mut recovered)?;
         name_segment(&mut disk, number + 1)?;
 
-        let mut segments = by_number(&chain);
-        segments.insert(number + 1, beginning.segment);
+        segments.insert(number + 1, begun.beginning.segment);
         let mut spare_left = None;
+        let mut freed_bytes = 0;
         if let Some(footer) = plan.footer {
             let seed = newest.segment.seed;
-            let sealed = seal(&mut disk, &newest.file, seed, plan.header.link, &footer);
-            forgo_footer(&mut disk, sealed)?;
+            seal(&mut disk, &newest.file, seed, plan.header.link, &footer)?;
         } else {
             spare_left = recycle(&mut disk, newest.file, number, options.segment_bytes)?;
+            if spare_left.is_none() {
+                freed_bytes = newest.segment.header.allocated;
+            }
             segments.remove(&number);
         }
-        let since_snapshot = Growth::new(recovered.since_snapshot(&segments));
+        let end = begun.beginning.segment.header.begun;
+        let since_snapshot = Growth::since(recovered.point_after_snapshot(), &segments, end);
         let mut wal = Self {
             block: block_of(&disk),
             disk,
@@ -262,23 +261,25 @@ impl<D: Disk> Wal<D> {
             last: recovered.terms.last().index,
             oldest_synced: recovered.state.oldest,
             segments,
-            current: Current::new(&beginning, plan.summary),
-            file,
+            current: Current::new(&begun.beginning, plan.summary),
+            file: begun.file,
             reading: None,
             ended: Vec::new(),
             since_snapshot,
             points: recovered.points().to_vec(),
             spare: spare_left,
-            reserve,
+            reserve: space.reserve,
             keeps_reserve: false,
+            freed_bytes,
             excess_bytes: 0,
-            origin,
+            origin: begun.origin,
             kept: Vec::new(),
             kept_max: 0,
             failed: None,
             stats: WalStats::default(),
         };
         wal.drop_unneeded()?;
+        wal.release_spare();
         Ok((wal, recovered.into_restored(newest.identity, tail)))
     }
 }
@@ -335,6 +336,36 @@ impl<F> Newest<F> {
         })
     }
 
+    /// Returns an upper limit for the size of the records since the latest snapshot. `sealed` has the entries of the other segments.
+    fn growth_max(&self, sealed: &Recovered, segments: &BTreeMap<u64, Segment>) -> u64 {
+        Growth::since(sealed.point_after_snapshot(), segments, 0).bytes_max() + self.walk.end
+    }
+
+    /// Writes the fresh segment by this plan, or by another one if the disk has no space for it. Returns the plan that has succeeded.
+    /// `recovered` follows it, and `unplanned` is its value before any plan.
+    fn begin_next<D: Disk<File = F>>(
+        &self,
+        disk: &mut D,
+        space: &mut Space,
+        mut plan: Plan,
+        unplanned: &Recovered,
+        recovered: &mut Recovered,
+    ) -> Result<(Plan, Begun<F>), RecoveryError> {
+        loop {
+            let was_over_quota = space.is_over_quota;
+            let short_max = match plan.begin(disk, space) {
+                Ok(begun) => return Ok((plan, begun)),
+                // The next attempt takes a file of the reserve, so it replaces the newest segment to free another.
+                Err(DiskError::Full { .. }) if space.is_over_quota && !was_over_quota => u64::MAX,
+                // Copying only to save a segment must not prevent the start.
+                Err(DiskError::Full { .. }) if plan.footer.is_none() && plan.short_max > 0 => 0,
+                Err(error) => return Err(error.into()),
+            };
+            *recovered = unplanned.clone();
+            plan = self.plan(recovered, short_max)?;
+        }
+    }
+
     /// Decides which records stay in the newest segment and which are copied into a fresh one, and adds both to
     /// `recovered`. A segment with up to `short_max` synced bytes counts as short.
     fn plan(&self, recovered: &mut Recovered, short_max: u64) -> Result<Plan, RecoveryError> {
@@ -359,6 +390,7 @@ impl<F> Newest<F> {
                 records,
                 summary,
                 copies_more: self.valid < split,
+                short_max,
             });
         }
 
@@ -387,6 +419,7 @@ impl<F> Newest<F> {
             records,
             summary,
             copies_more: false,
+            short_max,
         })
     }
 }

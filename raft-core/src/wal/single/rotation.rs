@@ -10,7 +10,7 @@ use crate::wal::segments::current::Current;
 use crate::wal::segments::record::NewRecord;
 use crate::wal::segments::segment::{Beginning, Header, Link, Summary};
 use crate::wal::space::room::Room;
-use crate::wal::space::spare::{forgo_footer, name_segment, seal};
+use crate::wal::space::spare::{name_segment, seal};
 
 use super::{Origin, Wal};
 
@@ -24,16 +24,12 @@ impl<D: Disk> Wal<D> {
         let beginning = [self.state.record()];
         let origin = self.make_room(room, Beginning::size(&beginning, self.block) + size)?;
 
-        // Sealing syncs the records together with the footer.
-        self.current.pad(self.block);
-        self.flush()?;
+        // The records are synced by themselves, because the disk may refuse the footer.
+        self.sync_records()?;
         let link = self.current.link();
         let footer = self.current.summary.footer();
-        let mut sealed = seal(&mut self.disk, &self.file, self.current.seed, link, &footer);
-        if self.current.is_synced() {
-            sealed = forgo_footer(&mut self.disk, sealed);
-        }
-        self.settle(sealed)?;
+        let sealed = seal(&mut self.disk, &self.file, self.current.seed, link, &footer);
+        self.remember_failure(sealed)?;
 
         self.begin_segment(self.identity, link, beginning, origin)?;
         // Everything in the previous segment is synced.

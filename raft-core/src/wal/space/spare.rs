@@ -1,8 +1,7 @@
 //! The spare: the file of the next segment, which is prepared while the log is idle, and the steps of a switch to it.
 //!
-//! A *start* opens the log. *Sealing* ends a segment with a footer, which summarizes its records. Only the log of one store uses the
-//! functions that leave space for the next snapshot, `begin_whole`, `begin_small` and kept segments. The shared log has its own
-//! rules, in `shared/files/spare.rs`.
+//! A *start* opens the log. *Sealing* ends a segment with a footer, which summarizes its records. Only the log of one store uses
+//! `begin_whole`, `begin_small` and kept segments. The shared log has its own rules, in `shared/files/spare.rs`.
 //!
 //! Invariant: space for later segments is the first to be given up on a full disk: votes need it more, and so do
 //! snapshots.
@@ -12,11 +11,10 @@ use alloc::string::{String, ToString};
 use alloc::vec;
 use alloc::vec::Vec;
 
-use crate::wal::disk::{Disk, DiskError, block_of, no_retry};
+use crate::wal::disk::{Disk, DiskError, block_of, no_retry, unless_full};
 use crate::wal::segments::record::{Footer, Kind, Seed, append_record};
 use crate::wal::segments::segment::{Link, parse_number, segment_name};
 use crate::wal::segments::witness;
-use crate::wal::snapshots::name::is_whole_snapshot;
 
 /// A file for the next segment: one that is being zero-filled, or a recycled segment.
 #[derive(Debug)]
@@ -39,44 +37,12 @@ pub(crate) fn full() -> DiskError {
     DiskError::Full { name }
 }
 
-/// Returns [`DiskError::Full`] unless a file of this size leaves space for the next snapshot. `since_snapshot` is the size of the
-/// records since the latest one. A disk that cannot tell its free space passes.
-pub(crate) fn check_room<D: Disk>(
+/// Creates a spare of `needed` bytes, and of `headroom` more if they fit, for writes that free space or cannot wait for it.
+pub(crate) fn begin_small<D: Disk>(
     disk: &mut D,
-    size: u64,
-    since_snapshot: u64,
-) -> Result<(), DiskError> {
-    let Some(free) = disk.free_bytes() else {
-        return Ok(());
-    };
-    if free < room_needed(disk, size, since_snapshot)? {
-        return Err(full());
-    }
-    Ok(())
-}
-
-/// Returns the space for a file of this size and the next snapshot, which may be as large as the latest one plus
-/// everything written since.
-pub(crate) fn room_needed<D: Disk>(
-    disk: &mut D,
-    size: u64,
-    since_snapshot: u64,
-) -> Result<u64, DiskError> {
-    // The names of snapshots sort by their last entries.
-    let names = disk.list()?.into_iter();
-    let latest = names.filter(|name| is_whole_snapshot(name)).max();
-    let snapshot_bytes = match latest {
-        Some(name) => {
-            let file = disk.open(&name)?;
-            disk.length(&file)?
-        }
-        None => 0,
-    };
-    Ok(size + snapshot_bytes + since_snapshot)
-}
-
-/// Creates a spare of `needed` bytes, and of [`HEADROOM_BYTES`] more if they fit, for writes that free space or cannot wait for it.
-pub(crate) fn begin_small<D: Disk>(disk: &mut D, needed: u64) -> Result<Spare<D::File>, DiskError> {
+    needed: u64,
+    headroom: u64,
+) -> Result<Spare<D::File>, DiskError> {
     let file = disk.create(SPARE_NAME)?;
     // Even a failed attempt would take the space from a snapshot that is being written.
     let free = disk.free_bytes().unwrap_or(u64::MAX);
@@ -85,10 +51,10 @@ pub(crate) fn begin_small<D: Disk>(disk: &mut D, needed: u64) -> Result<Spare<D:
     }
 
     // Try to add space for later votes and the next start. Some file systems refuse too much only at the sync.
-    let headroom = if free - needed < HEADROOM_BYTES {
+    let headroom = if free - needed < headroom {
         0
     } else {
-        HEADROOM_BYTES
+        headroom
     };
     match fill(disk, &file, needed + headroom) {
         Err(DiskError::Full { .. }) => fill(disk, &file, needed)?,
@@ -111,7 +77,7 @@ pub(crate) fn is_kept(name: &str) -> bool {
     suffix.strip_prefix('-').and_then(parse_number).is_some()
 }
 
-/// Writes the footer of a segment after its last record, at `link`, and syncs the file. The footer saves time at a start.
+/// Writes and syncs the footer of a segment after its last record, at `link`. All records must be synced. The footer saves time at a start.
 ///
 /// Without a footer a start reads all records instead. That happens if there is no space for it, or if the log was
 /// written for smaller blocks and the footer would share a block with synced records.
@@ -137,39 +103,14 @@ pub(crate) fn seal_with<D: Disk>(
 ) -> Result<(), DiskError> {
     // A torn write of the footer could destroy the synced records in its block.
     if !link.end.is_multiple_of(block_of(disk)) {
-        return disk.sync(file);
+        return Ok(());
     }
     let mut bytes = Vec::new();
     append_record(seed, link.chain, Kind::Footer, &mut bytes, footer);
 
-    // Some file systems report a lack of space only at the sync, and then at each later one. No vote could pass that.
-    let size = bytes.len() as u64;
-    let lacks_space = disk
-        .free_bytes()
-        .is_some_and(|free| free < size.next_multiple_of(block_of(disk)));
-    // A footer within the length of the file needs no new space.
-    if lacks_space && link.end + size > disk.length(file)? {
-        return disk.sync(file);
-    }
-
-    // The records have to be synced with or without a footer.
-    match disk.write_at(file, link.end, &bytes) {
-        Ok(()) | Err(DiskError::Full { .. }) => disk.sync(file),
-        Err(error) => Err(error),
-    }
-}
-
-/// Accepts a failed [`seal`] of a segment whose records were synced before, unless the disk reports that it has no space at all.
-///
-/// Only the footer is lost then. Under a quota, each further attempt would fail in the same way.
-pub(crate) fn forgo_footer<D: Disk>(
-    disk: &mut D,
-    sealed: Result<(), DiskError>,
-) -> Result<(), DiskError> {
-    match sealed {
-        Err(DiskError::Full { .. }) if disk.free_bytes().is_none_or(|free| free > 0) => Ok(()),
-        sealed => sealed,
-    }
+    // The footer may extend the file, and some file systems refuse that only at the sync. No vote may wait for it.
+    let written = disk.write_at(file, link.end, &bytes);
+    unless_full(written.and_then(|()| disk.sync(file))).map(drop)
 }
 
 /// Writes the next zeros of a file that will have `size` bytes; returns its new length.
@@ -230,19 +171,25 @@ pub(crate) fn recycle<D: Disk>(
     Ok(Some(Spare { file, filled }))
 }
 
-/// Opens the spare if it is among `names`, or else creates it if it leaves space for the next snapshot. Then fills it with zeros
-/// to full size. A start calls it for the segment that it begins.
+/// Opens or creates the spare, and fills it with zeros to full size, unless those would leave less than `left_bytes` free. A start
+/// calls it for the segment that it begins.
 pub(crate) fn begin_whole<D: Disk>(
     disk: &mut D,
-    names: &[String],
     segment_bytes: u64,
+    left_bytes: u64,
 ) -> Result<Spare<D::File>, DiskError> {
-    let file = if names.iter().any(|name| name == SPARE_NAME) {
-        disk.open(SPARE_NAME)?
-    } else {
-        check_room(disk, segment_bytes, 0)?;
-        disk.create(SPARE_NAME)?
+    let file = match disk.open(SPARE_NAME) {
+        Err(DiskError::NotFound { .. }) => disk.create(SPARE_NAME)?,
+        opened => opened?,
     };
+    let missing = segment_bytes.saturating_sub(disk.length(&file)?);
+    if missing > 0
+        && disk
+            .free_bytes()
+            .is_some_and(|free| free < missing + left_bytes)
+    {
+        return Err(full());
+    }
     fill(disk, &file, segment_bytes)?;
     let filled = disk.length(&file)?;
     Ok(Spare { file, filled })

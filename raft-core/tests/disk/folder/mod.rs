@@ -2,6 +2,7 @@
 
 mod backups;
 mod inspection;
+mod next_snapshot;
 mod salvage;
 mod small_disk;
 mod snapshots;

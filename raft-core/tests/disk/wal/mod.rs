@@ -67,8 +67,8 @@ fn many_writes_share_one_sync() {
             .unwrap();
     }
     wal.sync().unwrap();
-    // One sync for the batch, in addition to those for the filled segments.
-    let rotations = wal.stats().segments * 3;
+    // One sync for the batch, in addition to those for the filled segments: spare, records, footer and header.
+    let rotations = wal.stats().segments * 4;
     assert_eq!((wal.stats().persists, wal.stats().syncs), (100, 1));
     assert!(disk.syncs() - before <= 1 + rotations);
     // A record has less than 100 bytes of overhead.

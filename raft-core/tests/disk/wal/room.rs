@@ -105,7 +105,8 @@ fn padding_in_the_log_needs_no_snapshot_space_after_a_start() {
     let (disk, mut wal) = started_with_snapshot_of(0, 16);
     let (segment, records) = (options().segment_bytes, 50 * 116);
     assert!(disk.used() > 4 * records, "the log is mostly padding");
-    assert!(is_prepared(&disk, &mut wal, segment + records));
+    // The commands in the current segment and in the next one need space in the snapshot, too.
+    assert!(is_prepared(&disk, &mut wal, 3 * segment + records));
 }
 
 /// Regression: a start assumed that nothing was in the snapshot, and that all segments had full size. Nodes with small
@@ -113,7 +114,61 @@ fn padding_in_the_log_needs_no_snapshot_space_after_a_start() {
 #[test]
 fn entries_in_a_snapshot_need_no_more_space_after_a_start() {
     let (disk, mut wal) = started_with_snapshot_of(48, 400);
-    assert!(is_prepared(&disk, &mut wal, 50 * 400));
+    let segment = options().segment_bytes;
+    assert!(is_prepared(&disk, &mut wal, 2 * segment + 50 * 400));
+}
+
+/// Checks that a snapshot of all entries fits after a start, on a disk that had space for it but not for another segment.
+/// A segment holds ten entries.
+fn check_snapshot_fits_after_a_start(last: u64, free: u64) {
+    const ENTRY_BYTES: usize = 100_000;
+
+    let disk = new_store();
+    let large = with_segments_of(1 << 20);
+    let (mut wal, _) = Wal::recover(disk.clone(), large).unwrap();
+    for index in 1..=last {
+        wal.append(&persist(1, entries(1, index..=index, ENTRY_BYTES)))
+            .unwrap();
+        wal.sync().unwrap();
+    }
+    assert!(!is_prepared(&disk, &mut wal, free));
+    drop(wal);
+
+    Wal::recover(disk.clone(), large).unwrap();
+    let meta = SnapshotMeta {
+        term: Term(1),
+        id: entry(1, last, ENTRY_BYTES).id,
+        configured: EntryId::ZERO,
+        configuration: Configuration::of_voters([MEMBER]).into(),
+    };
+    let value = vec![7; ENTRY_BYTES];
+    let mut snapshots = SnapshotStore::open(disk).unwrap();
+    let taken = snapshots.take(&meta, &mut |sink| {
+        (0..last).try_for_each(|_| sink.write(&value))
+    });
+    taken.unwrap();
+}
+
+/// Regression: a node restarted while the log asked for a snapshot. The start forgot that the state had grown, and took the
+/// space for a whole segment. No snapshot fitted again, so the node could neither compact its log nor catch up.
+#[test]
+fn the_segment_of_a_start_leaves_space_for_the_next_snapshot() {
+    check_snapshot_fits_after_a_start(15, 2_000_000);
+}
+
+/// Regression: a start copied a short segment, and kept its file as the spare. The copy took the space of the next snapshot.
+#[test]
+fn the_spare_of_a_start_leaves_space_for_the_next_snapshot() {
+    check_snapshot_fits_after_a_start(12, 1_400_000);
+}
+
+/// Regression: the next start took the file for a prepared segment, although the disk had not stored its zeros.
+#[test]
+fn a_start_leaves_no_spare_whose_sync_has_failed() {
+    let disk = new_store();
+    disk.fail_next_sync();
+    Wal::recover(disk.clone(), options()).unwrap_err();
+    assert_eq!(disk.file("spare"), None);
 }
 
 /// Fills the rest of the disk, and checks that a vote still fits.

@@ -182,7 +182,8 @@ fn kept_files_give_way_to_the_next_snapshot() {
     store.disk.set_capacity(Some(store.disk.used()));
     store.fill_segment();
     let used = store.disk.used();
-    while store.wal.maintain().unwrap() {}
+    let error = store.wal.maintain().unwrap_err();
+    assert!(matches!(error, DiskError::Full { .. }), "{error}");
     assert!(store.disk.used() < used, "a kept file was deleted");
 }
 

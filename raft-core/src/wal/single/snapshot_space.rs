@@ -1,0 +1,108 @@
+//! The space that the log leaves for the next snapshot, without which it could never be compacted.
+//!
+//! Read first: "Disk space" in `docs/wal-format.md`.
+//!
+//! Invariant: the files of the log grow only if the next snapshot still fits after commands have filled them. Starts and urgent
+//! records take the reserve otherwise, and free space only once that is used up.
+
+use alloc::collections::BTreeMap;
+
+use crate::wal::disk::{Disk, DiskError};
+use crate::wal::segments::chain::Segment;
+use crate::wal::snapshots::name::is_whole_snapshot;
+use crate::wal::space::spare::full;
+
+use super::{Origin, Wal};
+
+/// The segments that a log may still have after a snapshot and a compaction: the current one, and the one in which the snapshot ends.
+const SEGMENTS_COMPACTED: u64 = 2;
+
+/// Returns whether a log has segments that a compaction could remove.
+///
+/// Only such a log leaves space for the commands that it has yet to get. Any other would gain nothing by refusing them, and
+/// they may be deletions.
+fn is_long(segments: &BTreeMap<u64, Segment>, segment_bytes: u64) -> bool {
+    let lengths = segments.values().map(|segment| segment.header.allocated);
+    lengths.sum::<u64>() > SEGMENTS_COMPACTED * segment_bytes
+}
+
+/// Returns the length of the latest snapshot, or zero if there is none.
+fn latest_bytes<D: Disk>(disk: &mut D) -> Result<u64, DiskError> {
+    // The names of snapshots sort by their last entries.
+    let names = disk.list()?.into_iter();
+    let Some(latest) = names.filter(|name| is_whole_snapshot(name)).max() else {
+        return Ok(0);
+    };
+    let file = disk.open(&latest)?;
+    disk.length(&file)
+}
+
+/// Returns the space that the segment of a start has to leave free. `growth` is the size of the records since the latest snapshot.
+pub(super) fn left_by_start<D: Disk>(
+    disk: &mut D,
+    segments: &BTreeMap<u64, Segment>,
+    segment_bytes: u64,
+    growth: u64,
+) -> Result<u64, DiskError> {
+    if disk.free_bytes().is_none() {
+        return Ok(0);
+    }
+    let to_come = if is_long(segments, segment_bytes) {
+        segment_bytes
+    } else {
+        0
+    };
+    Ok(latest_bytes(disk)? + growth + to_come)
+}
+
+impl<D: Disk> Wal<D> {
+    /// Returns the largest possible size of the next snapshot, if the records since the latest one take `growth` bytes so far.
+    pub(super) fn next_snapshot_bytes(&mut self, growth: u64) -> Result<u64, DiskError> {
+        Ok(latest_bytes(&mut self.disk)? + growth + self.growth_to_come())
+    }
+
+    /// Returns [`DiskError::Full`] unless the files can grow by `bytes` and leave space for the next snapshot.
+    pub(super) fn check_room(&mut self, bytes: u64) -> Result<(), DiskError> {
+        self.check_room_with(bytes, self.since_snapshot.bytes_max())
+    }
+
+    /// Counts the records in one more part of the log, if a lower estimate of the next snapshot could leave space for a segment.
+    /// Returns whether it did.
+    pub(super) fn refine_growth(&mut self) -> bool {
+        let least = self.since_snapshot.bytes_min();
+        let could_fit = self.check_room_with(self.options.segment_bytes, least);
+        could_fit.is_ok()
+            && self
+                .since_snapshot
+                .count_next(&mut self.disk, &self.segments)
+    }
+
+    /// Returns whether the log has segments that a compaction could remove.
+    pub(super) fn is_long(&self) -> bool {
+        is_long(&self.segments, self.options.segment_bytes)
+    }
+
+    /// As [`Wal::check_room`], for this size of the records since the latest snapshot. A disk that cannot tell its free space passes.
+    fn check_room_with(&mut self, bytes: u64, growth: u64) -> Result<(), DiskError> {
+        let Some(free) = self.disk.free_bytes() else {
+            return Ok(());
+        };
+        if free < bytes + self.next_snapshot_bytes(growth)? {
+            return Err(full());
+        }
+        Ok(())
+    }
+
+    /// Returns the space for commands in the current segment and in the next one. No further check precedes those commands.
+    fn growth_to_come(&self) -> u64 {
+        if !self.is_long() {
+            return 0;
+        }
+        let size = self.options.segment_bytes;
+        let limit = match self.origin {
+            Origin::Ordinary => size.min(self.current.allocated),
+            Origin::LastSpace | Origin::Reserve => 0,
+        };
+        limit.saturating_sub(self.current.end) + size
+    }
+}
