@@ -56,6 +56,10 @@ impl SnapshotBackoff {
         at: Time,
         done: SnapshotDone<S::Image>,
     ) {
+        // The log leaves space only for a snapshot of this replica, and the one of another node can be larger.
+        if let Some((_, SnapshotError::Full { .. })) = done.receive_failure() {
+            replica.make_room(at);
+        }
         if !self.holds(at, &done) {
             replica.snapshot_done(at, done);
         }
