@@ -47,7 +47,8 @@ impl<S: Machine + 'static> Run<S> {
             self.set_room(node, None);
         }
         self.in_each_group(|run| {
-            // New commands would time out behind those that have waited for space.
+            // New commands would time out behind those that have waited for space. A long backlog may outlast this wait, so only
+            // the commit of a new command is required, which implies theirs.
             run.patiently(Self::leader_has_committed_all);
             let commits = run.commits_something(&run.cluster.nodes());
             let text = "the disks have space again, but no command is committed";
