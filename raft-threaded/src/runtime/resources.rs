@@ -242,6 +242,12 @@ impl Resources {
             .is_some_and(|space| space.free_bytes < self.segment_bytes)
     }
 
+    /// Returns whether the disk was almost full at the latest measurement.
+    pub(crate) fn is_disk_almost_full(&self) -> bool {
+        let latest = lock(&self.latest);
+        latest.space.as_ref().is_some_and(|space| space.almost_full)
+    }
+
     /// Returns the space that the groups of a host took at the latest measurement.
     pub(crate) fn usage(&self) -> Option<Usage> {
         lock(&self.latest).usage.clone()

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 
 use crossbeam_channel::{Receiver, Sender};
-use raft_core::replica::{Image, MachineFailure, Replica, SnapshotDone, SnapshotJob, StateMachine};
+use raft_core::replica::{Image, MachineFailure, SnapshotDone, SnapshotJob};
 use raft_core::wal::{Chunk, Disk, DiskError, SnapshotError, SnapshotStore};
 use raft_core::{EntryId, Index, RequestId, StorageId, Time};
 use tracing::{debug, error, info, warn};
@@ -42,15 +42,6 @@ pub(crate) enum Work<I> {
 }
 
 impl<I> Work<I> {
-    /// Returns the work that stores the verdict about a replica, if that has begun or ended. `is_stored` follows it.
-    pub(crate) fn for_verdict<S: StateMachine>(
-        replica: &Replica<S>,
-        is_stored: &mut bool,
-    ) -> Option<Self> {
-        let has_changed = core::mem::replace(is_stored, replica.is_wrong()) != replica.is_wrong();
-        has_changed.then(|| Self::Verdict(replica.identity().member.store, replica.verdict()))
-    }
-
     /// Notes a request for a part of a backup, or exempts the snapshots of backups from a removal.
     pub(crate) fn follow_copies(&mut self, now: Time, copies: &mut Copies) {
         if let Self::Copy(_, id, offset) | Self::Export(_, id, _, offset) = self {
@@ -67,6 +58,8 @@ pub(crate) enum SnapshotEvent<I> {
     Done(SnapshotDone<I>),
     Copied(CopiedPart),
     Panicked(ImageUse, Box<MachineFailure>),
+    /// The verdict about the state could not be stored.
+    VerdictFailed(DiskError),
     /// The work has no result for the replica.
     Nothing,
 }
@@ -227,6 +220,10 @@ fn run<I: Image, D: Disk>(
             && !is_export(*id)
         {
             tell_unreadable(&mut told, failure);
+        } else if let Some(SnapshotEvent::VerdictFailed(error)) = &event
+            && told.allows(None, format!("verdict: {error}"), clock::now())
+        {
+            warn!(%error, "cannot store whether the state is wrong; trying again every second");
         }
         // The replica thread may be waiting for this thread to end instead of receiving events.
         if event.is_none_or(|event| !events.send_until(event, || ending.load(Ordering::SeqCst))) {
@@ -283,10 +280,10 @@ fn carry_out<I: Image, D: Disk>(
         }
         Work::Remove(id) => SnapshotDone::Retained(store.remove(id)),
         Work::Verdict(id, verdict) => {
-            if let Err(error) = store.store_verdict(id, verdict) {
-                warn!(%error, "cannot store whether the state is wrong; after a restart, only the other members know it");
-            }
-            return Some(SnapshotEvent::Nothing);
+            return Some(match store.store_verdict(id, verdict) {
+                Ok(()) => SnapshotEvent::Nothing,
+                Err(error) => SnapshotEvent::VerdictFailed(error),
+            });
         }
         Work::Job(SnapshotJob::Hash(state)) => SnapshotDone::Hashed(state.hash_unless(&has_ended)),
         Work::Job(job) => job.run(store),

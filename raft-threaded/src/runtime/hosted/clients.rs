@@ -334,6 +334,12 @@ impl<S: SendMachine> Replicas<S> {
 
     /// Drops the state of a replica that has become idle. Any other replica settles, which sets its next timer.
     fn on_timer(&mut self, io: &mut Io, timer: Timer) {
+        // These may start jobs, which keep the replica active.
+        if let Some(id) = self.entries.get(&timer.group).map(|entry| entry.id) {
+            self.store_verdict(io, id);
+            self.release_copies(io, id);
+        }
+
         // Timers are not removed when a replica halts or is deleted, so this one may be left over.
         let Some(entry) = self.entries.get_mut(&timer.group) else {
             return;

@@ -65,6 +65,7 @@ use crate::runtime::report::summary::Summary;
 use crate::runtime::request::RequestIds;
 use crate::storage::log::writer::{LogEvent, LogJob};
 use crate::storage::snapshots::Work;
+use crate::storage::verdict::StoredVerdict;
 use crate::transport::handshake::host_member;
 use crate::types::error::StopError;
 use crate::types::host_error::HostError;
@@ -103,7 +104,7 @@ struct Entry<S: StateMachine> {
     /// Whether another thread has the state machine of a replica that has halted, and the pool will drop it.
     is_dropping: bool,
     /// Whether its folder says, or soon will, that a comparison with the other members has found its state wrong.
-    has_stored_verdict: bool,
+    stored_verdict: StoredVerdict,
     /// The state for clients, the state machine and snapshots, while the replica needs it.
     active: Option<Box<Active<S>>>,
     /// The request ids with which the next `active` continues.

@@ -29,6 +29,7 @@ use crate::storage::disk::abortable::{AbortableDisk, Activity};
 use crate::storage::disk::file::FileDisk;
 use crate::storage::log::writer::{RETRY_PAUSE, may_retry};
 use crate::storage::snapshots::{ImageUse, SnapshotEvent, Work, perform};
+use crate::storage::verdict::StoredVerdict;
 
 /// The snapshots in the folder of one replica.
 type Store = SnapshotStore<AbortableDisk<FileDisk>>;
@@ -116,9 +117,7 @@ impl<I> SnapshotQueue<I> {
             && copied.is_last()
         {
             self.copies.note_end(copied.id);
-        } else if let SnapshotEvent::Done(SnapshotDone::Taken(_, Err(SnapshotError::Full { .. }))) =
-            event
-        {
+        } else if matches!(event, SnapshotEvent::Done(done) if lacks_space(done)) {
             // The new snapshot needs the space of the old ones that only backups still read.
             self.copies.abort_backups_of_replaced();
         }
@@ -130,6 +129,17 @@ impl<I> Drop for SnapshotQueue<I> {
     fn drop(&mut self) {
         self.ending.store(true, Ordering::SeqCst);
     }
+}
+
+/// Returns whether a snapshot could not be taken or received because the disk is full.
+fn lacks_space<I>(done: &SnapshotDone<I>) -> bool {
+    matches!(
+        done,
+        SnapshotDone::Taken(_, Err(SnapshotError::Full { .. }))
+    ) || matches!(
+        done.receive_failure(),
+        Some((_, SnapshotError::Full { .. }))
+    )
 }
 
 /// Opens the snapshots of a replica. It repeats the attempt for a while after an error that may pass, unless `ending` is set. It
@@ -168,6 +178,26 @@ impl<S: SendMachine> Replicas<S> {
         queue.waiting.push_back(work);
 
         if !queue.is_running {
+            self.start_next_snapshot_job(io, id, None);
+        }
+    }
+
+    /// Removes the replaced snapshots whose backups have stalled, and all of them if the disk is almost full. The timer of the
+    /// replica calls it: no job of this replica shows that the log or another group needs the space.
+    pub(super) fn release_copies(&mut self, io: &Io, id: ReplicaId) {
+        let entry = self.entries.get_mut(&id.group);
+        let active = entry.and_then(|entry| entry.active.as_mut());
+        let Some(queue) = active.and_then(|active| active.snapshots.as_mut()) else {
+            return;
+        };
+        if queue.copies.is_empty() {
+            return;
+        }
+        if io.resources.is_disk_almost_full() {
+            queue.copies.abort_backups_of_replaced();
+        }
+        queue.remove_unused_copies(io.now);
+        if !queue.is_running && !queue.waiting.is_empty() {
             self.start_next_snapshot_job(io, id, None);
         }
     }
@@ -235,6 +265,13 @@ impl<S: SendMachine> Replicas<S> {
         };
         match event {
             SnapshotEvent::Nothing => {}
+            SnapshotEvent::VerdictFailed(error) => {
+                let cause = "replicas cannot store whether their state is wrong";
+                self.summary.warn(cause, id.group, &error);
+                if let Some(entry) = self.entries.get_mut(&id.group) {
+                    entry.stored_verdict = StoredVerdict::Unknown(io.now);
+                }
+            }
             // This answers the backup's request for one part.
             SnapshotEvent::Copied(copied) => group.copied(io, copied),
             SnapshotEvent::Done(SnapshotDone::Restored(_, Err(error))) => {

@@ -37,8 +37,8 @@ use crate::runtime::request::RequestIds;
 use crate::storage::disk::file::FileDisk;
 use crate::storage::folder::backup::BackupError;
 use crate::storage::folder::snapshot_folders::SnapshotFolder;
-use crate::storage::snapshots::Work;
 use crate::storage::usage::Changes;
+use crate::storage::verdict::StoredVerdict;
 use crate::types::host_error::HostError;
 use crate::types::membership::Force;
 
@@ -182,7 +182,7 @@ impl<S: SendMachine> Replicas<S> {
         let id = id_of(&restored);
         let identity = restored.identity;
         let verdict = self.setup.stored_verdict(id);
-        let has_stored_verdict = matches!(verdict, Ok(Some(_)));
+        let stored_verdict = StoredVerdict::new(matches!(verdict, Ok(Some(_))));
 
         // A replica whose verdict cannot be read does not start, because its state may be wrong.
         let replica = self.setup.replica(restored).and_then(|mut replica| {
@@ -194,7 +194,7 @@ impl<S: SendMachine> Replicas<S> {
         // A failure shows in the status of the replica.
         let _ = self.insert(id, replica);
         if let Some(entry) = self.entries.get_mut(&id.group) {
-            entry.has_stored_verdict = has_stored_verdict;
+            entry.stored_verdict = stored_verdict;
         }
 
         // Otherwise `Groups` would tell other hosts that the id of this group is free.
@@ -205,14 +205,14 @@ impl<S: SendMachine> Replicas<S> {
     }
 
     /// Updates the verdict in the folder of a replica, if a comparison has newly found its state wrong, or equal again. A wrong
-    /// state would otherwise serve clients after a restart. It is called after each drain of the replica.
+    /// state would otherwise serve clients after a restart. It is called after each drain of the replica, and at its timer.
     #[inline]
     pub(super) fn store_verdict(&mut self, io: &Io, id: ReplicaId) {
         let compares_states = self.setup.compare_interval > Span(0);
         if compares_states
             && let Some(entry) = self.entries.get_mut(&id.group)
             && let Some(replica) = self.groups.replica(id)
-            && let Some(work) = Work::for_verdict(replica, &mut entry.has_stored_verdict)
+            && let Some(work) = entry.stored_verdict.follow(io.now, replica)
         {
             self.queue_snapshot_work(io, id, work);
         }
@@ -236,7 +236,7 @@ impl<S: SendMachine> Replicas<S> {
             call_debt: CallDebt::default(),
             failure: None,
             is_dropping: false,
-            has_stored_verdict: false,
+            stored_verdict: StoredVerdict::None,
         };
         self.entries.insert(id.group, entry);
         let listed = Listed {

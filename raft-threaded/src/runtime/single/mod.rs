@@ -35,6 +35,7 @@ use crate::runtime::report::{links, recorder};
 use crate::runtime::request::Request;
 use crate::storage::log::writer::{LogEvent, LogJob};
 use crate::storage::snapshots::{SnapshotWorkers, Work};
+use crate::storage::verdict::StoredVerdict;
 use crate::types::error::StopError;
 
 /// Capacity of the queue of calls from in-process clients.
@@ -55,8 +56,7 @@ pub(crate) struct Single<S: StateMachine, F> {
     /// The clients and orders that the ports for remote clients have refused, and how many of them the history has.
     pub(crate) refused_by_ports: Arc<AtomicU64>,
     noted_refusals: u64,
-    /// Whether the folder says that the state is wrong, or soon will.
-    has_stored_verdict: bool,
+    stored_verdict: StoredVerdict,
     calls: Inbox<Addressed<S>>,
     /// Forwarded proposals that wait for the front. Each peer limits how many it has in flight.
     held: Vec<Input>,
@@ -99,7 +99,7 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
             log_lacks_space: false,
             refused_by_ports: Arc::default(),
             noted_refusals: 0,
-            has_stored_verdict: verdict.is_some(),
+            stored_verdict: StoredVerdict::new(verdict.is_some()),
             calls,
             held: Vec::new(),
             outputs: Vec::new(),
@@ -355,7 +355,7 @@ impl<S: SendMachine, F: Front<S>> LocalReplicas for Single<S, F> {
         }
         self.follow_identity(io);
         self.state.leadership.report(io.now, &self.replica);
-        if let Some(work) = Work::for_verdict(&self.replica, &mut self.has_stored_verdict) {
+        if let Some(work) = self.stored_verdict.follow(io.now, &self.replica) {
             self.queue_snapshot_work(io, work);
         }
         if let Some(state) = self.replica.take_frozen() {

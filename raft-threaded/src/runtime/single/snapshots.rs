@@ -10,6 +10,7 @@ use crate::runtime::group::SendMachine;
 use crate::runtime::group::replies::{Completion, Waiter};
 use crate::runtime::main_loop::io::Io;
 use crate::storage::snapshots::{ImageUse, SnapshotEvent, Work};
+use crate::storage::verdict::StoredVerdict;
 use crate::types::error::StopError;
 
 impl<S: SendMachine, F: Front<S>> Single<S, F> {
@@ -66,6 +67,9 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
                         self.snapshots.copies.note_end(copied.id);
                     }
                     self.group().copied(io, copied);
+                }
+                SnapshotEvent::VerdictFailed(_) => {
+                    self.stored_verdict = StoredVerdict::Unknown(io.now)
                 }
                 SnapshotEvent::Nothing => {}
             }
