@@ -1,6 +1,6 @@
 //! Calls of the state machine that the driver makes while the replica keeps running.
 
-use raft_core::replica::{Done, Output, RequestError, SnapshotDone};
+use raft_core::replica::{Done, Output, RequestError, SnapshotBackoff, SnapshotDone};
 use raft_core::wal::{SharedTask, SnapshotError};
 use raft_core::{
     Body, Bytes, ForwardOutcome, Input, Options, Quota, Rejection, RequestId, Session, Span,
@@ -117,6 +117,21 @@ fn a_failed_snapshot_counts_for_a_shared_log_unless_the_disk_was_full() {
         });
         assert_eq!(notice(&mut subject), expected);
     }
+}
+
+/// Regression: the log had a spare, so nothing asked for a compaction. The snapshot of another node never fitted beside that log.
+#[test]
+fn a_snapshot_that_cannot_be_received_for_lack_of_space_makes_room() {
+    let mut subject = Subject::leader(Options::default(), Journal::default());
+    subject.write(3);
+    let id = subject.replica.status().last;
+    let full = SnapshotError::Full {
+        name: "snapshot".into(),
+    };
+    let done = SnapshotDone::ReceiveBegun(id, 1_000, Err(full));
+    let mut backoff = SnapshotBackoff::new(&Options::default());
+    let outputs = subject.act(|replica, at| backoff.report(replica, at, done));
+    assert_eq!(taken(&outputs).len(), 1);
 }
 
 #[test]
