@@ -169,9 +169,13 @@ impl Meaning {
             Reason::Transferred(Cause::HandOver(HandOverReason::Priority)) => Self::ORDINARY,
             Reason::LeaderDown
             | Reason::NoMajority { .. }
-            | Reason::Transferred(Cause::HandOver(_) | Cause::WrongState) => Self::INCIDENT,
+            | Reason::Transferred(
+                Cause::HandOver(_) | Cause::WrongState | Cause::MachineHangs | Cause::LostMessages,
+            ) => Self::INCIDENT,
             Reason::LaterTerm(_) | Reason::Transferred(Cause::Unknown) => Self::UNKNOWN,
-            Reason::Transferred(_) | Reason::Campaign | Reason::Left => Self::ORDINARY,
+            Reason::Transferred(Cause::Requested(_) | Cause::StepDown(_) | Cause::Removed)
+            | Reason::Campaign
+            | Reason::Left => Self::ORDINARY,
         }
     }
 }
@@ -514,4 +518,33 @@ fn describe_members(status: &Status<'_>) -> String {
     let cluster = status.identity.cluster.to_string();
     let entry = status.configured;
     format!("cluster {cluster:.8} has {configuration} since entry {entry}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::Term;
+
+    /// A leader gave way because its state machine hung or its messages were lost. No recording of that was saved.
+    #[test]
+    fn a_transfer_is_an_incident_unless_an_operator_wanted_it() {
+        for (cause, is_incident) in [
+            (TransferCause::MachineHangs, true),
+            (TransferCause::LostMessages, true),
+            (TransferCause::WrongState, true),
+            (TransferCause::Requested(NodeId(1)), false),
+            (TransferCause::HandOver(HandOverReason::Priority), false),
+        ] {
+            let change = LeaderChange {
+                at: Time(1),
+                from: NodeId(1),
+                to: Some(NodeId(2)),
+                term: Term(2),
+                reason: LeaderChangeReason::Transferred(cause),
+            };
+            let mut journal = Journal::default();
+            journal.leader_changed(&change, String::new(), Time(2));
+            assert_eq!(journal.take_incident().is_some(), is_incident, "{cause:?}");
+        }
+    }
 }
