@@ -35,6 +35,8 @@ pub(crate) enum Work<I> {
     Copy(RequestId, EntryId, u64),
     /// Read the part at an offset of the export with this id.
     Export(RequestId, EntryId, ExportReader, u64),
+    /// Find out whether the file of a snapshot still exists.
+    Check(EntryId),
     /// Remove a snapshot that was kept only for a backup.
     Remove(EntryId),
     /// Store that the state of this store was found to be wrong, or that it no longer is.
@@ -57,6 +59,7 @@ impl<I> Work<I> {
 pub(crate) enum SnapshotEvent<I> {
     Done(SnapshotDone<I>),
     Copied(CopiedPart),
+    Checked(EntryId, Result<(), SnapshotError>),
     Panicked(ImageUse, Box<MachineFailure>),
     /// The verdict about the state could not be stored.
     VerdictFailed(DiskError),
@@ -175,7 +178,7 @@ impl<I: Image> SnapshotWorkers<I> {
         work.follow_copies(now, &mut self.copies);
         let is_read = matches!(
             work,
-            Work::Job(SnapshotJob::Read(_)) | Work::Copy(..) | Work::Export(..)
+            Work::Job(SnapshotJob::Read(_)) | Work::Copy(..) | Work::Export(..) | Work::Check(_)
         );
         let jobs = if is_read { &self.reads } else { &self.jobs };
         jobs.as_ref().is_none_or(|jobs| jobs.send(work).is_ok())
@@ -242,9 +245,12 @@ pub(crate) fn perform<I: Image, D: Disk>(
         Work::Job(SnapshotJob::Take(meta, _)) => (ImageUse::Take(meta.id), "Image::write"),
         Work::Job(SnapshotJob::Restore(id)) => (ImageUse::Restore(*id), "Image::read"),
         Work::Job(SnapshotJob::Hash(_)) => (ImageUse::Hash, "Image::drop"),
-        Work::Job(_) | Work::Copy(..) | Work::Export(..) | Work::Remove(_) | Work::Verdict(..) => {
-            (ImageUse::None, "")
-        }
+        Work::Job(_)
+        | Work::Copy(..)
+        | Work::Export(..)
+        | Work::Check(_)
+        | Work::Remove(_)
+        | Work::Verdict(..) => (ImageUse::None, ""),
     };
     let event = MachineFailure::catch(method, || carry_out(store, job, ending));
     if let (Err(_), ImageUse::Take(id)) = (&event, &used) {
@@ -278,6 +284,7 @@ fn carry_out<I: Image, D: Disk>(
                 part,
             }));
         }
+        Work::Check(id) => return Some(SnapshotEvent::Checked(id, store.length(id).map(drop))),
         Work::Remove(id) => SnapshotDone::Retained(store.remove(id)),
         Work::Verdict(id, verdict) => {
             return Some(match store.store_verdict(id, verdict) {

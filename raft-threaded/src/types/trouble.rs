@@ -75,7 +75,8 @@ pub enum Trouble {
     /// Servers only: the next file of the log or the next snapshot may not fit.
     #[error("its disk is almost full")]
     DiskAlmostFull,
-    /// Servers only: its changed password file or TLS files have this error. The previous ones stay in use until it stops.
+    /// Servers only: its changed password file or TLS files have this error, and the previous ones stay in use until it stops. Or
+    /// its latest snapshot is missing or damaged, and not yet replaced.
     #[error("it would not serve after a restart: {0}")]
     CannotRestart(String),
 }
@@ -240,6 +241,10 @@ impl ServerStatus {
             .flat_map(|certificates| &certificates.unused);
         for why in self.unused_passwords.iter().chain(unused_certificates) {
             troubles.add(Trouble::CannotRestart(why.clone()));
+        }
+        if let Some(error) = &self.node.lost_snapshot {
+            let why = format!("{error}; it takes another snapshot after the next write");
+            troubles.add(Trouble::CannotRestart(why));
         }
         troubles.into_vec()
     }

@@ -109,3 +109,39 @@ fn a_damaged_snapshot_is_replaced_and_reaches_new_nodes() {
     }
     wait_for_log(&cluster, 0, "taking another one");
 }
+
+/// Regression: the snapshot file of a running node was deleted. `check` passed, and the node did not start again.
+#[test]
+fn a_deleted_snapshot_fails_the_check_until_it_is_replaced() {
+    let mut cluster = Cluster::started(1);
+    let node = &cluster.nodes[0];
+    let to = node.to();
+    set(&cluster, 0, "before");
+    done(&["snapshot", "--to", &to]);
+    let id = node.status("snapshot_id").unwrap();
+    let (term, index) = id.split_once('.').unwrap();
+    let index: u64 = index.parse().unwrap();
+    let file = |index: u64, kind: &str| {
+        node.data
+            .join(format!("snapshot-{index:020}-{term:0>20}.{kind}"))
+    };
+    // They delay the replacement.
+    let obstacles = Vec::from_iter((1..=9).map(|later| file(index + later, "taking")));
+    for obstacle in &obstacles {
+        std::fs::create_dir(obstacle).unwrap();
+    }
+    std::fs::remove_file(file(index, "snap")).unwrap();
+    eventually("the check to fail", || {
+        let problem = "would not serve after a restart: there is no snapshot";
+        run(&["check", &to]).err.contains(problem).then_some(())
+    });
+
+    for obstacle in &obstacles {
+        std::fs::remove_dir(obstacle).unwrap();
+    }
+    done(&["snapshot", "--to", &to]);
+    done(&["check", &to]);
+    cluster.nodes[0].stop();
+    cluster.nodes[0].start();
+    check(&cluster, 0, "before");
+}

@@ -264,7 +264,6 @@ impl<S: SendMachine> Replicas<S> {
             return discard(event);
         };
         match event {
-            SnapshotEvent::Nothing => {}
             SnapshotEvent::VerdictFailed(error) => {
                 let cause = "replicas cannot store whether their state is wrong";
                 self.summary.warn(cause, id.group, &error);
@@ -272,6 +271,7 @@ impl<S: SendMachine> Replicas<S> {
                     entry.stored_verdict = StoredVerdict::Unknown(io.now);
                 }
             }
+            SnapshotEvent::Nothing | SnapshotEvent::Checked(..) => {}
             // This answers the backup's request for one part.
             SnapshotEvent::Copied(copied) => group.copied(io, copied),
             SnapshotEvent::Done(SnapshotDone::Restored(_, Err(error))) => {

@@ -24,7 +24,7 @@ use self::diagnosis::cause_of_no_leader;
 use self::leader_changes::{Flapping, LeaderChanges, Outage};
 use self::links::LinkReports;
 use self::slow_calls::Busy;
-pub(crate) use self::status::{ProcessStatus, SnapshotFailure};
+pub(crate) use self::status::{LostSnapshot, ProcessStatus, SnapshotFailure};
 use crate::base::advice::Advised;
 use crate::base::clock;
 use crate::transport::Transport;
@@ -61,6 +61,8 @@ pub(crate) struct Reporter {
     disk_losses: u64,
     /// Why the latest attempt to take a snapshot failed, if it did.
     pub(crate) snapshot_failure: Option<SnapshotFailure>,
+    /// The last snapshot whose file was found missing or damaged. It counts while it is the latest one.
+    pub(crate) lost_snapshot: Option<LostSnapshot>,
     pub(crate) link_reports: LinkReports,
 }
 

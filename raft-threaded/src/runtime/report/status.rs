@@ -8,7 +8,7 @@ use raft_core::replica::{
     StateMachine,
 };
 use raft_core::wal::{LOG_VERSION, SNAPSHOT_VERSION, SnapshotError};
-use raft_core::{DiskHealth, Index, Member, Members, ProgressState, Status, Time};
+use raft_core::{DiskHealth, EntryId, Index, Member, Members, ProgressState, Status, Time};
 use tracing::warn;
 
 use super::Reporter;
@@ -59,6 +59,7 @@ impl<'a, S: StateMachine> From<&'a Replica<S>> for ReplicaStatus<'a> {
             commands_version: replica.known_versions().commands,
             agreed_version: replica.agreed_version(),
             troubles: replica.troubles(clock::now(), standing::ABANDONED_AFTER),
+            lost_snapshot: None,
         };
         Self {
             status,
@@ -78,6 +79,13 @@ pub(crate) enum SnapshotFailure {
     Error(SnapshotError),
     #[error(transparent)]
     Panic(Box<MachineFailure>),
+}
+
+/// A snapshot whose file is missing or damaged.
+#[derive(Debug)]
+pub(crate) struct LostSnapshot {
+    pub(crate) id: EntryId,
+    pub(crate) error: SnapshotError,
 }
 
 impl Reporter {
@@ -136,8 +144,13 @@ impl Reporter {
         let now = clock::now();
         let troubles = troubles(status, transport, now);
         let data_limit = served.data.map(|[_, limit]| limit);
+        let lost_snapshot = self.lost_snapshot.as_ref();
+        let lost_snapshot = lost_snapshot.filter(|lost| Some(lost.id) == status.snapshot);
         ServerStatus {
-            node: replica.node,
+            node: NodeStatus {
+                lost_snapshot: lost_snapshot.map(|lost| lost.error.to_string()),
+                ..replica.node
+            },
             id: status.identity.member.node.0,
             role: status.role.as_str().to_string(),
             standing: standing::name(status, now),

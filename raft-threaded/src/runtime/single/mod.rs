@@ -51,6 +51,8 @@ pub(crate) struct Single<S: StateMachine, F> {
     backoff: SnapshotBackoff,
     /// Whether the latest attempt to take a snapshot failed for lack of space.
     snapshot_lacks_space: bool,
+    /// When to look for the file of the latest snapshot. `None` while that is under way, and without a data folder.
+    check_snapshot_at: Option<Time>,
     /// Whether the log has no space for its next segment and the next snapshot.
     log_lacks_space: bool,
     /// The clients and orders that the ports for remote clients have refused, and how many of them the history has.
@@ -96,6 +98,7 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
             snapshots,
             backoff: SnapshotBackoff::new(&options),
             snapshot_lacks_space: false,
+            check_snapshot_at: Some(clock::now()),
             log_lacks_space: false,
             refused_by_ports: Arc::default(),
             noted_refusals: 0,
@@ -403,6 +406,7 @@ impl<S: SendMachine, F: Front<S>> LocalReplicas for Single<S, F> {
         let deadlines = [
             self.replica.next_deadline(),
             self.backoff.next_deadline(),
+            self.check_snapshot_at,
             self.state.next_deadline(),
             self.state
                 .reporter
