@@ -151,6 +151,19 @@ fn each_condition_with_an_alert_fails_the_check_or_is_a_warning() {
     }
 }
 
+/// Regression: `check` said nothing while new clients got no session, or about a node that an upgrade had left out.
+#[test]
+fn refused_sessions_and_different_versions_are_warnings() {
+    let ran = check_with(":0", &json!({"refuses_sessions": true, "version": "0.1.1"}));
+    assert!(ran.success, "{}", ran.err);
+    for warning in [
+        "refuses requests of sessions",
+        "versions: 0.1.1 on node 2; an earlier one on node 1",
+    ] {
+        assert!(ran.err.contains(warning), "{}", ran.err);
+    }
+}
+
 #[test]
 fn a_broken_link_fails_the_check_only_if_the_next_failure_could_be_an_outage() {
     for (voters, is_healthy) in [(3, false), (4, true), (5, true)] {

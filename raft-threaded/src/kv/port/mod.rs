@@ -330,6 +330,7 @@ impl RespFront {
             facts: self.facts,
             scripts: self.programs.scripts(),
             max_memory: self.quota.max_memory(),
+            refuses_sessions: self.quota.has_too_many_replies(),
             status,
         };
         let connection = self.connections.get_mut(&token);

@@ -278,7 +278,8 @@ impl Quota {
         }
     }
 
-    fn has_too_many_replies(&self) -> bool {
+    /// Returns whether some requests of sessions are refused. Those for new sessions are the last of them.
+    pub(super) fn has_too_many_replies(&self) -> bool {
         self.plan
             .is_some_and(|plan| self.session_bytes > plan.replies_max())
     }

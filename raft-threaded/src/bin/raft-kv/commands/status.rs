@@ -1,5 +1,6 @@
 //! `raft-kv status`: shows the status of a node.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use serde_json::Value;
@@ -81,6 +82,25 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 pub(super) fn seconds_since_1970() -> u64 {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     now.map_or(0, |now| now.as_secs())
+}
+
+/// Returns a sentence with the version of each node, if they differ.
+pub(super) fn different_versions<'a>(
+    statuses: impl IntoIterator<Item = &'a Value>,
+) -> Option<String> {
+    let mut nodes = BTreeMap::<&str, Vec<String>>::new();
+    for status in statuses {
+        let version = status["version"].as_str().unwrap_or("an earlier one");
+        nodes
+            .entry(version)
+            .or_default()
+            .push(format!("node {}", status["id"]));
+    }
+    let places = nodes
+        .iter()
+        .map(|(version, nodes)| format!("{version} on {}", nodes.join(", ")));
+    let places = places.collect::<Vec<_>>().join("; ");
+    (nodes.len() > 1).then(|| format!("the nodes run different versions: {places}"))
 }
 
 /// Returns the rows that are sentences. Older servers do not send all fields.

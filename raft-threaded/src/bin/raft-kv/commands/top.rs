@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::status::{disk_state, size};
+use super::status::{different_versions, disk_state, size};
 use crate::args;
 use crate::clock::{now, sleep};
 use crate::failure::{Failure, note_output};
@@ -130,6 +130,9 @@ fn table(nodes: &[String], samples: &[Sample], before: Option<(Duration, &[Sampl
         );
     }
     text.push_str(&cluster_warning(nodes, samples));
+    if let Some(versions) = different_versions(samples.iter().flatten()) {
+        let _ = writeln!(text, "{versions}");
+    }
     let differences = samples.iter().flatten();
     let differences = differences.filter_map(|status| status["divergence"]["text"].as_str());
     for difference in differences.collect::<BTreeSet<_>>() {
@@ -205,6 +208,22 @@ mod tests {
         let nodes = ["db1:6379".to_string()];
         let status = json!({"disk": "healthy", "space": {"free_bytes": 3_u64 << 30}});
         assert!(table(&nodes, &[Ok(status)], None).ends_with("  healthy, 3.0 GiB free\n"));
+    }
+
+    /// Regression: an operator had to ask each node to find the one that an upgrade had left out.
+    #[test]
+    fn versions_are_shown_if_they_differ() {
+        let nodes = ["db1:6379", "db2:6379"].map(str::to_string);
+        let beside = |version: &str| {
+            let first = json!({"id": 1, "version": "0.1.1"});
+            table(
+                &nodes,
+                &[Ok(first), Ok(json!({"id": 2, "version": version}))],
+                None,
+            )
+        };
+        assert!(beside("0.1.0").ends_with("versions: 0.1.0 on node 2; 0.1.1 on node 1\n"));
+        assert!(!beside("0.1.1").contains("versions"));
     }
 
     /// Regression: a node with wrong data was shown as healthy.

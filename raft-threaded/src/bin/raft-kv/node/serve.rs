@@ -126,7 +126,8 @@ fn serve(
         let data = options.server.data.display();
         let clients = options.clients;
         let peers = options.server.listen;
-        tracing::info!(%clients, %peers, %data, "serving");
+        let version = env!("CARGO_PKG_VERSION");
+        tracing::info!(%clients, %peers, %data, %version, "serving");
         let identity = started.identity();
         if identity.cluster == ClusterId::NONE {
             let node = identity.member.node;

@@ -29,6 +29,8 @@ pub(crate) struct NodeView<'a> {
     pub(crate) scripts: usize,
     /// The quota for the data; 0 if there is none.
     pub(crate) max_memory: u64,
+    /// Whether sessions take so much memory that some of their requests are refused.
+    pub(crate) refuses_sessions: bool,
     pub(crate) status: &'a dyn Fn() -> ServerStatus,
 }
 
@@ -70,7 +72,7 @@ pub(crate) fn answer(local: &Local, connection: &mut Connection, node: &NodeView
         Local::Info(sections) => info::info(sections, node),
         Local::Role => info::role_reply(&(node.status)()),
         Local::RaftMembers => admin::members(&(node.status)()),
-        Local::RaftStatus => match troubles::status_json(&(node.status)()) {
+        Local::RaftStatus => match troubles::status_json(&(node.status)(), node.refuses_sessions) {
             Ok(json) => Reply::text(json),
             Err(error) => Reply::Error(format!("ERR {error}")),
         },

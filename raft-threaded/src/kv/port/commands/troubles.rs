@@ -15,6 +15,7 @@ struct StatusWithTroubles<'a> {
     troubles: Vec<Listed>,
     commands_version: u32,
     agreed_version: u32,
+    refuses_sessions: bool,
 }
 
 #[derive(Serialize)]
@@ -24,7 +25,10 @@ struct Listed {
     fails_check: bool,
 }
 
-pub(super) fn status_json(status: &ServerStatus) -> serde_json::Result<String> {
+pub(super) fn status_json(
+    status: &ServerStatus,
+    refuses_sessions: bool,
+) -> serde_json::Result<String> {
     let troubles = status.troubles();
     let troubles = troubles.iter().map(|trouble| listed(trouble, status));
     let troubles = troubles.collect();
@@ -33,6 +37,7 @@ pub(super) fn status_json(status: &ServerStatus) -> serde_json::Result<String> {
         troubles,
         commands_version: status.node.commands_version,
         agreed_version: status.node.agreed_version,
+        refuses_sessions,
     })
 }
 

@@ -4,7 +4,7 @@ mod warnings;
 
 use serde_json::Value;
 
-use super::status::{disk_state, shown};
+use super::status::{different_versions, disk_state, shown};
 use crate::failure::Failure;
 use crate::request::{STATUS_TIMEOUT, ask_status, call, confirming_read};
 use crate::{args, tolerance};
@@ -68,6 +68,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     } else {
         warnings.extend(texts);
     }
+    warnings.extend(different_versions(&statuses));
     warnings.extend(warnings::of_cluster(&statuses));
     for warning in warnings {
         eprintln!("raft-kv: warning: {warning}");

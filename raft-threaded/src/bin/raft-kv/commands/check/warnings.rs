@@ -1,4 +1,4 @@
-//! The conditions that have an alert in `deploy/alerts.yaml`, but do not stand in the way of a restart.
+//! The conditions that need attention, but do not stand in the way of a restart. Most have an alert in `deploy/alerts.yaml`.
 //!
 //! The thresholds are those of the alerts. An alert can look at the past, but a status only has counts since the node's start.
 
@@ -34,6 +34,10 @@ pub(super) fn of_node(status: &Value) -> Vec<String> {
         if let Some(count @ 1..) = status[field].as_u64() {
             warnings.push(format!("{meaning} since its start: {count}"));
         }
+    }
+    if status["refuses_sessions"] == true {
+        let text = "it refuses requests of sessions, which take too much of the quota: use fewer, or set serve --quota-mib";
+        warnings.push(text.to_string());
     }
     let disk_bytes = number("/space/total_bytes");
     let used_disk_bytes = disk_bytes
