@@ -297,6 +297,19 @@ fn a_peer_of_another_cluster_is_refused_on_both_sides() {
     }
 }
 
+/// Regression: the exit code was 1, so systemd started the node again and again.
+#[test]
+fn an_invalid_password_file_is_a_usage_error_and_a_missing_one_is_not() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("password");
+    let data = folder.path().join("data");
+    let mut arguments = serve(data.to_str().unwrap(), free_port(), free_port());
+    arguments.push(format!("--require-pass-file={}", file.display()));
+    assert!(refused(&arguments).contains("cannot read the password"));
+    std::fs::write(&file, "# sesame\n").unwrap();
+    assert!(usage_error(&arguments).contains("only comments"));
+}
+
 #[test]
 fn verbs_send_the_password_from_rediscli_auth() {
     let mut cluster = Cluster::new(1);

@@ -267,10 +267,10 @@ impl Settings {
     pub(super) fn access(&self) -> Result<Access, Failure> {
         let read = |file: &PathBuf| {
             Password::from_file(file).map_err(|error| {
-                if matches!(error, PasswordError::Missing { .. }) {
-                    not_understood(error.to_string())
+                if let PasswordError::Unreadable { error: cause, .. } = &error {
+                    unreadable(cause, error.to_string())
                 } else {
-                    error.into()
+                    not_understood(error.to_string())
                 }
             })
         };
