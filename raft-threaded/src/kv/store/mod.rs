@@ -48,7 +48,7 @@ pub(crate) const VALUE_BYTES_MAX: usize = 8 << 20;
 
 /// The maximum size of the values in one reply.
 pub(super) const REPLY_BYTES_MAX: usize = 64 << 20;
-/// The size of the values in one reply above which none of them is copied.
+/// The size of the values in one reply above which they are not copied.
 const COPIED_REPLY_BYTES_MAX: usize = 256 << 10;
 /// The maximum number of bytes that appends in a transaction may copy, because nothing else runs meanwhile.
 pub(super) const MOVED_BYTES_MAX: usize = 256 << 20;
@@ -229,7 +229,16 @@ impl KvStore {
         Some(taken)
     }
 
-    fn get_many(&self, keys: &[Bytes]) -> Reply {
+    /// Answers `GET`, after `earlier_bytes` of the same reply.
+    fn get_one(&self, key: &[u8], earlier_bytes: usize) -> Reply {
+        Reply::optional(
+            self.pair(key)
+                .map(|pair| value_for_reply(pair, earlier_bytes)),
+        )
+    }
+
+    /// Answers `MGET`, after `earlier_bytes` of the same reply.
+    fn get_many(&self, keys: &[Bytes], earlier_bytes: usize) -> Reply {
         let pairs: Vec<Option<&Pair>> = keys.iter().map(|key| self.pair(key)).collect();
         let bytes: usize = pairs.iter().flatten().map(|pair| pair.value().len()).sum();
         if bytes > REPLY_BYTES_MAX {
@@ -237,12 +246,7 @@ impl KvStore {
                 "ERR a reply of {bytes} bytes exceeds the limit of {REPLY_BYTES_MAX} bytes"
             ));
         }
-        // The queries of many clients are answered before the first reply counts as their memory.
-        let to_bytes = if bytes > COPIED_REPLY_BYTES_MAX {
-            Pair::to_shared_bytes
-        } else {
-            Pair::to_bytes
-        };
+        let to_bytes = |pair: &Pair| value_for_reply(pair, earlier_bytes + bytes);
         let reply = |pair: Option<&Pair>| Reply::optional(pair.map(to_bytes));
         Reply::Array(pairs.into_iter().map(reply).collect())
     }
@@ -366,6 +370,8 @@ impl KvStore {
                     self.execute(command)
                 }
                 Step::Read(_) if bytes > REPLY_BYTES_MAX => replies_too_large(),
+                Step::Read(KvQuery::Get(key)) => self.get_one(&key, bytes),
+                Step::Read(KvQuery::MGet(keys)) => self.get_many(&keys, bytes),
                 Step::Read(query) => self.answer(&query, self.expiries.clock()),
             };
             bytes += reply.bytes();
@@ -449,8 +455,8 @@ impl KvStore {
 
     pub(super) fn answer(&self, query: &KvQuery, clock: Span) -> Reply {
         match query {
-            KvQuery::Get(key) => Reply::optional(self.pair(key).map(Pair::to_bytes)),
-            KvQuery::MGet(keys) => self.get_many(keys),
+            KvQuery::Get(key) => self.get_one(key, 0),
+            KvQuery::MGet(keys) => self.get_many(keys, 0),
             KvQuery::Exists(keys) => {
                 Reply::number(keys.iter().filter(|key| self.get(key).is_some()).count())
             }
@@ -476,6 +482,16 @@ impl KvStore {
                 Reply::Array(versions.map(|version| Reply::number(version.0)).collect())
             }
         }
+    }
+}
+
+/// Returns a value for a reply of at least this size. A large reply shares its values with the store, because the requests of many
+/// clients are answered before the first reply counts as their memory.
+fn value_for_reply(pair: &Pair, reply_bytes: usize) -> Bytes {
+    if reply_bytes > COPIED_REPLY_BYTES_MAX {
+        pair.to_shared_bytes()
+    } else {
+        pair.to_bytes()
     }
 }
 

@@ -96,3 +96,21 @@ fn a_time_of_day_has_its_meaning_only_after_the_agreement() {
     store.execute(KvCommand::Persist("key:0".into()));
     assert_eq!(store.execute(expire(7)), Reply::Integer(0));
 }
+
+/// Each node copied up to 64 MiB for a transaction of many small reads, outside of the memory for clients.
+#[test]
+fn a_large_reply_to_a_transaction_shares_its_values_with_the_store() {
+    for query in [KvQuery::Get("a".into()), KvQuery::MGet(vec!["a".into()])] {
+        let mut store = KvStore::default();
+        store.apply_at(1, set("a", "x".repeat(4_000)));
+        let steps = vec![Step::Read(query); 100];
+        let mut last = store.do_all(&Watched::default(), steps);
+        while let Reply::Array(mut replies) = last {
+            last = replies.pop().unwrap();
+        }
+        let Reply::Bulk(value) = last else {
+            panic!("expected a value, found {last:?}");
+        };
+        assert_eq!(value.as_ptr(), store.get(b"a").unwrap().as_ptr());
+    }
+}
