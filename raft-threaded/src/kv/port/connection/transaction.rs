@@ -22,6 +22,8 @@ pub(crate) struct Transaction {
     asked: Vec<Bytes>,
     /// The watched keys.
     watched: Watched,
+    /// Their total length.
+    watched_bytes: usize,
     /// Whether a `WATCH` failed, so that `EXEC` must fail, too.
     blind: bool,
 }
@@ -61,12 +63,7 @@ impl Transaction {
         let queued = queued.map_or(0, |queued| {
             queued.bytes + spare_items(queued) * size_of::<Item>()
         });
-        let watched = self
-            .watched
-            .0
-            .iter()
-            .map(|(key, _)| size_of::<(Bytes, Index)>() + key.len());
-        queued + watched.sum::<usize>()
+        queued + self.watched_bytes + self.watched.0.len() * size_of::<(Bytes, Index)>()
     }
 
     /// Whether a request is queued for `EXEC` instead of being executed.
@@ -100,14 +97,14 @@ impl Transaction {
     /// Executes `UNWATCH`.
     pub(crate) fn forget_watched(&mut self) -> Reply {
         self.watched = Watched::default();
+        self.watched_bytes = 0;
         self.blind = false;
         Reply::OK
     }
 
     /// Starts `WATCH`: returns the query for the entries that wrote these keys last.
     pub(crate) fn ask(&mut self, keys: Vec<Bytes>) -> Result<KvQuery, Reply> {
-        let watched = self.watched.0.iter().map(|(key, _)| key.len());
-        let bytes: usize = watched.chain(keys.iter().map(Bytes::len)).sum();
+        let bytes = self.watched_bytes + keys.iter().map(Bytes::len).sum::<usize>();
         if keys.len() > WATCHED_MAX || bytes > WATCHED_BYTES_MAX {
             return Err(self.watch_too_much());
         }
@@ -118,7 +115,7 @@ impl Transaction {
     /// Refuses a `WATCH` that exceeds a limit. `EXEC` will fail, too, because not every client checks the reply to
     /// `WATCH`.
     fn watch_too_much(&mut self) -> Reply {
-        self.watched = Watched::default();
+        self.forget_watched();
         self.blind = true;
         Reply::Error(format!(
             "ERR more than {WATCHED_MAX} keys, or {WATCHED_BYTES_MAX} bytes of them, are watched"
@@ -139,6 +136,7 @@ impl Transaction {
             };
             // If a key is watched twice, the first version counts.
             if !self.watched.0.iter().any(|(watched, _)| *watched == key) {
+                self.watched_bytes += key.len();
                 self.watched.0.push((key, Index(version.unsigned_abs())));
             }
         }
@@ -236,6 +234,18 @@ impl Transaction {
 mod tests {
     use super::*;
     use crate::kv::parse::table::parse;
+
+    #[test]
+    fn a_watched_key_counts_once_until_it_is_forgotten() {
+        let mut transaction = Transaction::default();
+        for _ in 0..2 {
+            transaction.ask(vec!["key".into()]).unwrap();
+            transaction.found(Reply::Array(vec![Reply::Integer(1)]));
+            assert_eq!(transaction.bytes(), 3 + size_of::<(Bytes, Index)>());
+        }
+        transaction.forget_watched();
+        assert_eq!(transaction.bytes(), 0);
+    }
 
     /// Commands that the node answers alone were not counted, so a client could occupy any amount of memory.
     #[test]

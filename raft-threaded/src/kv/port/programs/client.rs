@@ -11,7 +11,7 @@
 //! Invariant: a client in the table has a program, except between [`Programs::answer`] and [`Programs::release`].
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use mio::Token;
 use raft_core::replica::RequestError;
@@ -207,10 +207,9 @@ impl Task {
     }
 }
 
-/// Returns whether an error is one with which a worker or the leader refuses a program. Their messages do not tell it from an
-/// error of the script.
-fn is_refusal(error: &str) -> bool {
-    let of_replica = [
+/// The usual errors with which a replica refuses the transaction of a program.
+static REFUSALS_OF_REPLICA: LazyLock<[String; 8]> = LazyLock::new(|| {
+    let causes = [
         Rejection::NoQuorum.into(),
         Rejection::Transferring.into(),
         Rejection::Halted.into(),
@@ -220,9 +219,15 @@ fn is_refusal(error: &str) -> bool {
         RequestError::Unknown.into(),
         ClientError::Overloaded,
     ];
+    causes.map(|cause| refusal(&cause))
+});
+
+/// Returns whether an error is one with which a worker or the leader refuses a program. Their messages do not tell it from an
+/// error of the script.
+fn is_refusal(error: &str) -> bool {
     Shortage::ALL.map(Shortage::error).contains(&error)
         || [BUSY_WAITING, BUSY_CONTENDED].contains(&error)
-        || of_replica.iter().any(|cause| refusal(cause) == error)
+        || REFUSALS_OF_REPLICA.iter().any(|refusal| refusal == error)
 }
 
 impl Programs {
