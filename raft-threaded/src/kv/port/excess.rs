@@ -74,7 +74,7 @@ impl RespFront {
 
     /// Returns a connection that grows, or another one whose end frees more memory. Unsent replies stay until they are read, so
     /// those of others do not count.
-    fn largest(&self, growing: Token, further_bytes: u64) -> Option<Token> {
+    pub(super) fn largest(&self, growing: Token, further_bytes: u64) -> Option<Token> {
         // A connection that is being ended gets no further replies.
         let own = self.connections.get(&growing).filter(|own| !own.is_cut())?;
         let own_bytes = own.bytes() as u64 + further_bytes;

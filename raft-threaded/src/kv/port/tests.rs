@@ -402,6 +402,29 @@ fn clients_that_never_read_are_disconnected_with_an_error() {
     assert_eq!(port.front.due.budget.share(), MEMORY);
 }
 
+/// A node that was short of memory ended each connection that grew, and kept the idle one that had taken the memory.
+#[test]
+fn the_connection_whose_end_frees_most_memory_is_the_largest() {
+    let mut port = TestPort::open();
+    port.requests_for("GET a\r\n", 1);
+    let second = TcpStream::connect(port.client.get_ref().peer_addr().unwrap()).unwrap();
+    let _first = core::mem::replace(&mut port.client, BufReader::new(second));
+    let key = "k".repeat(50_000);
+    let watch = port.requests_for(&format!("*2\r\n$5\r\nWATCH\r\n$50000\r\n{key}\r\n"), 1);
+    port.reply(&watch[0], Reply::Array(vec![Reply::Integer(1)]));
+    let tokens = Vec::from_iter(port.front.connections.keys().copied());
+    let [growing, watching] = tokens[..] else {
+        panic!("expected two connections, found {tokens:?}");
+    };
+    assert_eq!(port.front.largest(growing, 0), Some(watching));
+    assert_eq!(port.front.largest(growing, 1 << 20), Some(growing));
+
+    // An unsent reply would stay after the end of its connection.
+    let read = port.requests_for("GET big\r\n", 1);
+    port.front.answer(read[0].0, Ok(large()));
+    assert_eq!(port.front.largest(growing, 1 << 20), Some(growing));
+}
+
 /// Returns the request as text: `R` for a read, `W` for a write, `L` for a read in the log, each with its key.
 fn short(request: &Issued) -> String {
     let key = |key: &Bytes| String::from_utf8_lossy(key).into_owned();

@@ -69,6 +69,10 @@ impl Node {
 
     /// Receives a command of a client. In its words, `~` stands for a space.
     fn receive(&mut self, client: usize, text: &str) {
+        self.receive_with(client, text, Reads::default());
+    }
+
+    fn receive_with(&mut self, client: usize, text: &str, reads: Reads) {
         let words = text.split(' ').map(|word| word.replace('~', " ").into());
         let mut words: Vec<Bytes> = words.collect();
         let parsed = table::parse(&mut words).unwrap();
@@ -76,7 +80,6 @@ impl Node {
             panic!("{text} is no program");
         };
         let from = (Token(client), Slot::default());
-        let reads = Reads::default();
         self.programs.begin(from, program, reads, self.now);
     }
 
@@ -347,6 +350,19 @@ fn a_refusal_is_confirmed_by_a_read() {
     node.apply(KvCommand::FlushAll);
     node.carry_out(requests);
     assert_eq!(node.finish(), ["1: :7"]);
+}
+
+/// A node that was cut off refused all scripts with `STALE`. Its history took that for their own errors, and showed no outage.
+#[cfg(feature = "scripts")]
+#[test]
+fn a_script_on_a_stale_state_is_a_failure_and_its_own_error_is_none() {
+    let mut node = Node::alone();
+    let script = "eval_ro return~redis.error_reply('STALE~own') 0";
+    let age_max = std::time::Duration::from_secs(1);
+    node.receive_with(1, script, Reads::Stale(Some(age_max)));
+    node.receive_with(2, script, Reads::Stale(None));
+    assert_eq!(node.finish(), ["1: -STALE", "2: -STALE"]);
+    assert_eq!(node.programs.take_failures(), [(Token(1), Slot::default())]);
 }
 
 /// A script of `SCRIPT LOAD` was forgotten after a thousand others.
