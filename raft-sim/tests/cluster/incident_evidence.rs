@@ -202,3 +202,17 @@ fn one_history_that_names_no_members_is_not_taken_for_the_cluster() {
         "not known: the files do not name the members, so they may lack some; otherwise none";
     check(&[(1, restarted("remark nothing"))], &[unknown], &[]);
 }
+
+/// Regression: the history of another cluster's node stood in for a missing one, and the summary said "none" without a remark.
+#[test]
+fn histories_of_different_clusters_are_told_apart() {
+    let are_strangers = |first: Notes| {
+        let second = process(0, THREE, 50, "running ");
+        summary(&[(1, first), (2, second)]).contains("are from different clusters")
+    };
+    assert!(are_strangers(process(0, ALONE, 50, "running ")));
+    let before_solo = process(0, THREE, 10, "stopped stopped");
+    let after_solo = process(20, ALONE, 50, "running ");
+    assert!(!are_strangers([before_solo, after_solo].concat()));
+    assert!(!are_strangers(restarted("members a node knows no members")));
+}

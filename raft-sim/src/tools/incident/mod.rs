@@ -19,6 +19,7 @@
 //! ```
 
 mod clocks;
+mod clusters;
 mod evidence;
 mod links;
 mod members;
@@ -35,6 +36,7 @@ use raft_core::record::{Archive, Calendar, History, Kind, Recording};
 use raft_core::{ClusterId, NodeId, Term, Time};
 
 use self::clocks::{Shift, align, calendar_offset};
+use self::clusters::{Lineage, Source};
 use self::evidence::{Covered, Evidence, Gap, Notes};
 use self::links::{BadLink, Passed};
 use self::members::Members;
@@ -55,8 +57,8 @@ pub struct Incident {
     outages: Vec<Outage>,
     gaps: Vec<Gap>,
     knows_members: bool,
-    /// For each history, the first digits of the clusters to which its node belonged.
-    lineages: Vec<BTreeSet<String>>,
+    /// One for each history.
+    lineages: Vec<Lineage>,
     /// A line about each history, and about each file that cannot be read.
     sources: Vec<String>,
 }
@@ -66,7 +68,7 @@ pub struct Incident {
 struct Collected {
     notes: Notes,
     covered: Covered,
-    lineages: Vec<BTreeSet<String>>,
+    lineages: Vec<Lineage>,
     sources: Vec<String>,
 }
 
@@ -75,8 +77,10 @@ impl Collected {
     fn add_history(&mut self, name: &str, history: History) {
         let node = history.node;
         let configurations = history.notes.iter().filter_map(Members::of);
-        self.lineages
-            .push(configurations.map(|members| members.cluster).collect());
+        self.lineages.push(Lineage {
+            name: name.to_string(),
+            clusters: configurations.map(|members| members.cluster).collect(),
+        });
 
         let starts = history.notes.iter().map(|note| note.at);
         let ends = history.notes.iter().map(|note| note.at + note.length);
@@ -215,35 +219,22 @@ impl Incident {
         self.nodes.iter().all(same) && self.broken().is_empty()
     }
 
-    /// Returns the names of two recordings whose nodes never belonged to the same cluster, not even through the other nodes.
-    /// The clusters of one history, such as those before and after `solo`, count as one.
+    /// Returns the names of two recordings or histories whose nodes never belonged to the same cluster, not even through the
+    /// other nodes. The clusters of one history, such as those before and after `solo`, count as one.
     #[must_use]
     pub fn strangers(&self) -> Option<(&str, &str)> {
-        let mut others: Vec<&Replayed> = self.nodes.iter().collect();
+        let recordings = self.nodes.iter().map(Source::Recording);
+        let histories = self.lineages.iter().map(Source::History);
+        let mut others: Vec<Source<'_>> = recordings.chain(histories).collect();
         // A node that was in no cluster may have been about to join one.
-        others.retain(|node| !node.clusters.is_empty());
+        others.retain(|source| source.names_cluster());
         let first = *others.first()?;
-        let mut known = first.clusters.clone();
-        let is_related = |node: &Replayed, known: &BTreeSet<ClusterId>| {
-            let mut own = node.clusters.iter();
-            own.any(|own| known.iter().any(|other| self.are_related(*own, *other)))
-        };
-        // The group around the first node grows by each node that shares a cluster with it. Any node that is left is a stranger.
-        while let Some(place) = others.iter().position(|node| is_related(node, &known)) {
-            known.extend(&others.remove(place).clusters);
+        // The group around the first file grows by each file that shares a cluster with it. Any file that is left is a stranger.
+        let mut reached = vec![first];
+        while let Some(known) = reached.pop() {
+            reached.extend(others.extract_if(.., |other| other.shares_cluster(known)));
         }
-        Some((&first.name, &others.first()?.name))
-    }
-
-    /// Whether two clusters are the same, or the node of one history has belonged to both.
-    fn are_related(&self, one: ClusterId, other: ClusterId) -> bool {
-        // A history has only the first digits of each id.
-        let names = |lineage: &BTreeSet<String>, cluster: ClusterId| {
-            let cluster = cluster.to_string();
-            lineage.iter().any(|digits| cluster.starts_with(digits))
-        };
-        let mut lineages = self.lineages.iter();
-        one == other || lineages.any(|lineage| names(lineage, one) && names(lineage, other))
+        Some((first.name(), others.first()?.name()))
     }
 
     /// Returns the broken rules, in words.
