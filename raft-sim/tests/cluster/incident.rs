@@ -1,12 +1,12 @@
 //! Recordings of several nodes, replayed and put together.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::OnceLock;
 
 use raft_core::record::{Occasion, RecordedNode, Recording};
 use raft_core::{
-    Bytes, ClusterId, Configuration, Event, GroupId, Identity, Input, Member, Node, NodeId,
-    Options, Restored, Span, StorageId, Time,
+    Action, Bytes, ClusterId, Configuration, Event, GroupId, Identity, Input, Member, Node, NodeId,
+    Options, RequestId, Restored, Span, StorageId, Time,
 };
 use raft_sim::incident::{Incident, Outage, ScheduleRefusal};
 use raft_sim::{FaultKind, Happening, Profile, RegisterWorkload, Simulation, Trace};
@@ -80,6 +80,11 @@ fn overlapping_recordings_count_once() {
 
 /// Returns the recording of a node that is a cluster of its own.
 fn alone(cluster: u128) -> (NodeId, Bytes) {
+    alone_with(cluster, Input::Tick)
+}
+
+/// Does the same for a node that gets this input after its election.
+fn alone_with(cluster: u128, input: Input) -> (NodeId, Bytes) {
     let node = NodeId(1);
     let store = StorageId(cluster);
     let identity = Identity {
@@ -92,7 +97,15 @@ fn alone(cluster: u128) -> (NodeId, Bytes) {
     let node_of = Node::new(Time(0), options, restored).expect("a new store is valid");
     let mut recorded = RecordedNode::new(node_of);
     recorded.record(1 << 20);
-    let (at, input) = (Time(1), Input::Campaign);
+    let at = Time(1);
+    let mut election = VecDeque::from([Input::Campaign]);
+    while let Some(input) = election.pop_front() {
+        for action in recorded.step(Event { at, input }) {
+            if let Action::Persist(persist) = action {
+                election.push_back(persist.persisted());
+            }
+        }
+    }
     recorded.step(Event { at, input });
     let file = recorded.recording(&Occasion::new("a test", at, 0));
     (node, file.expect("a recording").concat().into())
@@ -104,6 +117,18 @@ fn recordings_of_different_clusters_are_detected() {
     let incident = Incident::new(strangers.iter().map(named));
     assert_eq!(incident.strangers(), Some(("node-1.rec", "node-1.rec")));
     assert_eq!(incidents()[0].strangers(), None);
+}
+
+/// Regression: an operator mistyped the id of a node, and the summary of the recording listed an outage.
+#[test]
+fn a_refused_order_in_a_recording_is_no_outage() {
+    let order = Input::TransferLeadership {
+        request: RequestId(1),
+        to: Some(NodeId(9)),
+    };
+    let incident = Incident::new([named(&alone_with(1, order))]);
+    assert!(incident.to_string().contains("node 9"), "{incident}");
+    assert_eq!(incident.outages(), [], "{incident}");
 }
 
 #[test]

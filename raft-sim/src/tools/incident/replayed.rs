@@ -6,8 +6,8 @@ use std::ops::RangeInclusive;
 
 use raft_core::record::{Call, Journal, Kind, Note, Recording, Step};
 use raft_core::{
-    Action, Boot, ClusterId, Envelope, Input, LeaderChange, NodeId, Outcome, RoleKind, Status,
-    Term, Time,
+    Action, Boot, ClusterId, Envelope, Input, LeaderChange, NodeId, Outcome, Rejection, RoleKind,
+    Status, Term, Time,
 };
 
 use super::promises::Promises;
@@ -165,7 +165,7 @@ impl Replayed {
             if let Action::Resolve { outcome, .. } = action
                 && let Some(error) = failure(outcome)
             {
-                journal.note(now, Kind::Failed, error);
+                journal.note(now, kind_of_failure(outcome), error);
             }
         }
     }
@@ -285,5 +285,17 @@ fn failure(outcome: &Outcome) -> Option<String> {
         | Outcome::Alone { .. }
         | Outcome::Emptied
         | Outcome::ReadReady(_) => None,
+    }
+}
+
+/// Returns whether a request without success counts towards an outage. The refusal of an order does not.
+const fn kind_of_failure(outcome: &Outcome) -> Kind {
+    if matches!(
+        outcome,
+        Outcome::Rejected(Rejection::Change(_) | Rejection::Transfer(_))
+    ) {
+        Kind::Refused
+    } else {
+        Kind::Failed
     }
 }
