@@ -2,7 +2,7 @@
 #![expect(missing_docs, reason = "it is a program for a fuzzer")]
 
 // Programs with a switch for each bug. The variable `BUG` selects one, and `ON_NODES` fuzzes it in a cluster.
-#[path = "../../raft-sim/tests/cluster/own_code"]
+#[path = "../../raft-sim/tests/long/own_code"]
 #[allow(
     dead_code,
     clippy::unwrap_used,

@@ -8,7 +8,7 @@
 
 #[path = "cluster/links.rs"]
 mod links;
-#[path = "cluster/remote/load.rs"]
+#[path = "long/remote/load.rs"]
 mod load;
 mod planted_page;
 

@@ -5,18 +5,13 @@
 mod seeded;
 
 mod api;
-mod faults;
 mod groups;
 mod histories;
-mod journals;
-mod operators;
 #[cfg(feature = "processors")]
 mod processors;
-mod recordings;
 #[cfg(test)]
 mod remote;
 mod sessions;
 #[cfg(feature = "described")]
 mod simple;
-mod snapshots;
 mod versions;

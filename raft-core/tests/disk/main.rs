@@ -2,7 +2,5 @@
 
 mod folder;
 mod golden;
-mod reserve;
 mod shared;
 mod wal;
-mod wal_changes;

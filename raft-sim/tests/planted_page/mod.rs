@@ -59,7 +59,7 @@ fn never_first(rows: &[Row]) -> String {
     };
     format!(
         "\n{untrusted}\nThe explorer tests I8, because its nodes do not check themselves (`docs/explorer.md`). \
-         `tests/planted_bugs.rs`\ntests V5, and `tests/cluster/simulation.rs` tests I19 and a state machine's own invariants.\n"
+         `tests/planted_bugs.rs`\ntests V5, and `tests/long/simulation.rs` tests I19 and a state machine's own invariants.\n"
     )
 }
 

@@ -1,4 +1,6 @@
 //! `raft-kv` and hosts under faults and upgrades, checked with the tools of `raft-sim`.
+//!
+//! These tests run with `cargo test --test faults`, and not with a plain `cargo test`.
 
 #![cfg(feature = "raft-kv")]
 #![expect(
@@ -8,10 +10,13 @@
 )]
 
 mod clients;
+mod full_disks;
 mod histories;
 mod hosts;
 mod links;
 mod logged;
+mod memory;
+mod processes;
 mod processor;
 mod recordings;
 mod simulated_kv;

@@ -411,7 +411,7 @@ impl<'a> Walker<'a> {
     }
 
     /// Removes replies without effect from the network. Most have none because the requester has moved on. A
-    /// late one could make a leader send earlier, but other events cause the same. `tests/cluster/explorer.rs` compares
+    /// late one could make a leader send earlier, but other events cause the same. `tests/long/explorer.rs` compares
     /// the results.
     fn forget(&mut self, messages: &mut Vec<u32>, sums: &mut [u64], node: usize, done: &Step) {
         let is_new = |id: u32| done.sent.iter().any(|message| message.id == id);

@@ -2,7 +2,6 @@
 
 mod direct_calls;
 mod evidence;
-mod full_disks;
 mod leases;
 mod limits;
 mod read_errors;

@@ -361,7 +361,7 @@ fn with_a_past() -> Bytes {
 /// nodes or calls changed last.
 #[test]
 fn a_changed_recording_form_needs_a_new_format_number() {
-    const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/recordings.rec");
+    const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/long/recordings.rec");
     // A new version number alone is no reason to write the file again, which would hide a changed form.
     let file = std::fs::read(FILE).map(|file| with_version(&file, env!("CARGO_PKG_VERSION")));
     let read = file.ok().map(|file| Recording::read(&file.into()));

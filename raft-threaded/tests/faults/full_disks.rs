@@ -1,15 +1,22 @@
 //! The way out of a full disk, on small file systems.
 
+use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::Duration;
 use std::{env, fs, thread};
 
-use raft_core::Rejection;
-use raft_core::replica::RequestError;
-use raft_threaded::{ClientPort, Password, RemoteAdmin, RemoteOptions, load_backup};
+use raft_core::replica::{Applied, Described, RequestError, Simple, SimpleMachine};
+use raft_core::{ClusterId, GroupId, NodeId, Rejection, Span};
+use raft_threaded::{
+    Client, ClientError, ClientPort, Force, Host, HostOptions, Password, RemoteAdmin,
+    RemoteOptions, Seat, Server, ServerOptions, init, init_host, load_backup,
+};
+use tempfile::TempDir;
 
-use super::*;
-use crate::support::{fill_file_system, mount_small_disk, own_file_system};
+use crate::support::{eventually, fill_file_system, free_port, mount_small_disk, own_file_system};
 
+const PATIENCE: Duration = Duration::from_secs(60);
+const ALL: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 const MIB: u64 = 1 << 20;
 
 /// Counts the bytes of its commands. If it `grows`, it keeps them.
@@ -57,7 +64,32 @@ const fn text(grows: bool) -> Simple<Text> {
     })
 }
 
+/// The data folders and options of hosts that know each other.
+struct Hosts {
+    options: BTreeMap<u64, HostOptions>,
+    folder: TempDir,
+}
+
 impl Hosts {
+    fn new(count: u64) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let addresses: Vec<_> = (1..=count)
+            .map(|id| (NodeId(id), format!("127.0.0.1:{}", free_port())))
+            .collect();
+        let options = addresses.iter().map(|(node, address)| {
+            let data = folder.path().join(node.to_string());
+            init_host(*node, ClusterId(7), &data).unwrap();
+            let mut options = HostOptions::new(data, address.parse().unwrap(), addresses.clone());
+            options.log.segment_bytes = MIB;
+            options.node.request_timeout = Span::from_millis(2_000);
+            (node.0, options)
+        });
+        Self {
+            options: options.collect(),
+            folder,
+        }
+    }
+
     /// Gives a host that has not started a disk of its own, below a mount point.
     fn give_disk(&mut self, id: u64, mounted: &Path, bytes: u64) -> std::path::PathBuf {
         let disk = mount_small_disk(&mounted.join(id.to_string()), bytes);
@@ -148,6 +180,7 @@ fn back_up(client: &TextClient) -> usize {
 #[test]
 fn three_hosts_that_their_groups_have_filled_are_read_and_emptied() {
     const GROUPS: u64 = 100;
+    let _processor = crate::processor::reserve();
     let Some(mounted) = own_file_system("-t tmpfs") else {
         return;
     };
