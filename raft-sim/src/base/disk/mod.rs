@@ -319,7 +319,7 @@ impl MemoryDisk {
                     let from = index(block * size);
                     let to = index((block + 1) * size).min(file.bytes.len());
                     if bytes.len() < to {
-                        bytes.resize(to, 0);
+                        resize(&mut bytes, to);
                     }
                     if survives {
                         bytes[from..to].copy_from_slice(&file.bytes[from..to]);
@@ -445,8 +445,8 @@ impl MemoryDisk {
             });
         }
         if let Some(open) = contents.files.get_mut(&file.0) {
-            open.bytes.resize(index(length), 0);
-            open.synced.resize(index(length), 0);
+            resize(&mut open.bytes, index(length));
+            resize(&mut open.synced, index(length));
             open.unsynced.retain_mut(|(offset, bytes)| {
                 *bytes = length.saturating_sub(*offset).min(*bytes);
                 *bytes > 0
@@ -570,6 +570,19 @@ impl MemoryDisk {
     #[must_use]
     pub fn names(&self) -> Vec<String> {
         self.contents().names.keys().cloned().collect()
+    }
+}
+
+/// Cuts `bytes` to this length, or appends zeros.
+///
+/// `Vec::resize` appends one byte at a time in a debug build, which would take a third of the time of many tests.
+fn resize(bytes: &mut Vec<u8>, length: usize) {
+    const ZEROS: &[u8] = &[0; 4096];
+
+    bytes.truncate(length);
+    bytes.reserve(length - bytes.len());
+    while bytes.len() < length {
+        bytes.extend_from_slice(&ZEROS[..ZEROS.len().min(length - bytes.len())]);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use raft_core::wal::{Disk, DiskError};
 
-use super::{BAD_SECTOR, File, MemoryDisk, MemoryFile, On, index, not_found};
+use super::{BAD_SECTOR, File, MemoryDisk, MemoryFile, On, index, not_found, resize};
 
 impl Disk for MemoryDisk {
     type File = MemoryFile;
@@ -87,7 +87,9 @@ impl Disk for MemoryDisk {
             let name = On::File(file.0).to_string();
             return Err(DiskError::Full { name });
         }
-        open.bytes.resize(open.bytes.len().max(index(offset)), 0);
+        if open.bytes.len() < index(offset) {
+            resize(&mut open.bytes, index(offset));
+        }
         let (inside, beyond) = bytes.split_at(end.min(open.bytes.len()) - index(offset));
         open.bytes[index(offset)..][..inside.len()].copy_from_slice(inside);
         open.bytes.extend_from_slice(beyond);
@@ -119,7 +121,7 @@ impl Disk for MemoryDisk {
         if let Some(open) = contents.files.get_mut(&file.0) {
             let bytes = &open.bytes;
             let synced = &mut open.synced;
-            synced.resize(bytes.len(), 0);
+            resize(synced, bytes.len());
             for (offset, length) in open.unsynced.drain(..) {
                 let range = index(offset)..index(offset + length);
                 synced[range.clone()].copy_from_slice(&bytes[range]);
