@@ -51,12 +51,15 @@ pub fn build(
         .filter(|stored| goes_on || stored.sources_hash == sources_hash)
         .unwrap_or_default();
     rejected.sources_hash = sources_hash;
-    let mut targets = vec!["--tests"];
+    // `--tests` would leave out the long tests, which a plain `cargo test` does not run.
+    let mut targets = vec!["--lib", "--bins", "--test", "*"];
     targets.extend(packages.iter().flat_map(|name| ["--package", name]));
     loop {
         let (changed, woven) = weave_all(mutants, &rejected, package, &sources);
         tree::lay_out(&tree, package, &changed)?;
-        let errors = compile(&tree, into, &["check", "--keep-going"], &targets)?.errors;
+        // With this profile, the unit tests of the library are checked, too.
+        let check = ["check", "--keep-going", "--profile", "test"];
+        let errors = compile(&tree, into, &check, &targets)?.errors;
         if errors.is_empty() {
             let built = compile(&tree, into, &["test", "--no-run"], &targets)?;
             if let Some(error) = built.errors.first() {

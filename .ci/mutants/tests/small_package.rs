@@ -38,6 +38,7 @@ fn a_sample_is_tested_extended_and_written() {
         ("Cargo.toml", "[workspace]\nmembers = ['a']\nresolver = '3'"),
         ("a/Cargo.toml", "[package]\nname = 'a'\nedition = '2024'"),
         ("a/src/lib.rs", SOURCE),
+        ("a/tests/long.rs", ""),
         ("a/docs/mutants.md", ""),
     ] {
         let path = folder.join(file);
