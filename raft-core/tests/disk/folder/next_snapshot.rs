@@ -254,3 +254,21 @@ fn the_spare_of_a_compaction_leaves_space_for_the_next_snapshot() {
     store.compact(16);
     assert_eq!(store.disk.file("spare"), None);
 }
+
+/// Regression: the refill of the reserve removed the spare of a log that had nothing left to compact, although there was free
+/// space for that file. The node never stored a command again, not even a deletion.
+#[test]
+fn the_refill_of_the_reserve_leaves_a_short_log_its_spare() {
+    let mut store = Store::new(Some(RESERVE + SEGMENT + SEGMENT / 4));
+    while store.append(1 << 10) {}
+    // The start takes a file of the reserve.
+    store.restart();
+
+    // After one snapshot, there is space for that file, but not for another snapshot besides.
+    let state = *store.states.last().unwrap();
+    let capacity = store.disk.used() + state + SEGMENT + state / 2;
+    store.disk.set_capacity(Some(capacity));
+    store.take_snapshot(store.last()).unwrap();
+    store.compact(store.last());
+    assert!(store.append(16));
+}
