@@ -203,9 +203,12 @@ impl<D: Disk> Wal<D> {
         refilled
     }
 
-    /// Fills one file of the reserve, with space that the log has freed or that the next snapshot does not need.
+    /// Fills one file of the reserve, with space that the log has freed or that the next snapshot does not need. A short log with a
+    /// spare may take any free space.
     fn refill_file(&mut self, file_bytes: u64) -> Result<bool, DiskError> {
-        if self.freed_bytes < file_bytes {
+        // A short log would have to give up its spare instead. It needs that for deletions, and no compaction may give it back.
+        let saves_spare = self.spare.is_some() && self.kept.is_empty() && !self.is_long();
+        if self.freed_bytes < file_bytes && !saves_spare {
             self.check_room(file_bytes)?;
         }
         let refilled = self.reserve.refill(&mut self.disk, file_bytes)?;
