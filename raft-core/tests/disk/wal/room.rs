@@ -162,6 +162,37 @@ fn the_spare_of_a_start_leaves_space_for_the_next_snapshot() {
     check_snapshot_fits_after_a_start(12, 1_400_000);
 }
 
+/// Regression: a start removed the only whole file of a log that had nothing to compact. No snapshot could give that space back, so
+/// the deletions that would have shrunk the state were refused.
+#[test]
+fn a_start_keeps_its_spare_if_no_compaction_could_replace_it() {
+    let disk = new_store();
+    let large = with_segments_of(1 << 20);
+    let (mut wal, _) = Wal::recover(disk.clone(), large).unwrap();
+    wal.append(&persist(1, entries(1, 1..=1, 100))).unwrap();
+    let meta = SnapshotMeta {
+        term: Term(1),
+        id: entry(1, 1, 100).id,
+        configured: EntryId::ZERO,
+        configuration: Configuration::of_voters([MEMBER]).into(),
+    };
+    let state = vec![7; 2_000_000];
+    let mut snapshots = SnapshotStore::open(disk.clone()).unwrap();
+    snapshots
+        .take(&meta, &mut |sink| sink.write(&state))
+        .unwrap();
+    let mut mark = persist(1, vec![]);
+    mark.snapshot = Some(Box::new(SnapshotMark::Taken(meta)));
+    wal.append(&mark).unwrap();
+    wal.sync().unwrap();
+    drop(wal);
+
+    disk.set_capacity(Some(disk.used() + 1_500_000));
+    let (mut wal, _) = Wal::recover(disk, large).unwrap();
+    wal.append(&persist(1, entries(1, 2..=2, 500_000))).unwrap();
+    wal.sync().unwrap();
+}
+
 /// Regression: the next start took the file for a prepared segment, although the disk had not stored its zeros.
 #[test]
 fn a_start_leaves_no_spare_whose_sync_has_failed() {
