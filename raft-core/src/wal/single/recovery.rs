@@ -279,7 +279,10 @@ impl<D: Disk> Wal<D> {
             stats: WalStats::default(),
         };
         wal.drop_unneeded()?;
-        wal.release_spare();
+        // If no compaction can free another whole file, the log needs this one for deletions.
+        if wal.can_free_segment() {
+            wal.release_spare();
+        }
         Ok((wal, recovered.into_restored(newest.identity, tail)))
     }
 }

@@ -82,6 +82,13 @@ impl<D: Disk> Wal<D> {
         is_long(&self.segments, self.options.segment_bytes)
     }
 
+    /// Returns whether the sealed segments take as much space as a whole one, which a compaction could free.
+    pub(super) fn can_free_segment(&self) -> bool {
+        let sealed = self.segments.range(..self.current.seed.number);
+        let lengths = sealed.map(|(_, segment)| segment.header.allocated);
+        lengths.sum::<u64>() >= self.options.segment_bytes
+    }
+
     /// As [`Wal::check_room`], for this size of the records since the latest snapshot. A disk that cannot tell its free space passes.
     fn check_room_with(&mut self, bytes: u64, growth: u64) -> Result<(), DiskError> {
         let Some(free) = self.disk.free_bytes() else {
