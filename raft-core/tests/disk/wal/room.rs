@@ -118,6 +118,25 @@ fn entries_in_a_snapshot_need_no_more_space_after_a_start() {
     assert!(is_prepared(&disk, &mut wal, 2 * segment + 50 * 400));
 }
 
+/// Regression: a footer had extended a file, which was then recycled. Two segments counted as a long log, so the node gave up its
+/// spare after each compaction, and asked for another snapshot.
+#[test]
+fn two_segments_are_a_short_log_even_if_their_files_are_longer() {
+    let disk = new_store();
+    let segment = options().segment_bytes;
+    disk.set_file("spare", vec![0; usize::try_from(segment).unwrap() + 512]);
+    let (mut wal, _) = open(&disk);
+    let mut index = 0;
+    while wal.stats().segments == 0 {
+        index += 1;
+        wal.append(&persist(1, entries(1, index..=index, 400)))
+            .unwrap();
+        wal.sync().unwrap();
+    }
+    // The records take less than a segment.
+    assert!(is_prepared(&disk, &mut wal, 2 * segment));
+}
+
 /// Checks that a snapshot of all entries fits after a start, on a disk that had space for it but not for another segment.
 /// A segment holds ten entries.
 fn check_snapshot_fits_after_a_start(last: u64, free: u64) {
