@@ -22,7 +22,10 @@ const SEGMENTS_COMPACTED: u64 = 2;
 /// Only such a log leaves space for the commands that it has yet to get. Any other would gain nothing by refusing them, and
 /// they may be deletions.
 fn is_long(segments: &BTreeMap<u64, Segment>, segment_bytes: u64) -> bool {
-    let lengths = segments.values().map(|segment| segment.header.allocated);
+    // A recycled file can be longer than a segment: a footer or a large record has extended it, or it was made with other options.
+    let lengths = segments
+        .values()
+        .map(|segment| segment.header.allocated.min(segment_bytes));
     lengths.sum::<u64>() > SEGMENTS_COMPACTED * segment_bytes
 }
 
