@@ -272,3 +272,14 @@ fn the_refill_of_the_reserve_leaves_a_short_log_its_spare() {
     store.compact(store.last());
     assert!(store.append(16));
 }
+
+/// Regression: a compaction that left a short log kept files for reuse until the next segment began. A follower that waits for a
+/// snapshot begins none, so that snapshot never fitted.
+#[test]
+fn the_kept_files_of_a_compaction_leave_space_for_the_next_snapshot() {
+    let mut store = Store::with_long_log(SEGMENT / 2);
+    store.lane.wal_mut().keep_files(2);
+    store.make_room().unwrap();
+    assert!(store.free() >= STATE_MAX);
+    assert!(store.disk.file("spare").is_some());
+}
