@@ -75,6 +75,9 @@ impl<D: Disk> Wal<D> {
         // A short log keeps its spare in any case: it needs that for deletions, and has nothing else to compact.
         if self.is_long() {
             self.release_spare();
+        } else {
+            // The next segment may never begin, as on a follower that waits for a snapshot. An error leaves the log intact.
+            let _ = self.release_kept();
         }
         Ok(())
     }

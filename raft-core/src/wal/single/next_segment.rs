@@ -70,7 +70,7 @@ impl<D: Disk> Wal<D> {
     }
 
     /// Deletes kept files while the next snapshot may need their space.
-    fn release_kept(&mut self) -> Result<(), DiskError> {
+    pub(super) fn release_kept(&mut self) -> Result<(), DiskError> {
         while !self.kept.is_empty() && unless_full(self.check_room(0))?.is_none() {
             self.remove_last_kept()?;
         }
