@@ -119,19 +119,28 @@ fn a_failed_snapshot_counts_for_a_shared_log_unless_the_disk_was_full() {
     }
 }
 
-/// Regression: the log had a spare, so nothing asked for a compaction. The snapshot of another node never fitted beside that log.
+/// Regression: only the first failure asked for a compaction, by reporting a full disk. Entries that were applied after that stayed
+/// in the log, and the snapshot of another node never fitted beside them.
 #[test]
 fn a_snapshot_that_cannot_be_received_for_lack_of_space_makes_room() {
     let mut subject = Subject::leader(Options::default(), Journal::default());
+    subject.stalls = true;
     subject.write(3);
     let id = subject.replica.status().last;
-    let full = SnapshotError::Full {
-        name: "snapshot".into(),
-    };
-    let done = SnapshotDone::ReceiveBegun(id, 1_000, Err(full));
     let mut backoff = SnapshotBackoff::new(&Options::default());
-    let outputs = subject.act(|replica, at| backoff.report(replica, at, done));
-    assert_eq!(taken(&outputs).len(), 1);
+    let mut fail = |subject: &mut Subject<Journal>| {
+        let full = SnapshotError::Full {
+            name: "snapshot".into(),
+        };
+        let done = SnapshotDone::ReceiveBegun(id, 1_000, Err(full));
+        taken(&subject.act(|replica, at| backoff.report(replica, at, done)))
+    };
+
+    let snapshot = fail(&mut subject).remove(0);
+    subject.tell(Input::SnapshotTaken { snapshot });
+    assert!(taken(&subject.resume()).is_empty());
+    assert_eq!(subject.replica.status().last_applied, id.index);
+    assert_eq!(fail(&mut subject).len(), 1);
 }
 
 #[test]
