@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use raft_core::wal::{Disk, DiskError, LogTask, SnapshotStore, Wal, WalOptions};
+use raft_core::wal::{Disk, DiskError, LogLane, LogTask, SnapshotStore, Wal, WalOptions};
 use raft_core::{Configuration, EntryId, Index, SnapshotMark, SnapshotMeta, StorageId, Term};
 use raft_sim::MemoryDisk;
 
@@ -210,6 +210,67 @@ fn a_start_keeps_its_spare_if_no_compaction_could_replace_it() {
     let (mut wal, _) = Wal::recover(disk, large).unwrap();
     wal.append(&persist(1, entries(1, 2..=2, 500_000))).unwrap();
     wal.sync().unwrap();
+}
+
+/// Regression: a start counted the padding in the log as data, and began a small segment although a whole one had space.
+#[test]
+fn padding_in_the_log_does_not_shorten_the_segment_of_a_start() {
+    let (disk, wal) = started_with_snapshot_of(0, 16);
+    drop(wal);
+    // The commands in the new segment need space in the snapshot, too.
+    let free = 2 * options().segment_bytes + 50 * 116;
+    disk.set_capacity(Some(disk.used() + free));
+    let (wal, _) = open(&disk);
+    assert!(!wal.is_cramped());
+}
+
+/// Returns the disk of a stopped log with a reserve, but no spare. Its next snapshot takes 1,500,000 bytes, and its newest segment is
+/// too large to copy.
+fn stopped_with_reserve(free: u64) -> MemoryDisk {
+    let disk = new_store();
+    let (wal, _) = Wal::recover(disk.clone(), with_segments_of(1 << 20)).unwrap();
+    let mut lane = LogLane::new(wal);
+    while !lane.is_prepared() {
+        lane.maintain(&mut Vec::new()).unwrap();
+    }
+    let mut wal = lane.into_wal();
+    for index in 1..=15 {
+        wal.append(&persist(1, entries(1, index..=index, 100_000)))
+            .unwrap();
+        wal.sync().unwrap();
+    }
+    assert_eq!(disk.file("spare"), None);
+    disk.set_capacity(Some(disk.used() + free));
+    disk
+}
+
+/// Returns whether a log stores a small command after a start.
+fn stores_command_after_a_start(disk: MemoryDisk) -> bool {
+    let (mut wal, _) = Wal::recover(disk, with_segments_of(1 << 20)).unwrap();
+    let appended = wal.append(&persist(1, entries(1, 16..=16, 16)));
+    appended.and_then(|()| wal.sync()).is_ok()
+}
+
+/// Regression: a start took the reserve to save space for a snapshot that did not fit anyway. That segment admitted no commands, so
+/// the user could no longer delete data.
+#[test]
+fn a_start_has_space_for_deletions_if_the_next_snapshot_cannot_fit() {
+    let disk = stopped_with_reserve(1_000_000);
+    assert!(stores_command_after_a_start(disk));
+}
+
+#[test]
+fn a_start_takes_the_reserve_if_the_next_snapshot_just_fits() {
+    let disk = stopped_with_reserve(1_600_000);
+    assert!(!stores_command_after_a_start(disk));
+}
+
+#[test]
+fn a_start_counts_the_space_of_an_interrupted_snapshot_for_the_next_one() {
+    let disk = stopped_with_reserve(1_600_000);
+    let name = format!("snapshot-{:020}-{:020}.taking", 15, 1);
+    disk.set_file(&name, vec![7; 600_000]);
+    assert!(!stores_command_after_a_start(disk));
 }
 
 /// Regression: the next start took the file for a prepared segment, although the disk had not stored its zeros.
