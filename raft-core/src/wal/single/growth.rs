@@ -52,6 +52,7 @@ impl Growth {
         let links = later.map(|(_, segment)| segment.header.link);
         let mut uncounted: Vec<Part> = links.map(|link| part(link.previous, link.end)).collect();
         uncounted.push(part(*newest, end));
+        uncounted.retain(|part| part.length() > 0);
         Self {
             counted: 0,
             uncounted,

@@ -35,7 +35,7 @@ use crate::wal::space::spare::{
 use super::growth::Growth;
 use super::options::WalOptions;
 use super::rebuilt::Recovered;
-use super::snapshot_space::left_by_start;
+use super::snapshot_space::{Left, left_by_start};
 use super::wipe::remove_snapshots;
 use super::{Origin, Wal};
 
@@ -72,8 +72,7 @@ struct Plan {
 /// The space from which a start makes the fresh segment.
 struct Space {
     segment_bytes: u64,
-    /// The free space that the next snapshot may need. The reserve is taken instead.
-    left_bytes: u64,
+    left: Left,
     reserve: Reserve,
     /// Whether the disk has refused space that it reports as free. The next attempt then prefers the reserve.
     is_over_quota: bool,
@@ -90,7 +89,7 @@ impl Plan {
     /// Writes the fresh segment into the spare file, before its rename. On a full disk it is small, but has space for votes.
     fn begin<D: Disk>(&self, disk: &mut D, space: &mut Space) -> Result<Begun<D::File>, DiskError> {
         let reserve = &mut space.reserve;
-        let whole = begin_whole(disk, space.segment_bytes, space.left_bytes);
+        let whole = begin_whole(disk, space.segment_bytes, space.left.whole_bytes);
         let whole = whole.and_then(|spare| self.write(disk, spare, Origin::Ordinary));
         if let Some(begun) = unless_full(whole)? {
             return Ok(begun);
@@ -102,7 +101,7 @@ impl Plan {
         let is_tight = space.is_over_quota
             || disk
                 .free_bytes()
-                .is_some_and(|free| free < needed + HEADROOM_BYTES + space.left_bytes);
+                .is_some_and(|free| free < needed + HEADROOM_BYTES + space.left.small_bytes);
         // A copy that only saves a segment is worth one file of the reserve, because it frees one.
         let is_worth = !self.copies_more || 2 * needed <= reserve.longest();
         if is_tight && reserve.bytes() > 0 {
@@ -158,7 +157,7 @@ fn copy_limit<D: Disk>(disk: &mut D, names: &[String], space: &Space) -> u64 {
         && !names.iter().any(|name| name == SPARE_NAME)
         && disk
             .free_bytes()
-            .is_some_and(|free| free < space.reserve.longest() + space.left_bytes);
+            .is_some_and(|free| free < space.reserve.longest() + space.left.small_bytes);
     if is_from_reserve {
         u64::MAX
     } else {
@@ -218,10 +217,9 @@ impl<D: Disk> Wal<D> {
         check_snapshot(&mut disk, &mut recovered.state)?;
         let unplanned = recovered.clone();
         let mut segments = by_number(&chain);
-        let growth = newest.growth_max(&recovered, &segments);
         let mut space = Space {
             segment_bytes: options.segment_bytes,
-            left_bytes: left_by_start(&mut disk, &segments, options.segment_bytes, growth)?,
+            left: newest.space_to_leave(&mut disk, &recovered, &segments, options.segment_bytes)?,
             reserve: Reserve::find(&mut disk, &names)?,
             is_over_quota: false,
         };
@@ -339,9 +337,30 @@ impl<F> Newest<F> {
         })
     }
 
-    /// Returns an upper limit for the size of the records since the latest snapshot. `sealed` has the entries of the other segments.
-    fn growth_max(&self, sealed: &Recovered, segments: &BTreeMap<u64, Segment>) -> u64 {
-        Growth::since(sealed.point_after_snapshot(), segments, 0).bytes_max() + self.walk.end
+    /// Returns the space that the fresh segment has to leave for the next snapshot. `sealed` has the entries of the other segments.
+    fn space_to_leave<D: Disk>(
+        &self,
+        disk: &mut D,
+        sealed: &Recovered,
+        segments: &BTreeMap<u64, Segment>,
+        segment_bytes: u64,
+    ) -> Result<Left, RecoveryError> {
+        let snapshot = sealed.state.snapshot.as_ref();
+        let covered = snapshot.map_or(sealed.state.base.id.index, |meta| meta.id.index);
+        let mut newest_bytes = 0;
+        for record in &self.walk.records[self.valid..] {
+            let entries = record.content()?.entries;
+            if entries.last().is_some_and(|last| last.id.index > covered) {
+                newest_bytes += record.next - record.offset;
+            }
+        }
+        let point = if sealed.terms.last().index > covered {
+            sealed.point_after_snapshot()
+        } else {
+            None
+        };
+        let left = left_by_start(disk, segments, segment_bytes, point, newest_bytes)?;
+        Ok(left)
     }
 
     /// Writes the fresh segment by this plan, or by another one if the disk has no space for it. Returns the plan that has succeeded.

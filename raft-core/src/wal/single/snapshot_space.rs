@@ -3,19 +3,31 @@
 //! Read first: "Disk space" in `docs/wal-format.md`.
 //!
 //! Invariant: the files of the log grow only if the next snapshot still fits after commands have filled them. Starts and urgent
-//! records take the reserve otherwise, and free space only once that is used up.
+//! records take the reserve otherwise, and free space only once that is used up. If the snapshot cannot fit anyway, a start takes
+//! a small segment for deletions.
 
 use alloc::collections::BTreeMap;
 
 use crate::wal::disk::{Disk, DiskError};
 use crate::wal::segments::chain::Segment;
-use crate::wal::snapshots::name::is_whole_snapshot;
-use crate::wal::space::spare::full;
+use crate::wal::snapshots::name::{is_snapshot, is_whole_snapshot};
+use crate::wal::space::spare::{HEADROOM_BYTES, SPARE_NAME, full, is_kept};
 
+use super::growth::Growth;
+use super::reading::Point;
 use super::{Origin, Wal};
 
 /// The segments that a log may still have after a snapshot and a compaction: the current one, and the one in which the snapshot ends.
 const SEGMENTS_COMPACTED: u64 = 2;
+
+/// The free space that the segment of a start has to leave for the next snapshot.
+#[derive(Default)]
+pub(super) struct Left {
+    /// Beside a whole segment.
+    pub(super) whole_bytes: u64,
+    /// Beside a small segment. The reserve is taken instead.
+    pub(super) small_bytes: u64,
+}
 
 /// Returns whether a log has segments that a compaction could remove.
 ///
@@ -40,22 +52,62 @@ fn latest_bytes<D: Disk>(disk: &mut D) -> Result<u64, DiskError> {
     disk.length(&file)
 }
 
-/// Returns the space that the segment of a start has to leave free. `growth` is the size of the records since the latest snapshot.
+/// Returns the length of all snapshots, complete or not, and of the files for later segments.
+fn snapshot_and_spare_bytes<D: Disk>(disk: &mut D) -> Result<u64, DiskError> {
+    let mut bytes = 0;
+    for name in disk.list()? {
+        if is_snapshot(&name) || is_kept(&name) || name == SPARE_NAME {
+            let file = disk.open(&name)?;
+            bytes += disk.length(&file)?;
+        }
+    }
+    Ok(bytes)
+}
+
+/// Returns the space that the segment of a start has to leave free. The latest snapshot lacks the entries of the sealed segments from
+/// `point` on, and records of `newest_bytes` in the newest one.
 pub(super) fn left_by_start<D: Disk>(
     disk: &mut D,
     segments: &BTreeMap<u64, Segment>,
     segment_bytes: u64,
-    growth: u64,
-) -> Result<u64, DiskError> {
-    if disk.free_bytes().is_none() {
-        return Ok(0);
-    }
+    point: Option<Point>,
+    newest_bytes: u64,
+) -> Result<Left, DiskError> {
+    let Some(free) = disk.free_bytes() else {
+        return Ok(Left::default());
+    };
+    let latest = latest_bytes(disk)?;
     let to_come = if is_long(segments, segment_bytes) {
         segment_bytes
     } else {
         0
     };
-    Ok(latest_bytes(disk)? + growth + to_come)
+
+    // The records are read only while their exact size may decide.
+    let mut growth = Growth::since(point, segments, 0);
+    growth.add(newest_bytes);
+    let others = segment_bytes + latest + to_come;
+    while free < others + growth.bytes_max() && growth.count_next(disk, segments) {}
+    let snapshot = latest + growth.bytes_max();
+
+    // The node can free all of these files but the latest snapshot, and the segments that this snapshot covers.
+    let removable = snapshot_and_spare_bytes(disk)?.saturating_sub(latest);
+    let newest = segments.keys().next_back().copied().unwrap_or(0);
+    let covered = segments.range(..point.map_or(newest, |point| point.segment));
+    let compactable: u64 = covered.map(|(_, segment)| segment.header.allocated).sum();
+
+    // If the snapshot does not fit even then, only deletions help. A small segment admits them, unlike a file of the reserve.
+    let needs_deletions = free + removable + compactable < snapshot;
+    let whole_bytes = snapshot + to_come;
+    let small_bytes = if needs_deletions && free >= HEADROOM_BYTES {
+        0
+    } else {
+        whole_bytes
+    };
+    Ok(Left {
+        whole_bytes,
+        small_bytes,
+    })
 }
 
 impl<D: Disk> Wal<D> {
