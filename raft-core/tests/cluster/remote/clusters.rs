@@ -355,3 +355,22 @@ fn a_member_that_is_attached_again_counts_again() {
     world.ask(command(), 3);
     assert_eq!(world.servers[1].requests, 0);
 }
+
+/// The port knew no cluster for its welcome, and the client learned it from a roster. After `solo`, nothing kept the queries on that
+/// connection from the new cluster.
+#[test]
+fn a_cluster_that_is_named_in_a_roster_binds_the_connection() {
+    let mut world = World::new(&vec![led(OWN, &[1, 2, 3]); 3], 1);
+    world.servers[0].member.is_known = false;
+    world.servers[0].learns_roster = true;
+    // This order needs no position, which would bind the connection, too.
+    world.ask(Task::order(Some(NodeId(1)), Order::Status), 1);
+    world.run(1);
+
+    // The port does not hear of the change, so no roster warns the client.
+    world.servers[0].member.roster = led(OTHER, &[1]);
+    world.servers[0].requests = 0;
+    world.ask(query(1), 1);
+    assert_eq!(world.servers[0].requests, 0);
+    assert!(world.servers[1].requests > 0);
+}
