@@ -51,7 +51,7 @@ pub(super) struct Connection {
     pub(super) knows_hosts: bool,
     /// The group of the requests that name none.
     pub(super) group: Option<GroupId>,
-    /// The cluster that the client was told, in the welcome or in its first position. No other cluster gets these requests.
+    /// The cluster that the client was told, in the welcome or in its first position or roster. No other cluster gets these requests.
     pub(super) cluster: ClusterId,
     /// The requests without an answer, by their ids. Polls are not among them, unless their position is being checked.
     pub(super) pending: BTreeMap<u64, Pending>,

@@ -22,7 +22,7 @@ use crate::remote::link_id::LinkId;
 use crate::remote::retry::Failure;
 use crate::remote::timers::Timers;
 use crate::replica::{Batch, EventLog, Filter, Position, WatchRefusal};
-use crate::{GroupId, Span, Time};
+use crate::{ClusterId, GroupId, Span, Time};
 
 /// The memory that counts for a poll besides its filter.
 const POLL_BYTES: usize = 256;
@@ -337,8 +337,10 @@ impl Connection {
     /// Looks at a poll for which the output has room: answers it, parks it if it has no news, or begins to check its position.
     pub(super) fn look(&mut self, mut poll: Poll, shared: &mut Shared, backend: &mut impl Backend) {
         let now = shared.now;
-        match poll.step(shared.topic(poll.group, backend), now, backend) {
+        let topic = shared.topic(poll.group, backend);
+        match poll.step(topic, now, backend) {
             Step::Answer(answer) => {
+                self.bind_to_roster(&poll, topic);
                 self.end_poll(&poll, &answer);
                 self.count(shared);
             }
@@ -359,6 +361,18 @@ impl Connection {
         }
         poll.is_checked = true;
         self.turns.push_back(Turn::Poll(poll));
+    }
+
+    /// Binds a connection without a cluster to that of the roster with which a server answers this poll. The client checks that
+    /// cluster and then relies on it, so its later requests must reach no other one.
+    fn bind_to_roster(&mut self, poll: &Poll, topic: &Topic) {
+        if let Wanted::Roster(_) = poll.wanted
+            && poll.group.is_none()
+            && self.cluster == ClusterId::NONE
+            && let Ok(Some(roster)) = &topic.roster
+        {
+            self.cluster = roster.cluster;
+        }
     }
 
     /// Sends the answer to a poll, and releases its memory.
