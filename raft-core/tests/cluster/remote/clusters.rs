@@ -78,7 +78,9 @@ impl Server {
 
     fn respond(&mut self, work: &Work) -> Response {
         let cluster = self.member.roster.cluster;
-        if work.cluster().is_some_and(|bound| bound != cluster) {
+        // A driver reports the status by itself, without the replica's check of the cluster.
+        let is_status = matches!(work.order(), Some(Order::Status | Order::Members));
+        if !is_status && work.cluster().is_some_and(|bound| bound != cluster) {
             return Response::other_cluster();
         }
         // Work shows that it is a query only by calling the decoder.
@@ -373,4 +375,19 @@ fn a_cluster_that_is_named_in_a_roster_binds_the_connection() {
     world.ask(query(1), 1);
     assert_eq!(world.servers[0].requests, 0);
     assert!(world.servers[1].requests > 0);
+}
+
+/// The poll for the members waited at another node. So the client missed `solo`, and took the only member of the new cluster for all
+/// members of its own.
+#[test]
+fn a_member_that_goes_solo_is_not_asked_for_the_members() {
+    let mut world = World::following(3);
+    world.ask(Task::order(Some(NodeId(2)), Order::Status), 1);
+    world.set_roster(1, led(OTHER, &[2]));
+    world.run(1);
+
+    world.servers[1].requests = 0;
+    world.ask(Task::order(None, Order::Members), 1);
+    assert_eq!(world.servers[1].requests, 0);
+    assert!(world.servers[2].requests > 0);
 }
