@@ -19,7 +19,7 @@ use crate::remote::format::calls::{self, Call, FILTER_BYTES_MAX, Order};
 use crate::remote::format::messages::{Answer, MAJOR, Refusal, Request, WITHDRAW_MINOR};
 use crate::remote::retry::Failure;
 use crate::replica::{Filter, WatchRefusal};
-use crate::{GroupId, Span};
+use crate::{ClusterId, Span};
 
 /// A valid request.
 enum Parsed {
@@ -29,8 +29,8 @@ enum Parsed {
 }
 
 impl Connection {
-    /// Handles a request for which there is memory: begins it, or answers it at once if it is a withdrawal or is refused. An error means
-    /// that the client violates the format, and ends the connection.
+    /// Handles a request for which there is memory: begins it, or answers it at once if it is a withdrawal or is refused. An error ends
+    /// the connection: the client violates the format, or the node has left the cluster of the connection.
     pub(super) fn take_request(
         &mut self,
         id: u64,
@@ -73,7 +73,7 @@ impl Connection {
             shared.requests += 1;
         }
         let checked = parsed.and_then(|parsed| {
-            self.check(&parsed, target.group, shared, backend)?;
+            self.check(&parsed, target, shared, backend)?;
             Ok(parsed)
         });
         match checked {
@@ -83,6 +83,8 @@ impl Connection {
                 self.poll_bytes += poll.bytes();
                 self.resume_poll(poll, shared, backend);
             }
+            // The whole connection is bound to the former cluster. The client connects again, and learns the new one.
+            Err(Answer::OtherCluster) if !target.is_named => return Err(Refusal::LeftCluster),
             Err(answer) => self.answer(id, &answer),
         }
         Ok(())
@@ -92,10 +94,11 @@ impl Connection {
     fn check(
         &self,
         parsed: &Parsed,
-        group: Option<GroupId>,
+        target: Target,
         shared: &mut Shared,
         backend: &mut impl Backend,
     ) -> Result<(), Answer> {
+        let group = target.group;
         match parsed {
             Parsed::Poll(..) => self.check_poll_memory(shared),
             // The command would take effect, and then fail for lack of an encoding of its reply.
@@ -105,7 +108,7 @@ impl Connection {
             Parsed::Work(Operation::Order(order)) => {
                 self.check_administrator(shared, backend)?;
                 if matches!(order, Order::Members) {
-                    check_members(group, shared, backend)?;
+                    check_members(target, shared, backend)?;
                 }
                 Ok(())
             }
@@ -155,10 +158,11 @@ impl Connection {
 
 /// Checks that a node knows the present members, which it does while it has contact with a leader. An error is the answer to the order.
 fn check_members(
-    group: Option<GroupId>,
+    target: Target,
     shared: &mut Shared,
     backend: &mut impl Backend,
 ) -> Result<(), Answer> {
+    let Target { group, cluster, .. } = target;
     let node = shared.options.node;
     let why = match &shared.topic(group, backend).roster {
         Err(absence) => return Err(Answer::Failed(absence.failure(), absence.to_string())),
@@ -168,7 +172,13 @@ fn check_members(
                 "node {node} is in no cluster and waits to be attached to one; `init` creates a new cluster"
             )
         }
-        Ok(Some(roster)) if roster.is_current => return Ok(()),
+        Ok(Some(roster)) if roster.is_current => {
+            // The driver answers this order with its status, so no replica checks the cluster.
+            if cluster != ClusterId::NONE && cluster != roster.cluster {
+                return Err(Answer::OtherCluster);
+            }
+            return Ok(());
+        }
         Ok(_) => WatchRefusal::CutOff.to_string(),
     };
     Err(Answer::Failed(Failure::NotDone, why))
@@ -251,7 +261,7 @@ mod tests {
     use crate::remote::port::interface::{Absence, PortInput, PortOptions};
     use crate::remote::port::work::{Content, Response};
     use crate::replica::{EventLog, Sequence, Serial, SessionId};
-    use crate::{Consistency, EntryId, Index, NodeId, Term, Time};
+    use crate::{Consistency, EntryId, GroupId, Index, NodeId, Term, Time};
 
     struct Open;
 
