@@ -126,6 +126,30 @@ fn a_call_that_loses_its_hosts_has_an_unknown_outcome() {
     );
 }
 
+/// The hosts stopped after they had restored a group. The error of the restore said that nothing was done.
+#[test]
+fn a_restore_that_loses_its_hosts_has_an_unknown_outcome() {
+    let mut hosts = Hosts::start(1, false);
+    hosts.create(1, &[1]);
+    let folder = hosts.folder.path().join("backup");
+    let patient = hosts.administrator(1);
+    list(&patient.admin());
+    patient.backup_all(&folder, |_| {}).unwrap();
+    patient.admin().remove_group(GroupId(1)).unwrap();
+
+    hosts.options.timeout = Duration::from_millis(200);
+    let remote = hosts.administrator(1);
+    // On a busy machine, a request may time out before the call reports any progress.
+    let result = eventually("a restore that is under way", || {
+        let result = remote.restore_all(&folder, |_, former| former, |_| hosts.hosts.clear());
+        hosts.hosts.is_empty().then_some(result)
+    });
+    assert!(
+        matches!(result, Err(AdminError::Remote(RemoteError::Unknown { .. }))),
+        "{result:?}"
+    );
+}
+
 #[test]
 fn an_interrupted_replacement_is_noticed() {
     let mut hosts = Hosts::start(4, false);
