@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use super::admin::RemoteAdmin;
 use super::hosts::RemoteHosts;
-use super::jobs::Upload;
+use super::jobs::{Upload, after_effects};
 use crate::base::random::random;
 use crate::host::admin::{Operator, require_complete};
 use crate::remote::jobs::Job;
@@ -175,7 +175,8 @@ impl RemoteHosts {
         }
         let report = self
             .jobs()
-            .run(Procedure::SetHosts(wanted), &mut progress)?;
+            .run(Procedure::SetHosts(wanted), &mut progress)
+            .map_err(after_effects)?;
         if failed.is_empty() {
             return require_complete(report);
         }

@@ -210,12 +210,20 @@ impl FollowedJob<'_> {
     /// Returns the error of the job after that of one request. "Nothing was done" holds only for that request.
     fn error_after(&self, error: AdminError) -> AdminError {
         let may_have_effect = self.is_announced && !matches!(self.job, Job::Status);
-        if may_have_effect && let AdminError::Remote(RemoteError::NotDone { timeout, last }) = error
-        {
-            return RemoteError::Unknown { timeout, last }.into();
+        if may_have_effect {
+            after_effects(error)
+        } else {
+            error
         }
-        error
     }
+}
+
+/// Returns the error of a call whose last request has failed so, and whose earlier ones may have taken effect.
+pub(super) fn after_effects(error: AdminError) -> AdminError {
+    if let AdminError::Remote(RemoteError::NotDone { timeout, last }) = error {
+        return RemoteError::Unknown { timeout, last }.into();
+    }
+    error
 }
 
 impl Outcome {
