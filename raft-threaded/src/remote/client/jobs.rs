@@ -267,3 +267,32 @@ fn explain(error: RemoteError) -> RemoteError {
     }
     error
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A list or a check that lost its hosts had an unknown outcome, which told its caller that a repetition might do harm.
+    #[test]
+    fn a_job_that_only_reads_is_never_in_doubt() {
+        let not_done = AdminError::Remote(RemoteError::NotDone {
+            timeout: Duration::ZERO,
+            last: String::new(),
+        });
+        let jobs = [
+            Job::Status,
+            Job::Run(Procedure::List(GroupId(0)..=GroupId(9))),
+            Job::Run(Procedure::CheckStop(NodeId(1))),
+        ];
+        for job in &jobs {
+            let followed = FollowedJob {
+                host: None,
+                job,
+                upload: None,
+                part_bytes: PART_BYTES_MAX,
+                is_announced: true,
+            };
+            assert_eq!(followed.error_after(not_done.clone()), not_done, "{job:?}");
+        }
+    }
+}
