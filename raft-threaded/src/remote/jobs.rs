@@ -77,6 +77,16 @@ pub(super) enum JobError {
     Other(String),
 }
 
+impl Job {
+    /// Returns whether it changes a host or its groups.
+    pub(super) const fn has_effect(&self) -> bool {
+        !matches!(
+            self,
+            Self::Status | Self::Run(Procedure::List(_) | Procedure::CheckStop(_))
+        )
+    }
+}
+
 impl Request {
     /// Returns the bytes of the order: this request, and a part of the upload, which may be empty.
     pub(super) fn encode(&self, upload: &[u8]) -> Bytes {

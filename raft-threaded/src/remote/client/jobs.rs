@@ -209,7 +209,7 @@ impl Operator for JobClient {
 impl FollowedJob<'_> {
     /// Returns the error of the job after that of one request. "Nothing was done" holds only for that request.
     fn error_after(&self, error: AdminError) -> AdminError {
-        let may_have_effect = self.is_announced && !matches!(self.job, Job::Status);
+        let may_have_effect = self.is_announced && self.job.has_effect();
         if may_have_effect {
             after_effects(error)
         } else {

@@ -290,8 +290,10 @@ impl<S: SendMachine> Worker<S> {
 
 /// Logs a job that changes something.
 pub(super) fn log(job: &Job, client: SocketAddr) {
+    if !job.has_effect() {
+        return;
+    }
     let order = match job {
-        Job::Status | Job::Run(Procedure::List(_) | Procedure::CheckStop(_)) => return,
         Job::Run(Procedure::SetHosts(groups)) => {
             format!("set the hosts of {}", named(groups.keys()))
         }
@@ -301,7 +303,9 @@ pub(super) fn log(job: &Job, client: SocketAddr) {
         }
         Job::Run(procedure) => format!("{procedure:?}"),
         Job::Create(groups) => format!("create {}", named(groups.iter().map(|(group, _)| group))),
-        Job::SetHosts(_) | Job::Stop { .. } | Job::Restore { .. } => format!("{job:?}"),
+        Job::SetHosts(_) | Job::Status | Job::Stop { .. } | Job::Restore { .. } => {
+            format!("{job:?}")
+        }
     };
     info!(%client, order, "a remote administrator gave an order");
 }
