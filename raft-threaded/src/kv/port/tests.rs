@@ -331,6 +331,32 @@ fn unauthenticated_connections_make_room_for_new_ones() {
     assert_eq!(port.line(), "", "the first connection is closed");
 }
 
+/// With 32 bits, the node panicked at the connection after the largest token.
+#[test]
+fn tokens_begin_again_without_those_that_may_still_get_replies() {
+    let mut port = TestPort::open();
+    port.requests_for("get a\r\n", 1);
+    let address = port.front.listener.local_addr().unwrap();
+    let tokens_with_two_clients = |port: &mut TestPort| {
+        while port.front.connections.len() < 2 {
+            port.handle_events("another client connects");
+        }
+        let tokens = port.front.connections.keys();
+        Vec::from_iter(tokens.map(|token| token.0 - FRONT_TOKENS))
+    };
+
+    port.front.last_token = usize::MAX;
+    let _second = TcpStream::connect(address).unwrap();
+    assert_eq!(tokens_with_two_clients(&mut port), [1, 2]);
+
+    // The first connection ends just before its token is due again, and its query has no reply yet.
+    port.front.last_token = usize::MAX;
+    port.front
+        .end(Token(FRONT_TOKENS + 1), port.poll.registry());
+    let _third = TcpStream::connect(address).unwrap();
+    assert_eq!(tokens_with_two_clients(&mut port), [2, 3]);
+}
+
 /// A quadratic comparison took seconds before the limit was checked.
 #[test]
 fn too_many_watched_keys_are_refused() {
