@@ -19,6 +19,8 @@ use crate::runtime::front::FRONT_TOKENS;
 
 /// The interval between log lines about refused clients.
 const REFUSED_QUIET: Span = Span::from_millis(10_000);
+/// The number of tokens for connections: all after that of the listener. It is a power of two.
+const TOKENS: usize = usize::MAX - FRONT_TOKENS;
 
 impl RespFront {
     pub(super) fn accept(&mut self, registry: &Registry) {
@@ -48,8 +50,7 @@ impl RespFront {
 
     fn add_connection(&mut self, mut stream: TcpStream, from: SocketAddr, registry: &Registry) {
         let place = self.make_room(registry);
-        self.last_token += 1;
-        let token = Token(self.last_token);
+        let token = self.take_token();
         let interest = Interest::READABLE | Interest::WRITABLE;
         let set_up = prepare_client(&stream)
             .and_then(|()| registry.register(&mut stream, token, interest))
@@ -62,7 +63,8 @@ impl RespFront {
                 return;
             }
         };
-        let id = (self.last_token - FRONT_TOKENS) as u64;
+        self.last_id += 1;
+        let id = self.last_id;
         let is_local = is_local(from, stream.socket());
         let permission = self.access.initial_permission(is_local);
         let connection = Connection::new(id, stream, from, permission, self.due.now);
@@ -72,6 +74,27 @@ impl RespFront {
             self.reserve.push(token);
         }
         self.due.note(token, connection);
+    }
+
+    /// Returns the token for a new connection. The tokens begin again after the largest, which happens only with 32 bits.
+    fn take_token(&mut self) -> Token {
+        loop {
+            self.last_token = self.last_token.checked_add(1).unwrap_or(FRONT_TOKENS + 1);
+            let token = Token(self.last_token);
+            let is_skipped = self.skipped_tokens.remove(&token);
+            if !is_skipped && !self.connections.contains_key(&token) {
+                return token;
+            }
+        }
+    }
+
+    /// Frees the token of a connection that has ended. It is skipped once if it would be taken again soon: late replies name their
+    /// connection by its token, and must not reach another client.
+    pub(super) fn release_token(&mut self, token: Token) {
+        let connections_until_due = token.0.wrapping_sub(self.last_token) % TOKENS;
+        if (1..TOKENS / 2).contains(&connections_until_due) {
+            self.skipped_tokens.insert(token);
+        }
     }
 
     fn note_unserved(&mut self, error: &io::Error) {
@@ -96,10 +119,11 @@ impl RespFront {
     /// Returns the oldest connection in a regular place that has not authenticated, if there is one.
     pub(super) fn unauthenticated(&self) -> Option<Token> {
         let connections = self.connections.iter();
-        let mut connections = connections.filter(|(_, it)| it.place == Place::Regular);
-        let unauthenticated = connections.find(|(_, connection)| {
+        let connections = connections.filter(|(_, it)| it.place == Place::Regular);
+        let unauthenticated = connections.filter(|(_, connection)| {
             connection.is_shaking_hands() || connection.permission() == Permission::Unauthenticated
         });
-        unauthenticated.map(|(token, _)| *token)
+        let oldest = unauthenticated.min_by_key(|(_, connection)| connection.id);
+        oldest.map(|(token, _)| *token)
     }
 }

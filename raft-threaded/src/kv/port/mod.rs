@@ -14,7 +14,7 @@ mod programs;
 mod quota;
 mod reserve;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
@@ -102,6 +102,10 @@ pub(super) struct RespFront {
     /// Those of them in reserved places.
     reserve: Vec<Token>,
     last_token: usize,
+    /// The tokens of ended connections that the next turn of the tokens leaves out.
+    skipped_tokens: BTreeSet<Token>,
+    /// The id of the newest connection. Unlike tokens, ids never repeat.
+    last_id: u64,
     asked: RequestMap<Asked>,
     waits: Waits,
     programs: Programs,
@@ -146,6 +150,8 @@ impl RespFront {
             connections: BTreeMap::new(),
             reserve: Vec::new(),
             last_token: FRONT_TOKENS,
+            skipped_tokens: BTreeSet::new(),
+            last_id: 0,
             asked: RequestMap::default(),
             waits: Waits::default(),
             programs: Programs::new(limits_of_all.scripts.clone(), request_timeout),
@@ -240,6 +246,7 @@ impl RespFront {
             self.due.budget.release(connection.counted);
             let _ = registry.deregister(connection.end());
             self.reserve.retain(|reserved| *reserved != token);
+            self.release_token(token);
             if let Place::Stranger(_) = connection.place {
                 self.note_refused();
             }
