@@ -188,7 +188,7 @@ impl Servers {
 
         // A learned address is valid only for the cluster that has named it.
         if server >= self.given {
-            let advice = "if the cluster was restored there, create a client with its addresses";
+            let advice = "if the cluster was restored there, or that node went `solo`, create a client with its addresses";
             return Err(mismatch(Failure::NotHere, advice));
         }
         // An address from the options may lead to a new cluster, but only after the known one is gone.
@@ -200,7 +200,8 @@ impl Servers {
             if self.gone.is_none() {
                 self.gone = Some(BTreeSet::new());
             }
-            let advice = "give the client the addresses of one cluster";
+            // The client cannot tell a wrong address from a node that has gone solo, whose address is right.
+            let advice = "give the client the addresses of one cluster; after `solo` or a restore, stop the former members";
             return Err(mismatch(Failure::NotDone, advice));
         }
         Ok(())
@@ -392,5 +393,27 @@ mod tests {
         // Failures before the other cluster has answered do not count either.
         assert!(!moves_after(&[first, second]));
         assert!(moves_after(&[first, second]));
+    }
+
+    /// After `solo`, the errors told the operator to correct addresses that were right, or spoke only of a restore.
+    #[test]
+    fn the_error_for_another_cluster_names_the_remedy_after_solo() {
+        let mut servers = Servers::new(&["db1:7200".to_string()]);
+        servers.learn(Roster {
+            cluster: ClusterId(1),
+            members: vec![
+                (NodeId(1), Some("db1:7200".to_string())),
+                (NodeId(2), Some("db2:7200".to_string())),
+            ],
+            is_current: true,
+        });
+        for (server, advice) in [
+            (0, "stop the former members"),
+            (1, "went `solo`, create a client"),
+        ] {
+            let failed = servers.check(server, ClusterId(2)).unwrap_err();
+            let text = format!("{failed:?}");
+            assert!(text.contains(advice), "{text}");
+        }
     }
 }
