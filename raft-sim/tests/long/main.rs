@@ -1,5 +1,6 @@
 //! Tests that simulate whole runs, seed after seed. They run with `cargo test --test long`, and not with a plain `cargo test`.
 
+mod command;
 mod comparison;
 mod conformance;
 mod degradation;
@@ -9,6 +10,8 @@ mod groups;
 mod incident;
 mod incident_page;
 mod own_code;
+#[path = "../tools/program.rs"]
+mod program;
 mod remote;
 mod salvage;
 mod simulation;

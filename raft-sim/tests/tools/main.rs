@@ -8,3 +8,4 @@ mod command;
 mod history;
 mod history_command;
 mod history_format;
+mod program;

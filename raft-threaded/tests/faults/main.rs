@@ -19,6 +19,7 @@ mod memory;
 mod processes;
 mod processor;
 mod recordings;
+mod salvaged;
 mod simulated_kv;
 mod summaries;
 #[path = "../support/mod.rs"]

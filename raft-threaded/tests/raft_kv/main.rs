@@ -32,7 +32,6 @@ mod programs;
 mod quota;
 mod reads;
 mod reasons;
-mod salvaged;
 mod secrets;
 mod serve;
 mod snapshots;

@@ -4,12 +4,10 @@
 
 mod backups;
 mod embedded;
-mod failures;
 mod following;
 mod futures;
 mod host_metrics;
 mod host_remote;
-mod hosts;
 mod leadership;
 mod ledgers;
 mod mistakes;
@@ -22,7 +20,6 @@ mod remote_outages;
 mod replaced;
 mod restores;
 mod sessions;
-mod slow_machine;
 mod stores;
 mod submitted;
 #[path = "../support/mod.rs"]

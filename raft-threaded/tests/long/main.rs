@@ -1,0 +1,11 @@
+//! Hosts, and servers whose state machines fail or are slow, in the process of a program that embeds them.
+//!
+//! These tests run with `cargo test --test long`, and not with a plain `cargo test`.
+
+#![expect(clippy::unwrap_used, reason = "a test may panic")]
+
+mod failures;
+mod hosts;
+mod slow_machine;
+#[path = "../support/mod.rs"]
+mod support;
