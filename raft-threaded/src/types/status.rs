@@ -175,7 +175,7 @@ pub struct NodeStatus {
     /// The troubles that the replica has found by itself. [`ServerStatus::troubles`] has all, with their causes.
     pub troubles: Vec<replica::Trouble>,
     /// Why the file of the latest snapshot is of no use for the next start, if that is known.
-    pub(crate) lost_snapshot: Option<String>,
+    pub lost_snapshot: Option<String>,
 }
 
 impl NodeStatus {
