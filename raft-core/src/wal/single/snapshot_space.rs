@@ -57,8 +57,9 @@ fn snapshot_and_spare_bytes<D: Disk>(disk: &mut D) -> Result<u64, DiskError> {
     let mut bytes = 0;
     for name in disk.list()? {
         if is_snapshot(&name) || is_kept(&name) || name == SPARE_NAME {
-            let file = disk.open(&name)?;
-            bytes += disk.length(&file)?;
+            // The start needs none of these files, so one that cannot be opened must not fail it.
+            let length = disk.open(&name).and_then(|file| disk.length(&file));
+            bytes += length.unwrap_or(0);
         }
     }
     Ok(bytes)
