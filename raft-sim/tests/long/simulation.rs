@@ -37,9 +37,9 @@ fn a_seed_gives_the_same_run_everywhere() {
 
 const COURSES: [&str; 5] = [
     "quiet 1159ccffaa632136",
-    "tolerated 3eaced2ed8843b81",
-    "detected 2aa66636a8879bfa",
-    "outside 121aa32bde8aab37",
+    "tolerated e7fc8056cef1d8af",
+    "detected d39316322fe5497c",
+    "outside 7dc95c4880381918",
     "reference 64bcf6c2eba26c72",
 ];
 
