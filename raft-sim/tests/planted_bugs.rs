@@ -28,7 +28,6 @@ mod groups {
 #[path = "../../raft-core/tests/disk/wal"]
 #[expect(
     dead_code,
-    clippy::wildcard_enum_match_arm,
     reason = "the harness of other tests, of which the scenarios need a part"
 )]
 mod wal {
