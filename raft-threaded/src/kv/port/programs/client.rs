@@ -37,8 +37,8 @@ pub(super) enum Origin {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Forwarded {
     pub(super) peer: Member,
-    /// Their connection at the node that forwards them.
-    pub(super) token: Token,
+    /// Their connection at the node that forwards them. It is no `Token`, which may have fewer bits here than there.
+    pub(super) token: u64,
     /// The number of their claim there.
     pub(super) number: u64,
 }

@@ -7,6 +7,7 @@
 //! Invariant: a follower passes on a reply only after it has applied the entry, so that its stale reads see the writes.
 
 use bytes::Bytes;
+use mio::Token;
 use raft_core::{Member, Span, Time};
 
 use super::client::{Claim, Forwarded, Origin, Stage, Task};
@@ -62,7 +63,8 @@ impl Programs {
         // The leader's answer needs time for its way.
         let time = deadline - (view.now + self.part_of_timeout(25));
         let is_any = !programs.is_empty();
-        is_any && peers.send(leader, &Content::Run(time, programs).encode(token, number))
+        let run = Content::Run(time, programs);
+        is_any && peers.send(leader, &run.encode(token.0 as u64, number))
     }
 
     /// Handles a message of a peer. One of a later version is ignored, like a lost one.
@@ -92,7 +94,10 @@ impl Programs {
             Content::Answer(place, index, reply) => (place, Some((index, reply))),
             Content::Declined(place) => (place, None),
         };
-        let origin = Origin::Connection(token);
+        let Ok(token) = usize::try_from(token) else {
+            return;
+        };
+        let origin = Origin::Connection(Token(token));
         let Some(client) = self.claimed(Claim { origin, number }) else {
             return;
         };

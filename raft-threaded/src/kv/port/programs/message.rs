@@ -12,7 +12,6 @@
 //! | an item that is answered | 4, the reply |
 
 use bytes::Bytes;
-use mio::Token;
 use raft_core::{Index, Span};
 
 use crate::kv::parse::{Batch, Code, Item, Parsed, Program, Script, table};
@@ -30,20 +29,20 @@ pub(super) enum Content {
 }
 
 impl Content {
-    pub(super) fn encode(self, token: Token, number: u64) -> Vec<u8> {
+    pub(super) fn encode(self, token: u64, number: u64) -> Vec<u8> {
         let (numbers, rest) = match self {
             Self::Run(time, programs) => ([0, time.0, 0], Reply::Array(programs)),
             Self::Answer(place, index, reply) => ([1, place, index.0], reply),
             Self::Declined(place) => ([2, place, 0], Reply::Null),
         };
-        let numbers = [token.0 as u64, number].into_iter().chain(numbers);
+        let numbers = [token, number].into_iter().chain(numbers);
         let fields = numbers.map(Reply::of_unsigned).chain([rest]);
         let mut out = Vec::new();
         binary::encode(&Reply::Array(fields.collect()), &mut out);
         out
     }
 
-    pub(super) fn decode(bytes: Bytes) -> Option<(Token, u64, Self)> {
+    pub(super) fn decode(bytes: Bytes) -> Option<(u64, u64, Self)> {
         let [token, number, kind, first, second, rest] = binary::decode(bytes)?.into_parts()?;
         let first = first.unsigned()?;
         let second = second.unsigned()?;
@@ -53,8 +52,7 @@ impl Content {
             2 => Self::Declined(first),
             _ => return None,
         };
-        let token = Token(token.unsigned()?.try_into().ok()?);
-        Some((token, number.unsigned()?, content))
+        Some((token.unsigned()?, number.unsigned()?, content))
     }
 }
 
