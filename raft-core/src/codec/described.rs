@@ -97,7 +97,10 @@ where
             let probe = parse::<T>(&[&bytes[..*start], POISON, &bytes[*end..]].concat());
             probe.is_ok_and(|probe| check_unchanged(value, &probe).is_ok())
         };
-        let mut lost = lost.iter().filter(|(_, it)| it.0 > 0).take(PROBES_MAX);
+        let mut lost = lost
+            .iter()
+            .filter(|(_, (count, _))| *count > 0)
+            .take(PROBES_MAX);
         let (name, _) = lost.find(|(_, (_, places))| places.iter().any(is_ignored))?;
         rmp_serde::from_slice(name).ok()
     })

@@ -156,8 +156,11 @@ impl Admin {
     }
 
     fn next_check(&self) -> Option<(Time, RequestId)> {
-        let attachments = self.attachments.iter().map(|(id, it)| (it.check_at, id));
-        let moves = self.moves.iter().map(|(id, it)| (it.check_at, id));
+        let attachments = self
+            .attachments
+            .iter()
+            .map(|(id, attachment)| (attachment.check_at, id));
+        let moves = self.moves.iter().map(|(id, moving)| (moving.check_at, id));
         let checks = attachments.chain(moves);
         checks.filter_map(|(at, id)| Some((at?, *id))).min()
     }

@@ -132,7 +132,10 @@ impl<S: StateMachine> Replica<S> {
         let configuration = self.node.status().configuration;
         verdicts.retain(|member, _| *member == own || configuration.contains(*member));
         let mut hastens = false;
-        for (member, verdict) in verdicts.iter_mut().filter(|(_, it)| it.again <= now) {
+        for (member, verdict) in verdicts
+            .iter_mut()
+            .filter(|(_, verdict)| verdict.again <= now)
+        {
             let index = verdict.divergence.index;
             let session = Session::default();
             if *member != own {

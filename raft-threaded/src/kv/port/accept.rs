@@ -119,7 +119,7 @@ impl RespFront {
     /// Returns the oldest connection in a regular place that has not authenticated, if there is one.
     pub(super) fn unauthenticated(&self) -> Option<Token> {
         let connections = self.connections.iter();
-        let connections = connections.filter(|(_, it)| it.place == Place::Regular);
+        let connections = connections.filter(|(_, connection)| connection.place == Place::Regular);
         let unauthenticated = connections.filter(|(_, connection)| {
             connection.is_shaking_hands() || connection.permission() == Permission::Unauthenticated
         });

@@ -107,12 +107,14 @@ impl RespFront {
 
     /// Ends the connections that have kept a reserved place for too long.
     pub(super) fn evict_idle(&mut self, registry: &Registry) {
-        let idle = self.reserved().filter(|(_, it)| match it.place {
-            Place::Stranger(since) => self.due.now >= since + STRANGER_TIMEOUT,
-            Place::Operator | Place::Regular => {
-                it.pending == 0 && self.due.now >= it.active + OPERATOR_TIMEOUT
-            }
-        });
+        let idle = self
+            .reserved()
+            .filter(|(_, connection)| match connection.place {
+                Place::Stranger(since) => self.due.now >= since + STRANGER_TIMEOUT,
+                Place::Operator | Place::Regular => {
+                    connection.pending == 0 && self.due.now >= connection.active + OPERATOR_TIMEOUT
+                }
+            });
         for token in idle.map(|(token, _)| token).collect::<Vec<_>>() {
             self.evict(token, registry);
         }

@@ -58,7 +58,11 @@ impl Reply {
     /// Returns a map whose keys are names.
     pub(crate) fn fields<'a>(fields: impl IntoIterator<Item = (&'a str, Self)>) -> Self {
         let fields = fields.into_iter();
-        Self::Map(fields.map(|(name, it)| (Self::text(name), it)).collect())
+        Self::Map(
+            fields
+                .map(|(name, value)| (Self::text(name), value))
+                .collect(),
+        )
     }
 
     /// Returns the approximate size in memory.
