@@ -273,6 +273,36 @@ fn a_start_counts_the_space_of_an_interrupted_snapshot_for_the_next_one() {
     assert!(!stores_command_after_a_start(disk));
 }
 
+/// Regression: a start added the length of its files to the free space, and panicked.
+#[test]
+fn a_log_starts_on_a_disk_that_reports_unlimited_space() {
+    let disk = new_store();
+    disk.set_reported_free(Some(u64::MAX));
+    let (mut wal, _) = open(&disk);
+    while wal.maintain().unwrap() {}
+    drop(wal);
+    drop(open(&disk));
+}
+
+/// Regression: a start added the length of the reserve to the free space, and panicked.
+#[test]
+fn a_start_extends_the_reserve_on_a_full_disk_that_reports_unlimited_space() {
+    let disk = stopped_with_reserve(0);
+    disk.set_capacity(None);
+    let large = with_segments_of(1 << 20);
+    let (mut wal, _) = Wal::recover(disk.clone(), large).unwrap();
+    // The next start has to copy the last write, which is larger than a file of the reserve.
+    wal.append(&persist(1, entries(1, 16..=18, 100_000)))
+        .unwrap();
+    wal.sync().unwrap();
+    drop(wal);
+
+    disk.set_capacity(Some(disk.used()));
+    disk.set_reported_free(Some(u64::MAX));
+    let (_, restored) = Wal::recover(disk, large).unwrap();
+    assert_eq!(restored.terms.last().index, Index(18));
+}
+
 /// Regression: the next start took the file for a prepared segment, although the disk had not stored its zeros.
 #[test]
 fn a_start_leaves_no_spare_whose_sync_has_failed() {
