@@ -98,7 +98,8 @@ pub(super) fn left_by_start<D: Disk>(
     let compactable: u64 = covered.map(|(_, segment)| segment.header.allocated).sum();
 
     // If the snapshot does not fit even then, only deletions help. A small segment admits them, unlike a file of the reserve.
-    let needs_deletions = free + removable + compactable < snapshot;
+    let available = free.saturating_add(removable + compactable);
+    let needs_deletions = available < snapshot;
     let whole_bytes = snapshot + to_come;
     let small_bytes = if needs_deletions && free >= HEADROOM_BYTES {
         0

@@ -159,7 +159,7 @@ impl Reserve {
 
             // No file is longer than this one, so this is the most that it and the removable ones can supply.
             let usable = self.lengths[number] * (self.count() - kept) as u64;
-            let can_fit = needed <= usable + disk.free_bytes().unwrap_or(0);
+            let can_fit = needed <= usable.saturating_add(disk.free_bytes().unwrap_or(0));
             let may_remove = self.count() > kept + 1;
             if !can_fit || !may_remove {
                 return Err(full());
