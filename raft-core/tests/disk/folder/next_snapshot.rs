@@ -25,7 +25,7 @@ const IDENTITY: Identity = Identity {
     },
 };
 
-/// A log and snapshots on one disk. The state grows by each command, up to [`STATE_MAX`].
+/// A log and snapshots on one disk. The state grows by each command, up to a limit.
 struct Store {
     disk: MemoryDisk,
     lane: LogLane<MemoryDisk>,
@@ -33,6 +33,7 @@ struct Store {
     writes: u64,
     /// The size of the state after each entry.
     states: Vec<u64>,
+    state_max: u64,
     /// The last entry in the latest snapshot.
     in_snapshot: u64,
 }
@@ -65,6 +66,7 @@ impl Store {
             boot,
             writes: 0,
             states: vec![0],
+            state_max: STATE_MAX,
             in_snapshot: 0,
         };
         store.write(None, Vec::new());
@@ -130,7 +132,7 @@ impl Store {
 
     fn apply(&mut self, bytes: u64) {
         let before = self.states.last().unwrap();
-        self.states.push(STATE_MAX.min(before + bytes));
+        self.states.push(self.state_max.min(before + bytes));
     }
 
     /// Takes and marks a snapshot up to an entry, and removes the previous one.
@@ -223,6 +225,25 @@ fn check_recovers(seed: u64) {
 #[test]
 fn a_disk_for_two_states_four_segments_and_the_reserve_recovers_despite_restarts() {
     (0..16).for_each(check_recovers);
+}
+
+/// Regression: commands that overwrote data had raised the estimate above the free space, although the snapshot fitted. A start
+/// took 256 KiB for deletions, far more than a segment. No snapshot fitted again.
+#[test]
+fn a_start_leaves_space_for_a_state_that_is_far_larger_than_its_segments() {
+    let state = 400 << 10;
+    let mut store = Store::new(None);
+    store.states = vec![state];
+    store.state_max = state;
+    assert!(store.append(16));
+    store.make_room().unwrap();
+
+    let capacity = 2 * (state + SNAPSHOT_OVERHEAD) + 4 * SEGMENT + RESERVE;
+    store.disk.set_capacity(Some(capacity));
+    while store.append(1_900) {}
+    store.restart();
+    store.make_room().unwrap();
+    assert!(store.append(1_900));
 }
 
 /// Regression: each file that votes took from the reserve was refilled with the space of the next snapshot.
