@@ -99,7 +99,10 @@ pub(super) fn left_by_start<D: Disk>(
 
     // If the snapshot does not fit even then, only deletions help. A small segment admits them, unlike a file of the reserve.
     let available = free.saturating_add(removable + compactable);
-    let needs_deletions = available < snapshot;
+    // The estimate may be too high, and a disk of the documented size has only one segment to spare. Unless the small segment
+    // fits well into that, even a snapshot of the present size has to lack space.
+    let is_affordable = segment_bytes >= 2 * HEADROOM_BYTES;
+    let needs_deletions = available < if is_affordable { snapshot } else { latest };
     let whole_bytes = snapshot + to_come;
     let small_bytes = if needs_deletions && free >= HEADROOM_BYTES {
         0
