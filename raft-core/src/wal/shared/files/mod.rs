@@ -251,7 +251,7 @@ impl<D: Disk> Files<D> {
     pub(super) fn has_space_for(&mut self, copy_bytes: u64) -> bool {
         // If the disk cannot tell, assume the two segments that commands are meant to leave for cleaning.
         let free_bytes = self.disk.free_bytes().unwrap_or(2 * self.segment_bytes);
-        let available = free_bytes + self.spare_bytes();
+        let available = free_bytes.saturating_add(self.spare_bytes());
 
         // The copies take new segments as a whole. Half a segment stays free for urgent records.
         let new_segments = self
