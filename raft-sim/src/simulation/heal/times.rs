@@ -2,7 +2,7 @@
 //!
 //! Invariant: a limit is computed from message delays, sync times and transfer times, never from measurements.
 
-use raft_core::replica::Receiving;
+use raft_core::replica::{Command as _, Receiving};
 use raft_core::{Index, NodeId, Span, Time};
 
 use crate::events::order::Order;
@@ -15,7 +15,7 @@ use crate::workload::machine::Machine;
 const WAYS: u64 = 5;
 /// The number of snapshots that a follower may need under load.
 const SNAPSHOTS: u64 = 3;
-/// The number of entries written during a transfer. Together they are smaller than the snapshot.
+/// The number of entries written during a transfer.
 const ENTRIES: u64 = 3;
 
 impl<S: Machine + 'static> Run<S> {
@@ -100,16 +100,28 @@ impl<S: Machine + 'static> Run<S> {
         let timeouts = receiving.total.div_ceil(options.snapshot_bytes_per_timeout) + 2;
         let transfer = timeouts * options.election_timeout.0;
         let end = self.cluster.now() + Span(SNAPSHOTS * transfer);
+        let op_before = self.last_op;
         let is_there = self.write_every(Span(transfer / ENTRIES), leader, end, |run| {
             run.last_of(follower) >= run.last_of(leader)
         });
-        if !is_there && !self.is_over() && self.cluster.leader() == Some(leader) {
+
+        // No follower catches up with a log that grows faster than a snapshot travels. The other half is for the headers of entries.
+        let is_outrun = ENTRIES * self.largest_command_since(op_before) > receiving.total / 2;
+        if !is_there && !is_outrun && !self.is_over() && self.cluster.leader() == Some(leader) {
             let text = format!(
                 "node {follower} had time to receive {SNAPSHOTS} snapshots, each faster than the log grew, but did not \
                  catch up"
             );
             self.report(Invariant::FollowersCatchUp, &text);
         }
+    }
+
+    /// Returns the size of the largest command that was asked for after this request.
+    fn largest_command_since(&self, op_before: u64) -> u64 {
+        let requests = (op_before + 1..=self.last_op).map(|op| self.request(op));
+        let asked = requests.filter(|request| self.is_acceptable(request));
+        let sizes = asked.filter_map(|request| Some(request.command()?.encode().len() as u64));
+        sizes.max().unwrap_or(0)
     }
 
     /// Lets a follower leave its cluster after it received a snapshot, but before the snapshot is verified. It must

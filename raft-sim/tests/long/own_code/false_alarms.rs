@@ -90,6 +90,18 @@ fn a_slow_link_carries_large_messages() {
         .check(418..419);
 }
 
+/// Regression: V7 expected a follower to catch up, although three commands were written in the time for a snapshot of the size of one.
+#[test]
+fn a_follower_need_not_catch_up_with_a_log_that_outruns_its_snapshots() {
+    let shape = Shape {
+        state_bytes: 0,
+        command_bytes: Some(2_000),
+    };
+    Simulation::new(shape)
+        .time(Span::from_millis(3_000))
+        .check(85..86);
+}
+
 /// Some runs transfer ten bytes of a snapshot in an election timeout.
 #[test]
 fn a_large_state_passes() {
