@@ -57,13 +57,14 @@ fn a_rolled_back_follower_is_unready_until_caught_up() {
     let full = Failing::new(cluster.nodes[2].process(), Refusing::Writes);
     links.heal();
     if full.is_some() {
-        let (status, why) = eventually("the node to learn what it lacks", || {
-            get(port, "/ready")
-                .filter(|(_, why)| why.contains("the disk lost acknowledged entries"))
+        eventually("the node to learn what it lacks", || {
+            get(port, "/metrics").filter(|(_, metrics)| metrics.contains("\nraft_recovering 1\n"))
         });
+        let (status, why) = get(port, "/ready").unwrap();
         assert_eq!(status, "HTTP/1.1 503 Service Unavailable", "{why}");
-        let (_, metrics) = get(port, "/metrics").unwrap();
-        assert!(metrics.contains("\nraft_recovering 1\n"), "{metrics}");
+        // The answer has only the most serious reason, which is the full disk as soon as a write has failed.
+        let reasons = ["the disk lost acknowledged entries", "the disk is full"];
+        assert!(reasons.iter().any(|reason| why.contains(reason)), "{why}");
         assert_ne!(cluster.nodes[2].status("recovering").unwrap(), "null");
     }
     drop(full);
