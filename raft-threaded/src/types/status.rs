@@ -57,7 +57,8 @@ pub struct ServerStatus {
     /// The last entry that is durable on this node's disk.
     pub durable_index: u64,
     /// Set after the disk lost acknowledged entries, for example because an old copy was restored: the node lacks
-    /// committed entries up to this index. It neither votes nor leads until the leader has sent them again.
+    /// committed entries up to this index. Until the leader has sent them again, it does not lead, and votes only for
+    /// nodes that have them.
     pub recovering: Option<u64>,
     /// How often that has been found since the start. The disk is not reliable.
     pub disk_losses: u64,
