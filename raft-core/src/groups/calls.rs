@@ -586,6 +586,9 @@ impl<S: StateMachine> Groups<S> {
     }
 
     /// Begins a new survey before the configuration is sent, if the stores have taken so long that the old one is outdated.
+    ///
+    /// It also does so if the old one has left out a host of the call. A blank store there proves nothing, because the group may
+    /// have moved from there to a host that had answered already.
     fn renew_survey(&mut self, number: u64) {
         let Some(call) = self.calls.open.get(&number) else {
             return;
@@ -593,7 +596,8 @@ impl<S: StateMachine> Groups<S> {
         let Some(survey) = &call.survey else {
             return;
         };
-        if !survey.is_outdated(self.now, &self.options) {
+        let has_gap = call.hosts.keys().any(|host| survey.may_have_missed(*host));
+        if !has_gap && !survey.is_outdated(self.now, &self.options) {
             return;
         }
 

@@ -10,6 +10,7 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
+use core::mem::take;
 
 use crate::types::{ClusterId, NodeId, Span, Time};
 
@@ -43,6 +44,8 @@ enum Stage {
     SecondRound {
         /// The hosts whose links were up, and which did not answer in the first round. The survey does not wait for them again.
         silent: BTreeSet<NodeId>,
+        /// The hosts that answered in the first round.
+        answered: BTreeSet<NodeId>,
     },
 }
 
@@ -87,8 +90,8 @@ impl Survey {
             }
         }
 
-        self.stage = Stage::SecondRound { silent };
-        self.answered.clear();
+        let answered = take(&mut self.answered);
+        self.stage = Stage::SecondRound { silent, answered };
         self.begun = now;
         self.round += 1;
     }
@@ -117,7 +120,7 @@ impl Survey {
     fn lacks_answer_of(&self, host: NodeId) -> bool {
         let is_given_up = match &self.stage {
             Stage::FirstRound => false,
-            Stage::SecondRound { silent } => silent.contains(&host),
+            Stage::SecondRound { silent, .. } => silent.contains(&host),
         };
         !is_given_up && !self.answered.contains(&host)
     }
@@ -137,6 +140,14 @@ impl Survey {
     pub(super) fn is_outdated(&self, now: Time, options: &GroupsOptions) -> bool {
         self.ended
             .is_some_and(|ended| now >= ended + options.link_timeout)
+    }
+
+    /// Returns whether the survey has found nothing, but lacks an answer of this host in one of its rounds. The group may have been there.
+    pub(super) fn may_have_missed(&self, host: NodeId) -> bool {
+        let Stage::SecondRound { answered, .. } = &self.stage else {
+            return false;
+        };
+        self.found.is_empty() && !(answered.contains(&host) && self.answered.contains(&host))
     }
 
     /// Checks that no host has the group in another cluster than this one. With `ClusterId::NONE`, no host may have it at all.

@@ -98,6 +98,19 @@ fn a_group_that_moves_between_the_answers_is_found() {
     assert!(world.hosts[&1].stores.is_empty());
 }
 
+/// Regression: the survey left out the only host of the group, which was empty when it returned. It got a twin.
+#[test]
+fn a_group_that_moves_from_a_host_that_was_left_out_is_found() {
+    let mut world = World::new(3).with_groups(1, &[1]);
+    world.hold(|work| work.touches(1) && work.touches(3));
+    world.run(3_000);
+    let request = world.begin_create(3, 1, &[1]);
+    world.run(10);
+    move_from_first_to_second(&mut world);
+    world.release();
+    assert_eq!(world.result(request), exists_on(&world, 2));
+}
+
 #[test]
 fn an_answer_of_the_first_round_does_not_count_for_the_second() {
     let mut world = World::new(3).with_groups(1, &[1]);
