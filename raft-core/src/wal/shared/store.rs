@@ -71,6 +71,11 @@ impl Store {
         })
     }
 
+    /// Returns whether the log ends before the first entry of the leader of the store's term.
+    pub(super) fn lacks_entry_of_its_term(&self) -> bool {
+        self.terms.last().term < self.state.hard_state.term
+    }
+
     /// Returns the id of the store's replica in this boot of the log.
     pub(super) const fn id(&self, boot: Boot) -> ReplicaId {
         ReplicaId {

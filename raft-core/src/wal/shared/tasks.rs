@@ -266,10 +266,11 @@ impl<D: Disk> SharedWal<D> {
             store.places.bytes
         };
         match room {
-            Room::Whole => counted_bytes <= self.unretained(),
+            Room::Whole if counted_bytes <= self.unretained() => true,
+            Room::Whole if !store.lacks_entry_of_its_term() => false,
             // After a restart, nothing can be applied or compacted before a leader's first entry is committed. So the commands
-            // in front of that entry have twice the limit.
-            Room::Scarce | Room::Carried => counted_bytes <= 2 * self.unretained(),
+            // in front of that entry have twice the limit. It may not have arrived yet: a full follower takes no entries before it.
+            Room::Whole | Room::Scarce | Room::Carried => counted_bytes <= 2 * self.unretained(),
             // Votes, compactions and deletions are the way out.
             Room::Urgent | Room::Last => true,
         }

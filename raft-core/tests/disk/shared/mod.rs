@@ -199,6 +199,29 @@ fn replicas_that_cannot_compact_leave_a_third_to_the_others() {
     }
 }
 
+/// Regression: followers at their limit refused the entries in front of a new leader's first one. The group committed nothing again.
+#[test]
+fn a_replica_without_an_entry_of_its_term_may_exceed_the_usual_limit() {
+    let disk = new_disk();
+    let mut host = host_of(&disk, 8, 1);
+    let fills = |_| {
+        host.append(0, 0, 1, 200);
+        host.settle();
+        host.full.contains(&0)
+    };
+    assert!((0..200).any(fills));
+
+    host.vote(0);
+    host.settle();
+    assert!(host.is_durable(0) && host.full.is_empty());
+
+    // The first of these is of the new term.
+    host.append(0, 0, 1, 200);
+    host.append(0, 0, 1, 200);
+    host.settle();
+    assert_eq!(host.full, [0].into());
+}
+
 #[test]
 fn a_full_disk_allows_votes_and_deletions_and_is_cleaned() {
     for late in [false, true] {
