@@ -116,10 +116,10 @@ impl<S: Machine + 'static> Run<S> {
         }
     }
 
-    /// Returns the size of the largest command that was asked for after this request.
+    /// Returns the size of the largest command that was sent after this request.
     fn largest_command_since(&self, op_before: u64) -> u64 {
-        let requests = (op_before + 1..=self.last_op).map(|op| self.request(op));
-        let asked = requests.filter(|request| self.is_acceptable(request));
+        let answers = &self.cluster.world.answers;
+        let asked = (op_before + 1..=self.last_op).filter_map(|op| answers.request(op));
         let sizes = asked.filter_map(|request| Some(request.command()?.encode().len() as u64));
         sizes.max().unwrap_or(0)
     }
