@@ -596,7 +596,8 @@ impl<S: StateMachine> Groups<S> {
         let Some(survey) = &call.survey else {
             return;
         };
-        let has_gap = call.hosts.keys().any(|host| survey.may_have_missed(*host));
+        let mut hosts = call.hosts.keys();
+        let has_gap = hosts.any(|host| survey.may_have_missed(*host, &self.links));
         if !has_gap && !survey.is_outdated(self.now, &self.options) {
             return;
         }

@@ -143,7 +143,13 @@ impl Survey {
     }
 
     /// Returns whether the survey has found nothing, but lacks an answer of this host in one of its rounds. The group may have been there.
-    pub(super) fn may_have_missed(&self, host: NodeId) -> bool {
+    ///
+    /// A host of version 0 does not count, because it would not answer another survey either.
+    pub(super) fn may_have_missed(&self, host: NodeId, links: &BTreeMap<NodeId, Link>) -> bool {
+        let version = links.get(&host).map(|link| link.peer_version);
+        if version == Some(PeerVersion::Older) {
+            return false;
+        }
         let Stage::SecondRound { answered, .. } = &self.stage else {
             return false;
         };
