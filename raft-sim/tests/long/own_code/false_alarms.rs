@@ -57,14 +57,16 @@ impl Workload for Shape {
     }
 }
 
-fn check(state_bytes: usize, command_bytes: Option<usize>) {
+fn simulation(state_bytes: usize, command_bytes: Option<usize>) -> Simulation<Shape> {
     let shape = Shape {
         state_bytes,
         command_bytes,
     };
-    Simulation::new(shape)
-        .time(Span::from_millis(3_000))
-        .check(seeds_to_pass(6));
+    Simulation::new(shape).time(Span::from_millis(3_000))
+}
+
+fn check(state_bytes: usize, command_bytes: Option<usize>) {
+    simulation(state_bytes, command_bytes).check(seeds_to_pass(6));
 }
 
 #[test]
@@ -81,25 +83,13 @@ fn a_workload_with_only_large_commands_passes() {
 /// Regression: a slow link lost every large batch of entries and no heartbeat, so the leader stayed and never committed.
 #[test]
 fn a_slow_link_carries_large_messages() {
-    let shape = Shape {
-        state_bytes: 0,
-        command_bytes: Some(2_000),
-    };
-    Simulation::new(shape)
-        .time(Span::from_millis(3_000))
-        .check(418..419);
+    simulation(0, Some(2_000)).check(418..419);
 }
 
 /// Regression: V7 expected a follower to catch up, although three commands were written in the time for a snapshot of the size of one.
 #[test]
 fn a_follower_need_not_catch_up_with_a_log_that_outruns_its_snapshots() {
-    let shape = Shape {
-        state_bytes: 0,
-        command_bytes: Some(2_000),
-    };
-    Simulation::new(shape)
-        .time(Span::from_millis(3_000))
-        .check(85..86);
+    simulation(0, Some(2_000)).check(85..86);
 }
 
 /// Some runs transfer ten bytes of a snapshot in an election timeout.
