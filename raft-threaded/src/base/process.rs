@@ -47,8 +47,14 @@ pub(crate) fn memory_limit_bytes() -> Option<u64> {
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let of_groups = limit_of_control_groups(Path::new("/sys/fs/cgroup"), &groups);
     let of_process = [Resource::As, Resource::Data].map(|resource| getrlimit(resource).current);
-    let limits = of_process.into_iter().chain([of_groups]).flatten();
-    Some(limits.fold(total << 10, u64::min))
+    let of_process = of_process.into_iter().flatten().map(memory_of_addresses);
+    Some(of_process.chain(of_groups).fold(total << 10, u64::min))
+}
+
+/// Returns the memory in RAM that fits into a limit of `ulimit`. Such a limit counts addresses, including those that are not in
+/// RAM: stacks, the spare capacity of buffers, and the free pages that the allocator keeps for blocks of other sizes.
+const fn memory_of_addresses(limit: u64) -> u64 {
+    limit - limit / 8
 }
 
 /// Returns the lowest memory limit of these control groups, in version 1 or 2, and of the groups around them.

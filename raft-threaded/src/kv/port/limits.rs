@@ -40,8 +40,7 @@ pub(super) fn of_disk(usable: u64, segment: u64) -> u64 {
 pub(super) struct MemoryPlan {
     /// The default quota.
     pub(super) quota: u64,
-    /// The resident memory from which the process must not grow. The rest is for writes in flight, and for the addresses that
-    /// the allocator has taken but not used, which `ulimit` counts.
+    /// The resident memory from which the process must not grow. The rest is for writes in flight.
     pub(super) resident_max: u64,
 }
 
