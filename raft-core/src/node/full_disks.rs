@@ -16,7 +16,7 @@ use crate::action::{Action, HandOverReason};
 use crate::entry::Entry;
 use crate::message::{Body, DiskHealth, Envelope, Session};
 use crate::quorum::Tally;
-use crate::types::{EntryId, Index, Round, Span, Term};
+use crate::types::{EntryId, Index, Round, Span, Term, Time};
 
 use super::leader_change::{LeaderChangeReason, TransferCause};
 use super::{Node, Role};
@@ -169,11 +169,21 @@ impl Node {
         self.rare_mut().abstains = (self.now + pause, self.hard_state.term);
     }
 
-    /// Returns whether this node has made way, and its log is still the one that was too long.
+    /// Returns whether this node has made way, and no later leader has committed its log or replaced the end of it.
+    ///
+    /// An entry of a later term is no such sign. Its leader may have the same log, and then the two would take turns for ever.
     pub(super) fn abstains(&self) -> bool {
         let (until, term) = self.rare().abstains;
-        // An entry of a later term shows that another leader has replaced the end of the log.
-        self.now < until && self.last_after_drop().term <= term
+        self.now < until && self.log.term(self.commit_index) <= Some(term)
+    }
+
+    /// Removes the entries from `from` on, which the leader replaces. A node that has made way may campaign with its new log.
+    #[cold]
+    pub(super) fn truncate_for_leader(&mut self, from: Index) {
+        self.truncate(from);
+        if let Some(rare) = &mut self.rare {
+            rare.abstains = (Time(0), Term(0));
+        }
     }
 
     /// Returns whether full disks keep this leader from committing its first entry.

@@ -470,8 +470,8 @@ fn a_candidate_asks_for_votes_with_the_log_that_won_the_pre_vote() {
     assert_eq!(subject.last(), id(1, 1));
 }
 
-#[test]
-fn a_node_that_made_way_does_not_campaign_with_the_same_log() {
+/// Returns a node that has led term 1 and made way, because its followers had no space for its first entry.
+fn having_made_way() -> Subject {
     let mut subject = Subject::new(3);
     subject.elect();
     while subject.role() == RoleKind::Leader {
@@ -489,9 +489,26 @@ fn a_node_that_made_way_does_not_campaign_with_the_same_log() {
             subject.receive(peer, 1, session(1), reply);
         }
     }
-    let end = subject.now + Options::default().election_timeout.times(20);
     let term = subject.receive(2, 2, session(2), heartbeat(0, 1));
     subject.persisted(&term);
+    subject
+}
+
+/// Returns whether a node asks for pre-votes within 20 election timeouts.
+fn campaigns_soon(subject: &mut Subject) -> bool {
+    let end = subject.now + Options::default().election_timeout.times(20);
+    while subject.now < end {
+        let sent = bodies(&subject.time_out());
+        if (sent.iter()).any(|body| matches!(body, Body::RequestPreVote { .. })) {
+            return true;
+        }
+    }
+    false
+}
+
+#[test]
+fn a_node_that_made_way_does_not_campaign_with_the_same_log() {
+    let mut subject = having_made_way();
     let entries = vec![
         Entry {
             id: id(1, 2),
@@ -504,10 +521,25 @@ fn a_node_that_made_way_does_not_campaign_with_the_same_log() {
     ];
     subject.receive(2, 2, session(2), append(id(1, 1), 0, entries));
     subject.step(Input::StorageFull);
-    while subject.now < end {
-        let sent = bodies(&subject.time_out());
-        assert!(!sent.contains(&Body::RequestPreVote { last: id(1, 1) }));
-    }
+    assert!(!campaigns_soon(&mut subject));
+}
+
+/// Regression: two of five voters had the long log. The first entry of each ended the pause of the other, so they took turns.
+#[test]
+fn a_node_that_made_way_campaigns_once_its_log_is_committed_or_replaced() {
+    let campaigns_after = |previous, first_entry, commit| {
+        let mut subject = having_made_way();
+        let entries = vec![Entry {
+            id: first_entry,
+            payload: Payload::Noop,
+        }];
+        let write = subject.receive(2, 2, session(2), append(previous, commit, entries));
+        subject.persisted(&write);
+        campaigns_soon(&mut subject)
+    };
+    assert!(!campaigns_after(id(1, 1), id(2, 2), 0));
+    assert!(campaigns_after(id(1, 1), id(2, 2), 2));
+    assert!(campaigns_after(id(0, 0), id(2, 1), 0));
 }
 
 /// The footer lists each term, so it takes several blocks after this many.
