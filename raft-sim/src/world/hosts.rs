@@ -8,10 +8,12 @@
 use std::collections::BTreeMap;
 use std::mem::{swap, take};
 
-use raft_core::groups::{Groups, GroupsInput, GroupsOptions, GroupsOutput, Packet, ReplicaId};
+use raft_core::groups::{
+    Groups, GroupsError, GroupsInput, GroupsOptions, GroupsOutput, Packet, ReplicaId,
+};
 use raft_core::replica::{Output, SnapshotJob, Task};
 use raft_core::wal::{RecoveryError, SharedTask, SharedWalOptions};
-use raft_core::{Action, GroupId, Input, NodeId, Span, StorageId, Time};
+use raft_core::{Action, GroupId, Input, NodeId, RequestId, Span, StorageId, Time};
 use rand_core::Rng;
 
 use super::cluster::Cluster;
@@ -97,6 +99,8 @@ struct Turn<S: Machine> {
     jobs: Vec<SnapshotJob<ImageOf<S>>>,
     /// A call of the state machine that runs outside of the host.
     task: Option<Task<Watched<S>>>,
+    /// The results of requests to the host. The checker learns the commit that they may rest on at the end of the turn.
+    results: Vec<(RequestId, Result<(), GroupsError>)>,
     /// The `Drained` outputs of the replica that are still to come. Its status fits only all of its outputs together, so the
     /// turn ends with the last of them.
     drains_left: usize,
@@ -108,6 +112,7 @@ impl<S: Machine> Default for Turn<S> {
             outputs: Vec::new(),
             jobs: Vec::new(),
             task: None,
+            results: Vec::new(),
             drains_left: 0,
         }
     }
@@ -408,14 +413,24 @@ impl<S: Machine> Cluster<S> {
                 let turn = round.turn(id);
                 turn.drains_left -= 1;
                 if turn.drains_left == 0 {
-                    let turn = take(turn);
+                    let mut turn = take(turn);
+                    let results = take(&mut turn.results);
                     let death = self.act_in(node, id.group, |world| world.end_turn(at, node, turn));
                     round.death = round.death.or(death);
+                    for (request, result) in results {
+                        self.world.end_order(request, result);
+                    }
                 }
             }
             GroupsOutput::Done { request, result } => {
-                self.select(group_of_order(request));
-                self.world.end_order(request, result);
+                let group = group_of_order(request);
+                match round.turns.get_mut(&group) {
+                    Some(turn) if turn.drains_left > 0 => turn.results.push((request, result)),
+                    Some(_) | None => {
+                        self.select(group);
+                        self.world.end_order(request, result);
+                    }
+                }
             }
             GroupsOutput::Ended { request, result } => self.end_procedure(node, request, *result),
             GroupsOutput::Discard { group, store } => round.discarded.push((group, store)),

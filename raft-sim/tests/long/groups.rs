@@ -64,6 +64,30 @@ fn a_shared_log_is_cleaned_and_recovered_under_faults() {
     }
 }
 
+/// Regression: the checks blamed correct hosts in these runs of the long sweeps.
+#[test]
+fn rare_moments_of_correct_hosts_are_no_violations() {
+    let hosts = || {
+        Simulation::new(RegisterWorkload)
+            .groups(2..=30)
+            .time(Span::from_millis(20_000))
+    };
+    let runs = [
+        // An attachment succeeds in the turn that first commits the configuration.
+        (hosts(), 2_401),
+        // A single voter appends an entry just before the look at its memory.
+        (hosts(), 2_817),
+        // A file of the reserve becomes a segment, and is three times as large as one.
+        (hosts().shared_log(), 1_604),
+        // A procedure begins while a twin is being deleted.
+        (hosts().procedures().profile(Profile::Detected), 2_115),
+    ];
+    for (simulation, seed) in runs {
+        let report = simulation.run(seed);
+        assert_eq!(report.verdict, Verdict::Clean, "{report}");
+    }
+}
+
 #[test]
 #[should_panic(expected = "a shared log needs hosts")]
 fn a_shared_log_without_hosts_is_refused() {

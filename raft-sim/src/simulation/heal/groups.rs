@@ -27,6 +27,8 @@ const STUCK_ROUNDS: u64 = 20;
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Activity {
     commit_index: Index,
+    /// The highest index in the logs of its replicas. A single voter appends entries without sending anything.
+    last_index: Option<Index>,
     /// The number of messages that its replicas have sent.
     sent: u64,
 }
@@ -149,9 +151,12 @@ impl<S: Machine + 'static> Run<S> {
         for node in self.cluster.nodes() {
             if !members.contains(&self.cluster.world.server(node).member) {
                 self.delete(node, Deletion::Forced);
-                // A shared log needs some time for the deletion.
+                // The deletion takes some time, and a crash of the host would leave the store.
                 let member = self.cluster.world.server(node).member;
-                self.patiently(|run| !run.takes_part(member) || !run.cluster.world.has_store(node));
+                self.patiently(|run| {
+                    let world = &run.cluster.world;
+                    world.server(node).member != member || !world.has_store(node)
+                });
             }
         }
         self.let_the_willing_lead();
@@ -290,8 +295,10 @@ impl<S: Machine + 'static> Run<S> {
     /// Also checks that a group without any activity has freed its entries.
     fn is_noisy(&mut self, hosts: &[NodeId], before: &mut Option<Activity>) -> bool {
         let world = &self.cluster.world;
+        let statuses = hosts.iter().filter_map(|host| world.status(*host));
         let now = Activity {
             commit_index: world.judge.commit_index(),
+            last_index: statuses.map(|status| status.last.index).max(),
             sent: hosts.iter().map(|host| world.server(*host).sent).sum(),
         };
         let Some(before) = before.replace(now) else {
