@@ -367,7 +367,10 @@ impl Node {
             }
             match self.checked_term(entry.id)? {
                 Some(term) if term == entry.id.term => continue,
-                Some(_) => self.truncate_for_leader(entry.id.index),
+                Some(_) => {
+                    self.truncate(entry.id.index);
+                    self.stop_abstaining();
+                }
                 None => {}
             }
             new = place;

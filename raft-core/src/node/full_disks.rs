@@ -19,6 +19,7 @@ use crate::quorum::Tally;
 use crate::types::{EntryId, Index, Round, Span, Term, Time};
 
 use super::leader_change::{LeaderChangeReason, TransferCause};
+use super::parts::progress::Progress;
 use super::{Node, Role};
 
 /// Election timeouts for which a full disk is known after its node has told of it. The node does so in each of them.
@@ -86,6 +87,7 @@ impl Node {
             self.last_after_drop()
         };
         self.drop_entries_after(kept);
+        self.stop_abstaining();
     }
 
     /// Truncates the log after `kept`, unless it ends there.
@@ -141,7 +143,8 @@ impl Node {
             return false;
         }
 
-        let can_be_replaced = self.can_be_replaced();
+        // A voter that has stored the whole log elects no shorter one.
+        let can_be_replaced = self.can_be_replaced_by(|peer| peer.match_index < noop);
         // Its next term may succeed without the entries that it has not stored itself.
         let can_drop = self.storage_full && self.last_kept().next() < noop;
         if !can_be_replaced && !can_drop {
@@ -157,10 +160,11 @@ impl Node {
         true
     }
 
-    /// Returns whether the peers that answer this leader are a majority without it.
-    pub(super) fn can_be_replaced(&self) -> bool {
-        let answers = |voter| self.peer(voter).is_some_and(|peer| self.has_answered(peer));
-        self.configuration().tally(|voter| Some(answers(voter))) == Tally::Won
+    /// Returns whether the peers that answer this leader and meet a condition are a majority without it.
+    pub(super) fn can_be_replaced_by(&self, condition: impl Fn(&Progress) -> bool) -> bool {
+        let counts = |peer| self.has_answered(peer) && condition(peer);
+        let vote = |voter| Some(self.peer(voter).is_some_and(counts));
+        self.configuration().tally(vote) == Tally::Won
     }
 
     /// Leaves the next elections to the other voters.
@@ -177,10 +181,8 @@ impl Node {
         self.now < until && self.log.term(self.commit_index) <= Some(term)
     }
 
-    /// Removes the entries from `from` on, which the leader replaces. A node that has made way may campaign with its new log.
-    #[cold]
-    pub(super) fn truncate_for_leader(&mut self, from: Index) {
-        self.truncate(from);
+    /// Lets a node that has made way campaign again, because it has given up the end of its log for that of another node.
+    pub(super) fn stop_abstaining(&mut self) {
         if let Some(rare) = &mut self.rare {
             rare.abstains = (Time(0), Term(0));
         }

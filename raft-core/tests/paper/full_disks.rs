@@ -470,25 +470,44 @@ fn a_candidate_asks_for_votes_with_the_log_that_won_the_pre_vote() {
     assert_eq!(subject.last(), id(1, 1));
 }
 
-/// Returns a node that has led term 1 and made way, because its followers had no space for its first entry.
-fn having_made_way() -> Subject {
-    let mut subject = Subject::new(3);
+/// Lets a node lead term 1 until it makes way, or for ten election timeouts. The followers from node 2 on have these disks. Only
+/// those with space have its first entry.
+fn lead_with(disks: &[DiskHealth]) -> Subject {
+    let mut subject = Subject::new(disks.len() as u64 + 1);
     subject.elect();
-    while subject.role() == RoleKind::Leader {
+    let end = subject.now + Options::default().election_timeout.times(10);
+    while subject.role() == RoleKind::Leader && subject.now < end {
         let Some(round) = latest_round(&subject.time_out()) else {
             continue;
         };
-        for peer in [2, 3] {
+        for (peer, &disk) in (2..).zip(disks) {
+            let stored = Index(u64::from(disk != DiskHealth::Full));
             let reply = Body::HeartbeatReply {
                 round: Round(round),
-                received: Index(0),
-                matched: Index(0),
+                received: stored,
+                matched: stored,
                 promised: Span(0),
-                disk: DiskHealth::Full,
+                disk,
             };
             subject.receive(peer, 1, session(1), reply);
         }
     }
+    subject
+}
+
+/// Two of four voters cannot elect a shorter log. Without a leader, the group would stay down for long after space returns.
+#[test]
+fn a_leader_makes_way_only_if_a_majority_lacks_its_log() {
+    use DiskHealth::{Full, Healthy};
+    assert_eq!(lead_with(&[Healthy, Full, Full]).role(), RoleKind::Leader);
+    let of_five = lead_with(&[Healthy, Full, Full, Full]);
+    assert_eq!(of_five.role(), RoleKind::Follower);
+}
+
+/// Returns a node that has made way in term 1, and follows node 2 in term 2.
+fn having_made_way() -> Subject {
+    let mut subject = lead_with(&[DiskHealth::Full; 2]);
+    assert_eq!(subject.role(), RoleKind::Follower);
     let term = subject.receive(2, 2, session(2), heartbeat(0, 1));
     subject.persisted(&term);
     subject
@@ -540,6 +559,22 @@ fn a_node_that_made_way_campaigns_once_its_log_is_committed_or_replaced() {
     assert!(!campaigns_after(id(1, 1), id(2, 2), 0));
     assert!(campaigns_after(id(1, 1), id(2, 2), 2));
     assert!(campaigns_after(id(0, 0), id(2, 1), 0));
+}
+
+#[test]
+fn a_node_that_made_way_campaigns_once_it_has_dropped_entries_for_a_candidate() {
+    let mut subject = having_made_way();
+    let entries = vec![Entry {
+        id: id(1, 2),
+        payload: command(10),
+    }];
+    subject.receive(2, 2, session(2), append(id(1, 1), 0, entries));
+    subject.step(Input::StorageFull);
+    subject.now = subject.now + Options::default().election_timeout.times(2);
+    let vote = subject.receive(3, 3, session(3), request_vote(id(1, 1)));
+    subject.persisted(&vote);
+    assert_eq!(subject.last(), id(1, 1));
+    assert!(campaigns_soon(&mut subject));
 }
 
 /// The footer lists each term, so it takes several blocks after this many.

@@ -136,7 +136,7 @@ pub struct ServerStatus {
     pub space: Option<SpaceStatus>,
     /// Memory of the process in RAM, measured within the last seconds; unknown on systems other than Linux.
     pub memory_bytes: Option<u64>,
-    /// The memory that the process may use: that of the machine, or of its control group if that is less.
+    /// The memory that the process may use: that of the machine or of its control group, or 7/8 of its `ulimit`, whichever is least.
     pub memory_limit_bytes: Option<u64>,
     /// The certificates, checked within the last seconds; none without TLS.
     pub certificates: Option<CertificateStatus>,
