@@ -199,6 +199,10 @@ impl<S: Machine> Cluster<S> {
 
     /// Begins a new history for the selected group, of which no store is left.
     pub(crate) fn forget_group(&mut self) {
+        // A wiped store is otherwise recorded as deleted only when its host starts again.
+        for node in self.nodes() {
+            self.world.discard_store(node);
+        }
         let mut new = World::of_group(self.world.setup.clone(), self.world.group);
         new.take_over(&mut self.world);
         let mut old = replace(&mut *self.world, new);

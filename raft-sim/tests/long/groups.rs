@@ -77,6 +77,10 @@ fn rare_moments_of_correct_hosts_are_no_violations() {
         (hosts(), 2_401),
         // A single voter appends an entry just before the look at its memory.
         (hosts(), 2_817),
+        // A leader has lost its majority just before the faults end.
+        (hosts().profile(Profile::Detected), 6_818),
+        // A paused host ends a creation after one of its stores was wiped.
+        (hosts().profile(Profile::Detected), 7_502),
         // A file of the reserve becomes a segment, and is three times as large as one.
         (hosts().shared_log(), 1_604),
         // A procedure begins while a twin is being deleted.

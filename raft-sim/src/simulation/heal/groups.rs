@@ -103,6 +103,11 @@ impl<S: Machine + 'static> Run<S> {
 
         let mut has_settled = self.await_convergence();
         let may_be_lost = self.may_be_lost();
+        if has_settled && may_be_lost {
+            // The leader may not have noticed yet that it has lost its majority.
+            self.wait(2, |_| false);
+            has_settled = self.await_convergence();
+        }
         if !has_settled && may_be_lost && !self.is_over() {
             self.hit("lost-group");
             self.recreate();
