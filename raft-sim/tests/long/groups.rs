@@ -72,6 +72,7 @@ fn rare_moments_of_correct_hosts_are_no_violations() {
             .groups(2..=30)
             .time(Span::from_millis(20_000))
     };
+    let operated = || hosts().procedures().profile(Profile::Detected);
     let runs = [
         // An attachment succeeds in the turn that first commits the configuration.
         (hosts(), 2_401),
@@ -84,7 +85,9 @@ fn rare_moments_of_correct_hosts_are_no_violations() {
         // A file of the reserve becomes a segment, and is three times as large as one.
         (hosts().shared_log(), 1_604),
         // A procedure begins while a twin is being deleted.
-        (hosts().procedures().profile(Profile::Detected), 2_115),
+        (operated(), 2_115),
+        // An old order changes the members while a host fails.
+        (operated().shared_log(), 3_451),
     ];
     for (simulation, seed) in runs {
         let report = simulation.run(seed);

@@ -52,6 +52,11 @@ impl<S: Machine + 'static> Run<S> {
 
         // No request is pending, so old copies of the calls between hosts must bring no deleted store back (G2).
         self.cluster.repeat_calls();
+        if self.has_operator {
+            // An old order of a procedure still changes a group whose configuration is the one that it names.
+            self.wait(2, |_| false);
+            self.settle_groups();
+        }
         self.fall_silent(None);
 
         let mut draw = Draw::new(self.plan.seed, OUTAGE);
