@@ -14,6 +14,7 @@
 
 use crate::action::{Action, HandOverReason};
 use crate::entry::Entry;
+use crate::membership::configuration::Configuration;
 use crate::message::{Body, DiskHealth, Envelope, Session};
 use crate::quorum::Tally;
 use crate::types::{EntryId, Index, Round, Span, Term, Time};
@@ -143,8 +144,12 @@ impl Node {
             return false;
         }
 
-        // A voter that has stored the whole log elects no shorter one.
-        let can_be_replaced = self.can_be_replaced_by(|peer| peer.match_index < noop);
+        // A voter that has stored the whole log elects no shorter one. The others elect it under their own configuration.
+        let lacks_log = |peer: &Progress| peer.match_index < noop;
+        let lacking = leader.peers.values().filter(|peer| lacks_log(peer));
+        let stored = lacking.map(|peer| peer.match_index);
+        let (_, theirs) = (self.configurations).at(stored.fold(self.commit_index, Index::max));
+        let can_be_replaced = self.can_be_replaced_by(theirs, lacks_log);
         // Its next term may succeed without the entries that it has not stored itself.
         let can_drop = self.storage_full && self.last_kept().next() < noop;
         if !can_be_replaced && !can_drop {
@@ -161,10 +166,14 @@ impl Node {
     }
 
     /// Returns whether the peers that answer this leader and meet a condition are a majority without it.
-    pub(super) fn can_be_replaced_by(&self, condition: impl Fn(&Progress) -> bool) -> bool {
+    pub(super) fn can_be_replaced_by(
+        &self,
+        configuration: &Configuration,
+        condition: impl Fn(&Progress) -> bool,
+    ) -> bool {
         let counts = |peer| self.has_answered(peer) && condition(peer);
         let vote = |voter| Some(self.peer(voter).is_some_and(counts));
-        self.configuration().tally(vote) == Tally::Won
+        configuration.tally(vote) == Tally::Won
     }
 
     /// Leaves the next elections to the other voters.

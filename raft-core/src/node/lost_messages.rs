@@ -104,7 +104,8 @@ impl Node {
     /// Steps down if appends keep getting lost, and the others can elect a leader. Returns whether it did. A transfer is not
     /// possible, because its target would need the entries.
     pub(super) fn make_way_for_better_links(&mut self) -> bool {
-        let is_stuck = self.are_appends_lost() && self.can_be_replaced_by(|_| true);
+        let is_stuck =
+            self.are_appends_lost() && self.can_be_replaced_by(self.configuration(), |_| true);
         let Role::Leader(leader) = &mut self.role else {
             return false;
         };

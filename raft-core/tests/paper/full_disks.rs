@@ -8,6 +8,7 @@ use raft_core::{
 use raft_sim::MemoryDisk;
 
 use super::group::identity;
+use super::membership::configuration_entry;
 use super::subject::{
     Subject, append, applied, bodies, heartbeat, id, latest_round, log, member, outcomes,
     request_vote, sent, session,
@@ -470,18 +471,23 @@ fn a_candidate_asks_for_votes_with_the_log_that_won_the_pre_vote() {
     assert_eq!(subject.last(), id(1, 1));
 }
 
-/// Lets a node lead term 1 until it makes way, or for ten election timeouts. The followers from node 2 on have these disks. Only
+/// Lets a node lead until it makes way, or for ten election timeouts. The followers from node 2 on have these disks. Only
 /// those with space have its first entry.
-fn lead_with(disks: &[DiskHealth]) -> Subject {
-    let mut subject = Subject::new(disks.len() as u64 + 1);
+fn lead_with(mut subject: Subject, disks: &[DiskHealth]) -> Subject {
     subject.elect();
+    let term = subject.term();
+    let first_entry = subject.last().index;
     let end = subject.now + Options::default().election_timeout.times(10);
     while subject.role() == RoleKind::Leader && subject.now < end {
         let Some(round) = latest_round(&subject.time_out()) else {
             continue;
         };
         for (peer, &disk) in (2..).zip(disks) {
-            let stored = Index(u64::from(disk != DiskHealth::Full));
+            let stored = if disk == DiskHealth::Full {
+                Index(0)
+            } else {
+                first_entry
+            };
             let reply = Body::HeartbeatReply {
                 round: Round(round),
                 received: stored,
@@ -489,7 +495,7 @@ fn lead_with(disks: &[DiskHealth]) -> Subject {
                 promised: Span(0),
                 disk,
             };
-            subject.receive(peer, 1, session(1), reply);
+            subject.receive(peer, term, session(term), reply);
         }
     }
     subject
@@ -499,14 +505,30 @@ fn lead_with(disks: &[DiskHealth]) -> Subject {
 #[test]
 fn a_leader_makes_way_only_if_a_majority_lacks_its_log() {
     use DiskHealth::{Full, Healthy};
-    assert_eq!(lead_with(&[Healthy, Full, Full]).role(), RoleKind::Leader);
-    let of_five = lead_with(&[Healthy, Full, Full, Full]);
+    let of_four = lead_with(Subject::new(4), &[Healthy, Full, Full]);
+    assert_eq!(of_four.role(), RoleKind::Leader);
+    let of_five = lead_with(Subject::new(5), &[Healthy, Full, Full, Full]);
     assert_eq!(of_five.role(), RoleKind::Follower);
+}
+
+#[test]
+fn a_leader_makes_way_for_a_majority_of_the_configuration_before_its_change() {
+    use DiskHealth::{Full, Healthy};
+    let joint = Configuration {
+        outgoing: [1, 2, 3].map(member).into(),
+        ..Configuration::of_voters([1, 2, 4].map(member))
+    };
+    let mut subject = Subject::new(3);
+    let entries = vec![configuration_entry(1, 1, joint)];
+    let write = subject.receive(2, 1, session(1), append(id(0, 0), 0, entries));
+    subject.persisted(&write);
+    let subject = lead_with(subject, &[Full, Full, Healthy]);
+    assert_eq!(subject.role(), RoleKind::Follower);
 }
 
 /// Returns a node that has made way in term 1, and follows node 2 in term 2.
 fn having_made_way() -> Subject {
-    let mut subject = lead_with(&[DiskHealth::Full; 2]);
+    let mut subject = lead_with(Subject::new(3), &[DiskHealth::Full; 2]);
     assert_eq!(subject.role(), RoleKind::Follower);
     let term = subject.receive(2, 2, session(2), heartbeat(0, 1));
     subject.persisted(&term);
