@@ -126,6 +126,23 @@ fn read(client: &TextClient) -> usize {
     client.session(PATIENCE).query(&Described(())).unwrap()
 }
 
+/// Reads a group at the first host, which has the committed entries in its memory if they had no space. If the others have
+/// compacted entries that it lacks, it would need space for a snapshot, so they may answer instead.
+fn read_at_first_host(hosts: &[Texts; 3], group: u64) -> usize {
+    let replicas = hosts.each_ref().map(|host| client(host, group));
+    eventually("an answer of a host that needs no snapshot", || {
+        let next = replicas[0].status()?.last_index + 1;
+        let mut statuses = replicas.iter().filter_map(TextClient::status);
+        let needs_snapshot = statuses.any(|status| status.first_index > next);
+        let asked = if needs_snapshot {
+            &replicas[..]
+        } else {
+            &replicas[..1]
+        };
+        (asked.iter()).find_map(|replica| replica.query(Described(())).ok())
+    })
+}
+
 fn is_refused_as_full(result: &Result<usize, ClientError>) -> bool {
     matches!(
         result,
@@ -211,9 +228,8 @@ fn three_hosts_that_their_groups_have_filled_are_read_and_emptied() {
         |group| step * (group + 1),
         || running.iter().all(is_full),
     );
-    // Each host has the committed entries, in its memory if they had no space.
-    for (client, bytes) in clients.iter().zip(&acknowledged) {
-        assert!(read(client) >= *bytes);
+    for (group, bytes) in (0..GROUPS).zip(&acknowledged) {
+        assert!(read_at_first_host(&running, group) >= *bytes);
     }
     drop(running);
 
