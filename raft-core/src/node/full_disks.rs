@@ -144,12 +144,18 @@ impl Node {
             return false;
         }
 
-        // A voter that has stored the whole log elects no shorter one. The others elect it under their own configuration.
+        // A voter that has stored the whole log elects no shorter one.
         let lacks_log = |peer: &Progress| peer.match_index < noop;
-        let lacking = leader.peers.values().filter(|peer| lacks_log(peer));
-        let stored = lacking.map(|peer| peer.match_index);
-        let (_, theirs) = (self.configurations).at(stored.fold(self.commit_index, Index::max));
-        let can_be_replaced = self.can_be_replaced_by(theirs, lacks_log);
+        // The others elect it under the latest configuration in their logs.
+        let mut shorter_last = self.commit_index;
+        for peer in leader.peers.values() {
+            if lacks_log(peer) {
+                shorter_last = shorter_last.max(peer.match_index);
+            }
+        }
+        let (_, configuration) = self.configurations.at(shorter_last);
+        let can_be_replaced = self.can_be_replaced_by(configuration, lacks_log);
+
         // Its next term may succeed without the entries that it has not stored itself.
         let can_drop = self.storage_full && self.last_kept().next() < noop;
         if !can_be_replaced && !can_drop {
