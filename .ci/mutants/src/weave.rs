@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proc_macro2::{LineColumn, Span};
+use proc_macro2::{LineColumn, Span, TokenStream};
 use syn::spanned::Spanned;
 use syn::visit::Visit;
 use syn::visit_mut::{self, VisitMut};
@@ -38,7 +38,27 @@ pub fn weave(
         weaver.at.entry(place).or_default().push(mutant);
     }
     weaver.visit_file_mut(&mut file);
-    (prettyplease::unparse(&file), weaver.woven)
+    (print(file), weaver.woven)
+}
+
+/// Returns the source of a file. The arguments of attributes bypass `prettyplease`, which prints their `==` as `= =`.
+fn print(mut file: syn::File) -> String {
+    const PLACEHOLDER: &str = "ARGUMENTS_OF_ATTRIBUTE_";
+    struct Arguments(Vec<TokenStream>);
+    impl VisitMut for Arguments {
+        fn visit_meta_list_mut(&mut self, list: &mut syn::MetaList) {
+            let name = format!("{PLACEHOLDER}{}_", self.0.len());
+            let name = name.parse().expect("an identifier");
+            self.0.push(std::mem::replace(&mut list.tokens, name));
+        }
+    }
+    let mut arguments = Arguments(Vec::new());
+    arguments.visit_file_mut(&mut file);
+    let mut text = prettyplease::unparse(&file);
+    for (number, tokens) in arguments.0.iter().enumerate() {
+        text = text.replace(&format!("{PLACEHOLDER}{number}_"), &tokens.to_string());
+    }
+    text
 }
 
 struct Weaver<'a> {
@@ -278,5 +298,19 @@ impl<'ast> Visit<'ast> for Places {
             self.branches.push((branch.span(), id));
         }
         syn::visit::visit_expr_if(self, branch);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An error message with a comparison made the combined source invalid, so no mutant could be tested.
+    #[test]
+    fn operators_in_attributes_stay_whole() {
+        let source = r#"#[derive(Debug)] #[error("{}", *found == 32)] struct Wrong;"#;
+        let (woven, _) = weave(source, &[], &BTreeSet::new());
+        assert!(woven.contains("#[derive(Debug)]"), "{woven}");
+        assert!(woven.contains("found == 32"), "{woven}");
     }
 }
