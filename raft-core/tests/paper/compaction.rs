@@ -121,6 +121,9 @@ fn a_full_disk_compacts_all_entries_covered_by_the_snapshot() {
     // This also holds for the snapshot that the replica takes for that reason, but not for later ones.
     assert_eq!(compactions(&subject.take_snapshot()), [id(1, 41)]);
     subject.settle(Input::StorageAvailable);
+    // A full disk that finds nothing to compact has no effect on later snapshots either.
+    subject.settle(Input::StorageFull);
+    subject.settle(Input::StorageAvailable);
     write(&mut subject);
     assert_eq!(compactions(&subject.take_snapshot()), [id(1, 56)]);
 }

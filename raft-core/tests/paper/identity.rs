@@ -2,7 +2,7 @@
 
 use raft_core::{
     Action, Alert, AppendOutcome, Body, Boot, ClusterId, Envelope, GroupId, Index, Input, Refusal,
-    RoleKind, Session, StorageId,
+    Refused, RoleKind, Session, StorageId,
 };
 
 use super::membership::{configuration_entry, of};
@@ -177,4 +177,19 @@ fn known_boots_of_members_survive_a_membership_change() {
     let older = heard(&subject);
     subject.step(Input::Receive(Box::new(older)));
     assert_eq!(subject.node.status().refused.earlier_boot, 1);
+}
+
+#[test]
+fn only_refusals_that_need_attention_count_as_unexpected() {
+    let refused = Refused {
+        foreign: 1,
+        misaddressed: 2,
+        malformed: 4,
+        second_leader: 8,
+        earlier_boot: 16,
+        stale_session: 32,
+        undurable: 64,
+        stale_completions: 128,
+    };
+    assert_eq!(refused.unexpected(), 15);
 }

@@ -223,3 +223,14 @@ fn the_leader_knows_which_node_received_a_membership_change() {
     assert_eq!(group.voters(1), [1, 2, 3, 4]);
     assert_eq!(ordered_at(&group), None);
 }
+
+#[test]
+fn a_voter_that_answered_exactly_an_election_timeout_ago_is_not_reported_missing() {
+    let mut group = Group::led(5);
+    group.cut.extend([2, 4, 5]);
+    group.pass(Options::default().heartbeat_interval);
+    group.cut.insert(3);
+    group.pass(Options::default().election_timeout);
+    let missing = [2, 4, 5].map(NodeId).into();
+    assert_eq!(reason(&group, 1, 1, None), NoMajority { missing });
+}

@@ -12,6 +12,7 @@
 #[path = "../seeded/mod.rs"]
 mod seeded;
 
+mod ahead;
 mod changes;
 mod clocks;
 mod compaction;
@@ -28,6 +29,7 @@ mod installs;
 mod joining;
 mod leader_changes;
 mod leases;
+mod links;
 mod membership;
 mod numbers;
 mod offers;

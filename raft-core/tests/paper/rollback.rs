@@ -316,3 +316,39 @@ fn a_vote_of_an_earlier_boot_counts() {
     assert_eq!(outcomes(&subject.step(Input::Receive(candidate))), []);
     assert_eq!(subject.node.status().refused.earlier_boot, 0);
 }
+
+/// A copy of a store has an earlier boot number, and may get the same heartbeats as the original.
+#[test]
+fn an_earlier_boot_is_refused_in_a_round_that_the_later_boot_answered_at_once() {
+    let mut subject = leader();
+    for round in 1..=3 {
+        let beats = subject.time_out();
+        let beat = sent(&beats).find(|beat| beat.to == member(2)).unwrap();
+        let body = Body::HeartbeatReply {
+            round: raft_core::Round(round_of(&beats)),
+            received: Index(5),
+            matched: Index(5),
+            promised: Span(0),
+            disk: raft_core::DiskHealth::Healthy,
+        };
+        for boot in [5, 3] {
+            let mut reply = subject.envelope(2, 1, beat.session, body.clone());
+            reply.boot = Boot(boot);
+            subject.step(Input::Receive(reply));
+        }
+        assert_eq!(subject.node.status().refused.earlier_boot, round);
+    }
+}
+
+/// The process before the restart may have answered that round.
+#[test]
+fn a_late_answer_to_the_round_in_which_a_peer_restarted_proves_no_rollback() {
+    let mut subject = leader();
+    let round = round_of(&subject.time_out());
+    let last = subject.last();
+    let mut restarted = subject.envelope(2, 1, session(2), Body::RequestPreVote { last });
+    restarted.boot = Boot(2);
+    subject.step(Input::Receive(restarted));
+    subject.heartbeat_reply(2, round, 5);
+    assert_eq!(subject.node.status().refused.earlier_boot, 1);
+}

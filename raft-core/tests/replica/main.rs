@@ -27,3 +27,4 @@ mod requests;
 mod snapshots;
 mod subject;
 mod tasks;
+mod versions;

@@ -3,11 +3,12 @@
 use raft_core::replica::{Done, Output, RequestError, SnapshotBackoff, SnapshotDone};
 use raft_core::wal::{SharedTask, SnapshotError};
 use raft_core::{
-    Body, Bytes, ForwardOutcome, Input, Options, Quota, Rejection, RequestId, Session, Span,
+    Body, Bytes, EntryId, ForwardOutcome, Input, Options, Quota, Rejection, RequestId, Session,
+    Span,
 };
 
 use super::journal::Journal;
-use super::subject::{LEADS, Subject, replies, sent, taken};
+use super::subject::{LEADS, Subject, append, command, id, replies, sent, taken};
 
 type Replies = Vec<(u64, Result<usize, RequestError>)>;
 
@@ -288,4 +289,30 @@ properties! {
             && answers.iter().all(|(_, answer)| answer.is_ok())
             && answers.into_iter().map(|(request, _)| request).collect::<Vec<_>>() == asked
     }
+}
+
+/// Otherwise a slow state machine would fall behind without limit.
+#[test]
+fn held_commands_go_on_waiting_while_much_is_left_to_apply() {
+    let options = Options {
+        uncommitted_bytes_max: 1_000,
+        ..Options::default()
+    };
+    let mut subject = Subject::follower(options, Journal::default());
+    subject.replica.defer_calls();
+    subject.receive(2, LEADS, append(EntryId::ZERO, 1, vec![command(1)]));
+    let done = call(&mut subject);
+    for index in 2..=100 {
+        let entries = vec![command(index)];
+        subject.receive(2, LEADS, append(id(1, index - 1), index, entries));
+    }
+    subject.write(7);
+    let forwards = |outputs: &[Output<Journal>]| {
+        let mut sent = sent(outputs).into_iter();
+        sent.any(|(_, _, body)| matches!(body, Body::ForwardProposals { .. }))
+    };
+    let behind = subject.act(|replica, at| replica.put_back(at, done));
+    assert!(!forwards(&behind));
+    let done = call(&mut subject);
+    assert!(forwards(&end(&mut subject, done)));
 }
