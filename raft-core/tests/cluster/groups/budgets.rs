@@ -13,7 +13,7 @@ fn busy(quota: Quota) -> Result<usize, RequestError> {
 }
 
 /// Returns the groups whose snapshot jobs are held.
-fn waiting(world: &World) -> Vec<u64> {
+pub(super) fn waiting(world: &World) -> Vec<u64> {
     let group = |work: &Work| match work.output {
         GroupsOutput::Snapshot(id, _) => Some(id.group.0),
         _ => None,
@@ -21,7 +21,7 @@ fn waiting(world: &World) -> Vec<u64> {
     world.held.iter().filter_map(group).collect()
 }
 
-const fn takes(work: &Work) -> bool {
+pub(super) const fn takes(work: &Work) -> bool {
     matches!(
         work.output,
         GroupsOutput::Snapshot(_, SnapshotJob::Take(..))

@@ -1,7 +1,6 @@
 //! Groups under a steady load: their heartbeats, the age of their states, and the inputs that need no turn.
 
-use raft_core::groups::Packet;
-use raft_core::{Body, DiskHealth, Envelope, Input, Span};
+use raft_core::{Body, DiskHealth, Input, Span};
 
 use super::world::{Fate, World};
 
@@ -9,15 +8,9 @@ fn world() -> World {
     World::with(3, |_, program| program.holds_back = true).with_groups(1, &[1, 2, 3])
 }
 
-fn messages(world: &World) -> impl Iterator<Item = &Envelope> {
-    world.sent.iter().filter_map(|packet| match packet {
-        Packet::Group(envelope) => Some(&**envelope),
-        Packet::Host(_) => None,
-    })
-}
-
 fn acknowledgements_of(world: &World, host: u64) -> usize {
-    messages(world)
+    world
+        .envelopes()
         .filter(|envelope| {
             envelope.from.member.node.0 == host && matches!(envelope.body, Body::AppendReply(_))
         })
@@ -58,7 +51,8 @@ fn acknowledged_appends_replace_most_heartbeats_however_long_their_round_trip_is
         stream(&mut world, 50, |_| {});
         world.sent.clear();
         stream(&mut world, 180, |_| {});
-        let heartbeats = messages(&world)
+        let heartbeats = world
+            .envelopes()
             .filter(|envelope| matches!(envelope.body, Body::Heartbeat { .. }))
             .count();
         assert_eq!(
@@ -161,7 +155,8 @@ fn a_prepared_reply_is_sent_once_after_the_write_and_without_a_turn() {
 #[test]
 fn a_new_term_a_halt_or_a_deletion_discards_a_prepared_reply() {
     let new_term = |world: &mut World| {
-        let mut envelope = messages(world)
+        let mut envelope = world
+            .envelopes()
             .find(|envelope| envelope.to.node.0 == 2)
             .unwrap()
             .clone();

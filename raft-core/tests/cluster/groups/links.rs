@@ -165,3 +165,24 @@ fn groups_fall_silent_when_a_host_that_is_down_is_listed() {
     world.groups_mut(1).set_hosts(&nodes(ALL));
     world.settle();
 }
+
+#[test]
+fn a_late_pulse_of_an_earlier_start_that_repeats_the_newest_echo_takes_no_link_down() {
+    let mut world = World::new(2);
+    world.lose(|_| true);
+    world.run(10);
+    // Host 2 gets the same pulse before and after its restart, and echoes it both times.
+    let pulse = pulses(&world, 1, 2).pop().unwrap();
+    let echo = |world: &mut World| {
+        world.handle(2, GroupsInput::Receive(pulse.clone()));
+        world.run(60);
+        pulses(world, 2, 1).pop().unwrap()
+    };
+    let late = echo(&mut world);
+    world.restart(2);
+    let current = echo(&mut world);
+    for packet in [current, late] {
+        world.handle(1, GroupsInput::Receive(packet));
+        assert_eq!(world.linked(1), [2]);
+    }
+}

@@ -286,3 +286,19 @@ fn a_change_and_a_request_to_its_replica_with_the_same_id_each_get_their_own_out
         (Ok(1), Ok(()))
     );
 }
+
+#[test]
+fn an_attach_creates_no_store_once_its_replica_is_deleted() {
+    let mut world = World::new(2).with_groups(1, &[1]);
+    world.hold(|work| work.is_kind("Confirm"));
+    let request = world.begin_attach(1, 1, 2);
+    assert!(world.run_until(100, |world| !world.held.is_empty()));
+    world.delete(1, 1, true).unwrap();
+    world.release();
+    assert_eq!(
+        world.result(request),
+        Err(GroupsError::NoReplica(GroupId(1)))
+    );
+    world.settle();
+    assert!(world.hosts_with(1).is_empty());
+}

@@ -6,8 +6,10 @@
     reason = "a test may panic, and handles only the cases that it checks"
 )]
 
+mod balancing;
 mod budgets;
 mod busy;
+mod campaigns;
 mod creation;
 mod host;
 mod idle;
@@ -16,6 +18,8 @@ mod membership;
 mod nodes;
 mod overlapping_procedures;
 mod packets;
+mod permits;
+mod procedure_steps;
 mod procedures;
 mod random;
 mod scenarios;

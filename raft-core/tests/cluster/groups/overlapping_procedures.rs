@@ -213,3 +213,15 @@ fn a_move_fails_and_creates_nothing_if_an_older_call_has_removed_its_group() {
         assert!(world.hosts_with(1).is_empty());
     }
 }
+
+#[test]
+fn a_drain_does_not_supersede_a_move_between_other_hosts() {
+    let mut world = World::new(4).with_groups(1, &[1]);
+    world.hold(|work| matches!(work.output, GroupsOutput::DeleteStore(_)));
+    let request = world.begin(1, set_hosts(1, &[2]));
+    world.run(600);
+    world.complete(2, drain(3, &[4]));
+    assert!(!world.ended.contains_key(&request));
+    world.release();
+    assert!(world.ending(request).unwrap().is_complete());
+}

@@ -73,7 +73,7 @@ impl World {
         self.host(host).stores.clear();
     }
 
-    fn leaders_by_host(&self, groups: u64) -> Vec<usize> {
+    pub(super) fn leaders_by_host(&self, groups: u64) -> Vec<usize> {
         let led = |host| {
             (1..=groups)
                 .filter(|group| self.leaders(*group) == [host])
@@ -378,6 +378,7 @@ fn a_check_names_the_unfit_voter_unless_the_voters_are_too_few() {
             (GroupId(2), Obstacle::Needed(NodeId(2)))
         ]
     );
+    assert_eq!((report.total, report.finished), (2, 0));
 }
 
 #[test]
@@ -519,7 +520,7 @@ fn a_host_that_was_just_taken_off_the_list_is_not_awaited() {
     );
 }
 
-fn with_learners(voters: &[u64], learners: &[u64]) -> Procedure {
+pub(super) fn with_learners(voters: &[u64], learners: &[u64]) -> Procedure {
     let mut hosts = GroupHosts::of_voters(nodes(voters));
     hosts.learners = nodes(learners);
     Procedure::SetHosts(BTreeMap::from([(GroupId(1), hosts)]))

@@ -283,3 +283,27 @@ fn a_new_link_finds_the_twins_of_more_groups_than_fit_in_one_question() {
         assert_eq!(world.groups(1).twin(group), Some(NodeId(2)));
     }
 }
+
+#[test]
+fn a_question_about_twins_is_repeated_once_in_each_link_timeout() {
+    let mut world = World::new(2).with_groups(1, &[1]);
+    world.lose(|work| work.is_kind("OtherClusters"));
+    world.restart(1);
+    world.run(500);
+    world.sent.clear();
+    world.run(1_000);
+    assert_eq!(world.count_sent(1, 2, "AskClusters"), 4);
+}
+
+#[test]
+fn a_host_that_answers_the_survey_but_creates_no_store_is_not_blamed_for_the_survey() {
+    let mut world = World::with(2, |_, program| {
+        program.host.requires_all_answers = true;
+        program.host.call_timeout = Span::from_millis(1_000);
+    });
+    world.hold(|work| work.host == 2 && work.packet().is_none());
+    assert_eq!(
+        world.create(1, 1, &[1, 2]),
+        Err(GroupsError::NoAnswer(NodeId(2)))
+    );
+}

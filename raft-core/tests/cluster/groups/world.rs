@@ -7,7 +7,7 @@ use raft_core::groups::{
 };
 use raft_core::replica::{Output, Replica, RequestError, Serde};
 use raft_core::{
-    Action, Body, Event, GroupId, Input, NodeId, RequestId, RoleKind, Span, Status, Time,
+    Action, Body, Envelope, Event, GroupId, Input, NodeId, RequestId, RoleKind, Span, Status, Time,
 };
 
 use super::host::{Host, Journal, Program};
@@ -35,6 +35,11 @@ impl Work {
         }
     }
 
+    /// Returns whether it is a message of this kind between hosts.
+    pub(super) fn is_kind(&self, kind: &str) -> bool {
+        self.packet().is_some_and(|packet| is_kind(packet, kind))
+    }
+
     /// Returns whether it is a packet from or to a host.
     pub(super) fn touches(&self, host: u64) -> bool {
         let packet = self.packet();
@@ -48,6 +53,12 @@ impl Work {
             _ => None,
         }
     }
+}
+
+/// The kinds of messages between hosts are private, so this looks for their names in the debug output.
+fn is_kind(packet: &Packet, kind: &str) -> bool {
+    let is_candidate = matches!(packet, Packet::Host(_)) && !packet.is_pulse();
+    is_candidate && format!("{packet:?}").contains(&format!("{kind} {{"))
 }
 
 pub(super) enum Fate {
@@ -130,6 +141,14 @@ impl World {
         }
         self.settle();
         self
+    }
+
+    /// Creates the groups 1 to `count` on these hosts at once. Returns before their first election timeout.
+    pub(super) fn create_all(&mut self, count: u64, hosts: &[u64]) {
+        let requests = Vec::from_iter((1..=count).map(|group| self.begin_create(1, group, hosts)));
+        for request in requests {
+            self.result(request).unwrap();
+        }
     }
 
     /// Ends a process. Its packets stay on their way, and its other work is lost.
@@ -342,6 +361,21 @@ impl World {
         let hosts = self.hosts.iter();
         let leaders = hosts.filter(|(_, host)| role(host) == Some(RoleKind::Leader));
         leaders.map(|(number, _)| *number).collect()
+    }
+
+    /// Returns the number of messages of a kind that one host has sent to another.
+    pub(super) fn count_sent(&self, from: u64, to: u64, kind: &str) -> usize {
+        let is_on_link = |packet: &&Packet| packet.sender().0 == from && packet.to().0 == to;
+        let on_link = self.sent.iter().filter(is_on_link);
+        on_link.filter(|packet| is_kind(packet, kind)).count()
+    }
+
+    /// Returns the messages that replicas have sent.
+    pub(super) fn envelopes(&self) -> impl Iterator<Item = &Envelope> {
+        self.sent.iter().filter_map(|packet| match packet {
+            Packet::Group(envelope) => Some(&**envelope),
+            Packet::Host(_) => None,
+        })
     }
 
     /// Returns the hosts to which a link is up.
