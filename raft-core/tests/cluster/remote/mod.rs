@@ -1,7 +1,10 @@
 //! A remote client and the ports of hosts, driven by hand. The tests script the replicas.
 
+mod client_links;
+mod client_outcomes;
 mod clusters;
 mod network;
 mod port;
 mod requests;
+mod script;
 mod subscribers;

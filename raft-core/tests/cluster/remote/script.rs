@@ -1,0 +1,224 @@
+//! Drives one client against servers whose messages a test writes by hand, in format 1.4.
+
+use std::collections::BTreeMap;
+
+use bytes::{Buf, BytesMut};
+use raft_core::remote::internal::take_frame;
+use raft_core::remote::{
+    Client, ClientInput, ClientOptions, ClientOutput, LinkError, LinkId, Reply, Roster, Task,
+    TaskError,
+};
+use raft_core::{Bytes, ClusterId, GroupId, NodeId, RequestId, Span, Time};
+use serde::Serialize;
+
+pub(super) const TIMEOUT: Span = Span::from_millis(10_000);
+pub(super) const OWN: ClusterId = ClusterId(1);
+pub(super) const OTHER: ClusterId = ClusterId(2);
+
+/// The kinds of answers.
+pub(super) const REPLY: u8 = 0;
+pub(super) const REGISTERED: u8 = 1;
+pub(super) const NOT_DONE: u8 = 2;
+
+/// The kind of a request that names its group, and the length of that group and its cluster.
+const IN_GROUP: u8 = 6;
+const GROUP_BYTES: usize = 24;
+
+/// The address of node `n` is `dbn`.
+pub(super) struct Script {
+    pub(super) client: Client,
+    /// The address of each link that the client has asked for, in order.
+    pub(super) dialed: Vec<String>,
+    pub(super) results: BTreeMap<RequestId, Result<Reply, TaskError>>,
+    /// The limit in the welcomes for requests without an answer.
+    pub(super) requests_max: u32,
+    /// The latest link to each address.
+    links: BTreeMap<String, LinkId>,
+    now: Time,
+}
+
+/// A request as its server receives it.
+#[derive(Debug)]
+pub(super) struct Request {
+    pub(super) id: u64,
+    pub(super) kind: Kind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Register,
+    Command,
+    Query,
+    End,
+    Position,
+    Events,
+    Roster,
+    Order,
+    /// A withdrawal, or with the id 0 a ping.
+    Withdraw,
+}
+
+pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
+    bincode::serde::encode_to_vec(value, bincode::config::standard()).expect("it has an encoding")
+}
+
+fn address(node: u64) -> String {
+    format!("db{node}")
+}
+
+impl Request {
+    fn decode(mut body: Bytes) -> Self {
+        let id = body.get_u64_le();
+        if body[0] == IN_GROUP {
+            body.advance(1 + GROUP_BYTES);
+        }
+        let kind = match body[..] {
+            [0] => Kind::Register,
+            [1, ..] => Kind::Command,
+            [2, ..] => Kind::Query,
+            [3, ..] => Kind::End,
+            [4, 2] => Kind::Position,
+            [4, 3, ..] => Kind::Events,
+            [4, 4, ..] => Kind::Roster,
+            [4, 5, ..] => Kind::Order,
+            [5, ..] => Kind::Withdraw,
+            _ => panic!("no test expects the request {body:?}"),
+        };
+        Self { id, kind }
+    }
+}
+
+impl Script {
+    /// Creates a client that is given the addresses of the first `given` nodes.
+    pub(super) fn new(given: u64) -> Self {
+        let options = ClientOptions::new((1..=given).map(address));
+        Self {
+            client: Client::new(options, 0).expect("the options are valid"),
+            dialed: Vec::new(),
+            results: BTreeMap::new(),
+            requests_max: 100,
+            links: BTreeMap::new(),
+            now: Time(0),
+        }
+    }
+
+    pub(super) fn ask(&mut self, group: Option<u64>, task: Task) -> RequestId {
+        let request = self.client.ask(self.now, group.map(GroupId), task, TIMEOUT);
+        self.drain();
+        request
+    }
+
+    /// Lets this time pass in one step.
+    pub(super) fn pass(&mut self, span: Span) {
+        self.now = self.now + span;
+        self.handle(ClientInput::Tick);
+    }
+
+    pub(super) fn close(&mut self) {
+        self.client.close();
+        self.drain();
+    }
+
+    /// Accepts the link to a host, whose hello names this group.
+    pub(super) fn welcome_to_host(&mut self, node: u64, group: u64) {
+        self.welcome(node, &Roster::default(), Some(GroupId(group)));
+    }
+
+    /// Accepts the link to a server, whose cluster has a leader and the nodes 1 and 2.
+    pub(super) fn welcome_to_server(&mut self, node: u64, cluster: ClusterId) {
+        let mut roster = Roster::default();
+        roster.cluster = cluster;
+        roster.is_current = true;
+        for member in [1, 2] {
+            roster.members.push((NodeId(member), Some(address(member))));
+        }
+        self.welcome(node, &roster, None);
+    }
+
+    /// Lets a host send the client ports of these hosts.
+    pub(super) fn name_hosts(&mut self, node: u64, hosts: &[u64]) {
+        let ports = Vec::from_iter(hosts.iter().map(|host| (NodeId(*host), address(*host))));
+        self.answer(node, 0, REPLY, &encode(&ports));
+    }
+
+    /// Fails the link to a node, whether it is open or not.
+    pub(super) fn fail(&mut self, node: u64) {
+        let error = LinkError::Failed("down".into());
+        self.handle(ClientInput::Closed(self.link(node), error));
+    }
+
+    /// Takes the output for a node, and returns its requests apart from the polls for the members.
+    pub(super) fn requests(&mut self, node: u64) -> Vec<Request> {
+        let mut output = self.take_output(node);
+        let mut requests = Vec::new();
+        while let Some(body) = take_frame(&mut output, u64::MAX).expect("the frame is valid") {
+            requests.push(Request::decode(body));
+        }
+        requests.retain(|request| request.kind != Kind::Roster);
+        requests
+    }
+
+    /// Checks that a node gets exactly one request, of this kind, and returns its id.
+    #[track_caller]
+    pub(super) fn receive(&mut self, node: u64, kind: Kind) -> u64 {
+        let requests = self.requests(node);
+        let kinds = Vec::from_iter(requests.iter().map(|request| request.kind));
+        assert_eq!(kinds, [kind]);
+        requests[0].id
+    }
+
+    pub(super) fn answer(&mut self, node: u64, id: u64, kind: u8, fields: &[u8]) {
+        self.send(node, &[&id.to_le_bytes()[..], &[kind], fields].concat());
+    }
+
+    fn welcome(&mut self, node: u64, roster: &Roster, group: Option<GroupId>) {
+        self.handle(ClientInput::Connected(self.link(node), Bytes::new()));
+        assert!(!self.take_output(node).is_empty(), "there is no hello");
+
+        // The magic, the version, and the code for an accepted client.
+        let mut body = b"raft-cli\x01\x00\x04\x00\x00".to_vec();
+        let bytes_max = u64::MAX;
+        body.extend(bytes_max.to_le_bytes());
+        body.extend(self.requests_max.to_le_bytes());
+        body.extend(encode(&(NodeId(node), roster, group, bytes_max)));
+        self.send(node, &body);
+    }
+
+    fn link(&self, node: u64) -> LinkId {
+        let link = self.links.get(&address(node));
+        *link.expect("the client has asked for a link to this node")
+    }
+
+    fn take_output(&mut self, node: u64) -> BytesMut {
+        let link = self.link(node);
+        let output = BytesMut::from(self.client.unsent(link));
+        self.handle(ClientInput::Written(link, output.len()));
+        output
+    }
+
+    fn send(&mut self, node: u64, body: &[u8]) {
+        let length = u32::try_from(body.len()).expect("the body is short");
+        let mut frame = length.to_le_bytes().to_vec();
+        frame.extend(crc32fast::hash(body).to_le_bytes());
+        frame.extend(body);
+        self.handle(ClientInput::Received(self.link(node), &frame));
+    }
+
+    fn handle(&mut self, input: ClientInput<'_>) {
+        self.client.handle(self.now, input);
+        self.drain();
+    }
+
+    fn drain(&mut self) {
+        let mut outputs = Vec::new();
+        self.client.drain(&mut outputs);
+        for output in outputs {
+            if let ClientOutput::Connect(link, address) = output {
+                self.dialed.push(address.clone());
+                self.links.insert(address, link);
+            } else if let ClientOutput::Done(request, result) = output {
+                self.results.insert(request, result);
+            }
+        }
+    }
+}
