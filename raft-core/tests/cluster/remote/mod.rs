@@ -7,4 +7,5 @@ mod network;
 mod port;
 mod requests;
 mod script;
+mod serving;
 mod subscribers;
