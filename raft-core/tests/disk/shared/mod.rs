@@ -7,11 +7,13 @@
     reason = "a test may panic, and handles only the cases that it checks"
 )]
 
+mod cleaning;
 mod crashes;
 mod full_disks;
 mod golden;
 mod model;
 mod read_errors;
+mod rounds;
 
 use std::ops::Range;
 
@@ -45,6 +47,21 @@ fn host_of(disk: &MemoryDisk, segments: u64, groups: u64) -> Host {
 fn contents(disk: &MemoryDisk) -> Vec<(Option<Vec<u8>>, String)> {
     let names = disk.names().into_iter();
     names.map(|name| (disk.file(&name), name)).collect()
+}
+
+/// Returns the names of the segments, oldest first.
+fn segment_names(disk: &MemoryDisk) -> Vec<String> {
+    let mut names = disk.names();
+    names.retain(|name| name.ends_with(".wal"));
+    names
+}
+
+fn file_bytes(disk: &MemoryDisk, name: &str) -> u64 {
+    disk.file(name).unwrap().len() as u64
+}
+
+fn newest_segment_bytes(disk: &MemoryDisk) -> u64 {
+    file_bytes(disk, segment_names(disk).last().unwrap())
 }
 
 #[test]
@@ -301,12 +318,7 @@ fn a_missing_segment_refuses_the_start() {
         host.append(0, 0, 1, 3_000);
         host.settle();
     }
-    let names: Vec<String> = disk
-        .names()
-        .into_iter()
-        .filter(|name| name.ends_with(".wal"))
-        .collect();
-    for name in &names {
+    for name in &segment_names(&disk) {
         let mut image = disk.image();
         raft_core::wal::Disk::remove(&mut image, name).unwrap();
         let error = SharedWal::recover(image.clone(), options(64)).unwrap_err();
@@ -344,6 +356,28 @@ fn tasks_of_a_deleted_replica_do_not_reach_its_successor() {
     let mut events = Vec::new();
     host.wal.sync(&mut events).unwrap();
     assert!(matches!(events[..], [SharedEvent::Refused(IDENTITY)]));
+    host.check(&Host::start(&disk, 64).unwrap());
+}
+
+#[test]
+fn a_record_takes_at_most_half_of_the_segment_that_is_begun_for_it() {
+    let disk = new_disk();
+    let mut host = host_of(&disk, 64, 1);
+    host.append(0, 0, 1, SEGMENT);
+    host.settle();
+    assert!(host.is_durable(0));
+    assert!(newest_segment_bytes(&disk) >= 2 * SEGMENT);
+}
+
+#[test]
+fn a_snapshot_may_be_installed_at_the_base_of_the_log() {
+    let disk = new_disk();
+    let mut host = host_of(&disk, 64, 1);
+    host.append(0, 0, 3, 10);
+    host.compact(0, 1);
+    host.install(0, 0, 2);
+    host.settle();
+    assert!(host.is_durable(0));
     host.check(&Host::start(&disk, 64).unwrap());
 }
 
