@@ -23,6 +23,8 @@ mod events;
 mod fetching;
 mod journal;
 mod machines;
+mod outages;
+mod recordings;
 mod requests;
 mod snapshots;
 mod subject;
