@@ -3,7 +3,8 @@
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
 use raft_core::wal::{
-    Disk, InspectedFile, InspectedSegment, RecoveryError, SnapshotStore, Wal, WalOptions, inspect,
+    Disk, InspectedFile, InspectedSegment, RecoveryError, SharedWal, SnapshotStore, Wal,
+    WalOptions, inspect,
 };
 use raft_core::{
     Boot, Bytes, ClusterId, CompactLog, Configuration, Entry, EntryId, GroupId, HardState,
@@ -437,4 +438,28 @@ fn a_snapshot_is_needed_if_its_record_is_unreadable() {
         InspectedFile::Segment(_) => None,
     });
     assert!(snapshots.collect::<Vec<_>>().contains(&(id(20), true)));
+}
+
+/// The node stopped after it took a snapshot and before it recorded that.
+#[test]
+fn a_snapshot_that_an_intact_log_has_not_recorded_is_not_needed() {
+    let disk = log();
+    take_snapshot(&disk, 20);
+    let files = inspected(&disk).unwrap();
+    let snapshots = files.iter().filter_map(|file| match file {
+        InspectedFile::Snapshot(snapshot) => Some((snapshot.id, snapshot.is_needed)),
+        InspectedFile::Segment(_) => None,
+    });
+    let snapshots: Vec<_> = snapshots.collect();
+    assert_eq!(snapshots, [(id(10), true), (id(20), false)]);
+}
+
+/// It has the state of all stores.
+#[test]
+fn the_newest_segment_of_a_shared_log_is_needed_even_without_entries() {
+    let mut disk = MemoryDisk::new();
+    SharedWal::create(&mut disk, MEMBER.node, ClusterId(0xc1)).unwrap();
+    let mut files = Vec::new();
+    SharedWal::inspect(&mut disk, |_| None, |found| files.push(found.file)).unwrap();
+    assert!(matches!(segments(&files)[..], [only] if only.is_needed));
 }

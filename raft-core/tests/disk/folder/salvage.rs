@@ -681,3 +681,15 @@ fn an_incomplete_snapshot_is_ignored() {
     let (made, found) = made(&[&MemoryDisk::new(), &log, &waiting]);
     assert_eq!((found, made.damage.len()), (Some((1, 24)), 1), "{made:?}");
 }
+
+/// The snapshot covers entry 5, and the only log that reaches the snapshot has lost that entry.
+#[test]
+fn an_unreadable_entry_contradicts_no_other_log() {
+    let damaged = log(1);
+    flip_bit(&damaged, &damaged.names()[0], 5 * 512 + 100);
+    let (short, mut wal) = open(2, 0xc1);
+    append_all(&mut wal, (1..=5).map(id));
+    wal.close().unwrap();
+    let (made, found) = made(&[&damaged, &short, &filled(3, 20)]);
+    assert_eq!((found, made.contradictions), (Some((21, 24)), vec![]));
+}

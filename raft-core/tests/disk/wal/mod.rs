@@ -7,9 +7,11 @@
     reason = "a test may panic, and handles only the cases that it checks"
 )]
 
+mod allocation;
 mod costs;
 mod crash_images;
 mod damage;
+mod lane;
 mod machine_errors;
 mod missing_newest;
 mod model;
@@ -647,4 +649,20 @@ fn configurations_survive_rotation_and_truncation() {
         (Index(3), configuration(9)),
     ];
     assert_eq!(restored.configurations, expected);
+}
+
+#[test]
+fn a_truncation_within_a_segment_keeps_only_the_configurations_before_it() {
+    let disk = new_store();
+    let (mut wal, _) = open(&disk);
+    let configuration = Arc::new(Configuration::of_voters([MEMBER]));
+    let changes = [1, 2, 3].map(|index| Entry {
+        payload: Payload::Configuration(configuration.clone()),
+        ..entry(1, index, 16)
+    });
+    wal.append(&persist(1, changes.into())).unwrap();
+    wal.append(&persist(2, entries(2, 2..=3, 16))).unwrap();
+    wal.close().unwrap();
+    let (_, restored) = open(&disk);
+    assert_eq!(restored.configurations, [(Index(1), configuration)]);
 }

@@ -3,7 +3,9 @@
 use std::collections::VecDeque;
 
 use raft_core::wal::{Disk, DiskError, LogLane, LogTask, SnapshotStore, Wal, WalOptions};
-use raft_core::{Configuration, EntryId, Index, SnapshotMark, SnapshotMeta, StorageId, Term};
+use raft_core::{
+    CompactLog, Configuration, EntryId, Index, SnapshotMark, SnapshotMeta, StorageId, Term,
+};
 use raft_sim::MemoryDisk;
 
 use super::model::{MEMBER, Model, entries, entry, new_store, open, options, persist};
@@ -522,4 +524,90 @@ fn a_start_on_a_full_disk_can_be_interrupted_anywhere() {
             return;
         }
     }
+}
+
+/// Returns the number of segments after a start with this much free space, no spare, and a newest segment that is more than
+/// a quarter full.
+fn segments_after_a_start(disk: &MemoryDisk, mut wal: Wal<MemoryDisk>, free: u64) -> usize {
+    for index in 1..=9 {
+        wal.append(&persist(1, entries(1, index..=index, 40)))
+            .unwrap();
+        wal.sync().unwrap();
+    }
+    wal.close().unwrap();
+    if disk.file("spare").is_some() {
+        disk.clone().remove("spare").unwrap();
+    }
+    disk.set_capacity(Some(disk.used() + free));
+    check_shown(disk, options(), 9, 1);
+    let names = disk.names();
+    names.iter().filter(|name| name.ends_with(".wal")).count()
+}
+
+/// Otherwise each start on a full disk would use up one file of the reserve.
+#[test]
+fn a_start_that_takes_the_reserve_replaces_the_newest_segment() {
+    let disk = new_store();
+    let mut lane = LogLane::new(open(&disk).0);
+    while !lane.is_prepared() {
+        lane.maintain(&mut Vec::new()).unwrap();
+    }
+    assert_eq!(segments_after_a_start(&disk, lane.into_wal(), 0), 1);
+}
+
+#[test]
+fn a_start_under_a_quota_copies_no_long_segment_if_there_is_no_reserve() {
+    let disk = new_store();
+    let (wal, _) = open(&disk);
+    disk.set_reported_free(Some(1 << 30));
+    assert_eq!(segments_after_a_start(&disk, wal, 7_000), 2);
+}
+
+/// The command still waits, so the operator has to free as much space as before.
+#[test]
+fn a_vote_does_not_lower_the_space_that_a_refused_command_needs() {
+    let disk = new_store();
+    let (mut wal, _) = open(&disk);
+    disk.set_capacity(Some(disk.used()));
+    let full = wal.append(&persist(1, entries(1, 1..=1, 100_000)));
+    assert!(matches!(full, Err(DiskError::Full { .. })), "{full:?}");
+    assert!(wal.needed_bytes().unwrap() > 100_000);
+    wal.append(&persist(2, vec![])).unwrap();
+    assert!(wal.needed_bytes().unwrap() > 100_000);
+}
+
+#[test]
+fn a_compaction_gives_up_kept_files_for_the_next_snapshot_before_the_spare() {
+    const ENTRY_BYTES: usize = 3_000;
+
+    let disk = new_store();
+    let (mut wal, _) = open(&disk);
+    wal.keep_files(20);
+    for index in 1..=30 {
+        wal.append(&persist(1, entries(1, index..=index, ENTRY_BYTES)))
+            .unwrap();
+        wal.sync().unwrap();
+    }
+    let meta = SnapshotMeta {
+        term: Term(1),
+        id: entry(1, 24, ENTRY_BYTES).id,
+        configured: EntryId::ZERO,
+        configuration: Configuration::of_voters([MEMBER]).into(),
+    };
+    let compaction = CompactLog {
+        base: meta.id,
+        configured: meta.configured,
+        configuration: meta.configuration.clone(),
+    };
+    let mut mark = persist(1, vec![]);
+    mark.snapshot = Some(Box::new(SnapshotMark::Taken(meta)));
+    wal.append(&mark).unwrap();
+    wal.sync().unwrap();
+
+    let capacity = disk.used();
+    disk.set_capacity(Some(capacity));
+    wal.compact(&compaction).unwrap();
+    let free = capacity - disk.used();
+    assert!(free >= 6 * ENTRY_BYTES as u64, "{free} bytes are free");
+    assert!(disk.file("spare").is_some());
 }

@@ -21,6 +21,7 @@ pub(crate) struct WatchedDisk {
 pub(crate) struct Seen {
     pub(crate) opened: u64,
     pub(crate) bytes_read: u64,
+    pub(crate) bytes_allocated: u64,
     pub(crate) directory_syncs: u64,
     /// Segments removed since the last sync of the directory.
     gone: Vec<(String, Vec<u8>)>,
@@ -104,6 +105,11 @@ impl Disk for WatchedDisk {
 
     fn write_at(&mut self, file: &Self::File, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         self.disk.write_at(file, offset, bytes)
+    }
+
+    fn allocate(&mut self, file: &Self::File, offset: u64, bytes: u64) -> bool {
+        self.seen.lock().unwrap().bytes_allocated += bytes;
+        self.disk.set_length(file, offset + bytes).is_ok()
     }
 
     fn sync(&mut self, file: &Self::File) -> Result<(), DiskError> {
