@@ -279,3 +279,37 @@ fn the_number_of_attachments_is_bounded() {
         64
     );
 }
+
+#[test]
+fn an_attachment_waits_for_an_uncommitted_configuration_only_until_its_timeout() {
+    let mut follower = Follower::attaching();
+    assert_eq!(follower.fail(NO_LEADER), None);
+    let Follower(mut subject, mut admin) = follower;
+    let uncommitted = configuration(&[1, 2, 3], &[5]);
+    admin.configured(id(1, 1), &uncommitted);
+    let entry = Entry {
+        id: id(1, 1),
+        payload: Payload::Configuration(uncommitted.into()),
+    };
+    subject.receive(2, LEADS, append(EntryId::ZERO, 0, vec![entry]));
+
+    let status = subject.replica.status();
+    let last_wait = Span(TIMEOUT.0 - Options::default().heartbeat_interval.0);
+    assert_eq!(admin.poll(subject.now + last_wait, &status), None);
+    assert_eq!(
+        admin.poll(subject.now + TIMEOUT, &status),
+        Some((REQUEST, AdminStep::Answer(Err(NO_LEADER))))
+    );
+}
+
+#[test]
+fn a_move_that_is_refused_at_its_timeout_fails_at_once() {
+    let (mut follower, _) = Follower::moving(None);
+    follower.0.now = follower.0.now + Options::default().request_timeout;
+    let refusal = stale(id(1, 1));
+    assert_eq!(
+        follower.fail(refusal),
+        Some(AdminStep::Answer(Err(refusal)))
+    );
+    assert_eq!(follower.1.next_deadline(), None);
+}

@@ -2,8 +2,11 @@
 
 use core::sync::atomic::{AtomicU64, Ordering};
 
-use raft_core::replica::{Applied, Durable, Serde, StateHash, StateMachine};
-use raft_core::{Body, Bytes, Input, Options, Session, Span, Time};
+use raft_core::replica::{Applied, Durable, Replica, Serde, StateHash, StateMachine};
+use raft_core::{
+    Body, Bytes, ClusterId, Configuration, Identity, Index, Input, Options, Restored, Session,
+    Span, Time,
+};
 
 use super::journal::Journal;
 use super::subject::{LEADS, Subject, append, command, id, sent};
@@ -237,4 +240,27 @@ fn a_replica_that_is_reminded_of_a_verdict_is_wrong_until_it_is_found_equal() {
     assert!(!subject.replica.is_wrong());
     subject.receive(3, Session::default(), Body::StateWrong { index });
     assert!(!subject.replica.is_wrong(), "the reminder is outdated");
+}
+
+/// Otherwise, attaching a node could raise an alert about messages of another cluster.
+#[test]
+fn a_new_member_ignores_hashes_that_arrive_before_it_hears_its_leader() {
+    let mut subject = follower();
+    let identity = Identity {
+        cluster: ClusterId::NONE,
+        ..subject.replica.status().identity
+    };
+    let blank = Restored::new(identity, Configuration::default());
+    subject.replica =
+        Replica::new(subject.now, Options::default(), blank, Journal::default()).unwrap();
+    subject.replica.compare_states(Span(1_000_000_000));
+    subject.tell(Input::Tick);
+    let body = Body::StateHash {
+        index: Index(5),
+        encoding: 1,
+        hash: 7,
+    };
+    let outputs = subject.receive(3, Session::default(), body);
+    assert!(outputs.is_empty(), "{outputs:?}");
+    assert_eq!(subject.replica.status().refused.unexpected(), 0);
 }

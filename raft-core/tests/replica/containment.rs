@@ -12,11 +12,11 @@ use super::subject::{LEADS, Subject, append, id, member, sent, taken};
 
 const SECOND: Span = Span(1_000_000_000);
 
-/// Compares the states after an entry. The hashes of nodes 2 and 3 differ from the subject's by these numbers.
-fn compare(
+/// Compares the states after an entry. The hashes of the nodes from 2 on differ from the subject's by these numbers.
+fn compare<const PEERS: usize>(
     subject: &mut Subject<Journal>,
     index: u64,
-    differences: [u64; 2],
+    differences: [u64; PEERS],
 ) -> Vec<Output<Journal>> {
     let index = Index(index);
     subject.receive(2, Session::default(), Body::CompareStates { index });
@@ -185,4 +185,39 @@ fn a_comparison_after_a_reminder_raises_an_alert() {
     let is_alert = |output: &Output<Journal>| matches!(output, Output::Action(Action::Alert(_)));
     assert!(outputs.iter().any(is_alert));
     assert!(!compare(&mut subject, 5, [1, 1]).iter().any(is_alert));
+}
+
+#[test]
+fn a_divergence_names_all_members_that_differ_from_the_majority() {
+    let mut subject = follower();
+    receive(&mut subject, 5);
+    let configuration = Configuration {
+        learners: [member(4)].into(),
+        ..Configuration::of_voters([1, 2, 3].map(member))
+    };
+    let addition = Entry {
+        id: id(1, 6),
+        payload: Payload::Configuration(configuration.into()),
+    };
+    subject.receive(2, LEADS, append(id(1, 5), 6, vec![addition]));
+    compare(&mut subject, 6, [0, 1, 2]);
+    assert_eq!(
+        subject.replica.divergence().unwrap().to_string(),
+        "after entry 6, the states of nodes 3 and 4 differ from that of nodes 1 and 2"
+    );
+}
+
+/// Node 3 never answers. A replica waits for it for half of the interval between comparisons.
+#[test]
+fn a_later_comparison_has_its_own_wait_for_missing_hashes() {
+    let mut subject = follower();
+    receive(&mut subject, 5);
+    compare(&mut subject, 5, [1]);
+    subject.follow_for(Span::from_millis(300));
+    receive(&mut subject, 9);
+    compare(&mut subject, 9, [1]);
+    subject.follow_for(Span::from_millis(499));
+    assert_eq!(subject.replica.divergence(), None);
+    subject.follow_for(Span::from_millis(1));
+    assert_eq!(subject.replica.divergence().unwrap().index, Index(9));
 }

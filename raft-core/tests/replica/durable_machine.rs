@@ -417,3 +417,74 @@ fn after_an_agreement_a_store_that_names_no_cluster_is_refused() {
         "{failure}"
     );
 }
+
+/// A store that has applied the entry of `Input::Solo` names the new cluster, so one that names another is foreign.
+#[test]
+fn a_store_of_the_former_cluster_is_accepted_only_if_it_ends_before_solo() {
+    let former = Member {
+        store: StorageId(6),
+        ..MEMBER
+    };
+    // The store ends at entry 2, and names the member of the log at that entry.
+    for (solo, named, fits) in [(3, former, true), (2, MEMBER, false)] {
+        let mut log = restored();
+        log.identity.cluster = ClusterId(2);
+        let alone = log.configuration.clone();
+        log.configuration = Configuration::of_voters([former]).into();
+        let entry = log.tail.iter_mut().find(|entry| entry.id == id(1, solo));
+        entry.unwrap().payload = Payload::Configuration(alone.clone());
+        log.configurations.push((Index(solo), alone));
+
+        let origin = [
+            &[0; 8][..],
+            &1_u128.to_le_bytes(),
+            &named.store.0.to_le_bytes(),
+        ]
+        .concat();
+        let machine = agreed_machine(3, &origin);
+        let error = Replica::new(Time(0), Options::default(), log, machine).err();
+        let mismatch = RestoreError::StateMachine {
+            found: id(1, 2),
+            base: EntryId::ZERO,
+            last: id(1, 4),
+        };
+        assert_eq!(error, (!fits).then_some(mismatch), "solo at {solo}");
+    }
+}
+
+/// Returns the term in the id of the first session of a cluster whose members have agreed on a version.
+fn term_of_first_session(cluster: u128) -> u64 {
+    let mut store = restored_with(EntryId::ZERO, Vec::new());
+    store.identity.cluster = ClusterId(cluster);
+    let mut replica = Replica::new(Time(0), Options::default(), store, Sum::default()).unwrap();
+    run(&mut replica, vec![Input::Campaign]);
+    replica.agree_version(Time(0), RequestId(1), 0);
+    run(&mut replica, vec![Input::Tick]);
+    replica.register(Time(0), RequestId(2));
+    let mut log = Vec::new();
+    run_with(&mut replica, vec![Input::Tick], &mut log);
+    let entry = log.pop().unwrap();
+    let Payload::Command(command) = &entry.payload else {
+        panic!("no session has begun");
+    };
+    let (session, _) = SessionId::of_beginning(entry.id, command).unwrap();
+    session.0.term.0
+}
+
+/// A client that outlives its cluster must not find its id in another one, whether or not that has an agreement.
+#[test]
+fn clusters_with_consecutive_ids_have_unrelated_session_ids() {
+    let clusters = (0..64).map(|number| (1 << 30) + number);
+    let terms: Vec<u64> = clusters.map(term_of_first_session).collect();
+    assert!(
+        terms.iter().all(|term| *term >= 1 << 63),
+        "no entry has such a term"
+    );
+
+    // Unrelated numbers differ in about half of their other 63 bits.
+    let differences = terms
+        .windows(2)
+        .map(|pair| (pair[0] ^ pair[1]).count_ones());
+    let mean = differences.sum::<u32>() / 63;
+    assert!((30..=32).contains(&mean), "{mean} bits differ");
+}

@@ -25,6 +25,7 @@ mod journal;
 mod machines;
 mod outages;
 mod recordings;
+mod reports;
 mod requests;
 mod snapshots;
 mod subject;

@@ -1,5 +1,6 @@
 //! Commands and queries that wait for the leader or the state machine.
 
+use raft_core::record::{Occasion, Recording};
 use raft_core::replica::{Output, RequestError, SnapshotRefusal};
 use raft_core::{
     Body, Bytes, EntryId, ForwardOutcome, Index, Input, Options, Rejection, RequestId, Session,
@@ -188,4 +189,22 @@ fn version_0_is_agreed_only_if_all_members_can_end_sessions() {
         );
         assert_eq!(subject.replica.status().last.index, Index(last));
     }
+}
+
+/// The command is in the checkpoint, and the replay needs it to wait for the next leader as the node did.
+#[test]
+fn a_recording_replays_the_return_of_a_command_that_was_forwarded_before_it_began() {
+    let mut subject = follower(3);
+    let exchange = propose(&mut subject, 3);
+    subject.replica.record(1 << 20);
+    let outcomes = vec![ForwardOutcome::NotLeader];
+    let outputs = subject.receive(2, exchange, Body::ForwardProposalsReply { outcomes });
+    assert_eq!(replies(&outputs), []);
+
+    let occasion = Occasion::new("the command was returned", subject.now, 0);
+    let file = subject.replica.recording(&occasion).unwrap().concat();
+    let recording = Recording::read(&file.into()).unwrap();
+    let steps: Vec<_> = recording.replay().collect();
+    assert!(!steps.is_empty());
+    assert!(steps.iter().all(|step| step.is_same), "{steps:?}");
 }

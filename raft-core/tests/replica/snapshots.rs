@@ -1,14 +1,14 @@
 //! When snapshots are taken, and which are kept.
 
-use raft_core::replica::{Output, ReadChunk, SnapshotRefusal, Trouble};
-use raft_core::wal::Chunk;
+use raft_core::replica::{Output, ReadChunk, SnapshotDone, SnapshotRefusal, Trouble};
+use raft_core::wal::{Chunk, SnapshotError};
 use raft_core::{
     AppendOutcome, Body, Bytes, EntryId, Index, Input, Options, RequestId, Session, SnapshotMeta,
     Span, Time,
 };
 
 use super::journal::Journal;
-use super::subject::{LEADS, Subject, id, sent, snapshot_results, taken};
+use super::subject::{LEADS, Subject, id, member, sent, snapshot_results, taken};
 
 fn leader(options: Options) -> Subject<Journal> {
     Subject::leader(options, Journal::default())
@@ -184,4 +184,42 @@ fn empty_parts_are_not_sent_and_missing_snapshots_are_reported() {
     let read = fetch(&mut subject);
     let outputs = subject.act(|replica, at| replica.chunk_read(at, &read, None));
     assert_eq!(sent(&outputs), [(2, Session::default(), Body::NoSnapshot)]);
+}
+
+/// Otherwise, a slow or dead peer would keep the disk full.
+#[test]
+fn an_old_snapshot_is_deleted_despite_its_reader_if_a_new_one_lacks_space() {
+    let mut subject = leader(Options::default());
+    take(&mut subject);
+    fetch(&mut subject);
+    subject.write(1);
+    let (latest, outputs) = take(&mut subject);
+    assert!(retained(&outputs).is_empty());
+
+    subject.write(2);
+    let snapshot = taken(&wants(&mut subject, 2)).remove(0);
+    let name = "next".to_string();
+    let done = SnapshotDone::Taken(snapshot, Err(SnapshotError::Full { name }));
+    let outputs = subject.act(|replica, at| replica.snapshot_done(at, done));
+    assert_eq!(retained(&outputs), [vec![latest]]);
+}
+
+/// The node keeps as many bytes of log for followers, even if no peer has fetched the snapshot from it.
+#[test]
+fn a_replica_reads_one_byte_of_a_new_snapshot_to_learn_its_size() {
+    let mut subject = leader(Options::default());
+    let (id, mut outputs) = take(&mut subject);
+    outputs.extend(subject.tell(Input::Tick));
+    let reads = outputs.iter().filter_map(|output| match output {
+        Output::ReadChunk(read) => Some(*read),
+        _ => None,
+    });
+    let expected = ReadChunk {
+        to: member(1),
+        session: Session::default(),
+        id,
+        offset: 0,
+        bytes_max: 1,
+    };
+    assert_eq!(reads.collect::<Vec<_>>(), [expected]);
 }

@@ -1,0 +1,86 @@
+//! Reports that a driver takes from a replica for its log.
+
+use raft_core::replica::{Applied, RequestError, Serde, StateMachine, Trouble};
+use raft_core::{AppendOutcome, Body, Index, NodeId, Options, RequestId, Span};
+
+use super::journal::Journal;
+use super::subject::{LEADS, Subject, id, replies};
+
+/// Panics in each query. A command sets a deadline, which it never handles.
+#[derive(Default)]
+struct Faulty {
+    deadline: Option<Span>,
+}
+
+impl StateMachine for Faulty {
+    type Command = Serde<u64>;
+    type Query = ();
+    type Reply = usize;
+    type Image = Serde<Option<Span>>;
+
+    fn apply(&mut self, entry: Applied<Serde<u64>>) -> usize {
+        self.deadline = Some(Span(entry.command.0));
+        0
+    }
+
+    fn query(&self, (): &()) -> usize {
+        panic!("no such key");
+    }
+
+    fn next_deadline(&self) -> Option<Span> {
+        self.deadline
+    }
+
+    fn image(&self) -> Self::Image {
+        Serde(self.deadline)
+    }
+
+    fn restore(&mut self, image: Self::Image) {
+        self.deadline = image.0;
+    }
+}
+
+#[test]
+fn the_cause_of_a_panic_in_a_query_is_returned_once() {
+    let mut subject = Subject::leader(Options::default(), Faulty::default());
+    subject.replica.contain_panics();
+    let outputs = subject.act(|replica, at| replica.query(at, RequestId(1), ()));
+    assert_eq!(replies(&outputs), [(1, Err(RequestError::Panicked))]);
+    assert!(subject.replica.take_panic(RequestId(2)).is_none());
+    let failure = subject.replica.take_panic(RequestId(1)).unwrap();
+    assert_eq!(failure.method, "StateMachine::query");
+    assert!(failure.message.contains("no such key"), "{failure}");
+    assert!(subject.replica.take_panic(RequestId(1)).is_none());
+}
+
+#[test]
+fn a_deadline_that_stays_due_is_reported_once_with_its_calls() {
+    let mut subject = Subject::leader(Options::default(), Faulty::default());
+    assert_eq!(subject.replica.take_overdue_calls(), None);
+    subject.act(|replica, at| replica.propose(at, RequestId(1), &Serde(0)));
+    let reported = (0..200).find_map(|_| {
+        subject.act(|_, _| {});
+        subject.replica.take_overdue_calls()
+    });
+    assert_eq!(reported, Some(128));
+    assert_eq!(subject.replica.take_overdue_calls(), None);
+}
+
+#[test]
+fn only_members_that_do_not_keep_up_are_reported_as_lagging() {
+    let mut subject = Subject::leader(Options::default(), Journal::default());
+    let matched = Body::AppendReply(AppendOutcome::Matched(Index(1)));
+    subject.receive(2, LEADS, matched);
+    let troubles = subject.replica.troubles(subject.now, Span(0));
+    assert_eq!(troubles, [Trouble::Lagging(NodeId(3))]);
+}
+
+/// The contents of the state do not belong in a driver's log.
+#[test]
+fn an_export_is_printed_as_its_last_entry() {
+    let mut subject = Subject::leader(Options::default(), Journal::default());
+    subject.write(7);
+    subject.replica.export();
+    let export = subject.replica.take_export().unwrap().unwrap();
+    assert_eq!(format!("{export:?}"), format!("Export({:?})", id(1, 2)));
+}
