@@ -1,7 +1,7 @@
 //! Reports that a driver takes from a replica for its log.
 
 use raft_core::replica::{Applied, RequestError, Serde, StateMachine, Trouble};
-use raft_core::{AppendOutcome, Body, Index, NodeId, Options, RequestId, Span};
+use raft_core::{AppendOutcome, Body, EntryId, Index, Input, NodeId, Options, RequestId, Span};
 
 use super::journal::Journal;
 use super::subject::{LEADS, Subject, id, replies};
@@ -64,6 +64,66 @@ fn a_deadline_that_stays_due_is_reported_once_with_its_calls() {
     });
     assert_eq!(reported, Some(128));
     assert_eq!(subject.replica.take_overdue_calls(), None);
+}
+
+/// The call of `elapsed` in which [`Creeping`] is level with the clock for the last time.
+const LAST_LEVEL_CALL: u64 = 100;
+
+/// Its deadline falls behind between two calls that set it to the clock, and then advances by a nanosecond in each call.
+#[derive(Default)]
+struct Creeping {
+    calls: u64,
+    deadline: Option<Span>,
+}
+
+impl StateMachine for Creeping {
+    type Command = Serde<()>;
+    type Query = ();
+    type Reply = usize;
+    type Image = Serde<(u64, Option<Span>)>;
+
+    fn apply(&mut self, _: Applied<Serde<()>>) -> usize {
+        self.deadline = Some(Span(0));
+        0
+    }
+
+    fn query(&self, (): &()) -> usize {
+        0
+    }
+
+    fn next_deadline(&self) -> Option<Span> {
+        self.deadline
+    }
+
+    fn elapsed(&mut self, _: EntryId, clock: Span) {
+        self.calls += 1;
+        if self.calls == 1 || self.calls == LAST_LEVEL_CALL {
+            self.deadline = Some(clock);
+        } else if self.calls > LAST_LEVEL_CALL {
+            self.deadline = self.deadline.map(|deadline| Span(deadline.0 + 1));
+        }
+    }
+
+    fn image(&self) -> Self::Image {
+        Serde((self.calls, self.deadline))
+    }
+
+    fn restore(&mut self, image: Self::Image) {
+        (self.calls, self.deadline) = image.0;
+    }
+}
+
+#[test]
+fn the_calls_of_a_creeping_deadline_count_from_its_last_time_at_the_clock() {
+    let mut subject = Subject::leader(Options::default(), Creeping::default());
+    subject.act(|replica, at| replica.propose(at, RequestId(1), &Serde(())));
+    let reported = (0..20_000).find_map(|_| {
+        subject.now = subject.now + Span(1_000);
+        subject.tell(Input::Tick);
+        subject.replica.take_overdue_calls()
+    });
+    assert_eq!(reported, Some(10_000));
+    assert_eq!(subject.replica.machine().calls, LAST_LEVEL_CALL + 10_000);
 }
 
 #[test]

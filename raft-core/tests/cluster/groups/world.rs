@@ -363,7 +363,7 @@ impl World {
         leaders.map(|(number, _)| *number).collect()
     }
 
-    /// Returns the number of messages of a kind that one host has sent to another.
+    /// Returns the number of messages of a kind from one host to another.
     pub(super) fn count_sent(&self, from: u64, to: u64, kind: &str) -> usize {
         let is_on_link = |packet: &&Packet| packet.sender().0 == from && packet.to().0 == to;
         let on_link = self.sent.iter().filter(is_on_link);
