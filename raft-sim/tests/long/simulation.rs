@@ -474,3 +474,19 @@ fn a_removal_beside_a_stalled_disk_has_its_outcome_in_time() {
             .is_none()
     );
 }
+
+/// Sweeps have found these moments, each in one of 20,000 runs.
+#[test]
+fn rare_moments_of_clusters_are_no_violations() {
+    let seeds = [
+        // A member still lags after a full disk when the state of the leader is due to be damaged.
+        12_178,
+        // Only the leader has the snapshot that two members need, and a round trip takes longer than a heartbeat.
+        18_163,
+    ];
+    for seed in seeds {
+        let simulation = Simulation::new(RegisterWorkload).profile(Profile::Detected);
+        let report = simulation.run(seed);
+        assert_eq!(report.verdict, Verdict::Clean, "{report}");
+    }
+}

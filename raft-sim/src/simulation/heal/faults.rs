@@ -289,7 +289,9 @@ impl<S: Machine + 'static> Run<S> {
     /// Damages the state of the leader and replaces another voter. Once the damage is known, the leader must hand over
     /// (I19), and its state must reach no other node (I14), also after a restart.
     fn damage_state(&mut self, wrong: NodeId, node: NodeId, restart: Restart) {
-        if self.cluster.world.is_calling(wrong)
+        // A member that lags has no part in the verdict, and may fetch the damaged state before there is one.
+        if !self.has_converged()
+            || self.cluster.world.is_calling(wrong)
             || self.source.workload.machine().canonical_image().is_none()
         {
             return;
