@@ -427,12 +427,12 @@ impl Node {
         };
         peer.offered(id, now);
         let session = peer.session;
-        let times = peer.offer.as_ref().map_or(1, |offer| offer.times);
+        let turn = turn_of(peer.offer.as_ref().map_or(1, |offer| offer.times));
         // Other nodes with these entries may have a snapshot, too. Every second offer names one of them, in case this
         // leader cannot serve its own.
         let others = holders.len() as u64;
-        let source = (times % 2 == 0 && others > 0)
-            .then(|| holders.into_iter().nth(place(times / 2, others)))
+        let source = (turn.is_multiple_of(2) && others > 0)
+            .then(|| holders.into_iter().nth(place(turn / 2, others)))
             .flatten()
             .filter(|source| !self.wrong_peers().contains(source))
             .unwrap_or(me);
@@ -541,6 +541,18 @@ impl Node {
         let wanted = u128::from(self.snapshots().bytes) * u128::from(counted) / on_disk;
         u64::try_from(wanted).unwrap_or(u64::MAX)
     }
+}
+
+/// Returns the position of an offer in the rotation of sources. `times` counts the offers to a peer from 1.
+///
+/// A peer ignores offers during a fetch. If its fetches fail after a constant time, a strict rotation could name the
+/// same useless sources whenever it is ready. So the rotation jumps to an irregular position after some offers.
+const fn turn_of(times: u64) -> u64 {
+    const OFFERS_BETWEEN_JUMPS: u64 = 8;
+    // 2^64 divided by the golden ratio. The high bits of its products with squares are evenly spread.
+    const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
+    let jumps = (times - 1) / OFFERS_BETWEEN_JUMPS;
+    times + (jumps.wrapping_mul(jumps).wrapping_mul(SPREAD) >> 48)
 }
 
 /// Returns the item, out of `count`, whose turn it is.

@@ -1,5 +1,7 @@
 //! Snapshots that a leader offers to peers whose next entry was compacted (§7).
 
+use std::collections::BTreeSet;
+
 use raft_core::{
     Action, AppendOutcome, Body, Configuration, EntryId, HardState, Index, Input, LogReadOutcome,
     Options, ProgressState, ReadTicket, Restored, SnapshotMeta, Term, TermRuns,
@@ -275,4 +277,39 @@ fn snapshot_offers_name_all_possible_sources_in_turn() {
     }
     let sources: Vec<u64> = sources.into_iter().map(|(_, source)| source).collect();
     assert_eq!(sources, [1, 4, 1, 3, 1, 4, 1, 3]);
+}
+
+/// Regression: only the leader had the snapshot, and a round trip took longer than a heartbeat. Each offer of the
+/// leader's own snapshot arrived while the follower was asking one of two other nodes, so it never caught up.
+#[test]
+fn a_peer_that_is_ready_at_regular_intervals_is_offered_every_source() {
+    for holders in [&[3, 4][..], &[3, 4, 5]] {
+        let mut subject = Subject::from_store(5, compacted(5), Options::default());
+        subject.settle(Input::Tick);
+        subject.elect();
+        for &peer in holders {
+            subject.matched(peer, 9);
+        }
+        let mut offered = offers(&lacks(&mut subject, 2, 8, id(0, 0)), 2);
+        for _ in 0..600 {
+            let actions = subject.time_out();
+            offered.extend(offers(&actions, 2));
+            for envelope in sent(&actions) {
+                let peer = envelope.to.node.0;
+                if let Body::Heartbeat { round, .. } = envelope.body {
+                    let received = if holders.contains(&peer) { 9 } else { 0 };
+                    subject.heartbeat_reply(peer, round.0, received);
+                }
+            }
+        }
+        assert!(offered.len() >= 500, "{} offers", offered.len());
+        for interval in 1..=12 {
+            for first in 0..interval {
+                let seen = offered.iter().skip(first).step_by(interval);
+                let sources: BTreeSet<_> = seen.map(|(_, source)| source).collect();
+                let context = format!("every {interval} offers from {first}: {sources:?}");
+                assert_eq!(sources.len(), holders.len() + 1, "{context}");
+            }
+        }
+    }
 }

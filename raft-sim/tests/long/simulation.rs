@@ -37,7 +37,7 @@ fn a_seed_gives_the_same_run_everywhere() {
 
 const COURSES: [&str; 5] = [
     "quiet 1159ccffaa632136",
-    "tolerated e7fc8056cef1d8af",
+    "tolerated a99fa8c21afe5013",
     "detected d39316322fe5497c",
     "outside 7dc95c4880381918",
     "reference 64bcf6c2eba26c72",
