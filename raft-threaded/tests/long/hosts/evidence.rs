@@ -9,7 +9,9 @@ use raft_core::{GroupId, NodeId};
 use raft_threaded::{Force, Host};
 
 use super::{Hosts, Sum};
-use crate::support::{copy, log};
+use crate::support::copy;
+#[cfg(feature = "raft-kv")]
+use crate::support::log;
 
 fn names(folder: &Path) -> Vec<String> {
     let entries = fs::read_dir(folder).unwrap();
@@ -112,8 +114,10 @@ fn a_host_that_has_lost_all_segments_is_not_advised_to_begin_again() {
 
 #[test]
 fn unknown_snapshots_are_kept_and_their_group_can_be_restored_from_them() {
+    #[cfg(feature = "raft-kv")]
     log();
     let hosts = host_with_unknown_snapshots();
+    #[cfg(feature = "raft-kv")]
     assert!(log().contains("replicas that the log does not know"));
     let snapshot = last_file(&hosts.snapshots().join("2"), ".snap");
     let backup = hosts.folder.path().join("backup");
