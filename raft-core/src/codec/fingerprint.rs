@@ -46,11 +46,23 @@ struct Sum(u64);
 
 impl bincode::enc::write::Writer for Sum {
     fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
-        let sum: u64 = bytes.iter().map(|byte| u64::from(*byte).pow(2)).sum();
+        let sum = sum_of_squares(bytes);
         let hash = (sum ^ (bytes.len() as u64) << 40).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         self.0 = self.0.wrapping_add(hash.wrapping_mul(hash >> 29));
         Ok(())
     }
+}
+
+/// Sums without an iterator, for which a debug build makes several calls per byte. Commands are encoded in the thread that
+/// sends heartbeats, so a few megabytes of them would cost such a build its leadership.
+#[inline]
+const fn sum_of_squares(mut bytes: &[u8]) -> u64 {
+    let mut sum = 0_u64;
+    while let [byte, rest @ ..] = bytes {
+        sum = sum.wrapping_add(*byte as u64 * *byte as u64);
+        bytes = rest;
+    }
+    sum
 }
 
 /// Adds up the parts of the compact encoding. Unlike the serializer of that encoding, it accepts sequences and maps of unknown
