@@ -258,6 +258,11 @@ impl<S: Machine> Judge<S> {
         &mut self.ghosts[place(node)]
     }
 
+    /// Returns the number of client sessions after the last committed entry.
+    pub(crate) const fn session_count(&self) -> u64 {
+        self.sessions.count()
+    }
+
     pub(crate) fn commit_index(&self) -> Index {
         self.committed.last_index()
     }

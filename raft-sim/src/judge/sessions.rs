@@ -43,6 +43,10 @@ pub(super) struct GhostSessions {
 }
 
 impl GhostSessions {
+    pub(super) const fn count(&self) -> u64 {
+        self.sessions.len() as u64
+    }
+
     /// Applies the next committed command, and returns its effect.
     pub(super) fn committed(&mut self, id: EntryId, command: &Bytes) -> Deed {
         let (id, request) = match SessionId::of_beginning(id, command) {

@@ -480,12 +480,16 @@ fn a_removal_beside_a_stalled_disk_has_its_outcome_in_time() {
 fn rare_moments_of_clusters_are_no_violations() {
     let seeds = [
         // A member still lags after a full disk when the state of the leader is due to be damaged.
-        12_178,
+        (Profile::Detected, 12_178),
         // Only the leader has the snapshot that two members need, and a round trip takes longer than a heartbeat.
-        18_163,
+        (Profile::Detected, 18_163),
+        // Hundreds of sessions make a snapshot large, and its transfer is slow.
+        (Profile::Tolerated, 18_143),
+        // A leader that loses messages copies thousands of entries of an earlier term, one in each message.
+        (Profile::Tolerated, 19_043),
     ];
-    for seed in seeds {
-        let simulation = Simulation::new(RegisterWorkload).profile(Profile::Detected);
+    for (profile, seed) in seeds {
+        let simulation = Simulation::new(RegisterWorkload).profile(profile);
         let report = simulation.run(seed);
         assert_eq!(report.verdict, Verdict::Clean, "{report}");
     }

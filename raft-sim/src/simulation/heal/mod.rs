@@ -32,9 +32,12 @@ const LOSSY_WAITS_MAX: u64 = 100;
 /// The longest duration of a call of a state machine in a healed cluster.
 const QUICK_CALLS: Span = Span(100_000);
 
-/// The maximum size of three snapshots, if the image of the state machine has at most `SMALL_IMAGE_BYTES`.
+/// The maximum size of three snapshots with an image of at most `SMALL_IMAGE_BYTES` and at most `FEW_SESSIONS` sessions.
 const SNAPSHOT_BYTES: u64 = 3_000;
 const SMALL_IMAGE_BYTES: u64 = 300;
+const FEW_SESSIONS: u64 = 8;
+/// More than a session takes in a snapshot.
+const SESSION_BYTES: u64 = 100;
 /// The most election timeouts that a run waits for the transfers of larger images.
 const TRANSFER_TIMEOUTS_MAX: u64 = 1_000;
 
@@ -87,22 +90,40 @@ impl<S: Machine + 'static> Run<S> {
     /// Whether the leader commits its whole log in time.
     ///
     /// The usual limit allows a round trip for each entry. A leader outside the healed majority may lose messages by chance and
-    /// stay, and each loss costs it a heartbeat. It gets more time while it commits an entry in each election timeout on average.
+    /// stay, and each loss costs it a heartbeat. It gets more time while a majority gets an entry in each election timeout on
+    /// average. The commit index does not show that: it stands still while entries of earlier terms are copied.
     fn leader_commits_its_log(&mut self, healed: &[NodeId]) -> bool {
         for _ in 0..LOSSY_WAITS_MAX {
             let timeouts = self.patience().0 / self.plan.options.election_timeout.0;
-            let least = Index(self.cluster.commit_index().0 + timeouts);
+            let least = Index(self.replicated_index().0 + timeouts);
             if self.patiently(Self::leader_has_committed_all) {
                 return true;
             }
             let leader = self.cluster.leader();
             let is_outside = leader.is_some_and(|leader| !healed.contains(&leader));
             let loses_messages = is_outside && self.plan.network.loses_messages();
-            if !loses_messages || self.cluster.commit_index() < least {
+            if !loses_messages || self.replicated_index() < least {
                 return false;
             }
         }
         false
+    }
+
+    /// Returns the last entry that the leader knows to be on a majority of its voters. It is at least the commit index.
+    fn replicated_index(&self) -> Index {
+        let committed = self.cluster.commit_index();
+        let Some(leader) = self.leader_status() else {
+            return committed;
+        };
+        let voters = &leader.configuration.voters;
+        let matched = voters.iter().map(|voter| {
+            let peer = leader.peers().find(|(member, ..)| member == voter);
+            peer.map_or(leader.durable, |(_, matched, _)| matched)
+        });
+        let mut matched = Vec::from_iter(matched);
+        matched.sort_unstable();
+        let on_majority = matched.into_iter().rev().nth(voters.len() / 2);
+        committed.max(on_majority.unwrap_or_default())
     }
 
     pub(super) fn is_stranger(&self, node: NodeId) -> bool {
@@ -241,8 +262,10 @@ impl<S: Machine + 'static> Run<S> {
 
     /// Returns the bytes by which three snapshots may exceed `SNAPSHOT_BYTES`.
     fn large_snapshot_bytes(&self) -> u64 {
-        let image = self.cluster.world.judge.machines.image_bytes_max;
-        3 * image.saturating_sub(SMALL_IMAGE_BYTES)
+        let judge = &self.cluster.world.judge;
+        let image = judge.machines.image_bytes_max;
+        let further_sessions = judge.session_count().saturating_sub(FEW_SESSIONS);
+        3 * (image.saturating_sub(SMALL_IMAGE_BYTES) + further_sessions * SESSION_BYTES)
     }
 
     /// Returns the time that some snapshot transfers take, one after another.
