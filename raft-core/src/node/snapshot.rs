@@ -428,7 +428,7 @@ impl Node {
         peer.offered(id, now);
         let session = peer.session;
         let turn = turn_of(peer.offer.as_ref().map_or(1, |offer| offer.times));
-        // Other nodes with these entries may have a snapshot, too. Every second offer names one of them, in case this
+        // Other nodes with these entries may have a snapshot, too. Half of the offers name one of them, in case this
         // leader cannot serve its own.
         let others = holders.len() as u64;
         let source = (turn.is_multiple_of(2) && others > 0)

@@ -259,7 +259,7 @@ fn a_peer_needs_a_snapshot_after_a_read_of_compacted_entries() {
     assert_eq!(state(&subject, 2), Some(ProgressState::Snapshot));
 }
 
-/// Every second offer names the leader. The others name each peer that has the snapshot in turn, but never the
+/// Half of the offers name the leader. The others name each peer that has the snapshot in turn, but never the
 /// receiver.
 #[test]
 fn snapshot_offers_name_all_possible_sources_in_turn() {

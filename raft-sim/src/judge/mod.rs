@@ -258,9 +258,9 @@ impl<S: Machine> Judge<S> {
         &mut self.ghosts[place(node)]
     }
 
-    /// Returns the number of client sessions after the last committed entry.
-    pub(crate) const fn session_count(&self) -> u64 {
-        self.sessions.count()
+    /// Returns the largest number of client sessions that the committed log has had at once.
+    pub(crate) const fn most_sessions(&self) -> u64 {
+        self.sessions.most
     }
 
     pub(crate) fn commit_index(&self) -> Index {

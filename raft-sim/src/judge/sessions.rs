@@ -40,13 +40,11 @@ struct GhostSession {
 pub(super) struct GhostSessions {
     sessions: Vec<GhostSession>,
     clock: u64,
+    /// The largest number of sessions so far. A snapshot may still have those that have ended.
+    pub(super) most: u64,
 }
 
 impl GhostSessions {
-    pub(super) const fn count(&self) -> u64 {
-        self.sessions.len() as u64
-    }
-
     /// Applies the next committed command, and returns its effect.
     pub(super) fn committed(&mut self, id: EntryId, command: &Bytes) -> Deed {
         let (id, request) = match SessionId::of_beginning(id, command) {
@@ -120,6 +118,7 @@ impl GhostSessions {
             lowest: Sequence(0),
             executed: Vec::new(),
         });
+        self.most = self.most.max(self.sessions.len() as u64);
     }
 
     /// Removes sessions that were idle for the timeout.

@@ -109,21 +109,23 @@ impl<S: Machine + 'static> Run<S> {
         false
     }
 
-    /// Returns the last entry that the leader knows to be on a majority of its voters. It is at least the commit index.
+    /// Returns the last entry that the leader knows to be on a majority of each set of voters. It is at least the commit index.
     fn replicated_index(&self) -> Index {
         let committed = self.cluster.commit_index();
         let Some(leader) = self.leader_status() else {
             return committed;
         };
-        let voters = &leader.configuration.voters;
-        let matched = voters.iter().map(|voter| {
+        let matched_by = |voter: &Member| {
             let peer = leader.peers().find(|(member, ..)| member == voter);
             peer.map_or(leader.durable, |(_, matched, _)| matched)
+        };
+        let sets = [&leader.configuration.voters, &leader.configuration.outgoing];
+        let on_majorities = sets.into_iter().filter_map(|voters| {
+            let mut matched = Vec::from_iter(voters.iter().map(matched_by));
+            matched.sort_unstable();
+            matched.into_iter().rev().nth(voters.len() / 2)
         });
-        let mut matched = Vec::from_iter(matched);
-        matched.sort_unstable();
-        let on_majority = matched.into_iter().rev().nth(voters.len() / 2);
-        committed.max(on_majority.unwrap_or_default())
+        committed.max(on_majorities.min().unwrap_or_default())
     }
 
     pub(super) fn is_stranger(&self, node: NodeId) -> bool {
@@ -257,15 +259,19 @@ impl<S: Machine + 'static> Run<S> {
     /// Whether the state is too large for the slow transfers of this run, so that healing would take millions of events.
     pub(super) fn transfers_take_too_long(&self) -> bool {
         let rate = self.plan.options.snapshot_bytes_per_timeout;
-        rate > 0 && self.large_snapshot_bytes() > TRANSFER_TIMEOUTS_MAX * rate
+        rate > 0 && self.large_image_bytes() > TRANSFER_TIMEOUTS_MAX * rate
     }
 
     /// Returns the bytes by which three snapshots may exceed `SNAPSHOT_BYTES`.
     fn large_snapshot_bytes(&self) -> u64 {
-        let judge = &self.cluster.world.judge;
-        let image = judge.machines.image_bytes_max;
-        let further_sessions = judge.session_count().saturating_sub(FEW_SESSIONS);
-        3 * (image.saturating_sub(SMALL_IMAGE_BYTES) + further_sessions * SESSION_BYTES)
+        let sessions = self.cluster.world.judge.most_sessions();
+        self.large_image_bytes() + 3 * sessions.saturating_sub(FEW_SESSIONS) * SESSION_BYTES
+    }
+
+    /// Returns the part of that excess that is due to the images of the state machine.
+    fn large_image_bytes(&self) -> u64 {
+        let image = self.cluster.world.judge.machines.image_bytes_max;
+        3 * image.saturating_sub(SMALL_IMAGE_BYTES)
     }
 
     /// Returns the time that some snapshot transfers take, one after another.
