@@ -105,7 +105,8 @@ fn empty(scene: &Scene, cluster: &mut ours::Cluster, receiver: usize) -> Result<
     let leader = cluster.leader()?;
     let id = (receiver + 1).to_string();
     cluster.order(leader, "detach", &[&id])?;
-    cluster.order(receiver, "reset", &[])?;
+    // The removal is committed, but the node may not have learned that yet.
+    cluster.order(receiver, "reset", &["--force"])?;
     within(&scene.stage, PATIENCE, "an empty node", || {
         cluster.check()?;
         let status = cluster.status(receiver);
