@@ -483,10 +483,11 @@ fn rare_moments_of_clusters_are_no_violations() {
         (Profile::Detected, 12_178),
         // Only the leader has the snapshot that two members need, and a round trip takes longer than a heartbeat.
         (Profile::Detected, 18_163),
-        // Hundreds of sessions make a snapshot large, and its transfer is slow.
-        (Profile::Tolerated, 18_143),
         // A leader that loses messages copies thousands of entries of an earlier term, one in each message.
         (Profile::Tolerated, 19_043),
+        // Hundreds of sessions make a snapshot large, and its transfer is slow. The 780,000 events are too many for a debug build.
+        #[cfg(not(debug_assertions))]
+        (Profile::Tolerated, 18_143),
     ];
     for (profile, seed) in seeds {
         let simulation = Simulation::new(RegisterWorkload).profile(profile);
