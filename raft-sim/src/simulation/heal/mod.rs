@@ -115,17 +115,11 @@ impl<S: Machine + 'static> Run<S> {
         let Some(leader) = self.leader_status() else {
             return committed;
         };
-        let matched_by = |voter: &Member| {
-            let peer = leader.peers().find(|(member, ..)| member == voter);
+        let replicated = leader.configuration.reached(|voter| {
+            let peer = leader.peers().find(|(member, ..)| *member == voter);
             peer.map_or(leader.durable, |(_, matched, _)| matched)
-        };
-        let sets = [&leader.configuration.voters, &leader.configuration.outgoing];
-        let on_majorities = sets.into_iter().filter_map(|voters| {
-            let mut matched = Vec::from_iter(voters.iter().map(matched_by));
-            matched.sort_unstable();
-            matched.into_iter().rev().nth(voters.len() / 2)
         });
-        committed.max(on_majorities.min().unwrap_or_default())
+        committed.max(replicated.unwrap_or_default())
     }
 
     pub(super) fn is_stranger(&self, node: NodeId) -> bool {
