@@ -258,12 +258,13 @@ impl<'a> Overlay<'a> {
         }
         let moves = self.scratch.moves(&command);
         let (reply, changed) = self.scratch.try_out(command.clone());
-        if !changed {
+        let is_flush = command == KvCommand::FlushAll;
+        if changed.is_empty() && !is_flush {
             return Ok(reply);
         }
         self.running.has_written = true;
-        self.flushed |= command == KvCommand::FlushAll;
-        for key in command.keys() {
+        self.flushed |= is_flush;
+        for key in &changed {
             if let Some(known) = self.known.get_mut(key) {
                 known.is_written = true;
             }
@@ -503,6 +504,21 @@ mod tests {
         let watched = Watched::default();
         let steps = vec![Step::Write(set("c", "1"))];
         assert_eq!(blind, KvCommand::All { watched, steps });
+    }
+
+    /// `EXEC` can be computed together with an earlier script, and must not fail because of it without need.
+    #[test]
+    fn a_removal_changes_only_the_watched_keys_that_exist() {
+        let mut store = KvStore::default();
+        store.apply_at(1, set("present", "1"));
+        let mut scratch = KvStore::default();
+        let mut state = Overlay::new(&store, Span(0), &mut scratch);
+        state.begin(Rights::ALL);
+        let removal = KvCommand::Del(vec!["present".into(), "absent".into()]);
+        assert_eq!(state.execute(removal), Ok(Reply::Integer(1)));
+        state.begin(Rights::ALL);
+        assert_eq!(state.is_unchanged(&"present".into(), Index(1)), Ok(false));
+        assert_eq!(state.is_unchanged(&"absent".into(), Index(1)), Ok(true));
     }
 
     #[test]

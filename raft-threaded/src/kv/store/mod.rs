@@ -191,15 +191,14 @@ impl KvStore {
         }
     }
 
-    /// Executes a command in a store that only serves computations; returns whether it changed anything.
-    pub(super) fn try_out(&mut self, command: KvCommand) -> (Reply, bool) {
+    /// Executes a command in a store that only serves computations; returns which of the keys that it names it changed.
+    pub(super) fn try_out(&mut self, command: KvCommand) -> (Reply, Vec<Bytes>) {
         // No other command has this index, so a key with this version was written by this one.
         self.at = Index(self.at.0 + 1);
-        let keys: Vec<Bytes> = command.keys().into_iter().cloned().collect();
-        let is_flush = command == KvCommand::FlushAll;
+        let mut keys: Vec<Bytes> = command.keys().into_iter().cloned().collect();
         let reply = self.execute(command);
-        let changed = is_flush || keys.iter().any(|key| self.version(key) == self.at);
-        (reply, changed)
+        keys.retain(|key| self.version(key) == self.at);
+        (reply, keys)
     }
 
     /// Returns the keys with this hash or a higher one, in order.
