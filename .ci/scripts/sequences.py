@@ -348,6 +348,8 @@ class Generator(random.Random):
             commands += [["EXISTS", *KEYS], ["WATCH", self.key(), self.key()]]
             for _ in range(self.randint(0, 2)):
                 commands += self.single()
+            if self.random() < 0.1:
+                commands.append([self.one_of("EXEC", "DISCARD", "UNWATCH")])
         commands.append(["MULTI"])
         for _ in range(self.randint(0, 5)):
             commands += self.weighted({self.single: 92, self.whole_store: 4, self.misplaced: 4})

@@ -207,6 +207,8 @@ fn transactions_are_atomic_and_respect_watched_keys() {
     check(
         &mut client,
         r#"
+        EXEC -> (error) ERR EXEC without MULTI
+        DISCARD -> (error) ERR DISCARD without MULTI
         MULTI -> OK
         SET a 9 -> QUEUED
         EXEC -> (nil)

@@ -207,26 +207,25 @@ impl Transaction {
 
     /// Executes `EXEC`: returns the whole transaction as one command. After [`Self::compile`], it has no steps.
     pub(crate) fn exec(&mut self) -> Result<(Watched, Vec<Step>), String> {
+        let Some(queued) = self.queued.take() else {
+            // The keys stay watched, as in Redis: the next transaction may rely on them.
+            return Err("ERR EXEC without MULTI".to_string());
+        };
         let ended = core::mem::take(self);
-        match ended.queued {
-            Some(_) if ended.blind => {
-                Err("EXECABORT Transaction discarded because WATCH had failed.".to_string())
-            }
-            None => Err("ERR EXEC without MULTI".to_string()),
-            Some(Queued { failed: true, .. }) => {
-                Err("EXECABORT Transaction discarded because of previous errors.".to_string())
-            }
-            Some(Queued { items, .. }) => {
-                let steps = items.into_iter().filter_map(|item| {
-                    if let Item::Step(step) = item {
-                        Some(step)
-                    } else {
-                        None
-                    }
-                });
-                Ok((ended.watched, steps.collect()))
-            }
+        if ended.blind {
+            return Err("EXECABORT Transaction discarded because WATCH had failed.".to_string());
         }
+        if queued.failed {
+            return Err("EXECABORT Transaction discarded because of previous errors.".to_string());
+        }
+        let steps = queued.items.into_iter().filter_map(|item| {
+            if let Item::Step(step) = item {
+                Some(step)
+            } else {
+                None
+            }
+        });
+        Ok((ended.watched, steps.collect()))
     }
 }
 
