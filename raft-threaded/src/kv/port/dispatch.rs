@@ -166,6 +166,7 @@ pub(crate) fn next(
         };
         checked.map(|()| parsed).map_err(Reply::Error)
     };
+    let is_watch = matches!(parsed, Ok(Parsed::Watch(_)));
     Some(match parsed.and_then(allowed) {
         Ok(parsed) if connection.transaction.takes(&parsed) => {
             Err(connection.transaction.queue(parsed))
@@ -173,6 +174,9 @@ pub(crate) fn next(
         Ok(parsed) => Ok(connection.transaction.compile(parsed)),
         Err(reply) => {
             connection.transaction.fail();
+            if is_watch {
+                connection.transaction.fail_watch();
+            }
             Err(reply)
         }
     })

@@ -254,6 +254,28 @@ fn a_removal_of_all_keys_changes_only_those_that_existed() {
     }
 }
 
+/// Not every client checks the reply to `WATCH`.
+#[test]
+fn a_refused_watch_aborts_the_next_transaction() {
+    let (_cluster, mut client) = one_node();
+    for command in [["SELECT", "1"], ["WATCH", "a"]] {
+        let reply = client.call(&command).unwrap();
+        assert!(matches!(reply, Value::Error(_)), "{reply:?}");
+    }
+    check(
+        &mut client,
+        r#"
+        SELECT 0 -> OK
+        MULTI -> OK
+        SET a 1 -> QUEUED
+        EXEC -> (error) EXECABORT Transaction discarded because WATCH had failed.
+        MULTI -> OK
+        INCR a -> QUEUED
+        EXEC -> [(integer) 1]
+        "#,
+    );
+}
+
 /// `WATCH` takes effect before the commands that follow it in the pipeline.
 #[test]
 fn a_transaction_may_be_sent_in_one_pipeline() {

@@ -112,11 +112,10 @@ impl Transaction {
         Ok(KvQuery::Versions(keys))
     }
 
-    /// Refuses a `WATCH` that exceeds a limit. `EXEC` will fail, too, because not every client checks the reply to
-    /// `WATCH`.
+    /// Refuses a `WATCH` that exceeds a limit.
     fn watch_too_much(&mut self) -> Reply {
         self.forget_watched();
-        self.blind = true;
+        self.fail_watch();
         Reply::Error(format!(
             "ERR more than {WATCHED_MAX} keys, or {WATCHED_BYTES_MAX} bytes of them, are watched"
         ))
@@ -126,8 +125,7 @@ impl Transaction {
     pub(crate) fn found(&mut self, versions: Reply) -> Reply {
         let keys = core::mem::take(&mut self.asked);
         let Reply::Array(versions) = versions else {
-            // Let `EXEC` fail, too: not every client checks the reply to `WATCH`.
-            self.blind = true;
+            self.fail_watch();
             return versions;
         };
         for (key, version) in keys.into_iter().zip(versions) {
@@ -162,6 +160,11 @@ impl Transaction {
         if let Some(queued) = &mut self.queued {
             queued.failed = true;
         }
+    }
+
+    /// Notes that a `WATCH` has failed. `EXEC` will fail, too, because not every client checks the reply to `WATCH`.
+    pub(crate) const fn fail_watch(&mut self) {
+        self.blind = true;
     }
 
     /// Queues a request for `EXEC`.
