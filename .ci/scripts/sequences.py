@@ -341,6 +341,10 @@ class Generator(random.Random):
         """Returns a command that is unusual in a transaction."""
         return [self.one_of(["MULTI"], ["WATCH", "a"], ["UNWATCH"], ["NOSUCH"], ["SELECT", 0])]
 
+    def stray_end(self):
+        """Returns a command that ends a transaction or a `WATCH`, for use outside of a transaction."""
+        return [self.one_of("EXEC", "DISCARD", "UNWATCH")]
+
     def transaction(self):
         """Returns a transaction, which may watch keys."""
         commands = []
@@ -349,11 +353,11 @@ class Generator(random.Random):
             for _ in range(self.randint(0, 2)):
                 commands += self.single()
             if self.random() < 0.1:
-                commands.append([self.one_of("EXEC", "DISCARD", "UNWATCH")])
+                commands.append(self.stray_end())
         commands.append(["MULTI"])
         for _ in range(self.randint(0, 5)):
             commands += self.weighted({self.single: 92, self.whole_store: 4, self.misplaced: 4})
         commands.append(["EXEC" if self.random() < 0.9 else "DISCARD"])
         if self.random() < 0.05:
-            commands.append([self.one_of("EXEC", "DISCARD", "UNWATCH")])
+            commands.append(self.stray_end())
         return commands
