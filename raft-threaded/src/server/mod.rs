@@ -55,6 +55,7 @@ use crate::storage::log::writer::{self, LogWork};
 use crate::storage::snapshots::{AbortableStore, SnapshotThreads};
 use crate::transport::custom::CustomTransport;
 use crate::transport::tcp::Tcp;
+use crate::transport::tcp::heartbeat_repeater::Timing;
 use crate::transport::{Courier, Introduction, Mailbox, Transport};
 use crate::types::error::{ClientError, StartError, StopError};
 use crate::types::status::ServerStatus;
@@ -222,6 +223,7 @@ where
         // number.
         let listener = listen(options.listen, "peers")?;
         let frame_bytes_max = frame_bytes_max(&options.node);
+        let timing = Timing::of(&options.node);
         front.secure(security.clone());
         let keys = security.clone();
         let peers = listener.local_addr().ok();
@@ -231,6 +233,7 @@ where
                 let tcp = Tcp::new(own, listener, TCP_TOKENS, frame_bytes_max, registry);
                 let mut tcp = tcp.map_err(StartError::system("cannot poll the peer port"))?;
                 tcp.take_opaque();
+                tcp.repeat_heartbeats(timing);
                 Ok(Box::new(tcp))
             })?;
         server.ports.peers = peers;

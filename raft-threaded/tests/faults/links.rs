@@ -1,24 +1,15 @@
-//! `raft-kv check` and `failures_tolerated` count the links between followers.
+//! `raft-kv` with broken or slow links between its nodes.
 
-use raft_core::NodeId;
-use raft_threaded::Seat;
+use std::time::Duration;
 
-use crate::support::{Cluster, Node, eventually, run};
+use crate::support::{Client, Cluster, Node, Value, eventually, run, set};
 use crate::torture::links::{Link, Links};
 
 /// Regression: the check passed, and the first step of a rolling restart was an outage.
 #[test]
 fn followers_that_cannot_reach_each_other_fail_the_check() {
-    let folder = tempfile::tempdir().unwrap();
     let links = Links::default();
-    let nodes: Vec<Node> = (1..=3).map(|id| Node::new(folder.path(), id)).collect();
-    let seat = |node: &Node| Seat {
-        node: NodeId(node.id),
-        data: node.data.clone(),
-        address: format!("127.0.0.1:{}", links.door(node.id, node.peer)),
-    };
-    raft_threaded::init(&nodes.iter().map(seat).collect::<Vec<_>>()).unwrap();
-    let mut cluster = Cluster { folder, nodes };
+    let mut cluster = links.unstarted_cluster(3);
     cluster.nodes[0].flags.push("--priority=2".to_string());
     cluster.start_all();
     let all: Vec<String> = cluster.nodes.iter().map(Node::to).collect();
@@ -44,4 +35,34 @@ fn followers_that_cannot_reach_each_other_fail_the_check() {
     links.heal();
     wait_until_tolerated(&cluster, "1");
     eventually("a healthy cluster", || check().success.then_some(()));
+}
+
+/// Regression: heartbeats waited behind a long append, and their replies behind forwarded commands. The leader was deposed, and the
+/// write failed each time that it was repeated.
+#[test]
+fn a_write_that_takes_longer_to_send_than_the_election_timeout_keeps_the_leader() {
+    let links = Links::default();
+    // With two nodes, the leader needs the follower that forwards.
+    let mut cluster = links.unstarted_cluster(2);
+    for node in &mut cluster.nodes {
+        node.flags.push("--election-timeout-ms=1000".to_string());
+    }
+    cluster.start_all();
+    let leader = cluster.wait_for_leader();
+    let follower = 1 - leader;
+    let term = || cluster.nodes[leader].status("term").unwrap();
+    // The first append of a term has no earlier message that could be repeated.
+    set(&cluster, leader, "first");
+    let before = term();
+    // A link passes up to 64 KiB after each delay, so the value takes at least 2.4 s.
+    let slow = Link::Late(Duration::from_millis(100));
+    let value = "x".repeat(24 * (64 << 10));
+    for (sender, receiver) in [(leader, follower), (follower, leader)] {
+        links.heal();
+        links.set(cluster.nodes[sender].id, cluster.nodes[receiver].id, slow);
+        let mut client = Client::connect(cluster.nodes[sender].client).unwrap();
+        let key = format!("from {sender}");
+        assert_eq!(client.call(&["set", &key, &value]).unwrap(), Value::ok());
+        assert_eq!(term(), before, "{}", cluster.nodes[leader].log());
+    }
 }

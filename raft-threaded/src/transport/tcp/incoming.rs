@@ -6,11 +6,12 @@ use std::net::IpAddr;
 use bytes::{Bytes, BytesMut};
 use mio::net::TcpStream;
 use raft_core::remote::internal::{is_http, is_tls, refuse_http};
-use raft_core::{Envelope, Member, NodeId, Time, codec};
+use raft_core::{Body, Envelope, Member, NodeId, Time, codec};
 use tracing::warn;
 
 use super::bundles::{BUNDLE, SpareEnvelopes, take_bundle, take_message};
 use super::fragments::{FRAGMENT, FragmentError, Reassembly};
+use super::heartbeat_repeater::{HeartbeatRepeater, Timing};
 use crate::net::certificate_expiry::NO_CERTIFICATE;
 use crate::net::frame::{FRAME_HEADER_BYTES, FrameError, first_length, small_frame, take_frame};
 use crate::net::stream::Stream;
@@ -30,7 +31,10 @@ const TURN_BYTES: usize = 1 << 20;
 pub(super) struct Incoming {
     stream: Stream<TcpStream>,
     buffer: BytesMut,
+    /// Whether the latest call of [`Self::read`] got any bytes.
+    has_read: bool,
     reassembly: Reassembly,
+    repeater: HeartbeatRepeater,
     /// The time at which it was accepted.
     pub(super) since: Time,
     /// The time at which data last arrived.
@@ -126,7 +130,9 @@ impl Incoming {
         Self {
             stream,
             buffer: BytesMut::new(),
+            has_read: false,
             reassembly: Reassembly::default(),
+            repeater: HeartbeatRepeater::default(),
             since,
             heard: since,
             from: None,
@@ -152,6 +158,7 @@ impl Incoming {
         frame_bytes_max: u64,
         mut receive: impl FnMut(TransportEvent),
     ) -> Result<Turn, IncomingError> {
+        self.has_read = false;
         let mut taken = 0;
         while taken < TURN_BYTES {
             let read = match self.stream.try_read(scratch) {
@@ -163,6 +170,7 @@ impl Incoming {
                 }
                 Err(error) => return Err(error.into()),
             };
+            self.has_read = true;
             taken += read;
             let mut data = &scratch[..read];
             // Nothing keeps a bundle, so those at the start need no copy.
@@ -192,6 +200,34 @@ impl Incoming {
             }
         }
         Ok(Turn::More)
+    }
+
+    /// Takes the events of the latest read. Returns a heartbeat or a reply to pass on again, if commands hold up later ones.
+    pub(super) fn heartbeat_to_repeat(
+        &mut self,
+        events: &[TransportEvent],
+        now: Time,
+        timing: Timing,
+    ) -> Option<Box<Envelope>> {
+        self.repeater.expire(now, timing);
+        // Other complete messages do not count, and opaque ones never do. A node that no longer leads could keep a follower for
+        // ever by answering its requests.
+        let mut is_held_up = self.has_read && self.has_incomplete_envelope();
+        for event in events {
+            if let TransportEvent::Received(envelope) = event {
+                self.repeater.note(envelope, now);
+                is_held_up |= matches!(envelope.body, Body::ForwardProposals { .. });
+            }
+        }
+        if !is_held_up {
+            return None;
+        }
+        self.repeater.repeat(now, timing)
+    }
+
+    fn has_incomplete_envelope(&self) -> bool {
+        let body = self.buffer.get(FRAME_HEADER_BYTES..).unwrap_or_default();
+        body.first_chunk().is_some_and(|start| *start != OPAQUE)
     }
 
     /// Returns the length limit of a frame, which is low before the hello.

@@ -2,6 +2,7 @@
 //!
 //! Each of the [`peers`] has an [`outgoing`] connection for sending, and an [`incoming`] one for receiving. Between hosts, a
 //! [`backlog`] shares the connection among the groups. Large messages are sent in [`fragments`], and small ones in [`bundles`].
+//! Between servers, a [`heartbeat_repeater`] covers the time that a large message takes.
 
 mod address_order;
 mod backlog;
@@ -9,6 +10,7 @@ mod backoff;
 mod bundles;
 mod copied_store;
 mod fragments;
+pub(crate) mod heartbeat_repeater;
 mod incoming;
 mod ip_addresses;
 mod link_health;
@@ -32,6 +34,7 @@ use tracing::{debug, info, warn};
 use self::backlog::needs_fragments;
 use self::bundles::{SpareEnvelopes, suits_bundle};
 use self::copied_store::{CopiedStores, Origin, copy_of};
+use self::heartbeat_repeater::Timing;
 use self::incoming::{Incoming, IncomingError, Turn, hosts};
 use self::outgoing::{Need, Outgoing, PEER_INTERVAL, PEER_SILENCE};
 use self::peers::Peers;
@@ -84,6 +87,8 @@ pub(crate) struct Tcp {
     wanted_at: Option<Time>,
     /// Whether accepting a connection failed and has to be retried.
     accept_again: bool,
+    /// Set if heartbeats are repeated. Hosts do without that: their pulses pass between fragments.
+    timing: Option<Timing>,
 }
 
 /// A generator of poller tokens.
@@ -140,6 +145,7 @@ impl Tcp {
             scratch: vec![0; READ_BYTES],
             wanted_at: None,
             accept_again: false,
+            timing: None,
         })
     }
 
@@ -154,6 +160,11 @@ impl Tcp {
     /// Announces to peers that they may send opaque messages.
     pub(crate) fn take_opaque(&mut self) {
         self.peers.take_opaque();
+    }
+
+    /// Turns on the [`heartbeat_repeater`] of each connection.
+    pub(crate) const fn repeat_heartbeats(&mut self, timing: Timing) {
+        self.timing = Some(timing);
     }
 }
 
@@ -306,14 +317,11 @@ impl Transport for Tcp {
 
     fn flush(&mut self, now: Time, registry: &Registry, events: &mut Vec<TransportEvent>) {
         self.encoder.forget();
-        let is_host = self.is_host();
         for member in core::mem::take(&mut self.unsent) {
             let Some(peer) = self.peers.get_mut(member) else {
                 continue;
             };
-            if is_host {
-                peer.limit_unsent(now);
-            }
+            peer.limit_unsent(now);
             if !peer.flush(now, registry) {
                 events.push(TransportEvent::Unreachable(member));
             }
@@ -417,6 +425,10 @@ impl Transport for Tcp {
                     events.push(event);
                 },
             );
+            if let Some(timing) = self.timing {
+                let repeated = incoming.heartbeat_to_repeat(&events[before..], now, timing);
+                events.extend(repeated.map(TransportEvent::Received));
+            }
             if let Some(peer) = answer.and_then(|member| self.peers.get_mut(member)) {
                 peer.answered(now);
             }
@@ -600,5 +612,7 @@ impl Tcp {
 
 #[cfg(test)]
 mod busy_link_tests;
+#[cfg(test)]
+mod slow_link_tests;
 #[cfg(test)]
 mod tests;

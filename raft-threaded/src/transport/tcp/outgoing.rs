@@ -394,7 +394,7 @@ impl Outgoing {
         }
     }
 
-    /// Adjusts how much unsent data the kernel accepts, because pulses cannot pass it.
+    /// Adjusts how much unsent data the kernel accepts.
     pub(super) fn limit_unsent(&mut self, now: Time) {
         if let State::Open(open) = &mut self.state
             && let Some(bytes) = open.unsent_limit.update(self.queue.written(), now)

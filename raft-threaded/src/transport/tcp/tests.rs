@@ -14,17 +14,17 @@ use crate::transport::fixtures::{envelope, hello, identity, introduction, listen
 use crate::transport::handshake::{Opening, Situation};
 
 /// The transport of node 1, which knows where node 2 runs.
-struct Subject {
-    poll: Poll,
-    tcp: Tcp,
+pub(super) struct Subject {
+    pub(super) poll: Poll,
+    pub(super) tcp: Tcp,
     address: SocketAddr,
-    now: Time,
+    pub(super) now: Time,
     /// The peer port of node 2.
-    home: std::net::TcpListener,
+    pub(super) home: std::net::TcpListener,
 }
 
 impl Subject {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let poll = Poll::new().unwrap();
         let local = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let (listener, (home, home_address)) = (TcpListener::bind(local).unwrap(), listener());
@@ -48,7 +48,7 @@ impl Subject {
     }
 
     /// Connects as node 2, which listens on this port, and waits until the transport has handled that.
-    fn connect(&mut self, from: [u8; 4], port: u16) -> std::net::TcpStream {
+    pub(super) fn connect(&mut self, from: [u8; 4], port: u16) -> std::net::TcpStream {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         socket.bind(&SocketAddr::from((from, 0)).into()).unwrap();
         socket.connect(&self.address.into()).unwrap();
@@ -78,7 +78,7 @@ impl Subject {
         panic!("the connection was neither accepted nor refused");
     }
 
-    fn turn(&mut self) {
+    pub(super) fn turn(&mut self) -> Vec<TransportEvent> {
         let mut events = Events::with_capacity(64);
         let timeout = Some(Duration::from_millis(10));
         self.poll.poll(&mut events, timeout).unwrap();
@@ -89,6 +89,7 @@ impl Subject {
             self.tcp.on_ready(event, now, registry, &mut found);
         }
         self.tcp.receive(now, registry, &mut found);
+        found
     }
 
     fn contact(&self) -> Contact {
@@ -96,7 +97,7 @@ impl Subject {
     }
 }
 
-const HOME: [u8; 4] = [127, 0, 0, 1];
+pub(super) const HOME: [u8; 4] = [127, 0, 0, 1];
 
 /// Lets the process at the configured address and another one connect in turn. Only the first one must stay connected, and
 /// the other one must be told why.

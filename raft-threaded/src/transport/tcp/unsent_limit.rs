@@ -1,7 +1,8 @@
-//! Chooses how much unsent data the kernel may hold for another host.
+//! Chooses how much unsent data the kernel may hold for a peer.
 //!
-//! A pulse cannot pass that data, so a slow link needs a low limit. A fast link needs a high one, or it would be idle while
-//! the driving thread does other work. The limit therefore follows the recent throughput.
+//! A pulse cannot pass that data, and the kernel goes on sending it for a leader that is paused or dead, which delays the election.
+//! So a slow link needs a low limit. A fast link needs a high one, or it would be idle while the driving thread does other work.
+//! The limit therefore follows the recent throughput.
 
 use raft_core::{Span, Time};
 

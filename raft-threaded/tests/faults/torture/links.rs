@@ -59,6 +59,13 @@ pub(crate) struct Links(Arc<Troubled>);
 impl Links {
     /// Starts a cluster whose nodes are connected through these links.
     pub(crate) fn cluster(&self, count: u64) -> Cluster {
+        let mut cluster = self.unstarted_cluster(count);
+        cluster.start_all();
+        cluster
+    }
+
+    /// Creates such a cluster without starting it.
+    pub(crate) fn unstarted_cluster(&self, count: u64) -> Cluster {
         let folder = tempfile::tempdir().unwrap();
         let nodes: Vec<Node> = (1..=count).map(|id| Node::new(folder.path(), id)).collect();
         let seats = nodes.iter().map(|node| Seat {
@@ -67,9 +74,7 @@ impl Links {
             address: format!("127.0.0.1:{}", self.door(node.id, node.peer)),
         });
         raft_threaded::init(&seats.collect::<Vec<_>>()).unwrap();
-        let mut cluster = Cluster { folder, nodes };
-        cluster.start_all();
-        cluster
+        Cluster { folder, nodes }
     }
 
     /// Starts a proxy to a node that listens on `peer`, and returns its port. Clients have the id 0.
