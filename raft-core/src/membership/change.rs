@@ -152,10 +152,11 @@ pub enum ChangeRefusal {
         "not all members know this version of the commands: {0} did not confirm it; upgrade and start all members first"
     )]
     MembersOutdated(Laggards),
-    /// The members have agreed on a version of the commands that the program of a new member is not known to have.
+    /// The members have agreed on a version of the commands, or of the log's records, that the program of a new member is not known
+    /// to have.
     #[error(
-        "the members have agreed on version {agreed} of the commands, and node {node} is not known to have it; run the \
-         program of the other nodes there"
+        "the members have agreed on version {agreed} of the commands and on a version of the log's records, and node {node} is not \
+         known to have both; run the program of the other nodes there"
     )]
     NewMemberOutdated {
         /// The new member.
