@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::{Client, Cluster, Node, Value, eventually, run, set};
+use crate::support::{Client, Cluster, Node, Value, ask, eventually, run, set};
 use crate::torture::links::{Link, Links};
 
 /// Regression: the check passed, and the first step of a rolling restart was an outage.
@@ -62,7 +62,11 @@ fn a_write_that_takes_longer_to_send_than_the_election_timeout_keeps_the_leader(
         links.set(cluster.nodes[sender].id, cluster.nodes[receiver].id, slow);
         let mut client = Client::connect(cluster.nodes[sender].client).unwrap();
         let key = format!("from {sender}");
-        assert_eq!(client.call(&["set", &key, &value]).unwrap(), Value::ok());
+        // On a busy machine, the request may time out before its commit.
+        client.call(&["set", &key, &value]).unwrap();
         assert_eq!(term(), before, "{}", cluster.nodes[leader].log());
+        ask(&cluster, leader, &["get", &key], |found| {
+            (found == Value::bulk(&value)).then_some(())
+        });
     }
 }
