@@ -27,9 +27,11 @@ impl SlowLink {
     /// Returns a link on which these messages have arrived.
     fn after(messages: &[Envelope]) -> Self {
         let mut subject = Subject::new();
-        let mut options = Options::default();
-        options.heartbeat_interval = Span::from_millis(INTERVAL_MILLIS);
-        options.election_timeout = Span::from_millis(TIMEOUT_MILLIS);
+        let options = Options {
+            heartbeat_interval: Span::from_millis(INTERVAL_MILLIS),
+            election_timeout: Span::from_millis(TIMEOUT_MILLIS),
+            ..Options::default()
+        };
         subject.tcp.repeat_heartbeats(Timing::of(&options));
         let peer = subject.connect(HOME, 1);
         peer.set_nodelay(true).unwrap();
