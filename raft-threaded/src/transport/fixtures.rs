@@ -1,9 +1,11 @@
-//! Greetings for the tests of all transports.
+//! Greetings and frames for the tests of all transports.
 
-use raft_core::{Boot, Identity, Member, Versions};
+use bytes::BytesMut;
+use raft_core::{Boot, Envelope, Identity, Member, Versions};
 
 use super::{Hello, Introduction};
 pub(super) use crate::base::fixtures::{envelope, identity, identity_with, listener, member};
+use crate::net::frame::Encoder;
 
 pub(super) fn introduction(identity: Identity) -> Introduction {
     Introduction {
@@ -20,4 +22,13 @@ pub(super) fn hello(from: Identity, to: Member, address: &str) -> Hello {
         to,
         address: address.to_string(),
     }
+}
+
+/// Returns the bytes of a message on a connection.
+pub(super) fn frame(message: &Envelope) -> Vec<u8> {
+    let mut encoder = Encoder::default();
+    let encoded = encoder.encode(message);
+    let mut head = BytesMut::new();
+    encoded.put_head(&mut head);
+    [&head[..], &encoded.bulk[..]].concat()
 }

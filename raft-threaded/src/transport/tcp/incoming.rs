@@ -431,9 +431,10 @@ mod tests {
 
     use super::*;
     use crate::base::fixtures::assert_matches;
-    use crate::net::frame::Encoder;
     use crate::net::stream::Security;
-    use crate::transport::fixtures::{envelope, hello, identity, introduction, listener, member};
+    use crate::transport::fixtures::{
+        envelope, frame, hello, identity, introduction, listener, member,
+    };
     use crate::transport::tcp::bundles::Bundle;
 
     fn opening() -> Vec<u8> {
@@ -441,10 +442,7 @@ mod tests {
     }
 
     fn message() -> Bytes {
-        let envelope = envelope(identity(1), member(2), Body::StaleTerm);
-        let mut frame = BytesMut::new();
-        Encoder::default().encode(&envelope).put_head(&mut frame);
-        frame.freeze()
+        frame(&envelope(identity(1), member(2), Body::StaleTerm)).into()
     }
 
     /// Returns how many messages are received from a peer that sends these frames, and the error that ends the

@@ -4,13 +4,13 @@ use std::io::Write;
 use std::net::TcpStream;
 use std::slice::from_ref;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use raft_core::{DiskHealth, Index, Options, Round, Session, Term};
 
 use super::tests::{HOME, Subject};
 use super::*;
 use crate::base::fixtures::entry_id;
-use crate::transport::fixtures::{envelope, identity};
+use crate::transport::fixtures::{envelope, frame, identity};
 
 const INTERVAL_MILLIS: u64 = 50;
 const TIMEOUT_MILLIS: u64 = 250;
@@ -99,14 +99,6 @@ fn append(commit: u64) -> Envelope {
 fn long_message() -> Envelope {
     let commands = vec![Bytes::from(vec![0; 10 * PIECE_BYTES])];
     message(Body::ForwardProposals { commands })
-}
-
-fn frame(message: &Envelope) -> Vec<u8> {
-    let mut encoder = Encoder::default();
-    let encoded = encoder.encode(message);
-    let mut head = BytesMut::new();
-    encoded.put_head(&mut head);
-    [&head[..], &encoded.bulk[..]].concat()
 }
 
 #[test]

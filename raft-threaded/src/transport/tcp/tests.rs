@@ -4,13 +4,12 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use bytes::BytesMut;
 use mio::{Events, Poll};
 use socket2::{Domain, Socket, Type};
 
 use super::*;
 use crate::net::frame::small_frame;
-use crate::transport::fixtures::{envelope, hello, identity, introduction, listener};
+use crate::transport::fixtures::{envelope, frame, hello, identity, introduction, listener};
 use crate::transport::handshake::{Opening, Situation};
 
 /// The transport of node 1, which knows where node 2 runs.
@@ -157,10 +156,8 @@ fn a_peer_that_accepts_data_but_never_answers_is_detected() {
         subject.turn();
     }
     assert_eq!(found, [false, false, false, false, true]);
-    let mut answer = BytesMut::new();
     let reply = envelope(two, one.member, Body::StaleTerm);
-    Encoder::default().encode(&reply).put_head(&mut answer);
-    peer.write_all(&answer).unwrap();
+    peer.write_all(&frame(&reply)).unwrap();
     let is_heard = (0..1_000).any(|_| {
         subject.turn();
         subject.contact() == Contact::Heard(subject.now)
