@@ -16,14 +16,16 @@ const SECTION_HEADER_BYTES: usize = 8;
 pub fn recording(bytes: &[u8]) {
     let _ = Recording::read(&Bytes::copy_from_slice(bytes));
     let (before, part) = empty();
-    for start in [&[], part] {
-        let part = [start, bytes].concat();
+    let read = |part: &[u8]| {
         let length = u32::try_from(part.len()).expect("inputs are small");
-        let checksum = crc32fast::hash(&part).to_le_bytes();
-        let file = [before, &length.to_le_bytes(), &checksum, &part].concat();
-        if let Ok(recording) = Recording::read(&file.into()) {
-            assert_eq!(recording.identity().member.node, NodeId(1));
-        }
+        let checksum = crc32fast::hash(part).to_le_bytes();
+        let file = [before, &length.to_le_bytes(), &checksum, part].concat();
+        Recording::read(&file.into())
+    };
+    // A whole part contains its own checkpoint, which can be that of any node.
+    let _ = read(bytes);
+    if let Ok(recording) = read(&[part, bytes].concat()) {
+        assert_eq!(recording.identity().member.node, NodeId(1));
     }
 }
 
