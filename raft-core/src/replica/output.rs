@@ -148,7 +148,7 @@ pub enum SnapshotRefusal {
     /// No entry is applied yet, so the snapshot would be empty.
     #[error("nothing is applied yet, so there is nothing to take a snapshot of")]
     Nothing,
-    /// The snapshot could not be written.
+    /// The snapshot could not be written. Or the latest one is damaged, and no later entry is applied yet.
     #[error("the snapshot could not be written; see the server's log for the disk error")]
     Failed,
     /// Too many requests wait for a snapshot already.

@@ -172,6 +172,24 @@ fn a_damaged_snapshot_is_replaced() {
     assert_eq!(taken(&subject.tell(Input::Tick)).len(), 1);
 }
 
+/// Regression: the caller got the id of the lost file, and could believe that the node is able to restart.
+#[test]
+fn a_damaged_snapshot_is_not_returned_to_a_caller() {
+    let mut subject = leader(Options::default());
+    let (damaged, _) = take(&mut subject);
+    // The next snapshot needs another entry, which waits for the disk.
+    subject.stalls = true;
+    subject.act(|replica, at| replica.snapshot_damaged(at, damaged));
+    let refused = (2, Err(SnapshotRefusal::Failed));
+    assert_eq!(snapshot_results(&wants(&mut subject, 2)), [refused]);
+
+    let snapshot = taken(&subject.resume()).remove(0);
+    let replacement = snapshot.id;
+    assert_eq!(snapshot_results(&wants(&mut subject, 3)), []);
+    let outputs = subject.tell(Input::SnapshotTaken { snapshot });
+    assert_eq!(snapshot_results(&outputs), [(3, Ok(replacement))]);
+}
+
 #[test]
 fn empty_parts_are_not_sent_and_missing_snapshots_are_reported() {
     let mut subject = leader(Options::default());

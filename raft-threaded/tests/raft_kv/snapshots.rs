@@ -44,6 +44,9 @@ fn a_node_retries_after_failing_to_receive_a_snapshot() {
     cluster.nodes[joiner].stop();
     cluster.nodes[joiner].flags.push("--log=debug".to_string());
     cluster.nodes[joiner].start();
+    eventually("the joiner to answer", || {
+        cluster.nodes[joiner].status("id")
+    });
     let place = cluster.nodes[joiner].place();
     done(&["attach", "--to", &to, &place, "--learner"]);
     eventually("the third failure", || {
@@ -139,7 +142,10 @@ fn a_deleted_snapshot_fails_the_check_until_it_is_replaced() {
     for obstacle in &obstacles {
         std::fs::remove_dir(obstacle).unwrap();
     }
-    done(&["snapshot", "--to", &to]);
+    // It fails until the node has applied an entry for the replacement.
+    eventually("the replacement", || {
+        run(&["snapshot", "--to", &to]).success.then_some(())
+    });
     done(&["check", &to]);
     cluster.nodes[0].stop();
     cluster.nodes[0].start();

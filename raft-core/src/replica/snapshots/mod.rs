@@ -509,12 +509,17 @@ impl<S: StateMachine> Replica<S> {
         if let Some(durable) = durable {
             // The mark of this snapshot is durable, and so are all earlier ones.
             snapshots.unmarked.retain(|id| id.index > durable.index);
+            // Its replacement needs another entry, which may never come, so the callers do not wait for it.
+            let result = if snapshots.damaged == Some(durable) {
+                Err(SnapshotRefusal::Failed)
+            } else {
+                Ok(durable)
+            };
             // Later requests never have a lower index.
             while let Some((least, request)) = snapshots.callers.front().copied()
                 && least <= durable.index
             {
                 snapshots.callers.pop_front();
-                let result = Ok(durable);
                 outputs.push(Output::Snapshot { request, result });
             }
         }

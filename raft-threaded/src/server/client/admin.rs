@@ -170,7 +170,8 @@ impl<S: StateMachine> Client<S> {
     ///
     /// # Errors
     ///
-    /// If the snapshot could not be written. The log is not compacted then.
+    /// If the snapshot could not be written. The log is not compacted then. Also if the latest one is known to be damaged or
+    /// missing, until the next write is applied.
     pub fn snapshot(&self) -> Result<EntryId, ClientError> {
         self.requests.snapshot().wait()
     }
