@@ -51,6 +51,11 @@ pub(super) fn not_a_peer() -> String {
     elsewhere("is not a raft peer")
 }
 
+/// Describes a service that accepts the connection and does not answer.
+fn silent() -> String {
+    elsewhere("did not identify itself") + ", or try again if the node is still starting"
+}
+
 fn elsewhere(found: &str) -> String {
     format!(
         "the service at this address {found}; give the address at which the node listens for peers"
@@ -107,9 +112,10 @@ pub(crate) fn ask(
         let left = clock::until(until).max(Duration::from_millis(1));
         stream.socket().set_read_timeout(Some(left))?;
         let read = stream.read(&mut chunk).map_err(|error| {
-            // A client port, for example, waits for the rest of a request that it does not understand.
+            // A client port waits for the rest of a request that it does not understand. A node that is starting listens
+            // before it answers.
             if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) {
-                AskError::Strange(elsewhere("did not identify itself"))
+                AskError::Strange(silent())
             } else {
                 error.into()
             }
