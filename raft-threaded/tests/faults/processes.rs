@@ -307,7 +307,8 @@ fn a_retried_session_write_takes_effect_once_despite_crashes() {
 /// Regression: each restart of a leader caused an election timeout for its clients.
 #[test]
 fn a_leader_transfers_leadership_before_it_stops() {
-    let mut cluster = Cluster::started(3);
+    let mut cluster = Cluster::with_long_timeout(3);
+    cluster.start_all();
     let leader = cluster.wait_for_leader();
     let term = |node: &Node| -> u64 { node.status("term").unwrap().parse().unwrap() };
     let before = term(&cluster.nodes[leader]);

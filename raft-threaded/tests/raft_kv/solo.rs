@@ -27,10 +27,10 @@ fn the_last_survivor_can_start_a_new_cluster() {
     cluster.nodes[back].start();
     set(&cluster, joiner, "after");
     let place = cluster.nodes[back].place();
-    let said = eventually("the old node to answer", || {
-        let said = refused(&["attach", "--to", &to, &place]);
-        (!said.contains("does not answer")).then_some(said)
+    eventually("the old node to answer", || {
+        cluster.nodes[back].status("id")
     });
+    let said = refused(&["attach", "--to", &to, &place]);
     assert!(
         said.contains("is a member already") || said.contains("belongs to cluster"),
         "{said}"

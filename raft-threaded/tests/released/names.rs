@@ -127,15 +127,14 @@ struct Observed {
 impl Observed {
     fn start() -> Self {
         let _promise = Promise("the metrics of the released versions keep working".to_string());
-        let mut cluster = Cluster::new(3);
+        // The leader stays, also on a busy machine.
+        let mut cluster = Cluster::with_long_timeout(3);
         let authority = Authority::new(cluster.folder.path(), "ca");
         let ports = [(); 3].map(|()| free_port());
         for (node, port) in cluster.nodes.iter_mut().zip(ports) {
             authority.equip(node, node.id);
             node.flags.push(format!("--metrics-addr=127.0.0.1:{port}"));
             node.flags.push("--compare-ms=100".to_string());
-            // The leader stays, also on a busy machine.
-            node.flags.push("--election-timeout-ms=2000".to_string());
             node.start();
         }
         let mut client = authority.client(&cluster.nodes);

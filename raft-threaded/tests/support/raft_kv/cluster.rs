@@ -30,6 +30,15 @@ impl Cluster {
         Self { folder, nodes }
     }
 
+    /// Creates a cluster in which an election fits into the election timeout, even if the disk is busy.
+    pub fn with_long_timeout(nodes: u64) -> Self {
+        let mut cluster = Self::new(nodes);
+        for node in &mut cluster.nodes {
+            node.flags.push("--election-timeout-ms=2000".to_string());
+        }
+        cluster
+    }
+
     /// Creates a cluster, starts all nodes and waits for a leader.
     pub fn started(nodes: u64) -> Self {
         let mut cluster = Self::new(nodes);

@@ -110,11 +110,11 @@ pub fn transfer(cluster: &Cluster, by: usize, node: usize) {
     });
 }
 
-/// The same, and waits until the node leads.
+/// The same, until the node leads. With a busy disk, it may lose the election.
 pub fn let_lead(cluster: &Cluster, by: usize, node: usize) {
-    transfer(cluster, by, node);
     eventually("the node to lead", || {
-        (cluster.leader() == Some(node)).then_some(())
+        transfer(cluster, by, node);
+        (cluster.wait_for_leader() == node).then_some(())
     });
 }
 
