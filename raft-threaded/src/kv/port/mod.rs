@@ -20,7 +20,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mio::event::Event;
-use mio::net::TcpListener;
 use mio::{Interest, Registry, Token};
 use raft_core::record::{Kind, Note};
 use raft_core::replica::Replica;
@@ -49,6 +48,7 @@ use crate::base::request_map::RequestMap;
 use crate::kv::parse::{Item, Local, Parsed, Program};
 use crate::kv::resp::Reply;
 use crate::kv::store::{KvCommand, KvReply, KvStore, Step};
+use crate::net::listener::Listener;
 use crate::net::stream::Security;
 use crate::runtime::front::{FRONT_TOKENS, Front, Peers, Served};
 use crate::runtime::request::{Answer, Request, RequestIds};
@@ -82,7 +82,7 @@ fn is_in_order(status: &ServerStatus) -> bool {
 /// The listener and all connections of clients.
 #[derive(Debug)]
 pub(super) struct RespFront {
-    listener: TcpListener,
+    listener: Listener,
     security: Security,
     access: Access,
     clients_max: usize,
@@ -127,7 +127,7 @@ pub(super) struct RespFront {
 
 impl RespFront {
     pub(super) fn new(
-        listener: TcpListener,
+        listener: Listener,
         access: Access,
         clients_max: usize,
         limits_of_all: &ClientLimits,
@@ -404,7 +404,7 @@ impl Front<KvStore> for RespFront {
 
     fn register(&mut self, registry: &Registry, wakeup: &Arc<Wakeup>) -> io::Result<()> {
         self.programs.start(wakeup)?;
-        registry.register(&mut self.listener, LISTENER, Interest::READABLE)
+        registry.register(&mut *self.listener, LISTENER, Interest::READABLE)
     }
 
     fn on_ready(&mut self, event: &Event, registry: &Registry) {

@@ -236,7 +236,7 @@ impl World {
             slow: Duration::ZERO,
             ..ClientLimits::default()
         };
-        let listener = TcpListener::from_std(listener);
+        let listener = Listener::from(listener);
         let (front, poll, wakeup) = serve(listener, Access::default(), CLIENTS, &limits);
         let identity = identity_with(1, 1, 1);
         let restored = Restored::new(identity, Configuration::of_voters([identity.member]));

@@ -11,6 +11,7 @@ use raft_core::{Consistency, Rejection};
 use super::*;
 use crate::base::fixtures::{assert_contains, assert_matches};
 use crate::kv::store::{KvCommand, KvQuery, Step};
+use crate::net::listener::listen;
 use crate::net::password::Password;
 
 /// The time limit after which a test fails; no result depends on it.
@@ -36,7 +37,7 @@ fn no_status() -> ServerStatus {
 
 /// Returns a server that accepts clients at once, with its poller and what wakes that.
 pub(super) fn serve(
-    listener: TcpListener,
+    listener: Listener,
     access: Access,
     clients_max: usize,
     limits: &ClientLimits,
@@ -59,7 +60,7 @@ impl TestPort {
 
     fn with_access(access: Access) -> Self {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let listener = TcpListener::bind(address).unwrap();
+        let listener = listen(address, "clients").unwrap();
         let address = listener.local_addr().unwrap();
         let limits = ClientLimits {
             memory_bytes_max: MEMORY,

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
-use mio::net::{TcpListener, TcpStream};
+use mio::net::TcpStream;
 use mio::{Events, Interest, Poll};
 use raft_core::remote::{Backend, LinkId, Port, PortInput, PortOutput, Response, WorkId};
 use raft_core::replica::StateMachine;
@@ -28,7 +28,7 @@ use crate::base::clock;
 use crate::base::inbox::Wakeup;
 use crate::base::log_limit::LogLimit;
 use crate::base::threads::spawn;
-use crate::net::listener::{accept, listen};
+use crate::net::listener::{Listener, accept, listen};
 use crate::net::socket_options::{limit_unsent, prepare_client};
 use crate::net::stream::Security;
 use crate::remote::options::ClientPort;
@@ -69,7 +69,7 @@ pub(super) struct Driver<S: StateMachine> {
     pub(super) replicas: Replicas<S>,
     security: Security,
     poll: Poll,
-    listener: TcpListener,
+    listener: Listener,
     /// When to accept connections next; `None` while none is waiting.
     accept_at: Option<Time>,
     pub(super) peers: BTreeMap<LinkId, Peer>,
@@ -113,7 +113,7 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
         let poll = Poll::new().map_err(system)?;
         let wakeup = Wakeup::new(poll.registry(), WAKER).map_err(system)?;
         poll.registry()
-            .register(&mut listener, LISTENER, Interest::READABLE)
+            .register(&mut *listener, LISTENER, Interest::READABLE)
             .map_err(system)?;
         let address = listener.local_addr().map_err(system)?;
 

@@ -6,14 +6,14 @@ use std::io::{self, Read, Write};
 use std::net::Shutdown;
 use std::time::Duration;
 
-use mio::net::{TcpListener, TcpStream};
+use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
 use raft_core::{Span, Time};
 use tracing::warn;
 
 use super::{REQUEST_BYTES_MAX, Report, Responder, Response};
 use crate::base::clock;
-use crate::net::listener::accept;
+use crate::net::listener::{Listener, accept};
 use crate::net::stream::non_blocking;
 
 const CONNECTIONS_MAX: usize = 64;
@@ -27,7 +27,7 @@ const TICK: Span = Span::from_millis(10);
 const ANY: Token = Token(0);
 
 pub(super) struct Connections {
-    listener: TcpListener,
+    listener: Listener,
     poll: Poll,
     /// Oldest first.
     open: Vec<Connection>,
@@ -53,10 +53,10 @@ enum Stage {
 }
 
 impl Connections {
-    pub(super) fn new(mut listener: TcpListener) -> io::Result<Self> {
-        socket2::SockRef::from(&listener).listen(BACKLOG)?;
+    pub(super) fn new(mut listener: Listener) -> io::Result<Self> {
+        socket2::SockRef::from(&*listener).listen(BACKLOG)?;
         let poll = Poll::new()?;
-        (poll.registry()).register(&mut listener, ANY, Interest::READABLE)?;
+        (poll.registry()).register(&mut *listener, ANY, Interest::READABLE)?;
         Ok(Self {
             listener,
             poll,

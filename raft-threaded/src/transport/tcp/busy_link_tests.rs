@@ -51,7 +51,7 @@ impl Host {
         socket2::SockRef::from(&listener)
             .set_recv_buffer_size(128 << 10)
             .unwrap();
-        let listener = (TcpListener::from_std(listener), security);
+        let listener = (Listener::from(listener), security);
         let own = introduction(host_identity(NodeId(node), ClusterId(7)));
         let tcp = Tcp::new(own, listener, 1..1_000, FRAME_BYTES_MAX, poll.registry()).unwrap();
         Self {

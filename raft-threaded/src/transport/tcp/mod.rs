@@ -25,7 +25,6 @@ pub(crate) mod who_is;
 use std::collections::{BTreeMap, BTreeSet};
 
 use mio::event::Event;
-use mio::net::TcpListener;
 use mio::{Interest, Registry, Token};
 use raft_core::{Body, Configuration, Envelope, Identity, Member, NodeId, Refusal, Span, Time};
 use tracing::field::display;
@@ -45,7 +44,7 @@ use super::{Contact, Inquiry, Transport, TransportEvent};
 use crate::base::log_limit::LogLimit;
 use crate::net::dns::{Found, Names};
 use crate::net::frame::{Encoder, small_frame};
-use crate::net::listener::accept;
+use crate::net::listener::{Listener, accept};
 use crate::net::socket_options::keep_alive;
 use crate::net::stream::Security;
 use crate::types::address::{InvalidAddress, parse_address};
@@ -65,7 +64,7 @@ const HELLO_TIMEOUT: Span = Span(5_000_000_000);
 /// All connections to and from peers.
 #[derive(Debug)]
 pub(crate) struct Tcp {
-    listener: TcpListener,
+    listener: Listener,
     listener_token: Token,
     tokens: Tokens,
     frame_bytes_max: u64,
@@ -115,14 +114,14 @@ impl Tcp {
     /// Takes ownership of a listener. `tokens` are the poller tokens for it and its connections.
     pub(crate) fn new(
         own: Introduction,
-        (mut listener, security): (TcpListener, Security),
+        (mut listener, security): (Listener, Security),
         tokens: core::ops::Range<usize>,
         frame_bytes_max: u64,
         registry: &Registry,
     ) -> std::io::Result<Self> {
         let listener_token = Token(tokens.start);
         let port = listener.local_addr()?.port();
-        registry.register(&mut listener, listener_token, Interest::READABLE)?;
+        registry.register(&mut *listener, listener_token, Interest::READABLE)?;
         Ok(Self {
             listener,
             listener_token,

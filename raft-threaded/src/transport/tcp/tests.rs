@@ -9,6 +9,7 @@ use socket2::{Domain, Socket, Type};
 
 use super::*;
 use crate::net::frame::small_frame;
+use crate::net::listener::listen;
 use crate::transport::fixtures::{envelope, frame, hello, identity, introduction, listener};
 use crate::transport::handshake::{Opening, Situation};
 
@@ -26,7 +27,8 @@ impl Subject {
     pub(super) fn new() -> Self {
         let poll = Poll::new().unwrap();
         let local = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let (listener, (home, home_address)) = (TcpListener::bind(local).unwrap(), listener());
+        let (home, home_address) = listener();
+        let listener = listen(local, "peers").unwrap();
         let address = listener.local_addr().unwrap();
         let own = introduction(identity(1));
         let listener = (listener, Security::default());
