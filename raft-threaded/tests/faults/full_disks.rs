@@ -1,6 +1,6 @@
 //! The way out of a full disk, on small file systems.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 use std::{env, fs, thread};
@@ -171,6 +171,9 @@ fn write_until_refused(
             for (latest, result) in acknowledged.iter_mut().zip(&results) {
                 *latest = *result.as_ref().unwrap_or(latest);
             }
+            let errors = results.iter().filter_map(|result| result.as_ref().err());
+            let errors = BTreeSet::from_iter(errors.map(ToString::to_string));
+            eprintln!("full: {}, errors: {errors:?}", is_full());
             let is_done = results.iter().all(is_refused_as_full) && is_full();
             (is_done || results.iter().any(Result::is_ok)).then_some(is_done)
         });

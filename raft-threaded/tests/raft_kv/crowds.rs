@@ -113,7 +113,7 @@ fn operators_get_through_while_clients_are_refused() {
     for command in ["SET a 1", "PING", "EXISTS a", "MULTI", "NONSENSE"] {
         let mut client = Client::connect(port).unwrap();
         assert_eq!(client.typed(command).unwrap(), refusal, "{command}");
-        assert!(client.receive().is_err(), "{command}");
+        assert!(client.is_closed(), "{command}");
     }
     assert_eq!(Client::connect(port).unwrap().receive().unwrap(), refusal);
     wait_for_metric(metrics, "raft_refused_clients_total 6");

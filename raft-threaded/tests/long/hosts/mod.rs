@@ -319,11 +319,19 @@ fn a_replica_moves_to_a_new_host_and_its_old_client_stops() {
 
 #[test]
 fn a_lost_host_is_replaced_step_by_step() {
+    // Only the leader knows it, and on a busy machine that may be either host.
+    let await_lagging = |hosts: &Hosts| {
+        let lagging = Some(Trouble::Lagging(NodeId(3)));
+        eventually("a leader that misses host 3", || {
+            [1, 2]
+                .into_iter()
+                .find(|id| hosts.group(*id, 0).trouble == lagging)
+        });
+    };
     let mut hosts = Hosts::new(3).with_groups(4);
     (0..4).for_each(|group| assert_eq!(hosts.add(1, group, 9), 9));
     hosts.stop(3);
-    hosts.let_lead(1, 0);
-    hosts.await_trouble(1, 0, &Trouble::Lagging(NodeId(3)));
+    await_lagging(&hosts);
     let link = eventually("a lost link", || {
         hosts
             .host(1)
@@ -347,8 +355,7 @@ fn a_lost_host_is_replaced_step_by_step() {
             .pop()
             .filter(|link| link.is_up)
     });
-    hosts.let_lead(1, 0);
-    hosts.await_trouble(1, 0, &Trouble::Lagging(NodeId(3)));
+    await_lagging(&hosts);
     (0..4).for_each(|group| hosts.replace(1, group, 3, 3));
     hosts.await_health();
     hosts.stop(1);

@@ -144,6 +144,7 @@ fn a_command_may_have_half_a_million_arguments() {
     check(&mut client, "MSET 1 a 400000 b -> OK");
     let keys = (0..500_000).map(|key| key.to_string());
     let words: Vec<String> = std::iter::once("DEL".to_string()).chain(keys).collect();
+    client.wait_longer().unwrap();
     assert_eq!(client.call(&words).unwrap(), Value::Integer(2));
     check(&mut client, "PING -> PONG");
 }
@@ -159,5 +160,5 @@ fn an_inline_command_may_have_quotes() {
     client.send(b"SET a \"b\r\n").unwrap();
     let refused = shown(&client.receive().unwrap());
     assert!(refused.contains("unbalanced quotes"), "{refused}");
-    assert!(client.receive().is_err(), "the connection is closed");
+    assert!(client.is_closed(), "the connection is closed");
 }

@@ -417,7 +417,7 @@ fn a_half_closed_connection_still_gets_every_reply() {
         assert_eq!(client.receive().unwrap(), Value::Integer(n));
         assert_eq!(client.receive().unwrap(), Value::bulk(&n.to_string()));
     }
-    assert!(client.receive().is_err(), "then the connection ends");
+    assert!(client.is_closed(), "then the connection ends");
 }
 
 #[test]
@@ -484,7 +484,7 @@ fn a_malformed_request_closes_only_its_own_connection() {
         let mut other = Client::connect(port).unwrap();
         other.send(nonsense.as_bytes()).unwrap();
         assert_eq!(other.receive().unwrap(), Value::Error(expected.to_string()));
-        assert!(other.receive().is_err(), "the connection is closed");
+        assert!(other.is_closed(), "the connection is closed");
     }
     check(&mut client, "PING -> PONG");
 }

@@ -4,6 +4,8 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpStream};
 use std::time::Duration;
 
+use crate::support::PATIENCE;
+
 /// A reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
@@ -81,6 +83,18 @@ impl Client {
     /// Lets the system keep only little of what the server has sent. Its own choice grows to 32 MiB and more.
     pub fn buffer_little(&self) -> io::Result<()> {
         socket2::SockRef::from(self.stream.get_ref()).set_recv_buffer_size(64 << 10)
+    }
+
+    /// Waits longer for each reply. A large command takes many seconds in a debug build on a busy machine.
+    pub fn wait_longer(&self) -> io::Result<()> {
+        self.stream.get_ref().set_read_timeout(Some(PATIENCE))
+    }
+
+    /// Returns whether the server closes the connection without another reply. A timeout does not count.
+    pub fn is_closed(&mut self) -> bool {
+        let ends = [io::ErrorKind::UnexpectedEof, io::ErrorKind::ConnectionReset];
+        self.receive()
+            .is_err_and(|error| ends.contains(&error.kind()))
     }
 
     /// Closes the sending side of the connection.
