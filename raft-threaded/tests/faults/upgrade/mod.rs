@@ -16,7 +16,7 @@ use std::process::Command;
 
 use crate::clients::Clients;
 use crate::support::{
-    Cluster, Node, Promise, RAFT_KV, Value, ask, done, eventually, let_lead, shown,
+    Cluster, Node, Promise, RAFT_KV, Value, ask, done, eventually, let_lead, order, shown,
 };
 use writer::Writer;
 
@@ -168,7 +168,7 @@ fn work_together(cluster: &mut Cluster, load: &Load) {
             cluster.nodes[3].status("id").is_some()
         });
         done(&["attach", "--learner", "--to", &to, &place]);
-        done(&["promote", "--to", &to, "4"]);
+        promote_joiner(cluster, &to, leader);
         let snapshot = cluster.nodes[3].status("snapshot_id");
         assert!(
             snapshot.is_some_and(|id| id != "null"),
@@ -180,6 +180,20 @@ fn work_together(cluster: &mut Cluster, load: &Load) {
         std::fs::remove_dir_all(&cluster.nodes[3].data).unwrap();
         cluster.nodes.pop();
     }
+}
+
+/// Makes node 4 a voter, while it may still receive a long log.
+fn promote_joiner(cluster: &mut Cluster, to: &str, leader: usize) {
+    let ran = order(&["promote", "--to", to, "4"]);
+    // A leader of the first release does not report that a forwarded order is in progress, so the request may time out.
+    let is_first_release = released().is_some_and(|folder| {
+        folder.ends_with("56d1120") && cluster.nodes[leader].program.starts_with(folder)
+    });
+    let goes_on = is_first_release && ran.err.contains("UNKNOWN ");
+    assert!(ran.success || goes_on, "{}{}", ran.out, ran.err);
+    wait_for(cluster, "the joiner to be a voter", |cluster| {
+        cluster.nodes[3].status("voters").as_deref() == Some("[1,2,3,4]")
+    });
 }
 
 /// Returns all keys and values of a node.
