@@ -83,8 +83,10 @@ pub(crate) struct Run<S: Machine + 'static> {
     pub(super) agenda: Agenda,
     /// The node of each fault that has started.
     pub(super) places: BTreeMap<usize, NodeId>,
-    /// Images of disks that will be restored.
-    pub(super) images: BTreeMap<usize, MemoryDisk>,
+    /// Images of disks that will be restored, each with the member that it holds.
+    pub(super) images: BTreeMap<usize, (Member, MemoryDisk)>,
+    /// Whether a disk has returned to a cluster that its node had left to run alone.
+    pub(super) has_undone_solo: bool,
     /// Images of all disks at one moment of the run.
     pub(super) earlier_images: BTreeMap<Member, MemoryDisk>,
     /// Stores whose files were damaged while their nodes were stopped.
@@ -137,6 +139,7 @@ impl<S: Machine + 'static> Run<S> {
             agenda: Agenda::default(),
             places: BTreeMap::new(),
             images: BTreeMap::new(),
+            has_undone_solo: false,
             earlier_images: BTreeMap::new(),
             harmed: BTreeSet::new(),
             lost: BTreeSet::new(),

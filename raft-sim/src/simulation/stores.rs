@@ -59,13 +59,14 @@ impl<S: Machine + 'static> Run<S> {
 
     pub(super) fn roll_back(&mut self, place: usize) {
         let fault = self.plan.faults[place].clone();
-        let Some(image) = self.images.remove(&place) else {
+        let Some((member, image)) = self.images.remove(&place) else {
             return;
         };
         let node = self.places.get(&place).copied().unwrap_or(NodeId(1));
         self.note("a disk returns to an earlier state");
         self.cluster.kill(node);
         self.cluster.disk(node).become_image(&image);
+        self.has_undone_solo |= self.cluster.world.precedes_solo(member);
         self.hit(fault.kind.name());
         self.excuse();
         self.after(fault.lasts, Act::End(place));
@@ -133,12 +134,14 @@ impl<S: Machine + 'static> Run<S> {
         }
     }
 
-    /// Whether the only severe faults were disks that returned to an earlier state, and no invariant was broken.
+    /// Whether the only severe faults were disks that returned to an earlier state, and no invariant was broken. A disk that
+    /// returns to before a `solo` does not count: it takes the only copy of the new cluster with it, so nothing can refill it.
     pub(super) fn has_only_older_disks(&self) -> bool {
         let mut faults = self.plan.faults.iter();
         let lies =
             faults.any(|fault| matches!(fault.kind, FaultKind::Lies { .. } | FaultKind::Clone));
-        !lies && self.lost.is_empty() && self.cluster.world.judge.excused.is_none()
+        let has_lost_store = self.has_undone_solo || !self.lost.is_empty();
+        !lies && !has_lost_store && self.cluster.world.judge.excused.is_none()
     }
 
     /// Excuses later violations of this cluster, except panics.

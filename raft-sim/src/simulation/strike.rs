@@ -81,7 +81,9 @@ impl<S: Machine + 'static> Run<S> {
                 self.harmed.insert(node);
             }
             FaultKind::Rollback { age } => {
-                self.images.insert(place, self.cluster.disk(node).image());
+                let member = self.cluster.world.server(node).member;
+                let image = self.cluster.disk(node).image();
+                self.images.insert(place, (member, image));
                 self.after(*age, Act::RollBack(place));
                 return false;
             }

@@ -109,6 +109,12 @@ impl<S: Machine> World<S> {
         self.leaving.contains_key(&node)
     }
 
+    /// Whether the node of a member has since become a cluster of its own, under another identity.
+    pub(crate) fn precedes_solo(&self, member: Member) -> bool {
+        let alone = self.alone.get(&member.node);
+        alone.is_some_and(|alone| *alone != member)
+    }
+
     /// Returns the ID of the cluster that a command creates, a new one for each `Solo`.
     pub(super) const fn next_cluster(&mut self, order: Order) -> ClusterId {
         if matches!(order, Order::Solo) {

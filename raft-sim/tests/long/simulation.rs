@@ -495,3 +495,11 @@ fn rare_moments_of_clusters_are_no_violations() {
         assert_eq!(report.verdict, Verdict::Clean, "{report}");
     }
 }
+
+/// Regression: the disk of the only node returned to before a `solo`, and the run still required it to catch up.
+#[test]
+fn a_rollback_that_undoes_a_solo_is_no_violation() {
+    let simulation = Simulation::new(RegisterWorkload).profile(Profile::Outside);
+    let report = simulation.run(11_226);
+    assert!(report.violation.is_none(), "{report}");
+}
