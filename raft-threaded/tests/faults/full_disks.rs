@@ -173,8 +173,9 @@ fn write_until_refused(
             }
             let errors = results.iter().filter_map(|result| result.as_ref().err());
             let errors = BTreeSet::from_iter(errors.map(ToString::to_string));
-            eprintln!("full: {}, errors: {errors:?}", is_full());
-            let is_done = results.iter().all(is_refused_as_full) && is_full();
+            let is_full = is_full();
+            eprintln!("full: {is_full}, errors: {errors:?}");
+            let is_done = results.iter().all(is_refused_as_full) && is_full;
             (is_done || results.iter().any(Result::is_ok)).then_some(is_done)
         });
         if is_done {

@@ -61,7 +61,7 @@ fn a_salvaged_node_gets_lost_entries_from_its_peers() {
         "{said}"
     );
     cluster.nodes[2].start();
-    eventually("the node to answer", || cluster.nodes[2].status("id"));
+    cluster.nodes[2].wait_until_it_answers();
     let (to, place) = (cluster.nodes[0].to(), cluster.nodes[2].place());
     done(&["detach", "--to", &to, "3"]);
     done(&["attach", "--to", &to, &place]);

@@ -188,7 +188,7 @@ fn operators_get_through_with_tls_and_a_password() {
 fn idle_connections_to_the_port_for_peers_keep_no_peer_out() {
     let mut cluster = Cluster::new(2);
     cluster.nodes[0].start();
-    eventually("the node to answer", || cluster.nodes[0].status("id"));
+    cluster.nodes[0].wait_until_it_answers();
     let _crowd = crowd(cluster.nodes[0].peer, 270, b"");
     cluster.nodes[1].start();
     set(&cluster, 0, "a");

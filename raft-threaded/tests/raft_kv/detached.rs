@@ -72,7 +72,7 @@ fn a_replacement_with_an_empty_disk_refuses_no_messages() {
     node.stop();
     std::fs::remove_dir_all(&node.data).unwrap();
     node.start();
-    eventually("the node to answer", || node.status("id"));
+    node.wait_until_it_answers();
     done(&["attach", "--to", &to, &node.place()]);
     check(&cluster, lost, "before");
     let refused = cluster.nodes[lost].status("refused_messages");

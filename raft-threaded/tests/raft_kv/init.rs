@@ -2,9 +2,7 @@
 
 use std::fs;
 
-use crate::support::{
-    Client, Cluster, Node, Ran, Value, done, eventually, refused, run, wait_for_log,
-};
+use crate::support::{Client, Cluster, Node, Ran, Value, done, refused, run, wait_for_log};
 
 /// A temporary folder for the cluster.
 struct Place(tempfile::TempDir);
@@ -145,7 +143,7 @@ fn init_prints_a_single_voter_in_the_singular() {
 fn waiting(folder: &std::path::Path, id: u64) -> Node {
     let mut node = Node::new(folder, id);
     node.start();
-    eventually("the node to answer", || node.status("id"));
+    node.wait_until_it_answers();
     node
 }
 
@@ -163,7 +161,7 @@ fn repeated_init_requests_create_one_cluster() {
         assert_eq!(node.status("cluster_id").unwrap(), cluster);
         node.kill();
         node.start();
-        eventually("the node to answer", || node.status("id"));
+        node.wait_until_it_answers();
     }
     done(&["attach", "--to", &node.to(), &other.place()]);
     assert_eq!(other.status("cluster_id").unwrap(), cluster);
@@ -183,7 +181,7 @@ fn an_interrupted_init_is_finished_by_the_same_command() {
         client.send(&crate::support::request(&words)).unwrap();
         node.kill();
         node.start();
-        eventually("the node to answer", || node.status("id"));
+        node.wait_until_it_answers();
         done(&["init", "--to", &node.to(), &node.place()]);
         assert_eq!(node.status("voters").unwrap(), format!("[{id}]"));
         let repeated = Client::connect(node.client).unwrap().call(&words).unwrap();

@@ -44,7 +44,7 @@ fn voters_are_not_removed_if_the_rest_would_have_no_majority() {
             let flags = ["--join", "--id=3"].map(String::from);
             cluster.nodes[2].flags.extend(flags);
             cluster.nodes[2].start();
-            eventually("the empty node", || cluster.nodes[2].status("id"));
+            cluster.nodes[2].wait_until_it_answers();
         }
         // One of them leads, and the other one follows.
         for (node, verb) in [(0, "detach"), (0, "demote"), (1, "detach"), (1, "demote")] {
@@ -365,7 +365,7 @@ fn a_node_detached_while_down_learns_it_and_can_return() {
     );
     done(&["reset", "--data", &data, "--force"]);
     cluster.nodes[2].start();
-    eventually("the node to wait", || cluster.nodes[2].status("id"));
+    cluster.nodes[2].wait_until_it_answers();
     done(&["attach", "--to", &to, &cluster.nodes[2].place()]);
     check(&cluster, 2, "before");
 }

@@ -221,7 +221,7 @@ fn a_node_that_answers_no_reads_is_not_ready() {
         node.start();
     }
     for node in &cluster.nodes {
-        eventually("the node to answer", || node.status("id"));
+        node.wait_until_it_answers();
     }
     done(&["campaign", "--to", &cluster.nodes[1].to()]);
     let ready = |expected: &str| {

@@ -16,7 +16,7 @@ fn observed(nodes: u64) -> (Cluster, Vec<u16>) {
         node.start();
     }
     for node in &cluster.nodes {
-        eventually("the node to answer", || node.status("id"));
+        node.wait_until_it_answers();
     }
     if nodes > 1 {
         done(&["campaign", "--to", &cluster.nodes[0].to()]);

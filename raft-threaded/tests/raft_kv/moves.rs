@@ -93,7 +93,7 @@ fn a_node_already_at_its_new_address_moves_without_force() {
         "{said}"
     );
     cluster.nodes[moving].start();
-    eventually("the node to answer", || cluster.nodes[moving].status("id"));
+    cluster.nodes[moving].wait_until_it_answers();
     done(&["move", "--to", &to, &place]);
     set(&cluster, moving, "there");
     check(&cluster, leader, "there");

@@ -200,7 +200,7 @@ fn flags_take_precedence_over_the_settings_file() {
         .stdin(Stdio::piped())
         .spawn()
         .unwrap();
-    eventually("the node to answer", || node.status("id"));
+    node.wait_until_it_answers();
     drop(child.stdin.take());
     assert!(child.wait().unwrap().success());
 

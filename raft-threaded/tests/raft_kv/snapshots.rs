@@ -44,9 +44,7 @@ fn a_node_retries_after_failing_to_receive_a_snapshot() {
     cluster.nodes[joiner].stop();
     cluster.nodes[joiner].flags.push("--log=debug".to_string());
     cluster.nodes[joiner].start();
-    eventually("the joiner to answer", || {
-        cluster.nodes[joiner].status("id")
-    });
+    cluster.nodes[joiner].wait_until_it_answers();
     let place = cluster.nodes[joiner].place();
     done(&["attach", "--to", &to, &place, "--learner"]);
     eventually("the third failure", || {

@@ -1,6 +1,6 @@
 //! Surviving nodes that become clusters of their own (`raft-kv solo`).
 
-use crate::support::{Cluster, check, done, eventually, refused, set};
+use crate::support::{Cluster, check, done, refused, set};
 
 #[test]
 fn the_last_survivor_can_start_a_new_cluster() {
@@ -27,9 +27,7 @@ fn the_last_survivor_can_start_a_new_cluster() {
     cluster.nodes[back].start();
     set(&cluster, joiner, "after");
     let place = cluster.nodes[back].place();
-    eventually("the old node to answer", || {
-        cluster.nodes[back].status("id")
-    });
+    cluster.nodes[back].wait_until_it_answers();
     let said = refused(&["attach", "--to", &to, &place]);
     assert!(
         said.contains("is a member already") || said.contains("belongs to cluster"),

@@ -52,7 +52,7 @@ impl Cluster {
         }
         // A majority may elect a leader before the last node listens.
         for node in &self.nodes {
-            eventually("a node to answer", || node.status("id"));
+            node.wait_until_it_answers();
         }
         self.wait_for_leader();
     }
@@ -72,7 +72,7 @@ impl Cluster {
 
     fn join(&mut self, mut node: Node) -> usize {
         node.start();
-        eventually("the joiner to answer", || node.status("id"));
+        node.wait_until_it_answers();
         self.nodes.push(node);
         self.nodes.len() - 1
     }

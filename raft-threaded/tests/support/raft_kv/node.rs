@@ -70,6 +70,13 @@ impl Node {
         self.child = Some(child);
     }
 
+    /// Waits until the node answers clients. It listens earlier, while it still opens its log.
+    pub fn wait_until_it_answers(&self) {
+        eventually(&format!("an answer of node {}", self.id), || {
+            self.status("id")
+        });
+    }
+
     /// Returns its log so far.
     pub fn log(&self) -> String {
         std::fs::read_to_string(self.data.with_extension("log")).unwrap_or_default()
