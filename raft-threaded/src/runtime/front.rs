@@ -70,7 +70,7 @@ pub(crate) trait Front<S: StateMachine>: Send {
     /// Handles an event of one of its sockets.
     fn on_ready(&mut self, _event: &Event, _registry: &Registry) {}
 
-    /// Reads and parses requests, with a limit for each connection.
+    /// Reads and parses requests, with a limit for each connection, and one for all calls until the next [`Front::flush`].
     fn take_requests(
         &mut self,
         _ids: &mut RequestIds,
@@ -128,8 +128,10 @@ pub(crate) trait Front<S: StateMachine>: Send {
         None
     }
 
-    /// Writes buffered replies.
-    fn flush(&mut self, _registry: &Registry) {}
+    /// Writes buffered replies at the end of a turn, up to a limit. Returns whether another call would write more.
+    fn flush(&mut self, _registry: &Registry) -> bool {
+        false
+    }
 }
 
 /// The first poller token that belongs to a front.

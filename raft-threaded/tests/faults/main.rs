@@ -10,6 +10,7 @@
 )]
 
 mod clients;
+mod floods;
 mod full_disks;
 mod histories;
 mod hosts;

@@ -1,5 +1,7 @@
 //! The connections that have work to do, and the memory that they may occupy.
 
+use std::collections::VecDeque;
+
 use mio::Token;
 use raft_core::Time;
 use raft_core::remote::internal::Budget;
@@ -12,10 +14,10 @@ pub(super) struct Due {
     /// The start of this round.
     pub(super) now: Time,
     pub(super) budget: Budget,
-    /// Connections that may have commands to execute.
-    pub(super) ready: Vec<Token>,
-    /// Connections that may have output to write.
-    pub(super) unsent: Vec<Token>,
+    /// Connections that may have commands to execute, in the order in which they are served.
+    pub(super) ready: VecDeque<Token>,
+    /// Connections that may have output to write, in the same way.
+    pub(super) unsent: VecDeque<Token>,
     /// Connections with new replies. They are added to the other lists once for all replies of a round.
     pub(super) replied: Vec<Token>,
 }
@@ -25,8 +27,8 @@ impl Due {
         Self {
             now,
             budget: Budget::new(memory_bytes_max),
-            ready: Vec::new(),
-            unsent: Vec::new(),
+            ready: VecDeque::new(),
+            unsent: VecDeque::new(),
             replied: Vec::new(),
         }
     }
@@ -38,7 +40,7 @@ impl Due {
             self.note_ready(token, connection);
         }
         if connection.wants_write() && !core::mem::replace(&mut connection.unsent, true) {
-            self.unsent.push(token);
+            self.unsent.push_back(token);
         }
     }
 
@@ -59,7 +61,7 @@ impl Due {
 
     pub(super) fn note_ready(&mut self, token: Token, connection: &mut Connection) {
         if !core::mem::replace(&mut connection.ready, true) {
-            self.ready.push(token);
+            self.ready.push_back(token);
         }
     }
 }

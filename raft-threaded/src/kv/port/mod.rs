@@ -13,6 +13,7 @@ mod options;
 mod programs;
 mod quota;
 mod reserve;
+mod turn_budget;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -41,6 +42,7 @@ pub use self::options::ClientLimits;
 use self::programs::{Programs, View};
 use self::quota::Quota;
 use self::reserve::{Place, SILENT_GRACE};
+use self::turn_budget::TurnBudget;
 use crate::base::clock::{self, span};
 use crate::base::inbox::Wakeup;
 use crate::base::log_limit::LogLimit;
@@ -112,6 +114,8 @@ pub(super) struct RespFront {
     quota: Quota,
     notes: Notes,
     due: Due,
+    /// The work for input since the last `flush`.
+    intake: TurnBudget,
     commands: u64,
     /// The last entry that removed all keys, as of the last round.
     removed_all: Index,
@@ -162,6 +166,7 @@ impl RespFront {
             ),
             notes: Notes::default(),
             due: Due::new(now, limits_of_all.memory_bytes_max),
+            intake: TurnBudget::default(),
             slow: SlowLog::new(span(limits_of_all.slow), now),
             scratch: vec![0; READ_BYTES],
             commands: 0,
@@ -271,9 +276,10 @@ impl RespFront {
             self.asked.insert(id, Asked { token, slot, about });
             requests.push((id, Request::Query(Consistency::Linearizable, query)));
         }
-        connection.read(&mut self.scratch, self.due.now);
+        self.intake.bytes += connection.read(&mut self.scratch, self.due.now);
         let unsent = requests.len();
         for _ in 0..TURN_COMMANDS {
+            self.intake.items += 1;
             if !connection.has_room() {
                 return;
             }
@@ -296,7 +302,9 @@ impl RespFront {
                 parsed,
                 Parsed::Local(_) | Parsed::Wait(_) | Parsed::Program(_)
             ) {
+                let start = clock::now();
                 self.work_here(token, parsed, status);
+                self.intake.time.0 += (clock::now() - start).0;
                 let Some(again) = self.connections.get_mut(&token) else {
                     return;
                 };
@@ -435,10 +443,14 @@ impl Front<KvStore> for RespFront {
             self.accept_again = true;
         }
         self.look_at_replied();
-        let mut ready = core::mem::take(&mut self.due.ready);
         let mut handshakes = 0;
         let is_congested = self.quota.is_congested();
-        for token in ready.drain(..) {
+        // A connection that has more to do joins the end of the queue, and waits for the next call.
+        for _ in 0..self.due.ready.len() {
+            if self.intake.is_spent() {
+                break;
+            }
+            let token = self.due.ready.pop_front().expect("the queue only grows");
             let Some(connection) = self.connections.get_mut(&token) else {
                 continue;
             };
@@ -449,7 +461,7 @@ impl Front<KvStore> for RespFront {
             } else if connection.is_shaking_hands() {
                 handshakes += 1;
                 if handshakes > HANDSHAKES_MAX {
-                    self.due.ready.push(token);
+                    self.due.ready.push_back(token);
                     continue;
                 }
             }
@@ -472,9 +484,6 @@ impl Front<KvStore> for RespFront {
                 self.check_memory(token, bytes);
             }
         }
-        // Keep the allocation.
-        ready.append(&mut self.due.ready);
-        self.due.ready = ready;
         self.quota.admit(requests, status, self.due.now);
         if !self.programs.is_idle() {
             self.programs.take_requests(ids, requests, self.due.now);
@@ -602,7 +611,8 @@ impl Front<KvStore> for RespFront {
         deadlines.into_iter().flatten().min()
     }
 
-    fn flush(&mut self, registry: &Registry) {
+    fn flush(&mut self, registry: &Registry) -> bool {
+        self.intake = TurnBudget::default();
         if !self.reserve.is_empty() {
             self.evict_idle(registry);
         }
@@ -613,13 +623,19 @@ impl Front<KvStore> for RespFront {
             self.end_excessive(registry);
         }
         self.look_at_replied();
-        let mut unsent = core::mem::take(&mut self.due.unsent);
-        for token in unsent.drain(..) {
+        let mut written = TurnBudget::default();
+        while !written.is_spent()
+            && let Some(token) = self.due.unsent.pop_front()
+        {
             let Some(connection) = self.connections.get_mut(&token) else {
                 continue;
             };
             connection.unsent = false;
-            if !connection.write(self.due.now) {
+            let unsent_bytes = connection.unsent_bytes();
+            let is_open = connection.write(self.due.now);
+            written.items += 1;
+            written.bytes += unsent_bytes.saturating_sub(connection.unsent_bytes());
+            if !is_open {
                 self.end(token, registry);
                 continue;
             }
@@ -630,7 +646,7 @@ impl Front<KvStore> for RespFront {
                 self.due.note_ready(token, connection);
             }
         }
-        self.due.unsent = unsent;
+        !self.due.unsent.is_empty()
     }
 }
 
@@ -639,3 +655,6 @@ mod tests;
 
 #[cfg(test)]
 mod random_tests;
+
+#[cfg(test)]
+mod turn_tests;

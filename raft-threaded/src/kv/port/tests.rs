@@ -15,7 +15,7 @@ use crate::net::listener::listen;
 use crate::net::password::Password;
 
 /// The time limit after which a test fails; no result depends on it.
-const TEST_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The memory for clients.
 const MEMORY: usize = 64 << 20;
@@ -31,7 +31,7 @@ struct TestPort {
     client: BufReader<TcpStream>,
 }
 
-fn no_status() -> ServerStatus {
+pub(super) fn no_status() -> ServerStatus {
     unreachable!("no test here requests the status")
 }
 
@@ -94,8 +94,9 @@ impl TestPort {
         requests
     }
 
-    /// Returns the requests that the server issues for input that it has already received.
+    /// Returns the requests that the server issues in a new turn, for input that it has already received.
     fn take_requests(&mut self) -> Vec<Issued> {
+        self.front.intake = TurnBudget::default();
         let mut requests = Vec::new();
         self.front
             .take_requests(&mut self.ids, &no_status, &mut requests);
@@ -195,7 +196,7 @@ impl TestPort {
 }
 
 /// Returns a reply without a digest.
-const fn kept(reply: Reply) -> Answer<KvReply> {
+pub(super) const fn kept(reply: Reply) -> Answer<KvReply> {
     Answer::Reply(KvReply { reply, of: None })
 }
 

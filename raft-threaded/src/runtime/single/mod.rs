@@ -389,15 +389,16 @@ impl<S: SendMachine, F: Front<S>> LocalReplicas for Single<S, F> {
         // The front also reads the state machine.
         let at_hand = !self.replica.is_calling() && self.replica.machine_failure().is_none();
         let has_messages = at_hand && self.settle_front(io);
-        self.state.front.flush(&io.registry);
+        let has_replies = self.state.front.flush(&io.registry);
         self.state
             .reporter
             .note_turn(start, self.replica.take_longest_call());
         if io.stopping.is_some() {
             self.group().end_history(io);
-            self.state.front.flush(&io.registry);
+            while self.state.front.flush(&io.registry) {}
         }
-        has_messages || self.may_release_held() || at_hand && self.state.front.has_work()
+        let has_requests = at_hand && self.state.front.has_work();
+        has_messages || has_replies || has_requests || self.may_release_held()
     }
 
     fn next_deadline(&self, now: Time) -> Option<Time> {

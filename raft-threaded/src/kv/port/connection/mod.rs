@@ -300,7 +300,7 @@ impl Connection {
         let unsent_max = unsent_max.max(self.input.len());
         let expected = self.pending * self.reply_bytes;
         let expected_max = self.share.clamp(SCARCE_BYTES, EXPECTED_BYTES_MAX);
-        self.output.bytes() + self.replies.bytes() < unsent_max
+        self.unsent_bytes() < unsent_max
             && self.pending < PENDING_MAX
             && (self.pending == 0 || expected < expected_max)
     }
@@ -356,9 +356,10 @@ impl Connection {
         self.cut = Some(now);
     }
 
-    /// Reads available input into `scratch`, then appends it to the input buffer.
-    pub(crate) fn read(&mut self, scratch: &mut [u8], now: Time) {
-        let mut bytes = self.input.len();
+    /// Reads available input into `scratch`, then appends it to the input buffer. Returns the number of bytes read.
+    pub(crate) fn read(&mut self, scratch: &mut [u8], now: Time) -> usize {
+        let buffered = self.input.len();
+        let mut bytes = buffered;
         let enough = if self.may_read_ahead() || self.cut.is_some() {
             bytes + AHEAD_BYTES_MAX
         } else if self.has_room() {
@@ -403,6 +404,7 @@ impl Connection {
                 }
             }
         }
+        bytes - buffered
     }
 
     /// Returns the next complete command from the input.
@@ -484,7 +486,12 @@ impl Connection {
     pub(super) fn buffered(&self) -> (usize, usize) {
         // A growing buffer may be twice as large as its contents.
         let input = self.input.capacity() + self.partial + self.transaction.bytes();
-        (input, self.output.bytes() + self.replies.bytes())
+        (input, self.unsent_bytes())
+    }
+
+    /// Returns the size of the replies that the socket has not taken.
+    pub(super) fn unsent_bytes(&self) -> usize {
+        self.output.bytes() + self.replies.bytes()
     }
 
     /// Closes the connection. The client that asked for it receives its replies.
