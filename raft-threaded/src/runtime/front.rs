@@ -107,7 +107,12 @@ pub(crate) trait Front<S: StateMachine>: Send {
         Vec::new()
     }
 
-    /// Returns whether another call of `take_requests` would return requests immediately.
+    /// Returns whether connections wait for a call of `take_requests`, which works without the state machine.
+    fn has_input(&self) -> bool {
+        false
+    }
+
+    /// Returns whether another turn would make progress, if the state machine is at hand.
     fn has_work(&self) -> bool {
         false
     }

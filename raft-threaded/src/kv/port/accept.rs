@@ -17,6 +17,8 @@ use crate::net::listener::accept;
 use crate::net::socket_options::prepare_client;
 use crate::runtime::front::FRONT_TOKENS;
 
+/// The maximum number of clients that one call accepts. Clients that reconnect at once could keep it going forever.
+const ACCEPTS_MAX: usize = 256;
 /// The interval between log lines about refused clients.
 const REFUSED_QUIET: Span = Span::from_millis(10_000);
 /// The number of tokens for connections: all after that of the listener. It is a power of two.
@@ -24,10 +26,9 @@ const TOKENS: usize = usize::MAX - FRONT_TOKENS;
 
 impl RespFront {
     pub(super) fn accept(&mut self, registry: &Registry) {
-        self.accept_again = false;
-        loop {
+        self.accept_again = true;
+        for _ in 0..ACCEPTS_MAX {
             if self.is_crowded() {
-                self.accept_again = true;
                 return;
             }
             match accept(&self.listener) {
@@ -35,13 +36,15 @@ impl RespFront {
                     self.accept_failed = false;
                     self.add_connection(stream, from, registry);
                 }
-                Ok(None) => return,
+                Ok(None) => {
+                    self.accept_again = false;
+                    return;
+                }
                 Err(error) => {
                     if !core::mem::replace(&mut self.accept_failed, true) {
                         warn!(%error, "cannot accept a client connection; trying again");
                         self.note_unserved(&error);
                     }
-                    self.accept_again = true;
                     return;
                 }
             }

@@ -7,6 +7,7 @@ use raft_core::Time;
 use raft_core::remote::internal::Budget;
 
 use super::connection::Connection;
+use super::reserve::Place;
 
 /// Connections with pending work; some of them may be closed.
 #[derive(Debug)]
@@ -16,7 +17,9 @@ pub(super) struct Due {
     pub(super) budget: Budget,
     /// Connections that may have commands to execute, in the order in which they are served.
     pub(super) ready: VecDeque<Token>,
-    /// Connections that may have output to write, in the same way.
+    /// The same for connections in reserved places.
+    pub(super) ready_reserved: Vec<Token>,
+    /// Connections that may have output to write, in the order in which they are served.
     pub(super) unsent: VecDeque<Token>,
     /// Connections with new replies. They are added to the other lists once for all replies of a round.
     pub(super) replied: Vec<Token>,
@@ -28,6 +31,7 @@ impl Due {
             now,
             budget: Budget::new(memory_bytes_max),
             ready: VecDeque::new(),
+            ready_reserved: Vec::new(),
             unsent: VecDeque::new(),
             replied: Vec::new(),
         }
@@ -60,8 +64,12 @@ impl Due {
     }
 
     pub(super) fn note_ready(&mut self, token: Token, connection: &mut Connection) {
-        if !core::mem::replace(&mut connection.ready, true) {
-            self.ready.push_back(token);
+        if core::mem::replace(&mut connection.ready, true) {
+            return;
+        }
+        match connection.place {
+            Place::Regular => self.ready.push_back(token),
+            Place::Stranger(_) | Place::Operator => self.ready_reserved.push(token),
         }
     }
 }

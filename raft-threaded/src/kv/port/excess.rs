@@ -30,7 +30,7 @@ impl RespFront {
     pub(super) fn end_excessive(&mut self, registry: &Registry) {
         let now = self.due.now;
         let uses = self.connections.iter();
-        let uses = uses.map(|(token, connection)| (*token, connection.usage()));
+        let uses = uses.map(|(token, connection)| (*token, connection.usage(now)));
         let over = self.due.budget.over(now, &uses.collect::<Vec<_>>());
         let mut first = None;
         let mut ended = 0;

@@ -7,6 +7,7 @@ mod dispatch;
 mod due_connections;
 mod errors;
 mod excess;
+mod intake;
 mod limits;
 mod notes;
 mod options;
@@ -24,8 +25,8 @@ use mio::event::Event;
 use mio::{Interest, Registry, Token};
 use raft_core::record::{Kind, Note};
 use raft_core::replica::Replica;
-use raft_core::{Consistency, Index, Member, RequestId, Span, Time};
-use tracing::{info, warn};
+use raft_core::{Index, Member, RequestId, Span, Time};
+use tracing::info;
 
 use self::commands::info::Facts;
 use self::commands::wait::{Progress, Waits};
@@ -34,7 +35,7 @@ use self::connection::access::Access;
 use self::connection::logged_reads::Effect;
 use self::connection::slowlog::SlowLog;
 use self::connection::{Connection, Slot, Waiting};
-use self::dispatch::{About, Asked, log_flush, next, send};
+use self::dispatch::{About, Asked, log_flush};
 use self::due_connections::Due;
 use self::errors::refuse_with;
 use self::notes::{Notes, Subject};
@@ -64,13 +65,9 @@ type GetStatus<'a> = &'a dyn Fn() -> ServerStatus;
 const LISTENER: Token = Token(FRONT_TOKENS);
 /// The size of the read buffer.
 const READ_BYTES: usize = 64 << 10;
-/// The maximum number of commands of one connection per turn.
-const TURN_COMMANDS: usize = 1_024;
 
 /// The error for a client above the limit; the connection then closes.
 pub(super) const FULL: &str = "ERR max number of clients reached";
-/// The maximum number of TLS handshakes per round. Each costs a signature, which delays the node's other work.
-const HANDSHAKES_MAX: usize = 32;
 
 /// The maximum time after the start during which clients wait for the node to find a leader. Otherwise they would
 /// receive errors as if the whole cluster were down. A single node elects itself within half a second.
@@ -88,7 +85,7 @@ pub(super) struct RespFront {
     security: Security,
     access: Access,
     clients_max: usize,
-    /// Clients may be waiting to be accepted: the last attempt failed, or clients were held back after the start.
+    /// Clients may be waiting to be accepted: the last attempt ended early, or clients were held back after the start.
     accept_again: bool,
     /// Whether the failure is logged already.
     accept_failed: bool,
@@ -258,70 +255,6 @@ impl RespFront {
         }
     }
 
-    /// Executes commands of one connection, up to the limit of its turn.
-    fn take_turn(
-        &mut self,
-        token: Token,
-        ids: &mut RequestIds,
-        status: GetStatus<'_>,
-        requests: &mut Requests,
-    ) {
-        let Some(mut connection) = self.connections.get_mut(&token) else {
-            return;
-        };
-        connection.ready = false;
-        for (slot, query) in connection.repeat() {
-            let id = ids.next();
-            let about = About::Nothing;
-            self.asked.insert(id, Asked { token, slot, about });
-            requests.push((id, Request::Query(Consistency::Linearizable, query)));
-        }
-        self.intake.bytes += connection.read(&mut self.scratch, self.due.now);
-        let unsent = requests.len();
-        for _ in 0..TURN_COMMANDS {
-            self.intake.items += 1;
-            if !connection.has_room() {
-                return;
-            }
-            let parsed = match next(connection, &mut self.commands, self.due.now) {
-                None => break,
-                Some(Ok(parsed)) => parsed,
-                Some(Err(reply)) => {
-                    connection.answer(reply);
-                    continue;
-                }
-            };
-            let may_take = connection.may_take(&parsed)
-                || Waiting::of(&parsed) == Some(Waiting::Writes)
-                    && connection.let_write(&mut requests[unsent..]);
-            if !may_take {
-                connection.held = Some(parsed);
-                return;
-            }
-            if matches!(
-                parsed,
-                Parsed::Local(_) | Parsed::Wait(_) | Parsed::Program(_)
-            ) {
-                let start = clock::now();
-                self.work_here(token, parsed, status);
-                self.intake.time.0 += (clock::now() - start).0;
-                let Some(again) = self.connections.get_mut(&token) else {
-                    return;
-                };
-                connection = again;
-                continue;
-            }
-            let id = ids.next();
-            match send(parsed, connection) {
-                Ok((slot, about, request)) => {
-                    self.asked.insert(id, Asked { token, slot, about });
-                    requests.push((id, request));
-                }
-                Err(reply) => connection.answer(reply),
-            }
-        }
-    }
-
     /// Executes a command that this node answers alone. Those about several clients are executed here.
     fn answer_here(&mut self, token: Token, local: &Local, status: GetStatus<'_>) -> Reply {
         if let Local::SlowLog(words) = local {
@@ -443,47 +376,7 @@ impl Front<KvStore> for RespFront {
             self.accept_again = true;
         }
         self.look_at_replied();
-        let mut handshakes = 0;
-        let is_congested = self.quota.is_congested();
-        // A connection that has more to do joins the end of the queue, and waits for the next call.
-        for _ in 0..self.due.ready.len() {
-            if self.intake.is_spent() {
-                break;
-            }
-            let token = self.due.ready.pop_front().expect("the queue only grows");
-            let Some(connection) = self.connections.get_mut(&token) else {
-                continue;
-            };
-            if is_congested && connection.is_waiting_for(Waiting::Writes) {
-                // Its next reply makes it ready again.
-                connection.ready = false;
-                continue;
-            } else if connection.is_shaking_hands() {
-                handshakes += 1;
-                if handshakes > HANDSHAKES_MAX {
-                    self.due.ready.push_back(token);
-                    continue;
-                }
-            }
-            self.take_turn(token, ids, status, requests);
-            if let Some(connection) = self.connections.get_mut(&token) {
-                if let Some(why) = connection.complaint.take() {
-                    let text = "a client was not served, because of its protocol or its TLS";
-                    self.notes
-                        .add(self.due.now, (Kind::Refused, text.to_string()));
-                    if self
-                        .refusals
-                        .allows(Some(connection.from.ip()), why.clone(), self.due.now)
-                    {
-                        warn!(client = %connection.from, "a client was not served: {why}");
-                    }
-                }
-                self.notes.collect(self.due.now, connection.events());
-                self.due.note(token, connection);
-                let bytes = connection.counted;
-                self.check_memory(token, bytes);
-            }
-        }
+        self.serve_ready(ids, status, requests);
         self.quota.admit(requests, status, self.due.now);
         if !self.programs.is_idle() {
             self.programs.take_requests(ids, requests, self.due.now);
@@ -530,8 +423,12 @@ impl Front<KvStore> for RespFront {
         self.notes.take()
     }
 
+    fn has_input(&self) -> bool {
+        !self.due.ready.is_empty() || !self.due.ready_reserved.is_empty()
+    }
+
     fn has_work(&self) -> bool {
-        !self.due.ready.is_empty() || self.programs.has_work()
+        self.has_input() || self.programs.has_work()
     }
 
     fn answer(&mut self, request: RequestId, result: Result<Answer<KvReply>, ClientError>) {

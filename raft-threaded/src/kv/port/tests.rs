@@ -96,11 +96,16 @@ impl TestPort {
 
     /// Returns the requests that the server issues in a new turn, for input that it has already received.
     fn take_requests(&mut self) -> Vec<Issued> {
-        self.front.intake = TurnBudget::default();
         let mut requests = Vec::new();
-        self.front
-            .take_requests(&mut self.ids, &no_status, &mut requests);
-        requests
+        loop {
+            self.front.intake = TurnBudget::default();
+            self.front
+                .take_requests(&mut self.ids, &no_status, &mut requests);
+            // On a busy machine, any command can use up the time.
+            if !self.front.intake.is_overtime() {
+                return requests;
+            }
+        }
     }
 
     /// Writes all output to a client that reads it and sends nothing.

@@ -12,7 +12,7 @@ pub(super) const ITEMS_MAX: usize = 2_048;
 pub(super) const BYTES_MAX: usize = 4 << 20;
 /// The limit on the time for commands that the port executes itself. Some are slow: `INFO` reads files, and `CLIENT LIST` visits all
 /// connections.
-const TIME_MAX: Span = Span::from_millis(10);
+pub(super) const TIME_MAX: Span = Span::from_millis(10);
 
 /// The work of a turn for input, or for output. The port checks it between connections, so the last one can exceed a limit.
 #[derive(Clone, Copy, Debug, Default)]
@@ -20,10 +20,17 @@ pub(super) struct TurnBudget {
     pub(super) items: usize,
     pub(super) bytes: usize,
     pub(super) time: Span,
+    /// TLS handshakes. Too many delay only further handshakes.
+    pub(super) handshakes: usize,
 }
 
 impl TurnBudget {
     pub(super) fn is_spent(self) -> bool {
-        self.items >= ITEMS_MAX || self.bytes >= BYTES_MAX || self.time >= TIME_MAX
+        self.items >= ITEMS_MAX || self.bytes >= BYTES_MAX || self.is_overtime()
+    }
+
+    /// Whether even the present connection has to stop.
+    pub(super) fn is_overtime(self) -> bool {
+        self.time >= TIME_MAX
     }
 }

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use mio::{Events, Poll};
 
+use super::intake::TURN_COMMANDS;
 use super::tests::{Issued, TEST_TIMEOUT, kept, no_status, serve};
-use super::turn_budget::{BYTES_MAX, ITEMS_MAX};
+use super::turn_budget::{BYTES_MAX, ITEMS_MAX, TIME_MAX};
 use super::*;
 use crate::net::listener::listen;
 
@@ -26,44 +27,49 @@ struct BusyPort {
 
 impl BusyPort {
     fn new(count: usize, input: &str) -> Self {
+        Self::with_limits(count, input, &ClientLimits::default())
+    }
+
+    /// Fills all places for clients.
+    fn with_limits(count: usize, input: &str, limits: &ClientLimits) -> Self {
         let listener = listen(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), "clients").unwrap();
-        let address = listener.local_addr().unwrap();
-        let limits = ClientLimits::default();
-        let (mut front, mut poll, _) = serve(listener, Access::default(), count, &limits);
-        let mut events = Events::with_capacity(count);
-        let mut clients = Vec::new();
-        while clients.len() < count {
-            let mut client = TcpStream::connect(address).unwrap();
-            client.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
-            client.write_all(input.as_bytes()).unwrap();
-            clients.push(client);
-            while front.connections.len() < clients.len() {
-                poll.poll(&mut events, Some(TEST_TIMEOUT)).unwrap();
-                assert!(!events.is_empty(), "the server accepts the client");
-                for event in &events {
-                    front.on_ready(event, poll.registry());
-                }
-            }
-        }
-        Self {
+        let (front, poll, _) = serve(listener, Access::default(), count, limits);
+        let mut port = Self {
             poll,
             front,
             ids: RequestIds::default(),
-            clients,
+            clients: Vec::new(),
+        };
+        (0..count).for_each(|_| port.connect(input));
+        port
+    }
+
+    fn connect(&mut self, input: &str) {
+        let mut client = TcpStream::connect(self.front.listener.local_addr().unwrap()).unwrap();
+        client.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
+        client.write_all(input.as_bytes()).unwrap();
+        self.clients.push(client);
+        while self.front.connections.len() < self.clients.len() {
+            assert!(self.poll(TEST_TIMEOUT), "the server accepts the client");
         }
+    }
+
+    /// Passes the events that arrive within a time to the server. Returns whether there were any.
+    fn poll(&mut self, patience: Duration) -> bool {
+        let mut events = Events::with_capacity(self.clients.len());
+        self.poll.poll(&mut events, Some(patience)).unwrap();
+        for event in &events {
+            self.front.on_ready(event, self.poll.registry());
+        }
+        !events.is_empty()
     }
 
     /// Runs a turn with several rounds, like the main loop.
     fn turn(&mut self) -> Vec<Issued> {
-        let mut events = Events::with_capacity(self.clients.len());
-        if self.front.has_work() {
-            self.poll.poll(&mut events, Some(Duration::ZERO)).unwrap();
+        if self.front.has_input() {
+            self.poll(Duration::ZERO);
         } else {
-            self.poll.poll(&mut events, Some(TEST_TIMEOUT)).unwrap();
-            assert!(!events.is_empty(), "more commands are expected");
-        }
-        for event in &events {
-            self.front.on_ready(event, self.poll.registry());
+            assert!(self.poll(TEST_TIMEOUT), "more commands are expected");
         }
         let mut requests = Vec::new();
         for _ in 0..8 {
@@ -123,4 +129,43 @@ fn large_replies_are_written_in_several_turns() {
         client.read_exact(&mut reply).unwrap();
         assert!(reply.ends_with(b"x\r\n"));
     }
+}
+
+#[test]
+fn a_slow_local_command_ends_the_turn_of_its_connection() {
+    let mut port = BusyPort::new(1, &"PING\r\n".repeat(100));
+    // Any command is too slow for the rest of this time.
+    port.front.intake.time = Span(TIME_MAX.0 - 1);
+    port.turn();
+    assert!((1..100).contains(&port.front.commands));
+    assert!(port.front.has_input());
+}
+
+#[test]
+fn an_operator_in_a_reserved_place_does_not_wait_for_a_rotation() {
+    let mut port = BusyPort::new(20, &"GET a\r\n".repeat(TURN_COMMANDS));
+    port.connect("CLIENT KILL ID 999\r\n");
+    assert!(!port.turn().is_empty(), "the others are served, too");
+    let operator = port.front.connections.values().last().unwrap();
+    assert_eq!(operator.place, Place::Operator);
+}
+
+#[test]
+fn a_connection_that_waits_for_its_turn_is_not_ended_as_idle() {
+    const CLIENTS: usize = 4;
+    // Their input exceeds this memory, which permits only a few pending commands.
+    let limits = ClientLimits {
+        memory_bytes_max: 1 << 10,
+        ..ClientLimits::default()
+    };
+    let mut port = BusyPort::with_limits(CLIENTS, &"GET a\r\n".repeat(TURN_COMMANDS), &limits);
+    for request in port.requests(CLIENTS, ITEMS_MAX) {
+        port.front.answer(request.0, Ok(kept(Reply::Null)));
+    }
+    port.front.flush(port.poll.registry());
+    assert_eq!(port.front.due.ready.len(), CLIENTS);
+
+    port.front.due.now = port.front.due.now + Span::from_millis(60_000);
+    port.front.end_excessive(port.poll.registry());
+    assert!(!port.front.connections.values().any(Connection::is_cut));
 }

@@ -397,7 +397,8 @@ impl<S: SendMachine, F: Front<S>> LocalReplicas for Single<S, F> {
             self.group().end_history(io);
             while self.state.front.flush(&io.registry) {}
         }
-        let has_requests = at_hand && self.state.front.has_work();
+        let front = &self.state.front;
+        let has_requests = front.has_input() || at_hand && front.has_work();
         has_messages || has_replies || has_requests || self.may_release_held()
     }
 

@@ -320,12 +320,14 @@ impl Connection {
     }
 
     /// Returns the state that decides whether the connection must end.
-    pub(crate) fn usage(&self) -> Use {
+    pub(crate) fn usage(&self, now: Time) -> Use {
+        // A connection that waits behind others for its turn is not idle.
+        let is_queued = (self.ready || self.unsent) && self.unread.is_none();
         Use {
             bytes: self.bytes(),
             unread: self.unread,
             is_blocked: self.is_stuck() && !self.may_read_ahead(),
-            active: self.active,
+            active: if is_queued { now } else { self.active },
             ended: self.cut,
         }
     }

@@ -15,6 +15,8 @@ use crate::runtime::request::Request;
 
 /// The longest wait. It has to cover one commit, and one short program.
 const HOLD_MAX: Span = Span::from_millis(200);
+/// The number of waiting writes that ends a hold. One turn submits all of them, and must not delay a heartbeat for long.
+const HELD_MAX: usize = 16_384;
 
 #[derive(Debug, Default)]
 pub(super) struct Hold {
@@ -60,7 +62,8 @@ impl Hold {
                 matches!(request, Request::Propose(_) | Request::ProposeIn(..))
             });
             self.held.extend(writes);
-            self.until = self.until.filter(|(_, until)| now < *until);
+            let has_room = self.held.len() < HELD_MAX;
+            self.until = self.until.filter(|(_, until)| now < *until && has_room);
         }
         if let Some((queue, transaction)) = contended {
             requests.push(transaction);
@@ -69,5 +72,28 @@ impl Hold {
         if self.has_work() {
             requests.append(&mut self.held);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::store::KvCommand;
+
+    #[test]
+    fn a_flood_of_writes_ends_a_hold() {
+        let write = |id: usize| (RequestId(id as u64), Request::Propose(KvCommand::FlushAll));
+        let mut hold = Hold::default();
+        let contended = (Queue::Long, write(0));
+        hold.pass(&mut Vec::new(), Some(contended), Time(0));
+
+        let mut requests = Vec::from_iter((1..HELD_MAX).map(write));
+        hold.pass(&mut requests, None, Time(0));
+        assert!(requests.is_empty());
+
+        requests.push(write(HELD_MAX));
+        hold.pass(&mut requests, None, Time(0));
+        assert_eq!(requests.len(), HELD_MAX);
+        assert_eq!(hold.until(), None);
     }
 }
