@@ -58,6 +58,8 @@ pub(super) struct Ghost {
     pub(super) lost: bool,
     /// The node belongs to a cluster that is not checked.
     pub(super) stranger: bool,
+    /// Whether the disk was full in the latest status.
+    pub(super) had_full_disk: bool,
     /// The term in which the node is the leader.
     pub(super) leading: Option<Term>,
     /// Whether the whole log was handed to the disk at some moment of this leadership.

@@ -360,7 +360,10 @@ impl<S: Machine> Judge<S> {
         let commit = ghost.commit;
         ghost.term = status.term;
         let is_shorter = status.last.index < ghost.handed.last_index();
-        if is_shorter && status.disk == DiskHealth::Full && status.role != RoleKind::Leader {
+        let is_full = status.disk == DiskHealth::Full;
+        // The disk may have got space later in the same step.
+        let was_full = core::mem::replace(&mut ghost.had_full_disk, is_full);
+        if is_shorter && (is_full || was_full) && status.role != RoleKind::Leader {
             // It has dropped entries without space. They stay in the lane, and may still reach the disk.
             ghost.handed.truncate(status.last.index.next());
         }

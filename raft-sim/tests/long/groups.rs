@@ -95,6 +95,18 @@ fn rare_moments_of_correct_hosts_are_no_violations() {
     }
 }
 
+/// Regression: a node dropped an entry without space, and its disk got space in the same step. The checks missed the drop, and
+/// reported that the node replaced its own entry as the next leader.
+#[test]
+fn a_drop_just_before_the_disk_has_space_is_no_violation() {
+    let simulation = Simulation::new(RegisterWorkload)
+        .groups(2..=30)
+        .time(Span::from_millis(20_000))
+        .profile(Profile::Outside);
+    let report = simulation.run(6_672);
+    assert!(report.violation.is_none(), "{report}");
+}
+
 #[test]
 #[should_panic(expected = "a shared log needs hosts")]
 fn a_shared_log_without_hosts_is_refused() {
