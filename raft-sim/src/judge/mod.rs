@@ -359,7 +359,8 @@ impl<S: Machine> Judge<S> {
         let term = ghost.term;
         let commit = ghost.commit;
         ghost.term = status.term;
-        let is_shorter = status.last.index < ghost.handed.last_index();
+        // No committed entry may be dropped.
+        let is_shorter = (commit..ghost.handed.last_index()).contains(&status.last.index);
         let is_full = status.disk == DiskHealth::Full;
         // The disk may have got space later in the same step.
         let was_full = core::mem::replace(&mut ghost.had_full_disk, is_full);

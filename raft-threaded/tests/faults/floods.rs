@@ -1,6 +1,6 @@
 //! A leader under the load of many pipelines.
 
-use crate::support::{Client, Cluster};
+use crate::support::{Client, Cluster, Value};
 
 const CLIENTS: usize = 200;
 
@@ -24,7 +24,9 @@ fn leader_survives(command: &str, pipeline: usize) {
     }
     for client in &mut clients {
         for _ in 0..pipeline {
-            client.receive().unwrap();
+            if let Value::Error(error) = client.receive().unwrap() {
+                assert!(error.starts_with("BUSY "), "{error}");
+            }
         }
     }
     assert_eq!(leader.status("term").unwrap(), term);

@@ -18,7 +18,7 @@ pub(super) struct Due {
     /// Connections that may have commands to execute, in the order in which they are served.
     pub(super) ready: VecDeque<Token>,
     /// The same for connections in reserved places.
-    pub(super) ready_reserved: Vec<Token>,
+    pub(super) ready_reserved: VecDeque<Token>,
     /// Connections that may have output to write, in the order in which they are served.
     pub(super) unsent: VecDeque<Token>,
     /// Connections with new replies. They are added to the other lists once for all replies of a round.
@@ -31,7 +31,7 @@ impl Due {
             now,
             budget: Budget::new(memory_bytes_max),
             ready: VecDeque::new(),
-            ready_reserved: Vec::new(),
+            ready_reserved: VecDeque::new(),
             unsent: VecDeque::new(),
             replied: Vec::new(),
         }
@@ -69,7 +69,7 @@ impl Due {
         }
         match connection.place {
             Place::Regular => self.ready.push_back(token),
-            Place::Stranger(_) | Place::Operator => self.ready_reserved.push(token),
+            Place::Stranger(_) | Place::Operator => self.ready_reserved.push_back(token),
         }
     }
 }

@@ -1,5 +1,7 @@
 //! Reads and executes the commands of the connections that have some, within the [`TurnBudget`].
 
+use std::collections::VecDeque;
+
 use mio::Token;
 use raft_core::Consistency;
 use raft_core::record::Kind;
@@ -7,6 +9,7 @@ use tracing::warn;
 
 use super::connection::Waiting;
 use super::dispatch::{About, Asked, next, send};
+use super::due_connections::Due;
 use super::{GetStatus, Requests, RespFront};
 use crate::base::clock;
 use crate::kv::parse::Parsed;
@@ -18,7 +21,7 @@ pub(super) const TURN_COMMANDS: usize = 1_024;
 const HANDSHAKES_MAX: usize = 32;
 
 impl RespFront {
-    /// Serves each ready connection at most once. One that has more to do joins the end of its queue.
+    /// Serves the ready connections, as far as the budgets of this turn allow.
     pub(super) fn serve_ready(
         &mut self,
         ids: &mut RequestIds,
@@ -27,16 +30,24 @@ impl RespFront {
     ) {
         // Reserved places expire, so their connections cannot wait for a rotation. A budget of their own keeps them from using up
         // that of the others.
-        let regular = core::mem::take(&mut self.intake);
-        for token in core::mem::take(&mut self.due.ready_reserved) {
-            self.serve(token, ids, status, requests);
-        }
-        self.intake = regular;
+        core::mem::swap(&mut self.intake, &mut self.reserve_intake);
+        self.serve_queue(|due| &mut due.ready_reserved, ids, status, requests);
+        core::mem::swap(&mut self.intake, &mut self.reserve_intake);
+        self.serve_queue(|due| &mut due.ready, ids, status, requests);
+    }
 
-        let mut waiting = self.due.ready.len();
+    /// Serves each connection of a queue at most once. One that has more to do joins the end of the queue.
+    fn serve_queue(
+        &mut self,
+        queue: fn(&mut Due) -> &mut VecDeque<Token>,
+        ids: &mut RequestIds,
+        status: GetStatus<'_>,
+        requests: &mut Requests,
+    ) {
+        let mut waiting = queue(&mut self.due).len();
         while waiting > 0
             && !self.intake.is_spent()
-            && let Some(token) = self.due.ready.pop_front()
+            && let Some(token) = queue(&mut self.due).pop_front()
         {
             waiting -= 1;
             self.serve(token, ids, status, requests);

@@ -113,6 +113,8 @@ pub(super) struct RespFront {
     due: Due,
     /// The work for input since the last `flush`.
     intake: TurnBudget,
+    /// The same for the connections in reserved places.
+    reserve_intake: TurnBudget,
     commands: u64,
     /// The last entry that removed all keys, as of the last round.
     removed_all: Index,
@@ -164,6 +166,7 @@ impl RespFront {
             notes: Notes::default(),
             due: Due::new(now, limits_of_all.memory_bytes_max),
             intake: TurnBudget::default(),
+            reserve_intake: TurnBudget::default(),
             slow: SlowLog::new(span(limits_of_all.slow), now),
             scratch: vec![0; READ_BYTES],
             commands: 0,
@@ -358,6 +361,9 @@ impl Front<KvStore> for RespFront {
             if event.is_readable() || event.is_read_closed() {
                 connection.mark_readable(event.is_read_closed());
             }
+            if event.is_writable() {
+                connection.mark_writable();
+            }
             self.due.note(token, connection);
         }
     }
@@ -510,6 +516,7 @@ impl Front<KvStore> for RespFront {
 
     fn flush(&mut self, registry: &Registry) -> bool {
         self.intake = TurnBudget::default();
+        self.reserve_intake = TurnBudget::default();
         if !self.reserve.is_empty() {
             self.evict_idle(registry);
         }

@@ -99,6 +99,7 @@ impl TestPort {
         let mut requests = Vec::new();
         loop {
             self.front.intake = TurnBudget::default();
+            self.front.reserve_intake = TurnBudget::default();
             self.front
                 .take_requests(&mut self.ids, &no_status, &mut requests);
             // On a busy machine, any command can use up the time.

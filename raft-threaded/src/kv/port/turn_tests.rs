@@ -80,6 +80,13 @@ impl BusyPort {
         requests
     }
 
+    /// Returns whether the check of memory ends a connection, if the server does nothing else until then.
+    fn cuts_any_after_a_minute(&mut self) -> bool {
+        self.front.due.now = self.front.due.now + Span::from_millis(60_000);
+        self.front.end_excessive(self.poll.registry());
+        self.front.connections.values().any(Connection::is_cut)
+    }
+
     /// Runs turns until the server has issued this many requests, with at most `turn_max` in each.
     fn requests(&mut self, count: usize, turn_max: usize) -> Vec<Issued> {
         let mut requests = Vec::new();
@@ -89,6 +96,14 @@ impl BusyPort {
             requests.extend(taken);
         }
         requests
+    }
+}
+
+/// Returns limits that any pipeline exceeds, and that permit only a few pending commands.
+fn little_memory() -> ClientLimits {
+    ClientLimits {
+        memory_bytes_max: 1 << 10,
+        ..ClientLimits::default()
     }
 }
 
@@ -153,19 +168,48 @@ fn an_operator_in_a_reserved_place_does_not_wait_for_a_rotation() {
 #[test]
 fn a_connection_that_waits_for_its_turn_is_not_ended_as_idle() {
     const CLIENTS: usize = 4;
-    // Their input exceeds this memory, which permits only a few pending commands.
-    let limits = ClientLimits {
-        memory_bytes_max: 1 << 10,
-        ..ClientLimits::default()
-    };
-    let mut port = BusyPort::with_limits(CLIENTS, &"GET a\r\n".repeat(TURN_COMMANDS), &limits);
+    let mut port = BusyPort::with_limits(
+        CLIENTS,
+        &"GET a\r\n".repeat(TURN_COMMANDS),
+        &little_memory(),
+    );
     for request in port.requests(CLIENTS, ITEMS_MAX) {
         port.front.answer(request.0, Ok(kept(Reply::Null)));
     }
     port.front.flush(port.poll.registry());
     assert_eq!(port.front.due.ready.len(), CLIENTS);
 
-    port.front.due.now = port.front.due.now + Span::from_millis(60_000);
-    port.front.end_excessive(port.poll.registry());
-    assert!(!port.front.connections.values().any(Connection::is_cut));
+    assert!(!port.cuts_any_after_a_minute());
+
+    // They are served from input that has arrived long ago, and then wait for replies.
+    for connection in port.front.connections.values_mut() {
+        connection.active = Time(0);
+    }
+    port.requests(CLIENTS, ITEMS_MAX);
+    let now = port.front.due.now;
+    let mut connections = port.front.connections.values();
+    assert!(connections.all(|connection| connection.usage(now).active > Time(0)));
+}
+
+#[test]
+fn a_client_that_has_read_is_not_ended_while_its_reply_waits_for_a_turn() {
+    let mut port = BusyPort::with_limits(1, "GET a\r\n", &little_memory());
+    let request = port.requests(1, 1)[0].0;
+    let reply = Reply::Bulk(vec![b'x'; 64 << 20].into());
+    port.front.answer(request, Ok(kept(reply)));
+    port.front.flush(port.poll.registry());
+    assert!(port.front.connections.values().all(Connection::needs_watch));
+
+    let mut scratch = vec![0; 1 << 16];
+    port.clients[0].set_nonblocking(true).unwrap();
+    while let Ok(1..) = port.clients[0].read(&mut scratch) {}
+    assert!(port.poll(TEST_TIMEOUT), "the socket is writable");
+    assert!(!port.cuts_any_after_a_minute());
+}
+
+#[test]
+fn operators_share_a_turn_too() {
+    let mut port = BusyPort::new(1, "");
+    (0..4).for_each(|_| port.connect(&"EXISTS \"\"\r\n".repeat(TURN_COMMANDS)));
+    port.requests(4 * TURN_COMMANDS, ITEMS_MAX + TURN_COMMANDS);
 }

@@ -1,7 +1,9 @@
 //! The main loop of a server or a host, with the parts that it has once: poller, transport and log.
 //!
-//! Each round collects all input that has arrived, passes it to the replica, drains its actions once, and writes once
-//! to each connection. This batches proposals and syncs (group commit). Messages are sent before the log thread
+//! Each round collects the input that has arrived, passes it to the replica, drains its actions once, and writes once
+//! to each connection. The work for clients has limits, so that heartbeats are sent in time.
+//!
+//! A round batches proposals and syncs (group commit). Messages are sent before the log thread
 //! starts to write, so that followers sync in parallel with the leader.
 
 pub(crate) mod io;

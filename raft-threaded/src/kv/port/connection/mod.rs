@@ -100,7 +100,7 @@ pub(crate) struct Connection {
     pub(crate) counted: usize,
     /// Since when the client has read nothing, although there is output for it.
     unread: Option<Time>,
-    /// When anything was last received or sent.
+    /// When anything was last received, executed or sent.
     pub(super) active: Time,
     /// When the connection was ended with an error. The client can still read it; its input is discarded.
     cut: Option<Time>,
@@ -259,6 +259,11 @@ impl Connection {
         self.ending |= ending;
     }
 
+    /// Notes that the socket has room, so the client has read. The next write may be many turns away.
+    pub(super) const fn mark_writable(&mut self) {
+        self.unread = None;
+    }
+
     /// Whether the client has disconnected, as far as is known.
     pub(super) const fn is_gone(&self) -> bool {
         self.closing || self.ending
@@ -322,7 +327,7 @@ impl Connection {
     /// Returns the state that decides whether the connection must end.
     pub(crate) fn usage(&self, now: Time) -> Use {
         // A connection that waits behind others for its turn is not idle.
-        let is_queued = (self.ready || self.unsent) && self.unread.is_none();
+        let is_queued = (self.ready || self.unsent || self.replied) && self.unread.is_none();
         Use {
             bytes: self.bytes(),
             unread: self.unread,
@@ -450,6 +455,7 @@ impl Connection {
         fn start(word: &Bytes) -> &[u8] {
             &word[..word.len().min(COMMAND_BYTES_MAX)]
         }
+        self.active = now;
         self.last_command.clear();
         self.last_command.extend_from_slice(start(&words[0]));
         if words.len() > 1 && has_subcommands(&words[0]) {
