@@ -17,7 +17,7 @@ use crate::net::listener::accept;
 use crate::net::socket_options::prepare_client;
 use crate::runtime::front::FRONT_TOKENS;
 
-/// The maximum number of clients that one call accepts. Clients that reconnect at once could keep it going forever.
+/// The maximum number of clients accepted in a call. Clients that reconnect at once could keep it going forever.
 const ACCEPTS_MAX: usize = 256;
 /// The interval between log lines about refused clients.
 const REFUSED_QUIET: Span = Span::from_millis(10_000);
