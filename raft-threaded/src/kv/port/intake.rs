@@ -1,4 +1,4 @@
-//! Reads and executes the commands of the connections that have some, within the [`TurnBudget`].
+//! Reads and executes the commands of the connections that have some, within the budget of the turn.
 
 use std::collections::VecDeque;
 
