@@ -5,12 +5,9 @@ use bytes::Bytes;
 use super::{Runner, TimeLimits};
 use crate::kv::compute::commands;
 use crate::kv::compute::overlay::{Overlay, Stop, not_counted};
-use crate::kv::parse::{Batch, Item, Local, Parsed, Program, Script, table};
+use crate::kv::parse::{Batch, Item, Local, Parsed, Program, ReplySize, Script, table};
 use crate::kv::resp::{REDIS_VERSION, Reply};
-use crate::kv::store::{KvQuery, REPLY_BYTES_MAX, Step, replies_too_large};
-
-/// The maximum number of values in the replies of a transaction, which the replica's thread has to encode.
-const VALUES_MAX: usize = 1_000_000;
+use crate::kv::store::{KvQuery, Step};
 
 /// Adds the keys that a program names. It may use others, too.
 pub(crate) fn declare_keys<'a>(program: &'a Program, keys: &mut Vec<&'a Bytes>) {
@@ -64,14 +61,13 @@ impl Runner {
             }
         }
         let mut replies = Vec::with_capacity(batch.items.len());
-        let mut bytes = 0;
-        let mut values = 0;
+        let mut size = ReplySize::default();
         // The places of replies that depend on all keys.
         let mut counts = Vec::new();
         for item in &batch.items {
             self.check_time()?;
-            let mut reply = match item {
-                Item::Step(Step::Read(_)) if bytes > REPLY_BYTES_MAX => replies_too_large(),
+            let reply = match item {
+                Item::Step(Step::Read(_)) if size.refusal().is_some() => Reply::Null,
                 Item::Step(Step::Read(KvQuery::DbSize)) => {
                     state.log_size(replies.len());
                     Reply::Null
@@ -82,16 +78,9 @@ impl Runner {
                 Item::Known(reply) => reply.clone(),
                 Item::Local(_) => unreachable!("local commands are answered before"),
             };
-            bytes += reply.bytes();
-            values += reply.values();
+            size.add(&reply);
             // The command is executed, as in a transaction that is not computed.
-            if bytes > REPLY_BYTES_MAX {
-                reply = replies_too_large();
-            } else if values > VALUES_MAX {
-                reply = Reply::Error(format!(
-                    "ERR the replies of a transaction exceed the limit of {VALUES_MAX} values"
-                ));
-            }
+            let reply = size.refusal().unwrap_or(reply);
             if state.take_counted() {
                 counts.push(replies.len());
             }

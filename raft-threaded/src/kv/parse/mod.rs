@@ -8,11 +8,13 @@ pub(crate) mod admin_words;
 mod computed_tests;
 mod consistency;
 mod keys;
+mod reply_limit;
 mod request;
 pub(crate) mod scripts;
 mod sessions;
 pub(crate) mod table;
 
+pub(crate) use self::reply_limit::ReplySize;
 pub(crate) use self::request::{
     Batch, Code, Item, Local, Parsed, Program, Reads, Script, Until, Wait,
 };

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use raft_core::replica::Serial;
 use raft_core::{Consistency, Span};
 
+use super::ReplySize;
 use crate::kv::compute::commands::Computed;
 use crate::kv::resp::Reply;
 use crate::kv::store::{KvCommand, KvQuery, Step, Watched};
@@ -269,16 +270,36 @@ impl Script {
 pub(crate) struct Batch {
     pub(crate) watched: Watched,
     pub(crate) items: Vec<Item>,
+    /// The memory of the commands, as their connection has counted it.
+    pub(crate) queued_bytes: usize,
+    /// The size of the replies that [`Self::answer`] has kept.
+    pub(crate) answered: ReplySize,
 }
 
 impl Batch {
-    /// Answers the commands that this node answers alone.
-    pub(crate) fn answer(&mut self, mut answer: impl FnMut(&Local) -> Reply) {
+    /// Returns the memory of the commands, and of the replies that are known.
+    pub(crate) const fn bytes(&self) -> usize {
+        self.queued_bytes + self.answered.bytes
+    }
+
+    /// Answers the commands that this node answers alone, until `answer` returns `None`. Returns whether all have their replies.
+    pub(crate) fn answer(&mut self, mut answer: impl FnMut(&Local) -> Option<Reply>) -> bool {
         for item in &mut self.items {
-            if let Item::Local(local) = item {
-                *item = Item::Known(answer(local));
+            let Item::Local(local) = item else {
+                continue;
+            };
+            let Some(reply) = answer(local) else {
+                return false;
+            };
+            // The first reply beyond the limit is kept, so that the execution refuses those of other commands from there on, too.
+            if self.answered.refusal().is_some() {
+                *item = Item::Known(Reply::Null);
+            } else {
+                self.answered.add(&reply);
+                *item = Item::Known(reply);
             }
         }
+        true
     }
 }
 
@@ -339,5 +360,28 @@ impl Item {
                 Self::Local(local) => local.bytes(),
                 Self::Known(_) => 0,
             }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::store::REPLY_BYTES_MAX;
+
+    /// Regression: a transaction of `CLIENT LIST` could take any amount of memory.
+    #[test]
+    fn a_transaction_is_answered_in_parts_and_keeps_only_one_reply_beyond_its_limit() {
+        let half = Reply::Bulk(vec![0; REPLY_BYTES_MAX / 2].into());
+        let mut batch = Batch {
+            items: vec![Item::Local(Local::Time); 4],
+            ..Batch::default()
+        };
+        for part in 1..=4 {
+            let mut reply = Some(half.clone());
+            assert_eq!(batch.answer(|_| reply.take()), part == 4);
+        }
+        let is_kept = |item: &Item| matches!(item, Item::Known(Reply::Bulk(_)));
+        let kept = Vec::from_iter(batch.items.iter().map(is_kept));
+        assert_eq!(kept, [true, true, false, false]);
     }
 }

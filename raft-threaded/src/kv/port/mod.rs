@@ -43,7 +43,7 @@ pub use self::options::ClientLimits;
 use self::programs::{Programs, View};
 use self::quota::Quota;
 use self::reserve::{Place, SILENT_GRACE};
-use self::turn_budget::TurnBudget;
+use self::turn_budget::{TIME_MAX, TurnBudget};
 use crate::base::clock::{self, span};
 use crate::base::inbox::Wakeup;
 use crate::base::log_limit::LogLimit;
@@ -310,10 +310,13 @@ impl RespFront {
     }
 
     fn begin_program(&mut self, token: Token, mut program: Program, status: GetStatus<'_>) {
-        if let Program::Batch(batch) = &mut program {
-            let Some(connection) = self.connections.get_mut(&token) else {
-                return;
-            };
+        let Some(connection) = self.connections.get_mut(&token) else {
+            return;
+        };
+        // The transaction is no longer open if an earlier turn has begun with it.
+        if let Program::Batch(batch) = &mut program
+            && connection.transaction.is_open()
+        {
             match connection.transaction.exec() {
                 Ok((watched, _)) => batch.watched = watched,
                 Err(error) => return connection.answer(Reply::Error(error)),
@@ -323,16 +326,39 @@ impl RespFront {
             if batch.items.iter().any(is_flush) {
                 log_flush(connection);
             }
-            batch.answer(|local| self.answer_here(token, local, status));
         }
-        if let Some(connection) = self.connections.get_mut(&token) {
-            if program.has_script() {
-                connection.set_subject(Subject::Script);
-            }
-            let slot = connection.asked(Waiting::of_program(&program));
-            self.programs
-                .begin((token, slot), program, connection.reads, self.due.now);
+        let is_answered = self.answer_queued(token, &mut program, status);
+        let Some(connection) = self.connections.get_mut(&token) else {
+            return;
+        };
+        if !is_answered {
+            connection.held = Some(Parsed::Program(program));
+            return;
         }
+        if program.has_script() {
+            connection.set_subject(Subject::Script);
+        }
+        let slot = connection.asked(Waiting::of_program(&program));
+        self.programs
+            .begin((token, slot), program, connection.reads, self.due.now);
+    }
+
+    /// Executes the commands of a transaction that this node answers alone, for the time of a turn. Returns whether none is left.
+    fn answer_queued(
+        &mut self,
+        token: Token,
+        program: &mut Program,
+        status: GetStatus<'_>,
+    ) -> bool {
+        let Program::Batch(batch) = program else {
+            return true;
+        };
+        let mut until = None;
+        batch.answer(|local| {
+            let now = clock::now();
+            let has_time = now < *until.get_or_insert(now + TIME_MAX);
+            has_time.then(|| self.answer_here(token, local, status))
+        })
     }
 }
 

@@ -157,6 +157,20 @@ fn a_slow_local_command_ends_the_turn_of_its_connection() {
 }
 
 #[test]
+fn a_transaction_that_needs_several_turns_counts_as_memory_of_its_client() {
+    const LISTS: usize = 2_000;
+    let mut port = BusyPort::new(100, "");
+    let lists = "CLIENT LIST\r\n".repeat(LISTS);
+    let transaction = format!("MULTI\r\n{lists}EXEC\r\n");
+    port.clients[0].write_all(transaction.as_bytes()).unwrap();
+    // A line of a list is longer than 100 bytes, so this is less than half of the replies.
+    while port.front.due.budget.in_use()[0] < (LISTS * 100 * 50) as u64 {
+        port.turn();
+        assert!(port.front.programs.is_idle(), "the transaction has begun");
+    }
+}
+
+#[test]
 fn an_operator_in_a_reserved_place_does_not_wait_for_a_rotation() {
     let mut port = BusyPort::new(20, &"GET a\r\n".repeat(TURN_COMMANDS));
     port.connect("CLIENT KILL ID 999\r\n");

@@ -1,5 +1,6 @@
 //! `CLIENT LIST`, `INFO`, `KILL`, `SETINFO`, `NO-EVICT` and `NO-TOUCH`, in the format of Redis 7.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
@@ -54,7 +55,7 @@ fn list(words: &[Bytes], connections: &Connections, now: Time) -> Result<Reply, 
             Box::new(move |_| normal)
         }
         [option, ids @ ..] if is(option, "ID") && !ids.is_empty() => {
-            let ids: Option<Vec<u64>> = ids.iter().map(|id| number(id)).collect();
+            let ids: Option<BTreeSet<u64>> = ids.iter().map(|id| number(id)).collect();
             let ids = ids.ok_or("ERR Invalid client ID")?;
             Box::new(move |connection| ids.contains(&connection.id))
         }

@@ -32,7 +32,7 @@ use super::FULL;
 use super::notes::{Event, Subject};
 use super::reserve::Place;
 use crate::kv::parse::table::has_subcommands;
-use crate::kv::parse::{Local, Parsed, Reads};
+use crate::kv::parse::{Local, Parsed, Program, Reads};
 use crate::kv::resp::{Limits, Parser, Protocol, Reply, Request as Words};
 use crate::kv::store::{KvQuery, KvStore};
 use crate::net::stream::Stream;
@@ -104,7 +104,7 @@ pub(crate) struct Connection {
     pub(super) active: Time,
     /// When the connection was ended with an error. The client can still read it; its input is discarded.
     cut: Option<Time>,
-    /// A command that must wait until pending requests of another kind are complete.
+    /// A command that must wait until pending requests of another kind are complete, or a transaction that needs another turn.
     pub(super) held: Option<Parsed>,
     readable: bool,
     /// The client has closed its side; reading continues until the end of the stream.
@@ -493,7 +493,10 @@ impl Connection {
     /// Returns the memory for the received and for the unsent bytes.
     pub(super) fn buffered(&self) -> (usize, usize) {
         // A growing buffer may be twice as large as its contents.
-        let input = self.input.capacity() + self.partial + self.transaction.bytes();
+        let mut input = self.input.capacity() + self.partial + self.transaction.bytes();
+        if let Some(Parsed::Program(Program::Batch(batch))) = &self.held {
+            input += batch.bytes();
+        }
         (input, self.unsent_bytes())
     }
 
@@ -641,7 +644,7 @@ impl Connection {
     }
 
     fn is_complete(&self) -> bool {
-        self.closing && self.replies.is_empty()
+        self.closing && self.replies.is_empty() && self.held.is_none()
     }
 
     /// Writes pending output; returns false if the client is gone or the connection is complete.

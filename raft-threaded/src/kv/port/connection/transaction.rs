@@ -1,7 +1,7 @@
 //! The transaction of a connection: `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`.
 //!
 //! The commands between `MULTI` and `EXEC` are queued on the connection and become one entry of the log, so no other
-//! command runs in between. `WATCH` reads the indexes of the entries that last wrote some keys. If one of the keys is
+//! command uses the data in between. `WATCH` reads the indexes of the entries that last wrote some keys. If one of the keys is
 //! written before the transaction is applied, nothing is executed, and `EXEC` returns null.
 //!
 //! A transaction with commands that the log does not know, such as scripts, is a [`Program`] itself.
@@ -196,13 +196,16 @@ impl Transaction {
         match &mut self.queued {
             Some(Queued {
                 items,
+                bytes,
                 failed: false,
-                ..
             }) if parsed == Parsed::Exec && !items.iter().all(is_plain) => {
                 let items = core::mem::take(items);
                 // An earlier `WATCH` may still be in progress: `watched` follows when the program begins.
-                let watched = Watched::default();
-                Parsed::Program(Program::Batch(Batch { watched, items }))
+                Parsed::Program(Program::Batch(Batch {
+                    items,
+                    queued_bytes: core::mem::take(bytes),
+                    ..Batch::default()
+                }))
             }
             _ => parsed,
         }

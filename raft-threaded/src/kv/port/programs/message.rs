@@ -111,6 +111,7 @@ pub(super) fn to_program(value: Reply, has_scripts: bool) -> Option<Program> {
     Some(Program::Batch(Batch {
         watched: Watched::decode(&watched.into_bytes()?).ok()?,
         items: items.collect::<Option<_>>()?,
+        ..Batch::default()
     }))
 }
 
