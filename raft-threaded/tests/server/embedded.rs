@@ -12,7 +12,7 @@ use raft_threaded::{
     StopError, init, init_joiner,
 };
 
-use crate::support::{Counter, add, eventually, free_port};
+use crate::support::{Counter, LONG_ELECTION_TIMEOUT, add, eventually, free_port};
 
 fn seat(folder: &Path, node: u64) -> Seat {
     Seat {
@@ -28,10 +28,14 @@ fn seats(folder: &Path, nodes: u64) -> Vec<Seat> {
     seats
 }
 
-fn start(seat: &Seat) -> Server<Counter> {
+fn options_of(seat: &Seat) -> ServerOptions {
     let port: u16 = seat.address.rsplit_once(':').unwrap().1.parse().unwrap();
     let listen = SocketAddr::from(([127, 0, 0, 1], port));
-    Server::start(ServerOptions::new(&seat.data, listen), Counter::default()).unwrap()
+    ServerOptions::new(&seat.data, listen)
+}
+
+fn start(seat: &Seat) -> Server<Counter> {
+    Server::start(options_of(seat), Counter::default()).unwrap()
 }
 
 #[test]
@@ -242,6 +246,11 @@ fn new_addresses_are_normalized_or_refused() {
 
 #[test]
 fn a_program_can_change_members_and_transfer_leadership() {
+    let start = |seat: &Seat| {
+        let mut options = options_of(seat);
+        options.node.election_timeout = LONG_ELECTION_TIMEOUT;
+        Server::start(options, Counter::default()).unwrap()
+    };
     let folder = tempfile::tempdir().unwrap();
     let seats = seats(folder.path(), 1);
     let first = start(&seats[0]);

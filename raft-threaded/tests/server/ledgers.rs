@@ -16,6 +16,8 @@ pub(crate) struct Ledgers {
     pub(crate) network: Network,
     pub(crate) servers: BTreeMap<u64, Server<Simple<Ledger>>>,
     pub(crate) addresses: BTreeMap<u64, String>,
+    /// The options of the servers that start from now on.
+    pub(crate) server_options: NetworkOptions,
     configure: fn(&mut ClientPort),
 }
 
@@ -37,10 +39,13 @@ impl Ledgers {
     }
 
     pub(crate) fn with(nodes: u64, configure: fn(&mut ClientPort)) -> Self {
+        let mut server_options = NetworkOptions::default();
+        server_options.node.request_timeout = raft_core::Span::from_millis(1_000);
         let mut cluster = Self {
             network: Network::new().unwrap(),
             servers: BTreeMap::new(),
             addresses: BTreeMap::new(),
+            server_options,
             configure,
         };
         let ids: Vec<_> = (1..=nodes).map(NodeId).collect();
@@ -52,8 +57,7 @@ impl Ledgers {
     }
 
     fn run(&mut self, node: u64, disk: MemoryDisk) {
-        let mut options = NetworkOptions::default();
-        options.node.request_timeout = raft_core::Span::from_millis(1_000);
+        let options = self.server_options.clone();
         let server = self
             .network
             .start(options, disk, Simple(Ledger::default()))

@@ -36,6 +36,9 @@ pub use self::scarce::{Scarce, lose_follower, scarce_cluster};
 /// Time limit after which a test fails. No other result depends on it.
 const PATIENCE: Duration = Duration::from_secs(60);
 
+/// The election timeout of tests that rely on which node leads. With the default, a busy machine causes elections of its own.
+pub const LONG_ELECTION_TIMEOUT: raft_core::Span = raft_core::Span::from_millis(2_000);
+
 /// Calls `ask` until it returns a value.
 pub fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
     #[expect(

@@ -24,7 +24,9 @@ use raft_threaded::{
 };
 use tempfile::TempDir;
 
-use crate::support::{Authority, Numbers, eventually, free_port, next_number};
+use crate::support::{
+    Authority, LONG_ELECTION_TIMEOUT, Numbers, eventually, free_port, next_number,
+};
 
 /// The number at which the replicas on host 1 panic.
 pub(crate) const POISON: u64 = 666;
@@ -93,6 +95,13 @@ impl Hosts {
     /// Starts hosts, with TLS and passwords if they are protected.
     pub(crate) fn start(count: u64, is_protected: bool) -> Self {
         Self::start_with(count, is_protected, |_| {})
+    }
+
+    /// Starts hosts that keep their leaders on a busy machine.
+    fn with_long_timeout(count: u64) -> Self {
+        Self::start_with(count, false, |options| {
+            options.node.election_timeout = LONG_ELECTION_TIMEOUT;
+        })
     }
 
     fn start_with(count: u64, is_protected: bool, adjust: impl Fn(&mut HostOptions)) -> Self {
@@ -241,7 +250,7 @@ fn one_protected_port_keeps_the_commands_and_events_of_groups_apart() {
 
 #[test]
 fn an_administrator_acts_on_one_group() {
-    let hosts = Hosts::start(3, false);
+    let hosts = Hosts::with_long_timeout(3);
     hosts.create(1, &[1, 2]);
     hosts.create(2, &[2, 3]);
     push(&hosts.client(1), 10);

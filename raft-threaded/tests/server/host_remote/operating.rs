@@ -9,7 +9,7 @@ use std::time::Duration;
 use crossbeam_channel::unbounded;
 use raft_core::groups::{GroupHosts, GroupInfo, Obstacle};
 use raft_core::replica::{Described, Simple};
-use raft_core::{ClusterId, GroupId, NodeId, Span};
+use raft_core::{ClusterId, GroupId, NodeId};
 use raft_threaded::{AdminError, HostAdmin, Password, RemoteError, RemoteHosts, init_host};
 
 use super::{Hosts, List, PATIENCE, push, start_host};
@@ -219,10 +219,7 @@ impl Drop for SetOnDrop<'_> {
 fn a_rolling_restart_fails_no_request_and_causes_no_election_by_timeout() {
     // `RAFT_ROLLING_GROUPS` sets another number.
     let groups = std::env::var("RAFT_ROLLING_GROUPS").map_or(30, |text| text.parse().unwrap());
-    // A busy machine must not cause elections of its own.
-    let mut hosts = Hosts::start_with(3, false, |options| {
-        options.node.election_timeout = Span::from_millis(2_000)
-    });
+    let mut hosts = Hosts::with_long_timeout(3);
     let remote = hosts.fill(groups);
     let admin = remote.admin();
     let (is_over, rounds) = (AtomicBool::new(false), AtomicU64::new(0));
