@@ -57,10 +57,9 @@ impl Ledgers {
     }
 
     fn run(&mut self, node: u64, disk: MemoryDisk) {
-        let options = self.server_options.clone();
         let server = self
             .network
-            .start(options, disk, Simple(Ledger::default()))
+            .start(self.server_options, disk, Simple(Ledger::default()))
             .unwrap();
         let mut port = ClientPort::new("127.0.0.1:0".parse().unwrap());
         (self.configure)(&mut port);
