@@ -92,12 +92,16 @@ fn entries_applied_during_a_snapshot_count_towards_the_next() {
 
 /// Lets node 2 request a part of the latest snapshot.
 fn fetch(subject: &mut Subject<Journal>) -> ReadChunk {
+    fetch_part(subject, Session::default(), None)
+}
+
+fn fetch_part(subject: &mut Subject<Journal>, session: Session, id: Option<EntryId>) -> ReadChunk {
     let question = Body::FetchSnapshot {
-        id: None,
+        id,
         at_least: Index(1),
         offset: 0,
     };
-    let outputs = subject.receive(2, Session::default(), question);
+    let outputs = subject.receive(2, session, question);
     let read = outputs.iter().find_map(|output| match output {
         Output::ReadChunk(read) => Some(*read),
         _ => None,
@@ -138,6 +142,25 @@ fn an_old_snapshot_is_kept_while_a_peer_fetches_it() {
         dropped.extend(retained(&outputs).into_iter().map(|keep| (due, keep)));
     }
     assert_eq!(dropped, [(end, vec![new])]);
+}
+
+#[test]
+fn a_peer_that_asks_for_a_removed_snapshot_learns_that_it_is_gone() {
+    let mut subject = leader(Options {
+        check_invariants: true,
+        ..Options::default()
+    });
+    let (old, _) = take(&mut subject);
+    subject.write(1);
+    let (new, outputs) = take(&mut subject);
+    assert_eq!(retained(&outputs), [[new]]);
+
+    let read = fetch_part(&mut subject, LEADS, Some(old));
+    // The request has a deadline until the disk answers. The invariants check that this drain does not skip it.
+    assert_eq!(sent(&subject.tell(Input::Tick)), []);
+    let outputs = subject.act(|replica, at| replica.chunk_read(at, &read, None));
+    assert_eq!(sent(&outputs), [(2, LEADS, Body::NoSnapshot)]);
+    assert!(taken(&outputs).is_empty(), "the latest one is intact");
 }
 
 /// Regression: a leader offered its damaged snapshot for ever. Here, nothing was written since it was taken.

@@ -65,6 +65,19 @@ fn a_transfer_without_a_target_avoids_nodes_whose_state_machines_hang() {
     assert_eq!(net.outcome(request), Outcome::Rejected(refusal));
 }
 
+/// Under load, every state machine lags a little.
+#[test]
+fn a_state_machine_may_lag_for_an_election_timeout_before_its_node_is_avoided() {
+    for (lag, next) in [(240, 2), (400, 3)] {
+        let mut net = Net::led(3);
+        net.hung.insert(2);
+        net.write(1);
+        net.pass(ms(lag));
+        net.transfer(1, None);
+        assert_eq!(net.leader(), Some(next), "after {lag} ms");
+    }
+}
+
 #[test]
 fn a_node_with_a_wrong_state_hands_over_but_still_votes_and_stores() {
     let mut net = Net::with_priorities(&[2, 1, 1]);
