@@ -66,6 +66,8 @@ impl Node {
     }
 
     /// Returns a saved node. Its commands are stand-ins of the same size.
+    // Only programs that read recordings compile the decoder.
+    #[inline]
     pub(crate) fn load(bytes: &[u8]) -> Result<Self, DecodeError> {
         decode_large(bytes).map(|Loaded(node)| node)
     }

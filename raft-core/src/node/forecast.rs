@@ -93,6 +93,8 @@ impl Node {
     /// If the copy does anything else than was forecast.
     #[doc(hidden)]
     #[cold]
+    // Only programs with groups compile the cloning and hashing of a node.
+    #[inline]
     pub fn check_forecast(&self) -> bool {
         let forecast = self.forecast();
         let inputs = self.inputs_of(forecast);

@@ -42,11 +42,13 @@ impl Archive {
     /// # Errors
     ///
     /// If the file is damaged, incomplete, something else, or from another version.
+    #[inline]
     pub fn add(&mut self, name: &str, file: &Bytes) -> Result<(), RecordingError> {
         self.add_within(name, file.clone(), DEPTH_MAX)
     }
 
     /// Adds the contents of a file in which attachments may be nested `depth` levels deep.
+    #[inline]
     fn add_within(&mut self, name: &str, file: Bytes, depth: u8) -> Result<(), RecordingError> {
         if file.starts_with(MAGIC) {
             return self.add_attachments(name, file, depth);
@@ -76,6 +78,7 @@ impl Archive {
 
     /// Adds the attachments of which `rest` consists. One whose content cannot be read is listed as unreadable. Only damage around
     /// the contents, or too deep a nesting, is an error.
+    #[inline]
     fn add_attachments(
         &mut self,
         name: &str,

@@ -259,6 +259,7 @@ impl Context {
     }
 
     /// Takes a message with an empty content.
+    #[inline]
     fn take_envelope(&mut self, rest: &mut &[u8]) -> Result<Box<Envelope>, DecodeError> {
         let number: usize = take_value(rest)?;
         let place = Some(number / 2).filter(|place| *place < self.peers.len());
@@ -286,6 +287,7 @@ impl Context {
     }
 
     /// Takes the next call, and the digest of its actions if there were any.
+    #[inline]
     pub(super) fn take(&mut self, rest: &mut &[u8]) -> Result<(Call, Option<u32>), DecodeError> {
         let (mut call, digest) = self.take_outline(rest)?;
         if let Some((&COMMANDS, after)) = rest.split_first() {
@@ -295,6 +297,7 @@ impl Context {
         Ok((call, digest))
     }
 
+    #[inline]
     fn take_outline(&mut self, rest: &mut &[u8]) -> Result<(Call, Option<u32>), DecodeError> {
         let mut kind: u8 = take_value(rest)?;
         if kind == TIME {
@@ -333,6 +336,7 @@ impl Context {
         Ok((call, None))
     }
 
+    #[inline]
     fn take_input(&mut self, kind: u8, rest: &mut &[u8]) -> Result<Input, DecodeError> {
         Ok(match kind {
             RECEIVE => {
@@ -360,6 +364,7 @@ impl Context {
         })
     }
 
+    #[inline]
     fn take_other(&self, rest: &mut &[u8]) -> Result<Call, DecodeError> {
         let at = Time(self.now.0);
         Ok(match take_value(rest)? {

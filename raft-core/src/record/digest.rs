@@ -63,6 +63,7 @@ impl Hasher for Digest {
 }
 
 /// Returns the digest of a node's state, without what only operators see.
+#[inline]
 pub(super) fn of_node(node: &Node) -> u32 {
     let mut digest = Digest::default();
     node.hash(&mut digest);

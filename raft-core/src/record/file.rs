@@ -132,11 +132,13 @@ impl Recording {
     /// # Errors
     ///
     /// If the file is damaged, incomplete, something else, or from another version.
+    #[inline]
     pub fn read(file: &Bytes) -> Result<Self, RecordingError> {
         Self::with_rest(file).map(|(recording, _)| recording)
     }
 
     /// Does the same as [`Recording::read`], and also returns the bytes of the attachments.
+    #[inline]
     pub(super) fn with_rest(file: &Bytes) -> Result<(Self, Bytes), RecordingError> {
         let mut rest = file.clone();
         check_version(&mut rest)?;
@@ -183,6 +185,7 @@ impl Recording {
 
     /// Runs the node again, from the first call.
     #[must_use]
+    #[inline]
     pub fn replay(&self) -> Replay<'_> {
         Replay::new(&self.parts)
     }
@@ -252,6 +255,7 @@ pub(super) fn section(rest: &mut Bytes, what: &str) -> Result<Bytes, RecordingEr
 }
 
 /// Decodes a part without running it, and returns its checkpoint.
+#[inline]
 fn check_part(part: &Bytes) -> Result<Node, DecodeError> {
     let (node, mut context, mut rest) = open_part(part)?;
     while !rest.is_empty() {
@@ -261,6 +265,7 @@ fn check_part(part: &Bytes) -> Result<Node, DecodeError> {
 }
 
 /// Returns the checkpoint of a part, the context of its calls, and the calls.
+#[inline]
 pub(super) fn open_part(part: &[u8]) -> Result<(Node, Context, &[u8]), DecodeError> {
     let cut = |needed: u64| DecodeError::Truncated {
         what: "a checkpoint",

@@ -38,6 +38,7 @@
 //!
 //! Invariant: no call is missed. [`RecordedNode`] lends its node only for reading, so every change passes through it.
 
+// The functions that read and replay recordings are `#[inline]`, so that programs which only write them do not compile the decoders.
 mod archive;
 mod call;
 mod commands;

@@ -32,6 +32,7 @@ pub struct Step {
 }
 
 impl<'a> Replay<'a> {
+    #[inline]
     pub(super) fn new(parts: &'a [Bytes]) -> Self {
         let (first, later) = parts
             .split_first()
@@ -52,6 +53,7 @@ impl<'a> Replay<'a> {
     }
 
     /// Continues with the next part. Returns whether the node is in the state that its checkpoint has; `None` after the last part.
+    #[inline]
     fn next_part(&mut self) -> Option<bool> {
         let (next, later) = self.later.split_first()?;
         let (node, context, calls) = open(next);
@@ -67,6 +69,7 @@ impl<'a> Replay<'a> {
     }
 
     /// Makes a recorded call on the node, and returns its actions.
+    #[inline]
     fn run(&mut self, call: Call) -> Vec<Action> {
         let mut actions = Vec::new();
         match call {
@@ -108,6 +111,7 @@ impl<'a> Replay<'a> {
 impl Iterator for Replay<'_> {
     type Item = Step;
 
+    #[inline]
     fn next(&mut self) -> Option<Step> {
         let mut is_same = true;
         while self.calls.is_empty() {
@@ -125,6 +129,7 @@ impl Iterator for Replay<'_> {
     }
 }
 
+#[inline]
 fn open(part: &[u8]) -> (Node, Context, &[u8]) {
     checked(open_part(part))
 }

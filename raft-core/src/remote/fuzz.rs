@@ -1,4 +1,6 @@
 //! Runs a port and a client on arbitrary frames. Tests and the fuzz target `client_frames` use it.
+//!
+//! Its functions are `#[inline]`, so that other programs do not compile them.
 
 use alloc::vec::Vec;
 
@@ -73,6 +75,7 @@ struct Pair {
 /// # Panics
 ///
 /// If either panics, a request does not end exactly once, or the port keeps memory without clients.
+#[inline]
 pub fn check_bytes(bytes: &[u8], piece: usize) {
     check_client_frames(bytes, piece);
     for group in [None, Some(GROUP)] {
@@ -103,6 +106,7 @@ pub fn check_bytes(bytes: &[u8], piece: usize) {
 
 impl Pair {
     /// Creates a port, and a client that has begun a command, two queries and two polls. With a group, the port is that of a host.
+    #[inline]
     fn new(group: Option<GroupId>) -> Self {
         let mut options = PortOptions::new(NodeId(1));
         options.is_host = group.is_some();
@@ -136,6 +140,7 @@ impl Pair {
     }
 
     /// Takes the step that `action` chooses: either end receives the frame, time passes, or the latest work ends.
+    #[inline]
     fn act(&mut self, action: u8, injected: &BytesMut) {
         let now = self.now;
         match action % 6 {
@@ -153,6 +158,7 @@ impl Pair {
     }
 
     /// Gives the port the response to its latest work, if it has any.
+    #[inline]
     fn end_work(&mut self, response: Response) {
         if let Some(work) = self.works.pop() {
             self.port.handle(self.now, PortInput::Done(work, response));
@@ -162,6 +168,7 @@ impl Pair {
     /// Drains the client and passes its bytes to the port, and then the other way round. A new link replaces the previous one.
     ///
     /// The port needs no tick: each input sets its clock, even one for an unknown link, and the drain runs its timers.
+    #[inline]
     fn exchange(&mut self) {
         let mut outputs = Vec::new();
         self.client.handle(self.now, ClientInput::Tick);

@@ -97,6 +97,8 @@ impl Request {
     }
 
     /// Returns the request, and the part of the upload.
+    // Only programs with a client port compile the decoder.
+    #[inline]
     pub(super) fn decode(bytes: &Bytes) -> Result<(Self, Bytes), serde_json::Error> {
         // JSON contains no zero byte, so the first one ends the request.
         let Some(end) = bytes.iter().position(|byte| *byte == 0) else {

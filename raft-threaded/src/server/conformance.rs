@@ -109,6 +109,8 @@ struct Writer(Vec<usize>);
 
 impl Writer {
     /// Writes commands through one server, and returns when all are committed.
+    // Only programs that run the check compile a client for `Journal`.
+    #[inline]
     fn write(&mut self, client: &Client<Journal>, lengths: &[usize]) {
         let mut session = client.session(STEP_TIMEOUT);
         for length in lengths {
@@ -121,6 +123,8 @@ impl Writer {
     }
 }
 
+// Only programs that run the check compile a client for `Journal`.
+#[inline]
 fn expect(server: &Server<Journal>, journal: &[usize]) {
     let found = until("a query is not answered", || server.client().query(()).ok());
     assert_eq!(found, journal, "a server has other data than was written");
