@@ -2,7 +2,7 @@
 const { randomUUID } = require('crypto');
 const Redlock = require('redlock');
 
-const TEMPORARY = /^(CLUSTERDOWN|UNKNOWN) /;
+const TEMPORARY = /^(BUSY|CLUSTERDOWN|UNKNOWN) /;
 const LOST = /Socket closed|socket has been closed|Connection is closed|connection close|ECONNREFUSED|ECONNRESET|EPIPE|offline/i;
 const pause = attempt => Math.min(attempt * 50, 1000);
 const sleep = milliseconds => new Promise(done => setTimeout(done, milliseconds));

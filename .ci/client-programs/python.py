@@ -21,7 +21,7 @@ from redis.retry import Retry
 
 
 def is_temporary(error):
-    return not isinstance(error, ResponseError) or error.status_code in ("CLUSTERDOWN", "UNKNOWN")
+    return not isinstance(error, ResponseError) or error.status_code in ("BUSY", "CLUSTERDOWN", "UNKNOWN")
 
 
 # As in docs/clients.md.

@@ -42,7 +42,7 @@ async fn connect(port: u16) -> ConnectionManager {
 }
 
 fn is_temporary(error: &RedisError) -> bool {
-    let codes = ["CLUSTERDOWN", "UNKNOWN"];
+    let codes = ["BUSY", "CLUSTERDOWN", "UNKNOWN"];
     error.is_io_error()
         || error.code().is_some_and(|code| codes.contains(&code))
         // Iterators report an error of the server as a reply of the wrong type.
