@@ -21,11 +21,22 @@ async function repeated(what) {
 
 function ioredis(port) {
   const Redis = require('ioredis');
+  const errorCounts = new WeakMap();
+  let highestCount = 0; // since the latest pause
   const settings = {
     port,
-    retryStrategy: pause,
-    // 2: connect again, and repeat the command.
-    reconnectOnError: error => (TEMPORARY.test(error.message) ? 2 : false),
+    retryStrategy(failedConnections) {
+      const attempt = Math.max(failedConnections, highestCount);
+      highestCount = 0;
+      return pause(attempt);
+    },
+    reconnectOnError({ message, command }) {
+      const count = (errorCounts.get(command.args) ?? 0) + 1;
+      if (count === 20 || !TEMPORARY.test(message)) return false;
+      errorCounts.set(command.args, count);
+      highestCount = Math.max(highestCount, count);
+      return 2; // connect again, and repeat the command
+    },
   };
   const client = new Redis(settings);
   // Repeated alone, a command would run after later ones of its pipeline.
@@ -51,6 +62,7 @@ function ioredis(port) {
     },
     del: keys => client.del(keys),
     get: key => client.get(key),
+    eval: script => client.eval(script, 0),
     // WATCH ends with its connection, so nothing may be repeated on another one.
     watcher() {
       const own = new Redis({
@@ -101,6 +113,7 @@ function nodeRedis(createClient, port) {
     }),
     del: keys => repeated(() => client.del(keys)),
     get: key => repeated(() => client.get(key)),
+    eval: script => repeated(() => client.eval(script)),
     watcher() {
       const [own] = connect({ disableOfflineQueue: true });
       return {

@@ -82,6 +82,15 @@ async function locks(redis) {
   }
 }
 
+// A command that is always refused must fail in the end, after pauses that grow.
+async function lastingOverload(redis) {
+  await redis.ready();
+  const begun = performance.now();
+  await assert.rejects(redis.eval("return redis.error_reply('BUSY always')"));
+  // The 19 pauses add up to 9.5 s, and to 0.95 s if they do not grow. A slow machine only makes them longer.
+  assert(performance.now() - begun > 5000, 'the pauses grow');
+}
+
 async function main() {
   const redis = connect[name](balancer);
   await redis.ready();
@@ -97,7 +106,8 @@ async function main() {
     await direct.ready();
     await locks(direct);
   });
-  const [first, second] = await Promise.all([transactions(redis), transactions(redis), everything(), ...directly]);
+  const refused = lastingOverload(connect[name](balancer));
+  const [first, second] = await Promise.all([transactions(redis), transactions(redis), everything(), refused, ...directly]);
   const counted = Number(await redis.get(key('counter')));
   console.log(`${name}: ${first + second} transactions, ${held.taken} locks`);
   // A transaction whose reply was lost may have been executed.
