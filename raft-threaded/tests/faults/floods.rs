@@ -17,7 +17,12 @@ fn leader_survives(load: impl FnOnce(&mut [Client])) {
     let leader = &cluster.nodes[leader];
     let term = leader.status("term").unwrap();
 
-    let connect = |_| Client::connect(leader.client).unwrap();
+    let connect = |_| {
+        let client = Client::connect(leader.client).unwrap();
+        // Connections are served in rotation, so a single reply can wait for half of the whole load.
+        client.wait_longer().unwrap();
+        client
+    };
     load(&mut Vec::from_iter((0..CLIENTS).map(connect)));
     assert_eq!(leader.status("term").unwrap(), term);
 }
@@ -54,7 +59,6 @@ fn a_leader_survives_a_transaction_of_slow_local_commands() {
     const LISTS: usize = 4_000;
     leader_survives(|clients| {
         let client = &mut clients[0];
-        client.wait_longer().unwrap();
         let Value::Integer(id) = client.call(&["CLIENT", "ID"]).unwrap() else {
             panic!("an id is a number");
         };
