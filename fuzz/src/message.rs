@@ -1,6 +1,6 @@
 //! Fuzzes the decoder of messages, which may come from any program.
 
-use raft_core::groups::{GroupsInput, Packet};
+use raft_core::groups::{GroupsInput, HostMessage, Packet};
 use raft_core::{Bytes, NodeId, codec};
 
 use crate::host::Host;
@@ -32,12 +32,34 @@ pub fn decode_message(bytes: &[u8]) {
     }
 }
 
-/// Decodes a packet, and checks that it survives encoding. A message between hosts has only one encoding.
+/// Decodes a packet, and checks that it survives encoding.
+///
+/// The encodings of a message between hosts differ only in the order within sets and maps. Those of a group's message may also
+/// differ in the first index of an empty run of entries.
 fn decode_packet(frame: &Bytes) -> Option<Packet> {
     let packet = Packet::decode(frame).ok()?;
     let mut written = Vec::new();
     packet.encode(&mut written);
-    assert!(written == *frame || matches!(packet, Packet::Group(_)));
+    match &packet {
+        Packet::Group(_) => assert_eq!(written.len(), frame.len()),
+        Packet::Host(message) if may_contain_sets(message) => {
+            assert_eq!(sorted(&written), sorted(frame))
+        }
+        Packet::Host(_) => assert_eq!(written, *frame),
+    }
     assert_eq!(Packet::decode(&written.into()).as_ref(), Ok(&packet));
     Some(packet)
+}
+
+/// Returns whether the message belongs to a procedure. Only these carry sets and maps, which the decoder accepts in any order.
+fn may_contain_sets(message: &HostMessage) -> bool {
+    // The kind of the message is private.
+    let text = format!("{message:?}");
+    text.contains("content: Order(") || text.contains("content: Answer(")
+}
+
+fn sorted(bytes: &[u8]) -> Vec<u8> {
+    let mut bytes = bytes.to_vec();
+    bytes.sort_unstable();
+    bytes
 }

@@ -1,6 +1,8 @@
 //! Runs all targets without a fuzzer, on the saved inputs and on random bytes.
 
 use quickcheck::{Arbitrary, Gen};
+use raft_core::codec::DecodeError;
+use raft_core::groups::Packet;
 use raft_fuzz::{TARGETS, corpus};
 
 /// Largest random input, long enough for several events in a node or cluster.
@@ -28,4 +30,23 @@ fn random_inputs_pass_every_target() {
             target(&bytes);
         }
     }
+}
+
+/// The target `decode_message` allows a second encoding for this reason.
+#[test]
+fn a_packet_may_list_members_in_any_order_but_not_twice() {
+    // The answer of a host to a procedure, with one group of two voters. A voter is a node and a store.
+    let frame = |voters: [[u8; 2]; 2]| {
+        let head = [1, 20, 0, 9, 0, 0, 0, 1, 0, 0, 2];
+        [&head, voters.as_flattened(), &[0; 14]].concat()
+    };
+    let (first, second) = ([1, 7], [2, 8]);
+
+    let packet = Packet::decode(&frame([second, first]).into()).expect("a packet");
+    let mut written = Vec::new();
+    packet.encode(&mut written);
+    assert_eq!(written, frame([first, second]));
+
+    let repeated = Packet::decode(&frame([first, first]).into());
+    assert!(matches!(repeated, Err(DecodeError::NotCanonical { .. })));
 }
