@@ -202,7 +202,8 @@ impl Program {
         match self {
             Self::Computed(computed) => computed.bytes(),
             Self::Command(words) => words.iter().map(Bytes::len).sum(),
-            Self::Batch(_) | Self::Stale(_) => unreachable!("a transaction contains none"),
+            Self::Batch(batch) => batch.bytes(),
+            Self::Stale(program) => program.bytes(),
             Self::Script(script) => script.bytes(),
         }
     }

@@ -168,9 +168,9 @@ pub(crate) fn next(
     };
     let is_watch = matches!(parsed, Ok(Parsed::Watch(_)));
     Some(match parsed.and_then(allowed) {
-        Ok(parsed) if connection.transaction.takes(&parsed) => {
-            Err(connection.transaction.queue(parsed))
-        }
+        Ok(parsed) if connection.transaction.takes(&parsed) => Err(connection
+            .transaction
+            .queue(parsed, connection.last_overhead)),
         Ok(parsed) => Ok(connection.transaction.compile(parsed)),
         Err(reply) => {
             connection.transaction.fail();

@@ -205,7 +205,7 @@ impl RespFront {
             self.check_memory_for(token, &reply);
         }
         if let Some(connection) = self.connections.get_mut(&token) {
-            connection.replied(slot, reply, Effect::Done, &mut self.slow);
+            connection.completed(slot, reply, &mut self.slow);
             self.due.note(token, connection);
         }
     }
@@ -338,7 +338,7 @@ impl RespFront {
         if program.has_script() {
             connection.set_subject(Subject::Script);
         }
-        let slot = connection.asked(Waiting::of_program(&program));
+        let slot = connection.asked_program(&program);
         self.programs
             .begin((token, slot), program, connection.reads, self.due.now);
     }

@@ -170,6 +170,42 @@ fn a_transaction_that_needs_several_turns_counts_as_memory_of_its_client() {
     }
 }
 
+/// Regression: programs did not count once they had begun, so one client could fill the memory of a node without a leader.
+#[test]
+fn waiting_programs_count_as_memory_of_their_client_and_hold_back_its_pipeline() {
+    const LARGE: usize = 17 << 10;
+    let value = "v".repeat(LARGE);
+    let words = " a".repeat(LARGE / size_of::<Bytes>());
+    let limits = ClientLimits {
+        memory_bytes_max: LARGE,
+        ..ClientLimits::default()
+    };
+    for program in [
+        format!("EVAL return 0 {value}\r\n"),
+        format!("EVAL return 0{words}\r\n"),
+        format!("MULTI\r\nEVAL return 0{words}\r\nEXEC\r\n"),
+        format!("SETRANGE a 0 {value}\r\n"),
+        format!("MULTI\r\n{}EXEC\r\n", "CLIENT LIST\r\n".repeat(100)),
+    ] {
+        let mut port = BusyPort::with_limits(1, &program, &limits);
+        let used = |port: &BusyPort| port.front.due.budget.in_use()[0];
+        while port.front.programs.is_idle() {
+            port.turn();
+        }
+        let waiting = used(&port);
+        assert!(!port.front.connections.values().any(Connection::has_room));
+        assert!(!port.cuts_any_after_a_minute());
+
+        // The program times out.
+        let deadline = port.front.programs.next_deadline().unwrap();
+        let programs = &mut port.front.programs;
+        programs.take_requests(&mut port.ids, &mut Vec::new(), deadline);
+        port.front.complete_programs();
+        assert!(used(&port) + LARGE as u64 / 2 < waiting);
+        assert!(port.front.connections.values().all(Connection::has_room));
+    }
+}
+
 #[test]
 fn an_operator_in_a_reserved_place_does_not_wait_for_a_rotation() {
     let mut port = BusyPort::new(20, &"GET a\r\n".repeat(TURN_COMMANDS));
@@ -226,4 +262,25 @@ fn operators_share_a_turn_too() {
     let mut port = BusyPort::new(1, "");
     (0..4).for_each(|_| port.connect(&"EXISTS \"\"\r\n".repeat(TURN_COMMANDS)));
     port.requests(4 * TURN_COMMANDS, ITEMS_MAX + TURN_COMMANDS);
+}
+
+/// Regression: `COMMAND INFO` with 500,000 names blocked a node for a second.
+#[test]
+fn a_command_that_looks_up_too_many_names_is_refused() {
+    let refusal = "-ERR expected at most 10000 names, found 10001\r\n";
+    for (command, names, expected) in [
+        ("COMMAND INFO", 10_000, "*10000\r\n"),
+        ("COMMAND INFO", 10_001, refusal),
+        ("CONFIG GET", 10_001, refusal),
+        ("INFO", 10_001, refusal),
+        ("COMMAND GETKEYS DEL", 10_001, "*10001\r\n"),
+    ] {
+        let mut port = BusyPort::new(1, &format!("{command}{}\r\n", " a".repeat(names)));
+        while port.front.commands == 0 {
+            port.turn();
+        }
+        let mut reply = vec![0; expected.len()];
+        port.clients[0].read_exact(&mut reply).unwrap();
+        assert_eq!(String::from_utf8_lossy(&reply), expected, "{command}");
+    }
 }

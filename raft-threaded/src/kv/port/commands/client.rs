@@ -103,7 +103,7 @@ fn line(connection: &Connection, now: Time) -> String {
         connection.from,
         local.unwrap_or_default(),
         plain(&connection.name),
-        input + output,
+        connection.bytes(),
         plain(&connection.last_command).to_lowercase(),
         plain(&connection.library.name),
         plain(&connection.library.version),

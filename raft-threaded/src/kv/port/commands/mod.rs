@@ -34,8 +34,34 @@ pub(crate) struct NodeView<'a> {
     pub(crate) status: &'a dyn Fn() -> ServerStatus,
 }
 
+/// The maximum number of names that one command looks up. The node sends no heartbeat meanwhile.
+const NAMES_MAX: usize = 10_000;
+
+/// Returns the number of commands, settings or sections that a command asks about.
+fn count_names(local: &Local) -> usize {
+    let after = |subcommand, words: &[Bytes]| match words {
+        [first, names @ ..] if is(first, subcommand) => names.len(),
+        _ => 0,
+    };
+    if let Local::Command(words) = local {
+        after("INFO", words)
+    } else if let Local::Config(words) = local {
+        after("GET", words)
+    } else if let Local::Info(sections) = local {
+        sections.len()
+    } else {
+        0
+    }
+}
+
 /// Executes a local command.
 pub(crate) fn answer(local: &Local, connection: &mut Connection, node: &NodeView<'_>) -> Reply {
+    let names = count_names(local);
+    if names > NAMES_MAX {
+        return Reply::Error(format!(
+            "ERR expected at most {NAMES_MAX} names, found {names}"
+        ));
+    }
     match local {
         Local::Ping(None) => Reply::Simple("PONG"),
         Local::Ping(Some(message)) | Local::Echo(message) => Reply::Bulk(message.clone()),

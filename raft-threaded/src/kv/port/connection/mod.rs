@@ -8,6 +8,7 @@ pub(crate) mod access;
 pub(crate) mod library;
 pub(crate) mod logged_reads;
 mod output;
+mod program_memory;
 mod reply_order;
 pub(crate) mod slowlog;
 pub(crate) mod transaction;
@@ -25,6 +26,7 @@ use self::access::{Access, Database, Permission};
 use self::library::Library;
 use self::logged_reads::Effect;
 use self::output::Output;
+use self::program_memory::ProgramMemory;
 use self::reply_order::Replies;
 use self::slowlog::SlowLog;
 use self::transaction::Transaction;
@@ -53,7 +55,7 @@ const UNSENT_BYTES_MAX: usize = 1 << 20;
 const SCARCE_BYTES: usize = 16 << 10;
 /// The expected size of the first reply.
 const REPLY_BYTES: usize = 1 << 10;
-/// The expected size of the replies to pending commands above which no more are executed.
+/// The size of the pending programs and of the expected replies above which no more commands are executed.
 const EXPECTED_BYTES_MAX: usize = 16 << 20;
 /// The length that is kept of a command's name.
 const COMMAND_BYTES_MAX: usize = 32;
@@ -77,6 +79,8 @@ pub(crate) struct Connection {
     pub(crate) library: Library,
     /// The name of the last command, with its subcommand.
     pub(super) last_command: Vec<u8>,
+    /// The memory of its words beyond their contents. Even an empty word takes some.
+    pub(super) last_overhead: usize,
     /// When the client connected.
     pub(crate) since: Time,
     permission: Permission,
@@ -92,6 +96,7 @@ pub(crate) struct Connection {
     waiting: Option<Waiting>,
     /// The number of requests without a reply.
     pub(super) pending: usize,
+    programs: ProgramMemory,
     /// The size of the largest recent reply.
     reply_bytes: usize,
     /// The memory that the connection may occupy while its client does not read.
@@ -153,6 +158,7 @@ impl Connection {
             name: Bytes::new(),
             library: Library::default(),
             last_command: Vec::new(),
+            last_overhead: 0,
             since: now,
             permission,
             place: Place::Regular,
@@ -163,6 +169,7 @@ impl Connection {
             replies: Replies::default(),
             waiting: None,
             pending: 0,
+            programs: ProgramMemory::default(),
             reply_bytes: REPLY_BYTES,
             share: 0,
             counted: 0,
@@ -303,7 +310,7 @@ impl Connection {
         let unsent_max = self.share.clamp(SCARCE_BYTES, UNSENT_BYTES_MAX);
         // Replies may take as much memory as the commands that wait: execution releases the memory of these.
         let unsent_max = unsent_max.max(self.input.len());
-        let expected = self.pending * self.reply_bytes;
+        let expected = self.pending * self.reply_bytes + self.programs.bytes();
         let expected_max = self.share.clamp(SCARCE_BYTES, EXPECTED_BYTES_MAX);
         self.unsent_bytes() < unsent_max
             && self.pending < PENDING_MAX
@@ -313,7 +320,7 @@ impl Connection {
     /// Returns the memory that the connection occupies.
     pub(crate) fn bytes(&self) -> usize {
         let (input, output) = self.buffered();
-        input + output
+        input + output + self.programs.bytes()
     }
 
     /// Sets the memory that the connection may occupy while its client does not read.
@@ -326,8 +333,9 @@ impl Connection {
 
     /// Returns the state that decides whether the connection must end.
     pub(crate) fn usage(&self, now: Time) -> Use {
-        // A connection that waits behind others for its turn is not idle.
-        let is_queued = (self.ready || self.unsent || self.replied) && self.unread.is_none();
+        // A connection that waits behind others for its turn, or for its programs, is not idle.
+        let waits = self.ready || self.unsent || self.replied || self.programs.bytes() > 0;
+        let is_queued = waits && self.unread.is_none();
         Use {
             bytes: self.bytes(),
             unread: self.unread,
@@ -456,6 +464,7 @@ impl Connection {
             &word[..word.len().min(COMMAND_BYTES_MAX)]
         }
         self.active = now;
+        self.last_overhead = size_of_val(words);
         self.last_command.clear();
         self.last_command.extend_from_slice(start(&words[0]));
         if words.len() > 1 && has_subcommands(&words[0]) {
@@ -587,6 +596,20 @@ impl Connection {
         self.waiting = Some(kind);
         self.pending += 1;
         self.replies.reserve(kind == Waiting::Writes)
+    }
+
+    /// Notes that the last command begins as a program; returns the position of its reply.
+    pub(super) fn asked_program(&mut self, program: &Program) -> Slot {
+        let slot = self.asked(Waiting::of_program(program));
+        self.programs
+            .add(slot, program.bytes() + self.last_overhead);
+        slot
+    }
+
+    /// Stores the reply to a program or a wait.
+    pub(super) fn completed(&mut self, slot: Slot, reply: Reply, slow: &mut SlowLog) {
+        self.programs.release(slot);
+        self.replied(slot, reply, Effect::Done, slow);
     }
 
     /// Notes a read that was sent through the log; returns the position of its reply.

@@ -12,7 +12,7 @@ use crate::kv::resp::Reply;
 use crate::kv::store::KvQuery;
 
 /// The position of a reply on its connection.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Slot(u64);
 
 /// One entry for each command.

@@ -32,6 +32,8 @@ pub(crate) struct Transaction {
 struct Queued {
     items: Vec<Item>,
     bytes: usize,
+    /// The memory of their words beyond the contents. It does not count for `QUEUED_BYTES_MAX`.
+    overhead: usize,
     /// Whether a command was refused, so that `EXEC` must not execute any.
     failed: bool,
 }
@@ -61,7 +63,7 @@ impl Transaction {
             .filter(|queued| !queued.items.is_empty());
         let spare_items = |queued: &Queued| queued.items.capacity() - queued.items.len();
         let queued = queued.map_or(0, |queued| {
-            queued.bytes + spare_items(queued) * size_of::<Item>()
+            queued.bytes + queued.overhead + spare_items(queued) * size_of::<Item>()
         });
         queued + self.watched_bytes + self.watched.0.len() * size_of::<(Bytes, Index)>()
     }
@@ -168,7 +170,7 @@ impl Transaction {
     }
 
     /// Queues a request for `EXEC`.
-    pub(crate) fn queue(&mut self, parsed: Parsed) -> Reply {
+    pub(crate) fn queue(&mut self, parsed: Parsed, overhead: usize) -> Reply {
         let queued = self.queued.get_or_insert_default();
         if let Parsed::Watch(_) = parsed {
             // As in Redis, this does not affect the transaction.
@@ -177,6 +179,7 @@ impl Transaction {
         let error = match Item::of(parsed) {
             Ok(item) => {
                 queued.bytes += item.bytes();
+                queued.overhead += overhead;
                 queued.items.push(item);
                 if queued.bytes <= QUEUED_BYTES_MAX {
                     return Reply::Simple("QUEUED");
@@ -197,13 +200,14 @@ impl Transaction {
             Some(Queued {
                 items,
                 bytes,
+                overhead,
                 failed: false,
             }) if parsed == Parsed::Exec && !items.iter().all(is_plain) => {
                 let items = core::mem::take(items);
                 // An earlier `WATCH` may still be in progress: `watched` follows when the program begins.
                 Parsed::Program(Program::Batch(Batch {
                     items,
-                    queued_bytes: core::mem::take(bytes),
+                    queued_bytes: core::mem::take(bytes) + *overhead,
                     ..Batch::default()
                 }))
             }
@@ -272,8 +276,8 @@ mod tests {
             let mut transaction = Transaction::default();
             transaction.begin();
             let queued = Reply::Simple("QUEUED");
-            assert_eq!(transaction.queue(parsed.clone()), queued);
-            let refused = transaction.queue(parsed);
+            assert_eq!(transaction.queue(parsed.clone(), 0), queued);
+            let refused = transaction.queue(parsed, 0);
             assert!(matches!(refused, Reply::Error(_)), "{refused:?}");
         }
     }
