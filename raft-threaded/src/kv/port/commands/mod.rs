@@ -34,7 +34,7 @@ pub(crate) struct NodeView<'a> {
     pub(crate) status: &'a dyn Fn() -> ServerStatus,
 }
 
-/// The maximum number of names that one command looks up. The node sends no heartbeat meanwhile.
+/// The maximum number of names that a command looks up. The node sends no heartbeat meanwhile.
 const NAMES_MAX: usize = 10_000;
 
 /// Returns the number of commands, settings or sections that a command asks about.
