@@ -194,6 +194,11 @@ pub(crate) fn send(
         connection.set_subject(Subject::Request);
         return Ok((connection.asked_log(query), About::Nothing, request));
     }
+    if let Parsed::Read(query) | Parsed::StaleRead(query) = &parsed
+        && let KvQuery::Scan { count, .. } = query
+    {
+        connection.expect_page(*count);
+    }
     let kind = Waiting::of(&parsed);
     let (about, request) = request(parsed, connection)?;
     let kind = kind.unwrap_or_else(|| unreachable!("requests to the replica have a kind"));

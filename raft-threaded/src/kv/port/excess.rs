@@ -29,9 +29,22 @@ impl RespFront {
     /// Ends the connections of clients that do not read, or that occupy too much memory.
     pub(super) fn end_excessive(&mut self, registry: &Registry) {
         let now = self.due.now;
+        // A connection with new replies is not counted until the next round.
+        for connection in self.connections.values_mut() {
+            self.due.count(connection);
+        }
         let uses = self.connections.iter();
         let uses = uses.map(|(token, connection)| (*token, connection.usage(now)));
+        // Commands that wait for the cluster end by themselves, so no idle client has to make room for them.
+        let waiting = self
+            .connections
+            .values()
+            .map(Connection::waiting_bytes)
+            .sum();
+        self.due.budget.release(waiting);
         let over = self.due.budget.over(now, &uses.collect::<Vec<_>>());
+        // This also schedules the next check while the budget is exceeded.
+        self.due.budget.count(&mut 0, waiting, false, now);
         let mut first = None;
         let mut ended = 0;
         for (token, excess) in over {

@@ -273,6 +273,7 @@ fn a_command_that_looks_up_too_many_names_is_refused() {
         ("COMMAND INFO", 10_001, refusal),
         ("CONFIG GET", 10_001, refusal),
         ("INFO", 10_001, refusal),
+        ("SCRIPT EXISTS", 10_001, refusal),
         ("COMMAND GETKEYS DEL", 10_001, "*10001\r\n"),
     ] {
         let mut port = BusyPort::new(1, &format!("{command}{}\r\n", " a".repeat(names)));
@@ -282,5 +283,50 @@ fn a_command_that_looks_up_too_many_names_is_refused() {
         let mut reply = vec![0; expected.len()];
         port.clients[0].read_exact(&mut reply).unwrap();
         assert_eq!(String::from_utf8_lossy(&reply), expected, "{command}");
+    }
+}
+
+#[test]
+fn waiting_programs_do_not_end_the_transaction_of_another_client() {
+    let limits = ClientLimits {
+        memory_bytes_max: 4 * VALUE_BYTES,
+        ..ClientLimits::default()
+    };
+    let mut port = BusyPort::with_limits(8, "", &limits);
+    let value = "v".repeat(VALUE_BYTES);
+    write!(port.clients[0], "MULTI\r\nSET a {value}\r\n").unwrap();
+    for client in &mut port.clients[1..] {
+        write!(client, "EVAL return 0 {value}\r\n").unwrap();
+    }
+    while port.front.commands < 9 || port.front.connections.values().any(|client| client.ready) {
+        port.turn();
+    }
+    let [used, budget] = port.front.due.budget.in_use();
+    assert!(used > budget);
+    assert!(!port.cuts_any_after_a_minute());
+    assert_eq!(port.front.due.budget.in_use(), [used, budget]);
+}
+
+#[test]
+fn the_words_of_held_and_of_incomplete_commands_count_as_memory_of_their_client() {
+    const WORDS: usize = 5_000;
+    let held = format!("WATCH a\r\nDEL{}\r\n", " a".repeat(WORDS));
+    let incomplete = format!("*{}\r\n{}", WORDS + 1, "$1\r\na\r\n".repeat(WORDS));
+    for input in [held, incomplete] {
+        let mut port = BusyPort::new(1, &input);
+        // A turn fails if no input is left.
+        while port.front.due.budget.in_use()[0] < (WORDS * size_of::<Bytes>()) as u64 {
+            port.turn();
+        }
+    }
+}
+
+/// Regression: a pipeline of 20 kB took 600 MiB.
+#[test]
+fn a_pipeline_of_large_scans_runs_a_few_at_a_time() {
+    for command in ["SCAN", "RAFT.STALE SCAN"] {
+        let mut port = BusyPort::new(1, &format!("{command} 0 COUNT 10000\r\n").repeat(500));
+        port.requests(1, 7);
+        assert!(!port.front.connections.values().any(Connection::has_room));
     }
 }

@@ -130,6 +130,11 @@ impl Parser {
         usize::try_from(length).unwrap_or(usize::MAX)
     }
 
+    /// Returns the memory of the arguments of an incomplete request, beyond their contents.
+    pub(crate) const fn overhead(&self) -> usize {
+        self.arguments.len() * size_of::<Bytes>()
+    }
+
     /// Removes the next complete request from the front of the input; returns `None` if there is none yet.
     ///
     /// # Errors

@@ -32,7 +32,10 @@ pub(crate) fn matches(pattern: &[u8], text: &[u8], budget: &mut u64) -> bool {
         in_pattern = *after;
         in_text = *eaten;
     }
-    pattern[in_pattern..].iter().all(|byte| *byte == b'*')
+    let rest = &pattern[in_pattern..];
+    let stars = rest.iter().take_while(|byte| **byte == b'*').count();
+    *budget = budget.saturating_sub(stars as u64);
+    stars == rest.len()
 }
 
 /// Matches one byte with the start of a pattern; also returns the length of the part that was used.

@@ -7,8 +7,8 @@ use crate::kv::parse::table::{COMMANDS, Spec, is, syntax, wrong_arity};
 use crate::kv::resp::{Limits, Reply};
 use crate::kv::store::{glob, parse_number};
 
-/// The number of steps for a pattern, which is more than any sensible one needs.
-const PATTERN_STEPS: u64 = 10_000;
+/// The number of steps for all patterns and names of a command, which is more than sensible patterns need.
+const PATTERN_STEPS: u64 = 100_000;
 
 /// Returns the reply to `COMMAND` with these arguments.
 ///
@@ -58,8 +58,9 @@ fn list(filter: &[Bytes]) -> Reply {
     };
     let pattern = pattern.map(|pattern| pattern.to_ascii_lowercase());
     let names = COMMANDS.iter().map(|spec| spec.name.to_ascii_lowercase());
+    let mut budget = PATTERN_STEPS;
     let names = names.filter(|name| {
-        let matches = |pattern| glob::matches(pattern, name.as_bytes(), &mut { PATTERN_STEPS });
+        let matches = |pattern| glob::matches(pattern, name.as_bytes(), &mut budget);
         pattern.as_deref().is_none_or(matches)
     });
     Reply::Array(names.map(Reply::text).collect())
@@ -115,7 +116,7 @@ pub(super) fn config(arguments: &[Bytes], max_memory: u64) -> Reply {
                 ("maxmemory", &memory[..]),
                 ("proto-max-bulk-len", &bulk[..]),
             ]);
-            let mut budget = 100_000;
+            let mut budget = PATTERN_STEPS;
             let wanted = settings.filter(|(name, _)| {
                 let mut patterns = patterns.iter();
                 patterns.any(|pattern| glob::matches(pattern, name.as_bytes(), &mut budget))
@@ -154,6 +155,16 @@ mod tests {
         refused("GETKEYS", "ERR Invalid command specified");
         let arity = "ERR Invalid number of arguments specified for command";
         refused("GETKEYS get", arity);
+    }
+
+    /// Regression: a pattern of megabytes was read once for each command, which took seconds.
+    #[test]
+    fn all_names_share_the_steps_of_a_pattern() {
+        check("LIST FILTERBY PATTERN [ww]atch", &["watch"]);
+        check(
+            &format!("LIST FILTERBY PATTERN [{}]atch", "w".repeat(9_900)),
+            &[],
+        );
     }
 
     #[test]

@@ -34,9 +34,6 @@ pub(crate) struct NodeView<'a> {
     pub(crate) status: &'a dyn Fn() -> ServerStatus,
 }
 
-/// The maximum number of names that a command looks up. The node sends no heartbeat meanwhile.
-const NAMES_MAX: usize = 10_000;
-
 /// Returns the number of commands, settings or sections that a command asks about.
 fn count_names(local: &Local) -> usize {
     let after = |subcommand, words: &[Bytes]| match words {
@@ -56,11 +53,8 @@ fn count_names(local: &Local) -> usize {
 
 /// Executes a local command.
 pub(crate) fn answer(local: &Local, connection: &mut Connection, node: &NodeView<'_>) -> Reply {
-    let names = count_names(local);
-    if names > NAMES_MAX {
-        return Reply::Error(format!(
-            "ERR expected at most {NAMES_MAX} names, found {names}"
-        ));
+    if let Err(error) = table::check_names(count_names(local)) {
+        return Reply::Error(error);
     }
     match local {
         Local::Ping(None) => Reply::Simple("PONG"),

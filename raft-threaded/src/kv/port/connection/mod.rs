@@ -55,6 +55,8 @@ const UNSENT_BYTES_MAX: usize = 1 << 20;
 const SCARCE_BYTES: usize = 16 << 10;
 /// The expected size of the first reply.
 const REPLY_BYTES: usize = 1 << 10;
+/// The expected memory of a key in a page of `SCAN`.
+const SCANNED_KEY_BYTES: u64 = 256;
 /// The size of the pending programs and of the expected replies above which no more commands are executed.
 const EXPECTED_BYTES_MAX: usize = 16 << 20;
 /// The length that is kept of a command's name.
@@ -79,6 +81,8 @@ pub(crate) struct Connection {
     pub(crate) library: Library,
     /// The name of the last command, with its subcommand.
     pub(super) last_command: Vec<u8>,
+    /// The number of bytes in which it arrived.
+    last_bytes: usize,
     /// The memory of its words beyond their contents. Even an empty word takes some.
     pub(super) last_overhead: usize,
     /// When the client connected.
@@ -158,6 +162,7 @@ impl Connection {
             name: Bytes::new(),
             library: Library::default(),
             last_command: Vec::new(),
+            last_bytes: 0,
             last_overhead: 0,
             since: now,
             permission,
@@ -310,7 +315,8 @@ impl Connection {
         let unsent_max = self.share.clamp(SCARCE_BYTES, UNSENT_BYTES_MAX);
         // Replies may take as much memory as the commands that wait: execution releases the memory of these.
         let unsent_max = unsent_max.max(self.input.len());
-        let expected = self.pending * self.reply_bytes + self.programs.bytes();
+        let replies = self.pending.saturating_mul(self.reply_bytes);
+        let expected = replies.saturating_add(self.programs.bytes());
         let expected_max = self.share.clamp(SCARCE_BYTES, EXPECTED_BYTES_MAX);
         self.unsent_bytes() < unsent_max
             && self.pending < PENDING_MAX
@@ -320,7 +326,17 @@ impl Connection {
     /// Returns the memory that the connection occupies.
     pub(crate) fn bytes(&self) -> usize {
         let (input, output) = self.buffered();
-        input + output + self.programs.bytes()
+        input + output + self.waiting_bytes()
+    }
+
+    /// Returns the memory of the commands that wait for the cluster, and not for their client.
+    pub(super) const fn waiting_bytes(&self) -> usize {
+        let held = if self.held.is_some() {
+            self.last_bytes + self.last_overhead
+        } else {
+            0
+        };
+        held + self.programs.bytes()
     }
 
     /// Sets the memory that the connection may occupy while its client does not read.
@@ -333,11 +349,10 @@ impl Connection {
 
     /// Returns the state that decides whether the connection must end.
     pub(crate) fn usage(&self, now: Time) -> Use {
-        // A connection that waits behind others for its turn, or for its programs, is not idle.
-        let waits = self.ready || self.unsent || self.replied || self.programs.bytes() > 0;
-        let is_queued = waits && self.unread.is_none();
+        // A connection that waits behind others for its turn is not idle.
+        let is_queued = (self.ready || self.unsent || self.replied) && self.unread.is_none();
         Use {
-            bytes: self.bytes(),
+            bytes: self.bytes() - self.waiting_bytes(),
             unread: self.unread,
             is_blocked: self.is_stuck() && !self.may_read_ahead(),
             active: if is_queued { now } else { self.active },
@@ -430,6 +445,7 @@ impl Connection {
         let before = self.input.len();
         match self.parser.next(&mut self.input) {
             Ok(Some(request)) => {
+                self.last_bytes = self.partial + before - self.input.len();
                 self.partial = 0;
                 Some(request)
             }
@@ -502,7 +518,10 @@ impl Connection {
     /// Returns the memory for the received and for the unsent bytes.
     pub(super) fn buffered(&self) -> (usize, usize) {
         // A growing buffer may be twice as large as its contents.
-        let mut input = self.input.capacity() + self.partial + self.transaction.bytes();
+        let mut input = self.input.capacity()
+            + self.partial
+            + self.parser.overhead()
+            + self.transaction.bytes();
         if let Some(Parsed::Program(Program::Batch(batch))) = &self.held {
             input += batch.bytes();
         }
@@ -596,6 +615,13 @@ impl Connection {
         self.waiting = Some(kind);
         self.pending += 1;
         self.replies.reserve(kind == Waiting::Writes)
+    }
+
+    /// Expects a page of `SCAN` with this many keys. Otherwise a whole pipeline of them would run before the first reply shows
+    /// their size.
+    pub(super) fn expect_page(&mut self, keys: u64) {
+        let bytes = usize::try_from(keys.saturating_mul(SCANNED_KEY_BYTES)).unwrap_or(usize::MAX);
+        self.reply_bytes = self.reply_bytes.max(bytes.min(EXPECTED_BYTES_MAX));
     }
 
     /// Notes that the last command begins as a program; returns the position of its reply.
