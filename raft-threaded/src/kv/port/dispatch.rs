@@ -195,9 +195,9 @@ pub(crate) fn send(
         return Ok((connection.asked_log(query), About::Nothing, request));
     }
     if let Parsed::Read(query) | Parsed::StaleRead(query) = &parsed
-        && let KvQuery::Scan { count, .. } = query
+        && let KvQuery::Scan { .. } = query
     {
-        connection.expect_page(*count);
+        connection.expect_page();
     }
     let kind = Waiting::of(&parsed);
     let (about, request) = request(parsed, connection)?;

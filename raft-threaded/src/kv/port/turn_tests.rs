@@ -323,10 +323,27 @@ fn the_words_of_held_and_of_incomplete_commands_count_as_memory_of_their_client(
 
 /// Regression: a pipeline of 20 kB took 600 MiB.
 #[test]
-fn a_pipeline_of_large_scans_runs_a_few_at_a_time() {
+fn a_pipeline_of_scans_runs_a_few_at_a_time() {
     for command in ["SCAN", "RAFT.STALE SCAN"] {
-        let mut port = BusyPort::new(1, &format!("{command} 0 COUNT 10000\r\n").repeat(500));
-        port.requests(1, 7);
+        let mut port = BusyPort::new(1, &format!("{command} 0\r\n").repeat(500));
+        port.requests(1, 8);
         assert!(!port.front.connections.values().any(Connection::has_room));
+    }
+}
+
+#[test]
+fn a_held_command_ends_its_idle_connection_only_if_it_may_wait_without_a_limit() {
+    let limits = ClientLimits {
+        memory_bytes_max: VALUE_BYTES / 2,
+        ..ClientLimits::default()
+    };
+    let words = " a".repeat(VALUE_BYTES / size_of::<Bytes>());
+    for (first, is_ended) in [("GET a", false), ("WAIT 3 0", true)] {
+        let input = format!("{first}\r\nEVAL return 0{words}\r\n");
+        let mut port = BusyPort::with_limits(1, &input, &limits);
+        while port.front.commands < 2 {
+            port.turn();
+        }
+        assert_eq!(port.cuts_any_after_a_minute(), is_ended, "{first}");
     }
 }

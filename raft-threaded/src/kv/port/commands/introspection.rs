@@ -63,7 +63,18 @@ fn list(filter: &[Bytes]) -> Reply {
         let matches = |pattern| glob::matches(pattern, name.as_bytes(), &mut budget);
         pattern.as_deref().is_none_or(matches)
     });
-    Reply::Array(names.map(Reply::text).collect())
+    let reply = Reply::Array(names.map(Reply::text).collect());
+    unless_spent(budget, reply)
+}
+
+/// Replaces a reply that may be incomplete, because its patterns have used up their steps.
+fn unless_spent(budget: u64, reply: Reply) -> Reply {
+    if budget == 0 {
+        return Reply::Error(format!(
+            "ERR the patterns need more than {PATTERN_STEPS} steps: use shorter ones"
+        ));
+    }
+    reply
 }
 
 /// Returns the keys among the words of a command.
@@ -121,7 +132,8 @@ pub(super) fn config(arguments: &[Bytes], max_memory: u64) -> Reply {
                 let mut patterns = patterns.iter();
                 patterns.any(|pattern| glob::matches(pattern, name.as_bytes(), &mut budget))
             });
-            Reply::fields(wanted.map(|(name, value)| (name, Reply::text(value))))
+            let reply = Reply::fields(wanted.map(|(name, value)| (name, Reply::text(value))));
+            unless_spent(budget, reply)
         }
         [sub] if is(sub, "GET") => Reply::Error(wrong_arity("config|get")),
         [sub, ..] => unknown_sub("CONFIG", sub),
@@ -159,12 +171,13 @@ mod tests {
 
     /// Regression: a pattern of megabytes was read once for each command, which took seconds.
     #[test]
-    fn all_names_share_the_steps_of_a_pattern() {
+    fn a_pattern_that_needs_too_many_steps_for_all_names_is_refused() {
         check("LIST FILTERBY PATTERN [ww]atch", &["watch"]);
-        check(
-            &format!("LIST FILTERBY PATTERN [{}]atch", "w".repeat(9_900)),
-            &[],
-        );
+        let long = format!("[{}]atch", "w".repeat(9_900));
+        let refusal = "ERR the patterns need more than 100000 steps: use shorter ones";
+        let refusal = Reply::Error(refusal.to_string());
+        assert_eq!(asked(&format!("LIST FILTERBY PATTERN {long}")), refusal);
+        assert_eq!(config(&split(&format!("GET {long}")), 0), refusal);
     }
 
     #[test]

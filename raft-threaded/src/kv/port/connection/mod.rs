@@ -55,8 +55,8 @@ const UNSENT_BYTES_MAX: usize = 1 << 20;
 const SCARCE_BYTES: usize = 16 << 10;
 /// The expected size of the first reply.
 const REPLY_BYTES: usize = 1 << 10;
-/// The expected memory of a key in a page of `SCAN`.
-const SCANNED_KEY_BYTES: u64 = 256;
+/// The memory of a full page of `SCAN`, with the overhead of its keys.
+const PAGE_BYTES: usize = 2 << 20;
 /// The size of the pending programs and of the expected replies above which no more commands are executed.
 const EXPECTED_BYTES_MAX: usize = 16 << 20;
 /// The length that is kept of a command's name.
@@ -326,17 +326,22 @@ impl Connection {
     /// Returns the memory that the connection occupies.
     pub(crate) fn bytes(&self) -> usize {
         let (input, output) = self.buffered();
-        input + output + self.waiting_bytes()
+        input + output + self.held_bytes() + self.programs.bytes()
     }
 
-    /// Returns the memory of the commands that wait for the cluster, and not for their client.
-    pub(super) const fn waiting_bytes(&self) -> usize {
-        let held = if self.held.is_some() {
+    const fn held_bytes(&self) -> usize {
+        if self.held.is_some() {
             self.last_bytes + self.last_overhead
         } else {
             0
-        };
-        held + self.programs.bytes()
+        }
+    }
+
+    /// Returns the memory of the commands that wait for the cluster, which answers within the request timeout.
+    pub(super) fn waiting_bytes(&self) -> usize {
+        // A `WAIT`, or an unread reply, can hold a command for as long as the client wants.
+        let is_limited = self.pending > 0 && self.waiting != Some(Waiting::Admin);
+        self.programs.bytes() + if is_limited { self.held_bytes() } else { 0 }
     }
 
     /// Sets the memory that the connection may occupy while its client does not read.
@@ -617,11 +622,9 @@ impl Connection {
         self.replies.reserve(kind == Waiting::Writes)
     }
 
-    /// Expects a page of `SCAN` with this many keys. Otherwise a whole pipeline of them would run before the first reply shows
-    /// their size.
-    pub(super) fn expect_page(&mut self, keys: u64) {
-        let bytes = usize::try_from(keys.saturating_mul(SCANNED_KEY_BYTES)).unwrap_or(usize::MAX);
-        self.reply_bytes = self.reply_bytes.max(bytes.min(EXPECTED_BYTES_MAX));
+    /// Expects a full page of `SCAN`. Otherwise a whole pipeline of them would run before the first reply shows their size.
+    pub(super) fn expect_page(&mut self) {
+        self.reply_bytes = self.reply_bytes.max(PAGE_BYTES);
     }
 
     /// Notes that the last command begins as a program; returns the position of its reply.
