@@ -1,5 +1,7 @@
 //! A leader under the load of many pipelines.
 
+use std::time::Duration;
+
 use crate::support::{Client, Cluster, Value};
 
 const CLIENTS: usize = 200;
@@ -19,8 +21,8 @@ fn leader_survives(load: impl FnOnce(&mut [Client])) {
 
     let connect = |_| {
         let client = Client::connect(leader.client).unwrap();
-        // Connections are served in rotation, so a single reply can wait for half of the whole load.
-        client.wait_longer().unwrap();
+        // A single reply can wait for the whole load: seconds of processor time, of which a busy machine gives a node a small part.
+        client.wait_up_to(Duration::from_secs(300)).unwrap();
         client
     };
     load(&mut Vec::from_iter((0..CLIENTS).map(connect)));

@@ -87,7 +87,12 @@ impl Client {
 
     /// Waits longer for each reply. A large command takes many seconds in a debug build on a busy machine.
     pub fn wait_longer(&self) -> io::Result<()> {
-        self.stream.get_ref().set_read_timeout(Some(PATIENCE))
+        self.wait_up_to(PATIENCE)
+    }
+
+    /// Sets the time to wait for each reply.
+    pub fn wait_up_to(&self, timeout: Duration) -> io::Result<()> {
+        self.stream.get_ref().set_read_timeout(Some(timeout))
     }
 
     /// Returns whether the server closes the connection without another reply. A timeout does not count.
