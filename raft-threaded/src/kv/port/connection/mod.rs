@@ -7,6 +7,7 @@
 pub(crate) mod access;
 pub(crate) mod library;
 pub(crate) mod logged_reads;
+mod memory;
 mod output;
 mod program_memory;
 mod reply_order;
@@ -19,7 +20,6 @@ use std::net::{Shutdown, SocketAddr};
 
 use bytes::{Bytes, BytesMut};
 use mio::net::TcpStream;
-use raft_core::remote::internal::Use;
 use raft_core::{RequestId, Time};
 
 use self::access::{Access, Database, Permission};
@@ -323,48 +323,6 @@ impl Connection {
             && (self.pending == 0 || expected < expected_max)
     }
 
-    /// Returns the memory that the connection occupies.
-    pub(crate) fn bytes(&self) -> usize {
-        let (input, output) = self.buffered();
-        input + output + self.held_bytes() + self.programs.bytes()
-    }
-
-    const fn held_bytes(&self) -> usize {
-        if self.held.is_some() {
-            self.last_bytes + self.last_overhead
-        } else {
-            0
-        }
-    }
-
-    /// Returns the memory of the commands that wait for the cluster, which answers within the request timeout.
-    pub(super) fn waiting_bytes(&self) -> usize {
-        // A `WAIT`, or an unread reply, can hold a command for as long as the client wants.
-        let is_limited = self.pending > 0 && self.waiting != Some(Waiting::Admin);
-        self.programs.bytes() + if is_limited { self.held_bytes() } else { 0 }
-    }
-
-    /// Sets the memory that the connection may occupy while its client does not read.
-    pub(super) const fn set_share(&mut self, share: usize) {
-        self.share = match self.permission {
-            Permission::Unauthenticated => 0,
-            Permission::Remote | Permission::Trusted => share,
-        };
-    }
-
-    /// Returns the state that decides whether the connection must end.
-    pub(crate) fn usage(&self, now: Time) -> Use {
-        // A connection that waits behind others for its turn is not idle.
-        let is_queued = (self.ready || self.unsent || self.replied) && self.unread.is_none();
-        Use {
-            bytes: self.bytes() - self.waiting_bytes(),
-            unread: self.unread,
-            is_blocked: self.is_stuck() && !self.may_read_ahead(),
-            active: if is_queued { now } else { self.active },
-            ended: self.cut,
-        }
-    }
-
     /// Whether the client has output that it does not read, or was sent a final error.
     pub(super) const fn needs_watch(&self) -> bool {
         self.unread.is_some() || self.cut.is_some()
@@ -518,24 +476,6 @@ impl Connection {
     /// Returns the address at which the client is connected.
     pub(super) fn local_address(&self) -> Option<SocketAddr> {
         self.stream.socket().local_addr().ok()
-    }
-
-    /// Returns the memory for the received and for the unsent bytes.
-    pub(super) fn buffered(&self) -> (usize, usize) {
-        // A growing buffer may be twice as large as its contents.
-        let mut input = self.input.capacity()
-            + self.partial
-            + self.parser.overhead()
-            + self.transaction.bytes();
-        if let Some(Parsed::Program(Program::Batch(batch))) = &self.held {
-            input += batch.bytes();
-        }
-        (input, self.unsent_bytes())
-    }
-
-    /// Returns the size of the replies that the socket has not taken.
-    pub(super) fn unsent_bytes(&self) -> usize {
-        self.output.bytes() + self.replies.bytes()
     }
 
     /// Closes the connection. The client that asked for it receives its replies.
