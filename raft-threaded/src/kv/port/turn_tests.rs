@@ -271,8 +271,7 @@ fn a_command_that_looks_up_too_many_names_is_refused() {
     for (command, names, expected) in [
         ("COMMAND INFO", 10_000, "*10000\r\n"),
         ("COMMAND INFO", 10_001, refusal),
-        ("CONFIG GET", 10_001, refusal),
-        ("INFO", 10_001, refusal),
+        ("CONFIG GET *", 10_001, "*24\r\n"),
         ("SCRIPT EXISTS", 10_001, refusal),
         ("COMMAND GETKEYS DEL", 10_001, "*10001\r\n"),
     ] {

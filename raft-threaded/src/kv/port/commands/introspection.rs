@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::unknown_sub;
-use crate::kv::parse::table::{COMMANDS, Spec, is, syntax, wrong_arity};
+use crate::kv::parse::table::{COMMANDS, Spec, check_names, is, syntax, wrong_arity};
 use crate::kv::resp::{Limits, Reply};
 use crate::kv::store::{glob, parse_number};
 
@@ -20,6 +20,9 @@ pub(super) fn describe(arguments: &[Bytes]) -> Reply {
         [sub] if is(sub, "COUNT") => Reply::number(COMMANDS.len()),
         [sub] if is(sub, "INFO") => describe(&[]),
         [sub, names @ ..] if is(sub, "INFO") => {
+            if let Err(error) = check_names(names.len()) {
+                return Reply::Error(error);
+            }
             let named = |name| named(name).map_or(Reply::Null, one);
             Reply::Array(names.iter().map(named).collect())
         }

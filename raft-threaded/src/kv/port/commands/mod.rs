@@ -34,28 +34,8 @@ pub(crate) struct NodeView<'a> {
     pub(crate) status: &'a dyn Fn() -> ServerStatus,
 }
 
-/// Returns the number of commands, settings or sections that a command asks about.
-fn count_names(local: &Local) -> usize {
-    let after = |subcommand, words: &[Bytes]| match words {
-        [first, names @ ..] if is(first, subcommand) => names.len(),
-        _ => 0,
-    };
-    if let Local::Command(words) = local {
-        after("INFO", words)
-    } else if let Local::Config(words) = local {
-        after("GET", words)
-    } else if let Local::Info(sections) = local {
-        sections.len()
-    } else {
-        0
-    }
-}
-
 /// Executes a local command.
 pub(crate) fn answer(local: &Local, connection: &mut Connection, node: &NodeView<'_>) -> Reply {
-    if let Err(error) = table::check_names(count_names(local)) {
-        return Reply::Error(error);
-    }
     match local {
         Local::Ping(None) => Reply::Simple("PONG"),
         Local::Ping(Some(message)) | Local::Echo(message) => Reply::Bulk(message.clone()),
