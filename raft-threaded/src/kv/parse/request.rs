@@ -187,6 +187,21 @@ impl Program {
         }
     }
 
+    /// Whether the program contains `SCAN` or `KEYS` outside of scripts.
+    pub(crate) fn lists_keys(&self) -> bool {
+        let lists_keys =
+            |item: &Item| matches!(item, Item::Program(program) if program.lists_keys());
+        match self {
+            Self::Computed(computed) => matches!(computed, Computed::Keys(_)),
+            Self::Command(words) => {
+                words[0].eq_ignore_ascii_case(b"SCAN") || words[0].eq_ignore_ascii_case(b"KEYS")
+            }
+            Self::Batch(batch) => batch.items.iter().any(lists_keys),
+            Self::Stale(program) => program.lists_keys(),
+            Self::Script(_) => false,
+        }
+    }
+
     pub(crate) fn has_script(&self) -> bool {
         let has_script = |item: &Item| matches!(item, Item::Program(it) if it.has_script());
         match self {

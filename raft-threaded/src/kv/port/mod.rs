@@ -157,7 +157,11 @@ impl RespFront {
             last_id: 0,
             asked: RequestMap::default(),
             waits: Waits::default(),
-            programs: Programs::new(limits_of_all.scripts.clone(), request_timeout),
+            programs: Programs::new(
+                limits_of_all.scripts.clone(),
+                request_timeout,
+                limits_of_all.memory_bytes_max,
+            ),
             quota: Quota::new(
                 limits_of_all.quota_bytes,
                 limits_of_all.memory_bytes_max as u64,
@@ -338,9 +342,15 @@ impl RespFront {
         if program.has_script() {
             connection.set_subject(Subject::Script);
         }
-        let slot = connection.asked_program(&program);
-        self.programs
-            .begin((token, slot), program, connection.reads, self.due.now);
+        let bytes = program.bytes() + connection.last_overhead;
+        let slot = connection.asked_program(&program, bytes);
+        self.programs.begin(
+            (token, slot),
+            program,
+            bytes,
+            connection.reads,
+            self.due.now,
+        );
     }
 
     /// Executes the commands of a transaction that this node answers alone, for the time of a turn. Returns whether none is left.

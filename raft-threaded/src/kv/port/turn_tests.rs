@@ -323,9 +323,21 @@ fn the_words_of_held_and_of_incomplete_commands_count_as_memory_of_their_client(
 /// Regression: a pipeline of 20 kB took 600 MiB.
 #[test]
 fn a_pipeline_of_scans_runs_a_few_at_a_time() {
-    for command in ["SCAN", "RAFT.STALE SCAN"] {
-        let mut port = BusyPort::new(1, &format!("{command} 0\r\n").repeat(500));
-        port.requests(1, 8);
+    for command in [
+        "SCAN 0",
+        "RAFT.STALE SCAN 0",
+        "KEYS *",
+        "RAFT.STALE KEYS *",
+        "MULTI\r\nscan 0\r\nEXEC",
+        "MULTI\r\nKEYS *\r\nEXEC",
+    ] {
+        let mut port = BusyPort::new(1, &format!("{command}\r\n").repeat(500));
+        while port.front.commands == 0 || port.front.connections.values().any(|client| client.ready)
+        {
+            port.turn();
+        }
+        let pending = port.front.connections.values().map(|client| client.pending);
+        assert_eq!(pending.sum::<usize>(), 8, "{command}");
         assert!(!port.front.connections.values().any(Connection::has_room));
     }
 }
@@ -337,12 +349,31 @@ fn a_held_command_ends_its_idle_connection_only_if_it_may_wait_without_a_limit()
         ..ClientLimits::default()
     };
     let words = " a".repeat(VALUE_BYTES / size_of::<Bytes>());
-    for (first, is_ended) in [("GET a", false), ("WAIT 3 0", true)] {
-        let input = format!("{first}\r\nEVAL return 0{words}\r\n");
-        let mut port = BusyPort::with_limits(1, &input, &limits);
-        while port.front.commands < 2 {
+    let script = format!("EVAL return 0{words}");
+    let computed = format!("MULTI\r\n{script}\r\nEXEC");
+    let plain = format!("MULTI\r\nDEL{words}\r\nEXEC");
+    for (first, held, is_ended) in [
+        ("GET a", &script, false),
+        ("GET a", &computed, false),
+        ("WATCH a", &script, false),
+        ("WATCH a", &plain, false),
+        ("WAIT 3 0", &script, true),
+        ("WAIT 3 0", &computed, true),
+        ("WAIT 3 0", &plain, true),
+    ] {
+        let mut port = BusyPort::with_limits(1, &format!("{first}\r\n{held}\r\n"), &limits);
+        while port
+            .front
+            .connections
+            .values()
+            .all(|client| client.held.is_none())
+        {
             port.turn();
         }
-        assert_eq!(port.cuts_any_after_a_minute(), is_ended, "{first}");
+        assert_eq!(
+            port.cuts_any_after_a_minute(),
+            is_ended,
+            "{first} {held:.11}"
+        );
     }
 }

@@ -17,14 +17,17 @@ impl Connection {
     /// Returns the memory for the received and for the unsent bytes.
     pub(crate) fn buffered(&self) -> (usize, usize) {
         // A growing buffer may be twice as large as its contents.
-        let mut input = self.input.capacity()
-            + self.partial
-            + self.parser.overhead()
-            + self.transaction.bytes();
+        let input = self.input.capacity() + self.partial + self.parser.overhead();
+        (input + self.transaction_bytes(), self.unsent_bytes())
+    }
+
+    /// Returns the memory of a transaction that has not begun to run.
+    fn transaction_bytes(&self) -> usize {
+        let mut bytes = self.transaction.bytes();
         if let Some(Parsed::Program(Program::Batch(batch))) = &self.held {
-            input += batch.bytes();
+            bytes += batch.bytes();
         }
-        (input, self.unsent_bytes())
+        bytes
     }
 
     /// Returns the size of the replies that the socket has not taken.
@@ -44,7 +47,11 @@ impl Connection {
     pub(crate) fn waiting_bytes(&self) -> usize {
         // A `WAIT`, or an unread reply, can hold a command for as long as the client wants.
         let is_limited = self.pending > 0 && self.waiting != Some(Waiting::Admin);
-        self.programs.bytes() + if is_limited { self.held_bytes() } else { 0 }
+        if is_limited && self.held.is_some() {
+            self.programs.bytes() + self.held_bytes() + self.transaction_bytes()
+        } else {
+            self.programs.bytes()
+        }
     }
 
     /// Sets the memory that the connection may occupy while its client does not read.

@@ -521,7 +521,8 @@ impl Connection {
     /// Whether a request of this kind may be sent now.
     fn may_ask(&self, kind: Waiting) -> bool {
         let is_alone = self.pending == 0 && !self.replies.has_failed();
-        is_alone || self.is_waiting_for(kind) && kind != Waiting::Admin
+        is_alone
+            || self.is_waiting_for(kind) && !matches!(kind, Waiting::SingleQuery | Waiting::Admin)
     }
 
     pub(super) fn is_waiting_for(&self, kind: Waiting) -> bool {
@@ -567,11 +568,13 @@ impl Connection {
         self.reply_bytes = self.reply_bytes.max(PAGE_BYTES);
     }
 
-    /// Notes that the last command begins as a program; returns the position of its reply.
-    pub(super) fn asked_program(&mut self, program: &Program) -> Slot {
+    /// Notes that the last command begins as a program with this much memory; returns the position of its reply.
+    pub(super) fn asked_program(&mut self, program: &Program, bytes: usize) -> Slot {
+        if program.lists_keys() {
+            self.expect_page();
+        }
         let slot = self.asked(Waiting::of_program(program));
-        self.programs
-            .add(slot, program.bytes() + self.last_overhead);
+        self.programs.add(slot, bytes);
         slot
     }
 

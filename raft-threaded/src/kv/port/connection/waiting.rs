@@ -9,7 +9,9 @@ pub(crate) enum Waiting {
     Writes,
     /// Commands that a single node computes, and that may write.
     Programs,
-    /// A request that must be pending alone.
+    /// A query that must be pending alone.
+    SingleQuery,
+    /// An administrative request or a wait. It must be pending alone, and may outlast the request timeout.
     Admin,
 }
 
@@ -20,7 +22,7 @@ impl Waiting {
             Self::Reads
         } else if let Program::Script(Script::Exists(_)) = program {
             // Earlier scripts are forgotten if they do not compile.
-            Self::Admin
+            Self::SingleQuery
         } else {
             Self::Programs
         }
@@ -34,7 +36,8 @@ impl Waiting {
             }
             Parsed::Read(_) | Parsed::StaleRead(_) => Some(Self::Reads),
             // Later commands depend on the result.
-            Parsed::Admin(_) | Parsed::Watch(_) | Parsed::Wait(_) => Some(Self::Admin),
+            Parsed::Watch(_) => Some(Self::SingleQuery),
+            Parsed::Admin(_) | Parsed::Wait(_) => Some(Self::Admin),
             Parsed::Program(program) => Some(Self::of_program(program)),
             Parsed::Local(_) => None,
         }

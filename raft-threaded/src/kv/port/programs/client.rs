@@ -139,6 +139,8 @@ pub(super) struct Task {
     pub(super) number: u64,
     slot: Slot,
     pub(super) program: Arc<Program>,
+    /// The memory that `Admission` has counted; none for the program of a peer.
+    counted_bytes: usize,
     work: Work,
     /// The consistency, if it only reads.
     pub(super) reads: Option<Reads>,
@@ -160,6 +162,7 @@ impl Task {
         number: u64,
         slot: Slot,
         program: Program,
+        counted_bytes: usize,
         reads: Option<Reads>,
         deadline: Time,
     ) -> Self {
@@ -172,6 +175,7 @@ impl Task {
                 Work::Commands
             },
             program: Arc::new(program),
+            counted_bytes,
             reads,
             deadline,
             is_fresh: matches!(reads, Some(Reads::Stale(_))),
@@ -283,6 +287,7 @@ impl Programs {
         let Some(task) = client.tasks.pop_front() else {
             return;
         };
+        self.admission.release(task.counted_bytes);
         client.claimed = client.claimed.saturating_sub(1);
         client.has_progressed |= !matches!(reply, Reply::Error(_));
         match origin {

@@ -87,7 +87,7 @@ impl Programs {
                 };
                 let deadline = now + time.min(self.timeout);
                 for program in programs {
-                    self.add(origin, (Slot::default(), program, None), deadline);
+                    self.add(origin, (Slot::default(), program, None), 0, deadline);
                 }
                 return;
             }

@@ -11,6 +11,7 @@
 //! Invariant: the programs of a connection are executed in their order, and each is answered within the request timeout,
 //! counted from its arrival or from the success of the one before it.
 
+mod admission;
 mod client;
 mod forward;
 mod hold;
@@ -30,6 +31,7 @@ use raft_core::{
     Configuration, Consistency, DiskHealth, Index, Member, Rejection, RequestId, Span, Time,
 };
 
+use self::admission::Admission;
 use self::client::{Claim, Client, Origin, Queue, Stage, Task, Work};
 use self::hold::Hold;
 use self::jobs::{Lane, SlowScripts};
@@ -54,6 +56,7 @@ const EXPIRY_INTERVAL: Span = Span::from_millis(10);
 const SCRIPTS_OFF: &str = "ERR scripts are turned off at this node (serve --no-scripts)";
 const BUSY_WAITING: &str =
     "BUSY the command waited too long for other scripts; it had no effect: send it again";
+const BUSY_MEMORY: &str = "BUSY waiting scripts and computed commands take too much memory (serve --client-memory-mib); this one had no effect: send it again";
 const BUSY_CONTENDED: &str = "BUSY other clients changed a key of this command each time that it was executed; it had no effect: send it again";
 
 /// The state of the replica, as far as programs need it.
@@ -115,6 +118,7 @@ pub(super) struct Programs {
     scripts: Scripts,
     timeout: Span,
     cache: ScriptCache,
+    admission: Admission,
     clients: BTreeMap<Origin, Client>,
     /// The latest number of a task or a claim. It starts at random, because peers echo it, also after a restart.
     last_number: u64,
@@ -151,10 +155,11 @@ pub(super) struct Programs {
 }
 
 impl Programs {
-    pub(super) fn new(scripts: Scripts, timeout: Span) -> Self {
+    pub(super) fn new(scripts: Scripts, timeout: Span, budget_bytes: usize) -> Self {
         Self {
             scripts,
             timeout,
+            admission: Admission::new(budget_bytes),
             last_number: random().map_or(0, |draw| u64::try_from(draw >> 66).unwrap_or(0)),
             ..Self::default()
         }
@@ -175,14 +180,20 @@ impl Programs {
         self.cache.len()
     }
 
-    /// Starts a program for a client that reads with this consistency.
+    /// Starts a program that takes `bytes` of memory, for a client that reads with this consistency.
     pub(super) fn begin(
         &mut self,
         (token, slot): (Token, Slot),
         mut program: Program,
+        bytes: usize,
         reads: Reads,
         now: Time,
     ) {
+        if !self.admission.admits(bytes) {
+            self.failures.push((token, slot));
+            let refusal = Reply::Error(BUSY_MEMORY.to_string());
+            return self.replies.push((token, slot, refusal));
+        }
         let is_refused = self.scripts == Scripts::Off && program.has_script();
         let refusal = is_refused.then(|| Reply::Error(SCRIPTS_OFF.to_string()));
         if let Some(reply) = refusal.or_else(|| self.resolve(&mut program)) {
@@ -192,7 +203,12 @@ impl Programs {
         let reads = if is_stale { Reads::Stale(None) } else { reads };
         let reads = program.only_reads().then_some(reads);
         let deadline = now + self.timeout;
-        self.add(Origin::Connection(token), (slot, program, reads), deadline);
+        self.add(
+            Origin::Connection(token),
+            (slot, program, reads),
+            bytes,
+            deadline,
+        );
     }
 
     /// Gives the scripts of a program their texts. Returns the reply if there is nothing to run.
@@ -218,10 +234,19 @@ impl Programs {
         &mut self,
         origin: Origin,
         (slot, program, reads): (Slot, Program, Option<Reads>),
+        counted_bytes: usize,
         deadline: Time,
     ) {
         self.last_number += 1;
-        let task = Task::new(self.last_number, slot, program, reads, deadline);
+        let task = Task::new(
+            self.last_number,
+            slot,
+            program,
+            counted_bytes,
+            reads,
+            deadline,
+        );
+        self.admission.add(counted_bytes);
         let client = self.clients.entry(origin).or_default();
         if client.tasks.is_empty() {
             self.unrouted.push(origin);

@@ -10,6 +10,7 @@ use crate::kv::parse::{Parsed, table};
 use crate::kv::store::tests::set;
 
 const TIMEOUT: Span = Span::from_millis(5_000);
+const BUDGET_BYTES: usize = 8 << 20;
 
 /// The messages that a node has sent.
 #[derive(Default)]
@@ -45,7 +46,7 @@ impl Node {
     fn new(own: u64, leader: u64) -> Self {
         let poll = Poll::new().unwrap();
         let wakeup = Wakeup::new(poll.registry(), Token(0)).unwrap();
-        let mut programs = Programs::new(Scripts::Thread, TIMEOUT);
+        let mut programs = Programs::new(Scripts::Thread, TIMEOUT, BUDGET_BYTES);
         programs.start(&wakeup).unwrap();
         Self {
             programs,
@@ -80,7 +81,8 @@ impl Node {
             panic!("{text} is no program");
         };
         let from = (Token(client), Slot::default());
-        self.programs.begin(from, program, reads, self.now);
+        let bytes = program.bytes();
+        self.programs.begin(from, program, bytes, reads, self.now);
     }
 
     fn apply(&mut self, command: KvCommand) -> KvReply {
@@ -433,4 +435,33 @@ fn the_work_for_a_digest_does_not_depend_on_the_length_of_its_script() {
         ..Batch::default()
     });
     ScriptCache::default().note_reply(&batch, &Reply::Array(failed));
+}
+
+/// Regression: clients that sent one large script each, or that disconnected, could occupy any amount of memory.
+#[test]
+fn programs_are_refused_while_those_of_all_clients_take_too_much_memory() {
+    let mut node = Node::alone();
+    let is_admitted = |node: &mut Node, client, bytes| {
+        let program = Program::Command(table::split("incrbyfloat n 1"));
+        let from = (Token(client), Slot::default());
+        node.programs
+            .begin(from, program, bytes, Reads::default(), node.now);
+        let replies = node.replies();
+        assert!(replies.iter().all(|reply| reply.ends_with("-BUSY")));
+        replies.is_empty()
+    };
+    // Both a timeout and a success release the memory.
+    for times_out in [true, false, false] {
+        let large = (0..50).filter(|client| is_admitted(&mut node, *client, 1 << 20));
+        assert_eq!(large.count(), 40);
+        let small = (50..5_000).filter(|client| is_admitted(&mut node, *client, 8 << 10));
+        assert_eq!(small.count(), 4_096);
+        if times_out {
+            node.now = node.now + TIMEOUT;
+            node.programs.expire(node.now);
+        }
+        assert_eq!(node.finish().len(), 4_136);
+    }
+    node.receive(1, "incrbyfloat n 0");
+    assert_eq!(node.finish(), ["1: 8272"]);
 }
