@@ -293,9 +293,11 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    /// Returns the memory of the commands, and of the replies that are known.
-    pub(crate) const fn bytes(&self) -> usize {
-        self.queued_bytes + self.answered.bytes
+    /// Returns the memory of the commands, of the watched keys, and of the replies that are known.
+    pub(crate) fn bytes(&self) -> usize {
+        let watched = self.watched.0.iter();
+        let watched = watched.map(|pair @ (key, _)| size_of_val(pair) + key.len());
+        self.queued_bytes + watched.sum::<usize>() + self.answered.bytes
     }
 
     /// Answers the commands that this node answers alone, until `answer` returns `None`. Returns whether all have their replies.
@@ -399,5 +401,15 @@ mod tests {
         let is_kept = |item: &Item| matches!(item, Item::Known(Reply::Bulk(_)));
         let kept = Vec::from_iter(batch.items.iter().map(is_kept));
         assert_eq!(kept, [true, true, false, false]);
+    }
+
+    #[test]
+    fn watched_keys_count_as_memory_of_their_transaction() {
+        let watched = (Bytes::from(vec![b'k'; 1_000]), raft_core::Index(1));
+        let batch = Batch {
+            watched: Watched(vec![watched; 3]),
+            ..Batch::default()
+        };
+        assert!((3_001..3_200).contains(&batch.bytes()));
     }
 }

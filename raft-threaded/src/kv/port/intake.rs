@@ -77,6 +77,8 @@ impl RespFront {
             }
         }
 
+        // The connections before it may have taken memory since it became ready.
+        connection.set_share(self.due.budget.share());
         self.take_turn(token, ids, status, requests);
 
         let Some(connection) = self.connections.get_mut(&token) else {

@@ -377,3 +377,23 @@ fn a_held_command_ends_its_idle_connection_only_if_it_may_wait_without_a_limit()
         );
     }
 }
+
+/// Regression: each connection of a burst used the memory that was free before the first had its turn.
+#[test]
+fn a_burst_of_pipelines_is_held_back_once_the_first_have_used_up_the_budget() {
+    const CLIENTS: usize = 20;
+    const PROGRAM_BYTES: usize = 17 << 10;
+    const FITTING: usize = 10;
+    let limits = ClientLimits {
+        memory_bytes_max: FITTING * PROGRAM_BYTES,
+        ..ClientLimits::default()
+    };
+    let words = " a".repeat(PROGRAM_BYTES / size_of::<Bytes>());
+    let pipeline = format!("EVAL return 0{words}\r\n").repeat(FITTING);
+    let mut port = BusyPort::with_limits(CLIENTS, &pipeline, &limits);
+    while port.front.connections.values().any(Connection::has_room) {
+        port.turn();
+    }
+    let begun = usize::try_from(port.front.commands).unwrap();
+    assert!(begun <= FITTING + CLIENTS, "{begun}");
+}
