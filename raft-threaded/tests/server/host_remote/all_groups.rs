@@ -167,6 +167,10 @@ fn one_client_serves_other_groups_while_a_host_holds_the_requests_of_one() {
     hosts.options.patience = 10 * PATIENCE;
     hosts.options.nodes.truncate(1);
     hosts.options.follows_members = false;
+    // A question can be lost while the hosts connect, and these timeouts leave no time to repeat it.
+    for host in &hosts.hosts {
+        eventually("a link", || host.status()?.links.pop()?.is_up.then_some(()));
+    }
     hosts.create(1, &[1, 2]);
     hosts.create(2, &[1]);
     for group in [1, 2] {
