@@ -157,6 +157,7 @@ fn work_together(cluster: &mut Cluster, load: &Load) {
         }
         load.wait_for_progress(cluster);
         let mut joiner = Node::new(cluster.folder.path(), 4);
+        joiner.flags.clone_from(&cluster.nodes[leader].flags);
         let there = |node: &&Node| node.program != cluster.nodes[leader].program;
         if let Some(there) = cluster.nodes.iter().find(there) {
             joiner.program.clone_from(&there.program);
@@ -239,10 +240,11 @@ fn a_cluster_is_upgraded_and_downgraded_node_by_node() {
             .to_string(),
     );
     let programs = programs();
-    let mut cluster = Cluster::new(3);
+    // An election would interrupt the changes of membership, and could give the other version the leadership.
+    let mut cluster = Cluster::with_long_timeout(3);
     for node in &mut cluster.nodes {
         node.program.clone_from(&programs[0]);
-        node.flags = vec!["--lease-ms=200".to_string()];
+        node.flags.push("--lease-ms=200".to_string());
         node.start();
     }
     wait_until_whole(&mut cluster);
