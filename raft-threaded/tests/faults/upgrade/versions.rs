@@ -8,7 +8,7 @@ use raft_core::{Bytes, ChangeRefusal, NodeId, Rejection};
 use raft_threaded::{ClientError, Server, ServerOptions};
 
 use super::{ask, let_lead, programs, replace, write};
-use crate::support::{Client, Cluster, RAFT_KV, Value, eventually, run};
+use crate::support::{Client, Cluster, LONG_ELECTION_TIMEOUT, RAFT_KV, Value, eventually, run};
 
 /// Accepts every command, and has a version that no `raft-kv` knows.
 struct Opaque;
@@ -38,13 +38,14 @@ impl StateMachine for Opaque {
 
 #[test]
 fn released_nodes_ignore_a_version_agreement_and_continue() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = Cluster::with_long_timeout(3);
     for node in &mut cluster.nodes[1..] {
         node.program.clone_from(&programs()[0]);
         node.start();
     }
     let address = ([127, 0, 0, 1], cluster.nodes[0].peer).into();
-    let options = ServerOptions::new(&cluster.nodes[0].data, address);
+    let mut options = ServerOptions::new(&cluster.nodes[0].data, address);
+    options.node.election_timeout = LONG_ELECTION_TIMEOUT;
     let server = Server::start(options, Opaque).unwrap();
     let client = server.client();
     eventually("this node to lead", || client.campaign().ok());
@@ -79,7 +80,7 @@ fn features(program: &Path) -> usize {
 #[test]
 fn released_nodes_take_part_until_the_operator_enables_new_features() {
     const TIME: &str = "4102444800123";
-    let mut cluster = Cluster::new(3);
+    let mut cluster = Cluster::with_long_timeout(3);
     let released = &programs()[0];
     let known = features(Path::new(RAFT_KV));
     assert!(known > 0, "the help of `agree` has no list of features");

@@ -9,6 +9,8 @@ use tempfile::TempDir;
 use super::eventually;
 use super::node::Node;
 
+const LONG_TIMEOUT_FLAG: &str = "--election-timeout-ms=2000";
+
 /// A cluster of real processes with its own data folders.
 #[derive(Debug)]
 pub struct Cluster {
@@ -34,7 +36,7 @@ impl Cluster {
     pub fn with_long_timeout(nodes: u64) -> Self {
         let mut cluster = Self::new(nodes);
         for node in &mut cluster.nodes {
-            node.flags.push("--election-timeout-ms=2000".to_string());
+            node.flags.push(LONG_TIMEOUT_FLAG.to_string());
         }
         cluster
     }
@@ -71,6 +73,11 @@ impl Cluster {
     }
 
     fn join(&mut self, mut node: Node) -> usize {
+        // All nodes of a cluster need the same election timeout.
+        let mut flags = self.nodes.iter().flat_map(|member| &member.flags);
+        if flags.any(|flag| flag == LONG_TIMEOUT_FLAG) {
+            node.flags.push(LONG_TIMEOUT_FLAG.to_string());
+        }
         node.start();
         node.wait_until_it_answers();
         self.nodes.push(node);
