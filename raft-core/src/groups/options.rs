@@ -28,8 +28,8 @@ pub struct GroupsOptions {
     /// The time for which `Create` and `Attach` wait for other hosts, and `Attach` for each new leader. A host works on 512
     /// new requests at once, and the time of the others runs from their turn. A procedure gives up a group after this time without progress.
     ///
-    /// Default 30 s; at least `link_timeout`. Leave room for several of those: a lost question is repeated only after one, and
-    /// questions can be lost while hosts connect.
+    /// Default 30 s; at least `link_timeout`. Use at least 16 link timeouts: a lost question usually takes one to be repeated, and
+    /// `Create` waits at most half of this time for a host that may have the group id (see `requires_all_answers`).
     pub call_timeout: Span,
     /// The maximum number of replicas, and that of pending `Create` and `Attach` requests.
     ///
