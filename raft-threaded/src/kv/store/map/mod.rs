@@ -5,14 +5,14 @@
 //!
 //! Invariant: the shards divide the range of hashes into equal parts, in order.
 
-mod holes;
+mod blocks;
 pub(crate) mod pair;
 mod shard;
 
 use core::hint::black_box;
 use std::sync::Arc;
 
-use self::holes::Holes;
+use self::blocks::Holes;
 use self::pair::Pair;
 use self::shard::{Shard, Slot, Wanted};
 
