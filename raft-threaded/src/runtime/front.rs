@@ -34,6 +34,8 @@ pub(crate) struct Served {
     pub(crate) data: Option<[u64; 2]>,
     /// The error for writes that add data, while they are refused.
     pub(crate) no_room: Option<&'static str>,
+    /// The same error, if other nodes have room.
+    pub(crate) less_room: Option<&'static str>,
     /// The number of clients that were refused since the start, if it is counted.
     pub(crate) refused: Option<u64>,
     /// Whether new clients are refused, because all places are taken.
@@ -71,9 +73,11 @@ pub(crate) trait Front<S: StateMachine>: Send {
     fn on_ready(&mut self, _event: &Event, _registry: &Registry) {}
 
     /// Reads and parses requests, with a limit for each connection, and one for all calls until the next [`Front::flush`].
+    /// The state machine is absent during its calls.
     fn take_requests(
         &mut self,
         _ids: &mut RequestIds,
+        _machine: Option<&S>,
         _status: &dyn Fn() -> ServerStatus,
         _requests: &mut Vec<(RequestId, Request<S>)>,
     ) {

@@ -143,6 +143,7 @@ impl HostStatus {
                 | Trouble::CertificateRefused(_)
                 | Trouble::Recovering(_)
                 | Trouble::ReceivingSnapshot
+                | Trouble::LessRoom(_)
                 | Trouble::RefusesClients
                 | Trouble::WritesFail(_)
                 | Trouble::StatesDiffer(_)

@@ -177,6 +177,8 @@ pub struct NodeStatus {
     pub troubles: Vec<replica::Trouble>,
     /// Why the file of the latest snapshot is of no use for the next start, if that is known.
     pub lost_snapshot: Option<String>,
+    /// The cause of [`Trouble::LessRoom`](crate::Trouble::LessRoom).
+    pub(crate) less_room: Option<&'static str>,
 }
 
 impl NodeStatus {

@@ -79,6 +79,10 @@ pub enum Trouble {
     /// its latest snapshot is missing or damaged, and not yet replaced.
     #[error("it would not serve after a restart: {0}")]
     CannotRestart(String),
+    /// `raft-kv` only: its data has reached its quota or its memory limit, while at least half of the
+    /// voters have room. Writes would fail everywhere if further nodes got its version or its flags.
+    #[error("it has less room for data than the other nodes: {0}")]
+    LessRoom(String),
 }
 
 /// The texts for those troubles of a replica that come without one.
@@ -112,6 +116,7 @@ impl Trouble {
             | Self::NoLeader
             | Self::Recovering(_)
             | Self::ReceivingSnapshot
+            | Self::LessRoom(_)
             | Self::RefusesClients => true,
             // It answers reads, and no other replica is known to be better.
             Self::WritesFail(_) | Self::StatesDiffer(_) => false,
@@ -140,12 +145,13 @@ impl Trouble {
             Self::Recovering(_) => 11,
             Self::ReceivingSnapshot => 12,
             Self::RefusesClients => 13,
-            Self::WritesFail(_) => 14,
-            Self::StatesDiffer(_) => 15,
-            Self::SnapshotsFail(_) => 16,
-            Self::DiskAlmostFull => 17,
-            Self::CannotRestart(_) => 18,
-            Self::Lagging(_) => 19,
+            Self::LessRoom(_) => 14,
+            Self::WritesFail(_) => 15,
+            Self::StatesDiffer(_) => 16,
+            Self::SnapshotsFail(_) => 17,
+            Self::DiskAlmostFull => 18,
+            Self::CannotRestart(_) => 19,
+            Self::Lagging(_) => 20,
         }
     }
 }
@@ -227,6 +233,9 @@ impl ServerStatus {
         }
         if self.refuses_clients {
             troubles.add(Trouble::RefusesClients);
+        }
+        if let Some(why) = self.node.less_room {
+            troubles.add(Trouble::LessRoom(why.to_string()));
         }
         if let Some(why) = &self.writes_fail {
             troubles.add(Trouble::WritesFail(why.clone()));

@@ -129,7 +129,7 @@ fn scripts_that_the_node_refuses_are_an_outage() {
     // This client does not wait for the replies.
     let unawaited = request(&["EVAL", failing, "0"]).repeat(3);
     connect(&cluster).send(&unawaited).unwrap();
-    let script = "for key = 1, 2 do redis.call('set', key, ('x'):rep(4 * 2^20)) end";
+    let script = "for key = 1, 2 do redis.call('append', key, ('x'):rep(4 * 2^20)) end";
     eventually("the refusal", || call(script).find("OOM"));
     let outages = section(&of_running(&cluster), "outages");
     assert!(

@@ -1,6 +1,8 @@
 //! The quota for the data, against real nodes. `.ci/scripts/full` and `.ci/scripts/memory` have real limits of disks and memory.
 
-use crate::support::{Client, Cluster, ask, eventually, set, shown};
+use std::os::unix::fs::PermissionsExt;
+
+use crate::support::{Client, Cluster, RAFT_KV, ask, eventually, free_port, get, set, shown};
 
 fn says(client: &mut Client, command: &str) -> String {
     let words: Vec<&str> = command.split(' ').collect();
@@ -9,7 +11,7 @@ fn says(client: &mut Client, command: &str) -> String {
 
 /// Nodes aborted when their data filled the memory.
 #[test]
-fn above_the_quota_only_writes_that_store_values_are_refused() {
+fn above_the_quota_only_writes_that_add_data_are_refused() {
     let mut cluster = Cluster::started(1);
     let mut client = Client::connect(cluster.nodes[0].client).unwrap();
     let large = "x".repeat(1 << 20);
@@ -39,7 +41,7 @@ fn above_the_quota_only_writes_that_store_values_are_refused() {
         let reply = says(&mut client, write);
         assert!(reply.starts_with("(error) OOM "), "{write}: {reply}");
     }
-    for queued in ["MULTI", "DEL a", "SET d 1"] {
+    for queued in ["MULTI", "DEL absent", "SET d 1"] {
         says(&mut client, queued);
     }
     assert!(says(&mut client, "EXEC").starts_with("(error) OOM "));
@@ -70,6 +72,156 @@ fn with_quota(mebibytes: u32) -> (Cluster, Client) {
     (cluster, client)
 }
 
+/// Returns a node that has reached its quota, with a lock, a counter, and a large value `a`.
+fn at_its_quota() -> (Cluster, Client) {
+    let (cluster, mut client) = with_quota(1);
+    let large = format!("SET a {}", "x".repeat(2 << 20));
+    for write in ["SET lock mine EX 999", "SET count 9", "SET b 12345", &large] {
+        assert_eq!(says(&mut client, write), "OK");
+    }
+    assert!(says(&mut client, "SET new 1").starts_with("(error) OOM "));
+    (cluster, client)
+}
+
+/// Regression: a full cluster refused to extend locks, so their holders lost them.
+#[test]
+fn commands_that_add_no_data_work_at_the_quota() {
+    let (_cluster, mut client) = at_its_quota();
+    let session = says(&mut client, "RAFT.SESSION").replace('"', "");
+    let once = format!("RAFT.ONCE {session} 1 SET lock mine EX 999");
+    let mut commands = vec![
+        "SET lock mine XX PX 999999",
+        "SET lock mine KEEPTTL",
+        "SET lock mine EXAT 4000000000",
+        "SETEX lock 999 mine",
+        "SET lock somebody-else NX EX 999",
+        "SETNX lock somebody-else",
+        "SET absent 1 XX",
+        "INCR count",
+        "MSET count 1 b 1234",
+        "GETSET b 4321",
+        "SETRANGE b 1 x",
+        "RENAME b c",
+        "MULTI",
+        "DEL c",
+        "SET b 1",
+        "EXEC",
+        &once,
+    ];
+    if cfg!(feature = "scripts") {
+        commands.push("EVAL redis.call('set',KEYS[1],'mine','ex',999) 1 lock");
+        commands.push("EVAL redis.call('set','lock','mine','ex',999) 0");
+    }
+    for command in commands {
+        let reply = says(&mut client, command);
+        assert!(!reply.contains("(error)"), "{command}: {reply}");
+    }
+    for growing in [
+        "SET b 12",
+        "SET b 1 EX 999",
+        "RENAME b longer",
+        "MSET b 1 c 1",
+    ] {
+        let reply = says(&mut client, growing);
+        assert!(reply.starts_with("(error) OOM "), "{growing}: {reply}");
+    }
+    assert_eq!(says(&mut client, "MGET lock b"), r#"["mine" "1"]"#);
+}
+
+#[test]
+fn a_pipeline_spends_the_room_of_a_deleted_key_once() {
+    let (_cluster, mut client) = at_its_quota();
+    let moves = (0..9).map(|key| format!("MULTI\r\nDEL b\r\nSET {key} 1\r\nEXEC\r\n"));
+    let pipeline = String::from_iter(moves) + "DEL count\r\nSETNX count 123456789\r\n";
+    client.send(pipeline.as_bytes()).unwrap();
+    for _ in pipeline.lines() {
+        client.receive().unwrap();
+    }
+    assert_eq!(
+        says(&mut client, "EXISTS 0 1 2 3 4 5 6 7 8 count"),
+        "(integer) 1"
+    );
+}
+
+/// Regression: release 0.1.1 counted more for the same data, and limited single writes and lifetimes.
+#[test]
+fn a_configured_quota_admits_what_it_did_in_its_first_release() {
+    let (cluster, mut client) = with_quota(1);
+    let key = "k".repeat(6 << 20);
+    let below = format!(
+        "SET ready {}",
+        "x".repeat((1 << 20) - "ready".len() - 64 - 1)
+    );
+    let wait_for_size = |bytes: usize| {
+        eventually("the size of the data", || {
+            (cluster.nodes[0].status("data_bytes")? == bytes.to_string()).then_some(())
+        });
+    };
+    assert_eq!(says(&mut client, &below), "OK");
+    wait_for_size((1 << 20) - 1);
+    assert_eq!(says(&mut client, &format!("SET {key} {key}")), "OK");
+    assert_eq!(
+        says(&mut client, &format!("EXPIRE {key} 999")),
+        "(integer) 1"
+    );
+    wait_for_size((1 << 20) - 1 + 4 * key.len() + 64 + 144);
+}
+
+/// Regression: each restarted node was ready, so a rolling restart went on until no write succeeded.
+#[test]
+fn only_the_first_node_with_too_little_room_is_unready() {
+    let mut cluster = Cluster::with_long_timeout(3);
+    cluster.start_all();
+    ask(&cluster, 0, &["SET", "a", &"x".repeat(2 << 20)], |reply| {
+        (shown(&reply) == "OK").then_some(())
+    });
+    let lower_quota = |cluster: &mut Cluster, place: usize| {
+        let port = free_port();
+        let node = &mut cluster.nodes[place];
+        node.stop();
+        node.flags.push("--quota-mib=1".to_string());
+        node.flags.push(format!("--metrics-addr=127.0.0.1:{port}"));
+        node.start();
+        port
+    };
+    let first = lower_quota(&mut cluster, 0);
+    let cause = eventually("the cause", || {
+        let (status, text) = get(first, "/ready")?;
+        assert!(status.contains("503"), "{status}: {text}");
+        text.contains("less room").then_some(text)
+    });
+    assert!(
+        cause.contains("1048576") && cause.contains("--quota-mib"),
+        "{cause}"
+    );
+    set(&cluster, 1, "others");
+
+    // Clients of a full cluster have to reach it, to read and to delete.
+    for port in [first, lower_quota(&mut cluster, 1)] {
+        eventually("a ready node", || {
+            get(port, "/ready")?.1.find("ok, but writes fail: OOM")
+        });
+    }
+}
+
+/// Gives a node a default quota of 28 MiB, with an allowance of 8 MiB.
+fn limit_memory(cluster: &mut Cluster, place: usize) {
+    let program = cluster.folder.path().join("limited");
+    let script = format!("#!/bin/sh\nulimit -d 262144\nexec '{RAFT_KV}' \"$@\"\n");
+    std::fs::write(&program, script).unwrap();
+    std::fs::set_permissions(&program, PermissionsExt::from_mode(0o755)).unwrap();
+    cluster.nodes[place].program = program;
+}
+
+fn with_little_memory() -> (Cluster, Client) {
+    let mut cluster = Cluster::new(1);
+    limit_memory(&mut cluster, 0);
+    cluster.start_all();
+    set(&cluster, 0, "ready");
+    let client = Client::connect(cluster.nodes[0].client).unwrap();
+    (cluster, client)
+}
+
 /// Regression: the repetition of an executed command got `OOM`, which says that it was not executed.
 #[test]
 fn a_repetition_in_a_session_gets_its_reply_above_the_quota() {
@@ -79,7 +231,9 @@ fn a_repetition_in_a_session_gets_its_reply_above_the_quota() {
     assert_eq!(says(&mut client, &fills), "(integer) 1048576");
     let next = format!("RAFT.ONCE {session} 2 INCR b");
     eventually("the quota to be measured", || {
-        says(&mut client, "SET c 1").contains("OOM").then_some(())
+        says(&mut client, "APPEND c 1")
+            .contains("OOM")
+            .then_some(())
     });
     assert!(says(&mut client, &next).starts_with("(error) OOM "));
     assert_eq!(says(&mut client, &fills), "(integer) 1048576");
@@ -105,7 +259,7 @@ fn the_history_counts_refused_writes() {
     let (cluster, mut client) = with_quota(1);
     says(&mut client, &format!("SET a {}", "x".repeat(1 << 20)));
     eventually("a refused write in the history", || {
-        says(&mut client, "SET b 1");
+        says(&mut client, "APPEND b 1");
         let files = std::fs::read_dir(cluster.folder.path().join("node-1/history")).ok()?;
         let texts = files.filter_map(|file| std::fs::read_to_string(file.ok()?.path()).ok());
         let text: String = texts.collect();
@@ -116,8 +270,8 @@ fn the_history_counts_refused_writes() {
 
 /// Regression: lifetimes counted as free, and full nodes aborted when their keys got some.
 #[test]
-fn new_lifetimes_exceed_the_quota_only_by_its_allowance() {
-    let (cluster, mut client) = with_quota(8);
+fn new_lifetimes_exceed_the_default_quota_only_by_its_allowance() {
+    let (cluster, mut client) = with_little_memory();
     let key = |number: u32| format!("{number}{}", "k".repeat(512 << 10));
     let mut keys = 0;
     while says(&mut client, &format!("SET {} 1", key(keys))) == "OK" {
@@ -136,13 +290,16 @@ fn new_lifetimes_exceed_the_quota_only_by_its_allowance() {
     ] {
         let reply = says(&mut client, &command.replace("KEY", &key(expiring)));
         assert!(reply.starts_with("(error) OOM "), "{command}: {reply}");
+        // An extension adds nothing.
+        let reply = says(&mut client, &command.replace("KEY", &key(0)));
+        assert!(!reply.contains("(error)"), "{command}: {reply}");
     }
     let bytes: u64 = cluster.nodes[0]
         .status("data_bytes")
         .unwrap()
         .parse()
         .unwrap();
-    assert!(bytes <= 16 << 20, "{bytes}");
+    assert!(bytes <= (28 + 8) << 20, "{bytes}");
     // An expiry in the past is a deletion.
     assert_eq!(
         says(&mut client, &format!("EXPIRE {} -1", key(expiring))),
@@ -156,10 +313,17 @@ fn new_lifetimes_exceed_the_quota_only_by_its_allowance() {
 
 #[test]
 fn no_single_write_exceeds_the_allowance() {
-    let (_cluster, mut client) = with_quota(1);
-    let reply = says(&mut client, "SETRANGE a 8000000 x");
+    let (_cluster, mut client) = with_little_memory();
+    // With their pages, these leave less than 1 MiB.
+    for key in 0..26 {
+        assert_eq!(
+            says(&mut client, &format!("SETRANGE large:{key} 999999 x")),
+            "(integer) 1000000"
+        );
+    }
+    let reply = says(&mut client, "SETRANGE a 8388600 x");
     assert!(reply.starts_with("(error) OOM "), "{reply}");
-    let pairs: Vec<String> = (0..100_000).map(|key| format!("{key} 1")).collect();
+    let pairs: Vec<String> = (0..120_000).map(|key| format!("{key} 1")).collect();
     let reply = says(&mut client, &format!("MSET {}", pairs.join(" ")));
     assert!(reply.starts_with("(error) OOM "), "{reply}");
     assert_eq!(says(&mut client, "SET a 1"), "OK");
@@ -169,7 +333,7 @@ fn no_single_write_exceeds_the_allowance() {
 #[test]
 fn the_allowance_of_the_other_voters_counts() {
     let mut cluster = Cluster::new(2);
-    cluster.nodes[1].flags.push("--quota-mib=8".to_string());
+    limit_memory(&mut cluster, 1);
     cluster.start_all();
     set(&cluster, 0, "ready");
     let key = |number: u32| format!("{number}{}", "k".repeat(512 << 10));

@@ -14,11 +14,8 @@ use raft_core::{Index, Span};
 
 use super::commands::MILLISECOND;
 use crate::kv::resp::Reply;
-use crate::kv::store::excerpt::Base;
-#[cfg(feature = "scripts")]
-use crate::kv::store::excerpt::KeyState;
+use crate::kv::store::excerpt::{Base, KeyState};
 use crate::kv::store::expiry::{SPAN_MAX, from_deadline};
-use crate::kv::store::size::Growth;
 use crate::kv::store::{
     Expiry, KvCommand, KvQuery, KvStore, MOVED_BYTES_MAX, Step, VALUE_BYTES_MAX, Watched,
     key_versions, scan, value_too_large,
@@ -167,12 +164,16 @@ impl<'a> Overlay<'a> {
         self.running.has_written
     }
 
-    /// Returns the most that the writes of the program add to the data.
-    pub(crate) fn growth(&self) -> Growth {
+    /// Returns the writes of the program.
+    pub(crate) fn writes(&self) -> impl Iterator<Item = &KvCommand> {
         self.steps[self.running.steps..]
             .iter()
-            .map(Step::growth)
-            .sum()
+            .filter_map(Step::command)
+    }
+
+    /// Returns a key as it was before the first program, or none if the base lacks it.
+    pub(crate) fn in_base(&self, key: &[u8]) -> Option<KeyState> {
+        self.base.key(key, self.clock)
     }
 
     /// Returns whether the result of the last command depends on all keys, and forgets it.

@@ -23,6 +23,7 @@ use crossbeam_channel::{Sender, bounded};
 use raft_core::{Span, Time};
 
 pub(crate) use self::program::declare_keys;
+use self::room::JobRoom;
 pub(crate) use self::room::Room;
 use self::scripts::Supervisor;
 use crate::base::clock;
@@ -32,7 +33,6 @@ use crate::kv::compute::overlay::{Logged, Overlay, Rights, Stop};
 use crate::kv::parse::Program;
 use crate::kv::resp::Reply;
 use crate::kv::store::excerpt::Base;
-use crate::kv::store::size::Growth;
 use crate::kv::store::{KvStore, REPLY_BYTES_MAX, Step, Watched};
 
 /// The time after which no further program of a job begins, so that the first ones get their replies.
@@ -198,16 +198,13 @@ impl Runner {
         let mut finished = Finished::default();
         let mut bytes = 0;
         let start = clock::now();
-        let mut growth = Growth::default();
+        let mut room = job.room.map(JobRoom::new);
         for call in &job.calls {
             state.begin(call.rights);
             self.until = clock::now() + job.limits.elapsed;
             let mut result = self.execute(&call.program, job.limits, &mut state);
-            if let Some(room) = job.room.filter(|_| result.is_ok()) {
-                growth = growth + state.growth();
-                if let Some(error) = room.refusal(growth) {
-                    result = Err(Stop::Refused(error.to_string()));
-                }
+            if let Some(room) = &mut room {
+                result = result.and_then(|reply| room.admit(&state).map(|()| reply));
             }
             let size = result.as_ref().map_or(0, Reply::bytes);
             let (reply, is_last) = match result {

@@ -35,13 +35,44 @@ pub(super) fn of_disk(usable: u64, segment: u64) -> u64 {
         .max(segment / 4)
 }
 
+/// Keeps the process within its memory limit, whatever the quota is.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct MemoryGuard {
+    /// The resident memory from which the process must not grow.
+    pub(super) resident_max: u64,
+    /// The rest of the limit, which is for writes in flight.
+    margin: u64,
+}
+
+impl MemoryGuard {
+    pub(super) fn new(memory_limit: u64) -> Self {
+        let margin = (memory_limit / 3).min(128 * MIB);
+        Self {
+            resident_max: memory_limit - margin,
+            margin,
+        }
+    }
+
+    /// Returns the limit of the data's memory, which is `data` now.
+    ///
+    /// Deleted values stay resident as holes, so these count as room. New values may have other
+    /// sizes, so they count only for a part of the margin.
+    pub(super) fn limit(self, data: u64, resident: u64, holes: u64) -> u64 {
+        (data + self.resident_max + holes.min(self.margin / 4)).saturating_sub(resident)
+    }
+
+    /// Whether the process has gone on growing after the data has stopped.
+    pub(super) const fn is_exhausted(self, resident: u64) -> bool {
+        resident >= self.resident_max + self.margin / 2
+    }
+}
+
 /// The division of a memory limit. A node holds its data twice while it installs a snapshot.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct MemoryPlan {
     /// The default quota.
     pub(super) quota: u64,
-    /// The resident memory from which the process must not grow. The rest is for writes in flight.
-    pub(super) resident_max: u64,
+    resident_max: u64,
 }
 
 impl MemoryPlan {
@@ -52,7 +83,7 @@ impl MemoryPlan {
             / 2;
         Self {
             quota: copy.saturating_sub(allowance(copy)).max(memory_limit / 8),
-            resident_max: memory_limit - (memory_limit / 3).min(128 * MIB),
+            resident_max: MemoryGuard::new(memory_limit).resident_max,
         }
     }
 
@@ -144,6 +175,20 @@ mod tests {
         assert_eq!(limit(436, 100), 280);
         assert_eq!(limit(800, 0), 96);
         assert_eq!(limit(1_000, 0), 0);
+    }
+
+    #[test]
+    fn the_guard_follows_the_resident_memory_and_deletions_make_room() {
+        let guard = MemoryGuard::new(1_024 * MIB);
+        let limit =
+            |data, resident, holes| guard.limit(data * MIB, resident * MIB, holes * MIB) / MIB;
+        assert_eq!(limit(600, 700, 0), 796);
+        // The estimate for the data is too high.
+        assert_eq!(limit(900, 800, 0), 996);
+        assert_eq!(limit(400, 896, 400), 432);
+        // The new values did not fit into the holes.
+        assert_eq!(limit(432, 928, 400), 432);
+        assert!(!guard.is_exhausted(959 * MIB) && guard.is_exhausted(960 * MIB));
     }
 
     /// Regression: short-lived clients filled the share of sessions before any was evicted, and no new one could write for an hour.

@@ -407,6 +407,7 @@ impl Front<KvStore> for RespFront {
     fn take_requests(
         &mut self,
         ids: &mut RequestIds,
+        store: Option<&KvStore>,
         status: GetStatus<'_>,
         requests: &mut Requests,
     ) {
@@ -419,10 +420,11 @@ impl Front<KvStore> for RespFront {
         }
         self.look_at_replied();
         self.serve_ready(ids, status, requests);
-        self.quota.admit(requests, status, self.due.now);
+        self.quota.admit(requests, store, status, self.due.now);
         if !self.programs.is_idle() {
+            let admitted = requests.len();
             self.programs.take_requests(ids, requests, self.due.now);
-            self.quota.count_programs(requests);
+            self.quota.count_programs(&requests[admitted..], store);
             self.complete_programs();
         }
     }
@@ -452,6 +454,7 @@ impl Front<KvStore> for RespFront {
             keys: Some(self.facts.keys as u64),
             data: Some(self.quota.usage()),
             no_room: self.quota.shortage(),
+            less_room: self.quota.lone_shortage(),
             refused: Some(self.refused),
             is_full: self.clients() >= self.clients_max && self.unauthenticated().is_none(),
         }
@@ -470,7 +473,7 @@ impl Front<KvStore> for RespFront {
     }
 
     fn has_work(&self) -> bool {
-        self.has_input() || self.programs.has_work()
+        self.has_input() || self.programs.has_work() || self.quota.has_waiting()
     }
 
     fn answer(&mut self, request: RequestId, result: Result<Answer<KvReply>, ClientError>) {

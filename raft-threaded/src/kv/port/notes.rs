@@ -17,7 +17,11 @@ const CODES: [(&str, Kind, &str); 11] = [
     ),
     ("BUSY", Kind::Failed, "the node is overloaded"),
     ("MISCONF", Kind::Failed, "there is no room on a disk"),
-    ("OOM", Kind::Failed, "the data has reached its quota"),
+    (
+        "OOM",
+        Kind::Failed,
+        "the data has reached its quota or the memory limit",
+    ),
     ("UNKNOWN", Kind::Failed, "the outcome is not known"),
     (
         "NOTMEMBER",
@@ -134,7 +138,7 @@ mod tests {
         assert_eq!(text(unknown, Subject::Order), None);
         assert_eq!(
             text("OOM card 4111", Subject::Other).unwrap(),
-            "OOM the data has reached its quota"
+            "OOM the data has reached its quota or the memory limit"
         );
         assert_eq!(text("ERR unknown command 'card'", Subject::Other), None);
         let of_script = (Kind::Refused, "BUSY, in reply to a script".to_string());

@@ -25,8 +25,8 @@ pub struct ClientLimits {
     ///
     /// Default: [`Scripts::Thread`], which is for trusted scripts.
     pub scripts: Scripts,
-    /// The memory of the data from which writes that add more fail with `OOM`. `u64::MAX` turns off this limit and the one
-    /// for the disk.
+    /// The size of the data from which writes that add more fail with `OOM`: its keys and values,
+    /// and 64 bytes for each key. `u64::MAX` also turns off the limits for the memory and the disk.
     ///
     /// Default: `None`, which derives it from the memory that the process may use.
     pub quota_bytes: Option<u64>,

@@ -374,7 +374,7 @@ impl World {
         for _ in 0..=self.below(2) {
             let status = || unreachable!("no command here requests the status");
             self.front
-                .take_requests(&mut self.ids, &status, &mut self.requests);
+                .take_requests(&mut self.ids, None, &status, &mut self.requests);
             for _ in 0..self.below(self.requests.len() + 1) {
                 let place = self.below(self.requests.len());
                 let request = self.requests.swap_remove(place);

@@ -101,7 +101,7 @@ impl TestPort {
             self.front.intake = TurnBudget::default();
             self.front.reserve_intake = TurnBudget::default();
             self.front
-                .take_requests(&mut self.ids, &no_status, &mut requests);
+                .take_requests(&mut self.ids, None, &no_status, &mut requests);
             // On a busy machine, any command can use up the time.
             if !self.front.intake.is_overtime() {
                 return requests;

@@ -74,7 +74,7 @@ impl BusyPort {
         let mut requests = Vec::new();
         for _ in 0..8 {
             self.front
-                .take_requests(&mut self.ids, &no_status, &mut requests);
+                .take_requests(&mut self.ids, None, &no_status, &mut requests);
         }
         self.front.flush(self.poll.registry());
         requests

@@ -18,6 +18,16 @@ pub enum Condition {
     Present,
 }
 
+impl Condition {
+    pub(super) const fn holds(self, is_present: bool) -> bool {
+        match self {
+            Self::Always => true,
+            Self::Absent => !is_present,
+            Self::Present => is_present,
+        }
+    }
+}
+
 /// The expiry of a key after its value is set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expiry {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use raft_core::{Index, Span};
 
 pub(crate) use super::map::pair::Pair;
+use super::size::KeySize;
 use super::{KvStore, hash};
 
 /// A state that does not change, and that may lack keys.
@@ -34,6 +35,15 @@ pub(crate) struct KeyState {
     pub(crate) version: Index,
     /// The last entry that may have changed it. It is earlier if all keys were removed while this one did not exist.
     pub(crate) changed: Index,
+}
+
+impl KeyState {
+    pub(crate) fn size(&self) -> Option<KeySize> {
+        Some(KeySize {
+            value_bytes: self.pair.as_ref()?.value().len(),
+            expires: self.left.is_some(),
+        })
+    }
 }
 
 /// Some keys of a store at one time. It costs much less than a frozen copy, and later writes need not copy shards.
@@ -82,6 +92,10 @@ impl KvStore {
             version: self.version(key),
             changed: self.changed(key),
         }
+    }
+
+    pub(crate) fn key_size(&self, key: &[u8]) -> Option<KeySize> {
+        self.key_state(key, self.expiries.clock()).size()
     }
 
     /// Adds a key of another store. For stores that only serve computations.

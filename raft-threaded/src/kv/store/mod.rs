@@ -12,6 +12,7 @@ pub(crate) mod glob;
 pub(crate) mod image;
 pub(crate) mod key_versions;
 mod map;
+pub(crate) mod projection;
 mod reply_codec;
 pub(crate) mod scan;
 pub(crate) mod size;
@@ -263,11 +264,7 @@ impl KvStore {
             return Reply::OK;
         }
         let before = self.pair(key).cloned();
-        let takes_effect = match condition {
-            Condition::Always => true,
-            Condition::Absent => before.is_none(),
-            Condition::Present => before.is_some(),
-        };
+        let takes_effect = condition.holds(before.is_some());
         if takes_effect {
             self.put(key, value);
             match expiry {

@@ -56,6 +56,14 @@ impl Watched {
 }
 
 impl Step {
+    /// Returns its command, if it is a write.
+    pub(crate) const fn command(&self) -> Option<&KvCommand> {
+        match self {
+            Self::Write(command) => Some(command),
+            Self::Read(_) => None,
+        }
+    }
+
     /// Returns the keys that the step names.
     pub(crate) fn keys(&self) -> Vec<&Bytes> {
         match self {

@@ -180,6 +180,7 @@ fn cause_of_outage(troubles: Vec<Trouble>, view: &View<'_>) -> Option<String> {
             | Trouble::CertificateRefused(_)
             | Trouble::Recovering(_)
             | Trouble::ReceivingSnapshot
+            | Trouble::LessRoom(_)
             | Trouble::RefusesClients => {}
             // Clients are served.
             Trouble::StatesDiffer(_)

@@ -60,6 +60,7 @@ impl<'a, S: StateMachine> From<&'a Replica<S>> for ReplicaStatus<'a> {
             agreed_version: replica.agreed_version(),
             troubles: replica.troubles(clock::now(), standing::ABANDONED_AFTER),
             lost_snapshot: None,
+            less_room: None,
         };
         Self {
             status,
@@ -149,6 +150,7 @@ impl Reporter {
         ServerStatus {
             node: NodeStatus {
                 lost_snapshot: lost_snapshot.map(|lost| lost.error.to_string()),
+                less_room: served.less_room,
                 ..replica.node
             },
             id: status.identity.member.node.0,

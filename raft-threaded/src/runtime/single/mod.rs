@@ -117,6 +117,11 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
         Group { replica, state }
     }
 
+    /// Whether the state machine can be read.
+    fn has_machine(&self) -> bool {
+        !self.replica.is_calling() && self.replica.machine_failure().is_none()
+    }
+
     /// Stops the server after a fatal disk error.
     fn lose_disk(&mut self, io: &mut Io, error: DiskError) {
         error!(%error, "the log failed; nothing more will be acknowledged");
@@ -324,6 +329,7 @@ impl<S: SendMachine, F: Front<S>> LocalReplicas for Single<S, F> {
     fn take_requests(&mut self, io: &mut Io) {
         let mut requests = core::mem::take(&mut self.requests);
         let replica = &self.replica;
+        let machine = self.has_machine().then(|| replica.machine());
         let served = self.state.front.served();
         let backoff = &self.backoff;
         let status = || {
@@ -333,7 +339,7 @@ impl<S: SendMachine, F: Front<S>> LocalReplicas for Single<S, F> {
         };
         self.state
             .front
-            .take_requests(&mut self.state.ids, &status, &mut requests);
+            .take_requests(&mut self.state.ids, machine, &status, &mut requests);
         for (id, request) in requests.drain(..) {
             self.group().on_request(io, id, request);
         }
@@ -387,7 +393,7 @@ impl<S: SendMachine, F: Front<S>> LocalReplicas for Single<S, F> {
 
     fn end_turn(&mut self, io: &mut Io, start: Time) -> bool {
         // The front also reads the state machine.
-        let at_hand = !self.replica.is_calling() && self.replica.machine_failure().is_none();
+        let at_hand = self.has_machine();
         let has_messages = at_hand && self.settle_front(io);
         let has_replies = self.state.front.flush(&io.registry);
         self.state

@@ -132,6 +132,7 @@ impl Flags {
                 | Trouble::CertificateRefused(_)
                 | Trouble::NoLeader
                 | Trouble::ReceivingSnapshot
+                | Trouble::LessRoom(_)
                 | Trouble::RefusesClients
                 | Trouble::DiskAlmostFull
                 | Trouble::CannotRestart(_)

@@ -65,6 +65,7 @@ pub(crate) fn caveat(troubles: &[Trouble]) -> Option<&Trouble> {
         | Trouble::NoLeader
         | Trouble::Recovering(_)
         | Trouble::ReceivingSnapshot
+        | Trouble::LessRoom(_)
         | Trouble::RefusesClients => false,
     })
 }
@@ -90,6 +91,11 @@ fn explain(trouble: &Trouble, status: &ServerStatus) -> String {
         ),
         Trouble::ReceivingSnapshot => why_receiving(status).unwrap_or_else(|| trouble.to_string()),
         Trouble::RefusesClients => REFUSES_CLIENTS.to_string(),
+        Trouble::LessRoom(why) => format!(
+            "the node has less room than the others, so restart no further one: its data has {} bytes, and its limit is {}; {why}",
+            status.data_bytes.unwrap_or(0),
+            status.data_limit_bytes.unwrap_or(0)
+        ),
         Trouble::Twin(_)
         | Trouble::MachineHangs
         | Trouble::Isolated(_)
@@ -199,8 +205,9 @@ impl Reads {
                 (Err(_), false) => return Poll::Ready(Some(late())),
                 (Ok(outcome), true) => {
                     let failure = outcome.err().map(|error| format!("a read failed: {error}"));
-                    self.latest = Latest::Ended(begun, failure.clone());
-                    return Poll::Ready(failure);
+                    self.latest = Latest::Ended(begun, failure);
+                    // The status of this round may be from before the entries that the read awaited.
+                    return Poll::Pending;
                 }
                 // It took too long, and says nothing about the present.
                 (Ok(_), false) => {}

@@ -57,6 +57,7 @@ fn listed(trouble: &Trouble, status: &ServerStatus) -> Listed {
         Trouble::Recovering(_) => ("recovering", true),
         Trouble::ReceivingSnapshot => ("receiving_snapshot", true),
         Trouble::RefusesClients => ("refuses_clients", true),
+        Trouble::LessRoom(_) => ("less_room", true),
         Trouble::WritesFail(_) => ("writes_fail", true),
         Trouble::StatesDiffer(_) => ("states_differ", true),
         Trouble::SnapshotsFail(_) => ("snapshots_fail", true),

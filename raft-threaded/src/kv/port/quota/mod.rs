@@ -1,124 +1,93 @@
-//! Refuses writes that add data before the memory or the disks are full, so that reads and deletions can go on.
+//! Refuses writes that add data at the quota, and before the memory or the disks are full.
 //!
-//! A full log accepts no deletion either, and needs room for another snapshot to get smaller. So the data has a limit for the
-//! disk, too. Only a node that receives a write checks it: entries are applied, replayed and restored at any size. A node
-//! without room tells its peers, which refuse such writes too if the remaining voters are no majority.
+//! A full log accepts no deletion either, and needs room for another snapshot to get smaller. So
+//! the data has a limit for the disk, too. Only a node that receives a write checks it: entries are
+//! applied, replayed and restored at any size. A node without room tells its peers, which refuse
+//! such writes too if the remaining voters are no majority.
 //!
 //! Read first: [`limits`], and [`Size`] for how the data is counted.
+//!
+//! Invariant: a configured quota refuses nothing that it admitted in a release. So it applies only
+//! to [`Size::data_bytes`], and only to writes that store a value after it was reached.
 
-use std::collections::BTreeMap;
+mod in_flight;
+mod shortage;
 
-use raft_core::quorum::Tally;
 use raft_core::replica::Replica;
-use raft_core::{Member, RequestId, Span, Status, Time};
+use raft_core::{Member, RequestId, Status, Time};
 use tracing::warn;
 
-use super::limits::{self, MemoryPlan, UsableSpace};
+use self::in_flight::{InFlight, Write};
+use self::shortage::{Full, FullPeers, INTERVAL};
+pub(super) use self::shortage::{MESSAGE, Shortage};
+use super::limits::{self, MemoryGuard, MemoryPlan, UsableSpace};
 use super::{GetStatus, Requests};
 use crate::base::log_limit::LogLimit;
 use crate::base::process::Resident;
 use crate::kv::execute::Room;
-use crate::kv::store::KvStore;
+use crate::kv::store::projection::Change;
 use crate::kv::store::size::{Growth, Size};
+use crate::kv::store::{KvCommand, KvStore};
 use crate::runtime::front::Peers;
 use crate::runtime::request::Request;
 
 const MIB: u64 = 1 << 20;
 /// The room above which writes in flight do not matter, because the replica limits them to much less.
 const AMPLE_BYTES: u64 = 512 * MIB;
-/// The writes after which the memory of the process is measured again, while room is scarce.
+/// The writes after which the memory of the process is measured again.
 const UNMEASURED_BYTES_MAX: u64 = 4 * MIB;
 /// The most that a request adds to the sessions: a kept reply, in a buffer of twice its length.
 const SESSION_GROWTH_BYTES: u64 = 9 << 10;
-/// The interval at which limits are measured, and at which a node without room tells its peers.
-const INTERVAL: Span = Span::from_millis(500);
-/// How long a peer counts as full after its message. A few repetitions may be lost or late, but a dead peer must not count.
-const MESSAGE_LIFETIME: Span = Span(4 * INTERVAL.0);
-
-/// The first byte of a message about room. If the sender has a [`Shortage`], the second is its number.
-/// Its limit follows in eight bytes, which older versions neither send nor read.
-pub(super) const MESSAGE: u8 = b'q';
-
-/// The resource whose limit the data has reached. The numbers are part of the [`MESSAGE`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Shortage {
-    Memory = 0,
-    Disk = 1,
-}
-
-impl Shortage {
-    pub(super) const ALL: [Self; 2] = [Self::Memory, Self::Disk];
-
-    /// Returns the error for writes that add data.
-    pub(super) const fn error(self) -> &'static str {
-        match self {
-            Self::Memory => {
-                "OOM command not allowed when used memory > 'maxmemory'. Delete keys, or raise serve --quota-mib"
-            }
-            Self::Disk => {
-                "MISCONF the data has reached what the disks can hold: remove other files, enlarge the disks, or delete keys"
-            }
-        }
-    }
-
-    fn from_number(number: u8) -> Option<Self> {
-        Self::ALL
-            .into_iter()
-            .find(|shortage| *shortage as u8 == number)
-    }
-}
 
 const SESSIONS: &str = "OOM sessions and their replies take too much of the quota. Use fewer sessions, wait until unused ones have expired, or set serve --quota-mib";
 const BURST: &str =
     "BUSY too many large writes are in flight for the room that is left: send it again";
 
-/// A peer without room.
-#[derive(Clone, Copy, Debug)]
-struct FullPeer {
-    shortage: Shortage,
-    limit: Option<u64>,
-    /// The time until which its message counts.
-    until: Time,
+enum Verdict {
+    Admit,
+    Refuse(&'static str),
+    /// The decision needs the store, which is being called.
+    Wait,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Quota {
-    /// The configured quota.
+    /// The configured quota; `u64::MAX` turns all limits off.
     setting: Option<u64>,
     /// The memory for clients.
     client_bytes: u64,
     segment_bytes: u64,
-    /// The size of the data when the replica was last at hand.
+    /// The size of the data when the replica was last at hand, with the writes that were answered
+    /// since. Its memory includes `session_bytes`.
     size: Size,
-    /// Its memory, with the writes that were answered since.
-    bytes: u64,
-    /// The limit of `bytes` that the memory sets.
-    limit_by_memory: u64,
-    /// The limit of `bytes` that follows from `disk_limit`.
-    limit_by_disk: u64,
+    session_bytes: u64,
+    /// The limit of the data's memory.
+    memory_limit: u64,
+    /// Whether the process is about to run out of memory.
+    is_exhausted: bool,
+    guard: Option<MemoryGuard>,
     /// The basis of the default quota.
     plan: Option<MemoryPlan>,
-    /// The holes between the keys, and whether they have to be counted again.
+    /// The holes between the keys.
     hole_bytes: u64,
-    are_holes_stale: bool,
-    /// The part of `size` that sessions take.
-    session_bytes: u64,
-    /// The writes that were let through since the memory of the process was measured.
+    /// The memory of the data when that of the process was measured, and the writes that were let
+    /// through since.
+    measured_bytes: u64,
     unmeasured_bytes: u64,
     usable: UsableSpace,
-    /// The limit of the data's size on the disk.
-    disk_limit: Option<u64>,
+    /// The limit that the disk sets for the size of the data.
+    disk_limit: u64,
     pub(super) measure_at: Time,
-    /// The growth by the writes that were let through and are not answered, while room is scarce.
-    in_flight: BTreeMap<RequestId, u64>,
-    in_flight_bytes: u64,
+    in_flight: InFlight,
+    /// The requests that wait for the store, in their order.
+    waiting: Requests,
     /// The writes that were taken out of the requests, with their errors.
     pub(super) refused: Vec<(RequestId, &'static str)>,
-    peers: BTreeMap<Member, FullPeer>,
+    peers: FullPeers,
     /// The shortage that leaves no majority of voters with room.
-    of_cluster: Option<Shortage>,
-    /// The highest limit among the peers in that shortage.
-    peers_limit: Option<u64>,
+    of_cluster: Option<Full>,
+    /// The shortage of this node, if its quota or memory is lower than that of the others.
+    lone_shortage: Option<Shortage>,
     /// When to tell the peers again that this node has no room.
     tell_at: Option<Time>,
     warnings: LogLimit,
@@ -134,28 +103,52 @@ fn let_allocator_purge() {
     drop(std::hint::black_box(Vec::<u8>::with_capacity(1 << 20)));
 }
 
+const fn command_of(request: &Request<KvStore>) -> Option<&KvCommand> {
+    match request {
+        Request::Propose(command)
+        | Request::ProposeInTerm(_, command)
+        | Request::ProposeIn(_, command) => Some(command),
+        Request::Register
+        | Request::EndSession(_)
+        | Request::Query(..)
+        | Request::QueryStale(_)
+        | Request::Position
+        | Request::Admin(_) => None,
+    }
+}
+
+fn growth_of(request: &Request<KvStore>, store: Option<&KvStore>) -> Growth {
+    let stored = |key: &[u8]| store?.key_size(key);
+    command_of(request).map_or_else(Growth::default, |command| command.growth(&stored))
+}
+
 impl Quota {
     pub(super) fn new(setting: Option<u64>, client_bytes: u64, segment_bytes: u64) -> Self {
         Self {
             setting,
             client_bytes,
             segment_bytes,
-            limit_by_memory: u64::MAX,
-            limit_by_disk: u64::MAX,
+            memory_limit: u64::MAX,
+            disk_limit: u64::MAX,
             ..Self::default()
         }
     }
 
-    /// Returns the size of the data, and the lower of its limits.
+    /// Returns the size of the data, and the size at which data like it reaches the first limit.
     pub(super) fn usage(&self) -> [u64; 2] {
-        [self.bytes, self.own_limit()]
+        let mut limit = self.data_limit();
+        if self.guard.is_some() {
+            let keys = Size {
+                memory_bytes: self.size.memory_bytes - self.session_bytes,
+                ..self.size
+            };
+            let for_keys = self.memory_limit.saturating_sub(self.session_bytes);
+            limit = limit.min(keys.data_bytes_at(for_keys));
+        }
+        [self.size.data_bytes, limit]
     }
 
-    fn own_limit(&self) -> u64 {
-        self.limit_by_memory.min(self.limit_by_disk)
-    }
-
-    /// Returns the quota for memory, or 0 if there is none, as `maxmemory` in Redis.
+    /// Returns the quota, or 0 if there is none, as `maxmemory` in Redis.
     pub(super) fn max_memory(&self) -> u64 {
         let quota = self.setting.or(self.plan.map(|plan| plan.quota));
         quota.filter(|quota| *quota < u64::MAX).unwrap_or(0)
@@ -163,55 +156,46 @@ impl Quota {
 
     /// Returns the error for writes that add data, if they are refused.
     pub(super) fn shortage(&self) -> Option<&'static str> {
-        let shortage = self.own_shortage(self.bytes).or(self.of_cluster);
-        shortage.map(Shortage::error)
+        self.shortage_at(self.size).map(Shortage::error)
     }
 
-    fn own_shortage(&self, bytes: u64) -> Option<Shortage> {
-        if bytes >= self.limit_by_memory {
-            Some(Shortage::Memory)
-        } else if bytes >= self.limit_by_disk {
-            Some(Shortage::Disk)
-        } else {
-            None
-        }
-    }
-
-    fn free_bytes(&self) -> u64 {
-        self.own_limit().saturating_sub(self.bytes)
-    }
-
-    fn is_ample(&self) -> bool {
-        self.free_bytes() >= AMPLE_BYTES
-            && self.of_cluster.is_none()
-            && !self.has_too_many_replies()
+    /// Returns that error if other nodes have room, so that no further one should get this limit.
+    pub(super) fn lone_shortage(&self) -> Option<&'static str> {
+        self.lone_shortage.map(Shortage::error)
     }
 
     /// Returns the room beside the writes in flight, unless it is ample.
     pub(super) fn room(&self) -> Option<Room> {
-        if self.is_ample() {
-            return None;
-        }
-        let limit = self.own_limit().min(self.peers_limit.unwrap_or(u64::MAX));
-        let scarcer = if self.limit_by_disk < self.limit_by_memory {
-            Shortage::Disk
-        } else {
-            Shortage::Memory
-        };
-        let bytes = self.bytes + self.in_flight_bytes;
-        let shortage = self.own_shortage(bytes).or(self.of_cluster);
-        Some(Room {
-            shortage: shortage.map(Shortage::error),
-            bytes: limit
-                .saturating_add(limits::allowance(limit))
-                .saturating_sub(bytes),
-            excess: self.of_cluster.unwrap_or(scarcer).error(),
-        })
+        (!self.is_ample()).then(|| self.scarce_room())
     }
 
     /// Whether pipelines have to wait for their replies, so that their further writes are not refused.
     pub(super) fn is_congested(&self) -> bool {
-        self.in_flight_bytes > self.free_bytes() / 8
+        let in_flight = self.in_flight.written();
+        let free = self.free();
+        in_flight.data_bytes > free.data_bytes / 8
+            || in_flight.memory_bytes > free.memory_bytes / 8
+            || self.has_waiting()
+    }
+
+    /// Whether requests wait for a call of [`Quota::admit`] with the store.
+    pub(super) const fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Returns whether some requests of sessions are refused. Those for new sessions are the last of them.
+    pub(super) fn has_too_many_replies(&self) -> bool {
+        self.plan
+            .is_some_and(|plan| self.session_bytes > plan.replies_max())
+    }
+
+    /// Returns whether the process has no memory for so many more bytes. The default quota also
+    /// keeps memory for a second copy of the data.
+    pub(super) fn lacks_memory(&self, further_bytes: u64) -> bool {
+        let second_copy = self.plan.map_or(0, |_| self.size.memory_bytes);
+        self.guard.is_some_and(|guard| {
+            resident_bytes() + further_bytes + second_copy > guard.resident_max
+        })
     }
 
     pub(super) const fn next_deadline(&self) -> Option<Time> {
@@ -219,45 +203,217 @@ impl Quota {
     }
 
     /// Takes the writes for which there is no room out of the requests of a turn.
-    pub(super) fn admit(&mut self, requests: &mut Requests, status: GetStatus<'_>, now: Time) {
+    pub(super) fn admit(
+        &mut self,
+        requests: &mut Requests,
+        store: Option<&KvStore>,
+        status: GetStatus<'_>,
+        now: Time,
+    ) {
         if now >= self.measure_at {
-            self.measure(status, now);
+            self.measure_limits(status, now);
+            self.measure_memory(store);
         }
-        if self.is_ample() {
+        if self.is_ample() && !self.has_waiting() {
             return;
         }
         if self.unmeasured_bytes >= UNMEASURED_BYTES_MAX {
-            self.measure_memory();
+            self.measure_memory(store);
         }
-        requests.retain(|(id, request)| {
-            let growth = self.growth_of(request);
-            // Other nodes let writes through at the same time.
-            let is_burst =
-                growth.stores_value && self.in_flight_bytes > self.free_bytes() / 4 + 8 * MIB;
-            let refusal = if self.overfills_sessions(request) {
-                self.warn_of_sessions(now);
-                Some(SESSIONS)
-            } else {
-                let for_room = self.room().and_then(|room| room.refusal(growth));
-                for_room.or(is_burst.then_some(BURST))
-            };
-            match refusal {
-                Some(error) => self.refused.push((*id, error)),
-                None => self.count_in_flight(*id, growth),
+        let mut unchecked = core::mem::take(&mut self.waiting);
+        unchecked.append(requests);
+        for (id, request) in unchecked {
+            match self.check(id, &request, store, now) {
+                Verdict::Admit => requests.push((id, request)),
+                Verdict::Refuse(error) => self.refused.push((id, error)),
+                Verdict::Wait => self.waiting.push((id, request)),
             }
-            refusal.is_none()
-        });
+        }
     }
 
     /// Counts the transactions of programs, which were checked when they ran, among the writes in flight.
-    pub(super) fn count_programs(&mut self, requests: &Requests) {
-        if !self.is_ample() {
+    pub(super) fn count_programs(
+        &mut self,
+        requests: &[(RequestId, Request<KvStore>)],
+        store: Option<&KvStore>,
+    ) {
+        if let Some(room) = self.room() {
             for (id, request) in requests {
-                if !self.in_flight.contains_key(id) {
-                    self.count_in_flight(*id, self.growth_of(request));
-                }
+                let growth = growth_of(request, store);
+                let store = store.filter(|_| room.needs_prediction(growth));
+                let change = self.predict(request, store);
+                self.count_in_flight(*id, Write::new(growth, Growth::default(), change));
             }
         }
+    }
+
+    /// Notes the answer to a request. Its data counts as stored until the size is known again.
+    pub(super) fn answered(&mut self, request: RequestId) {
+        if let Some(growth) = self.in_flight.remove(request) {
+            self.size = self.size + growth;
+        }
+    }
+
+    pub(super) fn receive(&mut self, from: Member, message: &[u8], now: Time) {
+        self.peers.receive(from, message, now);
+    }
+
+    /// Follows the size of the data, and tells the peers whether there is room.
+    pub(super) fn settled(
+        &mut self,
+        replica: &Replica<KvStore>,
+        status: &Status<'_>,
+        peers: &mut dyn Peers,
+        now: Time,
+    ) {
+        self.follow_size(replica);
+        let own = self.own_shortage(self.size);
+        if own.is_none() && self.tell_at.is_none() && self.peers.is_empty() {
+            self.of_cluster = None;
+            return;
+        }
+        self.peers.forget_old(now);
+        self.of_cluster = self.peers.of_cluster(status);
+        // Neither a version nor a flag changes the limit of the disk, so it need not stop a restart.
+        self.lone_shortage =
+            own.filter(|own| *own != Shortage::Disk && self.peers.half_have_room(status));
+        let is_due = |due| own.is_none() || due <= now;
+        if self.tell_at.map_or(own.is_some(), is_due) {
+            self.tell_at = own.map(|_| now + INTERVAL);
+            let (capacity, _) = self.capacity();
+            let message = shortage::message(own, capacity);
+            for member in status.configuration.members() {
+                peers.send(member, &message);
+            }
+            if let Some(error) = own.map(Shortage::error)
+                && self.warnings.allows(None, error.to_string(), now)
+            {
+                let [bytes, limit] = self.usage();
+                warn!(bytes, limit, "refusing writes that add data: {error}");
+            }
+        }
+    }
+
+    fn data_limit(&self) -> u64 {
+        self.disk_limit.min(self.setting.unwrap_or(u64::MAX))
+    }
+
+    fn free(&self) -> Size {
+        Size {
+            data_bytes: self.data_limit().saturating_sub(self.size.data_bytes),
+            memory_bytes: self.memory_limit.saturating_sub(self.size.memory_bytes),
+        }
+    }
+
+    fn is_ample(&self) -> bool {
+        let free = self.free();
+        free.data_bytes.min(free.memory_bytes) >= AMPLE_BYTES
+            && self.of_cluster.is_none()
+            && !self.has_too_many_replies()
+    }
+
+    fn own_shortage(&self, size: Size) -> Option<Shortage> {
+        if size.memory_bytes >= self.memory_limit {
+            Some(Shortage::Memory)
+        } else if self.setting.is_some_and(|quota| size.data_bytes >= quota) {
+            Some(Shortage::Quota)
+        } else if size.data_bytes >= self.disk_limit {
+            Some(Shortage::Disk)
+        } else {
+            None
+        }
+    }
+
+    fn shortage_at(&self, size: Size) -> Option<Shortage> {
+        let of_cluster = self.of_cluster.map(|full| full.shortage);
+        self.own_shortage(size).or(of_cluster)
+    }
+
+    /// Returns the memory of the data at which the memory or the disk is full, and which of them.
+    fn capacity(&self) -> (u64, Shortage) {
+        let by_disk = self.size.memory_bytes_at(self.disk_limit);
+        if by_disk < self.memory_limit {
+            (by_disk, Shortage::Disk)
+        } else {
+            (self.memory_limit, Shortage::Memory)
+        }
+    }
+
+    fn scarce_room(&self) -> Room {
+        let (mut capacity, mut scarcest) = self.capacity();
+        if let Some(peers) = self.of_cluster
+            && let Some(lower) = peers.capacity.filter(|theirs| *theirs < capacity)
+        {
+            capacity = lower;
+            scarcest = peers.shortage;
+        }
+        let size = self.size + self.in_flight.added();
+        Room {
+            shortage: self.shortage_at(size).map(Shortage::error),
+            exhaustion: self.is_exhausted.then_some(Shortage::Memory.error()),
+            bytes: capacity
+                .saturating_add(limits::allowance(capacity))
+                .saturating_sub(size.memory_bytes),
+            excess: scarcest.error(),
+        }
+    }
+
+    /// Decides on a request, and counts it if it is admitted.
+    fn check(
+        &mut self,
+        id: RequestId,
+        request: &Request<KvStore>,
+        store: Option<&KvStore>,
+        now: Time,
+    ) -> Verdict {
+        // The requests of a connection keep their order. An administrative one is always alone.
+        if self.has_waiting() && !matches!(request, Request::Admin(_)) {
+            return Verdict::Wait;
+        }
+        if self.overfills_sessions(request) {
+            self.warn_of_sessions(now);
+            return Verdict::Refuse(SESSIONS);
+        }
+        let room = self.scarce_room();
+        let of_session = self.growth_of_sessions(request);
+        if let Some(error) = room.refusal(of_session, None) {
+            return Verdict::Refuse(error);
+        }
+
+        let growth = growth_of(request, store);
+        // Other nodes let writes through at the same time.
+        let is_burst = |in_flight, free| growth.stores_value() && in_flight > free / 4 + 8 * MIB;
+        let may_pass_limit = is_burst(self.in_flight.added().data_bytes, self.free().data_bytes);
+        let free_disk = self.disk_limit.saturating_sub(self.size.data_bytes);
+        let written = self.in_flight.written();
+        let may_fill_node = is_burst(written.memory_bytes, self.free().memory_bytes)
+            || is_burst(written.data_bytes, free_disk);
+        let mut change = None;
+        if command_of(request).is_some() && (room.needs_prediction(growth) || may_pass_limit) {
+            if store.is_none() {
+                return Verdict::Wait;
+            }
+            change = self.predict(request, store);
+        }
+        if let Some(error) = room.refusal(growth, change.as_ref()) {
+            return Verdict::Refuse(error);
+        }
+        if may_fill_node || may_pass_limit && change.as_ref().is_none_or(Change::adds_data) {
+            return Verdict::Refuse(BURST);
+        }
+        self.count_in_flight(id, Write::new(growth, of_session, change));
+        Verdict::Admit
+    }
+
+    fn predict(&self, request: &Request<KvStore>, store: Option<&KvStore>) -> Option<Change> {
+        let store = store?;
+        let projection = self.in_flight.projection();
+        projection.predict([command_of(request)?], &|key| store.key_size(key))
+    }
+
+    fn count_in_flight(&mut self, request: RequestId, write: Write) {
+        self.unmeasured_bytes += write.memory_bytes();
+        self.in_flight.add(request, write);
     }
 
     fn warn_of_sessions(&mut self, now: Time) {
@@ -278,175 +434,61 @@ impl Quota {
         }
     }
 
-    /// Returns whether some requests of sessions are refused. Those for new sessions are the last of them.
-    pub(super) fn has_too_many_replies(&self) -> bool {
-        self.plan
-            .is_some_and(|plan| self.session_bytes > plan.replies_max())
-    }
-
-    /// Returns whether so many more bytes would take the memory that a second copy of the data needs. With a configured quota, that is
-    /// the operator's concern.
-    pub(super) fn lacks_memory(&self, further_bytes: u64) -> bool {
-        self.plan
-            .is_some_and(|plan| resident_bytes() + further_bytes + self.bytes > plan.resident_max)
-    }
-
-    fn growth_of(&self, request: &Request<KvStore>) -> Growth {
-        let of_session = Growth {
-            bytes: if self.session_bytes > 0 {
-                SESSION_GROWTH_BYTES
-            } else {
-                0
-            },
-            stores_value: false,
-        };
-        match request {
-            Request::Propose(command) | Request::ProposeInTerm(_, command) => command.growth(),
-            Request::ProposeIn(_, command) => command.growth() + of_session,
-            Request::Register => of_session,
-            Request::EndSession(_)
-            | Request::Query(..)
-            | Request::QueryStale(_)
-            | Request::Position
-            | Request::Admin(_) => Growth::default(),
+    fn growth_of_sessions(&self, request: &Request<KvStore>) -> Growth {
+        let mut growth = Growth::default();
+        if self.session_bytes > 0 && matches!(request, Request::ProposeIn(..) | Request::Register) {
+            growth.memory_bytes = SESSION_GROWTH_BYTES;
         }
+        growth
     }
 
-    fn count_in_flight(&mut self, request: RequestId, growth: Growth) {
-        if growth.bytes > 0 {
-            self.in_flight.insert(request, growth.bytes);
-            self.in_flight_bytes += growth.bytes;
-            self.unmeasured_bytes += growth.bytes;
-        }
-    }
-
-    fn measure(&mut self, status: GetStatus<'_>, now: Time) {
+    fn measure_limits(&mut self, status: GetStatus<'_>, now: Time) {
         self.measure_at = now + INTERVAL;
+        if self.setting == Some(u64::MAX) {
+            return;
+        }
         let status = status();
-        let memory_limit = status.memory_limit_bytes.filter(|_| self.setting.is_none());
-        self.plan = memory_limit.map(|limit| MemoryPlan::new(limit, self.client_bytes));
-        if self
-            .plan
-            .is_some_and(|plan| self.limit_by_memory < plan.quota)
-        {
+        self.guard = status.memory_limit_bytes.map(MemoryGuard::new);
+        let for_default = status.memory_limit_bytes.filter(|_| self.setting.is_none());
+        self.plan = for_default.map(|limit| MemoryPlan::new(limit, self.client_bytes));
+        if self.free().memory_bytes < AMPLE_BYTES {
             let_allocator_purge();
         }
-        self.measure_memory();
-        let space = status.space.filter(|_| self.setting != Some(u64::MAX));
-        self.disk_limit = space.map(|space| {
+        // Snapshots contain the sessions. Only the default quota keeps them from taking all room.
+        let sessions = self.plan.map_or(0, |_| self.session_bytes);
+        self.disk_limit = status.space.map_or(u64::MAX, |space| {
             let usable = space.free_bytes + space.log_bytes + space.snapshot_bytes;
-            limits::of_disk(self.usable.measured(now, usable), self.segment_bytes)
+            let usable = self.usable.measured(now, usable);
+            limits::of_disk(usable, self.segment_bytes).saturating_sub(sessions)
         });
-        self.convert_disk_limit();
     }
 
-    fn measure_memory(&mut self) {
+    fn measure_memory(&mut self, store: Option<&KvStore>) {
+        let data = self.size.memory_bytes;
+        self.measured_bytes = data;
         self.unmeasured_bytes = 0;
-        self.are_holes_stale = true;
-        let of_plan = self
-            .plan
-            .map(|plan| plan.limit(resident_bytes().saturating_sub(self.bytes), self.hole_bytes));
-        self.limit_by_memory = self.setting.or(of_plan).unwrap_or(u64::MAX);
-    }
-
-    /// Converts the limit of the disk to the memory that data like the present one takes when it reaches that limit.
-    fn convert_disk_limit(&mut self) {
-        let Size {
-            memory_bytes,
-            disk_bytes,
-        } = self.size;
-        self.limit_by_disk = self.disk_limit.map_or(u64::MAX, |limit| {
-            let converted =
-                (u128::from(limit) * u128::from(memory_bytes)).checked_div(disk_bytes.into());
-            converted.map_or(limit, |converted| {
-                u64::try_from(converted).unwrap_or(u64::MAX)
-            })
-        });
+        let Some(guard) = self.guard else {
+            return;
+        };
+        if let Some(store) = store {
+            self.hole_bytes = store.hole_bytes();
+        }
+        let resident = resident_bytes();
+        self.is_exhausted = guard.is_exhausted(resident);
+        self.memory_limit = match self.plan {
+            Some(plan) => plan.limit(resident.saturating_sub(data), self.hole_bytes),
+            None => guard.limit(data, resident, self.hole_bytes),
+        };
     }
 
     fn follow_size(&mut self, replica: &Replica<KvStore>) {
-        let mut size = replica.machine().size();
-        // A configured quota is one for the keys. Deleting them would not help against the sessions.
         let sessions = replica.sessions().memory_bytes();
-        self.session_bytes = self
-            .plan
-            .map_or(0, |_| sessions.saturating_sub(limits::SESSION_BYTES));
-        size.memory_bytes += self.session_bytes;
-        size.disk_bytes += self.session_bytes;
-        self.bytes = size.memory_bytes;
-        if core::mem::replace(&mut self.size, size) != size {
-            self.convert_disk_limit();
-        }
-        if core::mem::take(&mut self.are_holes_stale) {
-            self.hole_bytes = replica.machine().hole_bytes();
-        }
-    }
-
-    /// Notes the answer to a request. Its data counts as stored until the size is known again.
-    pub(super) fn answered(&mut self, request: RequestId) {
-        let growth = self.in_flight.remove(&request).unwrap_or(0);
-        self.bytes += growth;
-        self.in_flight_bytes -= growth;
-    }
-
-    pub(super) fn receive(&mut self, from: Member, message: &[u8], now: Time) {
-        let until = now + MESSAGE_LIFETIME;
-        let shortage = message.get(1).copied().and_then(Shortage::from_number);
-        let limit = message.get(2..).and_then(<[u8]>::first_chunk);
-        let limit = limit.copied().map(u64::from_le_bytes);
-        match shortage {
-            Some(shortage) => self.peers.insert(
-                from,
-                FullPeer {
-                    shortage,
-                    limit,
-                    until,
-                },
-            ),
-            None => self.peers.remove(&from),
-        };
-    }
-
-    /// Follows the size of the data, and tells the peers whether there is room.
-    pub(super) fn settled(
-        &mut self,
-        replica: &Replica<KvStore>,
-        status: &Status<'_>,
-        peers: &mut dyn Peers,
-        now: Time,
-    ) {
-        self.follow_size(replica);
-        let bytes = self.bytes;
-        let own = self.own_shortage(bytes);
-        if own.is_none() && self.tell_at.is_none() && self.peers.is_empty() {
-            self.of_cluster = None;
-            self.peers_limit = None;
-            return;
-        }
-        self.peers.retain(|_, peer| now < peer.until);
-        let has_room = |member| Some(!self.peers.contains_key(&member));
-        let tally = status.configuration.tally(has_room);
-        let first = self.peers.values().next().map(|peer| peer.shortage);
-        self.of_cluster = first.filter(|_| tally == Tally::Lost);
-        let highest = self.peers.values().filter_map(|peer| peer.limit).max();
-        self.peers_limit = self.of_cluster.and(highest);
-        let is_due = |due| own.is_none() || due <= now;
-        if self.tell_at.map_or(own.is_some(), is_due) {
-            self.tell_at = own.map(|_| now + INTERVAL);
-            let mut message = vec![MESSAGE];
-            let limit = self.own_limit();
-            if let Some(shortage) = own {
-                message.push(shortage as u8);
-                message.extend(limit.to_le_bytes());
-            }
-            for member in status.configuration.members() {
-                peers.send(member, &message);
-            }
-            if let Some(error) = own.map(Shortage::error)
-                && self.warnings.allows(None, error.to_string(), now)
-            {
-                warn!(bytes, limit, "refusing writes that add data: {error}");
-            }
+        self.session_bytes = sessions.saturating_sub(limits::SESSION_BYTES);
+        self.size = replica.machine().size();
+        self.size.memory_bytes += self.session_bytes;
+        // A snapshot that was being loaded at the last measurement would count twice.
+        if self.size.memory_bytes.abs_diff(self.measured_bytes) >= UNMEASURED_BYTES_MAX {
+            self.measure_memory(Some(replica.machine()));
         }
     }
 }

@@ -5,14 +5,14 @@
 //!
 //! Invariant: the shards divide the range of hashes into equal parts, in order.
 
-mod blocks;
+pub(super) mod blocks;
 pub(crate) mod pair;
 mod shard;
 
 use core::hint::black_box;
 use std::sync::Arc;
 
-use self::blocks::Holes;
+use self::blocks::Blocks;
 use self::pair::Pair;
 use self::shard::{Shard, Slot, Wanted};
 
@@ -32,7 +32,7 @@ pub(super) struct Shards {
     length: usize,
     /// The total length of keys and values.
     bytes: usize,
-    holes: Box<Holes>,
+    blocks: Box<Blocks>,
     /// A buffer for building pairs.
     scratch: Vec<u8>,
 }
@@ -44,7 +44,7 @@ impl Default for Shards {
             shards: vec![empty; 1 << SHARDS_LOG],
             length: 0,
             bytes: 0,
-            holes: Box::default(),
+            blocks: Box::default(),
             scratch: Vec::new(),
         }
     }
@@ -64,9 +64,14 @@ impl Shards {
         self.bytes
     }
 
+    /// Returns the memory of the pairs, without their slots.
+    pub(super) const fn block_bytes(&self) -> u64 {
+        self.blocks.used_bytes()
+    }
+
     /// Returns an upper bound for the memory of removed pairs that is not in use again.
     pub(super) fn hole_bytes(&self) -> u64 {
-        self.holes.bytes()
+        self.blocks.hole_bytes()
     }
 
     pub(super) const fn is_empty(&self) -> bool {
@@ -109,18 +114,23 @@ impl Shards {
             Some(previous) => self.note_removed(key.len() + previous),
             None => self.length += 1,
         }
-        self.bytes += bytes;
-        self.holes.note_added(bytes);
+        self.note_added(bytes);
+    }
+
+    fn note_added(&mut self, pair_bytes: usize) {
+        self.bytes += pair_bytes;
+        self.blocks.note_added(pair_bytes);
     }
 
     fn note_removed(&mut self, pair_bytes: usize) {
         self.bytes -= pair_bytes;
-        self.holes.note_removed(pair_bytes);
+        self.blocks.note_removed(pair_bytes);
     }
 
     /// Replaces the empty value of a key by that of a pair from another map, without a copy.
     pub(super) fn share(&mut self, hash: u64, pair: &Pair) {
-        self.bytes += pair.value().len();
+        self.note_removed(pair.key().len());
+        self.note_added(pair.key().len() + pair.value().len());
         Arc::make_mut(&mut self.shards[place(hash)]).replace(hash, pair);
     }
 

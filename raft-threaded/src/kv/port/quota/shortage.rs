@@ -1,0 +1,141 @@
+//! The reasons why a node has no room, and what it knows about the room of its peers.
+//!
+//! A message is [`MESSAGE`] alone if the sender has room. Otherwise three fields follow, of which
+//! earlier releases send and read only the first one or two:
+//!
+//! | bytes | content |
+//! | --- | --- |
+//! | 1 | 1 if the disk is short, otherwise 0 |
+//! | 8 | the memory of the data at which the sender's memory or disk is full |
+//! | 1 | 1 if the memory is short, otherwise 0 |
+
+use std::collections::BTreeMap;
+
+use raft_core::quorum::Tally;
+use raft_core::{Member, Span, Status, Time};
+
+/// The first byte of a message about room.
+pub(in crate::kv::port) const MESSAGE: u8 = b'q';
+/// The interval at which limits are measured, and at which a node without room tells its peers.
+pub(super) const INTERVAL: Span = Span::from_millis(500);
+/// How long a peer counts as full after its message. A few repetitions may be lost or late, but a
+/// dead peer must not count.
+const MESSAGE_LIFETIME: Span = Span(4 * INTERVAL.0);
+
+/// The limit that the data has reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::kv::port) enum Shortage {
+    Quota,
+    Memory,
+    Disk,
+}
+
+impl Shortage {
+    pub(in crate::kv::port) const ALL: [Self; 3] = [Self::Quota, Self::Memory, Self::Disk];
+
+    /// Returns the error for writes that add data.
+    pub(in crate::kv::port) const fn error(self) -> &'static str {
+        match self {
+            Self::Quota => {
+                "OOM command not allowed when used memory > 'maxmemory'. Delete keys, or raise serve --quota-mib"
+            }
+            // Clients recognize the first sentence, which is that of Redis.
+            Self::Memory => {
+                "OOM command not allowed when used memory > 'maxmemory'. The data has reached what the memory limit can hold: delete keys, or give the nodes more memory"
+            }
+            Self::Disk => {
+                "MISCONF the data has reached what the disks can hold: remove other files, enlarge the disks, or delete keys"
+            }
+        }
+    }
+}
+
+pub(super) fn message(shortage: Option<Shortage>, capacity: u64) -> Vec<u8> {
+    let mut message = vec![MESSAGE];
+    if let Some(shortage) = shortage {
+        message.push(u8::from(shortage == Shortage::Disk));
+        message.extend(capacity.to_le_bytes());
+        message.push(u8::from(shortage == Shortage::Memory));
+    }
+    message
+}
+
+/// The report of a node without room.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Full {
+    pub(super) shortage: Shortage,
+    /// The memory of the data at which its memory or disk is full, if it tells that.
+    pub(super) capacity: Option<u64>,
+}
+
+impl Full {
+    fn decode(message: &[u8]) -> Option<Self> {
+        let (resource, rest) = message.get(1..)?.split_first()?;
+        let shortage = match (resource, rest.get(size_of::<u64>())) {
+            (0, Some(1)) => Shortage::Memory,
+            (0, _) => Shortage::Quota,
+            (1, _) => Shortage::Disk,
+            _ => return None,
+        };
+        let capacity = rest.first_chunk().copied().map(u64::from_le_bytes);
+        Some(Self { shortage, capacity })
+    }
+}
+
+/// The peers without room, each with the time until which its report counts.
+#[derive(Debug, Default)]
+pub(super) struct FullPeers(BTreeMap<Member, (Full, Time)>);
+
+impl FullPeers {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn receive(&mut self, from: Member, message: &[u8], now: Time) {
+        match Full::decode(message) {
+            Some(full) => self.0.insert(from, (full, now + MESSAGE_LIFETIME)),
+            None => self.0.remove(&from),
+        };
+    }
+
+    pub(super) fn forget_old(&mut self, now: Time) {
+        self.0.retain(|_, (_, until)| now < *until);
+    }
+
+    /// Returns the report with the highest capacity, if the other voters are no majority.
+    pub(super) fn of_cluster(&self, status: &Status<'_>) -> Option<Full> {
+        let has_room = |member| Some(!self.0.contains_key(&member));
+        if status.configuration.tally(has_room) != Tally::Lost {
+            return None;
+        }
+        let reports = self.0.values().map(|(full, _)| *full);
+        reports.max_by_key(|full| full.capacity)
+    }
+
+    /// Whether half of the voters have room, although this node has none. Silent voters count as
+    /// having room, but those of a cluster that serves are fewer than half.
+    pub(super) fn half_have_room(&self, status: &Status<'_>) -> bool {
+        let is_full =
+            |member| Some(member == status.identity.member || self.0.contains_key(&member));
+        status.configuration.tally(is_full) == Tally::Lost
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_begin_as_those_of_earlier_releases() {
+        let full = |shortage, capacity| Some(Full { shortage, capacity });
+        let memory = message(Some(Shortage::Memory), 7);
+        assert_eq!(memory, b"q\0\x07\0\0\0\0\0\0\0\x01");
+        assert_eq!(Full::decode(&memory[..10]), full(Shortage::Quota, Some(7)));
+        assert_eq!(Full::decode(b"q\x01"), full(Shortage::Disk, None));
+        assert_eq!(Full::decode(&message(None, 7)), None);
+        for shortage in Shortage::ALL {
+            let decoded = Full::decode(&message(Some(shortage), 7));
+            assert_eq!(decoded, full(shortage, Some(7)));
+        }
+    }
+}
