@@ -94,7 +94,8 @@ pub(super) struct Settings {
     #[arg(long, value_name = "MIB", value_parser = mebibytes)]
     #[serde(alias = "client-memory-mib", deserialize_with = "written::mebibytes")]
     client_memory_mib: Option<u64>,
-    /// The memory of the data, in MiB or such as 4GiB, from which writes that add more fail with OOM; 0 for no limit at all
+    /// The size of the data (keys, values, and 64 bytes for each key), in MiB or such as 4GiB, from
+    /// which writes that add more fail with OOM; 0 also turns off the limits for memory and disk
     /// [default: half of the memory limit that buffers and clients leave].
     #[arg(long, value_name = "MIB", value_parser = quota)]
     #[serde(alias = "quota-mib", deserialize_with = "written::quota")]
