@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use super::support::{done, eventually, free_port};
 
-const HOSTS: [NodeId; 2] = [NodeId(1), NodeId(2)];
-const PATIENCE: Duration = Duration::from_secs(60);
+pub(super) const HOSTS: [NodeId; 2] = [NodeId(1), NodeId(2)];
+pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 const BACKUP: &str = "group.backup";
 
 /// It has no snapshot, so its entries survive only because cleaning has copied them.
@@ -94,7 +94,7 @@ pub(super) fn start(folder: &Path, adjust: impl Fn(NodeId, &mut HostOptions)) ->
 }
 
 /// Creates a group, and returns its client at the first host.
-fn create(hosts: &[TextHost; 2], group: GroupId, members: &[NodeId]) -> TextClient {
+pub(super) fn create(hosts: &[TextHost; 2], group: GroupId, members: &[NodeId]) -> TextClient {
     eventually("a new group", || hosts[0].create(group, members).ok());
     hosts[0].client(group).unwrap()
 }
@@ -103,12 +103,12 @@ fn edit(client: &TextClient, edit: Edit) {
     client.session(PATIENCE).propose(&Described(edit)).unwrap();
 }
 
-fn add(client: &TextClient, text: &str) {
+pub(super) fn add(client: &TextClient, text: &str) {
     edit(client, Edit::Add(text.to_string()));
 }
 
 /// Returns the texts of a replica, with all acknowledged writes.
-fn texts(host: &TextHost, group: GroupId) -> Vec<String> {
+pub(super) fn texts(host: &TextHost, group: GroupId) -> Vec<String> {
     let client = host.client(group).unwrap();
     eventually("a leader", || client.query(Described(())).ok())
 }

@@ -13,6 +13,7 @@ mod agreed;
 mod backups;
 mod bytes;
 mod histories;
+mod host_backups;
 mod hosts;
 mod kv;
 mod lifetimes;
@@ -96,8 +97,9 @@ struct Data {
 
 const BEFORE_9B253B3: &[&str] = &["56d1120"];
 const BEFORE_951E40C: &[&str] = &["56d1120", "9b253b3"];
+const BEFORE_A9A3493: &[&str] = &["56d1120", "9b253b3", "951e40c"];
 
-const DATA: [Data; 8] = [
+const DATA: [Data; 9] = [
     Data {
         folder: "kv",
         title: "the log and the snapshots of raft-kv",
@@ -153,6 +155,13 @@ const DATA: [Data; 8] = [
         lacking: BEFORE_951E40C,
         write: hosts::write,
         check: hosts::check,
+    },
+    Data {
+        folder: "host-backups",
+        title: "the folders of backup_all",
+        lacking: BEFORE_A9A3493,
+        write: host_backups::write,
+        check: host_backups::check,
     },
 ];
 

@@ -5,6 +5,7 @@
 
 mod commands;
 mod embedded;
+mod quota;
 mod remote;
 mod rolled_back;
 mod versions;

@@ -261,7 +261,8 @@ fn upgrade_and_downgrade(kind: Kind) {
     for version in &sequence(old, Version::Current)[1..] {
         cluster.replace(0, version);
         if kind == Kind::Hosts {
-            procedures::check(&cluster.machines, BUSY, released().is_some());
+            let lacks_procedures = released().is_some_and(|folder| folder.ends_with("951e40c"));
+            procedures::check(&cluster.machines, BUSY, lacks_procedures);
         }
         cluster.work_together(0, 1);
         cluster.work_together(1, 0);

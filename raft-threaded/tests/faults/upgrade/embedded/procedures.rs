@@ -19,13 +19,18 @@ pub(super) fn check(machines: &[Machine], group: GroupId, has_old_hosts: bool) {
         options.follows_members = false;
         let hosts = RemoteHosts::new(options).unwrap();
         let admin = hosts.admin();
+        let folder = machine.data.with_extension("backup");
         if !has_old_hosts {
             eventually("a call that changes nothing", || {
                 admin.set_group_hosts(group, &all).ok()
             });
+            eventually("a backup of all groups", || {
+                hosts.backup_all(&folder, |_| {}).ok()
+            });
+            assert!(folder.join(format!("{group}.backup")).exists());
+            std::fs::remove_dir_all(&folder).unwrap();
             continue;
         }
-        let folder = machine.data.with_extension("backup");
         let results: [Result<(), AdminError>; 9] = [
             admin.list().map(drop),
             admin.group(group).map(drop),
