@@ -109,6 +109,7 @@ pub mod hosts {}
 /// [hosts]: hosts
 /// [disk-space]: hosts#disk-space
 /// [finding-the-servers]: remote_clients#finding-the-servers
+/// [the-cluster-of-hosts]: remote_clients#the-cluster-of-hosts
 /// [upgrades-with-new-commands]: upgrades#upgrades-with-new-commands
 #[doc = ""]
 #[doc = include_str!("../docs/operating-hosts.md")]

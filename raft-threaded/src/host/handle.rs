@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use raft_core::groups::ReplicaId;
 use raft_core::replica::StateMachine;
-use raft_core::{Boot, GroupId, NodeId};
+use raft_core::{Boot, ClusterId, GroupId, NodeId};
 
 use crate::base::inbox::Outlet;
 use crate::base::mutex::lock;
@@ -35,6 +35,8 @@ use crate::types::host_status::{GroupStatus, HostStatus};
 /// The side of a host that other threads use. Clones are cheap.
 pub(crate) struct HostHandle<S: StateMachine> {
     pub(super) node: NodeId,
+    /// The cluster of hosts.
+    pub(crate) cluster: ClusterId,
     /// The number of this start of the host.
     pub(crate) boot: Boot,
     /// The data folder.
@@ -54,6 +56,7 @@ impl<S: StateMachine> Clone for HostHandle<S> {
     fn clone(&self) -> Self {
         Self {
             node: self.node,
+            cluster: self.cluster,
             boot: self.boot,
             data: Arc::clone(&self.data),
             steps: self.steps.clone(),
@@ -76,6 +79,7 @@ impl<S: SendMachine> HostHandle<S> {
     pub(super) fn new(replicas: &Replicas<S>, own: &Introduction, data: &Path) -> Self {
         Self {
             node: own.identity.member.node,
+            cluster: own.identity.cluster,
             boot: own.boot,
             data: data.into(),
             steps: replicas.steps.outlet.clone(),

@@ -49,7 +49,8 @@ use crate::types::error::StartError;
 const SEGMENTS_NEEDED: u64 = 3;
 
 /// Creates the data folder of a [`Host`], without groups. All hosts that work together get the same `cluster`, such as a random
-/// number, and refuse other hosts.
+/// number, and refuse other hosts. Remote clients tell clusters apart by it, too, so give each
+/// cluster its own.
 ///
 /// A host never creates its folder by itself, so a disk that is not mounted does not look like an empty host.
 ///

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use raft_core::remote::PortOptions;
-use raft_core::{GroupId, NodeId};
+use raft_core::{ClusterId, GroupId, NodeId};
 
 use crate::base::clock::span;
 use crate::net::password::Password;
@@ -186,6 +186,12 @@ pub struct RemoteOptions {
     ///
     /// Default: none.
     pub group: Option<GroupId>,
+    /// The cluster to which the hosts must belong, as given to [`init_host`](crate::init_host).
+    /// This also protects the first connection. It rules out hosts of 0.1.1 and earlier, which do
+    /// not name their cluster.
+    ///
+    /// Default: none. The client stays with the first cluster that a host names.
+    pub host_cluster: Option<ClusterId>,
     /// Whether the client learns the addresses of all members, and of new ones, once it has connected. It then keeps a
     /// connection even while it is idle, and survives the replacement of all servers in `nodes`. With a `group`, it
     /// learns the addresses of all hosts from those that it uses, and keeps no connection for that.
@@ -221,6 +227,7 @@ impl RemoteOptions {
         Self {
             nodes: nodes.into_iter().map(Into::into).collect(),
             group: None,
+            host_cluster: None,
             follows_members: true,
             password: None,
             #[cfg(feature = "tls")]

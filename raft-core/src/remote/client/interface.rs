@@ -9,7 +9,7 @@ use super::error::TaskError;
 use super::task::Reply;
 use crate::remote::format::messages::MINOR;
 use crate::remote::link_id::LinkId;
-use crate::{RequestId, Span};
+use crate::{ClusterId, RequestId, Span};
 
 /// The options of a [`Client`](super::Client).
 #[derive(Clone, Debug)]
@@ -21,6 +21,12 @@ pub struct ClientOptions {
     ///
     /// Default: true.
     pub follows_members: bool,
+    /// The cluster that each host has to [name](crate::remote::PortOptions::host_cluster). It does
+    /// not apply to servers.
+    ///
+    /// Default: none. The client then stays with the first cluster that a host names, and also uses
+    /// hosts that name none.
+    pub host_cluster: Option<ClusterId>,
     /// Whether each group begins at another host. Otherwise all begin at the first one.
     ///
     /// Default: false.
@@ -40,6 +46,7 @@ impl ClientOptions {
         Self {
             nodes: nodes.into_iter().map(Into::into).collect(),
             follows_members: true,
+            host_cluster: None,
             spreads_groups: false,
             patience: Span::from_millis(2_000),
             minor: MINOR,

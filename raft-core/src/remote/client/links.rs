@@ -164,6 +164,12 @@ impl Client {
                 Err(Failed::refusal(Failure::NotHere, Refusal::NoHost))
             }
             Ok(Welcome::Accepted(terms)) => {
+                let server = link.server;
+                if link.group.is_some()
+                    && let Some(host) = &terms.member
+                {
+                    self.bind_host(server, host)?;
+                }
                 self.note_format(id, terms.minor);
                 self.accepted(id, terms)
             }
@@ -312,7 +318,7 @@ impl Client {
             return Ok(());
         };
         let cluster = terms.cluster();
-        // The channel without a group is that for a cluster of servers. The welcome of a host names no cluster and no members.
+        // The channel without a group is that for a cluster of servers. The welcome of a host has an empty roster.
         let is_server = link.channels.contains_key(&None);
         if is_server {
             let servers = &mut group_of(&mut self.groups, None).servers;

@@ -12,6 +12,7 @@
 mod attempts;
 mod discovery;
 pub(super) mod error;
+mod identity;
 pub(super) mod interface;
 mod link;
 mod links;
@@ -66,6 +67,8 @@ pub struct Client {
     forget_at: Time,
     /// The host at each address in the options, and then those that were learned.
     hosts: Vec<Host>,
+    /// The cluster of these hosts, once the options or a welcome have named it.
+    host_cluster: Option<ClusterId>,
     links: BTreeMap<LinkId, Box<Link>>,
     /// The deadlines of the links without a welcome.
     opening: Timers<LinkId>,
@@ -201,6 +204,7 @@ impl Client {
         }
         Ok(Self {
             hosts: options.nodes.iter().cloned().map(Host::at).collect(),
+            host_cluster: options.host_cluster,
             options,
             now: Time(0),
             random: ChaCha8Rng::seed_from_u64(seed),

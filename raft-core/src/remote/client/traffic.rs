@@ -117,7 +117,8 @@ impl Client {
         let cluster = link.channels[&ask.group].cluster;
         ask.check_server(terms, cluster)?;
 
-        // The welcome of a host names no cluster, nor does that of a starting server. Servers before format 1.2 cannot be asked.
+        // The welcome of a host does not name the replica's cluster, nor does that of a starting
+        // server. Servers before format 1.2 cannot be asked.
         let can_ask = cluster == ClusterId::NONE && terms.member.is_some();
         let may_be_foreign = ask.group.is_none()
             && link.named_cluster == ClusterId::NONE

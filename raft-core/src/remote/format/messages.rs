@@ -18,7 +18,9 @@ pub(super) const MAGIC: [u8; 8] = *b"raft-cli";
 /// The major version of the format. Both ends must have the same one.
 pub(crate) const MAJOR: u16 = 1;
 /// The latest minor version of the format.
-pub(crate) const MINOR: u16 = 4;
+pub(crate) const MINOR: u16 = 5;
+/// The minor version in which a host names its cluster of hosts.
+const HOST_CLUSTER_MINOR: u16 = 5;
 /// The minor version in which requests can be withdrawn, and name their groups.
 pub(crate) const WITHDRAW_MINOR: u16 = 4;
 /// The id of a ping, and of its answer.
@@ -99,6 +101,8 @@ pub(crate) struct Introduction {
     pub(crate) roster: Roster,
     /// At a host, the group of the hello.
     pub(crate) group: Option<GroupId>,
+    /// At a host since 1.5, its cluster of hosts.
+    pub(crate) host_cluster: Option<ClusterId>,
 }
 
 /// A message of a client after its hello.
@@ -368,6 +372,7 @@ impl Terms {
             node,
             roster,
             group,
+            host_cluster,
         }) = &self.member
         else {
             return;
@@ -377,6 +382,11 @@ impl Terms {
             out.put_slice(&calls::encode(&(group, self.waiting_bytes_max), &[]));
         } else if group.is_some() {
             out.put_slice(&calls::encode(group, &[]));
+        }
+        if self.minor >= HOST_CLUSTER_MINOR
+            && let Some(cluster) = host_cluster
+        {
+            out.put_slice(&calls::encode(cluster, &[]));
         }
     }
 
@@ -393,16 +403,18 @@ impl Terms {
             && let Some((node, roster)) = calls::take(&mut body)
         {
             let group = take_group(&mut body);
-            terms.member = Some(Introduction {
-                node,
-                roster,
-                group,
-            });
             if minor >= WITHDRAW_MINOR
                 && let Some(limit) = calls::take(&mut body)
             {
                 terms.waiting_bytes_max = limit;
             }
+            let host_cluster = calls::take(&mut body).filter(|_| minor >= HOST_CLUSTER_MINOR);
+            terms.member = Some(Introduction {
+                node,
+                roster,
+                group,
+                host_cluster,
+            });
         }
         Ok(terms)
     }

@@ -1,4 +1,4 @@
-//! The messages between a client and the port of a server or host: format "client 1.4".
+//! The messages between a client and the port of a server or host: format "client 1.5".
 //!
 //! Both directions are streams of frames: the length of the body and its CRC-32 (`u32` each), then the body. All
 //! numbers are little-endian.
@@ -6,7 +6,7 @@
 //! | body | fields |
 //! | --- | --- |
 //! | hello, the client's first | magic `raft-cli`, major and minor version (`u16` each), length of the password (`u16`), password; since 1.3 the group |
-//! | welcome, the server's first | magic, major and minor version, 0, longest request (`u64`), most requests without an answer (`u32`); since 1.2 the node's id and its roster, as a value of [`calls`]; since 1.3 the group; since 1.4 the most bytes of requests without an answer, as a value |
+//! | welcome, the server's first | magic, major and minor version, 0, longest request (`u64`), most requests without an answer (`u32`); since 1.2 the node's id and its roster, as a value of [`calls`]; since 1.3 the group; since 1.4 the most bytes of requests without an answer, as a value; since 1.5 the cluster of hosts, as a value, if the port has one |
 //! | refusal, instead of it or before the end | magic, major and minor version, code of the failure (`u8`), text in UTF-8 |
 //! | request | id (`u64`), kind (`u8`), fields |
 //! | answer, in any order | id of the request, kind (`u8`), fields |

@@ -283,6 +283,7 @@ fn the_encoding_of_version_1_4_is_stable() {
             node: NodeId(1),
             roster: Roster::default(),
             group: None,
+            host_cluster: None,
         }),
     });
     let bytes = body(&|out| welcome.put(out));
@@ -291,6 +292,35 @@ fn the_encoding_of_version_1_4_is_stable() {
         *b"raft-cli\x01\0\x04\0\0\x05\0\0\0\0\0\0\0\x06\0\0\0\x01\0\0\0\0\x07"
     );
     assert_eq!(Welcome::decode(bytes), Ok(welcome));
+}
+
+#[test]
+fn the_encoding_of_version_1_5_is_stable_and_earlier_clients_get_their_own() {
+    let welcome = |minor, host_cluster| {
+        Welcome::Accepted(Terms {
+            minor,
+            request_bytes_max: 5,
+            requests_max: 6,
+            waiting_bytes_max: 7,
+            member: Some(Introduction {
+                node: NodeId(1),
+                roster: Roster::default(),
+                group: Some(GroupId(2)),
+                host_cluster,
+            }),
+        })
+    };
+    let body = |welcome: &Welcome| frame(|out| welcome.put(out)).split_off(FRAME_HEADER_BYTES);
+    let cluster = Some(ClusterId(9));
+    let latest = welcome(5, cluster);
+    assert_eq!(
+        *body(&latest),
+        *b"raft-cli\x01\0\x05\0\0\x05\0\0\0\0\0\0\0\x06\0\0\0\x01\0\0\0\x01\x02\x07\x09"
+    );
+    assert_eq!(Welcome::decode(body(&latest).freeze()), Ok(latest));
+    for minor in [3, 4] {
+        assert_eq!(body(&welcome(minor, cluster)), body(&welcome(minor, None)));
+    }
 }
 
 /// Otherwise one frame could overflow the stack of a port.

@@ -72,6 +72,7 @@ impl Connection {
                 node: options.node,
                 roster,
                 group: self.group,
+                host_cluster: options.host_cluster,
             }),
         });
         put_frame(&mut self.output.bytes, |out| welcome.put(out));

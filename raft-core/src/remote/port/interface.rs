@@ -8,7 +8,7 @@ use crate::remote::format::messages::{MINOR, NO_REPLICA};
 use crate::remote::link_id::LinkId;
 use crate::remote::retry::Failure;
 use crate::replica::{EventLog, WatchRefusal};
-use crate::{GroupId, NodeId, Span};
+use crate::{ClusterId, GroupId, NodeId, Span};
 
 /// The options of a [`Port`](super::Port). `raft_threaded::ClientPort` explains the limits, and has the same defaults.
 #[derive(Clone, Debug)]
@@ -18,6 +18,9 @@ pub struct PortOptions {
     pub node: NodeId,
     /// Whether the node is a host, whose clients name their groups.
     pub is_host: bool,
+    /// The id that all hosts of this cluster share. Set it on each host: without it, clients cannot
+    /// tell this host from one of another cluster that has taken over its address.
+    pub host_cluster: Option<ClusterId>,
     /// Whether there is a password for [`Access::Admin`]. The error for a refused order tells that.
     pub has_administration: bool,
     /// The most clients. Eight administrators may connect beyond it.
@@ -47,6 +50,7 @@ impl PortOptions {
         Self {
             node,
             is_host: false,
+            host_cluster: None,
             has_administration: false,
             clients_max: 1_024,
             request_bytes_max: 16 << 20,

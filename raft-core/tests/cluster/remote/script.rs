@@ -1,4 +1,4 @@
-//! Drives one client against servers whose messages a test writes by hand, in format 1.4.
+//! Drives one client against servers whose messages a test writes by hand, in format 1.4 or 1.5.
 
 use std::collections::BTreeMap;
 
@@ -91,7 +91,12 @@ impl Request {
 impl Script {
     /// Creates a client that is given the addresses of the first `given` nodes.
     pub(super) fn new(given: u64) -> Self {
-        let options = ClientOptions::new((1..=given).map(address));
+        Self::with(given, |_| {})
+    }
+
+    pub(super) fn with(given: u64, adjust: impl FnOnce(&mut ClientOptions)) -> Self {
+        let mut options = ClientOptions::new((1..=given).map(address));
+        adjust(&mut options);
         Self {
             client: Client::new(options, 0).expect("the options are valid"),
             dialed: Vec::new(),
@@ -121,7 +126,12 @@ impl Script {
 
     /// Accepts the link to a host, whose hello names this group.
     pub(super) fn welcome_to_host(&mut self, node: u64, group: u64) {
-        self.welcome(node, &Roster::default(), Some(GroupId(group)));
+        self.welcome(node, node, &Roster::default(), Some(GroupId(group)), None);
+    }
+
+    /// Lets the host `id` accept the link to the address of `node`, whose hello names group 0.
+    pub(super) fn welcome_as(&mut self, node: u64, id: u64, cluster: Option<ClusterId>) {
+        self.welcome(node, id, &Roster::default(), Some(GroupId(0)), cluster);
     }
 
     /// Accepts the link to a server, whose cluster has a leader and the nodes 1 and 2.
@@ -132,7 +142,7 @@ impl Script {
         for member in [1, 2] {
             roster.members.push((NodeId(member), Some(address(member))));
         }
-        self.welcome(node, &roster, None);
+        self.welcome(node, node, &roster, None, None);
     }
 
     /// Lets a host send the client ports of these hosts.
@@ -171,16 +181,26 @@ impl Script {
         self.send(node, &[&id.to_le_bytes()[..], &[kind], fields].concat());
     }
 
-    fn welcome(&mut self, node: u64, roster: &Roster, group: Option<GroupId>) {
+    fn welcome(
+        &mut self,
+        node: u64,
+        id: u64,
+        roster: &Roster,
+        group: Option<GroupId>,
+        host_cluster: Option<ClusterId>,
+    ) {
         self.handle(ClientInput::Connected(self.link(node), Bytes::new()));
         assert!(!self.take_output(node).is_empty(), "there is no hello");
 
         // The magic, the version, and the code for an accepted client.
-        let mut body = b"raft-cli\x01\x00\x04\x00\x00".to_vec();
+        let minor = if host_cluster.is_some() { 5 } else { 4 };
+        let mut body = b"raft-cli".to_vec();
+        body.extend([1, 0, minor, 0, 0]);
         let bytes_max = u64::MAX;
         body.extend(bytes_max.to_le_bytes());
         body.extend(self.requests_max.to_le_bytes());
-        body.extend(encode(&(NodeId(node), roster, group, bytes_max)));
+        body.extend(encode(&(NodeId(id), roster, group, bytes_max)));
+        body.extend(host_cluster.iter().flat_map(encode));
         self.send(node, &body);
     }
 

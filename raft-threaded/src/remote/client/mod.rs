@@ -118,10 +118,18 @@ impl<S> RemoteClient<S> {
             })?;
         }
 
+        let is_for_hosts = options.group.is_some() || first_host == FirstHost::ByGroup;
+        if options.host_cluster.is_some() && !is_for_hosts {
+            return Err(RemoteError::Refused(
+                "`host_cluster` applies only to hosts: unset it, or name a `group`".into(),
+            ));
+        }
+
         let timeout = options.timeout;
         let group = options.group;
         let mut core_options = ClientOptions::new(&options.nodes);
         core_options.follows_members = options.follows_members;
+        core_options.host_cluster = options.host_cluster;
         core_options.spreads_groups = first_host == FirstHost::ByGroup;
         core_options.patience = span(options.patience);
         let client =

@@ -118,7 +118,10 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
         let address = listener.local_addr().map_err(system)?;
 
         let mut limits = options.limits(node);
-        limits.is_host = matches!(owner, Owner::Host(_));
+        if let Owner::Host(host) = &owner {
+            limits.is_host = true;
+            limits.host_cluster = Some(host.cluster);
+        }
         let (to_results, results) = unbounded();
         let (to_changes, changes) = unbounded();
         let mut replicas = Replicas {

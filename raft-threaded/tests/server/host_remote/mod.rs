@@ -6,6 +6,7 @@
 
 mod all_groups;
 mod operating;
+mod other_clusters;
 
 use std::cell::RefCell;
 use std::io::{Read, Write};
@@ -30,6 +31,7 @@ use crate::support::{
 
 /// The number at which the replicas on host 1 panic.
 pub(crate) const POISON: u64 = 666;
+const CLUSTER: ClusterId = ClusterId(7);
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Keeps and emits numbers.
@@ -105,6 +107,15 @@ impl Hosts {
     }
 
     fn start_with(count: u64, is_protected: bool, adjust: impl Fn(&mut HostOptions)) -> Self {
+        Self::start_in(CLUSTER, count, is_protected, adjust)
+    }
+
+    fn start_in(
+        cluster: ClusterId,
+        count: u64,
+        is_protected: bool,
+        adjust: impl Fn(&mut HostOptions),
+    ) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let authority = is_protected.then(|| Authority::new(folder.path(), "authority"));
         let peer = |id| (NodeId(id), format!("127.0.0.1:{}", free_port()));
@@ -114,7 +125,7 @@ impl Hosts {
         let (mut hosts, mut addresses) = (Vec::new(), Vec::new());
         for (node, address) in peers.clone() {
             let data = folder.path().join(format!("host-{node}"));
-            init_host(node, ClusterId(7), &data).unwrap();
+            init_host(node, cluster, &data).unwrap();
             let mut options = HostOptions::new(&data, address.parse().unwrap(), peers.clone());
             options.log.segment_bytes = 1 << 20;
             adjust(&mut options);

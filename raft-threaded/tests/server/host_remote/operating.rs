@@ -38,7 +38,7 @@ fn list(admin: &HostAdmin) -> Vec<GroupInfo> {
 
 impl Hosts {
     /// Returns an administrator who is given the ports of so many hosts.
-    fn administrator(&self, known: usize) -> RemoteHosts {
+    pub(super) fn administrator(&self, known: usize) -> RemoteHosts {
         let mut options = self.options.clone();
         options.nodes.truncate(known);
         options.password = Password::new("admin");
