@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::{ClusterId, Time};
+use serde::Deserialize;
 
 /// The reason why a command has no reply.
 pub use crate::RemoteError as KvClientError;
@@ -71,6 +72,7 @@ impl KvClientOptions {
 /// Writes use a session (`RAFT.SESSION`, `RAFT.ONCE`), so a retry after a lost reply does not execute them again. If a
 /// node is restarted, killed or disconnected, its clients see only a delay. If another cluster replaces its own, the client
 /// opens a new session, and a write that may have reached the old cluster ends as [`KvClientError::Unknown`].
+/// It changes to another cluster only after it has tried all addresses, and found no member of its own.
 ///
 /// The client sends one command at a time. For concurrent commands, transactions, scripts and pipelining, use any Redis
 /// client, and also for the writes that `RAFT.ONCE` refuses, such as `INCRBYFLOAT` and `RENAME`.
@@ -92,6 +94,7 @@ pub struct KvClient {
     connection: Option<Link>,
     /// The cluster of the node at that connection, once the client has asked for it.
     cluster: Option<String>,
+    home: Home,
     session: Option<Session>,
     /// The sequence of the last write.
     sequence: u64,
@@ -114,10 +117,51 @@ struct Session {
     cluster: Option<String>,
 }
 
+/// The cluster with which a client stays, even if another one takes over some of its addresses.
+struct Home {
+    cluster: Option<String>,
+    /// The number of addresses that have failed since another cluster answered, unless a member of
+    /// this one has answered since.
+    searched: Option<usize>,
+}
+
+/// The part of a reply to `RAFT.STATUS` that tells where a node belongs.
+#[derive(Deserialize)]
+struct Affiliation {
+    cluster_id: String,
+    standing: Option<String>,
+}
+
+impl Home {
+    /// Checks that a client with so many addresses may use a node. It tries them in a circle, so
+    /// its cluster is gone after one round without a member.
+    fn admit(&mut self, node: &Affiliation, addresses: usize) -> Result<(), String> {
+        let found = &node.cluster_id;
+        // Such a node refuses commands, and must not keep the client from a new cluster.
+        if *found == ClusterId::NONE.to_string() || node.standing.as_deref() == Some("removed") {
+            return Ok(());
+        }
+        if let Some(expected) = self.cluster.as_ref().filter(|known| *known != found) {
+            let searched = *self.searched.get_or_insert(0);
+            if searched + 1 < addresses {
+                return Err(format!(
+                    "expected a member of cluster {expected}, found one of cluster {found}: give \
+                     the client the addresses of one cluster; after `solo` or a restore, stop the \
+                     former members"
+                ));
+            }
+        }
+        self.cluster = Some(found.clone());
+        self.searched = None;
+        Ok(())
+    }
+}
+
 /// The nodes that may get a command.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Scope {
-    AnyCluster,
+    /// Those that [`Home`] admits.
+    Home,
     /// Those in the cluster of the session. The command that opens one chooses that cluster.
     Session,
 }
@@ -134,6 +178,10 @@ impl KvClient {
             current: 0,
             connection: None,
             cluster: None,
+            home: Home {
+                cluster: None,
+                searched: None,
+            },
             session: None,
             sequence: 0,
             retries: 0,
@@ -177,10 +225,8 @@ impl KvClient {
                 | Local::Time
                 | Local::RaftStatus
                 | Local::RaftMembers,
-            ) => self.ask(words, Scope::AnyCluster, until),
-            Parsed::Program(program) if program.only_reads() => {
-                self.ask(words, Scope::AnyCluster, until)
-            }
+            ) => self.ask(words, Scope::Home, until),
+            Parsed::Program(program) if program.only_reads() => self.ask(words, Scope::Home, until),
             Parsed::Program(_) => refuse(
                 "ERR the result of this command may change when it is repeated, and this client repeats commands: use \
                  another client",
@@ -279,6 +325,7 @@ impl KvClient {
         } else if Retry::after(failure) != Retry::Never {
             self.connection = None;
             self.current = (self.current + 1) % self.options.nodes.len().max(1);
+            self.home.searched = self.home.searched.map(|count| count.saturating_add(1));
         }
         let next = attempts.failed(failure, clock::now(), jitter());
         let pause = KvClientError::unless_again(next, failure, self.options.timeout, &last)?;
@@ -305,22 +352,34 @@ impl KvClient {
             self.connection = Some(self.connect(&address, patience)?);
             self.cluster = None;
         }
+        // With one address, a read has no other cluster to prefer.
+        let needs_cluster = scope == Scope::Session || self.options.nodes.len() > 1;
+        if needs_cluster && self.cluster.is_none() {
+            self.ask_cluster(&address, patience)?;
+        }
         if scope == Scope::Session {
-            self.check_cluster(&address, patience)?;
+            self.check_session(&address)?;
         }
         self.exchange(&address, words, patience)
     }
 
-    /// Asks the node for its cluster, once for each connection. The session ends if it belongs to another one.
-    fn check_cluster(&mut self, address: &str, patience: Duration) -> Result<(), Failed> {
-        if self.cluster.is_none() {
-            let status = self.exchange(address, &["RAFT.STATUS"], patience);
-            self.cluster = match status {
-                // The command itself was not sent.
-                Err(Failed(Failure::Unknown, why)) => return Err(Failed(Failure::NotDone, why)),
-                status => cluster_in(&status?),
-            };
+    /// Asks the node for its cluster, once for each connection. Fails if the client must not use it.
+    fn ask_cluster(&mut self, address: &str, patience: Duration) -> Result<(), Failed> {
+        let node = match self.exchange(address, &["RAFT.STATUS"], patience) {
+            // The command itself was not sent.
+            Err(Failed(Failure::Unknown, why)) => return Err(Failed(Failure::NotDone, why)),
+            status => affiliation_in(&status?),
+        };
+        if let Some(node) = node {
+            let admitted = self.home.admit(&node, self.options.nodes.len());
+            admitted.map_err(|why| Failed(Failure::NotDone, format!("{address}: {why}")))?;
+            self.cluster = Some(node.cluster_id);
         }
+        Ok(())
+    }
+
+    /// Ends the session if the node belongs to another cluster.
+    fn check_session(&self, address: &str) -> Result<(), Failed> {
         let expected = self
             .session
             .as_ref()
@@ -385,13 +444,12 @@ impl KvClient {
     }
 }
 
-/// Returns the id of the cluster in a reply to `RAFT.STATUS`.
-fn cluster_in(status: &Reply) -> Option<String> {
+/// Decodes a reply to `RAFT.STATUS`.
+fn affiliation_in(status: &Reply) -> Option<Affiliation> {
     let Reply::Bulk(json) = status else {
         return None;
     };
-    let status: serde_json::Value = serde_json::from_slice(json).ok()?;
-    status["cluster_id"].as_str().map(str::to_string)
+    serde_json::from_slice(json).ok()
 }
 
 /// Returns the meaning of an error for the attempt, by its kind. `None` is the result of the command itself, which a

@@ -1,5 +1,8 @@
 //! Surviving nodes that become clusters of their own (`raft-kv solo`).
 
+use raft_threaded::kv::{KvClient, KvClientOptions};
+use raft_threaded::resp::Reply;
+
 use crate::support::{Cluster, check, done, refused, set};
 
 #[test]
@@ -61,4 +64,30 @@ fn a_stopped_node_can_continue_alone_with_its_data() {
     );
     let said = refused(&["solo", "--data", &data, "--force"]);
     assert!(said.contains("in use by another process"), "{said}");
+}
+
+/// After its node failed, the client read and wrote at the next address, in another cluster.
+#[test]
+fn a_kv_client_changes_to_another_cluster_only_if_its_own_is_gone() {
+    let mut ours = Cluster::started(3);
+    let other = Cluster::started(1);
+    let mut addresses = Vec::from_iter(ours.nodes.iter().map(|node| node.to()));
+    addresses.insert(1, other.nodes[0].to());
+    let mut options = KvClientOptions::new(addresses);
+    // A slow member must not count as gone.
+    options.patience = options.timeout;
+    set(&ours, 0, "before");
+    let mut writer = KvClient::new(options.clone());
+    let mut reader = KvClient::new(options);
+    assert_eq!(writer.call(&["INCR", "n"]), Ok(Reply::Integer(1)));
+    assert_eq!(reader.call(&["GET", "n"]), Ok(Reply::text("1")));
+
+    ours.nodes[0].stop();
+    assert_eq!(reader.call(&["GET", "n"]), Ok(Reply::text("1")));
+    assert_eq!(writer.call(&["INCR", "n"]), Ok(Reply::Integer(2)));
+
+    ours.nodes[1].kill();
+    ours.nodes[2].kill();
+    assert_eq!(writer.call(&["EXISTS", "n"]), Ok(Reply::Integer(0)));
+    assert_eq!(writer.call(&["INCR", "n"]), Ok(Reply::Integer(1)));
 }
