@@ -143,6 +143,9 @@ pub enum Input {
     },
     /// Become a cluster of one that keeps everything in the log. Resolved exactly once. Like a restart, it drops the entries that a full
     /// disk has not stored, unless they are known to be committed. Free space first to keep them.
+    ///
+    /// Of several survivors, choose the one whose last entry has the highest term, and then the
+    /// highest index (§5.4.1). Keep the other stores until the result is checked.
     Solo {
         /// The caller's id for the request.
         request: RequestId,

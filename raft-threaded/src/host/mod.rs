@@ -218,6 +218,7 @@ where
 
     /// Creates a group from a [backup](Client::backup), with this host as its only voter. [Attach](Host::attach) the others next.
     /// It is a new cluster, as after [`restore_backup`](crate::restore_backup), so first delete the old replicas of this id.
+    /// Before that, check with [`load_backup`](crate::load_backup) that the file is intact.
     ///
     /// # Errors
     ///

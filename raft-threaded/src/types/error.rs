@@ -428,7 +428,8 @@ pub enum ClientError {
     /// The node was to become a single-node cluster, but other voters may still be running.
     #[error(
         "{others} {}: if a majority of the voters is still running, two clusters will serve diverging histories; \
-         stop the others permanently, or make sure that they never start again, then use force",
+         stop the others permanently, or make sure that they never start again, then use force at the \
+         survivor with the highest last term, and among those the highest last index",
         if *others == 1 { "other voter exists" } else { "other voters exist" }
     )]
     OtherVoters {
@@ -552,7 +553,7 @@ pub enum JoinerError {
     /// The node belongs to another cluster.
     #[error(
         "node {node} at {address} belongs to cluster {cluster}; reset it with {} before attaching it to another \
-         cluster",
+         cluster; that deletes its data, so first make sure that it is not the only copy",
         Advised::Reset
     )]
     Occupied {

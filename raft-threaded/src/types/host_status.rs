@@ -104,6 +104,11 @@ pub struct GroupStatus {
     pub commit_index: u64,
     /// The last entry that it has applied.
     pub applied_index: u64,
+    /// The term of the last entry of its log. Of two logs, that with the higher one is more up to
+    /// date. Like the indexes, it is 0 if the replica could not be started, whatever its log holds.
+    pub last_term: Term,
+    /// The index of that entry, which decides between equal terms.
+    pub last_index: u64,
     /// The size of the records that it retains in the log, measured within the last seconds; unknown until a new replica is
     /// first measured.
     pub log_bytes: Option<u64>,

@@ -6,18 +6,15 @@ use std::collections::BTreeMap;
 use raft_core::replica::StateMachine;
 use raft_core::replica::{self, Receiving};
 use raft_core::{
-    Configuration, DiskHealth, EntryId, HaltReason, Identity, Leadership, NodeId, RoleKind,
+    Configuration, DiskHealth, EntryId, HaltReason, Identity, Leadership, NodeId, RoleKind, Term,
 };
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use crate::types::log_stats::SyncTimes;
 
 /// A snapshot of a server's state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ServerStatus {
-    /// The state of the node as types, for programs. It is not serialized.
-    #[serde(skip)]
-    pub node: NodeStatus,
     /// The node's id.
     pub id: u64,
     /// `follower`, `pre-candidate`, `candidate` or `leader`.
@@ -48,6 +45,9 @@ pub struct ServerStatus {
     pub first_index: u64,
     /// The last entry of the log.
     pub last_index: u64,
+    /// The state of the node as types, for programs. Only its `last_term` is serialized.
+    #[serde(rename = "last_term", serialize_with = "serialize_last_term")]
+    pub node: NodeStatus,
     /// The latest snapshot on this node's disk, as `term.index` of the last entry in it.
     pub snapshot_id: Option<String>,
     /// The reason why this node could not take its latest snapshot, if it could not. Meanwhile, its log grows.
@@ -163,6 +163,9 @@ pub struct NodeStatus {
     pub configuration: Configuration,
     /// The entry that created this configuration.
     pub configured: EntryId,
+    /// The term of the last entry of the log. Of two logs, that with the higher one is more up to
+    /// date. [`ServerStatus::last_index`] decides only between equal terms.
+    pub last_term: Term,
     /// The last entry in the latest snapshot on this node's disk.
     pub snapshot: Option<EntryId>,
     /// The state of the log's disk.
@@ -189,6 +192,11 @@ impl NodeStatus {
         let address = self.configuration.addresses.get(&member);
         address.map(String::as_str)
     }
+}
+
+/// Gives the JSON a field that [`ServerStatus`] cannot get, because programs may construct it.
+fn serialize_last_term<S: Serializer>(node: &NodeStatus, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_u64(node.last_term.0)
 }
 
 /// Calls of one method of the state machine.

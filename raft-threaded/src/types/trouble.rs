@@ -14,7 +14,8 @@ use crate::types::status::ServerStatus;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum Trouble {
-    /// It has stopped for this reason. Restart the host once the cause is gone, or replace the replica.
+    /// It has stopped for this reason. Restart the host once the cause is gone, or replace the replica
+    /// if the others have a leader.
     #[error("it has halted: {0}")]
     Halted(String),
     /// Its state differs from that of the majority. Replace it.
@@ -42,7 +43,7 @@ pub enum Trouble {
     /// get again, or cannot store them.
     #[error("the member on host {0} does not keep up")]
     Lagging(NodeId),
-    /// This host has another group with the same id, so clients may reach either. Delete one of the two. Only `Halted` and
+    /// This host has another group with the same id, so clients may reach either. Back up and delete one of the two. Only `Halted` and
     /// `WrongState` are more serious.
     #[error("host {0} has another group with the same id")]
     Twin(NodeId),

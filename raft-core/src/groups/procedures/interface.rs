@@ -121,12 +121,12 @@ pub enum Obstacle {
     NoGroup,
     /// Two hosts have different groups with this id.
     #[error(
-        "hosts {0} and {1} have different groups with this id; delete the replicas of one of them"
+        "hosts {0} and {1} have different groups with this id; both may have acknowledged writes, so compare them, and back one up before you delete its replicas"
     )]
     Twins(NodeId, NodeId),
     /// Too few voters run.
     #[error(
-        "no majority of its voters answers; start their hosts, or, if their stores are lost for good, call `solo` at the most recent replica or remove the group"
+        "no majority of its voters answers; start their hosts, or, if their stores are lost for good, call `solo` at the replica with the highest last term, and among those the highest last index; keep the others until you have checked its data"
     )]
     NoMajority,
     /// The group has no leader, or one that commits nothing.

@@ -136,6 +136,8 @@ impl<S: SendMachine> Replicas<S> {
             learners: Vec::new(),
             commit_index: 0,
             applied_index: 0,
+            last_term: Term(0),
+            last_index: 0,
             log_bytes: usage.and_then(|usage| usage.log_bytes_of(entry.id)),
             snapshot_bytes: usage.and_then(|usage| usage.snapshot_bytes_of(entry.id)),
             trouble: troubles.first().cloned(),
@@ -151,6 +153,8 @@ impl<S: SendMachine> Replicas<S> {
         group.learners = hosts_of(&status.configuration.learners);
         group.commit_index = status.commit_index.0;
         group.applied_index = status.last_applied.0;
+        group.last_term = status.last.term;
+        group.last_index = status.last.index.0;
         // A replica that has halted neither leads nor follows, whatever it did last.
         if entry.failure.is_none() {
             group.role = status.role;

@@ -53,6 +53,7 @@ impl<'a, S: StateMachine> From<&'a Replica<S>> for ReplicaStatus<'a> {
             leadership: replica.leadership(clock::now()),
             configuration: status.configuration.clone(),
             configured: status.configured,
+            last_term: status.last.term,
             snapshot: status.snapshot,
             disk: status.disk,
             halted: status.halted,

@@ -147,6 +147,10 @@ impl<S: StateMachine> Client<S> {
     /// Makes this node a single-node cluster with all entries in its log. The other nodes are not told. The node must
     /// be reset before it can be attached to them again.
     ///
+    /// After the loss of a majority, choose the survivor with the highest
+    /// [`last_term`](crate::NodeStatus::last_term), and among those the highest `last_index`. Keep
+    /// the data of the others until you have checked the result.
+    ///
     /// # Errors
     ///
     /// If the node is not in the expected cluster. Also if other voters may still be running, unless forced: the two

@@ -56,6 +56,9 @@ impl From<RestoreError> for StoppedError {
 /// belong to, if given. Unless the node was the only voter, [`Alone::committed`] is only the last commit index that
 /// its log recorded.
 ///
+/// Choose the node as for [`Client::solo`](crate::Client::solo), or let [`salvage`](crate::salvage)
+/// choose from the folders of all survivors. Keep those until you have checked the result.
+///
 /// # Errors
 ///
 /// If the folder is in use or unreadable, including its snapshot, if the node belongs to another cluster, or if there

@@ -65,9 +65,11 @@ pub(super) fn refusal(error: &IncomingError) -> Option<(Refusal, String)> {
         IncomingError::Refused(_) => {
             "compare the certificates in the status of both nodes: one has expired, or they have different authorities"
         }
-        IncomingError::Copy(_) => "stop the connecting process, and delete its data folder",
+        IncomingError::Copy(_) => {
+            "stop the connecting process, and set its data folder aside: it may be the newer one"
+        }
         IncomingError::TwoProcesses(..) => {
-            "a data folder was copied: stop the process that was started on the copy, and delete the copy"
+            "a data folder was copied: stop the process that was started on the copy, and set the copy aside: it may have newer writes"
         }
         IncomingError::Certificate(_) => {
             "give each node its own certificate, valid for raft-node-ID"

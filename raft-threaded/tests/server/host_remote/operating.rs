@@ -10,7 +10,9 @@ use crossbeam_channel::unbounded;
 use raft_core::groups::{GroupHosts, GroupInfo, Obstacle};
 use raft_core::replica::{Described, Simple};
 use raft_core::{ClusterId, GroupId, NodeId};
-use raft_threaded::{AdminError, HostAdmin, Password, RemoteError, RemoteHosts, init_host};
+use raft_threaded::{
+    AdminError, Force, HostAdmin, Password, RemoteAdmin, RemoteError, RemoteHosts, init_host,
+};
 
 use super::{Hosts, List, PATIENCE, push, start_host};
 use crate::support::{eventually, free_port};
@@ -455,4 +457,46 @@ fn a_client_learns_the_new_port_of_a_host_that_it_was_given() {
         .restore_all(&folder, |_, former| former, |_| {})
         .unwrap();
     assert_eq!(numbers(&hosts.administrator(1), 1).len(), 250);
+}
+
+/// The guide asked for the most recent replica, and no status showed which that is.
+#[test]
+fn a_group_without_a_majority_continues_at_the_replica_with_the_highest_last_entry() {
+    let hosts = Hosts::start(4, false);
+    let group = GroupId(1);
+    hosts.create(1, &[1, 2, 3, 4]);
+    push(&hosts.client(1), 5);
+    let cluster = hosts.client(1).position().unwrap().cluster;
+    let (survivors, lost) = hosts.hosts.split_at(2);
+    for host in lost {
+        host.delete(group, Force::Yes).unwrap();
+    }
+
+    let mut options = hosts.options(1);
+    options.password = Password::new("admin");
+    let admin = RemoteAdmin::new(options).unwrap();
+    let mut ranked = Vec::from_iter(survivors);
+    ranked.sort_by_cached_key(|host| {
+        eventually("equal local and remote statuses", || {
+            let local = host.groups().next()?;
+            let remote = admin.status(host.id()).unwrap();
+            let last = (remote.last_term?, remote.last_index);
+            (last == (local.last_term, local.last_index)).then_some(last)
+        })
+    });
+    let chosen = ranked[1].client(group).unwrap();
+    chosen.solo(cluster, Force::Yes).unwrap();
+    assert_eq!(
+        eventually("the data", || chosen.query(Described(())).ok()),
+        [5]
+    );
+
+    ranked[0].delete(group, Force::Yes).unwrap();
+    eventually("the new members", || {
+        ranked[1]
+            .admin()
+            .set_group_hosts(group, &ids([1, 2, 3]))
+            .ok()
+    });
+    assert_eq!(push(&hosts.client(1), 6), [5, 6]);
 }

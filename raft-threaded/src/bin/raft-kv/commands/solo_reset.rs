@@ -17,6 +17,10 @@ use crate::request::target::Target;
 Use this only if a majority of the voters is lost for good. The node keeps its whole log, including entries that may
 never have been committed, gets a new cluster id, and serves alone. Then attach new nodes to it.
 
+Choose the survivor with the highest `last term` in `raft-kv status`, and among those the highest
+`last index`. For stopped nodes, `raft-kv wal salvage` makes this choice from their folders. Keep
+the folders of the other survivors until you have checked the data.
+
 The command prints how many entries were not known to be committed (for a stopped node, an upper bound). The old nodes
 must never run again: if a majority of them is still alive, the cluster splits into two that diverge. Hence --force.
 
@@ -43,7 +47,8 @@ pub(crate) struct Solo {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 All data on the node is deleted, and the node waits to be attached to a cluster. To return a detached node to its old
-cluster, attach it without a reset.
+cluster, attach it without a reset. After `solo` or a restore, check the data of the new cluster
+first: this node may have the only copy of some writes.
 
 Its log, snapshots and recordings are removed. The notes of its history stay; they have no keys or values. The disk is not
 overwritten, so tools that read the device may still find data.

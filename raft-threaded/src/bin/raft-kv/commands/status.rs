@@ -17,6 +17,9 @@ The role is `leader`, `follower`, `pre-candidate` or `candidate`; `waiting` for 
 yet; and `removed` for a node that is not a member (removed, or not added yet). Log entries are shown as INDEX or
 TERM.INDEX. `none` means unknown or absent. The exit code is 0 whenever the node answers: see `raft-kv check`.
 
+`last term` and `last index` name the last entry of the log. The log with the higher `last term` is
+more up to date; `last index` decides only between equal terms.
+
 Examples:
   raft-kv status --to db1:6379
   raft-kv status --to db1:6379 --json")]
@@ -30,7 +33,7 @@ pub(crate) struct Arguments {
 }
 
 /// The rows of the table: their name, and the field of the JSON status.
-const ROWS: [(&str, &str); 15] = [
+const ROWS: [(&str, &str); 16] = [
     ("id", "id"),
     ("role", "role"),
     ("term", "term"),
@@ -38,6 +41,7 @@ const ROWS: [(&str, &str); 15] = [
     ("commit index", "commit_index"),
     ("applied index", "applied_index"),
     ("first index", "first_index"),
+    ("last term", "last_term"),
     ("last index", "last_index"),
     ("snapshot", "snapshot_id"),
     ("voters", "voters"),

@@ -33,6 +33,8 @@ Examples:
     #[command(after_help = "\
 The damaged folders are only read. Folders of several nodes of a cluster complement each other: name all that you have,
 including undamaged ones. The command says whether acknowledged entries may be missing; the exit code is 0 even then.
+It prefers the log whose last entry has the highest term, and then the highest index. Keep the
+folders until you have checked the data.
 
 While a majority of the other nodes runs, replace the damaged folder by the new one, and let the peers complete it:
   raft-kv wal salvage --id 3 --to node-3-new node-3

@@ -193,6 +193,7 @@ fn raft(fields: &mut Fields<'_>, status: &ServerStatus) {
     fields.add("raft_commit_index", status.commit_index);
     fields.add("raft_applied_index", status.applied_index);
     fields.add("raft_first_index", status.first_index);
+    fields.add("raft_last_term", status.node.last_term.0);
     fields.add("raft_last_index", status.last_index);
     fields.add("raft_durable_index", status.durable_index);
     fields.add("raft_disk", status.disk);
