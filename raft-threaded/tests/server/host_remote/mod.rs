@@ -368,7 +368,7 @@ fn a_client_with_a_group_sends_no_request_to_an_older_server() {
         };
         let server = thread::Builder::new().spawn(serve).unwrap();
         check_refused(options, "unset `RemoteOptions::group`");
-        let hello = frame(b"raft-cli\x01\0\x04\0\0\0\x01\x05");
+        let hello = frame(b"raft-cli\x01\0\x05\0\0\0\x01\x05");
         assert_eq!(server.join().unwrap(), hello);
     }
 }
