@@ -14,7 +14,10 @@ use super::reserve::Place;
 pub(super) struct Due {
     /// The start of this round.
     pub(super) now: Time,
+    /// Counts all memory of the connections. It holds pipelines back, and schedules the checks.
     pub(super) budget: Budget,
+    /// Counts only their buffers, against the same limit.
+    pub(super) buffers: Budget,
     /// Connections that may have commands to execute, in the order in which they are served.
     pub(super) ready: VecDeque<Token>,
     /// The same for connections in reserved places.
@@ -30,6 +33,7 @@ impl Due {
         Self {
             now,
             budget: Budget::new(memory_bytes_max),
+            buffers: Budget::new(memory_bytes_max),
             ready: VecDeque::new(),
             ready_reserved: VecDeque::new(),
             unsent: VecDeque::new(),
@@ -53,8 +57,22 @@ impl Due {
         let bytes = connection.bytes();
         let needs_watch = connection.needs_watch();
         let counted = &mut connection.counted;
-        let share = self.budget.count(counted, bytes, needs_watch, self.now);
-        connection.set_share(share);
+        self.budget.count(counted, bytes, needs_watch, self.now);
+        let buffer_bytes = connection.buffer_bytes();
+        let counted = &mut connection.counted_buffers;
+        self.buffers.count(counted, buffer_bytes, false, self.now);
+        self.give_shares(connection);
+    }
+
+    /// Tells a connection how much memory it may occupy.
+    pub(super) const fn give_shares(&self, connection: &mut Connection) {
+        connection.set_shares(self.budget.share(), self.buffers.share());
+    }
+
+    /// Releases the memory of a connection that has ended.
+    pub(super) const fn release(&mut self, connection: &Connection) {
+        self.budget.release(connection.counted);
+        self.buffers.release(connection.counted_buffers);
     }
 
     pub(super) fn note_replied(&mut self, token: Token, connection: &mut Connection) {

@@ -2,20 +2,32 @@
 //!
 //! The budget for clients is checked once a second, and lets busy ones exceed it. A process that is short of memory cannot wait for
 //! that, so it ends the largest connection as soon as a large one grows.
+//!
+//! Invariant: while the process has enough memory, only buffers can make a client fail. Releases
+//! accept any amount of transactions, programs and names beside them, with the same budget.
 
 use mio::{Registry, Token};
 use raft_core::Time;
 use raft_core::record::Kind;
-use raft_core::remote::internal::Excess;
+use raft_core::remote::internal::{Excess, Use};
 use tracing::warn;
 
 use super::RespFront;
 use super::connection::Connection;
 use crate::base::advice::Advised;
+use crate::base::process::memory_limit_bytes;
 use crate::kv::resp::Reply;
 
 /// The memory of a connection, or of a reply, below which it is never ended at once.
 const LARGE_BYTES: usize = 256 << 10;
+/// The memory that the process is assumed to have if the system does not tell.
+const ASSUMED_LIMIT_BYTES: u64 = 4 << 30;
+
+/// Returns the memory up to which clients may exceed their budget. Their commands are copied when
+/// they are executed, so more than half of the memory does not fit even without data.
+pub(super) fn ceiling_bytes() -> u64 {
+    memory_limit_bytes().unwrap_or(ASSUMED_LIMIT_BYTES) / 2
+}
 
 fn cut(connection: &mut Connection, excess: Excess, now: Time) {
     let excess = excess.describe(Advised::ClientMemory);
@@ -33,18 +45,11 @@ impl RespFront {
         for connection in self.connections.values_mut() {
             self.due.count(connection);
         }
-        let uses = self.connections.iter();
-        let uses = uses.map(|(token, connection)| (*token, connection.usage(now)));
-        // Commands that wait for the cluster end by themselves, so no idle client has to make room for them.
-        let waiting = self
-            .connections
-            .values()
-            .map(Connection::waiting_bytes)
-            .sum();
-        self.due.budget.release(waiting);
-        let over = self.due.budget.over(now, &uses.collect::<Vec<_>>());
-        // This also schedules the next check while the budget is exceeded.
-        self.due.budget.count(&mut 0, waiting, false, now);
+        let over = if self.is_short_of_memory() {
+            self.over_by_all_memory(now)
+        } else {
+            self.over_by_buffers(now)
+        };
         let mut first = None;
         let mut ended = 0;
         for (token, excess) in over {
@@ -66,6 +71,55 @@ impl RespFront {
                 // Its share may have grown.
                 self.due.note(*token, connection);
             }
+        }
+    }
+
+    /// Returns the connections to end in a process that has enough memory.
+    fn over_by_buffers(&mut self, now: Time) -> Vec<(Token, Excess)> {
+        let uses = self.connections.iter().map(|(token, connection)| {
+            let used = Use {
+                bytes: connection.buffer_bytes(),
+                ..connection.usage(now)
+            };
+            (*token, used)
+        });
+        self.due.buffers.over(now, &uses.collect::<Vec<_>>())
+    }
+
+    /// Returns the connections to end in a process that is short of memory.
+    fn over_by_all_memory(&mut self, now: Time) -> Vec<(Token, Excess)> {
+        let uses = self.connections.iter();
+        let uses = uses.map(|(token, connection)| (*token, connection.usage(now)));
+        // Commands that wait for the cluster end by themselves, so no idle client has to make room for them.
+        let waiting = self
+            .connections
+            .values()
+            .map(Connection::waiting_bytes)
+            .sum();
+        self.due.budget.release(waiting);
+        let over = self.due.budget.over(now, &uses.collect::<Vec<_>>());
+        // This also schedules the next check while the budget is exceeded.
+        self.due.budget.count(&mut 0, waiting, false, now);
+        over
+    }
+
+    /// Whether the clients exceed their budget, and the process has no memory for that.
+    pub(super) fn is_short_of_memory(&self) -> bool {
+        let [used, budget] = self.due.budget.in_use();
+        used > budget && !self.has_memory_for(used)
+    }
+
+    /// Whether clients can occupy this much memory, regardless of their budget.
+    fn has_memory_for(&self, client_bytes: u64) -> bool {
+        client_bytes <= self.ceiling_bytes && !self.quota.lacks_memory(client_bytes)
+    }
+
+    /// Raises the limit of the waiting programs if they have reached it, and memory allows it.
+    pub(super) fn make_room_for_programs(&mut self) {
+        if let Some(bytes) = self.programs.admission.next_limit()
+            && self.has_memory_for(bytes as u64)
+        {
+            self.programs.admission.extend();
         }
     }
 

@@ -78,7 +78,7 @@ impl RespFront {
         }
 
         // The connections before it may have taken memory since it became ready.
-        connection.set_share(self.due.budget.share());
+        self.due.give_shares(connection);
         self.take_turn(token, ids, status, requests);
 
         let Some(connection) = self.connections.get_mut(&token) else {

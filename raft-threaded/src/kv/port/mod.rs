@@ -111,6 +111,8 @@ pub(super) struct RespFront {
     quota: Quota,
     notes: Notes,
     due: Due,
+    /// The memory of all clients from which the process is short of it, whatever the quota.
+    ceiling_bytes: u64,
     /// The work for input since the last `flush`.
     intake: TurnBudget,
     /// The same for the connections in reserved places.
@@ -169,6 +171,7 @@ impl RespFront {
             ),
             notes: Notes::default(),
             due: Due::new(now, limits_of_all.memory_bytes_max),
+            ceiling_bytes: excess::ceiling_bytes(),
             intake: TurnBudget::default(),
             reserve_intake: TurnBudget::default(),
             slow: SlowLog::new(span(limits_of_all.slow), now),
@@ -252,7 +255,7 @@ impl RespFront {
         self.waits.forget(token);
         if let Some(mut connection) = self.connections.remove(&token) {
             self.notes.collect(self.due.now, connection.events());
-            self.due.budget.release(connection.counted);
+            self.due.release(&connection);
             let _ = registry.deregister(connection.end());
             self.reserve.retain(|reserved| *reserved != token);
             self.release_token(token);
@@ -344,13 +347,10 @@ impl RespFront {
         }
         let bytes = program.bytes() + connection.last_overhead;
         let slot = connection.asked_program(&program, bytes);
-        self.programs.begin(
-            (token, slot),
-            program,
-            bytes,
-            connection.reads,
-            self.due.now,
-        );
+        let reads = connection.reads;
+        self.make_room_for_programs();
+        self.programs
+            .begin((token, slot), program, bytes, reads, self.due.now);
     }
 
     /// Executes the commands of a transaction that this node answers alone, for the time of a turn. Returns whether none is left.

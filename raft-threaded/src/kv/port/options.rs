@@ -13,7 +13,8 @@ pub struct ClientLimits {
     /// The memory for unsent replies and for commands that are not executed yet, of all clients together.
     ///
     /// A client that writes a pipeline without reading may use half of what is free. If it needs more, or reads
-    /// nothing for two minutes, its connection ends with an error.
+    /// nothing for two minutes, its connection ends with an error. Open transactions, waiting
+    /// scripts and names may exceed the limit while the process has enough memory.
     ///
     /// Default: an eighth of the memory that the process may use, between 32 and 256 MiB.
     pub memory_bytes_max: usize,

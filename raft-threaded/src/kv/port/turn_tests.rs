@@ -30,10 +30,11 @@ impl BusyPort {
         Self::with_limits(count, input, &ClientLimits::default())
     }
 
-    /// Fills all places for clients.
+    /// Fills all places for clients. The process has no memory beyond their budget.
     fn with_limits(count: usize, input: &str, limits: &ClientLimits) -> Self {
         let listener = listen(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), "clients").unwrap();
-        let (front, poll, _) = serve(listener, Access::default(), count, limits);
+        let (mut front, poll, _) = serve(listener, Access::default(), count, limits);
+        front.ceiling_bytes = 0;
         let mut port = Self {
             poll,
             front,
@@ -85,6 +86,16 @@ impl BusyPort {
         self.front.due.now = self.front.due.now + Span::from_millis(60_000);
         self.front.end_excessive(self.poll.registry());
         self.front.connections.values().any(Connection::is_cut)
+    }
+
+    /// Lets a client send one command, and runs turns until the server has taken it.
+    fn send(&mut self, client: usize, command: &str) {
+        let before = self.front.commands;
+        let line = format!("{command}\r\n");
+        self.clients[client].write_all(line.as_bytes()).unwrap();
+        while self.front.commands == before || self.front.has_input() {
+            self.turn();
+        }
     }
 
     /// Runs turns until the server has issued this many requests, with at most `turn_max` in each.
@@ -396,4 +407,59 @@ fn a_burst_of_pipelines_is_held_back_once_the_first_have_used_up_the_budget() {
     }
     let begun = usize::try_from(port.front.commands).unwrap();
     assert!(begun <= FITTING + CLIENTS, "{begun}");
+}
+
+/// Regression: after an upgrade, the same budget ended clients although the node had enough memory.
+#[test]
+fn memory_beside_the_buffers_ends_a_connection_only_if_the_process_is_short() {
+    let limits = ClientLimits {
+        memory_bytes_max: VALUE_BYTES / 2,
+        ..ClientLimits::default()
+    };
+    let value = "v".repeat(VALUE_BYTES);
+    let words = " a".repeat(VALUE_BYTES / size_of::<Bytes>());
+    for (first, second) in [
+        ("MULTI", format!("SET a {value}")),
+        ("MULTI", format!("DEL{words}")),
+        ("WAIT 3 0", format!("DEL{words}")),
+    ] {
+        let mut port = BusyPort::with_limits(1, "", &limits);
+        port.front.ceiling_bytes = u64::MAX;
+        port.send(0, first);
+        port.send(0, &second);
+        assert!(!port.cuts_any_after_a_minute(), "{first} {second:.9}");
+        port.front.ceiling_bytes = 0;
+        assert!(port.cuts_any_after_a_minute(), "{first} {second:.9}");
+    }
+}
+
+#[test]
+fn buffers_end_a_connection_even_if_the_process_has_enough_memory() {
+    let mut port = BusyPort::with_limits(1, &"v".repeat(VALUE_BYTES), &little_memory());
+    port.front.ceiling_bytes = u64::MAX;
+    while port.front.due.buffers.share() > 0 || port.front.has_input() {
+        port.turn();
+    }
+    assert!(port.cuts_any_after_a_minute());
+}
+
+/// Regression: after an upgrade, large scripts failed with `BUSY` at a node with enough memory.
+#[test]
+fn waiting_programs_are_refused_only_if_the_process_is_short() {
+    const WORDS: usize = 24_000;
+    const CLIENTS: usize = (36 << 20) / (WORDS * size_of::<Bytes>());
+    let script = format!("EVAL return 0{}", " a".repeat(WORDS));
+    for (ceiling_bytes, is_any_refused) in [(u64::MAX, false), (0, true)] {
+        let mut port = BusyPort::with_limits(CLIENTS, "", &little_memory());
+        port.front.ceiling_bytes = ceiling_bytes;
+        // No program times out.
+        port.front.programs =
+            Programs::new(little_memory().scripts, Span::from_millis(3_600_000), 0);
+        (0..CLIENTS).for_each(|client| port.send(client, &script));
+        let mut connections = port.front.connections.values();
+        assert_eq!(
+            connections.any(|client| client.pending == 0),
+            is_any_refused
+        );
+    }
 }

@@ -14,10 +14,19 @@ impl Connection {
         input + output + self.held_bytes() + self.programs.bytes()
     }
 
+    /// Returns the memory of its buffers, which is limited even if the process has enough.
+    pub(crate) fn buffer_bytes(&self) -> usize {
+        self.input_bytes() + self.unsent_bytes()
+    }
+
+    fn input_bytes(&self) -> usize {
+        // A growing buffer may be twice as large as its contents.
+        self.input.capacity() + self.partial
+    }
+
     /// Returns the memory for the received and for the unsent bytes.
     pub(crate) fn buffered(&self) -> (usize, usize) {
-        // A growing buffer may be twice as large as its contents.
-        let input = self.input.capacity() + self.partial + self.parser.overhead();
+        let input = self.input_bytes() + self.parser.overhead();
         (input + self.transaction_bytes(), self.unsent_bytes())
     }
 
@@ -54,12 +63,15 @@ impl Connection {
         }
     }
 
-    /// Sets the memory that the connection may occupy while its client does not read.
-    pub(crate) const fn set_share(&mut self, share: usize) {
-        self.share = match self.permission {
-            Permission::Unauthenticated => 0,
-            Permission::Remote | Permission::Trusted => share,
+    /// Sets the memory that the connection may occupy before its commands are held back, and the
+    /// input that it may store while its client does not read.
+    pub(crate) const fn set_shares(&mut self, share: usize, input_share: usize) {
+        let has_shares = match self.permission {
+            Permission::Unauthenticated => false,
+            Permission::Remote | Permission::Trusted => true,
         };
+        self.share = if has_shares { share } else { 0 };
+        self.input_share = if has_shares { input_share } else { 0 };
     }
 
     /// Returns the state that decides whether the connection must end.

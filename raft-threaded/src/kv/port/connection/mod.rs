@@ -103,10 +103,14 @@ pub(crate) struct Connection {
     programs: ProgramMemory,
     /// The size of the largest recent reply.
     reply_bytes: usize,
-    /// The memory that the connection may occupy while its client does not read.
+    /// The memory that the connection may occupy before its commands are held back.
     share: usize,
+    /// The input that it may store while its client does not read.
+    input_share: usize,
     /// The memory that was counted for this connection.
     pub(crate) counted: usize,
+    /// The part of it that was counted as buffers.
+    pub(crate) counted_buffers: usize,
     /// Since when the client has read nothing, although there is output for it.
     unread: Option<Time>,
     /// When anything was last received, executed or sent.
@@ -177,7 +181,9 @@ impl Connection {
             programs: ProgramMemory::default(),
             reply_bytes: REPLY_BYTES,
             share: 0,
+            input_share: 0,
             counted: 0,
+            counted_buffers: 0,
             unread: None,
             active: now,
             cut: None,
@@ -302,7 +308,7 @@ impl Connection {
     /// Whether to store further input because the client does not read. It may be waiting to send the rest of a
     /// pipeline.
     fn may_read_ahead(&self) -> bool {
-        self.is_stuck() && self.input.len() < self.share
+        self.is_stuck() && self.input.len() < self.input_share
     }
 
     /// Whether nothing can be executed until the client reads, and it has sent more.

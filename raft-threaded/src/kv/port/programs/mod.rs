@@ -118,7 +118,7 @@ pub(super) struct Programs {
     scripts: Scripts,
     timeout: Span,
     cache: ScriptCache,
-    admission: Admission,
+    pub(super) admission: Admission,
     clients: BTreeMap<Origin, Client>,
     /// The latest number of a task or a claim. It starts at random, because peers echo it, also after a restart.
     last_number: u64,
