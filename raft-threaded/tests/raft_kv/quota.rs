@@ -384,11 +384,11 @@ fn a_restarted_node_of_a_full_cluster_sets_lifetimes() {
 
 /// Regression: nothing counted these, and a few clients made a node abort.
 #[test]
-fn transactions_count_as_client_memory_and_names_and_pages_are_limited() {
+fn transactions_and_names_count_as_client_memory_and_pages_are_limited() {
     let (cluster, mut client) = with_quota(0);
     let long = "k".repeat(300_000);
-    let reply = says(&mut client, &format!("CLIENT SETNAME {long}"));
-    assert!(reply.contains("exceeds the limit of 2048 bytes"), "{reply}");
+    let name = long.repeat(10);
+    assert_eq!(says(&mut client, &format!("CLIENT SETNAME {name}")), "OK");
 
     says(&mut client, "MULTI");
     for number in 0..20 {
@@ -402,7 +402,7 @@ fn transactions_count_as_client_memory_and_names_and_pages_are_limited() {
         .unwrap()
         .parse()
         .unwrap();
-    assert!(counted > 20 * long.len(), "{counted}");
+    assert!(counted > 20 * long.len() + name.len(), "{counted}");
     says(&mut client, "EXEC");
 
     let page = says(&mut client, "SCAN 0 COUNT 1000");

@@ -146,7 +146,10 @@ impl RespFront {
         let own = self.connections.get(&growing).filter(|own| !own.is_cut())?;
         let own_bytes = own.bytes() as u64 + further_bytes;
         let inputs = self.connections.iter();
-        let inputs = inputs.map(|(token, connection)| (connection.buffered().0 as u64, *token));
+        let inputs = inputs.map(|(token, connection)| {
+            let (input, _) = connection.buffered();
+            ((input + connection.name.len()) as u64, *token)
+        });
         let larger = inputs.max().filter(|(bytes, _)| *bytes > own_bytes);
         Some(larger.map_or(growing, |(_, token)| token))
     }

@@ -281,8 +281,10 @@ impl RespFront {
             }
             return reply;
         }
+        let may_set_name = matches!(local, Local::Client(_) | Local::Hello(_));
         let node = NodeView {
             access: &self.access,
+            refuses_long_name: may_set_name && self.is_short_of_memory(),
             clients: self.clients(),
             commands: self.commands,
             facts: self.facts,

@@ -422,6 +422,8 @@ fn memory_beside_the_buffers_ends_a_connection_only_if_the_process_is_short() {
         ("MULTI", format!("SET a {value}")),
         ("MULTI", format!("DEL{words}")),
         ("WAIT 3 0", format!("DEL{words}")),
+        ("PING", format!("CLIENT SETNAME {value}")),
+        ("PING", format!("HELLO 3 SETNAME {value}")),
     ] {
         let mut port = BusyPort::with_limits(1, "", &limits);
         port.front.ceiling_bytes = u64::MAX;
@@ -462,4 +464,17 @@ fn waiting_programs_are_refused_only_if_the_process_is_short() {
             is_any_refused
         );
     }
+}
+
+/// Busy clients are not ended, so their names could fill the memory.
+#[test]
+fn a_process_that_is_short_refuses_only_long_names() {
+    let mut port = BusyPort::with_limits(2, "", &little_memory());
+    let short = "n".repeat(connection::SHORT_NAME_BYTES);
+    port.send(0, &format!("CLIENT SETNAME {short}"));
+    port.send(1, &format!("CLIENT SETNAME {short}"));
+    port.send(1, &format!("CLIENT SETNAME {short}n"));
+    let mut replies = [0; 9];
+    port.clients[1].read_exact(&mut replies).unwrap();
+    assert_eq!(&replies, b"+OK\r\n-OOM");
 }

@@ -14,6 +14,9 @@ use crate::kv::port::connection::Connection;
 use crate::kv::port::connection::access::Permission;
 use crate::kv::resp::{Protocol, Reply};
 
+/// The total length of the names in a list above which long ones are shortened. It copies them.
+const LISTED_NAME_BYTES_MAX: usize = 20 << 20;
+
 /// Executes a subcommand of `CLIENT`. Returns `None` for one that only concerns the connection itself.
 ///
 /// The connections to end are marked, and returned.
@@ -28,7 +31,7 @@ pub(crate) fn answer(
     let reply = if is(sub, "LIST") {
         list(rest, connections, now)
     } else if is(sub, "INFO") && rest.is_empty() {
-        let line = connections.get(&own).map(|own| line(own, now));
+        let line = connections.get(&own).map(|own| line(own, &own.name, now));
         Ok(Reply::text(line.unwrap_or_default()))
     } else if is(sub, "KILL") {
         kill(rest, own, connections, now, &mut killed)
@@ -64,8 +67,15 @@ fn list(words: &[Bytes], connections: &Connections, now: Time) -> Result<Reply, 
     let listed = connections
         .values()
         .filter(|connection| is_listed(connection));
-    let lines: String = listed.map(|connection| line(connection, now)).collect();
-    Ok(Reply::text(lines))
+    let name_bytes: usize = listed.clone().map(|connection| connection.name.len()).sum();
+    let lines = listed.map(|connection| {
+        if name_bytes > LISTED_NAME_BYTES_MAX {
+            line(connection, connection.short_name(), now)
+        } else {
+            line(connection, &connection.name, now)
+        }
+    });
+    Ok(Reply::text(lines.collect::<String>()))
 }
 
 /// Whether a type of clients is the only one that exists here.
@@ -82,7 +92,7 @@ fn is_normal(kind: &Bytes) -> Result<bool, String> {
 }
 
 /// Returns the line of one client. Fields of Redis without a meaning here are left out, or 0 if tools expect them.
-fn line(connection: &Connection, now: Time) -> String {
+fn line(connection: &Connection, name: &[u8], now: Time) -> String {
     let seconds = |since: Time| (now - since).0 / 1_000_000_000;
     let local = connection
         .local_address()
@@ -102,7 +112,7 @@ fn line(connection: &Connection, now: Time) -> String {
         connection.id,
         connection.from,
         local.unwrap_or_default(),
-        plain(&connection.name),
+        String::from_utf8_lossy(name),
         connection.bytes(),
         plain(&connection.last_command).to_lowercase(),
         plain(&connection.library.name),

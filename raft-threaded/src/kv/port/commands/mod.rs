@@ -11,8 +11,8 @@ use bytes::Bytes;
 
 use self::info::{Facts, RAFT_KV_VERSION};
 use self::introspection::{config, describe};
-use super::connection::Connection;
 use super::connection::access::{Access, Permission};
+use super::connection::{Connection, SHORT_NAME_BYTES};
 use crate::kv::compute::commands;
 use crate::kv::parse::table::{self, is, shown};
 use crate::kv::parse::{Local, admin};
@@ -23,6 +23,8 @@ use crate::types::status::ServerStatus;
 pub(crate) struct NodeView<'a> {
     pub(crate) access: &'a Access,
     pub(crate) clients: usize,
+    /// Whether the memory of the process does not allow a long name for the connection.
+    pub(crate) refuses_long_name: bool,
     pub(crate) commands: u64,
     pub(super) facts: Facts,
     /// The number of scripts that this node keeps.
@@ -39,9 +41,7 @@ pub(crate) fn answer(local: &Local, connection: &mut Connection, node: &NodeView
     match local {
         Local::Ping(None) => Reply::Simple("PONG"),
         Local::Ping(Some(message)) | Local::Echo(message) => Reply::Bulk(message.clone()),
-        Local::Hello(arguments) => {
-            hello(arguments, connection, node.access).unwrap_or_else(Reply::Error)
-        }
+        Local::Hello(arguments) => hello(arguments, connection, node).unwrap_or_else(Reply::Error),
         Local::Auth(arguments) => {
             auth(arguments, connection, node.access).unwrap_or_else(Reply::Error)
         }
@@ -56,7 +56,7 @@ pub(crate) fn answer(local: &Local, connection: &mut Connection, node: &NodeView
         }
         Local::Command(arguments) => describe(arguments),
         Local::Config(arguments) => config(arguments, node.max_memory),
-        Local::Client(arguments) => client(arguments, connection),
+        Local::Client(arguments) => client(arguments, connection, node),
         Local::SlowLog(_) => unreachable!("the front answers it"),
         Local::Function(arguments) => function(arguments),
         Local::Invalid(error) => Reply::Error(error.clone()),
@@ -104,7 +104,7 @@ fn wrong_password(error: &str) -> Option<String> {
 fn hello(
     arguments: &[Bytes],
     connection: &mut Connection,
-    access: &Access,
+    node: &NodeView<'_>,
 ) -> Result<Reply, String> {
     let mut rest = arguments.iter();
     let protocol = match rest.next().map(|version| &version[..]) {
@@ -119,7 +119,7 @@ fn hello(
         match rest.next() {
             Some(name) if is(option, "AUTH") => {
                 let password = rest.next().ok_or("ERR syntax error in HELLO")?;
-                let shown = access.authenticate(Some(name), password, permission);
+                let shown = node.access.authenticate(Some(name), password, permission);
                 permission =
                     shown.inspect_err(|error| connection.complaint = wrong_password(error))?;
             }
@@ -131,7 +131,7 @@ fn hello(
         return Err("NOAUTH send the password first: HELLO 3 AUTH default <password>".to_string());
     }
     if let Some(name) = new_name {
-        set_name(name, connection)?;
+        set_name(name, connection, node)?;
     }
     connection.set_permission(permission);
     connection.protocol = protocol;
@@ -151,11 +151,13 @@ fn hello(
     Ok(Reply::fields(fields))
 }
 
-fn client(arguments: &[Bytes], connection: &mut Connection) -> Reply {
+fn client(arguments: &[Bytes], connection: &mut Connection, node: &NodeView<'_>) -> Reply {
     let sub = &arguments[0];
     let rest = &arguments[1..];
     match rest {
-        [name] if is(sub, "SETNAME") => set_name(name, connection).unwrap_or_else(Reply::Error),
+        [name] if is(sub, "SETNAME") => {
+            set_name(name, connection, node).unwrap_or_else(Reply::Error)
+        }
         [] if is(sub, "GETNAME") => {
             let name = Some(connection.name.clone()).filter(|name| !name.is_empty());
             Reply::optional(name)
@@ -181,19 +183,20 @@ fn function(arguments: &[Bytes]) -> Reply {
     }
 }
 
-/// The maximum length of the name of a connection. All connections together may keep 20 MiB this way.
-const NAME_BYTES_MAX: usize = 2 << 10;
-
 /// Sets the name of a connection, which appears in lists with one line for each.
-fn set_name(name: &Bytes, connection: &mut Connection) -> Result<Reply, String> {
+fn set_name(
+    name: &Bytes,
+    connection: &mut Connection,
+    node: &NodeView<'_>,
+) -> Result<Reply, String> {
     if !name.iter().all(u8::is_ascii_graphic) {
         let error = "ERR Client names cannot contain spaces, newlines or special characters.";
         return Err(error.to_string());
     }
-    if name.len() > NAME_BYTES_MAX {
+    if name.len() > SHORT_NAME_BYTES && node.refuses_long_name {
         let found = name.len();
         return Err(format!(
-            "ERR a client name of {found} bytes exceeds the limit of {NAME_BYTES_MAX} bytes"
+            "OOM the node has no memory for a client name of {found} bytes: use at most {SHORT_NAME_BYTES}"
         ));
     }
     connection.name = Bytes::copy_from_slice(name);

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::kv::parse::table::{is, shown, wrong_arity};
 use crate::kv::resp::Reply;
 
-/// The maximum length of a library's name or version.
+/// The length that is kept of a library's name or version.
 const LIBRARY_BYTES_MAX: usize = 256;
 
 /// The library of a client, as it was sent with `CLIENT SETINFO`.
@@ -29,13 +29,13 @@ impl Library {
             let option = shown(option);
             return Err(format!("ERR Unrecognized option '{option}'"));
         };
-        if !value.iter().all(u8::is_ascii_graphic) || value.len() > LIBRARY_BYTES_MAX {
+        if !value.iter().all(u8::is_ascii_graphic) {
             let option = shown(option).to_lowercase();
             return Err(format!(
                 "ERR {option} cannot contain spaces, newlines or special characters."
             ));
         }
-        *field = Bytes::copy_from_slice(value);
+        *field = Bytes::copy_from_slice(&value[..value.len().min(LIBRARY_BYTES_MAX)]);
         Ok(Reply::OK)
     }
 }

@@ -11,7 +11,7 @@ impl Connection {
     /// Returns the memory that the connection occupies.
     pub(crate) fn bytes(&self) -> usize {
         let (input, output) = self.buffered();
-        input + output + self.held_bytes() + self.programs.bytes()
+        input + output + self.held_bytes() + self.programs.bytes() + self.name.len()
     }
 
     /// Returns the memory of its buffers, which is limited even if the process has enough.

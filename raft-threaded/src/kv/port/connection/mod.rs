@@ -61,6 +61,8 @@ const PAGE_BYTES: usize = 2 << 20;
 const EXPECTED_BYTES_MAX: usize = 16 << 20;
 /// The length that is kept of a command's name.
 const COMMAND_BYTES_MAX: usize = 32;
+/// The length up to which a client's name is always accepted and shown. 10,000 of them take 20 MiB.
+pub(crate) const SHORT_NAME_BYTES: usize = 2 << 10;
 /// The maximum number of pending commands on one connection.
 const PENDING_MAX: usize = 4_096;
 
@@ -254,6 +256,11 @@ impl Connection {
         self.stream.is_shaking_hands()
     }
 
+    /// Returns the start of the client's name.
+    pub(crate) fn short_name(&self) -> &[u8] {
+        &self.name[..self.name.len().min(SHORT_NAME_BYTES)]
+    }
+
     /// Returns the client's address and name, for the log.
     pub(crate) fn client(&self) -> String {
         let address = self.from;
@@ -347,6 +354,7 @@ impl Connection {
         self.input = BytesMut::new();
         self.partial = 0;
         self.parser = Parser::default();
+        self.name = Bytes::copy_from_slice(self.short_name());
         self.transaction = Transaction::default();
         self.replies.clear();
         self.output
@@ -607,7 +615,12 @@ impl Connection {
         if let Some(arrived) = self.replies.fill(slot, reply, effect)
             && slow.is_slow(arrived)
         {
-            slow.add(arrived, || self.replies.words(slot), self.from, &self.name);
+            slow.add(
+                arrived,
+                || self.replies.words(slot),
+                self.from,
+                self.short_name(),
+            );
         }
         self.encode();
     }

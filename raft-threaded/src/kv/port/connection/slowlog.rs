@@ -168,7 +168,7 @@ impl SlowLog {
         begun: Time,
         words: impl FnOnce() -> Vec<Bytes>,
         client: SocketAddr,
-        name: &Bytes,
+        name: &[u8],
     ) {
         self.unreported += 1;
         let entries = self.entries.iter();
@@ -185,7 +185,7 @@ impl SlowLog {
             took: self.now - begun,
             words: words(),
             client,
-            name: name.clone(),
+            name: Bytes::copy_from_slice(name),
         });
         self.next_id += 1;
     }
