@@ -14,6 +14,11 @@ pub(crate) struct ReplySize {
 }
 
 impl ReplySize {
+    /// Returns the size of a reply with so many values, without their contents.
+    pub(crate) const fn of_values(values: usize) -> Self {
+        Self { bytes: 0, values }
+    }
+
     pub(crate) fn add(&mut self, reply: &Reply) {
         self.bytes += reply.bytes();
         self.values += reply.values();

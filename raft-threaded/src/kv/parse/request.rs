@@ -8,6 +8,7 @@ use raft_core::replica::Serial;
 use raft_core::{Consistency, Span};
 
 use super::ReplySize;
+use super::table::{COMMANDS, is};
 use crate::kv::compute::commands::Computed;
 use crate::kv::resp::Reply;
 use crate::kv::store::{KvCommand, KvQuery, Step, Watched};
@@ -88,6 +89,15 @@ pub(crate) enum Local {
 }
 
 impl Local {
+    /// Returns the names of a `COMMAND INFO` that has more of them than there are commands.
+    pub(crate) fn many_command_names(&self) -> Option<&[Bytes]> {
+        let Self::Command(words) = self else {
+            return None;
+        };
+        let (sub, names) = words.split_first()?;
+        (is(sub, "INFO") && names.len() > COMMANDS.len()).then_some(names)
+    }
+
     /// Returns the size of the arguments.
     pub(crate) fn bytes(&self) -> usize {
         match self {

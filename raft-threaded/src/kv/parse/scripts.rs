@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::table::{check_names, is, not_an_integer, shown, wrong_arity};
+use super::table::{is, not_an_integer, shown, wrong_arity};
 use super::{Code, Parsed, Program, Script};
 use crate::kv::store::parse_number;
 
@@ -33,7 +33,6 @@ pub(super) fn manage(arguments: &[Bytes]) -> Result<Parsed, String> {
     let script = match &arguments[1..] {
         [sub, code] if is(sub, "LOAD") => Script::Load(code.clone()),
         [sub, digests @ ..] if is(sub, "EXISTS") && !digests.is_empty() => {
-            check_names(digests.len())?;
             Script::Exists(digests.to_vec())
         }
         [sub] if is(sub, "FLUSH") => Script::Flush,

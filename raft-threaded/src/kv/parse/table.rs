@@ -448,17 +448,6 @@ fn scan(arguments: &[Bytes]) -> Result<Parsed, String> {
     })
 }
 
-/// Limits the number of names that a command looks up, because the node sends no heartbeat meanwhile.
-pub(crate) fn check_names(count: usize) -> Result<(), String> {
-    const NAMES_MAX: usize = 10_000;
-    if count > NAMES_MAX {
-        return Err(format!(
-            "ERR expected at most {NAMES_MAX} names, found {count}"
-        ));
-    }
-    Ok(())
-}
-
 /// Parses `WAIT replicas milliseconds` and `RAFT.WAIT index milliseconds`.
 fn wait(arguments: &[Bytes], until: fn(u64) -> Until) -> Result<Parsed, String> {
     let numbers = number(&arguments[1]).zip(number(&arguments[2]));

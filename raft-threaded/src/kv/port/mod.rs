@@ -302,7 +302,13 @@ impl RespFront {
 
     /// Executes a command that is no request to the replica.
     fn work_here(&mut self, token: Token, parsed: Parsed, status: GetStatus<'_>) {
-        if let Parsed::Local(local) = &parsed {
+        if let Parsed::Local(local) = &parsed
+            && let Some(names) = local.many_command_names()
+        {
+            if let Some(connection) = self.connections.get_mut(&token) {
+                connection.answer_repeating(&commands::describe_named(names));
+            }
+        } else if let Parsed::Local(local) = &parsed {
             let reply = self.answer_here(token, local, status);
             if let Some(connection) = self.connections.get_mut(&token) {
                 connection.answer(reply);

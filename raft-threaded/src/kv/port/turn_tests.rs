@@ -275,15 +275,12 @@ fn operators_share_a_turn_too() {
     port.requests(4 * TURN_COMMANDS, ITEMS_MAX + TURN_COMMANDS);
 }
 
-/// Regression: `COMMAND INFO` with 500,000 names blocked a node for a second.
+/// Regression: an upgrade limited the names to 10,000.
 #[test]
-fn a_command_that_looks_up_too_many_names_is_refused() {
-    let refusal = "-ERR expected at most 10000 names, found 10001\r\n";
+fn a_command_looks_up_any_number_of_names() {
     for (command, names, expected) in [
-        ("COMMAND INFO", 10_000, "*10000\r\n"),
-        ("COMMAND INFO", 10_001, refusal),
+        ("COMMAND INFO", 10_001, "*10001\r\n"),
         ("CONFIG GET *", 10_001, "*24\r\n"),
-        ("SCRIPT EXISTS", 10_001, refusal),
         ("COMMAND GETKEYS DEL", 10_001, "*10001\r\n"),
     ] {
         let mut port = BusyPort::new(1, &format!("{command}{}\r\n", " a".repeat(names)));

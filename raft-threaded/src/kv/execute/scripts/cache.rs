@@ -17,6 +17,8 @@ const EVALUATED_MAX: usize = 1_000;
 const BYTES_MAX: usize = 64 << 20;
 /// The memory of a script besides its text.
 const OVERHEAD_BYTES: usize = 256;
+/// The length of a SHA-1 digest in hexadecimal digits.
+const DIGEST_BYTES: usize = 40;
 
 /// The order of removal: scripts of `SCRIPT LOAD` last, and otherwise by the number of the last use.
 type Rank = (bool, u64);
@@ -70,9 +72,7 @@ impl ScriptCache {
                 None
             }
             Script::Exists(digests) => {
-                let is_known =
-                    |digest: &Bytes| self.texts.contains_key(&digest.to_ascii_lowercase()[..]);
-                let reply = |digest| Reply::Integer(is_known(digest).into());
+                let reply = |digest: &Bytes| Reply::Integer(self.contains(digest).into());
                 Some(Reply::Array(digests.iter().map(reply).collect()))
             }
             Script::Flush => {
@@ -98,6 +98,14 @@ impl ScriptCache {
             }
             _ => true,
         }
+    }
+
+    /// Whether a digest is known, in any case. It allocates nothing: a command can have very many.
+    fn contains(&self, digest: &[u8]) -> bool {
+        <[u8; DIGEST_BYTES]>::try_from(digest).is_ok_and(|mut digest| {
+            digest.make_ascii_lowercase();
+            self.texts.contains_key(&digest[..])
+        })
     }
 
     fn insert(&mut self, digest: Bytes, text: Bytes, is_loaded: bool) {

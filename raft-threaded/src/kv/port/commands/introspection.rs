@@ -1,14 +1,19 @@
 //! `COMMAND` and `CONFIG GET`: the commands and settings of this server, for clients and tools.
 
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
 use bytes::Bytes;
 
 use super::unknown_sub;
-use crate::kv::parse::table::{COMMANDS, Spec, check_names, is, syntax, wrong_arity};
+use crate::kv::parse::ReplySize;
+use crate::kv::parse::table::{COMMANDS, Spec, is, syntax, wrong_arity};
+use crate::kv::port::connection::Repeating;
 use crate::kv::resp::{Limits, Reply};
 use crate::kv::store::{glob, parse_number};
 
-/// The number of steps for all patterns and names of a command, which is more than sensible patterns need.
-const PATTERN_STEPS: u64 = 100_000;
+/// The number of steps for all patterns and names of a command. Releases allow 10,000 for each name.
+const PATTERN_STEPS: u64 = 10_000 * COMMANDS.len() as u64;
 
 /// Returns the reply to `COMMAND` with these arguments.
 ///
@@ -19,17 +24,51 @@ pub(super) fn describe(arguments: &[Bytes]) -> Reply {
         [] => Reply::Array(COMMANDS.iter().map(one).collect()),
         [sub] if is(sub, "COUNT") => Reply::number(COMMANDS.len()),
         [sub] if is(sub, "INFO") => describe(&[]),
-        [sub, names @ ..] if is(sub, "INFO") => {
-            if let Err(error) = check_names(names.len()) {
-                return Reply::Error(error);
-            }
-            let named = |name| named(name).map_or(Reply::Null, one);
-            Reply::Array(names.iter().map(named).collect())
-        }
+        [sub, names @ ..] if is(sub, "INFO") => expand(&describe_named(names)),
         [sub, rest @ ..] if is(sub, "LIST") => list(rest),
         [sub, command @ ..] if is(sub, "GETKEYS") => keys(command).unwrap_or_else(Reply::Error),
         [sub, ..] => unknown_sub("COMMAND", sub),
     }
+}
+
+/// Returns the reply to `COMMAND INFO` with these names.
+pub(crate) fn describe_named(names: &[Bytes]) -> Repeating {
+    static BY_NAME: LazyLock<BTreeMap<&[u8], usize>> = LazyLock::new(|| {
+        COMMANDS
+            .iter()
+            .map(|spec| spec.name.as_bytes())
+            .zip(0..)
+            .collect()
+    });
+    // The first value is that of unknown names.
+    let mut values = vec![Reply::Null];
+    let mut described = vec![None; COMMANDS.len()];
+    let mut uppercase = Vec::new();
+    let elements = names.iter().map(|name| {
+        name[..].clone_into(&mut uppercase);
+        uppercase.make_ascii_uppercase();
+        let Some(&command) = BY_NAME.get(&uppercase[..]) else {
+            return 0;
+        };
+        *described[command].get_or_insert_with(|| {
+            values.push(one(&COMMANDS[command]));
+            values.len() - 1
+        })
+    });
+    let elements = elements.collect();
+    Repeating { values, elements }
+}
+
+/// Converts an array to a reply. Only transactions need long ones, so their limit applies first.
+fn expand(array: &Repeating) -> Reply {
+    let counts = Vec::from_iter(array.values.iter().map(Reply::values));
+    let size = ReplySize::of_values(array.elements.iter().map(|index| counts[*index]).sum());
+    let elements = array
+        .elements
+        .iter()
+        .map(|index| array.values[*index].clone());
+    size.refusal()
+        .unwrap_or_else(|| Reply::Array(elements.collect()))
 }
 
 fn named(name: &Bytes) -> Option<&'static Spec> {
@@ -177,10 +216,23 @@ mod tests {
     fn a_pattern_that_needs_too_many_steps_for_all_names_is_refused() {
         check("LIST FILTERBY PATTERN [ww]atch", &["watch"]);
         let long = format!("[{}]atch", "w".repeat(9_900));
-        let refusal = "ERR the patterns need more than 100000 steps: use shorter ones";
-        let refusal = Reply::Error(refusal.to_string());
+        check(&format!("LIST FILTERBY PATTERN {long}"), &["watch"]);
+        let long = format!("[{}]atch", "w".repeat(200_000));
+        let refusal = Reply::Error(format!(
+            "ERR the patterns need more than {PATTERN_STEPS} steps: use shorter ones"
+        ));
         assert_eq!(asked(&format!("LIST FILTERBY PATTERN {long}")), refusal);
         assert_eq!(config(&split(&format!("GET {long}")), 0), refusal);
+    }
+
+    /// Regression: `COMMAND INFO` with 500,000 names blocked a node for a second.
+    #[test]
+    fn each_command_is_described_once_and_no_excessive_reply_is_built() {
+        let all = Vec::from_iter(COMMANDS.iter().map(|spec| spec.name.to_lowercase().into()));
+        assert_eq!(expand(&describe_named(&all)), asked("INFO"));
+        let repeated = describe_named(&vec![Bytes::from("get"); 120_000]);
+        assert_eq!(repeated.values.len(), 2);
+        assert!(matches!(expand(&repeated), Reply::Error(_)));
     }
 
     #[test]

@@ -10,6 +10,7 @@ pub(crate) mod wait;
 use bytes::Bytes;
 
 use self::info::{Facts, RAFT_KV_VERSION};
+pub(super) use self::introspection::describe_named;
 use self::introspection::{config, describe};
 use super::connection::access::{Access, Permission};
 use super::connection::{Connection, SHORT_NAME_BYTES};

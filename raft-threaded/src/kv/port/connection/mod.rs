@@ -40,6 +40,7 @@ use crate::kv::store::{KvQuery, KvStore};
 use crate::net::stream::Stream;
 use crate::runtime::request::Request;
 
+pub(crate) use self::output::Repeating;
 pub(crate) use self::reply_order::Slot;
 pub(crate) use self::waiting::Waiting;
 
@@ -516,6 +517,12 @@ impl Connection {
         self.encode();
     }
 
+    /// Adds the reply to a command that has waited until all earlier replies were encoded.
+    pub(super) fn answer_repeating(&mut self, array: &Repeating) {
+        self.replies.skip();
+        self.output.push_repeating(array, self.protocol);
+    }
+
     /// Whether a command may be executed now, rather than after the pending ones.
     pub(super) fn may_take(&self, parsed: &Parsed) -> bool {
         match Waiting::of(parsed) {
@@ -527,7 +534,10 @@ impl Connection {
                     parsed,
                     Parsed::Local(Hello(_) | Discard | Unwatch | Quit | Reset)
                 );
-                self.replies.is_empty() || !waits
+                // Its reply goes straight to the output.
+                let is_repeating =
+                    matches!(parsed, Parsed::Local(local) if local.many_command_names().is_some());
+                self.replies.is_empty() || !(waits || is_repeating)
             }
         }
     }

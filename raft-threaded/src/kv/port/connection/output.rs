@@ -20,6 +20,14 @@ const PARTS_MAX: usize = 16;
 /// The memory that is kept for later replies.
 const KEPT_BYTES_MAX: usize = 64 << 10;
 
+/// An array that repeats a few values. As a [`Reply`], a long one would block the node.
+#[derive(Debug, Default)]
+pub(crate) struct Repeating {
+    pub(crate) values: Vec<Reply>,
+    /// The index in `values` of each element.
+    pub(crate) elements: Vec<usize>,
+}
+
 /// Encoded replies: finished parts, then the buffer that is being filled.
 #[derive(Debug, Default)]
 pub(super) struct Output {
@@ -51,10 +59,7 @@ impl Output {
                 self.push_text(&format!("*{}\r\n", replies.len()));
                 for reply in replies {
                     self.push(reply, protocol);
-                    if self.last.len() >= PART_BYTES {
-                        self.last.shrink_to_fit();
-                        self.parts.push_back(core::mem::take(&mut self.last).into());
-                    }
+                    self.finish_full_part();
                 }
             }
             Reply::Simple(_)
@@ -69,6 +74,27 @@ impl Output {
                 reply.encode(protocol, &mut self.last);
                 self.bytes += self.last.len() - before;
             }
+        }
+    }
+
+    /// Encodes an array, and each of its distinct values only once.
+    pub(super) fn push_repeating(&mut self, array: &Repeating, protocol: Protocol) {
+        let mut encoded = vec![Vec::new(); array.values.len()];
+        for (value, out) in array.values.iter().zip(&mut encoded) {
+            value.encode(protocol, out);
+        }
+        self.push_text(&format!("*{}\r\n", array.elements.len()));
+        for &index in &array.elements {
+            self.last.extend_from_slice(&encoded[index]);
+            self.bytes += encoded[index].len();
+            self.finish_full_part();
+        }
+    }
+
+    fn finish_full_part(&mut self) {
+        if self.last.len() >= PART_BYTES {
+            self.last.shrink_to_fit();
+            self.parts.push_back(core::mem::take(&mut self.last).into());
         }
     }
 

@@ -107,6 +107,12 @@ impl Replies {
         });
     }
 
+    /// Forgets the next command, whose reply needs no entry.
+    pub(super) fn skip(&mut self) {
+        debug_assert!(self.is_empty(), "no reply overtakes an earlier one");
+        self.notes.forget(core::mem::take(&mut self.next).noted);
+    }
+
     pub(super) fn set_failed(&mut self, slot: Slot) {
         if let Some(entry) = self.entry(slot) {
             entry.arrival.subject = Subject::Other;
