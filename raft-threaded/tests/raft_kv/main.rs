@@ -12,6 +12,7 @@ mod backups;
 mod bench;
 mod checks;
 mod cli;
+mod client_limits;
 mod commands;
 mod comparisons;
 mod credentials;
