@@ -104,3 +104,30 @@ fn open_transactions_leave_the_memory_for_clients_to_a_pipeline() {
         assert_eq!(holder.typed("DISCARD").unwrap(), Value::ok());
     }
 }
+
+/// Regression: a node with 64 of 512 MiB in use ended the readers of one value for lack of memory.
+#[cfg(target_os = "linux")]
+#[test]
+fn replies_that_share_a_value_do_not_make_the_process_short_of_memory() {
+    use std::os::unix::fs::PermissionsExt;
+
+    let mut cluster = Cluster::new(1);
+    let program = cluster.folder.path().join("limited");
+    let real = cluster.nodes[0].program.display();
+    let script = format!("#!/bin/sh\nulimit -d 1048576\nexec '{real}' \"$@\"\n");
+    std::fs::write(&program, script).unwrap();
+    std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
+    cluster.nodes[0].program = program;
+    cluster.start_all();
+    set(&cluster, 0, "ready");
+
+    let mut readers = Vec::from_iter((0..20).map(|_| connect(&cluster)));
+    let value = "x".repeat(1 << 20);
+    assert_eq!(readers[0].call(&["SET", "a", &value]).unwrap(), Value::ok());
+    let command = format!("MGET{}\r\n", " a".repeat(60));
+    for reader in &mut readers {
+        reader.buffer_little().unwrap();
+        reader.send(command.as_bytes()).unwrap();
+        assert_eq!(reader.line().unwrap(), "*60");
+    }
+}

@@ -13,7 +13,7 @@ use raft_core::remote::internal::{Excess, Use};
 use tracing::warn;
 
 use super::RespFront;
-use super::connection::Connection;
+use super::connection::{Connection, shared_bytes};
 use crate::base::advice::Advised;
 use crate::base::process::memory_limit_bytes;
 use crate::kv::resp::Reply;
@@ -106,7 +106,16 @@ impl RespFront {
     /// Whether the clients exceed their budget, and the process has no memory for that.
     pub(super) fn is_short_of_memory(&self) -> bool {
         let [used, budget] = self.due.budget.in_use();
-        used > budget && !self.has_memory_for(used)
+        used > budget && !self.has_memory_for(used) && !self.has_memory_for(self.unshared_bytes())
+    }
+
+    /// Returns the memory of the clients without the values that their replies share. Those are
+    /// resident already, and only once, however many clients read them.
+    fn unshared_bytes(&self) -> u64 {
+        let connections = self.connections.values();
+        connections
+            .map(|connection| connection.unshared_bytes() as u64)
+            .sum()
     }
 
     /// Whether clients can occupy this much memory, regardless of their budget.
@@ -126,7 +135,7 @@ impl RespFront {
     /// Ends a connection, if there is no memory for one that has grown.
     pub(super) fn check_memory(&mut self, token: Token, connection_bytes: usize) {
         if connection_bytes >= LARGE_BYTES {
-            self.end_if_short(token, 0);
+            self.end_if_short(token, 0, 0);
         }
     }
 
@@ -134,7 +143,7 @@ impl RespFront {
     pub(super) fn check_memory_for(&mut self, token: Token, reply: &Reply) -> bool {
         let bytes = reply.bytes();
         if bytes >= LARGE_BYTES {
-            self.end_if_short(token, bytes as u64);
+            self.end_if_short(token, bytes as u64, shared_bytes(reply) as u64);
         }
         bytes >= LARGE_BYTES
     }
@@ -155,12 +164,14 @@ impl RespFront {
     }
 
     #[cold]
-    fn end_if_short(&mut self, token: Token, further_bytes: u64) {
+    fn end_if_short(&mut self, token: Token, further_bytes: u64, shared: u64) {
         let [used, budget] = self.due.budget.in_use();
         // The buffer for a large argument is reserved before that arrives, so it may not be resident yet.
         let wanted = used + further_bytes;
         if wanted > budget
+            // The first check usually saves the pass over all connections.
             && self.quota.lacks_memory(wanted)
+            && self.quota.lacks_memory(self.unshared_bytes() + further_bytes - shared)
             && let Some(token) = self.largest(token, further_bytes)
             && let Some(connection) = self.connections.get_mut(&token)
             && !connection.is_cut()

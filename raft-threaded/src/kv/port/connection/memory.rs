@@ -44,6 +44,12 @@ impl Connection {
         self.output.bytes() + self.replies.bytes()
     }
 
+    /// Returns the counted memory without the values that are sent without a copy.
+    pub(crate) fn unshared_bytes(&self) -> usize {
+        let shared = self.output.shared_bytes() + self.replies.shared_bytes;
+        self.counted.min(self.bytes() - shared)
+    }
+
     const fn held_bytes(&self) -> usize {
         if self.held.is_some() {
             self.last_bytes + self.last_overhead

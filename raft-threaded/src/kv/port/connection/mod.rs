@@ -40,7 +40,7 @@ use crate::kv::store::{KvQuery, KvStore};
 use crate::net::stream::Stream;
 use crate::runtime::request::Request;
 
-pub(crate) use self::output::Repeating;
+pub(crate) use self::output::{Repeating, shared_bytes};
 pub(crate) use self::reply_order::Slot;
 pub(crate) use self::waiting::Waiting;
 

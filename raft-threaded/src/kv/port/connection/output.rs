@@ -28,10 +28,18 @@ pub(crate) struct Repeating {
     pub(crate) elements: Vec<usize>,
 }
 
+#[derive(Debug)]
+struct Part {
+    bytes: Bytes,
+    is_shared: bool,
+}
+
 /// Encoded replies: finished parts, then the buffer that is being filled.
 #[derive(Debug, Default)]
 pub(super) struct Output {
-    parts: VecDeque<Bytes>,
+    parts: VecDeque<Part>,
+    /// The length of the shared parts.
+    shared_bytes: usize,
     last: Vec<u8>,
     /// The number of written bytes at the start of the first part, or of `last` if there is no other part.
     written: usize,
@@ -45,13 +53,22 @@ impl Output {
         self.bytes
     }
 
+    /// Returns how many of them belong to values that were not copied.
+    pub(super) fn shared_bytes(&self) -> usize {
+        self.shared_bytes.min(self.bytes)
+    }
+
     /// Encodes a reply.
     pub(super) fn push(&mut self, reply: &Reply, protocol: Protocol) {
         match reply {
             Reply::Bulk(value) if is_large(reply) => {
                 self.push_text(&format!("${}\r\n", value.len()));
-                self.parts.push_back(core::mem::take(&mut self.last).into());
-                self.parts.push_back(value.clone());
+                self.finish_part();
+                self.parts.push_back(Part {
+                    bytes: value.clone(),
+                    is_shared: true,
+                });
+                self.shared_bytes += value.len();
                 self.bytes += value.len();
                 self.push_text("\r\n");
             }
@@ -94,8 +111,16 @@ impl Output {
     fn finish_full_part(&mut self) {
         if self.last.len() >= PART_BYTES {
             self.last.shrink_to_fit();
-            self.parts.push_back(core::mem::take(&mut self.last).into());
+            self.finish_part();
         }
+    }
+
+    fn finish_part(&mut self) {
+        let bytes = core::mem::take(&mut self.last).into();
+        self.parts.push_back(Part {
+            bytes,
+            is_shared: false,
+        });
     }
 
     fn push_text(&mut self, text: &str) {
@@ -108,7 +133,7 @@ impl Output {
         let count = if self.parts.is_empty() {
             to.write(&self.last[self.written..])?
         } else {
-            let parts = self.parts.iter().map(|part| &part[..]);
+            let parts = self.parts.iter().map(|part| &part.bytes[..]);
             let parts = parts.chain([&self.last[..]]).take(PARTS_MAX);
             let mut parts: Vec<IoSlice<'_>> = parts.map(IoSlice::new).collect();
             parts[0].advance(self.written);
@@ -123,9 +148,12 @@ impl Output {
         self.bytes -= count;
         self.written += count;
         while let Some(part) = self.parts.front()
-            && self.written >= part.len()
+            && self.written >= part.bytes.len()
         {
-            self.written -= part.len();
+            self.written -= part.bytes.len();
+            if part.is_shared {
+                self.shared_bytes -= part.bytes.len();
+            }
             self.parts.pop_front();
         }
         if !self.parts.is_empty() {
@@ -139,6 +167,19 @@ impl Output {
             self.last.drain(..self.written);
             self.written = 0;
         }
+    }
+}
+
+/// Returns the length of the values of a reply that are sent without a copy.
+pub(crate) fn shared_bytes(reply: &Reply) -> usize {
+    if let Reply::Array(replies) = reply {
+        replies.iter().map(shared_bytes).sum()
+    } else if let Reply::Bulk(value) = reply
+        && is_large(reply)
+    {
+        value.len()
+    } else {
+        0
     }
 }
 
@@ -185,7 +226,12 @@ mod tests {
         output.push(&reply, Protocol::Resp2);
         reply.encode(Protocol::Resp2, &mut expected);
         assert!(output.last.capacity() <= 2 * PART_BYTES);
-        assert!(output.parts.iter().all(|part| part.len() < 2 * PART_BYTES));
+        assert!(
+            output
+                .parts
+                .iter()
+                .all(|part| part.bytes.len() < 2 * PART_BYTES)
+        );
         let mut socket = Slow(Vec::new(), 100_000);
         while output.bytes() > 0 {
             output.write(&mut socket).unwrap();
@@ -204,10 +250,13 @@ mod tests {
                 output.push(reply, Protocol::Resp2);
                 reply.encode(Protocol::Resp2, &mut expected);
             }
+            let shared: usize = values.iter().chain(&replies).map(shared_bytes).sum();
+            assert_eq!(output.shared_bytes(), shared);
             let mut socket = Slow(Vec::new(), usize::from(step) + 999);
             while output.bytes() > 0 {
                 output.write(&mut socket).unwrap();
             }
+            assert_eq!(output.shared_bytes, 0);
             socket.0 == expected && output.parts.is_empty() && output.last.is_empty()
         }
     }

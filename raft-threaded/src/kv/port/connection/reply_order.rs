@@ -6,6 +6,7 @@ use bytes::Bytes;
 use raft_core::Time;
 
 use super::logged_reads::{self, Effect};
+use super::output::shared_bytes;
 use super::slowlog::Notes;
 use crate::kv::port::notes::{self, Event, Subject};
 use crate::kv::resp::Reply;
@@ -23,6 +24,8 @@ pub(super) struct Replies {
     first: u64,
     /// The memory of the finished replies.
     bytes: usize,
+    /// The part of it that is sent without a copy.
+    pub(super) shared_bytes: usize,
     /// The number of reads in the log that failed and are to be repeated.
     failed: usize,
     /// The words of the commands in `entries`, and of the next one.
@@ -100,6 +103,7 @@ impl Replies {
     /// Adds a finished reply.
     pub(crate) fn push(&mut self, reply: Reply) {
         self.bytes += reply.bytes();
+        self.shared_bytes += shared_bytes(&reply);
         self.entries.push_back(Entry {
             reply: Some(reply),
             arrival: core::mem::take(&mut self.next),
@@ -168,9 +172,11 @@ impl Replies {
             }
         }
         let bytes = reply.bytes();
+        let shared = shared_bytes(&reply);
         let arrived = entry.arrival.at;
         entry.reply = Some(reply);
         self.bytes += bytes;
+        self.shared_bytes += shared;
         arrived
     }
 
@@ -201,6 +207,7 @@ impl Replies {
                 Some(error) if changed => {
                     let error = logged_reads::lost(error);
                     self.bytes += error.bytes();
+                    self.shared_bytes += shared_bytes(&error);
                     entry.reply = Some(error);
                 }
                 Some(_) | None => repeated.push((Slot(self.first + number as u64), query)),
@@ -214,6 +221,7 @@ impl Replies {
     pub(crate) fn pop(&mut self) -> Option<Reply> {
         let reply = self.entries.front_mut()?.reply.take()?;
         self.bytes -= reply.bytes();
+        self.shared_bytes -= shared_bytes(&reply);
         let arrival = self.entries.pop_front()?.arrival;
         self.notes.forget(arrival.noted);
         // Every reply passes here, and only the last attempt of a repeated read.
@@ -233,6 +241,7 @@ impl Replies {
         self.first += self.entries.len() as u64;
         self.entries = VecDeque::new();
         self.bytes = 0;
+        self.shared_bytes = 0;
         self.failed = 0;
         self.notes = Notes::default();
         self.next = Arrival::default();
