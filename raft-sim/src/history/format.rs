@@ -128,8 +128,9 @@ impl History {
         let mut bytes = Vec::new();
         for line in 1.. {
             bytes.clear();
-            let read = text.read_until(b'\n', &mut bytes);
-            if read.map_err(|source| HistoryError::Io { line, source })? == 0 {
+            let unreadable = |source| HistoryError::Io { line, source };
+            read_line(&mut text, &mut bytes).map_err(unreadable)?;
+            if bytes.is_empty() {
                 break;
             }
             let bytes = bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&bytes);
@@ -148,6 +149,9 @@ impl History {
             } else {
                 timed = true;
             }
+            events
+                .try_reserve(1)
+                .map_err(|error| unreadable(error.into()))?;
             events.push(place.event(fields, model)?);
         }
         if let Some(place) = untimed.filter(|_| timed) {
@@ -158,6 +162,18 @@ impl History {
         let mut history = pair(events)?;
         history.skipped.nemesis = nemesis;
         Ok(history)
+    }
+}
+
+/// Appends a line to `bytes`. Fails if it does not fit into memory, where `read_until` aborts.
+fn read_line(text: &mut impl BufRead, bytes: &mut Vec<u8>) -> io::Result<()> {
+    const STEP_BYTES: usize = 8 << 10;
+    loop {
+        bytes.try_reserve(STEP_BYTES)?;
+        let mut step = io::Read::take(&mut *text, STEP_BYTES as u64);
+        if step.read_until(b'\n', bytes)? == 0 || bytes.ends_with(b"\n") {
+            return Ok(());
+        }
     }
 }
 

@@ -8,4 +8,5 @@ mod command;
 mod history;
 mod history_command;
 mod history_format;
+mod pipes;
 mod program;

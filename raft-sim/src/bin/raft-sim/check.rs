@@ -6,7 +6,7 @@ use indicatif::ProgressBar;
 use raft_core::Span;
 use raft_sim::history::{History, ModelKind, Verdict, check, picture};
 
-use crate::{Ending, Failure, text};
+use crate::{Ending, Failure, files, text};
 
 /// Check whether a history of client operations is linearizable
 ///
@@ -42,12 +42,9 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
+    files::announce([arguments.html.as_ref()])?;
     let path = &arguments.file;
-    let reader = if path.as_os_str() == "-" {
-        text::reader(std::io::stdin())
-    } else {
-        std::fs::File::open(path).and_then(text::reader)
-    };
+    let reader = files::open(path).and_then(text::reader);
     let reader = reader.map_err(|error| Failure::reading(path, &error))?;
     let history = History::parse(reader, arguments.model);
     let history = history.map_err(|error| Failure::invalid(path, &error))?;

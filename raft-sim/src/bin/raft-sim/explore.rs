@@ -10,7 +10,7 @@ use raft_sim::{Schedule, Timeline};
 
 use crate::run::{in_parallel, parse_seeds, progress, shown};
 use crate::text::number;
-use crate::{Ending, Failure};
+use crate::{Ending, Failure, files};
 
 /// Check every possible execution of a small cluster, within bounds
 ///
@@ -131,6 +131,7 @@ impl Arguments {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
+    files::announce([arguments.save.as_ref(), arguments.html.as_ref()])?;
     arguments.planting.plant()?;
     let bounds = arguments.bounds();
     let bar = shown(ProgressBar::new_spinner(), "{spinner} {elapsed} {msg}");

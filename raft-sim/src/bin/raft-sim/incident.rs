@@ -1,12 +1,13 @@
 //! `raft-sim incident`: replays recordings of production nodes.
 
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use raft_core::Bytes;
 use raft_core::record::{Archive, RecordingError};
 use raft_sim::incident::Incident;
 
-use crate::{Ending, Failure, scope};
+use crate::{Ending, Failure, files, scope};
 
 /// Replay recordings of production nodes, and say what happened
 ///
@@ -18,7 +19,7 @@ use crate::{Ending, Failure, scope};
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub(crate) struct Arguments {
-    /// Recordings and histories.
+    /// Recordings and histories, or - for standard input.
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
     /// File to write a timeline to.
@@ -36,6 +37,16 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
+    files::announce([
+        arguments.html.as_ref(),
+        arguments.test.as_ref(),
+        arguments.schedule.as_ref(),
+    ])?;
+    if arguments.test.is_some() && arguments.files.iter().any(|file| files::is_stream(file)) {
+        return Err(Failure::usage(
+            "the test of --test reads the recordings again, so they cannot come from a pipe: save them to files",
+        ));
+    }
     arguments.planting.plant()?;
     let mut archive = Archive::default();
     for file in &arguments.files {
@@ -77,13 +88,15 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
 
 fn read(path: &Path, archive: &mut Archive) -> Result<(), Failure> {
     let name = path.display();
-    if path.is_dir() {
+    if path.is_dir() && !files::is_stream(path) {
         let text = format!(
             "{name} is a folder: name the files in it, such as {name}/*, or collect a data folder with `raft-kv record --data`"
         );
         return Err(Failure::Usage(text));
     }
-    let file = std::fs::read(path).map_err(|error| Failure::reading(path, &error))?;
+    let mut file = Vec::new();
+    let read = files::open(path).and_then(|mut input| input.read_to_end(&mut file));
+    read.map_err(|error| Failure::reading(path, &error))?;
     let file = Bytes::from(file);
     archive.add(&name.to_string(), &file).map_err(|error| {
         let is_foreign = error == RecordingError::Foreign;

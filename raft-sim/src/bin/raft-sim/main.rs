@@ -3,8 +3,10 @@
 mod check;
 mod degradation;
 mod explore;
+mod files;
 mod graphs;
 mod incident;
+mod memory;
 mod merge;
 mod pages;
 mod play;
@@ -22,6 +24,11 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
+use self::files::{print, write};
+
+/// The exit code for an argument or an input that cannot be used.
+const USAGE: u8 = 2;
+
 /// A fast general-purpose allocator: every simulated event makes a few small allocations.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -31,9 +38,12 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Start with `raft-sim run --seeds 0..200`. Each run is deterministic: its seed decides everything that
 /// happens, so a failing run can be replayed, displayed and shrunk.
 ///
+/// A FILE may be a pipe, or - for standard input or output. If a file goes to standard output,
+/// messages go to standard error.
+///
 /// Exit codes: 0 success; 100 an invariant was violated, or a history is not linearizable; 3 undecided within
-/// the limits; 4 nothing ran, or the runs proved nothing; 2 invalid arguments or an invalid file; 1 an internal
-/// or I/O error.
+/// the limits; 4 nothing ran, or the runs proved nothing; 2 invalid arguments, or a file that is invalid or too
+/// large for the memory; 1 an internal or I/O error.
 #[derive(Debug, Parser)]
 #[command(name = "raft-sim", version, arg_required_else_help = true)]
 struct Arguments {
@@ -58,6 +68,27 @@ enum Verb {
     Play(play::Arguments),
     Completions(pages::Completions),
     Man(pages::Man),
+}
+
+impl Verb {
+    const fn reads_files(&self) -> bool {
+        match self {
+            Self::Merge(_)
+            | Self::Replay(_)
+            | Self::View(_)
+            | Self::Shrink(_)
+            | Self::Check(_)
+            | Self::Scenario(_)
+            | Self::Incident(_)
+            | Self::Play(_) => true,
+            Self::Run(_)
+            | Self::Graphs(_)
+            | Self::Degradation(_)
+            | Self::Explore(_)
+            | Self::Completions(_)
+            | Self::Man(_) => false,
+        }
+    }
 }
 
 /// Result of a subcommand that ran to its end, with its exit code.
@@ -110,10 +141,6 @@ fn read(path: &Path) -> Result<String, Failure> {
     text::read(path).map_err(|error| Failure::reading(path, &error))
 }
 
-fn write(path: &Path, contents: impl AsRef<[u8]>) -> Result<(), Failure> {
-    std::fs::write(path, contents).map_err(|error| Failure::writing(path, &error))
-}
-
 /// Writes an HTML page, and says so.
 fn write_page(path: &Path, page: String) -> Result<(), Failure> {
     write(path, page)?;
@@ -127,16 +154,11 @@ fn lines(prefix: &str, items: impl IntoIterator<Item = impl Display>) -> String 
     items.into_iter().map(line).collect()
 }
 
-/// Writes to standard output. Ignores errors: the reader may have closed the pipe.
-fn print(text: &str) {
-    use std::io::Write as _;
-
-    let mut out = std::io::stdout().lock();
-    let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
-}
-
 fn main() -> ExitCode {
     let verb = Arguments::parse().verb;
+    if verb.reads_files() {
+        memory::guard(USAGE);
+    }
     // Print no panic messages: panics inside a run are caught and reported as violations.
     std::panic::set_hook(Box::new(|_| {}));
     let work = || match verb {
@@ -155,9 +177,17 @@ fn main() -> ExitCode {
         Verb::Completions(arguments) => Ok(pages::completions(&arguments)),
         Verb::Man(arguments) => pages::man(&arguments),
     };
+    let work = || {
+        let ending = work()?;
+        // The other exit codes tell more than that of lost output.
+        if ending == Ending::Held {
+            files::check_printed()?;
+        }
+        Ok(ending)
+    };
     let (code, text) = match std::panic::catch_unwind(work) {
         Ok(Ok(ending)) => return ExitCode::from(ending as u8),
-        Ok(Err(Failure::Usage(text))) => (2, text),
+        Ok(Err(Failure::Usage(text))) => (USAGE, text),
         Ok(Err(Failure::Own(text))) => (1, text),
         Err(panic) => {
             let text = panic.downcast_ref::<String>().map(String::as_str);

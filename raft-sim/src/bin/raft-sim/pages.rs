@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::CommandFactory as _;
 use clap_complete::Shell;
 
-use crate::{Ending, Failure};
+use crate::{Ending, Failure, files};
 
 /// Print completions for a shell
 ///
@@ -34,6 +34,7 @@ pub(crate) fn completions(arguments: &Completions) -> Ending {
 #[command(verbatim_doc_comment)]
 pub(crate) struct Man {
     /// Directory to write to; created if it does not exist.
+    #[arg(value_parser = files::folder())]
     folder: PathBuf,
 }
 

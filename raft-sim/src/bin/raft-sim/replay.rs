@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use raft_core::NodeId;
 use raft_sim::{Happening, Schedule, Trace, Violation};
 
-use crate::{Ending, Failure, scope, text};
+use crate::{Ending, Failure, files, scope, text};
 
 /// The run to replay: a seed or a schedule file.
 #[derive(Clone, Debug)]
@@ -111,7 +111,7 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "N", value_parser = text::number::<usize>(0..=usize::MAX))]
     last: Option<usize>,
     /// Folder to write recordings of the processes of a seed to, such as servers save for `raft-sim incident`.
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, value_name = "FOLDER", value_parser = files::folder())]
     record: Option<PathBuf>,
 }
 

@@ -1,20 +1,21 @@
 //! `raft-sim scenario`: runs text scenarios.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use raft_sim::scenario::{self, ScenarioError};
 
-use crate::{Ending, Failure};
+use crate::{Ending, Failure, files};
 
 /// Run text scenarios
 ///
 /// With UPDATE_EXPECT=1 in the environment, the expected states in the files are replaced by the actual ones.
+/// A scenario from a pipe is then written to standard output.
 ///
 /// Example: raft-sim scenario raft-sim/scenarios/*.txt
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub(crate) struct Arguments {
-    /// Scenario files.
+    /// Scenario files, or - for standard input.
     #[arg(required = true)]
     files: Vec<PathBuf>,
     #[command(flatten)]
@@ -24,17 +25,30 @@ pub(crate) struct Arguments {
 pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
     arguments.planting.plant()?;
     let update = std::env::var_os("UPDATE_EXPECT").is_some();
+    files::announce(
+        arguments
+            .files
+            .iter()
+            .map(|path| update.then(|| updated_file(path))),
+    )?;
     let mut ending = Ending::Held;
     for path in &arguments.files {
         let text = crate::read(path)?;
+        // The command before it in the pipeline has probably failed.
+        if text.is_empty() && files::is_stream(path) {
+            return Err(Failure::invalid(
+                path,
+                &"expected a scenario, found no input",
+            ));
+        }
         let result = if update {
-            scenario::updated(&text).map(|text| std::fs::write(path, text))
+            scenario::updated(&text).map(|text| crate::write(updated_file(path), text))
         } else {
             scenario::run(&text).map(Ok)
         };
         match result {
             Ok(Ok(())) => crate::print(&format!("{}: ok\n", path.display())),
-            Ok(Err(error)) => return Err(Failure::writing(path, &error)),
+            Ok(Err(failure)) => return Err(failure),
             Err(error @ ScenarioError::Command { .. }) => {
                 return Err(Failure::invalid(path, &error));
             }
@@ -45,4 +59,13 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
         }
     }
     Ok(ending)
+}
+
+/// Returns the file that gets the updated text of a scenario.
+fn updated_file(path: &Path) -> &Path {
+    if files::is_stream(path) {
+        Path::new(files::DASH)
+    } else {
+        path
+    }
 }

@@ -6,7 +6,7 @@ use indicatif::ProgressBar;
 use raft_sim::{Schedule, Shrunk, Violation};
 
 use crate::replay::{Source, read_schedule};
-use crate::{Ending, Failure, scope};
+use crate::{Ending, Failure, files, scope};
 
 /// Reduce a failing run to a minimal one
 ///
@@ -31,6 +31,7 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
+    files::announce([arguments.emit_test.as_ref(), arguments.schedule.as_ref()])?;
     match &arguments.source {
         Source::Seed(seed) => shrink_seed(arguments, *seed),
         Source::File(path) => shrink_file(arguments, path),

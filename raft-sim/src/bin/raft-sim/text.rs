@@ -1,7 +1,6 @@
 //! Texts as people type them and as editors save them: numbers and durations in arguments, and input files.
 
 use std::fmt::Display;
-use std::fs::File;
 use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read};
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -78,7 +77,7 @@ pub(crate) fn millis(text: &str) -> Result<u64, String> {
 /// Reads a text file like [`reader`].
 pub(crate) fn read(file: &Path) -> io::Result<String> {
     let mut text = String::new();
-    reader(File::open(file)?)?.read_to_string(&mut text)?;
+    reader(crate::files::open(file)?)?.read_to_string(&mut text)?;
     Ok(text)
 }
 

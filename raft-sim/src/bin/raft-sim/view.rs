@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use raft_sim::Timeline;
 
 use crate::replay::Source;
-use crate::{Ending, Failure, scope};
+use crate::{Ending, Failure, files, scope};
 
 /// Draw the timeline of a run as an HTML page
 ///
@@ -26,6 +26,7 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
+    files::announce([Some(&arguments.html)])?;
     let seen = arguments.source.see(&arguments.scope)?;
     let page = Timeline {
         title: &seen.title,
