@@ -14,6 +14,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use raft_core::record::{Archive, History, Kind, Note};
 use raft_core::{NodeId, Span, Time};
+use rustix::fs::{Timespec, Timestamps, UTIME_NOW, futimens};
 
 use super::listing::{create_subfolder, files_in, next_numbered};
 use super::recordings::RecordError;
@@ -31,6 +32,11 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// name. While notes are missing, the file has the time of the first one. `history/*` does not match these names.
 const COMPLETE: &str = ".complete";
 const INCOMPLETE: &str = ".incomplete";
+/// The name of that file while it is being replaced.
+const REPLACEMENT: &str = ".new";
+
+/// How long after the end of its history a node may have written its log, if no notes are missing.
+const LOG_LAG_MAX: Span = Span::from_millis(5_000);
 
 /// The end of a history that is not in its files.
 #[derive(Debug)]
@@ -55,12 +61,34 @@ fn modified(file: &Path) -> Option<Time> {
     Some(Time(span(since_1970).0))
 }
 
+/// Sets the time at which a file was modified. Only its owner may name a time. Other users with
+/// write access may set the present one, if they do so for the access time too (`utimensat(2)`).
+fn set_modified(file: &fs::File, at: Time) -> io::Result<()> {
+    file.set_modified(calendar(at)).or_else(|_| {
+        let now = Timespec {
+            tv_sec: 0,
+            tv_nsec: UTIME_NOW,
+        };
+        let times = Timestamps {
+            last_access: now,
+            last_modification: now,
+        };
+        Ok(futimens(file, &times)?)
+    })
+}
+
+/// Returns whether this process may not write a file, for example after its user id has changed.
+fn is_denied(file: &Path) -> bool {
+    let opened = private::options().open(file);
+    opened.is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
+}
+
 /// Appends a note, whose time is that of the calendar. It survives the end of the process, but is not synced.
 pub(crate) fn append(data: &Path, node: NodeId, note: &Note) -> io::Result<()> {
     let line = format!("{note}\n");
     let mut all = files(data);
     let fits = |file: fs::Metadata| file.len() + (line.len() as u64) < FILE_BYTES_MAX;
-    let newest = match all.pop_if(|file| file.metadata().is_ok_and(fits)) {
+    let newest = match all.pop_if(|file| file.metadata().is_ok_and(fits) && !is_denied(file)) {
         Some(newest) => newest,
         None => next_numbered(&create_subfolder(data, HISTORY)?, NOTES),
     };
@@ -81,7 +109,7 @@ pub(crate) fn append(data: &Path, node: NodeId, note: &Note) -> io::Result<()> {
 /// Notes that the process still runs.
 pub(crate) fn touch(data: &Path, now: Time) -> io::Result<()> {
     files(data).last().map_or(Ok(()), |file| {
-        private::options().open(file)?.set_modified(calendar(now))
+        set_modified(&private::options().open(file)?, now)
     })
 }
 
@@ -94,8 +122,21 @@ pub(crate) fn mark(data: &Path, lacks_since: Option<Time>) -> io::Result<()> {
     };
     // There is no such file at the first start, or if it has the new name already.
     let _ = fs::rename(folder.join(old), folder.join(new));
-    let marker = private::options().create(true).open(folder.join(new))?;
-    lacks_since.map_or(Ok(()), |since| marker.set_modified(calendar(since)))
+    let marker = folder.join(new);
+    // If a full disk refuses a new file, the old one has to do.
+    let _ = take_over(&marker);
+    let marker = private::options().create(true).open(marker)?;
+    lacks_since.map_or(Ok(()), |since| set_modified(&marker, since))
+}
+
+/// Replaces the marker of another user, so that this process can give it a time in the past.
+fn take_over(marker: &Path) -> io::Result<()> {
+    if marker.metadata()?.uid() == rustix::process::geteuid().as_raw() {
+        return Ok(());
+    }
+    let replacement = marker.with_file_name(REPLACEMENT);
+    private::create(&replacement)?;
+    fs::rename(replacement, marker)
 }
 
 fn last_note(files: &[PathBuf]) -> Option<Note> {
@@ -151,6 +192,23 @@ pub(crate) fn ending(data: &Path, is_running: bool) -> Vec<Note> {
     notes
 }
 
+/// Returns a note about the time since the end of the history of a node that does not run.
+fn since_the_end(data: &Path, now: Time) -> Note {
+    let history_end = files(data).last().and_then(|file| modified(file));
+    let segments = files_in(data, ".wal");
+    let log_end = segments.iter().filter_map(|file| modified(file)).max();
+    match history_end.zip(log_end) {
+        // The node ran without access to its history, so the time of its end is not known.
+        Some((history_end, log_end)) if log_end > history_end + LOG_LAG_MAX => {
+            let text = "its log was written after the end of its history";
+            let mut gap = Note::new(history_end, Kind::Gap, text);
+            gap.length = now - history_end;
+            gap
+        }
+        Some(_) | None => Note::new(now, Kind::Down, "its history was collected"),
+    }
+}
+
 /// Returns the attachment with this number: first the notes, then each recording. There are no pieces after the last.
 pub(crate) fn attachment(data: &Path, number: usize, ending: &Ending) -> io::Result<Vec<Bytes>> {
     let files = files(data);
@@ -189,7 +247,7 @@ pub fn collect_history(data: &Path) -> Result<Vec<Bytes>, RecordError> {
     let mut notes = ending(data, is_running);
     if !is_running && is_original(data) {
         let now = Time(span(since_1970()).0);
-        notes.push(Note::new(now, Kind::Down, "its history was collected"));
+        notes.push(since_the_end(data, now));
     }
     let ending = Ending { node: None, notes };
     let mut all = Vec::new();
