@@ -135,6 +135,20 @@ impl Parser {
         self.arguments.len() * size_of::<Bytes>()
     }
 
+    /// Describes an error. For a command with too many words, adds the limit to the text of Redis.
+    pub(crate) fn explain(&self, error: &ParseError) -> String {
+        let limit = self.limits.arguments_max;
+        if let ParseError::Length {
+            what: "multibulk",
+            found,
+        } = error
+            && number(found.as_bytes()).is_some()
+        {
+            return format!("{error} (the limit is {limit} words)");
+        }
+        error.to_string()
+    }
+
     /// Removes the next complete request from the front of the input; returns `None` if there is none yet.
     ///
     /// # Errors

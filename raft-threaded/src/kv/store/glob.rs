@@ -13,6 +13,9 @@ pub(crate) fn matches(pattern: &[u8], text: &[u8], budget: &mut u64) -> bool {
         };
         *budget = left;
         if pattern.get(in_pattern) == Some(&b'*') {
+            if in_pattern + 1 == pattern.len() {
+                return true;
+            }
             retry = Some((in_pattern + 1, in_text));
             in_pattern += 1;
             continue;

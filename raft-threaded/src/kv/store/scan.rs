@@ -5,18 +5,22 @@
 
 use bytes::Bytes;
 
-use super::{KvStore, glob};
+use super::{KvStore, REPLY_BYTES_MAX, glob};
 use crate::kv::resp::Reply;
 
 /// The maximum number of keys that a `SCAN` examines.
 const SCAN_KEYS_MAX: u64 = 10_000;
 /// The size of the found keys from which a page of `SCAN` ends.
 const PAGE_BYTES_MAX: usize = 1 << 20;
-/// The maximum number of steps that a `SCAN` spends on pattern matching.
-const SCAN_STEPS_MAX: u64 = 10_000_000;
-const TOO_MANY_STEPS: &str =
-    "ERR the pattern takes too many steps: use fewer stars, or a smaller COUNT";
-/// The number of keys up to which `KEYS` answers, because nothing else runs meanwhile.
+/// The steps of pattern matching that each call may take. A page of `SCAN` ends after them.
+const BASE_STEPS: u64 = 10_000_000;
+/// The further steps for each byte of the first key of a page, so that a scan gets past a long key.
+const SCAN_STEPS_PER_BYTE: u64 = 4;
+/// The further steps of `KEYS` for each byte of the keys. Unlike `SCAN`, it always runs on an
+/// executor, where it delays no heartbeat.
+const KEYS_STEPS_PER_BYTE: u64 = 64;
+const KEYS_STEPS_MAX: u64 = 1_000_000_000;
+/// The number of keys up to which `KEYS` answers, because other computed commands wait meanwhile.
 const KEYS_MAX: usize = 100_000;
 /// The number of hash bits that a cursor of `SCAN` omits. The rest has 53 bits, which JavaScript's numbers can hold.
 const CURSOR_SHIFT: u32 = 10;
@@ -48,17 +52,30 @@ pub(crate) fn keys(store: &KvStore, pattern: &[u8]) -> Reply {
             store.len()
         ));
     }
+    let all = || store.keys_from(0).filter_map(|(_, key)| key);
+    let all_bytes: u64 = all().map(|key| key.len() as u64).sum();
+    let steps = KEYS_STEPS_MAX.min(BASE_STEPS + KEYS_STEPS_PER_BYTE * all_bytes);
+    let mut budget = steps;
     let mut found = Vec::new();
-    let mut budget = SCAN_STEPS_MAX;
-    for key in store.keys_from(0).filter_map(|(_, key)| key) {
+    for key in all() {
         if glob::matches(pattern, key, &mut budget) {
-            found.push(Reply::Bulk(Bytes::copy_from_slice(key)));
+            found.push(key);
         }
         if budget == 0 {
-            return Reply::Error(TOO_MANY_STEPS.to_string());
+            return Reply::Error(format!(
+                "ERR the pattern takes more than {steps} steps for {all_bytes} bytes of keys: \
+                 shorten it after its first star, or use SCAN"
+            ));
         }
     }
-    Reply::Array(found)
+    let bytes: usize = found.iter().map(|key| key.len()).sum();
+    if bytes > REPLY_BYTES_MAX {
+        return Reply::Error(format!(
+            "ERR a reply of {bytes} bytes exceeds the limit of {REPLY_BYTES_MAX} bytes: use SCAN"
+        ));
+    }
+    let found = found.into_iter().map(Bytes::copy_from_slice);
+    Reply::Array(found.map(Reply::Bulk).collect())
 }
 
 /// Answers `SCAN`: the next cursor, and some keys from `cursor` on that match the pattern and the kind.
@@ -71,16 +88,24 @@ pub(crate) fn page<'a, Keys: Iterator<Item = Place<'a>>>(
     let (pattern, kind) = filter;
     // One call must not block the node: the count is a hint, the number of steps a limit.
     let count = count.clamp(1, SCAN_KEYS_MAX);
-    let mut budget = SCAN_STEPS_MAX;
+    let mut budget = BASE_STEPS;
     let strings = kind.is_none_or(|kind| kind.eq_ignore_ascii_case(b"string"));
     let mut found = Vec::new();
     let mut last = 0;
     let mut found_bytes = 0;
+    // The number of keys that were found before the cursor `last`, unless the page begins there.
+    let mut found_before = None;
     for (looked_at, (hash, key)) in (0_u64..).zip(keys_from(first_hash(cursor))) {
         // Return keys with the same cursor together. So a later page never has the cursor 0, which ends the scan.
         let next = hash >> CURSOR_SHIFT;
         if (looked_at >= count || found_bytes >= PAGE_BYTES_MAX) && next != last {
             return reply(next, found);
+        }
+        let key_bytes = key.map_or(0, <[u8]>::len);
+        if looked_at == 0 {
+            budget += SCAN_STEPS_PER_BYTE * key_bytes as u64;
+        } else if next != last {
+            found_before = Some(found.len());
         }
         last = next;
         if let Some(key) = key
@@ -91,7 +116,15 @@ pub(crate) fn page<'a, Keys: Iterator<Item = Place<'a>>>(
             found.push(Reply::Bulk(Bytes::copy_from_slice(key)));
         }
         if budget == 0 {
-            return Reply::Error(TOO_MANY_STEPS.to_string());
+            let Some(found_before) = found_before else {
+                return Reply::Error(format!(
+                    "ERR the pattern takes too many steps for a key of {key_bytes} bytes: \
+                     shorten it after its first star"
+                ));
+            };
+            // The next page begins with the key that is undecided.
+            found.truncate(found_before);
+            return reply(last, found);
         }
     }
     reply(0, found)

@@ -478,7 +478,7 @@ fn a_malformed_request_closes_only_its_own_connection() {
         ),
         (
             "*99999999\r\n",
-            "ERR Protocol error: invalid multibulk length '99999999'",
+            "ERR Protocol error: invalid multibulk length '99999999' (the limit is 524288 words)",
         ),
     ] {
         let mut other = Client::connect(port).unwrap();

@@ -444,8 +444,9 @@ impl Connection {
                 None
             }
             Err(error) => {
+                let error = self.parser.explain(&error);
                 self.answer(Reply::Error(format!("ERR {error}")));
-                self.complaint = Some(error.to_string());
+                self.complaint = Some(error);
                 self.closing = true;
                 None
             }

@@ -6,6 +6,8 @@
 //!
 //! A transaction with commands that the log does not know, such as scripts, is a [`Program`] itself.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use raft_core::Index;
 
@@ -105,8 +107,14 @@ impl Transaction {
     }
 
     /// Starts `WATCH`: returns the query for the entries that wrote these keys last.
-    pub(crate) fn ask(&mut self, keys: Vec<Bytes>) -> Result<KvQuery, Reply> {
-        let bytes = self.watched_bytes + keys.iter().map(Bytes::len).sum::<usize>();
+    pub(crate) fn ask(&mut self, mut keys: Vec<Bytes>) -> Result<KvQuery, Reply> {
+        // A key counts once, however often it is named.
+        let mut named = BTreeSet::new();
+        keys.retain(|key| named.len() <= WATCHED_MAX && named.insert(key.clone()));
+        for (watched, _) in &self.watched.0 {
+            named.remove(watched);
+        }
+        let bytes = self.watched_bytes + named.iter().map(Bytes::len).sum::<usize>();
         if keys.len() > WATCHED_MAX || bytes > WATCHED_BYTES_MAX {
             return Err(self.watch_too_much());
         }
@@ -185,7 +193,11 @@ impl Transaction {
                     return Reply::Simple("QUEUED");
                 }
                 queued.items = Vec::new();
-                format!("ERR a transaction exceeds the limit of {QUEUED_BYTES_MAX} bytes")
+                format!(
+                    "ERR a transaction exceeds the limit of {QUEUED_BYTES_MAX} bytes, \
+                     which includes {} bytes for each command",
+                    size_of::<Item>()
+                )
             }
             Err(why) => format!("ERR this cannot be part of a transaction: {why}"),
         };
