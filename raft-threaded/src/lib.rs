@@ -206,13 +206,15 @@ pub use self::server::{Server, ServerOptions, conformance};
 pub use self::storage::disk::file::{FileDisk, NamedFile};
 pub use self::storage::disk::memory::{MemoryDisk, MemoryFile};
 pub use self::storage::folder::backup::{
-    BackupError, load_backup, restore_backup, restore_backup_with, save_backup, save_export,
+    BackupError, load_backup, read_backup, restore_backup, restore_backup_with, save_backup,
+    save_export,
 };
 pub use self::storage::folder::history::collect_history;
 pub use self::storage::folder::host_files::inspect_host;
 pub use self::storage::folder::offline::{
     StoppedError, reset_stopped, solo_stopped, solo_stopped_at,
 };
+pub use self::storage::folder::piped_backup::{stream_backup, stream_export};
 pub use self::storage::folder::recordings::{RecordError, save_recording};
 pub use self::storage::folder::salvage::salvage;
 pub use self::storage::folder::{Seat, identity_of, init, init_joiner, inspect};

@@ -2,8 +2,14 @@
 //!
 //! Invariant: only characters around the content are dropped, never some inside it.
 
+use std::collections::BTreeMap;
+use std::fs::File;
 use std::io::{self, ErrorKind, Read as _};
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
+use std::path::Path;
 use std::str::FromStr;
+use std::sync::{Mutex, PoisonError};
 
 /// Returns a text without the spaces and invisible characters around it, which come from copying.
 pub(crate) fn trimmed(text: &str) -> &str {
@@ -24,14 +30,48 @@ pub(crate) fn number<N: FromStr>(text: &str) -> Option<N> {
 /// The maximum length of a text file. Settings, passwords and certificates take a few kilobytes.
 const BYTES_MAX: u64 = 1 << 20;
 
+/// The path of standard input.
+pub(crate) const STANDARD_INPUT: &str = "/dev/stdin";
+
+/// The texts of the pipes that this process has inherited, by device and inode. Such a pipe gives
+/// its text once, but certificates are read for each connection of a client, and after a reset.
+static PIPED: Mutex<BTreeMap<(u64, u64), Vec<u8>>> = Mutex::new(BTreeMap::new());
+
+/// Opens a file for reading.
+pub(crate) fn open(file: &Path) -> io::Result<File> {
+    if file == Path::new(STANDARD_INPUT) {
+        // Linux refuses to open the path if it leads to a socket, or to the pipe of another user.
+        return Ok(io::stdin().as_fd().try_clone_to_owned()?.into());
+    }
+    File::open(file)
+}
+
 /// Reads the bytes of a text file.
 ///
 /// # Errors
 ///
 /// If the file cannot be read, or is longer than 1 MiB.
-pub(crate) fn read(file: &std::path::Path) -> io::Result<Vec<u8>> {
+pub(crate) fn read(file: &Path) -> io::Result<Vec<u8>> {
+    let opened = open(file)?;
+    let found = opened.metadata()?;
+    let is_inherited = file.starts_with("/dev/fd") || file.starts_with("/proc/self/fd");
+    let is_read_once =
+        file == Path::new(STANDARD_INPUT) || (is_inherited && found.file_type().is_fifo());
+    if !is_read_once {
+        return read_limited(opened);
+    }
+    let pipe = (found.dev(), found.ino());
+    let mut piped = PIPED.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(bytes) = piped.get(&pipe) {
+        return Ok(bytes.clone());
+    }
+    let bytes = read_limited(opened)?;
+    piped.insert(pipe, bytes.clone());
+    Ok(bytes)
+}
+
+fn read_limited(file: File) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    let file = std::fs::File::open(file)?;
     file.take(BYTES_MAX + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > BYTES_MAX {
         let sentence = "expected a text of at most 1 MiB, found a longer file";
@@ -45,7 +85,7 @@ pub(crate) fn read(file: &std::path::Path) -> io::Result<Vec<u8>> {
 /// # Errors
 ///
 /// If the file cannot be read, or has another encoding. The error names the line.
-pub(crate) fn read_text(file: &std::path::Path) -> io::Result<String> {
+pub(crate) fn read_text(file: &Path) -> io::Result<String> {
     String::from_utf8(decode(read(file)?)?).map_err(|error| {
         let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
         let line = 1 + valid.iter().filter(|byte| **byte == b'\n').count();

@@ -39,16 +39,13 @@ pub(crate) trait Source {
 pub(crate) struct Reloaded<S: Source> {
     source: S,
     value: Mutex<S::Value>,
-    seen: Mutex<Seen<S::Value>>,
+    /// The state of the files that the value is from. It is locked while they are read, which lasts
+    /// until the next writer if one is a named pipe.
+    stamps: Mutex<Stamps>,
+    /// Why the changed files are not used, if there are any.
+    unused: Mutex<Option<Unused<S::Value>>>,
     /// Ends the thread when it is dropped.
     _in_use: Sender<()>,
-}
-
-/// The state of the files at the last check.
-struct Seen<V> {
-    stamps: Stamps,
-    /// Why the changed files are not used, if there are any.
-    wrong: Option<Unused<V>>,
 }
 
 /// Changed files that are not used.
@@ -74,15 +71,13 @@ where
     /// Reads the value, and starts a thread that checks the files until the value is dropped. A slow file system or a
     /// pipe blocks that thread only.
     pub(crate) fn new(source: S) -> Result<Arc<Self>, S::Error> {
-        let seen = Seen {
-            stamps: stamps(&source),
-            wrong: None,
-        };
+        let stamps = stamps(&source);
         let (in_use, dropped) = bounded(0);
         let reloaded = Arc::new(Self {
             _in_use: in_use,
             value: Mutex::new(source.read()?),
-            seen: Mutex::new(seen),
+            stamps: Mutex::new(stamps),
+            unused: Mutex::new(None),
             source,
         });
         let watched = Arc::downgrade(&reloaded);
@@ -109,15 +104,15 @@ impl<S: Source> Reloaded<S> {
 
     /// Returns why changed files are not used, if there are any.
     pub(crate) fn unused(&self) -> Option<Unused<S::Value>> {
-        lock(&self.seen).wrong.clone()
+        lock(&self.unused).clone()
     }
 
     /// Reads the files if they have changed.
     pub(crate) fn refresh(&self) {
-        let mut seen = lock(&self.seen);
+        let mut seen = lock(&self.stamps);
         let stamps = stamps(&self.source);
-        if seen.stamps == stamps {
-            seen.wrong = None;
+        if *seen == stamps {
+            *lock(&self.unused) = None;
             return;
         }
         let read = self.source.read().map_err(|error| (error, None));
@@ -129,20 +124,20 @@ impl<S: Source> Reloaded<S> {
             Ok(value) => {
                 info!("loaded new {}", S::NAME);
                 *lock(&self.value) = value;
-                seen.stamps = stamps;
-                seen.wrong = None;
+                *seen = stamps;
+                *lock(&self.unused) = None;
             }
             // Keep the old stamps, so that the files are read again: a correction may not change their times.
             Err((error, value)) => {
                 let error = error.to_string();
-                if seen.wrong.as_ref().is_none_or(|wrong| wrong.error != error) {
+                if self.unused().is_none_or(|wrong| wrong.error != error) {
                     let name = S::NAME;
                     warn!(
                         error,
                         "cannot use the changed files; keeping the previous {name}"
                     );
                 }
-                seen.wrong = Some(Unused { error, value });
+                *lock(&self.unused) = Some(Unused { error, value });
             }
         }
     }

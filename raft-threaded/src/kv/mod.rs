@@ -31,7 +31,7 @@ pub use self::execute::Scripts;
 pub use self::execute::scripts::run_script_worker;
 pub use self::port::ClientLimits;
 pub use self::port::connection::access::Access;
-pub use self::restore::{KvRestored, restore};
+pub use self::restore::{KvRestored, KvVerified, restore, verify};
 pub use self::server::{KvOptions, KvServer};
 pub use self::store::{
     Condition, Expiry, KvCommand, KvImage, KvQuery, KvReply, KvStore, Step, Watched,

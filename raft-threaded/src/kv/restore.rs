@@ -1,4 +1,4 @@
-//! Restores a backup of the key-value store, without the keys that have expired since.
+//! Verifies a backup of the key-value store, or restores it without the keys that have expired since.
 
 use std::path::Path;
 
@@ -7,8 +7,9 @@ use raft_core::wal::SnapshotError;
 use raft_core::{ClusterId, EntryId, NodeId};
 
 use crate::base::clock::since_1970;
-use crate::kv::store::image::copy_with_present_lifetimes;
-use crate::{BackupError, restore_backup, restore_backup_with};
+use crate::base::text::STANDARD_INPUT;
+use crate::kv::store::image::{copy_with_present_lifetimes, count_keys};
+use crate::{BackupError, read_backup, restore_backup, restore_backup_with};
 
 /// The result of [`restore`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,6 +21,30 @@ pub struct KvRestored {
     pub last: EntryId,
     /// The number of keys whose absolute time of expiry has passed.
     pub expired: u64,
+}
+
+/// The result of [`verify`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KvVerified {
+    /// The last entry of the backup.
+    pub last: EntryId,
+    /// The number of keys in it.
+    pub keys: u64,
+}
+
+/// Verifies and decodes a backup, which may be a pipe. Keeps no keys or values in memory.
+///
+/// # Errors
+///
+/// If the backup is damaged, or is that of another state machine.
+pub fn verify(backup: &Path) -> Result<KvVerified, BackupError> {
+    let mut keys = 0;
+    let last = read_backup(backup, |source| {
+        keys = count_keys(source)?;
+        Ok(())
+    })?;
+    Ok(KvVerified { last, keys })
 }
 
 /// Creates the data folder of a new cluster from a backup, as [`restore_backup`] does. Keys with an absolute time of expiry keep
@@ -45,7 +70,16 @@ pub fn restore(
         // If the cause is damage instead, the second attempt reports it.
         Err(BackupError::Snapshot(SnapshotError::Image(
             ImageError::Malformed(_) | ImageError::Truncated { .. },
-        ))) => restore_backup(backup, node, data)?,
+        ))) => {
+            if !backup.is_file() || backup == Path::new(STANDARD_INPUT) {
+                let cause = "the backup of this state machine has to be read twice: save it to a file first";
+                return Err(BackupError::File {
+                    file: backup.to_path_buf(),
+                    error: std::io::Error::other(cause),
+                });
+            }
+            restore_backup(backup, node, data)?
+        }
         restored => restored?,
     };
     Ok(KvRestored {

@@ -34,6 +34,7 @@ mod failure;
 mod node;
 mod pages;
 mod request;
+mod stream;
 #[path = "../../base/text.rs"]
 mod text;
 #[path = "../../base/tolerance.rs"]
@@ -61,7 +62,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
     version,
     arg_required_else_help = true,
     after_help = "\
-`raft-kv COMMAND --help` shows details and examples.
+`raft-kv COMMAND --help` shows details and examples. A FILE may be a pipe, or - for standard input or output.
 
 Exit codes:
   0  success

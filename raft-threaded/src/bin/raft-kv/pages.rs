@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use clap::CommandFactory as _;
 use clap_complete::Shell;
 
+use crate::args::paths;
+
 /// Write completions for a shell
 ///
 /// Examples:
@@ -31,6 +33,7 @@ pub(crate) fn completions(arguments: &Completions) -> String {
 #[command(verbatim_doc_comment)]
 pub(crate) struct Man {
     /// The folder to write them to; created if it does not exist.
+    #[arg(value_parser = paths::folder())]
     folder: PathBuf,
 }
 

@@ -7,6 +7,9 @@ use super::key_versions::Versions;
 use super::map::Shards;
 use super::{expiry, hash};
 
+/// The bytes that are skipped at a time. In a foreign image, a length can be any number.
+const SKIPPED_BYTES: usize = 16 << 10;
+
 /// A frozen copy of the store, which shares its data until the store changes it.
 #[derive(Clone, Debug)]
 pub struct KvImage {
@@ -37,22 +40,68 @@ impl Image for KvImage {
     }
 }
 
-/// Copies an image, one pair at a time, and lets the keys with a time of day expire as if the replicated clock had gone on since
-/// it showed `clock`. Returns the number of those whose time has passed.
+/// A source that copies the bytes that are read from it.
+struct Copying<'a> {
+    source: &'a mut dyn Source,
+    sink: &'a mut dyn Sink,
+    /// Whether the copy differs from the original.
+    is_changed: bool,
+}
+
+impl Source for Copying<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> Result<usize, ImageError> {
+        let count = self.source.read(buffer)?;
+        self.sink.write(&buffer[..count])?;
+        Ok(count)
+    }
+}
+
+/// Decodes an image without keeping its keys and values. Returns the number of keys.
+pub(crate) fn count_keys(source: &mut dyn Source) -> Result<u64, ImageError> {
+    let keys = skip_to_expiries(source)?;
+    skip_pairs(source)?;
+    Ok(keys)
+}
+
+/// Copies an image, and lets the keys with a time of day expire as if the replicated clock had gone
+/// on since it showed `clock`. Returns the number of those whose time has passed.
+///
+/// With the image of another state machine, it stops early and leaves the rest to the caller. It
+/// fails only if it has changed such an image by then.
 pub(crate) fn copy_with_present_lifetimes(
     source: &mut dyn Source,
     sink: &mut dyn Sink,
     clock: Span,
     now_millis: u64,
 ) -> Result<u64, ImageError> {
-    copy_pairs(source, sink, |_| {})?;
-    Versions::read(source)?.write(sink)?;
-    sink.write(&read_array::<8>(source)?)?;
+    let mut copying = Copying {
+        source,
+        sink,
+        is_changed: false,
+    };
+    match catch_up(&mut copying, clock, now_millis) {
+        Err(ImageError::Malformed(_) | ImageError::Truncated { .. }) if !copying.is_changed => {
+            Ok(0)
+        }
+        copied => copied,
+    }
+}
+
+fn catch_up(copying: &mut Copying<'_>, clock: Span, now_millis: u64) -> Result<u64, ImageError> {
+    skip_to_expiries(copying)?;
+    let mut buffer = [0; SKIPPED_BYTES];
     let mut expired = 0;
-    copy_pairs(source, sink, |value| {
-        expired += u64::from(expiry::catch_up(value, clock, now_millis));
-    })?;
-    if source.read(&mut [0])? > 0 {
+    for _ in 0..read_number(copying)? {
+        skip_part(copying, &mut buffer)?;
+        let length = read_number(copying)?;
+        let count = copying.source.read(limited(&mut buffer, length))?;
+        let mut value = buffer[..count].to_vec();
+        expired += u64::from(expiry::catch_up(&mut value, clock, now_millis));
+        copying.is_changed |= value != buffer[..count];
+        copying.sink.write(&value)?;
+        skip(copying, length - count as u64, &mut buffer)?;
+    }
+    if copying.read(&mut [0])? > 0 {
         return Err(ImageError::Malformed(
             "bytes are left over after the store".to_string(),
         ));
@@ -60,20 +109,48 @@ pub(crate) fn copy_with_present_lifetimes(
     Ok(expired)
 }
 
-fn copy_pairs(
-    source: &mut dyn Source,
-    sink: &mut dyn Sink,
-    mut change: impl FnMut(&mut [u8]),
-) -> Result<(), ImageError> {
-    let count = read_array(source)?;
-    sink.write(&count)?;
-    for _ in 0..u64::from_le_bytes(count) {
-        write_part(sink, &read_part(source)?)?;
-        let mut value = read_part(source)?;
-        change(&mut value);
-        write_part(sink, &value)?;
+/// Reads the values, their versions and the clock. Returns the number of keys.
+fn skip_to_expiries(source: &mut dyn Source) -> Result<u64, ImageError> {
+    let keys = skip_pairs(source)?;
+    Versions::read(source)?;
+    read_number(source)?;
+    Ok(keys)
+}
+
+/// Reads pairs, and returns their number.
+fn skip_pairs(source: &mut dyn Source) -> Result<u64, ImageError> {
+    let mut buffer = [0; SKIPPED_BYTES];
+    let count = read_number(source)?;
+    for _ in 0..count {
+        skip_part(source, &mut buffer)?;
+        skip_part(source, &mut buffer)?;
+    }
+    Ok(count)
+}
+
+fn skip_part(source: &mut dyn Source, buffer: &mut [u8]) -> Result<(), ImageError> {
+    let length = read_number(source)?;
+    skip(source, length, buffer)
+}
+
+fn skip(source: &mut dyn Source, mut bytes: u64, buffer: &mut [u8]) -> Result<(), ImageError> {
+    while bytes > 0 {
+        let piece = limited(buffer, bytes);
+        read_exact(source, piece)?;
+        bytes -= piece.len() as u64;
     }
     Ok(())
+}
+
+fn limited(buffer: &mut [u8], bytes_max: u64) -> &mut [u8] {
+    let length = buffer
+        .len()
+        .min(usize::try_from(bytes_max).unwrap_or(usize::MAX));
+    &mut buffer[..length]
+}
+
+fn read_number(source: &mut dyn Source) -> Result<u64, ImageError> {
+    read_array(source).map(u64::from_le_bytes)
 }
 
 /// Writes the number of pairs, then each key and its value.

@@ -8,3 +8,4 @@ mod file_system;
 pub(crate) mod memory;
 pub(crate) mod new_file;
 pub(crate) mod private;
+pub(crate) mod stream;

@@ -5,17 +5,20 @@
 //! Invariant: a file has the name of a backup only once it is complete, verified and synced.
 
 use std::ffi::OsStr;
+use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use raft_core::replica::{Image, ImageError, ReplicaImage, Sink, Source};
-use raft_core::wal::{self, Chunk, Disk, SnapshotError, SnapshotStore, Wal, WalOptions};
+use raft_core::wal::{self, Chunk, Disk, DiskError, SnapshotError, SnapshotStore, Wal, WalOptions};
 use raft_core::{ClusterId, EntryId, Identity, Index, NodeId, Restored, Span};
 
 use crate::base::random::random;
+use crate::base::text;
 use crate::storage::disk::file::FileDisk;
 use crate::storage::disk::memory::MemoryDisk;
 use crate::storage::disk::new_file::{NewFile, folder_of};
+use crate::storage::disk::stream::StreamDisk;
 use crate::storage::export::export_id;
 use crate::storage::folder::recovery;
 use crate::storage::folder::salvage::Target;
@@ -56,6 +59,9 @@ pub enum BackupError {
         /// The last entry that the node had applied.
         found: Index,
     },
+    /// The stream for the backup cannot be written. It may have received a part.
+    #[error("cannot write the backup: {0}")]
+    Stream(io::Error),
 }
 
 impl BackupError {
@@ -91,9 +97,13 @@ pub fn save_export<E: From<BackupError>>(
     least: Index,
     mut read: impl FnMut(EntryId, u64) -> Result<Chunk, E>,
 ) -> Result<EntryId, E> {
-    let number = random().map_err(|error| BackupError::from(StartError::from(error)))?;
-    let id = export_id(u64::try_from(number >> 64).unwrap_or(0));
+    let id = new_export_id()?;
     save(to, least, |offset| read(id, offset))
+}
+
+pub(super) fn new_export_id() -> Result<EntryId, BackupError> {
+    let number = random().map_err(StartError::from)?;
+    Ok(export_id(u64::try_from(number >> 64).unwrap_or(0)))
 }
 
 fn save<E: From<BackupError>>(
@@ -133,13 +143,42 @@ fn verify(backup: &Path) -> Result<EntryId, BackupError> {
 
 /// Returns the folder of a backup, and its name there.
 fn opened(backup: &Path) -> Result<(FileDisk, String), BackupError> {
+    Ok((FileDisk::unlocked(folder_of(backup))?, name_of(backup)))
+}
+
+/// Opens a backup for one pass, so it may be a pipe. Also returns its name.
+fn streamed(backup: &Path) -> Result<(StreamDisk<File>, String), SnapshotError> {
+    let file = text::open(backup).map_err(|error| {
+        let name = backup.display().to_string();
+        if error.kind() == io::ErrorKind::NotFound {
+            return DiskError::NotFound { name };
+        }
+        DiskError::Failed {
+            operation: "opening",
+            name,
+            message: error.to_string(),
+        }
+    })?;
+    let name = name_of(backup);
+    Ok((StreamDisk::new(file, &name), name))
+}
+
+fn name_of(backup: &Path) -> String {
     let name = backup.file_name().map(OsStr::to_string_lossy);
-    let name = name.unwrap_or_default().into_owned();
-    Ok((FileDisk::unlocked(folder_of(backup))?, name))
+    name.unwrap_or_default().into_owned()
+}
+
+/// Returns the options for the log that a restore creates, if only the snapshot is needed.
+fn small_log() -> WalOptions {
+    WalOptions {
+        segment_bytes: 64 << 10,
+        ..WalOptions::default()
+    }
 }
 
 /// Creates the data folder of a new cluster from a backup: with one node, which its peers will reach at `address`.
 /// Returns the new cluster and the last entry of the backup. Start the node, then attach others.
+/// The backup may be a pipe.
 ///
 /// The replicated clock goes on, and all client sessions have ended. The term is [`wal::RESTORE_TERM_STEP`] above that of
 /// the backup, so fencing tokens go on growing. Take a new backup afterwards: restoring the same one again repeats them.
@@ -169,7 +208,7 @@ pub fn restore_backup_with(
     rewrite: impl FnMut(Span, &mut dyn Source, &mut dyn Sink) -> Result<(), ImageError>,
 ) -> Result<(ClusterId, EntryId), BackupError> {
     let address = parse_address(address).map_err(|error| ClientError::address(address, error))?;
-    let (mut disk, name) = opened(backup)?;
+    let (mut disk, name) = streamed(backup)?;
     let cluster = ClusterId(random().map_err(StartError::from)?);
     let identity = identity_in(cluster, new_member(node)?);
     let target = Target::claim(data)?;
@@ -197,10 +236,7 @@ pub(crate) fn restore_snapshot(
 ) -> Result<Restored, BackupError> {
     let (mut disk, name) = opened(backup)?;
     // The store is made with a small log of its own, which is then removed.
-    let options = WalOptions {
-        segment_bytes: 64 << 10,
-        ..WalOptions::default()
-    };
+    let options = small_log();
     let restored = wal::restore_backup((&mut disk, &name), folder.clone(), identity, "", options);
     restored.map_err(|error| not_restored(folder.path(), error))?;
     let recovered = Wal::recover(folder.clone(), options);
@@ -220,7 +256,7 @@ pub(crate) fn restore_snapshot(
 ///
 /// If the backup is damaged, or has an image of another type.
 pub fn load_backup<I: Image>(backup: &Path) -> Result<(EntryId, ReplicaImage<I>), BackupError> {
-    let (mut disk, name) = opened(backup)?;
+    let (mut disk, name) = streamed(backup)?;
     let new = MemoryDisk::new();
     let identity = identity_in(ClusterId(1), new_member(NodeId(1))?);
     let from = (&mut disk, name.as_str());
@@ -228,6 +264,39 @@ pub fn load_backup<I: Image>(backup: &Path) -> Result<(EntryId, ReplicaImage<I>)
     let last = last.map_err(|error| not_restored(backup, error))?;
     let mut snapshots = SnapshotStore::open(new).map_err(SnapshotError::from)?;
     Ok((last, snapshots.image(last)?))
+}
+
+/// Verifies a backup, which may be a pipe, without keeping it in memory. `read` gets the image of
+/// the state machine, and has to read all of it. Returns the last entry in the backup.
+///
+/// # Errors
+///
+/// If the backup is damaged, or `read` fails or leaves bytes over.
+pub fn read_backup(
+    backup: &Path,
+    mut read: impl FnMut(&mut dyn Source) -> Result<(), ImageError>,
+) -> Result<EntryId, BackupError> {
+    let (mut disk, name) = streamed(backup)?;
+    let identity = identity_in(ClusterId(1), new_member(NodeId(1))?);
+    // A restore that drops the image makes all checks of a real one.
+    let drop_image = |_: Span, source: &mut dyn Source, _: &mut dyn Sink| {
+        read(source)?;
+        if source.read(&mut [0])? > 0 {
+            let cause = "bytes are left over after the state machine";
+            return Err(ImageError::Malformed(cause.to_string()));
+        }
+        Ok(())
+    };
+    let from = (&mut disk, name.as_str());
+    wal::restore_backup_with(
+        from,
+        MemoryDisk::new(),
+        identity,
+        "",
+        small_log(),
+        drop_image,
+    )
+    .map_err(|error| not_restored(backup, error))
 }
 
 fn not_restored(data: &Path, error: wal::SalvageError) -> BackupError {

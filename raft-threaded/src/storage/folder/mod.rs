@@ -5,6 +5,7 @@ pub(crate) mod history;
 pub(crate) mod host_files;
 mod listing;
 pub(crate) mod offline;
+pub(crate) mod piped_backup;
 pub(crate) mod recordings;
 pub(crate) mod salvage;
 pub(crate) mod saved_recordings;

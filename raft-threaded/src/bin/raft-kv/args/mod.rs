@@ -2,6 +2,7 @@
 
 pub(crate) mod environment;
 pub(crate) mod nodes;
+pub(crate) mod paths;
 
 use std::fmt::Display;
 use std::net::SocketAddr;

@@ -34,6 +34,7 @@ use super::failure::Failure;
 #[cfg(not(feature = "etcd"))]
 use super::failure::not_understood;
 use super::request::TLS_CA;
+use super::stream::{as_file, is_standard_output};
 
 /// The longest load, in seconds: a day.
 const SECONDS_MAX: u64 = 86_400;
@@ -115,7 +116,7 @@ pub(super) struct Arguments {
     /// Print JSON instead of a table.
     #[arg(long)]
     json: bool,
-    /// Write an HTML page with plots of latency and throughput over time.
+    /// Write an HTML page with plots of latency and throughput over time; - is standard output.
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
 }
@@ -138,6 +139,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     // Fail before the load runs if the page cannot be written.
     let html = match &arguments.html {
         None => None,
+        Some(path) if is_standard_output(path) => Some((path, as_file(io::stdout())?)),
         Some(path) => Some((path, File::create(path).map_err(|e| unwritable(path, &e))?)),
     };
     let meter = Meter::new(arguments.schedule(), io::stderr().is_terminal());
@@ -156,12 +158,19 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
         file.write_all(page.as_bytes())
             .map_err(|e| unwritable(path, &e))?;
     }
-    if arguments.json {
-        println!("{:#}", report.json());
+    let summary = if arguments.json {
+        format!("{:#}", report.json())
     } else {
-        for (name, value) in report.rows() {
-            println!("{name:<14} {value}");
-        }
+        let rows = report.rows().into_iter();
+        let lines: Vec<_> = rows
+            .map(|(name, value)| format!("{name:<14} {value}"))
+            .collect();
+        lines.join("\n")
+    };
+    if arguments.html.as_deref().is_some_and(is_standard_output) {
+        eprintln!("{summary}");
+    } else {
+        println!("{summary}");
     }
     if report.tally.answered() == 0 {
         return Err("no request was answered".into());

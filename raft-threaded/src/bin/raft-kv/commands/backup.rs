@@ -2,18 +2,19 @@
 
 use std::path::{Path, PathBuf};
 
-use raft_core::replica::{SnapshotRefusal, StateMachine};
+use raft_core::replica::SnapshotRefusal;
 use raft_core::wal::{Chunk, SnapshotError};
-use raft_core::{Index, NodeId};
-use raft_threaded::kv::{self, KvImage, KvRestored, KvStore};
+use raft_core::{EntryId, Index, NodeId};
+use raft_threaded::kv::{self, KvRestored, KvVerified};
 use raft_threaded::resp::Reply;
-use raft_threaded::{load_backup, save_backup, save_export};
+use raft_threaded::{save_backup, save_export, stream_backup, stream_export};
 
-use crate::args::counted;
 use crate::args::nodes::NodeAddress;
+use crate::args::{counted, paths};
 use crate::failure::Failure;
 use crate::request::target::Target;
 use crate::request::{CallError, ask, confirming_read, text};
+use crate::stream::Stream;
 
 /// Arguments of `backup`.
 #[derive(Debug, clap::Args)]
@@ -21,20 +22,23 @@ use crate::request::{CallError, ask, confirming_read, text};
 The backup has every write that was acknowledged before, and its checksums are verified. The command fails if the node is not
 a member, is cut off from the leader, or does not catch up in time. The node goes on. Without disk space for a second
 snapshot, it sends its state from memory. An existing file is not replaced, and a failed or interrupted backup leaves no file.
+A pipe may have received a part by then, so check the exit code (`set -o pipefail`).
 
 Examples:
   raft-kv backup --to db2:6379 monday.backup
-  raft-kv backup --verify monday.backup")]
+  raft-kv backup --verify monday.backup
+  raft-kv backup - | gzip > monday.gz
+  gunzip < monday.gz | raft-kv backup --verify -")]
 pub(crate) struct Backup {
     #[command(flatten)]
     to: Target,
     /// Save what the node has, even if acknowledged writes are missing.
     #[arg(long)]
     stale: bool,
-    /// Check that an existing backup is intact and decodes, and print what it has. Needs no node, and memory for twice the data.
+    /// Check that an existing backup is intact and decodes, and print what it has. Needs no node, and little memory.
     #[arg(long, conflicts_with_all = ["to", "timeout", "stale"])]
     verify: bool,
-    /// The file to create or verify, on this machine.
+    /// The file to create or verify, on this machine, or - for standard output or input.
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }
@@ -52,21 +56,22 @@ it, by the clock of this machine; other lifetimes go on where the backup left th
   db7$ raft-kv attach 8=db8:7101")]
 pub(crate) struct Restore {
     /// The data folder to create for the node.
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = paths::folder())]
     data: PathBuf,
     /// The node, and the address at which its peers will reach it.
     #[arg(value_name = "ID=HOST:PORT")]
     node: NodeAddress,
-    /// The backup.
-    #[arg(value_name = "FILE")]
+    /// The backup, or - for standard input.
+    #[arg(value_name = "FILE", value_parser = paths::input())]
     file: PathBuf,
 }
 
 pub(crate) fn backup(arguments: &Backup) -> Result<(), Failure> {
     let Backup { to, file, .. } = arguments;
     if arguments.verify {
-        return verify(file);
+        return verify(&paths::to_read(file.clone()));
     }
+    let mut stream = Stream::open(file)?;
     // One connection for all requests: behind a load balancer, the next one may reach another node.
     let mut link = to.connect()?;
     let mut send = |words: &[String]| to.repeat(|left| ask(&mut link, words, left));
@@ -84,12 +89,26 @@ pub(crate) fn backup(arguments: &Backup) -> Result<(), Failure> {
         .and_then(text)
         .map_err(Failure::from)
         .and_then(|id| {
-            save_backup(file, |offset| read(&id, offset))?;
+            let read = |offset| read(&id, offset);
+            match &mut stream {
+                Some(stream) => stream_backup(stream, read).map(drop)?,
+                None => save_backup(file, read)?,
+            }
             Ok(id)
         });
     let id = match copied {
+        // A second attempt would follow the bytes of the first.
+        Err(error) if stream.as_ref().is_some_and(|stream| stream.is_begun) => {
+            return Err(
+                format!("{error}\nthe output is incomplete: discard it, and try again").into(),
+            );
+        }
         Err(refusal) if lacks_snapshot(&refusal) => {
-            let saved = save_export(file, Index(0), |id, offset| read(&id.to_string(), offset));
+            let read = |id: EntryId, offset| read(&id.to_string(), offset);
+            let saved = match &mut stream {
+                Some(stream) => stream_export(stream, read),
+                None => save_export(file, Index(0), read),
+            };
             let last = saved.map_err(|error| {
                 format!("{refusal}\nthe backup failed without a snapshot, too: {error}")
             })?;
@@ -97,9 +116,13 @@ pub(crate) fn backup(arguments: &Backup) -> Result<(), Failure> {
         }
         copied => copied?,
     };
-    println!("{} has everything up to entry {id}", file.display());
+    let mut contents = format!("has everything up to entry {id}");
     if arguments.stale {
-        println!("writes that were acknowledged before the backup may be missing");
+        contents += "\nwrites that were acknowledged before the backup may be missing";
+    }
+    match stream {
+        Some(stream) => stream.report(&format!("{} {contents}", stream.name)),
+        None => println!("{} {contents}", file.display()),
     }
     Ok(())
 }
@@ -114,11 +137,9 @@ fn lacks_snapshot(failure: &Failure) -> bool {
 }
 
 fn verify(file: &Path) -> Result<(), Failure> {
-    let (last, image) = load_backup::<KvImage>(file)?;
-    let mut store = KvStore::default();
-    store.restore(image.machine().clone());
+    let KvVerified { last, keys, .. } = kv::verify(file)?;
     let file = file.display();
-    let keys = counted(store.len(), "key");
+    let keys = counted(usize::try_from(keys)?, "key");
     println!("{file} is intact, and has {keys}: everything up to entry {last}");
     Ok(())
 }

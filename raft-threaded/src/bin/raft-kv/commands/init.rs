@@ -7,8 +7,8 @@ use raft_threaded::resp::Reply;
 use raft_threaded::{Seat, StartError};
 
 use super::cluster::words;
-use crate::args::counted;
 use crate::args::nodes::{NodeAddress, NodeAddresses, all};
+use crate::args::{counted, paths};
 use crate::failure::{Failure, not_understood};
 use crate::request::target::Target;
 
@@ -36,6 +36,7 @@ pub(crate) struct Arguments {
     #[arg(
         long,
         value_name = "DIR",
+        value_parser = paths::folder(),
         default_value = "raft-kv-data",
         conflicts_with = "to"
     )]

@@ -1,16 +1,18 @@
 //! `raft-kv record`.
 
-use std::path::PathBuf;
+use std::io::Write;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use raft_core::record::Archive;
 use raft_threaded::resp::Reply;
-use raft_threaded::{collect_history, save_recording};
+use raft_threaded::{RecordError, collect_history, save_recording};
 
-use crate::args;
+use crate::args::{self, paths};
 use crate::failure::Failure;
 use crate::request::CallError;
 use crate::request::target::Target;
+use crate::stream::Stream;
 
 /// Arguments of `record`.
 #[derive(Debug, clap::Args)]
@@ -23,7 +25,8 @@ If a node does not answer, the file has the others, and the exit code is 1.
 
 Examples:
   raft-kv record --from db1:6379,db2:6379,db3:6379 night.rec
-  raft-kv record --data /var/lib/raft-kv/node-2 db2.rec")]
+  raft-kv record --data /var/lib/raft-kv/node-2 db2.rec
+  raft-kv record - | raft-sim incident -")]
 pub(crate) struct Arguments {
     #[command(flatten)]
     to: Target,
@@ -31,9 +34,9 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "HOST:PORT", value_parser = args::host_port, value_delimiter = ',', conflicts_with = "to")]
     from: Vec<String>,
     /// The data folder of a node, which need not run. It can be given several times, also with --from.
-    #[arg(long, value_name = "DIR", conflicts_with = "to")]
+    #[arg(long, value_name = "DIR", value_parser = paths::folder(), conflicts_with = "to")]
     data: Vec<PathBuf>,
-    /// The file to create, on this machine.
+    /// The file to create, on this machine, or - for standard output.
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }
@@ -50,6 +53,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         )
         .into());
     }
+    let stream = Stream::open(file)?;
     let is_asked = data.is_empty() || !from.is_empty();
     let targets = arguments.to.or_each(from).into_iter().filter(|_| is_asked);
     let asked = targets.map(|(name, target)| (name, ask(&target)));
@@ -68,14 +72,29 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         }
     }
     if !all.is_empty() || failures.is_empty() {
-        save_recording(file, &all)?;
-        let bytes: usize = all.iter().map(Bytes::len).sum();
-        println!("{} has the latest {bytes} bytes of events", file.display());
+        save(&all, file, stream)?;
     }
     if failures.is_empty() {
         return Ok(());
     }
     Err(failures.join("; ").into())
+}
+
+fn save(pieces: &[Bytes], file: &Path, stream: Option<Stream>) -> Result<(), Failure> {
+    let bytes: usize = pieces.iter().map(Bytes::len).sum();
+    let contents = format!("has the latest {bytes} bytes of events");
+    let Some(mut stream) = stream else {
+        save_recording(file, pieces)?;
+        println!("{} {contents}", file.display());
+        return Ok(());
+    };
+    if pieces.is_empty() {
+        return Err(RecordError::Nothing.into());
+    }
+    let written = pieces.iter().try_for_each(|piece| stream.write_all(piece));
+    written.map_err(|error| format!("cannot write the recording to {}: {error}", stream.name))?;
+    stream.report(&format!("{} {contents}", stream.name));
+    Ok(())
 }
 
 /// Returns the recording of a node, and its attachments.

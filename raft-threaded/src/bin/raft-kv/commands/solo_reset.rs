@@ -6,7 +6,7 @@ use raft_core::ClusterId;
 use raft_threaded::{Alone, Force};
 
 use super::cluster::words;
-use crate::args;
+use crate::args::{self, paths};
 use crate::failure::Failure;
 use crate::request::number_at;
 use crate::request::target::Target;
@@ -73,7 +73,7 @@ struct RunningOrStopped {
     #[command(flatten)]
     to: Target,
     /// The data folder of the node, instead of --to, if the node is stopped.
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["to", "timeout"])]
+    #[arg(long, value_name = "DIR", value_parser = paths::folder(), conflicts_with_all = ["to", "timeout"])]
     data: Option<PathBuf>,
 }
 

@@ -8,6 +8,7 @@ use raft_core::{Entry, GroupId, NodeId, Payload};
 use raft_threaded::{StartError, parse_node_id};
 
 use super::cluster::list;
+use crate::args::paths;
 use crate::failure::Failure;
 
 /// The subcommands of `wal`.
@@ -52,10 +53,10 @@ If no majority is left, run the new folder as a cluster of its own, then attach 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Salvage {
     /// The data folders to read, of nodes that are stopped.
-    #[arg(value_name = "DIR", required = true)]
+    #[arg(value_name = "DIR", value_parser = paths::folder(), required = true)]
     from: Vec<PathBuf>,
     /// The new data folder to create.
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = paths::folder())]
     to: PathBuf,
     /// The id of the node that will use the new folder.
     #[arg(long, value_name = "N", value_parser = parse_node_id)]
@@ -66,7 +67,7 @@ pub(crate) struct Salvage {
 #[derive(Debug, clap::Args)]
 pub(crate) struct Folder {
     /// The data folder of the node, which must be stopped.
-    #[arg(value_name = "DIR")]
+    #[arg(value_name = "DIR", value_parser = paths::folder())]
     data: PathBuf,
 }
 

@@ -14,7 +14,7 @@ use signal_hook::iterator::Signals;
 
 use super::local_layout::{Layout, NODES_MAX, PORT_MAX, agree, make, read_layout, wanted};
 use super::private;
-use crate::args::{self, counted};
+use crate::args::{self, counted, paths};
 use crate::clock::{now, sleep};
 use crate::failure::Failure;
 use crate::request::{STATUS_TIMEOUT, ask_status, call};
@@ -36,7 +36,7 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "N", value_parser = args::number(1..=NODES_MAX))]
     pub(super) nodes: Option<u16>,
     /// The folder for the nodes' data; created if it does not exist.
-    #[arg(long, value_name = "DIR", default_value = "raft-kv-data")]
+    #[arg(long, value_name = "DIR", value_parser = paths::folder(), default_value = "raft-kv-data")]
     pub(super) dir: PathBuf,
     /// Node i serves clients on port P+i and peers on port P+100+i; fixed when --dir is created [default: 7000].
     #[arg(long, value_name = "P", value_parser = args::number(1..=PORT_MAX))]

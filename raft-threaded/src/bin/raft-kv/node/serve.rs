@@ -19,6 +19,7 @@ use signal_hook::iterator::Signals;
 
 use super::logging;
 use super::settings::Settings;
+use crate::args::paths;
 use crate::failure::{Failure, not_understood};
 
 /// The maximum number of connected clients.
@@ -54,7 +55,7 @@ pub(crate) struct Arguments {
     #[arg(long)]
     join: bool,
     /// A TOML file with any of the settings below, with underscores in their names: client_addr = "…".
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = paths::input())]
     config: Option<PathBuf>,
     #[command(flatten)]
     settings: Settings,
@@ -68,6 +69,7 @@ pub(crate) fn run(arguments: Box<Arguments>) -> Result<(), Failure> {
     if let Some(file) = &arguments.config {
         settings = settings.or(Settings::read(file)?);
     }
+    settings.check_standard_input(arguments.config.as_ref())?;
     let node = settings.node_options()?;
     let tls = settings.tls()?;
     let _log = logging::start(settings.log.as_deref(), settings.log_format)?;

@@ -10,9 +10,10 @@ use raft_threaded::TlsOptions;
 use raft_threaded::kv::{Access, ClientLimits, Password, PasswordError, Scripts};
 use serde::Deserialize;
 
-use crate::args;
 use crate::args::environment::read_text;
+use crate::args::{self, paths};
 use crate::failure::{Failure, not_understood};
+use crate::text::STANDARD_INPUT;
 
 /// The shortest election timeout that fits two heartbeats, in milliseconds.
 const ELECTION_TIMEOUT_MIN: u64 = 2;
@@ -46,7 +47,7 @@ pub(super) struct Settings {
     #[serde(deserialize_with = "written::id")]
     pub(super) id: Option<u64>,
     /// The node's data folder, created by `raft-kv init` or by --join.
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = paths::folder())]
     pub(super) data: Option<PathBuf>,
     /// The address to listen on for peers, which connect to the address given to `init` or `attach`.
     #[arg(long, value_name = "IP:PORT", value_parser = args::ip_port)]
@@ -117,7 +118,7 @@ pub(super) struct Settings {
     /// A file with the password that clients must send (AUTH) before any other command. If it has several lines, each
     /// is a valid password. Spaces belong to the password; the line end and a byte-order mark do not. Blank lines and
     /// comments ("# …") are skipped. A changed file is used without a restart. Only TLS protects the port for peers.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = paths::input())]
     #[serde(alias = "require-pass-file")]
     require_pass_file: Option<PathBuf>,
     /// Allow clients on other machines to change the cluster if no password is set. By default, only clients on this
@@ -135,16 +136,16 @@ pub(super) struct Settings {
     pub(super) record_commands: bool,
     /// Encrypt all connections. The file holds the certificates of the authority (PEM) that signs the nodes'
     /// certificates. Use an authority for this cluster only: a peer with any certificate of it can act as a node.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = paths::input())]
     #[serde(alias = "tls-ca")]
     tls_ca: Option<PathBuf>,
     /// The node's certificate (PEM), valid for raft-node-ID and for the names that clients connect to. The file is
     /// reloaded when it changes.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = paths::input())]
     #[serde(alias = "tls-cert")]
     tls_cert: Option<PathBuf>,
     /// The private key of the certificate (PEM).
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = paths::input())]
     #[serde(alias = "tls-key")]
     tls_key: Option<PathBuf>,
     /// The log level: error, warn, info or debug, or a filter such as raft_threaded=debug [default: info].
@@ -262,6 +263,24 @@ impl Settings {
             log: self.log.or(other.log),
             log_format: self.log_format.or(other.log_format),
         }
+    }
+
+    /// Refuses standard input for several files: each line of a key would become a password.
+    pub(super) fn check_standard_input(&self, config: Option<&PathBuf>) -> Result<(), Failure> {
+        let is_input = |file: &PathBuf| file == Path::new(STANDARD_INPUT);
+        let tls = [&self.tls_ca, &self.tls_cert, &self.tls_key];
+        let readers = [
+            config.is_some_and(is_input),
+            self.require_pass_file.as_ref().is_some_and(is_input),
+            // One PEM text may hold a certificate and its key.
+            tls.into_iter().flatten().any(is_input),
+        ];
+        if readers.into_iter().filter(|reads| *reads).count() > 1 {
+            return Err(not_understood(
+                "only one file can come from standard input: use <(COMMAND) for the others",
+            ));
+        }
+        Ok(())
     }
 
     /// Returns the access rules for clients; reads the password file.

@@ -13,6 +13,7 @@ use raft_threaded::resp::{Link, Reply, ReplyError, read_reply, write_request};
 
 use self::error_text::for_people;
 use super::args::environment::variable;
+use super::args::paths;
 
 /// The time limit for connecting.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -75,7 +76,7 @@ pub(super) fn call(address: &str, words: &[String], timeout: Duration) -> Result
 
 /// Connects to a node's client address, for several requests.
 pub(super) fn connect(address: &str, timeout: Duration) -> Result<Link, CallError> {
-    let ca = variable(TLS_CA).map(PathBuf::from);
+    let ca = variable(TLS_CA).map(PathBuf::from).map(paths::to_read);
     let connected = Link::connect(address, ca.as_deref(), CONNECT_TIMEOUT.min(timeout));
     let mut link = connected.map_err(CallError::NotAsked)?;
     authenticate(|words| link.call(words, timeout)).map_err(|error| match error {
