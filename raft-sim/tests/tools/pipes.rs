@@ -38,7 +38,7 @@ fn shell(script: &str, code: i32, expected: &str) -> String {
 #[test]
 fn a_page_on_standard_output_has_no_messages() {
     let check = r#"sim check - < "$CRATE/tests/histories/stale-read.jsonl""#;
-    let incident = "sim replay 1 --record all > events; cat all/00-* | sim incident -";
+    let incident = "sim replay 1 --record all --last 0 > events; cat all/00-* | sim incident -";
     for (script, code, expected) in [
         (format!("{check} --html -"), 100, "not linearizable"),
         (
@@ -47,7 +47,7 @@ fn a_page_on_standard_output_has_no_messages() {
             "not linearizable",
         ),
         (format!("{incident} --html -"), 0, "wrote -"),
-        ("sim view 1 --html -".to_string(), 0, "events"),
+        ("echo | sim view - --html -".to_string(), 0, "events"),
     ] {
         let page = shell(&script, code, expected);
         assert!(
@@ -65,6 +65,7 @@ fn a_scenario_from_a_pipe_is_run_and_updated() {
     shell(&update, 0, ": ok");
     shell(&format!("{cat} | sim scenario - -"), 2, "only one file");
     shell("true | sim scenario -", 2, "no input");
+    shell("true | sim replay -", 2, "no input");
 }
 
 #[test]
@@ -83,7 +84,7 @@ fn a_dash_that_cannot_work_is_refused() {
 #[test]
 fn lost_output_is_no_success() {
     shell("sim completions bash > /dev/full", 1, "cannot write");
-    shell("sim view 1 --html - > /dev/full", 1, "cannot write");
+    shell("sim view <(echo) --html - > /dev/full", 1, "cannot write");
 }
 
 /// Regression: `check` aborted on 2 GiB of zeros.

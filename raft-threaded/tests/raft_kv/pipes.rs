@@ -146,9 +146,16 @@ fn a_backup_begins_again_only_while_its_stream_is_empty() {
 #[cfg(target_os = "linux")]
 #[test]
 fn a_backup_is_verified_and_restored_in_little_memory() {
-    let cluster = backed_up(60);
+    let mut cluster = backed_up(60);
     let script = "ulimit -d 100000; kv backup --verify saved; cat saved | kv restore --data new 1=127.0.0.1:1 -";
     shell(cluster.folder.path(), script, 0, "has 61 keys");
+    // A log is read in whole segments, which may not fit.
+    cluster.nodes[0].stop();
+    let data = cluster.nodes[0].data.display();
+    let script = format!(
+        "ulimit -d 60000; kv wal verify '{data}' 2> said || (test $? = 1 && grep memory said)"
+    );
+    shell(cluster.folder.path(), &script, 0, "");
 }
 
 #[test]

@@ -34,13 +34,6 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
     let mut ending = Ending::Held;
     for path in &arguments.files {
         let text = crate::read(path)?;
-        // The command before it in the pipeline has probably failed.
-        if text.is_empty() && files::is_stream(path) {
-            return Err(Failure::invalid(
-                path,
-                &"expected a scenario, found no input",
-            ));
-        }
         let result = if update {
             scenario::updated(&text).map(|text| crate::write(updated_file(path), text))
         } else {

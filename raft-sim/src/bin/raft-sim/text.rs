@@ -78,6 +78,13 @@ pub(crate) fn millis(text: &str) -> Result<u64, String> {
 pub(crate) fn read(file: &Path) -> io::Result<String> {
     let mut text = String::new();
     reader(crate::files::open(file)?)?.read_to_string(&mut text)?;
+    // The command before this one in the pipeline has probably failed.
+    if text.is_empty() && file.as_os_str() == crate::files::DASH {
+        return Err(io::Error::new(
+            ErrorKind::UnexpectedEof,
+            "there is no input",
+        ));
+    }
     Ok(text)
 }
 

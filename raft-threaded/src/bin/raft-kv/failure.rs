@@ -2,9 +2,12 @@
 
 use std::io::{self, ErrorKind, Write};
 use std::process::ExitCode;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use raft_threaded::StartError;
+use rustix::process::{Resource, getrlimit};
+use signal_hook::consts::SIGABRT;
+use signal_hook::flag::register_conditional_shutdown;
 
 /// An error with a message for the operator.
 pub(super) type Failure = Box<dyn std::error::Error>;
@@ -53,6 +56,15 @@ static OUTPUT_ERROR: OnceLock<io::Error> = OnceLock::new();
 
 pub(super) fn not_understood(what: impl Into<String>) -> Failure {
     NotUnderstood(what.into()).into()
+}
+
+/// Makes the process exit with 1 if an allocation fails at a limit of `ulimit`. The standard library
+/// prints the cause, and would then abort.
+pub(super) fn fail_at_memory_limit() {
+    let is_limited = |resource| getrlimit(resource).current.is_some();
+    if is_limited(Resource::As) || is_limited(Resource::Data) {
+        let _ = register_conditional_shutdown(SIGABRT, 1, Arc::new(true.into()));
+    }
 }
 
 /// Notes the result of a write to standard output. A reader that closes the pipe early, like `head`, is no error.

@@ -226,6 +226,13 @@ fn main() -> ExitCode {
             return finish(Ok(()));
         }
     };
+    let reads_files = matches!(
+        verb,
+        Verb::Backup(_) | Verb::Restore(_) | Verb::Record(_) | Verb::Wal(_)
+    );
+    if reads_files {
+        failure::fail_at_memory_limit();
+    }
     finish(match verb {
         Verb::Local(arguments) => local::run(&arguments),
         Verb::Init(arguments) => init::run(&arguments),
