@@ -143,7 +143,7 @@ where
         let tcp = tcp.map_err(StartError::system("cannot poll the port for hosts"))?;
         let (log_outlet, log_events) = inbox(LOG_EVENTS_WAITING, &wakeup);
         let log_gauge = LogGauge::new(Arc::clone(&changes), &options.log);
-        let resources = watch_resources(&options, changes, security, log_outlet.clone());
+        let resources = watch_resources(&options, &disk, changes, security, log_outlet.clone());
         let mut io = Io::new(registry, Box::new(tcp), resources);
         replicas.set_hosts(&mut io, hosts);
         let handle = HostHandle::new(&replicas, &own, &options.data);
@@ -202,6 +202,7 @@ fn setup<S>(
 /// Starts to measure the disk, the memory and the certificates. `log` gets a failure if the data folder is deleted.
 fn watch_resources(
     options: &HostOptions,
+    disk: &FileDisk,
     changes: Arc<Changes>,
     security: Security,
     log: Outlet<LogEvent>,
@@ -211,7 +212,7 @@ fn watch_resources(
     // Only the port of `raft-kv` reports why a changed password file is not used.
     let unused_passwords = Box::new(|| None);
     Resources::watch(
-        options.data.clone(),
+        disk,
         needed_bytes,
         Some(gauge),
         security,

@@ -8,7 +8,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
-use raft_core::wal::DiskError;
 use tracing::warn;
 
 use crate::base::clock;
@@ -18,7 +17,8 @@ use crate::base::process::{memory_bytes, memory_limit_bytes};
 use crate::base::threads::spawn;
 use crate::net::certificate_expiry::Expiry;
 use crate::net::stream::Security;
-use crate::storage::disk::file::space_of;
+use crate::storage::disk::file::{FileDisk, space_of};
+use crate::storage::disk::lock::Tenure;
 use crate::storage::folder::saved_recordings::Cause;
 use crate::storage::log::writer::LogEvent;
 use crate::storage::usage::Usage;
@@ -50,6 +50,7 @@ pub(crate) struct Measured {
 /// Measures regularly, and logs what needs attention.
 struct Watch {
     data: PathBuf,
+    tenure: Option<Arc<Tenure>>,
     /// The size of the next file of the log.
     segment_bytes: u64,
     /// On a host, it measures the space and warns of a full disk. `None` on a server.
@@ -155,7 +156,7 @@ impl Watch {
         }
     }
 
-    /// Puts a measurement into `latest` at each interval, until `dropped` is disconnected or the data folder is deleted.
+    /// Puts a measurement into `latest` at each interval, until `dropped` is disconnected or the data folder is lost.
     fn run(
         mut self,
         dropped: &Receiver<Infallible>,
@@ -167,10 +168,10 @@ impl Watch {
             let measured = self.measure();
             *lock(latest) = measured;
 
-            let is_deleted = matches!(self.data.try_exists(), Ok(false));
-            if is_deleted {
-                let name = self.data.display().to_string();
-                log.send(LogEvent::Failed(DiskError::NotFound { name }));
+            if let Some(tenure) = &self.tenure
+                && let Err(error) = tenure.verify()
+            {
+                log.send(LogEvent::Failed(error));
                 return;
             }
         }
@@ -189,10 +190,10 @@ pub(crate) struct Resources {
 impl Resources {
     /// Measures now, and starts a thread that does so regularly until this value is dropped.
     ///
-    /// `segment_bytes` must be free for the log to begin its next file. A deleted data folder is reported to `log` as a failure of
+    /// `segment_bytes` must be free for the log to begin its next file. A lost data folder is reported to `log` as a failure of
     /// the log, which would notice it only at its next write.
     pub(crate) fn watch(
-        data: PathBuf,
+        disk: &FileDisk,
         segment_bytes: u64,
         host_gauge: Option<DiskGauge>,
         security: Security,
@@ -200,7 +201,8 @@ impl Resources {
         log: Outlet<LogEvent>,
     ) -> Self {
         let mut watch = Watch {
-            data,
+            data: disk.path().to_path_buf(),
+            tenure: disk.tenure(),
             segment_bytes,
             host_gauge,
             security,

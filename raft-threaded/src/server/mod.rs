@@ -280,7 +280,7 @@ where
         let (log_outlet, log_events) = inbox::inbox(LOG_EVENTS_WAITING, &wakeup);
         let (jobs, jobs_taken) = writer::queue();
         let resources = Resources::watch(
-            options.data.clone(),
+            &disk,
             options.log.segment_bytes,
             None,
             security.clone(),

@@ -25,6 +25,7 @@ mod folders;
 mod init;
 mod limits;
 mod local;
+mod locks;
 mod membership;
 mod metrics;
 mod monitoring;

@@ -188,6 +188,36 @@ impl<D: Disk> Wal<D> {
         Ok(is_unused.then_some((newest.identity, configuration)))
     }
 
+    /// Reads the state that [`Wal::recover`] would return, without changing the disk. It serves to
+    /// decide whether to open the log. No node may act on it, because it need not be durable.
+    ///
+    /// # Errors
+    ///
+    /// As [`Wal::recover`].
+    pub fn peek_state(disk: &mut D, options: WalOptions) -> Result<Restored, RecoveryError> {
+        let names = disk.list()?;
+        let chain = open_chain(disk, &names, VERSION)?;
+        let (newest, mut recovered) = Self::read_chain(disk, &chain)?;
+        // Any plan takes in the records of the newest segment.
+        newest.plan(&mut recovered, 0)?;
+        let valid = &newest.walk.records[newest.valid..];
+        let tail = load_tail(valid, newest.state.base.id.index, options.tail_bytes_max)?;
+        Ok(recovered.into_restored(newest.identity, tail))
+    }
+
+    /// Reads the newest segment, and takes in those before it.
+    fn read_chain(
+        disk: &mut D,
+        chain: &Chain,
+    ) -> Result<(Newest<D::File>, Recovered), RecoveryError> {
+        let last = chain.headers.last().ok_or(RecoveryError::Empty)?;
+        let newest = Newest::read(disk, *last)?;
+        let mut recovered = Recovered::new(newest.state.clone());
+        recovered.take_in_chain(disk, chain)?;
+        check_snapshot(disk, &mut recovered.state)?;
+        Ok((newest, recovered))
+    }
+
     /// Reads only the newest segment.
     fn newest(disk: &mut D) -> Result<Newest<D::File>, RecoveryError> {
         let names = disk.list()?;
@@ -209,12 +239,8 @@ impl<D: Disk> Wal<D> {
         options.validate()?;
         let names = disk.list()?;
         let chain = open_chain(&mut disk, &names, VERSION)?;
-        let last = chain.headers.last().ok_or(RecoveryError::Empty)?;
-        let newest = Newest::read(&mut disk, *last)?;
+        let (newest, mut recovered) = Self::read_chain(&mut disk, &chain)?;
         let number = newest.segment.header.number;
-        let mut recovered = Recovered::new(newest.state.clone());
-        recovered.take_in_chain(&mut disk, &chain)?;
-        check_snapshot(&mut disk, &mut recovered.state)?;
         let unplanned = recovered.clone();
         let mut segments = by_number(&chain);
         let mut space = Space {

@@ -20,12 +20,12 @@ use crate::base::clock;
 #[cfg(target_os = "linux")]
 use crate::storage::disk::direct::{DirectWriter, Mode, Written};
 use crate::storage::disk::file_system::{Capacity, overwritten_block};
+use crate::storage::disk::lock::{FolderLock, LOCK_NAME, Tenure};
 use crate::storage::disk::new_file::folder_of;
 use crate::storage::disk::private;
 use crate::types::error::StartError;
 use crate::types::status::SpaceStatus;
 
-pub(crate) const LOCK_NAME: &str = "lock";
 /// Bytes that a snapshot thread writes between two syncs. Small enough to delay a concurrent sync of the log by only
 /// a few milliseconds, and large enough to write at the speed of the device.
 const STEP_BYTES: u64 = 1 << 20;
@@ -45,6 +45,8 @@ const LOST_DATA: &[Errno] = &[
 /// A directory that is usually locked against other processes until this value and all its clones are dropped.
 ///
 /// The log and the snapshots share a directory. Each of their threads uses its own clone.
+///
+/// Syncs and changes of names fail once the directory is moved or replaced.
 #[derive(Clone, Debug)]
 pub struct FileDisk {
     directory: PathBuf,
@@ -54,33 +56,19 @@ pub struct FileDisk {
     block_bytes: u64,
     /// Whether files are opened read-only.
     only_reads: bool,
-    lock: Option<Arc<Lock>>,
+    lock: Option<Arc<FolderLock>>,
     /// Whether it is a subfolder, which is created with its first file. `handle` is then that of the data folder.
     is_subfolder: bool,
     /// Number of written bytes after which a sync follows automatically, if any.
     step: Option<u64>,
     /// Bytes written since the last sync.
     unsynced: u64,
-    /// From when a sync that needs no system call looks whether its file still exists.
+    /// From when a sync looks whether its file still exists.
     check_at: Time,
     check_interval: Span,
     /// The writer of whole blocks, if they bypass the page cache.
     #[cfg(target_os = "linux")]
     direct: Option<DirectWriter>,
-}
-
-/// A lock that keeps other processes out of a directory.
-///
-/// It is released explicitly: a child process inherits the file handle until it calls `exec`, and would keep the lock
-/// until then.
-#[derive(Debug)]
-struct Lock(File);
-
-impl Drop for Lock {
-    fn drop(&mut self) {
-        // If this fails, closing the handle releases the lock.
-        let _ = self.0.unlock();
-    }
 }
 
 /// An open file and its name, for error messages.
@@ -170,7 +158,7 @@ impl FileDisk {
     }
 
     /// Opens and locks a directory for reading. This also works on a read-only file system, for example after a
-    /// device error, and without write permission.
+    /// device error, and without write permission. It creates no file.
     pub(crate) fn open_to_read(directory: &Path) -> Result<Self, StartError> {
         Self::lock(directory, true)
     }
@@ -201,25 +189,34 @@ impl FileDisk {
         if !disk.handle.metadata().map_err(data)?.is_dir() {
             return Err(data(ErrorKind::NotADirectory.into()));
         }
-        let file = directory.join(LOCK_NAME);
-        let lock = match private::options().create(true).open(&file) {
-            Err(error) if only_reads && takes_no_writes(&error) => {
-                // Locking needs no write permission. Without a lock file no node has used the directory: lock the
-                // directory instead.
-                File::open(file).or_else(|_| disk.handle.try_clone())
-            }
-            lock => lock,
-        };
-        let lock = lock.map_err(data)?;
-        lock.try_lock().map_err(|error| match error {
-            fs::TryLockError::WouldBlock => StartError::InUse {
-                directory: directory.to_path_buf(),
-            },
-            fs::TryLockError::Error(error) => data(error),
-        })?;
+        let lock = FolderLock::take(directory, &disk.handle, only_reads)?;
         disk.only_reads = only_reads;
-        disk.lock = Some(Arc::new(Lock(lock)));
+        disk.lock = Some(Arc::new(lock));
         Ok(disk)
+    }
+
+    /// Returns what tells whether the directory still belongs to this process, if it is locked.
+    pub(crate) fn tenure(&self) -> Option<Arc<Tenure>> {
+        self.lock.as_ref().map(|lock| Arc::clone(&lock.0))
+    }
+
+    /// Fails if the files at the path of the directory may be those of another process.
+    fn verify_tenure(&self) -> Result<(), DiskError> {
+        match &self.lock {
+            Some(lock) if !self.only_reads => lock.0.verify(),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Returns the path for a new name, which the lock then knows as one of this process.
+    fn claim_name(&self, name: &str) -> Result<PathBuf, DiskError> {
+        self.verify_tenure()?;
+        if let Some(lock) = &self.lock
+            && !self.is_subfolder
+        {
+            lock.0.note_name(name);
+        }
+        Ok(self.directory.join(name))
     }
 
     /// Syncs the segments and the snapshots in the directory, and their names. Removes symbolic links at the names of
@@ -296,6 +293,7 @@ impl FileDisk {
 
     /// Removes this subfolder with its files, if it exists.
     pub(crate) fn remove_folder(&self) -> io::Result<()> {
+        self.verify_tenure().map_err(io::Error::other)?;
         match fs::remove_dir_all(&self.directory) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             removed => removed,
@@ -393,17 +391,6 @@ pub(crate) fn space_of(directory: &Path, segment_bytes: u64) -> Option<SpaceStat
     Some(space)
 }
 
-/// Returns whether an error means that the directory is not writable, as opposed to missing.
-fn takes_no_writes(error: &io::Error) -> bool {
-    let kinds = [
-        ErrorKind::ReadOnlyFilesystem,
-        ErrorKind::PermissionDenied,
-        ErrorKind::StorageFull,
-        ErrorKind::QuotaExceeded,
-    ];
-    kinds.contains(&error.kind())
-}
-
 /// Returns the largest of the page size, the physical block size of the device, and the block size of the file system.
 fn block_bytes(directory: &File) -> io::Result<u64> {
     let page = rustix::param::page_size() as u64;
@@ -461,6 +448,7 @@ impl Disk for FileDisk {
     type File = NamedFile;
 
     fn open(&mut self, name: &str) -> Result<NamedFile, DiskError> {
+        self.verify_tenure()?;
         let mut options = OpenOptions::new();
         options.read(true).write(!self.only_reads);
         let file = options.open(self.directory.join(name));
@@ -469,11 +457,12 @@ impl Disk for FileDisk {
     }
 
     fn create(&mut self, name: &str) -> Result<NamedFile, DiskError> {
+        let path = self.claim_name(name)?;
         if self.is_subfolder {
             let made = Self::create_directory(&self.directory);
             made.map_err(|error| failed("creating the folder of", name, &error))?;
         }
-        let file = private::create(&self.directory.join(name));
+        let file = private::create(&path);
         let file = file.map_err(|error| failed("creating", name, &error))?;
         Ok(NamedFile::new(file, name))
     }
@@ -560,7 +549,9 @@ impl Disk for FileDisk {
             // On macOS, this calls `F_FULLFSYNC`: there, `fsync` leaves the data in the cache of the device.
             file.file.sync_data().map_err(failed)?;
             file.is_dirty.store(false, Ordering::Relaxed);
-        } else if clock::now() < self.check_at {
+        }
+        self.verify_tenure()?;
+        if clock::now() < self.check_at {
             return Ok(());
         }
         self.check_at = clock::now() + self.check_interval;
@@ -572,11 +563,12 @@ impl Disk for FileDisk {
     }
 
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
-        fs::rename(self.directory.join(from), self.directory.join(to))
+        fs::rename(self.directory.join(from), self.claim_name(to)?)
             .map_err(|error| failed("renaming", from, &error))
     }
 
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
+        self.verify_tenure()?;
         fs::remove_file(self.directory.join(name)).map_err(|error| failed("removing", name, &error))
     }
 

@@ -172,18 +172,6 @@ fn a_folder_is_locked_until_the_last_clone_is_gone() {
     FileDisk::open(folder.path()).unwrap();
 }
 
-/// Regression: a program that created a folder and started a server in it sometimes got the error that the folder
-/// is in use. Another thread was starting a process, which briefly held a copy of the lock's handle.
-#[test]
-fn a_lock_inherited_by_a_child_process_is_released() {
-    let folder = tempfile::tempdir().unwrap();
-    let disk = FileDisk::open(folder.path()).unwrap();
-    let inherited = disk.lock.as_ref().unwrap().0.try_clone().unwrap();
-    drop(disk);
-    FileDisk::open(folder.path()).unwrap();
-    drop(inherited);
-}
-
 /// An operator with a full disk may well delete the file with this name.
 #[test]
 fn a_deleted_spare_is_replaced() {

@@ -5,6 +5,7 @@ pub(crate) mod abortable;
 mod direct;
 pub(crate) mod file;
 mod file_system;
+pub(crate) mod lock;
 pub(crate) mod memory;
 pub(crate) mod new_file;
 pub(crate) mod private;

@@ -5,7 +5,7 @@
 //!
 //! Invariant: while notes wait for space, the folder says so.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ use super::listing::{create_subfolder, files_in, next_numbered};
 use super::recordings::RecordError;
 use super::saved_recordings::{self, HISTORY};
 use crate::base::clock::{since_1970, span};
-use crate::storage::disk::file::LOCK_NAME;
+use crate::storage::disk::lock::{LOCK_NAME, is_in_use};
 use crate::storage::disk::private;
 
 /// The end of the names of files with notes.
@@ -241,8 +241,7 @@ pub(crate) fn attachment(data: &Path, number: usize, ending: &Ending) -> io::Res
 ///
 /// If the folder has no such files, or one cannot be read.
 pub fn collect_history(data: &Path) -> Result<Vec<Bytes>, RecordError> {
-    let lock = File::open(data.join(LOCK_NAME));
-    let is_running = lock.is_ok_and(|lock| lock.try_lock_shared().is_err());
+    let is_running = is_in_use(data);
     let failed = |error| RecordError::of(data, error);
     let mut notes = ending(data, is_running);
     if !is_running && is_original(data) {

@@ -1,6 +1,7 @@
 //! Administration of a stopped node through its data folder.
 //!
 //! Invariant: changes are made by the same code as on a running node, including the sync.
+//! Opening a log rewrites its end, so each request is first checked against a preview of the node.
 
 use std::path::Path;
 
@@ -13,7 +14,7 @@ use raft_core::{
 
 use crate::base::random::random;
 use crate::storage::disk::file::FileDisk;
-use crate::storage::folder::{open, recovery, saved_recordings};
+use crate::storage::folder::{open, open_to_read, recovery, saved_recordings};
 use crate::types::address::parse_address;
 use crate::types::error::{ClientError, StartError};
 use crate::types::membership::{Alone, Force};
@@ -86,18 +87,23 @@ pub fn solo_stopped_at(
 ) -> Result<(Alone, Option<String>), StoppedError> {
     let parse = |text| parse_address(text).map_err(|error| ClientError::address(text, error));
     let address = address.map(parse).transpose()?;
+    let previewed = preview(data)?;
+    force.check(Admin::check_solo(&previewed.status()))?;
+    let solo = Input::Solo {
+        request: RequestId(1),
+        expect: expect.unwrap_or(previewed.status().identity.cluster),
+        cluster: ClusterId(random().map_err(StartError::from)?),
+        store: StorageId(random().map_err(StartError::from)?),
+    };
+    rehearse(previewed, solo.clone())?;
+
     // The other nodes may have had later leaders, whose fencing tokens this node does not know.
     let mut stopped = Stopped::open(data, raft_core::wal::RESTORE_TERM_STEP)?;
     force.check(Admin::check_solo(&stopped.node.status()))?;
     // All durable entries of an only voter are committed.
     let only_voter = Admin::check_solo(&stopped.node.status()).is_ok();
     let identity = stopped.node.status().identity;
-    let outcome = stopped.run(Input::Solo {
-        request: RequestId(1),
-        expect: expect.unwrap_or(identity.cluster),
-        cluster: ClusterId(random().map_err(StartError::from)?),
-        store: StorageId(random().map_err(StartError::from)?),
-    })?;
+    let outcome = stopped.run(solo)?;
     let Outcome::Alone { committed, last } = outcome else {
         return Err(refused(outcome));
     };
@@ -183,6 +189,7 @@ fn refused(outcome: Outcome) -> StoppedError {
 ///
 /// If the folder is in use or unreadable, or if the node is a member according to its log and the call is not forced.
 pub fn reset_stopped(data: &Path, force: Force) -> Result<Identity, StoppedError> {
+    force.check(Admin::check_reset(&preview(data)?.status()))?;
     let (mut wal, restored) = recover(data, open(data)?)?;
     let node = Node::new(Time(0), Options::default(), restored)?;
     force.check(Admin::check_reset(&node.status()))?;
@@ -191,6 +198,25 @@ pub fn reset_stopped(data: &Path, force: Force) -> Result<Identity, StoppedError
     let emptied = wal.identity();
     wal.close()?;
     Ok(emptied)
+}
+
+/// Returns the node of a folder without changing any file.
+fn preview(data: &Path) -> Result<Node, StoppedError> {
+    let restored = Wal::peek_state(&mut open_to_read(data)?, WalOptions::default());
+    let restored = restored.map_err(|error| recovery(data, error))?;
+    Ok(Node::new(Time(0), Options::default(), restored)?)
+}
+
+/// Fails if the preview of a node rejects a request. Its other actions are dropped.
+fn rehearse(mut node: Node, input: Input) -> Result<(), StoppedError> {
+    for action in node.step(Event { at: Time(0), input }) {
+        if let Action::Resolve { outcome, .. } = action
+            && matches!(outcome, Outcome::Rejected(_))
+        {
+            return Err(refused(outcome));
+        }
+    }
+    Ok(())
 }
 
 fn recover(data: &Path, disk: FileDisk) -> Result<(Wal<FileDisk>, Restored), StartError> {

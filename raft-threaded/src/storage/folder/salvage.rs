@@ -88,6 +88,8 @@ pub(crate) struct Target<'a> {
     pub(crate) begun: PathBuf,
     /// Whether the target folder was created here. It is removed again unless it is filled.
     is_made: bool,
+    /// Keeps a node or a second attempt out of the target folder.
+    _lock: FileDisk,
 }
 
 impl<'a> Target<'a> {
@@ -96,6 +98,10 @@ impl<'a> Target<'a> {
         if !is_made {
             check_unused(folder)?;
         }
+        FileDisk::create_directory(folder).map_err(|error| StartError::data(folder, error))?;
+        let lock = FileDisk::open_to_read(folder)?;
+        // Another process may have filled the folder before it was locked.
+        check_unused(folder)?;
         let begun = folder.join(SALVAGING);
         // Remove the remains of an interrupted attempt.
         if let Err(error) = fs::remove_dir_all(&begun)
@@ -107,6 +113,7 @@ impl<'a> Target<'a> {
             folder,
             begun,
             is_made,
+            _lock: lock,
         };
         let made = FileDisk::create_directory(&target.begun);
         made.map_err(|error| StartError::data(folder, error))?;

@@ -1,0 +1,222 @@
+//! The lock of a data folder, when an operator deletes, replaces or moves things.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use raft_core::wal::{Disk, DiskError};
+use raft_core::{ClusterId, NodeId};
+use raft_threaded::kv::KvStore;
+use raft_threaded::{FileDisk, Force, Host, HostOptions, StartError};
+
+use crate::support::{Client, Cluster, Value, check, done, free_port, run, set};
+
+/// Returns the files of a folder, with the times of their last changes.
+fn files(folder: &Path) -> BTreeMap<PathBuf, SystemTime> {
+    let entries = fs::read_dir(folder).unwrap().flatten();
+    entries
+        .map(|entry| (entry.path(), entry.metadata().unwrap().modified().unwrap()))
+        .collect()
+}
+
+/// Locks a folder as releases up to 0.1.1 do. Returns the handles that they keep, if it is free.
+fn lock_as_older_release(data: &Path) -> Option<[File; 2]> {
+    let file = File::create(data.join("lock")).unwrap();
+    file.try_lock().ok()?;
+    Some([file, File::open(data).unwrap()])
+}
+
+/// Checks that each command finds a folder in use.
+fn check_all_refused(data: &Path) {
+    let new = data.with_file_name("new");
+    let ports = format!(
+        "--peer-addr 127.0.0.1:{} --client-addr 127.0.0.1:{}",
+        free_port(),
+        free_port()
+    );
+    for command in [
+        &format!("serve {ports} --data"),
+        &format!("serve {ports} --join --id 1 --data"),
+        &format!("wal salvage --id 1 --to {}", new.display()),
+        "wal verify",
+        "wal dump",
+        "solo --force --data",
+        "reset --force --data",
+    ] {
+        let words: Vec<&str> = command.split(' ').chain(data.to_str()).collect();
+        let ran = run(&words);
+        assert!(
+            !ran.success && ran.err.contains("is in use"),
+            "{command}: {}",
+            ran.err
+        );
+    }
+    assert!(!new.exists());
+}
+
+/// Regression: after `lock` was deleted, a second process opened the log. The node went on
+/// acknowledging writes, and its next start dropped all of them.
+#[test]
+fn a_folder_stays_locked_if_its_lock_file_is_deleted_or_replaced() {
+    let mut cluster = Cluster::started(1);
+    let data = cluster.nodes[0].data.clone();
+    assert!(lock_as_older_release(&data).is_none());
+    fs::remove_file(data.join("lock")).unwrap();
+    check_all_refused(&data);
+    set(&cluster, 0, "deleted");
+    assert!(!data.join("lock").exists());
+
+    fs::write(data.join("lock"), "").unwrap();
+    check_all_refused(&data);
+    set(&cluster, 0, "replaced");
+    assert!(lock_as_older_release(&data).is_none());
+    cluster.nodes[0].stop();
+    cluster.start_all();
+    check(&cluster, 0, "deleted");
+    check(&cluster, 0, "replaced");
+}
+
+#[test]
+fn the_folder_of_a_host_stays_locked_without_its_lock_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let data = folder.path().join("host");
+    raft_threaded::init_host(NodeId(1), ClusterId(1), &data).unwrap();
+    let address = format!("127.0.0.1:{}", free_port());
+    let mut options = HostOptions::new(
+        data.clone(),
+        address.parse().unwrap(),
+        [(NodeId(1), address)],
+    );
+    options.log.segment_bytes = 1 << 20;
+    let start = || Host::<KvStore>::start(options.clone(), |_| None);
+    let _host = start().unwrap();
+    fs::remove_file(data.join("lock")).unwrap();
+    for refused in [start().map(drop), raft_threaded::inspect_host(&data, drop)] {
+        assert!(matches!(refused, Err(StartError::InUse { .. })));
+    }
+    assert!(!data.join("lock").exists());
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn an_older_release_keeps_its_folder_with_and_without_its_lock_file() {
+    let cluster = Cluster::new(1);
+    let data = &cluster.nodes[0].data;
+    let _older = lock_as_older_release(data).unwrap();
+    check_all_refused(data);
+    fs::remove_file(data.join("lock")).unwrap();
+    let before = files(data);
+    check_all_refused(data);
+    assert_eq!(files(data), before);
+}
+
+#[test]
+fn no_sync_succeeds_after_an_older_release_has_opened_the_log() {
+    for has_ended in [false, true] {
+        let folder = tempfile::tempdir().unwrap();
+        let mut disk = FileDisk::open(folder.path()).unwrap();
+        fs::remove_file(folder.path().join("lock")).unwrap();
+        let file = disk.create("spare").unwrap();
+        disk.rename("spare", "01.wal").unwrap();
+        disk.sync(&file).unwrap();
+
+        let [older, _] = lock_as_older_release(folder.path()).unwrap();
+        if has_ended {
+            fs::write(folder.path().join("02.wal"), "").unwrap();
+            older.unlock().unwrap();
+        }
+        let said = disk.sync(&file).unwrap_err().to_string();
+        assert!(said.contains("another process has opened"), "{said}");
+        older.unlock().unwrap();
+        disk.sync(&file).unwrap_err();
+        disk.rename("01.wal", "02.wal").unwrap_err();
+    }
+}
+
+/// The node went on in the segment that was moved away, and its next start lacked those writes.
+#[test]
+fn a_node_stops_when_another_folder_takes_the_place_of_its_own() {
+    for is_idle in [false, true] {
+        let mut cluster = Cluster::started(1);
+        set(&cluster, 0, "kept");
+        let moved = cluster.folder.path().join("moved");
+        let node = &mut cluster.nodes[0];
+        let mut client = Client::connect(node.client).unwrap();
+        fs::rename(&node.data, &moved).unwrap();
+        fs::create_dir(&node.data).unwrap();
+        if !is_idle {
+            assert_ne!(client.call(&["SET", "lost", "1"]).ok(), Some(Value::ok()));
+        }
+        assert!(!node.end().success());
+        assert!(node.log().contains("deleted or moved"), "{}", node.log());
+        node.data = moved;
+        cluster.start_all();
+        check(&cluster, 0, "kept");
+    }
+}
+
+#[test]
+fn the_files_of_a_folder_that_has_taken_the_place_are_left_alone() {
+    let folder = tempfile::tempdir().unwrap();
+    let [data, moved] = ["data", "moved"].map(|name| folder.path().join(name));
+    fs::create_dir(&data).unwrap();
+    let mut disk = FileDisk::open(&data).unwrap();
+    fs::rename(&data, &moved).unwrap();
+    fs::create_dir(&data).unwrap();
+    fs::hard_link(moved.join("lock"), data.join("lock")).unwrap();
+    fs::write(data.join("spare"), "other").unwrap();
+    for result in [
+        disk.open("spare").map(drop),
+        disk.create("spare").map(drop),
+        disk.rename("spare", "01.wal"),
+        disk.remove("spare"),
+    ] {
+        assert!(matches!(result, Err(DiskError::NotFound { .. })));
+    }
+    assert_eq!(fs::read(data.join("spare")).unwrap(), b"other");
+}
+
+/// A refused `solo` or `reset` rewrote the end of the log, and each reader created a lock file.
+#[test]
+fn readers_and_refused_commands_change_no_file() {
+    let cluster = Cluster::new(3);
+    let data = &cluster.nodes[0].data;
+    fs::remove_file(data.join("lock")).unwrap();
+    let before = files(data);
+    done(&["wal", "verify", data.to_str().unwrap()]);
+    raft_threaded::solo_stopped(data, None, Force::No).unwrap_err();
+    raft_threaded::solo_stopped(data, Some(ClusterId(1)), Force::Yes).unwrap_err();
+    raft_threaded::reset_stopped(data, Force::No).unwrap_err();
+    raft_threaded::init_joiner(NodeId(1), data).unwrap_err();
+    assert_eq!(files(data), before);
+}
+
+/// A node could start in the target of a restore, and a second restore removed the first's files.
+#[test]
+fn the_target_of_a_restore_is_locked() {
+    let cluster = Cluster::started(1);
+    set(&cluster, 0, "kept");
+    let [backup, data] = ["backup", "restored"].map(|name| cluster.folder.path().join(name));
+    done(&[
+        "backup",
+        "--to",
+        &cluster.nodes[0].to(),
+        backup.to_str().unwrap(),
+    ]);
+    let node = (NodeId(1), "127.0.0.1:1");
+    let mut errors = Vec::new();
+    let restored = raft_threaded::restore_backup_with(&backup, node, &data, |_, _, _| {
+        let joined = raft_threaded::init_joiner(NodeId(2), &data);
+        errors.push(joined.unwrap_err().to_string());
+        let second = raft_threaded::restore_backup(&backup, node, &data);
+        errors.push(second.unwrap_err().to_string());
+        Ok(())
+    });
+    restored.unwrap();
+    assert!(!errors.is_empty());
+    assert!(
+        errors.iter().all(|error| error.contains("is in use")),
+        "{errors:?}"
+    );
+}
