@@ -196,11 +196,13 @@ pub enum Rejection {
         limit: u64,
     },
     /// The disk of the leader is full, or those of so many voters that no majority can store the command.
-    #[error("the disk of the leader, or of too many voters, is full; free space there")]
+    #[error(
+        "the disk of the leader, or of too many voters, is full; free space there, or lift the limit that its status names"
+    )]
     StorageFull,
     /// The disk of the node that received the request is full, and cannot store the entry that the result depends on.
     #[error(
-        "the disk of the node that received the request is full; free space there, or send the request to another node"
+        "the disk of the node that received the request is full; free space there or lift the limit that its status names, or send the request to another node"
     )]
     OwnStorageFull,
     /// No majority confirmed the read in time, or a slow disk delayed this node.
@@ -258,7 +260,9 @@ pub enum TransferRefusal {
     #[error("no other voter has responded recently and is fit to lead")]
     NobodyElse,
     /// The target's disk is full, and the leader's is not.
-    #[error("the disk of node {0} is full; free space there, or name another node")]
+    #[error(
+        "the disk of node {0} is full; free space there or lift the limit that its status names, or name another node"
+    )]
     DiskFull(NodeId),
     /// The target's disk stalls, and the leader's does not.
     #[error("the disk of node {0} stalls; name another node, or try again when it is healthy")]

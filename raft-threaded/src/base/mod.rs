@@ -2,6 +2,7 @@
 
 pub(crate) mod advice;
 pub(crate) mod clock;
+pub(crate) mod disk_limit;
 #[cfg(test)]
 pub(crate) mod fixtures;
 pub(crate) mod inbox;

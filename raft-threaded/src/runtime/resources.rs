@@ -11,6 +11,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use tracing::warn;
 
 use crate::base::clock;
+use crate::base::disk_limit::DiskLimit;
 use crate::base::inbox::Outlet;
 use crate::base::mutex::lock;
 use crate::base::process::{memory_bytes, memory_limit_bytes};
@@ -37,6 +38,7 @@ const SEGMENTS_MIN: u64 = 4;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Measured {
     pub(crate) space: Option<SpaceStatus>,
+    pub(crate) disk_limit: Option<DiskLimit>,
     /// The space that the groups of a host take.
     pub(crate) usage: Option<Usage>,
     pub(crate) memory_bytes: Option<u64>,
@@ -63,6 +65,8 @@ struct Watch {
     expiry: Expiry,
     /// Whether the disk was reported as almost full at the last measurement.
     almost_full: bool,
+    /// The limit of the disk at the last measurement.
+    disk_limit: Option<DiskLimit>,
     /// Whether the last measurement found enough space.
     had_space: bool,
     /// The last reason why other nodes accepted no new connections.
@@ -88,6 +92,7 @@ impl Watch {
         let recordings = Cause::BrokenPromise.files(&self.data);
         let measured = Measured {
             space,
+            disk_limit: self.measure_disk_limit(),
             usage,
             memory_bytes: memory_bytes(),
             memory_limit_bytes: memory_limit_bytes(),
@@ -102,6 +107,18 @@ impl Watch {
             self.warn_of_certificates(certificates);
         }
         measured
+    }
+
+    /// Returns the limit other than space that the disk has reached, and warns if it is new.
+    fn measure_disk_limit(&mut self) -> Option<DiskLimit> {
+        let limit = DiskLimit::of_inodes(&self.data).or_else(|| DiskLimit::recent(&self.data));
+        if limit != self.disk_limit
+            && let Some(limit) = limit
+        {
+            warn!("the disk of this node has reached a limit: {limit}");
+        }
+        self.disk_limit = limit;
+        limit
     }
 
     /// Warns of certificates that expire, and once of each new reason why other nodes accept no new connections.
@@ -181,6 +198,7 @@ impl Watch {
 /// The latest measurement. By default, nothing is measured.
 #[derive(Debug, Default)]
 pub(crate) struct Resources {
+    data: Option<PathBuf>,
     segment_bytes: u64,
     latest: Arc<Mutex<Measured>>,
     /// Ends the thread when it is dropped.
@@ -210,6 +228,7 @@ impl Resources {
             reconnection: Reconnection::default(),
             expiry: Expiry::default(),
             almost_full: false,
+            disk_limit: None,
             had_space: false,
             isolation: None,
         };
@@ -229,6 +248,7 @@ impl Resources {
             warn!(%error, "cannot start a thread: disk space, memory and certificates are reported as of now");
         }
         Self {
+            data: Some(disk.path().to_path_buf()),
             segment_bytes,
             latest,
             _in_use: Some(in_use),
@@ -259,6 +279,9 @@ impl Resources {
     /// them are missing.
     pub(crate) fn latest(&self, needed_bytes: Option<u64>) -> Measured {
         let mut latest = lock(&self.latest).clone();
+        // A write may have been refused since the measurement.
+        let refused = self.data.as_deref().and_then(DiskLimit::recent);
+        latest.disk_limit = refused.or(latest.disk_limit);
         if let Some(space) = &mut latest.space {
             space.missing_bytes = needed_bytes.unwrap_or(0).saturating_sub(space.free_bytes);
         }

@@ -9,6 +9,7 @@ use raft_core::wal::{DiskError, RecoveryError, SnapshotError};
 use raft_core::{ClusterId, HaltReason, Index, NodeId, Rejection, RestoreError};
 
 use crate::base::advice::Advised;
+use crate::base::disk_limit::{DiskLimit, explained};
 use crate::base::random::NoRandomness;
 use crate::base::serving::WOULD_DEADLOCK;
 use crate::types::address::InvalidAddress;
@@ -80,11 +81,8 @@ pub enum StartError {
         /// The folder.
         directory: PathBuf,
     },
-    /// The disk is full.
-    #[error(
-        "no space left for the log in {directory}: each start writes a small record. No data is lost: free some \
-         space and start again"
-    )]
+    /// The disk is full: it lacks space or inodes, or a quota is used up.
+    #[error("{}", no_room(directory))]
     NoRoom {
         /// The folder.
         directory: PathBuf,
@@ -188,8 +186,21 @@ impl StartError {
     }
 
     pub(crate) fn data(directory: &Path, error: io::Error) -> Self {
+        let error = explained(error, directory);
         let directory = directory.to_path_buf();
         Self::Data { directory, error }
+    }
+}
+
+fn no_room(directory: &Path) -> String {
+    let limit = DiskLimit::recent(directory);
+    let directory = directory.display();
+    match limit {
+        Some(limit) => format!("cannot write the log in {directory}: {limit}. No data is lost"),
+        None => format!(
+            "no space left for the log in {directory}: each start writes a small record. No data is \
+             lost: free some space and start again"
+        ),
     }
 }
 

@@ -68,6 +68,9 @@ pub struct HostStatus {
     /// The space on the disk, measured within the last seconds; unknown on a file system that reports no size.
     /// `almost_full` is set earlier than on a server, see [the guide](crate::guide::hosts#disk-space).
     pub space: Option<SpaceStatus>,
+    /// The limit other than free space that the disk has reached within the last seconds, with its
+    /// remedy: no free inodes, or a disk quota.
+    pub disk_limit: Option<String>,
     /// The certificates, if connections are encrypted.
     pub certificates: Option<CertificateStatus>,
 }

@@ -170,6 +170,9 @@ pub struct NodeStatus {
     pub snapshot: Option<EntryId>,
     /// The state of the log's disk.
     pub disk: DiskHealth,
+    /// The limit other than free space that the disk has reached within the last seconds, with its
+    /// remedy: no free inodes, or a disk quota.
+    pub disk_limit: Option<String>,
     /// The reason why the node halted, if it has.
     pub halted: Option<HaltReason>,
     /// The latest version of commands that this program knows.

@@ -20,6 +20,7 @@ mod crowds;
 mod deleted;
 mod deploy;
 mod detached;
+mod disk_limits;
 mod expiry;
 mod folders;
 mod init;

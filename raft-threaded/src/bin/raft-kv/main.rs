@@ -218,6 +218,8 @@ fn main() -> ExitCode {
         return raft_threaded::kv::run_script_worker();
     }
     raft_threaded::kv::name_commands();
+    // With a handler, a write beyond `ulimit -f` returns an error instead of ending the process.
+    let _ = signal_hook::flag::register(signal_hook::consts::SIGXFSZ, std::sync::Arc::default());
     let verb = match Arguments::try_parse() {
         Ok(arguments) => arguments.verb,
         Err(usage) if usage.use_stderr() => usage.exit(),

@@ -3,6 +3,7 @@
 use raft_core::replica::{RequestError, Serial};
 use raft_core::{ChangeRefusal, Rejection, TransferRefusal};
 
+use crate::base::disk_limit::DiskLimit;
 use crate::kv::resp::Reply;
 use crate::kv::store::{KvReply, VALUE_BYTES_MAX};
 use crate::types::error::ClientError;
@@ -18,6 +19,9 @@ pub(super) fn too_long(bytes: u64, limit: u64) -> Reply {
         "ERR {what} of {bytes} bytes exceeds the limit of {limit} bytes"
     ))
 }
+
+/// The beginning of the errors for a full disk. The rest depends on the cause and the release.
+pub(super) const FULL_DISK: &str = "MISCONF the disk of";
 
 /// Returns the error for a request without a reply. Its first word tells the client whether to retry.
 fn explain(error: &RequestError) -> String {
@@ -57,6 +61,13 @@ fn explain(error: &RequestError) -> String {
         | RequestError::SequencePassed { .. }
         | RequestError::WindowFull { .. } => "ERR",
     };
+    if matches!(
+        error,
+        RequestError::Rejected(Rejection::StorageFull | Rejection::OwnStorageFull)
+    ) && let Some(limit) = DiskLimit::recent_in_process()
+    {
+        return format!("{FULL_DISK} the node that received the request is full: {limit}");
+    }
     let sentence = error.to_string();
     // The first word says so already.
     let sentence = sentence.strip_prefix("busy: ").unwrap_or(&sentence);

@@ -53,6 +53,7 @@ impl<S: SendMachine> Replicas<S> {
             log_almost_full: usage.is_some_and(Usage::is_log_almost_full),
             snapshot_bytes: usage.and_then(|usage| usage.snapshot_bytes),
             space: measured.space,
+            disk_limit: measured.disk_limit.map(|limit| limit.to_string()),
             certificates: measured.certificates,
             ..HostStatus::default()
         }

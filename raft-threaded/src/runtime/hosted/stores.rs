@@ -29,6 +29,7 @@ use raft_core::{
 use super::call_budget::CallDebt;
 use super::{Callback, DeletionHook, Entry, Listed, Replicas, Step};
 use crate::base::clock;
+use crate::base::disk_limit::DiskLimit;
 use crate::base::mutex::lock;
 use crate::runtime::group::requests::discard;
 use crate::runtime::group::{SendMachine, id_of};
@@ -401,8 +402,13 @@ impl<S: SendMachine> Replicas<S> {
         let is_disk_full = matches!(reason, NotCreated::DiskFull);
         let cause = match reason {
             NotCreated::DiskFull => {
-                let data = self.setup.disk.path().display();
-                format!("the disk of the data folder {data} is full")
+                let data = self.setup.disk.path();
+                let limit =
+                    DiskLimit::recent(data).map_or(String::new(), |limit| format!(": {limit}"));
+                format!(
+                    "the disk of the data folder {} is full{limit}",
+                    data.display()
+                )
             }
             NotCreated::Failed(cause) => cause,
         };

@@ -160,7 +160,7 @@ fn words(alert: &Alert, own: Member, disk: DiskHealth) -> String {
         ),
         // A full disk also delays writes, but needs different advice than a slow one.
         Alert::DiskStalled if disk == DiskHealth::Full => format!(
-            "the disk of this node, node {node}, is full: a write to the log waits for space; free space in its data folder"
+            "the disk of this node, node {node}, is full: a write to the log waits for space; free space in its data folder, or lift the limit that its status names"
         ),
         Alert::DiskStalled => format!(
             "the disk stalls: a write to the log takes too long; check the disk of this node, node {node}; if it leads, it \

@@ -176,7 +176,7 @@ impl Audit {
         };
         let status = &view.status;
         if status.full_disks().any(|member| member.node == *node) {
-            let advice = "its disk is full; free space there, or use a larger one";
+            let advice = "its disk is full; free space there or lift the limit that its status names, or use a larger one";
             return Some(format!("{refusal}: {advice}"));
         }
         let troubles = troubles(status, view.transport, view.now);

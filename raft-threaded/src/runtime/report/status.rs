@@ -56,6 +56,7 @@ impl<'a, S: StateMachine> From<&'a Replica<S>> for ReplicaStatus<'a> {
             last_term: status.last.term,
             snapshot: status.snapshot,
             disk: status.disk,
+            disk_limit: None,
             halted: status.halted,
             commands_version: replica.known_versions().commands,
             agreed_version: replica.agreed_version(),
@@ -152,6 +153,7 @@ impl Reporter {
             node: NodeStatus {
                 lost_snapshot: lost_snapshot.map(|lost| lost.error.to_string()),
                 less_room: served.less_room,
+                disk_limit: measured.disk_limit.map(|limit| limit.to_string()),
                 ..replica.node
             },
             id: status.identity.member.node.0,

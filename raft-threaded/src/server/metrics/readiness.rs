@@ -151,6 +151,9 @@ fn why_receiving(status: &ServerStatus) -> Option<String> {
 }
 
 fn why_full(status: &ServerStatus) -> String {
+    if let Some(limit) = &status.node.disk_limit {
+        return format!("the disk is full: {limit}");
+    }
     let missing = status.space.map_or(0, |space| space.missing_bytes);
     match missing.div_ceil(1 << 20) {
         0 => "the disk is full".to_string(),

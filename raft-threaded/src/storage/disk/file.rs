@@ -17,6 +17,7 @@ use rustix::io::Errno;
 use tracing::info;
 
 use crate::base::clock;
+use crate::base::disk_limit::DiskLimit;
 #[cfg(target_os = "linux")]
 use crate::storage::disk::direct::{DirectWriter, Mode, Written};
 use crate::storage::disk::file_system::{Capacity, overwritten_block};
@@ -329,6 +330,35 @@ impl FileDisk {
         file.buffered()?.write_all_at(bytes, offset).map(|()| false)
     }
 
+    /// Converts an error of the system, and names the limit that has caused it.
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "a log treats all other kinds of errors alike"
+    )]
+    fn failed(&self, operation: &'static str, name: &str, error: &io::Error) -> DiskError {
+        let name = name.to_string();
+        let limit = DiskLimit::behind(error, &self.directory);
+        match error.kind() {
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
+                if let Some(lock) = &self.lock {
+                    DiskLimit::remember(lock.0.directory(), limit);
+                }
+                // The variant has no other field for the cause.
+                let cause = limit.map(|limit| format!(" [{limit}]"));
+                DiskError::Full {
+                    name: name + &cause.unwrap_or_default(),
+                }
+            }
+            ErrorKind::NotFound => DiskError::NotFound { name },
+            _ => DiskError::Failed {
+                operation,
+                name,
+                message: limit
+                    .map_or_else(|| error.to_string(), |limit| format!("{error}: {limit}")),
+            },
+        }
+    }
+
     /// Syncs after each step, if steps are enabled.
     fn pace(&mut self, file: &NamedFile, written: usize) -> Result<(), DiskError> {
         self.unsynced = self.unsynced.saturating_add(written as u64);
@@ -427,23 +457,6 @@ fn list(directory: &Path) -> io::Result<Vec<String>> {
     others.collect()
 }
 
-#[expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "a log treats all other kinds of errors alike"
-)]
-fn failed(operation: &'static str, name: &str, error: &io::Error) -> DiskError {
-    let name = name.to_string();
-    match error.kind() {
-        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => DiskError::Full { name },
-        ErrorKind::NotFound => DiskError::NotFound { name },
-        _ => DiskError::Failed {
-            operation,
-            name,
-            message: error.to_string(),
-        },
-    }
-}
-
 impl Disk for FileDisk {
     type File = NamedFile;
 
@@ -452,7 +465,7 @@ impl Disk for FileDisk {
         let mut options = OpenOptions::new();
         options.read(true).write(!self.only_reads);
         let file = options.open(self.directory.join(name));
-        let file = file.map_err(|error| failed("opening", name, &error))?;
+        let file = file.map_err(|error| self.failed("opening", name, &error))?;
         Ok(NamedFile::new(file, name))
     }
 
@@ -460,16 +473,16 @@ impl Disk for FileDisk {
         let path = self.claim_name(name)?;
         if self.is_subfolder {
             let made = Self::create_directory(&self.directory);
-            made.map_err(|error| failed("creating the folder of", name, &error))?;
+            made.map_err(|error| self.failed("creating the folder of", name, &error))?;
         }
         let file = private::create(&path);
-        let file = file.map_err(|error| failed("creating", name, &error))?;
+        let file = file.map_err(|error| self.failed("creating", name, &error))?;
         Ok(NamedFile::new(file, name))
     }
 
     fn length(&mut self, file: &NamedFile) -> Result<u64, DiskError> {
         let length = file.file.metadata().map(|metadata| metadata.len());
-        length.map_err(|error| failed("reading the length of", &file.name(), &error))
+        length.map_err(|error| self.failed("reading the length of", &file.name(), &error))
     }
 
     fn read_at(
@@ -488,7 +501,7 @@ impl Disk for FileDisk {
                 Ok(0) => break,
                 Ok(count) => filled += count,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return Err(failed("reading", &file.name(), &error)),
+                Err(error) => return Err(self.failed("reading", &file.name(), &error)),
             }
         }
         Ok(filled)
@@ -509,7 +522,7 @@ impl Disk for FileDisk {
         }
         let is_clean = !file.is_dirty.swap(true, Ordering::Relaxed);
         let is_synced = self.write(file, offset, bytes, is_clean);
-        let is_synced = is_synced.map_err(|error| failed("writing", &file.name(), &error))?;
+        let is_synced = is_synced.map_err(|error| self.failed("writing", &file.name(), &error))?;
         file.is_dirty.store(!is_synced, Ordering::Relaxed);
         self.pace(file, bytes.len())
     }
@@ -544,7 +557,7 @@ impl Disk for FileDisk {
 
     fn sync(&mut self, file: &NamedFile) -> Result<(), DiskError> {
         self.unsynced = 0;
-        let failed = |error| failed("syncing", &file.name(), &error);
+        let failed = |error| self.failed("syncing", &file.name(), &error);
         if file.is_dirty.load(Ordering::Relaxed) {
             // On macOS, this calls `F_FULLFSYNC`: there, `fsync` leaves the data in the cache of the device.
             file.file.sync_data().map_err(failed)?;
@@ -554,22 +567,23 @@ impl Disk for FileDisk {
         if clock::now() < self.check_at {
             return Ok(());
         }
-        self.check_at = clock::now() + self.check_interval;
         if file.is_deleted().map_err(failed)? {
             // The file was deleted, and its data ends with this process.
             return Err(DiskError::NotFound { name: file.name() });
         }
+        self.check_at = clock::now() + self.check_interval;
         Ok(())
     }
 
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
         fs::rename(self.directory.join(from), self.claim_name(to)?)
-            .map_err(|error| failed("renaming", from, &error))
+            .map_err(|error| self.failed("renaming", from, &error))
     }
 
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
         self.verify_tenure()?;
-        fs::remove_file(self.directory.join(name)).map_err(|error| failed("removing", name, &error))
+        fs::remove_file(self.directory.join(name))
+            .map_err(|error| self.failed("removing", name, &error))
     }
 
     fn list(&mut self) -> Result<Vec<String>, DiskError> {
@@ -577,7 +591,7 @@ impl Disk for FileDisk {
             Err(error) if self.is_subfolder && error.kind() == ErrorKind::NotFound => {
                 Ok(Vec::new())
             }
-            names => names.map_err(|error| failed("listing", "the directory", &error)),
+            names => names.map_err(|error| self.failed("listing", "the directory", &error)),
         }
     }
 

@@ -243,7 +243,7 @@ fn only_errors_of_the_medium_make_a_record_unreadable() {
     let folder = tempfile::tempdir().unwrap();
     let disk = FileDisk::open(folder.path()).unwrap();
     let is_unreadable =
-        |operation, errno: Errno| disk.is_unreadable(&failed(operation, "a", &errno.into()));
+        |operation, errno: Errno| disk.is_unreadable(&disk.failed(operation, "a", &errno.into()));
     assert!(is_unreadable("reading", Errno::IO));
     assert!(!is_unreadable("opening", Errno::IO));
     for errno in [
@@ -255,6 +255,24 @@ fn only_errors_of_the_medium_make_a_record_unreadable() {
         Errno::TIMEDOUT,
     ] {
         assert!(!is_unreadable("reading", errno), "{errno}");
+    }
+}
+
+/// A real quota needs privileges.
+#[test]
+fn a_used_up_quota_is_a_full_disk_that_names_the_quota() {
+    let folder = tempfile::tempdir().unwrap();
+    let disk = FileDisk::open(folder.path()).unwrap().subfolder("7");
+    for (errno, is_quota) in [(Errno::DQUOT, true), (Errno::NOSPC, false)] {
+        let error = disk.failed("writing", "spare", &errno.into());
+        assert!(matches!(error, DiskError::Full { .. }));
+        let directory = folder.path().to_path_buf();
+        for said in [
+            error.to_string(),
+            StartError::NoRoom { directory }.to_string(),
+        ] {
+            assert_eq!(said.contains("disk quota"), is_quota, "{said}");
+        }
     }
 }
 

@@ -150,6 +150,11 @@ impl Drop for FolderLock {
 }
 
 impl Tenure {
+    /// Returns the data folder.
+    pub(super) fn directory(&self) -> &Path {
+        &self.directory
+    }
+
     /// Fails if this process must no longer write to the folder. While the lock file is in its
     /// place, this takes one system call.
     pub(crate) fn verify(&self) -> Result<(), DiskError> {

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
+use crate::base::disk_limit::explained;
 use crate::storage::disk::private;
 
 /// A file that is being written. If it is dropped before [`NewFile::publish`], nothing is left of it.
@@ -36,7 +37,7 @@ impl<'a> NewFile<'a> {
                 is_named: false,
             });
         }
-        Self::named(to)
+        Self::named(to).map_err(|error| explained(error, to))
     }
 
     /// Begins a file under a temporary name that nobody can predict.
@@ -55,7 +56,8 @@ impl<'a> NewFile<'a> {
     /// Writes the next bytes to the device. One sync for all of a large file would delay the log of a node on the same
     /// disk.
     pub(crate) fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.file.write_all(bytes)?;
+        let written = self.file.write_all(bytes);
+        written.map_err(|error| explained(error, self.to))?;
         self.file.sync_data()
     }
 

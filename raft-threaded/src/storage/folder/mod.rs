@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use raft_core::wal::{self, DiskError, InspectedFile, RecoveryError, Wal};
 use raft_core::{ClusterId, Configuration, Identity, Member, NodeId};
 
+use crate::base::disk_limit::DiskLimit;
 use crate::base::random::random;
 use crate::storage::disk::file::FileDisk;
 use crate::storage::disk::private;
@@ -214,6 +215,10 @@ pub(crate) fn open(directory: &Path) -> Result<FileDisk, StartError> {
     let disk = FileDisk::open(directory)?;
     if let Some(warning) = private::warning(directory) {
         tracing::warn!("{warning}");
+    }
+    // The signal for a larger file ends most programs without a message.
+    if let Some(limit) = DiskLimit::of_file_size() {
+        tracing::warn!("a large segment or snapshot would fail: {limit}");
     }
     let synced = disk.sync_files();
     synced.map_err(|error| StartError::data(directory, error))?;

@@ -349,6 +349,11 @@ pub(super) fn disk_state(status: &Value) -> Option<&str> {
 /// Describes a problem of the disk and its remedy; returns nothing for a healthy disk.
 fn disk_trouble(status: &Value) -> Option<String> {
     let disk = disk_state(status)?;
+    match (disk, status["disk_limit"].as_str()) {
+        ("full", Some(limit)) => return Some(format!("full: {limit}")),
+        ("healthy" | ALMOST_FULL, Some(limit)) => return Some(format!("{ALMOST_FULL}: {limit}")),
+        _ => {}
+    }
     let helps = match disk {
         "healthy" => return None,
         ALMOST_FULL => "free space before the node refuses writes".to_string(),

@@ -16,6 +16,7 @@ struct StatusWithTroubles<'a> {
     commands_version: u32,
     agreed_version: u32,
     refuses_sessions: bool,
+    disk_limit: Option<&'a str>,
 }
 
 #[derive(Serialize)]
@@ -38,6 +39,7 @@ pub(super) fn status_json(
         commands_version: status.node.commands_version,
         agreed_version: status.node.agreed_version,
         refuses_sessions,
+        disk_limit: status.node.disk_limit.as_deref(),
     })
 }
 
@@ -68,6 +70,8 @@ fn listed(trouble: &Trouble, status: &ServerStatus) -> Listed {
     };
     let text = if let (Trouble::NoLeader, Some(why)) = (trouble, &status.no_leader) {
         format!("{trouble}: {why}")
+    } else if let (Trouble::DiskFull, Some(limit)) = (trouble, &status.node.disk_limit) {
+        format!("its disk is full: {limit}")
     } else if let Trouble::Lagging(node) = trouble {
         // The usual text speaks of a host.
         format!("node {node} does not keep up")

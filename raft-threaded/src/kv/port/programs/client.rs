@@ -20,7 +20,7 @@ use raft_core::{Consistency, Index, Member, Rejection, Time};
 use super::{BUSY_CONTENDED, BUSY_WAITING, Programs};
 use crate::kv::parse::{Program, Reads};
 use crate::kv::port::connection::Slot;
-use crate::kv::port::errors::refusal;
+use crate::kv::port::errors::{FULL_DISK, refusal};
 use crate::kv::port::quota::Shortage;
 use crate::kv::resp::Reply;
 use crate::types::error::ClientError;
@@ -212,14 +212,12 @@ impl Task {
 }
 
 /// The usual errors with which a replica refuses the transaction of a program.
-static REFUSALS_OF_REPLICA: LazyLock<[String; 8]> = LazyLock::new(|| {
+static REFUSALS_OF_REPLICA: LazyLock<[String; 6]> = LazyLock::new(|| {
     let causes = [
         Rejection::NoQuorum.into(),
         Rejection::Transferring.into(),
         Rejection::Halted.into(),
         Rejection::WrongState.into(),
-        Rejection::StorageFull.into(),
-        Rejection::OwnStorageFull.into(),
         RequestError::Unknown.into(),
         ClientError::Overloaded,
     ];
@@ -231,6 +229,7 @@ static REFUSALS_OF_REPLICA: LazyLock<[String; 8]> = LazyLock::new(|| {
 fn is_refusal(error: &str) -> bool {
     Shortage::ALL.map(Shortage::error).contains(&error)
         || [BUSY_WAITING, BUSY_CONTENDED].contains(&error)
+        || error.starts_with(FULL_DISK)
         || REFUSALS_OF_REPLICA.iter().any(|refusal| refusal == error)
 }
 

@@ -39,6 +39,10 @@ pub(super) fn of_node(status: &Value) -> Vec<String> {
         let text = "it refuses requests of sessions, which take too much of the quota: use fewer, or set serve --quota-mib";
         warnings.push(text.to_string());
     }
+    // A full disk is a problem, whose text has the limit.
+    if status["disk"] != "full" {
+        warnings.extend(status["disk_limit"].as_str().map(str::to_string));
+    }
     let disk_bytes = number("/space/total_bytes");
     let used_disk_bytes = disk_bytes
         .zip(number("/space/free_bytes"))
