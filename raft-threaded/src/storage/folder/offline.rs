@@ -207,13 +207,20 @@ fn preview(data: &Path) -> Result<Node, StoppedError> {
     Ok(Node::new(Time(0), Options::default(), restored)?)
 }
 
-/// Fails if the preview of a node rejects a request. Its other actions are dropped.
-fn rehearse(mut node: Node, input: Input) -> Result<(), StoppedError> {
-    for action in node.step(Event { at: Time(0), input }) {
-        if let Action::Resolve { outcome, .. } = action
-            && matches!(outcome, Outcome::Rejected(_))
-        {
-            return Err(refused(outcome));
+/// Fails if the preview of a node rejects a request. Nothing is read or written for it.
+fn rehearse(mut node: Node, request: Input) -> Result<(), StoppedError> {
+    let mut inputs = vec![request, Input::Tick];
+    while let Some(input) = inputs.pop() {
+        for action in node.step(Event { at: Time(0), input }) {
+            if let Action::Persist(persist) = &action {
+                inputs.push(persist.persisted());
+            } else if let Action::RestoreSnapshot { snapshot } = &action {
+                inputs.push(Input::SnapshotRestored { id: snapshot.id });
+            } else if let Action::Resolve { outcome, .. } = action
+                && matches!(outcome, Outcome::Rejected(_))
+            {
+                return Err(refused(outcome));
+            }
         }
     }
     Ok(())
