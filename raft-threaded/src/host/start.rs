@@ -104,7 +104,7 @@ where
         let mut ports = Ports::new(security.clone());
         ports.peers = listener.local_addr().ok();
 
-        disk.log_sync_method();
+        FileDisk::log_sync_method();
         let (wal, stores) = SharedWal::recover(disk.clone(), options.log).map_err(unusable)?;
         info!(node = node.0, %cluster, boot = wal.boot().0, replicas = stores.len(), "recovered");
         // A crash may have interrupted a restore or a deletion, and left a folder of snapshots without a store.

@@ -48,6 +48,7 @@ use crate::server::client::Client;
 use crate::server::ports::Ports;
 use crate::server::start::{LOG_EVENTS_WAITING, ServerHandle, poller, start_replica, versions};
 #[cfg(feature = "tls")]
+use crate::storage::disk::file::FileDisk;
 use crate::storage::folder::identity_of;
 use crate::storage::folder::recordings::{RecordError, save_recording};
 use crate::storage::folder::{open, recovery};
@@ -255,7 +256,7 @@ where
         let disk = open(&options.data)?;
         let snapshots = disk.in_steps();
         let direct = disk.direct();
-        direct.log_sync_method();
+        FileDisk::log_sync_method();
         let (mut wal, restored) =
             Wal::recover(direct, options.log).map_err(|error| recovery(&options.data, error))?;
         wal.keep_files(FILES_KEPT);

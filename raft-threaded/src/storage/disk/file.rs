@@ -7,9 +7,6 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-#[cfg(target_os = "linux")]
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use raft_core::wal::{Disk, DiskError};
 use raft_core::{Span, Time};
@@ -78,13 +75,8 @@ pub struct NamedFile {
     file: File,
     /// The name with which it was opened.
     name: String,
-    /// Whether the page cache or the device may hold data that is not durable.
-    is_dirty: AtomicBool,
     #[cfg(target_os = "linux")]
     mode: Mode,
-    /// A length that the file is known to have. Files do not shrink.
-    #[cfg(target_os = "linux")]
-    length: AtomicU64,
 }
 
 impl NamedFile {
@@ -92,22 +84,9 @@ impl NamedFile {
         Self {
             file,
             name: name.to_string(),
-            is_dirty: AtomicBool::new(true),
             #[cfg(target_os = "linux")]
             mode: Mode::default(),
-            #[cfg(target_os = "linux")]
-            length: AtomicU64::new(0),
         }
-    }
-
-    /// Returns whether a write that ends here leaves the length of the file as it is.
-    #[cfg(target_os = "linux")]
-    fn reaches(&self, end: u64) -> io::Result<bool> {
-        if self.length.load(Ordering::Relaxed) < end {
-            let length = self.file.metadata()?.len();
-            self.length.store(length, Ordering::Relaxed);
-        }
-        Ok(self.length.load(Ordering::Relaxed) >= end)
     }
 
     /// Returns the file for reads and writes through the page cache.
@@ -247,35 +226,19 @@ impl FileDisk {
     pub(crate) fn direct(&self) -> Self {
         Self {
             #[cfg(target_os = "linux")]
-            direct: Some(DirectWriter::new(&self.handle, self.block_bytes)),
+            direct: Some(DirectWriter::new(self.block_bytes)),
             check_interval: CHECK_INTERVAL,
             ..self.clone()
         }
     }
 
-    /// Returns the flag or the system call that makes small writes durable.
-    #[cfg_attr(
-        not(target_os = "linux"),
-        expect(
-            clippy::unused_self,
-            clippy::missing_const_for_fn,
-            reason = "it has no direct I/O"
-        )
-    )]
-    fn sync_method(&self) -> &'static str {
-        #[cfg(target_os = "linux")]
-        if self.direct.as_ref().is_some_and(DirectWriter::syncs_writes) {
-            return "RWF_DSYNC";
-        }
-        match cfg!(target_vendor = "apple") {
+    /// Logs how a log is synced.
+    pub(crate) fn log_sync_method() {
+        let method = match cfg!(target_vendor = "apple") {
             true => "F_FULLFSYNC",
             false => "fdatasync",
-        }
-    }
-
-    /// Logs how a log on this disk is synced.
-    pub(crate) fn log_sync_method(&self) {
-        info!("the log is synced with {}", self.sync_method());
+        };
+        info!("the log is synced with {method}");
     }
 
     /// Returns the directory.
@@ -301,33 +264,20 @@ impl FileDisk {
         }
     }
 
-    /// Writes bytes, and returns whether they are synced. That is only tried if nothing else in the file needs a sync.
+    /// Writes bytes, past the page cache if that is possible.
     #[cfg_attr(
         not(target_os = "linux"),
-        expect(
-            unused_variables,
-            clippy::needless_pass_by_ref_mut,
-            reason = "it has no direct I/O"
-        )
+        expect(clippy::needless_pass_by_ref_mut, reason = "it has no direct I/O")
     )]
-    fn write(
-        &mut self,
-        file: &NamedFile,
-        offset: u64,
-        bytes: &[u8],
-        is_clean: bool,
-    ) -> io::Result<bool> {
+    fn write(&mut self, file: &NamedFile, offset: u64, bytes: &[u8]) -> io::Result<()> {
         #[cfg(target_os = "linux")]
         if let Some(direct) = &mut self.direct {
-            // On ext4, kernels without commit 91562895f8 do not sync a new length for `RWF_DSYNC`.
-            let may_sync = is_clean && file.reaches(offset + bytes.len() as u64)?;
-            match direct.write((&file.file, &file.mode), offset, bytes, may_sync)? {
-                Written::Synced => return Ok(true),
-                Written::Unsynced => return Ok(false),
+            match direct.write((&file.file, &file.mode), offset, bytes)? {
+                Written::Complete => return Ok(()),
                 Written::Incomplete => {}
             }
         }
-        file.buffered()?.write_all_at(bytes, offset).map(|()| false)
+        file.buffered()?.write_all_at(bytes, offset)
     }
 
     /// Converts an error of the system, and names the limit that has caused it.
@@ -520,10 +470,8 @@ impl Disk for FileDisk {
         if offset == 0 {
             self.check_at = Time(0);
         }
-        let is_clean = !file.is_dirty.swap(true, Ordering::Relaxed);
-        let is_synced = self.write(file, offset, bytes, is_clean);
-        let is_synced = is_synced.map_err(|error| self.failed("writing", &file.name(), &error))?;
-        file.is_dirty.store(!is_synced, Ordering::Relaxed);
+        let written = self.write(file, offset, bytes);
+        written.map_err(|error| self.failed("writing", &file.name(), &error))?;
         self.pace(file, bytes.len())
     }
 
@@ -542,7 +490,6 @@ impl Disk for FileDisk {
         {
             block.resize(usize::try_from(self.block_bytes).unwrap_or(bytes.len()), 0);
         }
-        file.is_dirty.store(true, Ordering::Relaxed);
         self.write_at(file, offset, &block)
     }
 
@@ -550,7 +497,6 @@ impl Disk for FileDisk {
     #[cfg(target_os = "linux")]
     fn allocate(&mut self, file: &NamedFile, offset: u64, bytes: u64) -> bool {
         use rustix::fs::{FallocateFlags, fallocate};
-        file.is_dirty.store(true, Ordering::Relaxed);
         overwritten_block(&self.handle).is_some()
             && fallocate(&file.file, FallocateFlags::empty(), offset, bytes).is_ok()
     }
@@ -558,11 +504,8 @@ impl Disk for FileDisk {
     fn sync(&mut self, file: &NamedFile) -> Result<(), DiskError> {
         self.unsynced = 0;
         let failed = |error| self.failed("syncing", &file.name(), &error);
-        if file.is_dirty.load(Ordering::Relaxed) {
-            // On macOS, this calls `F_FULLFSYNC`: there, `fsync` leaves the data in the cache of the device.
-            file.file.sync_data().map_err(failed)?;
-            file.is_dirty.store(false, Ordering::Relaxed);
-        }
+        // On macOS, this calls `F_FULLFSYNC`: there, `fsync` leaves the data in the cache of the device.
+        file.file.sync_data().map_err(failed)?;
         self.verify_tenure()?;
         if clock::now() < self.check_at {
             return Ok(());

@@ -8,9 +8,9 @@ use rustix::fs::StatVfs;
 
 /// Types of file systems, from `linux/magic.h`.
 #[cfg(target_os = "linux")]
-pub(super) const EXT4: FsWord = 0xef53;
+const EXT4: FsWord = 0xef53;
 #[cfg(target_os = "linux")]
-pub(super) const XFS: FsWord = 0x5846_5342;
+const XFS: FsWord = 0x5846_5342;
 #[cfg(target_os = "linux")]
 const OVERLAY: FsWord = 0x794c_7630;
 
@@ -56,6 +56,9 @@ pub(super) const fn overwritten_block(_directory: &File) -> Option<u64> {
 /// layer. Others report a preference, which would only waste space as padding: ZFS its largest record, which it never
 /// overwrites, NFS the size of its requests, and FUSE any number. `st_blksize` is a preference even on XFS, where `largeio`
 /// makes it the width of a stripe, and a huge page on tmpfs.
+///
+/// 9p reports the type of its server's file system. That is harmless here: the result only adds
+/// padding, and allows an attempt to allocate. No sync may depend on the type.
 #[cfg(target_os = "linux")]
 fn block_of(kind: FsWord, f_bsize: u64) -> Option<u64> {
     let reports_block = [EXT4, XFS, OVERLAY].contains(&kind);

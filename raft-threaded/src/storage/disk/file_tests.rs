@@ -73,7 +73,7 @@ fn a_deleted_file_cannot_be_synced() {
 }
 
 #[test]
-fn a_deleted_file_is_noticed_although_its_writes_sync_themselves() {
+fn a_deleted_file_is_noticed_by_a_busy_log() {
     let folder = tempfile::tempdir().unwrap();
     let mut disk = FileDisk::open(folder.path()).unwrap().direct();
     let file = disk.create("log").unwrap();
@@ -91,74 +91,47 @@ fn a_deleted_file_is_noticed_although_its_writes_sync_themselves() {
     }
 }
 
-/// A sync leaves out `fdatasync` only if the file is not dirty.
 #[test]
-fn direct_and_buffered_writes_agree_and_only_whole_blocks_leave_a_file_clean() {
+fn direct_and_buffered_writes_agree() {
     let folder = tempfile::tempdir().unwrap();
     let mut disk = FileDisk::open(folder.path()).unwrap().direct();
     let file = disk.create("log").unwrap();
     let block = usize::try_from(disk.block_bytes).unwrap();
     let mut expected = vec![0; 5 << 19];
     let writes = [
-        (0, expected.len(), true),
-        (block, 2 * block, false),
-        (block, 24, true),
-        (block, block, false),
-        (block + 8, block, true),
-        (0, 1 << 20, true),
+        (0, expected.len()),
+        (block, 2 * block),
+        (block, 24),
+        (block, block),
+        (block + 8, block),
+        (0, 1 << 20),
     ];
-    for (value, (offset, length, is_dirty)) in (1..).zip(writes) {
+    for (value, (offset, length)) in (1..).zip(writes) {
         expected[offset..][..length].fill(value);
         disk.write_at(&file, offset as u64, &expected[offset..][..length])
             .unwrap();
-        let syncs_writes = disk.sync_method() == "RWF_DSYNC";
-        assert_eq!(
-            file.is_dirty.load(Ordering::Relaxed),
-            is_dirty || !syncs_writes,
-            "{value}"
-        );
         let mut found = vec![0; expected.len() - 3];
         assert_eq!(disk.read_at(&file, 3, &mut found), Ok(found.len()));
         assert!(found == expected[3..] && fs::read(folder.path().join("log")).unwrap() == expected);
         disk.sync(&file).unwrap();
     }
-    disk.write_marker(&file, block as u64, b"marker").unwrap();
-    disk.write_at(&file, block as u64, &expected[..block])
-        .unwrap();
-    assert!(
-        file.is_dirty.load(Ordering::Relaxed),
-        "a synced block would make no other one durable"
-    );
 }
 
+/// Regression: FUSE and 9p ignored `RWF_DSYNC`, no `fdatasync` followed, and a power failure took
+/// nearly all acknowledged writes. `.ci/scripts/power` has real power failures.
 #[test]
-fn a_write_that_extends_a_file_needs_a_sync() {
+fn no_write_replaces_a_sync_whatever_type_the_file_system_reports() {
     let folder = tempfile::tempdir().unwrap();
     let mut disk = FileDisk::open(folder.path()).unwrap().direct();
-    let file = disk.create("log").unwrap();
+    let mut file = disk.create("log").unwrap();
     let blocks = vec![1; 64 << 10];
-    for offset in [0, 64 << 10, 96 << 10] {
-        disk.sync(&file).unwrap();
-        disk.write_at(&file, offset, &blocks).unwrap();
-        assert!(file.is_dirty.load(Ordering::Relaxed), "at {offset}");
-    }
-}
-
-/// Regression: FUSE ignored `RWF_DSYNC`, no `fdatasync` followed, and a power failure took nearly all acknowledged writes.
-/// The file system in memory stands for those that are not known to honor the flag; `.ci/scripts/power` has real ones.
-#[cfg(target_os = "linux")]
-#[test]
-fn a_write_to_an_unknown_file_system_needs_a_sync() {
-    let folder = tempfile::tempdir_in("/dev/shm").unwrap();
-    let mut disk = FileDisk::open(folder.path()).unwrap().direct();
-    let file = disk.create("log").unwrap();
-    let blocks = vec![1; 64 << 10];
-    for _ in 0..3 {
-        disk.write_at(&file, 0, &blocks).unwrap();
-        assert!(file.is_dirty.load(Ordering::Relaxed));
-        disk.sync(&file).unwrap();
-    }
-    assert_eq!(disk.sync_method(), "fdatasync");
+    disk.write_at(&file, 0, &blocks).unwrap();
+    disk.sync(&file).unwrap();
+    disk.write_at(&file, 0, &blocks).unwrap();
+    // This device cannot be synced, so the error proves the system call.
+    file.file = File::open("/dev/null").unwrap();
+    let error = disk.sync(&file).unwrap_err();
+    assert!(error.to_string().starts_with("syncing"), "{error}");
 }
 
 #[test]

@@ -29,7 +29,7 @@ impl Failing {
     pub(crate) fn new(process: u32, refusing: Refusing) -> Option<Self> {
         let (call, error) = match refusing {
             Refusing::Writes => ("pwrite64,pwritev2", "ENOSPC"),
-            // The log of a server syncs with `pwritev2`.
+            // A direct write reaches the device, so it fails like a sync.
             Refusing::Syncs => ("fdatasync,pwritev2", "EIO"),
         };
         let mut strace = Command::new("strace")
