@@ -96,12 +96,6 @@ impl DiskLimit {
             .rfind(|refusal| now < refusal.until && refusal.folder.starts_with(folder))
             .map(|refusal| refusal.limit)
     }
-
-    /// Returns the limit of a recent refusal in any folder of this process.
-    #[cfg(feature = "raft-kv")]
-    pub(crate) fn recent_in_process() -> Option<Self> {
-        Self::recent(Path::new(""))
-    }
 }
 
 /// Replaces the text of an error at a path by the limit that has caused it, if one has.

@@ -61,10 +61,12 @@ fn explain(error: &RequestError) -> String {
         | RequestError::SequencePassed { .. }
         | RequestError::WindowFull { .. } => "ERR",
     };
+    // A port does not know its data folder, and `raft-kv` has one in each process.
+    let any_folder = std::path::Path::new("");
     if matches!(
         error,
         RequestError::Rejected(Rejection::StorageFull | Rejection::OwnStorageFull)
-    ) && let Some(limit) = DiskLimit::recent_in_process()
+    ) && let Some(limit) = DiskLimit::recent(any_folder)
     {
         return format!("{FULL_DISK} the node that received the request is full: {limit}");
     }
