@@ -138,11 +138,9 @@ impl Reporter {
         replica: ReplicaStatus<'_>,
         served: Served,
     ) -> ServerStatus {
-        let ProcessStatus {
-            transport,
-            log,
-            measured,
-        } = process;
+        let transport = process.transport;
+        let log = process.log;
+        let measured = process.measured;
         let status = &replica.status;
         let now = clock::now();
         let troubles = troubles(status, transport, now);
