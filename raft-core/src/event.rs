@@ -35,7 +35,8 @@ pub enum Input {
     Tick,
     /// A message arrived. It may be late, repeated, foreign or forged.
     Receive(Box<Envelope>),
-    /// Replicate this command. Resolved exactly once.
+    /// Replicate this command. Resolved exactly once. With a replica, call
+    /// [`Replica::propose`](crate::replica::Replica::propose) instead.
     Propose {
         /// The caller's id for the request.
         request: RequestId,

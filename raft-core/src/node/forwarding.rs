@@ -118,6 +118,18 @@ impl Node {
         counted.is_some_and(|counted| counted.led == Some(term))
     }
 
+    /// Returns whether it is certain that no copy of this message with proposals has arrived before.
+    pub(crate) fn is_new_forward(&self, envelope: &Envelope) -> bool {
+        self.counted.as_ref().is_none_or(|counted| {
+            let mut seen = counted.proposals_seen.clone();
+            seen.accept(
+                envelope.from.member,
+                envelope.boot,
+                envelope.session.counter,
+            )
+        })
+    }
+
     /// Returns whether a proposal is queued for a leader.
     #[inline]
     pub(super) fn is_forward_waiting(&self) -> bool {

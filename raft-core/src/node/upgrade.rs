@@ -115,6 +115,19 @@ impl Node {
         upgrade.map_or(Versions::default(), |upgrade| upgrade.agreed)
     }
 
+    /// Returns false if this leader knows that its log has no agreement on a version of the commands.
+    pub(crate) fn may_have_agreed(&self, commands: u32) -> bool {
+        let change = self
+            .role
+            .as_leader()
+            .and_then(|leader| leader.change.as_ref());
+        let latest = match change.map(|change| &change.stage) {
+            Some(Stage::Agreement(_, appended)) => *appended,
+            Some(_) | None => self.agreed_versions(),
+        };
+        commands <= latest.commands || !self.has_applied_inherited()
+    }
+
     /// Returns the request for a membership change, with the versions of the new members if the leader needs them.
     pub(super) fn change_request(&self, change: MembershipChange) -> Control {
         let introduced = match &self.rare().upgrade {

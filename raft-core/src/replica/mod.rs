@@ -139,7 +139,7 @@ pub use self::machine::described::{Described, Migrating};
 pub use self::machine::interface::Interface;
 pub use self::machine::outbox::Outbox;
 pub use self::machine::panics::MachineFailure;
-use self::machine::panics::{contain, named};
+use self::machine::panics::named;
 #[cfg(feature = "processors")]
 pub use self::machine::processors::{
     Call, EnqueueError, Failure, ProcessorReply, Processors, ReplyError,
@@ -151,7 +151,6 @@ pub use self::output::{Output, ReadChunk, RequestError, SnapshotRefusal};
 use self::requests::arena::Arena;
 pub(crate) use self::requests::cancellation::{CancelToken, Cancellable};
 pub use self::requests::encoding::{ReplicatedRequest, command_of};
-use self::requests::encoding::{put_in_session, put_plain};
 use self::requests::held_commands::Held;
 use self::requests::positions::ReadIndexes;
 use self::requests::sessions::{Bound, SessionRequest};
@@ -515,6 +514,10 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// Handles an event other than a client request.
+    ///
+    /// Use [`Replica::propose`] for commands. The bytes of [`Input::Propose`] and
+    /// [`Input::ProposeInTerm`] have to be an encoded [`ReplicatedRequest`], which gets the checks
+    /// of all commands. Other bytes are refused with [`RequestError::Unreadable`].
     pub fn handle(&mut self, event: Event) {
         let Event { at, input } = event;
         self.note_time(at);
@@ -530,6 +533,15 @@ impl<S: StateMachine> Replica<S> {
             self.handle_solo(Event { at, input });
         } else if matches!(input, Input::StorageFull) {
             self.on_storage_full(Event { at, input });
+        } else if let Input::Propose { request, command } = input {
+            self.submit_request(at, request, command, Bound::Nowhere);
+        } else if let Input::ProposeInTerm {
+            request,
+            term,
+            command,
+        } = input
+        {
+            self.submit_request(at, request, command, Bound::Term(term));
         } else {
             if let Input::PeerDown { peer } = input {
                 self.lose_source(peer);
@@ -589,55 +601,7 @@ impl<S: StateMachine> Replica<S> {
     ) {
         match serial.refusal() {
             Some(error) => self.refuse(at, request, error),
-            None => {
-                let bound = Bound::Session(serial);
-                self.submit_unless(at, request, command, bound, Self::held_refusal);
-            }
-        }
-    }
-
-    /// Proposes a command of this program.
-    #[inline]
-    fn submit(&mut self, at: Time, request: RequestId, command: &S::Command, bound: Bound) {
-        self.submit_unless(at, request, command, bound, |this, encoded| {
-            this.refusal(command, &encoded.slice(bound.header_bytes()..))
-        });
-    }
-
-    /// Proposes a command, unless it has to wait or is refused. `refusal` gets the encoded request.
-    ///
-    /// The program's code runs before the node gets the command, so a panic leaves no effect.
-    #[inline]
-    fn submit_unless(
-        &mut self,
-        at: Time,
-        request: RequestId,
-        command: &impl Command,
-        bound: Bound,
-        refusal: impl FnOnce(&Self, &Bytes) -> Option<RequestError>,
-    ) {
-        let submitted = contain(self.failures.contains, || {
-            let encoded = self.arena.bytes(|out| {
-                named("Command::encode", None, || match bound {
-                    Bound::Session(serial) => put_in_session(serial, command, out),
-                    Bound::Nowhere | Bound::Term(_) => put_plain(command, out),
-                });
-            });
-            if self.is_wrong {
-                self.refuse(at, request, Rejection::WrongState.into());
-            } else if !self.is_within_budget() {
-                self.refuse(at, request, Rejection::Busy(Quota::Requests).into());
-            } else if self.holds() {
-                self.hold(at, request, encoded, bound);
-            } else if let Some(error) = refusal(self, &encoded) {
-                self.refuse(at, request, error);
-            } else {
-                self.propose_encoded(at, request, encoded, bound);
-            }
-        });
-        if let Err(failure) = submitted {
-            let error = self.failures.of(request, failure);
-            self.refuse(at, request, error);
+            None => self.submit_bytes(at, request, command, Bound::Session(serial)),
         }
     }
 

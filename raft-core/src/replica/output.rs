@@ -201,6 +201,9 @@ pub enum RequestError {
     ReplyLost(EntryId),
     /// The command cannot be decoded from its own bytes ([`Command::is_readable`](super::Command::is_readable)), or
     /// the state machine does not know it. It was not replicated, because every replica would stop at it.
+    ///
+    /// It is also the result of an `Input::Propose` without an encoded request: see
+    /// [`Replica::handle`](super::Replica::handle).
     #[error("the command cannot be read back from its own bytes, so no replica could apply it")]
     Unreadable,
     /// The command needs a later version than the members have agreed on. It was not replicated, because some of them

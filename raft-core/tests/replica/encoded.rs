@@ -1,12 +1,15 @@
 //! Commands that a client has encoded: the log gets their bytes, after the checks of all commands.
 
 use raft_core::replica::{
-    Applied, Command, CommandError, Output, RequestError, SESSION_WINDOW, Sequence, Serde, Serial,
-    SessionId, StateMachine, Task, command_of,
+    Applied, Command, CommandError, Output, Replica, ReplicatedRequest, RequestError,
+    SESSION_WINDOW, Sequence, Serde, Serial, SessionId, StateMachine, Task, command_of,
 };
-use raft_core::{Action, Body, Bytes, Options, Payload, RequestId};
+use raft_core::{
+    Action, Body, Bytes, Event, ForwardOutcome, Input, Options, Payload, RequestId, Session, Term,
+    Time,
+};
 
-use super::subject::{Subject, id, replies, sent};
+use super::subject::{LEADS, Subject, id, replies, sent};
 
 /// A command of one byte. It ignores what follows, so its encoding can differ from the bytes that it came from.
 struct First(u8);
@@ -56,6 +59,9 @@ impl StateMachine for Machine {
     fn knows(&self, command: &First) -> bool {
         command.0 != UNKNOWN
     }
+    fn commands_version(&self) -> u32 {
+        1
+    }
     fn version_of(&self, command: &First) -> u32 {
         (command.0 == OF_VERSION_1).into()
     }
@@ -71,7 +77,10 @@ const fn serial(sequence: u64, lowest: u64) -> Serial {
 }
 
 /// Proposes bytes to a leader, and returns its outputs. If `is_held`, they arrive during a call of the state machine.
-fn propose(serial: Serial, bytes: &Bytes, is_held: bool) -> Vec<Output<Machine>> {
+fn propose(
+    is_held: bool,
+    submit: impl FnOnce(&mut Replica<Machine>, Time),
+) -> Vec<Output<Machine>> {
     let mut subject = Subject::leader(Options::default(), Machine);
     subject.replica.contain_panics();
     if is_held {
@@ -80,8 +89,7 @@ fn propose(serial: Serial, bytes: &Bytes, is_held: bool) -> Vec<Output<Machine>>
     subject.act(|replica, at| replica.register(at, RequestId(1)));
     let mut task = due(&mut subject);
     assert_eq!(task.is_some(), is_held);
-    let mut outputs =
-        subject.act(|replica, at| replica.propose_bytes_in(at, RequestId(2), serial, bytes));
+    let mut outputs = subject.act(submit);
     while let Some(running) = task {
         outputs.extend(subject.act(|replica, at| replica.put_back(at, running.run())));
         task = due(&mut subject);
@@ -116,7 +124,9 @@ fn logged(outputs: &[Output<Machine>]) -> Vec<Bytes> {
 fn check(serial: Serial, bytes: &'static [u8], expected: Result<usize, RequestError>) {
     let bytes = Bytes::from_static(bytes);
     for is_held in [false, true] {
-        let outputs = propose(serial, &bytes, is_held);
+        let outputs = propose(is_held, |replica, at| {
+            replica.propose_bytes_in(at, RequestId(2), serial, &bytes);
+        });
         assert_eq!(replies(&outputs), [(2, expected)], "held: {is_held}");
         let in_log = Vec::from_iter(expected.ok().map(|_| bytes.clone()));
         assert_eq!(logged(&outputs), in_log, "held: {is_held}");
@@ -170,4 +180,130 @@ fn a_panic_in_the_check_of_bytes_fails_only_their_request() {
         Err(RequestError::Panicked),
     );
     check(serial(1, 1), &[PANICS_IN_DROP], Err(RequestError::Panicked));
+}
+
+fn plain(command: u8) -> Bytes {
+    ReplicatedRequest::Plain(vec![command].into()).encode()
+}
+
+/// Returns the contents of entries at which some member would halt, each with its error.
+fn harmful_requests() -> Vec<(Bytes, RequestError)> {
+    let in_session = ReplicatedRequest::InSession {
+        serial: serial(1, 1),
+        command: vec![UNKNOWN].into(),
+    };
+    let agreement = Bytes::from_static(&[4, 9, 0, 0, 0, 9, 0, 0, 0]);
+    let too_early = RequestError::VersionNotAgreed {
+        needed: 1,
+        agreed: 0,
+    };
+    vec![
+        ("x = 1".into(), RequestError::Unreadable),
+        (Bytes::new(), RequestError::Unreadable),
+        (plain(ORDINARY).slice(..1), RequestError::Unreadable),
+        (plain(UNKNOWN), RequestError::Unreadable),
+        (in_session.encode(), RequestError::Unreadable),
+        (in_session.encode().slice(..9), RequestError::Unreadable),
+        (agreement, RequestError::Unreadable),
+        (plain(OF_VERSION_1), too_early),
+        (plain(PANICS_IN_DECODE), RequestError::Panicked),
+    ]
+}
+
+/// Checks the reply to both kinds of inputs with these bytes, and that a refusal writes nothing.
+#[track_caller]
+fn check_inputs(command: &Bytes, expected: Result<usize, RequestError>) {
+    let request = RequestId(2);
+    let inputs = [
+        Input::Propose {
+            request,
+            command: command.clone(),
+        },
+        Input::ProposeInTerm {
+            request,
+            term: Term(1),
+            command: command.clone(),
+        },
+    ];
+    for is_held in [false, true] {
+        for input in inputs.clone() {
+            let outputs = propose(is_held, |replica, at| replica.handle(Event { at, input }));
+            assert_eq!(replies(&outputs), [(2, expected)], "{command:?}");
+            let writes = outputs
+                .iter()
+                .any(|output| matches!(output, Output::Action(Action::Persist(_))));
+            assert_eq!(writes, expected.is_ok(), "{command:?}");
+        }
+    }
+}
+
+/// Regression: a driver passed the `Input::Propose` of a node to a replica. All replicas halted at
+/// its entry, also after a restart.
+#[test]
+fn a_proposal_as_an_input_gets_the_checks_of_all_commands() {
+    check_inputs(&plain(ORDINARY), Ok(1));
+    for (command, error) in harmful_requests() {
+        check_inputs(&command, Err(error));
+    }
+}
+
+/// Passes a message with proposals of node 2 to a leader, and returns the outcomes in its answer.
+fn forward(
+    subject: &mut Subject<Machine>,
+    counter: u64,
+    commands: &[Bytes],
+) -> Vec<ForwardOutcome> {
+    let commands = commands.to_vec();
+    let outputs = subject.receive(
+        2,
+        Session { counter, ..LEADS },
+        Body::ForwardProposals { commands },
+    );
+    let answer = sent(&outputs)
+        .into_iter()
+        .find_map(|(_, _, body)| match body {
+            Body::ForwardProposalsReply { outcomes } => Some(outcomes),
+            _ => None,
+        });
+    answer.unwrap_or_default()
+}
+
+/// Followers of release 0.1.1 forward the bytes of an input without a check.
+#[test]
+fn a_leader_appends_no_forwarded_request_at_which_a_member_would_halt() {
+    let mut subject = Subject::leader(Options::default(), Machine);
+    subject.replica.contain_panics();
+    for (counter, (command, _)) in (1..).zip(harmful_requests()) {
+        let outcomes = forward(&mut subject, counter, &[plain(ORDINARY), command]);
+        assert_eq!(
+            outcomes,
+            [ForwardOutcome::Busy, ForwardOutcome::CommandUnknown]
+        );
+        assert_eq!(subject.replica.status().last, id(1, 1));
+    }
+}
+
+#[test]
+fn a_committed_agreement_admits_forwarded_commands_but_no_copy_of_a_refused_one() {
+    let mut subject = Subject::leader(Options::default(), Machine);
+    subject.replica.defer_calls();
+    let commands = [plain(OF_VERSION_1)];
+    assert_eq!(
+        forward(&mut subject, 1, &commands),
+        [ForwardOutcome::CommandUnknown]
+    );
+
+    let outputs = subject.act(|replica, at| replica.agree_version(at, RequestId(1), 1));
+    let versions = subject.replica.known_versions();
+    for (node, session, body) in sent(&outputs) {
+        if matches!(body, Body::AskVersions) {
+            subject.receive(node, session, Body::KnownVersions { versions });
+        }
+    }
+    assert_eq!(subject.replica.agreed_version(), 0, "it is not applied yet");
+    assert_eq!(forward(&mut subject, 1, &commands), []);
+    assert_eq!(
+        forward(&mut subject, 2, &commands),
+        [ForwardOutcome::Appended(id(1, 3).index)]
+    );
 }

@@ -186,7 +186,7 @@ impl<S: StateMachine> Replica<S> {
 impl<S: StateMachine> Executor<S> {
     /// Returns why the cluster cannot apply a command now, if so.
     #[inline]
-    fn refusal(&self, command: &S::Command) -> Option<RequestError> {
+    pub(crate) fn refusal(&self, command: &S::Command) -> Option<RequestError> {
         let needed = named("StateMachine::version_of", None, || {
             self.machine.version_of(command)
         });

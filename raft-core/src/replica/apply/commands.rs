@@ -16,16 +16,6 @@ use super::executor::Executor;
 use super::stopwatch::Method;
 
 impl<S: StateMachine> Executor<S> {
-    /// Returns whether this replica can execute a request once it is committed.
-    pub(crate) fn knows(&self, request: &Bytes) -> bool {
-        ReplicatedRequest::decode(request).is_ok_and(|request| {
-            let command = request.command();
-            let knows = || command.is_none_or(|command| self.decode(None, command).is_some());
-            contain(self.failures.contains, knows).unwrap_or(false)
-        }) || SessionId::of_ending(request).is_some()
-            || SessionId::of_beginning(EntryId::ZERO, request).is_some()
-    }
-
     /// Decodes a command, unless this program does not know it.
     fn decode(&self, entry: Option<Index>, command: &Bytes) -> Option<S::Command> {
         let command = named("Command::decode", entry, || S::Command::decode(command)).ok()?;

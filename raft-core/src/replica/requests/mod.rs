@@ -1,5 +1,6 @@
 //! Requests of clients: their encoding in the log, their sessions, and the queues in which they wait.
 
+mod admission;
 pub(crate) mod arena;
 pub(crate) mod cancellation;
 pub(crate) mod encoding;

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use crate::event::Input;
-use crate::message::{Body, Envelope, ForwardOutcome, Session};
+use crate::message::{Body, Envelope, Session};
 use crate::node::Node;
 use crate::options::Options;
 use crate::snapshot::SnapshotMeta;
@@ -124,12 +124,8 @@ impl<S: StateMachine> Replica<S> {
             self.receive_comparison(from, &envelope.body);
         } else if let Body::ClientAddress { address, is_reply } = &envelope.body {
             self.receive_address(&envelope, address, *is_reply);
-        } else if let Body::ForwardProposals { commands } = &envelope.body {
-            let Some(outcomes) = self.refusals(commands) else {
-                return Some(envelope);
-            };
-            let answer = Body::ForwardProposalsReply { outcomes };
-            self.node.say(from, exchange, answer);
+        } else if proposes {
+            return Some(self.check_forwarded(envelope));
         } else if let Body::FetchSnapshot {
             id,
             at_least,
@@ -269,21 +265,6 @@ impl<S: StateMachine> Replica<S> {
         fetch.is_some_and(|fetch| {
             fetch.source == from && fetch.ticket.map(session) == Some(exchange)
         })
-    }
-
-    /// Returns the outcomes for proposals of another node if this node does not know one of the commands; a later
-    /// version may have sent it.
-    ///
-    /// In the log, such a command would stop every node that does not know it. The other proposals may be sent again.
-    fn refusals(&self, commands: &[Bytes]) -> Option<Vec<ForwardOutcome>> {
-        let executor = self.executor();
-        let known = commands.iter().map(|command| executor.knows(command));
-        let refused = |known| match known {
-            true => ForwardOutcome::Busy,
-            false => ForwardOutcome::CommandUnknown,
-        };
-        let has_unknown = !known.clone().all(|known| known);
-        has_unknown.then(|| known.map(refused).collect())
     }
 
     fn take_chunk(&mut self, id: EntryId, offset: u64, total: u64, bytes: &Bytes) {

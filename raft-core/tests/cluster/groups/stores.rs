@@ -288,3 +288,15 @@ fn a_replica_that_counts_in_another_unit_is_refused() {
     assert!(error.contains("`election_timeout`: "), "{error}");
     assert!(error.contains("link_timeout"), "{error}");
 }
+
+#[test]
+fn an_input_with_an_unreadable_proposal_halts_no_replica() {
+    let mut world = World::new(3).with_groups(1, ALL);
+    for &host in ALL {
+        let request = raft_core::RequestId(1_000 + host);
+        let command = "x = 1".into();
+        world.tell(host, 1, Input::Propose { request, command });
+        assert_eq!(world.reply(request), Err(RequestError::Unreadable));
+        world.write(host, 1, host).unwrap();
+    }
+}

@@ -190,8 +190,14 @@ fn a_replica_halts_before_a_committed_command_it_does_not_know() {
         let mut alone = Alone::new(Options::default());
         alone.propose(4);
         let before = alone.replica.status().last_applied;
-        let answer = alone.ask_raw(raft_core::Bytes::copy_from_slice(bytes));
-        assert_eq!(answer, Some(Answer::Error(RequestError::Unknown)));
+        let bytes = raft_core::Bytes::copy_from_slice(bytes);
+        let answer = alone.ask_raw(bytes.clone());
+        assert_eq!(answer, Some(Answer::Error(RequestError::Unreadable)));
+
+        // Only a later program appends such an entry.
+        alone.propose(5);
+        alone.log.last_mut().unwrap().payload = Payload::Command(bytes);
+        alone.restart();
         assert_eq!(alone.replica.machine().0, [4]);
         let (status, index) = (alone.replica.status(), before.next());
         assert_eq!(status.last_applied, before);
