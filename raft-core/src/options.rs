@@ -178,7 +178,8 @@ pub struct Options {
     /// The time without a command after which a client session ends. Only time with a leader counts.
     ///
     /// In the driver's unit; default 1 h; at least `request_timeout`. A session ends at most a quarter of this time
-    /// late. The leader's value applies: it is replicated with the entries that tell the time.
+    /// late, and an eighth more for each new leader. The leader's value applies: it is
+    /// replicated with the entries that tell the time.
     pub session_timeout: Span,
     /// The maximum number of client sessions. Registering another one ends the session that was idle for the longest
     /// time.

@@ -12,6 +12,7 @@ mod seeded;
 
 mod admin;
 mod catching_up;
+mod clock;
 mod comparisons;
 mod containment;
 mod deadlines;

@@ -16,6 +16,16 @@ use crate::replica::requests::encoding::ReplicatedRequest;
 use crate::replica::{Replica, StateMachine};
 use crate::types::{EntryId, Index, Span, Term, Time};
 
+/// The longest step of the clock. A long election timeout must not make deadlines later.
+const STEP_MAX: Span = Span::from_millis(250);
+/// The steps after which a leader replicates the time while the state machine has a deadline.
+const UNREPLICATED_STEPS_MAX: u64 = 10;
+
+/// Returns the step of the clock: the time after which a refused entry is tried again.
+fn step(election_timeout: Span) -> Span {
+    election_timeout.min(STEP_MAX)
+}
+
 /// Measures the time while this replica leads.
 #[derive(Debug)]
 pub(crate) struct Elapsed {
@@ -205,7 +215,7 @@ impl<S: StateMachine> Replica<S> {
             Some(entry) => executor.elapsed.told(now, entry, interval),
             None => executor
                 .elapsed
-                .put_off(now + self.options.election_timeout),
+                .put_off(now + step(self.options.election_timeout)),
         }
     }
 
@@ -231,11 +241,11 @@ impl<S: StateMachine> Replica<S> {
 impl<S: StateMachine> Executor<S> {
     /// Returns how long after the last replicated time the state machine needs the next one.
     ///
-    /// It is at most ten election timeouts, because time that is not replicated is lost if the leader fails.
+    /// It is limited, because time that is not replicated is lost if the leader fails.
     pub(crate) fn time_needed(&self, election_timeout: Span) -> Option<Span> {
         let deadline = self.deadline?;
         let after = deadline.0.saturating_sub(self.sessions.clock().0);
-        Some(Span(after.min(election_timeout.0.saturating_mul(10))))
+        Some(Span(after).min(step(election_timeout).times(UNREPLICATED_STEPS_MAX)))
     }
 
     /// Returns whether sessions or the state machine need the replicated clock.

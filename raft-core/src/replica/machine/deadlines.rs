@@ -4,7 +4,7 @@
 //!
 //! A period starts with the first entry about time after the command that sets it, because the last clock value that
 //! the machine received may be old. So a deadline is never early. It is late by the interval between such entries, plus
-//! any time without a leader.
+//! any time without a leader, plus what each new leader omits: see [`StateMachine::elapsed`].
 //!
 //! Invariant: in [`Deadlines`], every key of the map is in the queue, with the same deadline.
 //!

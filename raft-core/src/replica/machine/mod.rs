@@ -161,7 +161,8 @@ pub trait StateMachine {
     /// deterministic as [`StateMachine::apply`].
     ///
     /// The clock stops while there is no leader. A new leader may omit time that the previous one had not replicated
-    /// yet: up to ten election timeouts.
+    /// yet: up to 2.5 s or ten election timeouts, whichever is less, and the time that an entry takes.
+    /// Only the second limit applies if the driver's unit of time is longer than a nanosecond.
     fn elapsed(&mut self, id: EntryId, clock: Span) {
         let _ = (id, clock);
     }
