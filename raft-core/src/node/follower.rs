@@ -436,6 +436,15 @@ impl Node {
         }
     }
 
+    /// Returns the next entry that this follower needs, if heartbeats show that its leader has it.
+    pub(crate) fn first_missing(&self) -> Option<Index> {
+        let Role::Follower(follower) = &self.role else {
+            return None;
+        };
+        let received = follower.verified.max(self.commit_index);
+        (self.freshness.awaits()? > received).then(|| received.next())
+    }
+
     pub(super) fn on_heartbeat(
         &mut self,
         envelope: &Envelope,

@@ -114,6 +114,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 pub use self::admin::standing::{LeaveRefusal, Standing};
+use self::admin::troubles::Gap;
 pub use self::admin::troubles::Trouble;
 pub use self::admin::{Admin, AdminStep};
 use self::apply::agreed_version::Agreed;
@@ -175,6 +176,7 @@ pub use crate::state::sessions::table::Sessions;
 
 use crate::error::RestoreError;
 use crate::event::{Consistency, Event, Input};
+use crate::message::Body;
 use crate::node::{Leadership, Node, Restored, Status};
 use crate::options::Options;
 use crate::record::{Occasion, RecordedNode};
@@ -332,6 +334,8 @@ pub struct Replica<S: StateMachine> {
     /// The last time at which claims stood for heartbeats, if there are events.
     kept_current: Option<Time>,
     directory: Option<Box<Directory>>,
+    /// The entry that was missing at the last heartbeat.
+    gap: Option<Box<Gap>>,
 }
 
 impl<S: StateMachine> Replica<S> {
@@ -404,6 +408,7 @@ impl<S: StateMachine> Replica<S> {
             kept_current: None,
             reads: ReadIndexes::default(),
             directory: None,
+            gap: None,
             allowance: u64::MAX,
         })
     }
@@ -524,8 +529,12 @@ impl<S: StateMachine> Replica<S> {
         self.expect_rare_work();
         if let Input::Receive(envelope) = input {
             if let Some(envelope) = self.receive(envelope) {
+                let is_heartbeat = matches!(envelope.body, Body::Heartbeat { .. });
                 let input = Input::Receive(envelope);
                 self.node.handle(Event { at, input });
+                if is_heartbeat {
+                    self.note_gap();
+                }
             }
         } else if let Input::SnapshotTaken { snapshot } = input {
             self.snapshot_taken(snapshot);

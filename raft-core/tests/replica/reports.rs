@@ -1,10 +1,12 @@
 //! Reports that a driver takes from a replica for its log.
 
 use raft_core::replica::{Applied, RequestError, Serde, StateMachine, Trouble};
-use raft_core::{AppendOutcome, Body, EntryId, Index, Input, NodeId, Options, RequestId, Span};
+use raft_core::{
+    AppendOutcome, Body, EntryId, Index, Input, NodeId, Options, RequestId, Round, Span,
+};
 
 use super::journal::Journal;
-use super::subject::{LEADS, Subject, id, replies};
+use super::subject::{LEADS, Subject, append, command, id, replies};
 
 /// Panics in each query. A command sets a deadline, which it never handles.
 #[derive(Default)]
@@ -143,4 +145,38 @@ fn an_export_is_printed_as_its_last_entry() {
     subject.replica.export();
     let export = subject.replica.take_export().unwrap().unwrap();
     assert_eq!(format!("{export:?}"), format!("Export({:?})", id(1, 2)));
+}
+
+/// Regression: a transport dropped a large entry each time, and its follower reported no trouble.
+#[test]
+fn a_follower_reports_an_entry_that_does_not_arrive_until_it_makes_progress() {
+    let mut subject = Subject::follower(Options::default(), Journal::default());
+    let mut round = 1;
+    let mut troubles_after = |subject: &mut Subject<Journal>, heartbeats| {
+        for _ in 0..heartbeats {
+            round += 1;
+            subject.now = subject.now + Span::from_millis(100);
+            let heartbeat = Body::Heartbeat {
+                commit: Index(0),
+                read_index: Index(2),
+                round: Round(round),
+                promise: Span(0),
+                priority: 1,
+            };
+            subject.receive(2, LEADS, heartbeat);
+        }
+        subject
+            .replica
+            .troubles(subject.now, Span::from_millis(60_000))
+    };
+    for (previous, index) in [(EntryId::ZERO, 1), (id(1, 1), 2)] {
+        assert_eq!(troubles_after(&mut subject, 10), []);
+        assert_eq!(
+            troubles_after(&mut subject, 1),
+            [Trouble::MissingEntry(Index(index))]
+        );
+        subject.receive(2, LEADS, append(previous, 0, vec![command(index)]));
+        assert_eq!(troubles_after(&mut subject, 0), []);
+    }
+    assert_eq!(troubles_after(&mut subject, 20), []);
 }

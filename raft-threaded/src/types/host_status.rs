@@ -152,6 +152,7 @@ impl HostStatus {
                 | Trouble::Recovering(_)
                 | Trouble::ReceivingSnapshot
                 | Trouble::LessRoom(_)
+                | Trouble::MissingEntry(_)
                 | Trouble::RefusesClients
                 | Trouble::WritesFail(_)
                 | Trouble::StatesDiffer(_)

@@ -84,6 +84,10 @@ pub enum Trouble {
     /// voters have room. Writes would fail everywhere if further nodes got its version or its flags.
     #[error("it has less room for data than the other nodes: {0}")]
     LessRoom(String),
+    /// It hears its leader, but this entry does not arrive. Check the link in both directions, the
+    /// size limits of a custom transport, and the leader's log.
+    #[error("entry {0} does not arrive from its leader")]
+    MissingEntry(u64),
 }
 
 /// The texts for those troubles of a replica that come without one.
@@ -118,6 +122,7 @@ impl Trouble {
             | Self::Recovering(_)
             | Self::ReceivingSnapshot
             | Self::LessRoom(_)
+            | Self::MissingEntry(_)
             | Self::RefusesClients => true,
             // It answers reads, and no other replica is known to be better.
             Self::WritesFail(_) | Self::StatesDiffer(_) => false,
@@ -144,7 +149,7 @@ impl Trouble {
             Self::CertificateRefused(_) => 9,
             Self::NoLeader => 10,
             Self::Recovering(_) => 11,
-            Self::ReceivingSnapshot => 12,
+            Self::ReceivingSnapshot | Self::MissingEntry(_) => 12,
             Self::RefusesClients => 13,
             Self::LessRoom(_) => 14,
             Self::WritesFail(_) => 15,
@@ -178,6 +183,7 @@ impl Troubles {
                 ReplicaTrouble::NoLeader => Trouble::NoLeader,
                 ReplicaTrouble::Recovering(index) => Trouble::Recovering(index.0),
                 ReplicaTrouble::ReceivingSnapshot => Trouble::ReceivingSnapshot,
+                ReplicaTrouble::MissingEntry(index) => Trouble::MissingEntry(index.0),
                 ReplicaTrouble::StatesDiffer => {
                     Trouble::StatesDiffer(text(causes.divergence.as_deref()))
                 }

@@ -1,7 +1,9 @@
 //! The reasons why a replica needs attention, as far as it can tell by itself.
 //!
-//! Invariant: the list is computed from the present state. Nothing is stored for it, and asking changes nothing.
+//! Invariant: the list is computed from the present state. Only the age of a [`Gap`] is stored for
+//! it, and asking changes nothing.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use super::standing::Standing;
@@ -11,6 +13,16 @@ use crate::node::Status;
 use crate::node::parts::progress::ProgressState;
 use crate::replica::{Replica, StateMachine};
 use crate::types::{Index, NodeId, Span, Time};
+
+/// The election timeouts for which a follower waits for one entry before that is a trouble.
+const GAP_TIMEOUTS: u64 = 4;
+
+/// The next entry that a follower needs, and since when heartbeats have shown that it is missing.
+#[derive(Debug)]
+pub(crate) struct Gap {
+    index: Index,
+    since: Time,
+}
 
 /// A reason why a replica needs attention: see [`Replica::troubles`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +55,9 @@ pub enum Trouble {
     /// It leads, and this member has not answered for an election timeout, lacks entries that it has to get again, or cannot
     /// store them.
     Lagging(NodeId),
+    /// It hears its leader, but has waited for this entry for four election timeouts, or for the
+    /// request timeout if that is shorter. It is listed only if no other trouble explains that.
+    MissingEntry(Index),
 }
 
 impl<S: StateMachine> Replica<S> {
@@ -65,19 +80,25 @@ impl<S: StateMachine> Replica<S> {
             Standing::Outside | Standing::RemovedBy(_) => Some(Trouble::Removed),
             Standing::Member => status.leader.is_none().then_some(Trouble::NoLeader),
         };
-        let found = [
+        let of_service = [
             self.is_wrong().then_some(Trouble::WrongState),
             (self.is_hanging() || self.image_hangs()).then_some(Trouble::MachineHangs),
             disk,
             standing,
             status.recovering.map(Trouble::Recovering),
             self.receiving().map(|_| Trouble::ReceivingSnapshot),
+        ];
+        let mut troubles: Vec<Trouble> = of_service.into_iter().flatten().collect();
+        if troubles.is_empty() {
+            troubles.extend(self.overdue_entry(now).map(Trouble::MissingEntry));
+        }
+        let others = [
             self.divergence().map(|_| Trouble::StatesDiffer),
             self.snapshots
                 .has_failed()
                 .then_some(Trouble::SnapshotsFail),
         ];
-        let mut troubles: Vec<Trouble> = found.into_iter().flatten().collect();
+        troubles.extend(others.into_iter().flatten());
         for node in lagging(&status, self.options.election_timeout) {
             // A node that is being replaced is a member twice.
             if !troubles.contains(&Trouble::Lagging(node)) {
@@ -85,6 +106,24 @@ impl<S: StateMachine> Replica<S> {
             }
         }
         troubles
+    }
+
+    /// Notes which entry is missing after a heartbeat. Its time starts again with any progress.
+    pub(crate) fn note_gap(&mut self) {
+        let missing = self.node.first_missing();
+        if missing != self.gap.as_ref().map(|gap| gap.index) {
+            let since = self.now;
+            self.gap = missing.map(|index| Box::new(Gap { index, since }));
+        }
+    }
+
+    /// Returns the entry for which this follower has waited too long, if any.
+    fn overdue_entry(&self, now: Time) -> Option<Index> {
+        let gap = self.gap.as_ref()?;
+        let timeout = self.options.election_timeout.times(GAP_TIMEOUTS);
+        let is_overdue = gap.since + timeout.min(self.options.request_timeout) <= now;
+        let is_missing = self.node.first_missing() == Some(gap.index);
+        (is_missing && is_overdue).then_some(gap.index)
     }
 }
 

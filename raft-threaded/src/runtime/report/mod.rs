@@ -181,6 +181,7 @@ fn cause_of_outage(troubles: Vec<Trouble>, view: &View<'_>) -> Option<String> {
             | Trouble::Recovering(_)
             | Trouble::ReceivingSnapshot
             | Trouble::LessRoom(_)
+            | Trouble::MissingEntry(_)
             | Trouble::RefusesClients => {}
             // Clients are served.
             Trouble::StatesDiffer(_)

@@ -138,7 +138,7 @@ impl Flags {
                 | Trouble::CannotRestart(_)
                 | Trouble::Lagging(_) => {}
                 // Only `/ready` shows these.
-                Trouble::Halted(_) | Trouble::MachineHangs => {}
+                Trouble::Halted(_) | Trouble::MachineHangs | Trouble::MissingEntry(_) => {}
                 // Only hosts have twins.
                 Trouble::Twin(_) => {}
             }

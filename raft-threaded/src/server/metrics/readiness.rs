@@ -35,7 +35,11 @@ pub(crate) fn why_not_ready(
 ) -> Option<String> {
     // While writes fail everywhere, a node with a full disk is as good as the others if it answers reads.
     let may_be_full = reads && status.writes_fail.is_some();
-    let is_excused = |trouble: &Trouble| may_be_full && *trouble == Trouble::DiskFull;
+    let is_excused = |trouble: &Trouble| {
+        // Without the entry the read fails, and that failure names the likely cause.
+        let fails_read = reads && matches!(trouble, Trouble::MissingEntry(_));
+        fails_read || (may_be_full && *trouble == Trouble::DiskFull)
+    };
     let mut reasons = troubles.iter().filter(|trouble| trouble.prevents_service());
     let reason = reasons.find(|trouble| !is_excused(trouble))?;
     Some(explain(reason, status))
@@ -66,6 +70,7 @@ pub(crate) fn caveat(troubles: &[Trouble]) -> Option<&Trouble> {
         | Trouble::Recovering(_)
         | Trouble::ReceivingSnapshot
         | Trouble::LessRoom(_)
+        | Trouble::MissingEntry(_)
         | Trouble::RefusesClients => false,
     })
 }
@@ -97,6 +102,7 @@ fn explain(trouble: &Trouble, status: &ServerStatus) -> String {
             status.data_limit_bytes.unwrap_or(0)
         ),
         Trouble::Twin(_)
+        | Trouble::MissingEntry(_)
         | Trouble::MachineHangs
         | Trouble::Isolated(_)
         | Trouble::CertificateRefused(_)

@@ -58,6 +58,7 @@ fn listed(trouble: &Trouble, status: &ServerStatus) -> Listed {
         Trouble::NoLeader => ("no_leader", true),
         Trouble::Recovering(_) => ("recovering", true),
         Trouble::ReceivingSnapshot => ("receiving_snapshot", true),
+        Trouble::MissingEntry(_) => ("missing_entry", true),
         Trouble::RefusesClients => ("refuses_clients", true),
         Trouble::LessRoom(_) => ("less_room", true),
         Trouble::WritesFail(_) => ("writes_fail", true),
