@@ -57,7 +57,7 @@ use crate::storage::snapshots::{AbortableStore, SnapshotThreads};
 use crate::transport::custom::CustomTransport;
 use crate::transport::tcp::Tcp;
 use crate::transport::tcp::heartbeat_repeater::Timing;
-use crate::transport::{Courier, Introduction, Mailbox, Transport};
+use crate::transport::{Courier, Introduction, MESSAGE_OVERHEAD_BYTES, Mailbox, Transport};
 use crate::types::error::{ClientError, StartError, StopError};
 use crate::types::status::ServerStatus;
 
@@ -556,9 +556,9 @@ impl<S: StateMachine> Drop for Server<S> {
     }
 }
 
-/// Returns the length limit of a message: its entries and some overhead.
+/// Returns the length of the largest message with new entries, by which queues are sized.
 pub(crate) fn frame_bytes_max(options: &Options) -> u64 {
-    options.append_bytes_max.max(options.command_bytes_max) + (8 << 20)
+    options.append_bytes_max.max(options.command_bytes_max) + MESSAGE_OVERHEAD_BYTES
 }
 
 /// Logs the addresses of members at which no peer can connect to them.

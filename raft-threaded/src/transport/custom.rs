@@ -19,7 +19,7 @@ use tracing::debug;
 
 use super::handshake::{Introduction, decode_with_more, encode};
 use super::tcp::who_is::AskError;
-use super::{Inquiry, Transport, TransportEvent};
+use super::{Inquiry, LARGEST_WAITING, RECEIVED_BYTES_MAX, Transport, TransportEvent};
 use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
 use crate::base::mutex::lock;
 use crate::net::frame::{Encoder, small_frame, take_frame};
@@ -47,6 +47,9 @@ pub trait Courier: Send {
     /// Sends a letter to an address, or drops it.
     ///
     /// Must not block, because the server waits for it to return. It must also bound the letters that it queues.
+    ///
+    /// A letter can be up to 8 MiB longer than `append_bytes_max`, or than the largest command in
+    /// the log. That command may be from a time with a higher `command_bytes_max`.
     fn send(&mut self, address: &str, letter: Bytes);
 }
 
@@ -59,9 +62,6 @@ pub struct Mailbox {
     waiting: Arc<AtomicU64>,
 }
 
-/// The byte limit of the mailbox, as a multiple of the largest letter.
-const LARGEST_WAITING: u64 = 4;
-
 impl Mailbox {
     /// Delivers a letter with exactly the bytes that a [`Courier`] received. Returns false if the mailbox is full or
     /// the server has stopped: the letter is then lost, which is allowed. Invalid bytes are ignored.
@@ -69,8 +69,9 @@ impl Mailbox {
     pub fn deliver(&self, letter: Bytes) -> bool {
         let bytes = letter.len() as u64;
         let waiting = self.waiting.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        let fits =
-            bytes <= self.letter_bytes_max && waiting <= LARGEST_WAITING * self.letter_bytes_max;
+        // An entry may be from a time, or from a leader, with a higher `command_bytes_max`.
+        let largest = self.letter_bytes_max.max(bytes);
+        let fits = bytes <= RECEIVED_BYTES_MAX && waiting <= LARGEST_WAITING * largest;
         let delivered = fits && self.letters.put(letter).is_ok();
         if !delivered {
             self.waiting.fetch_sub(bytes, Ordering::Relaxed);
@@ -108,7 +109,6 @@ pub(crate) struct CustomTransport {
     letters: Inbox<Bytes>,
     /// The number of bytes in `letters`.
     waiting: Arc<AtomicU64>,
-    letter_bytes_max: u64,
     asked: Inbox<(String, u64)>,
     questions: Questions,
     encoder: Encoder,
@@ -138,7 +138,6 @@ impl CustomTransport {
             courier: Box::new(connect(mailbox)?),
             letters,
             waiting,
-            letter_bytes_max,
             asked,
             questions: Questions {
                 asks,
@@ -159,7 +158,7 @@ impl CustomTransport {
         let (head, versions) = head.map_err(|error| error.to_string())?;
         match head {
             Head::Message(answer_to) => {
-                let message = next(self.letter_bytes_max)?;
+                let message = next(RECEIVED_BYTES_MAX)?;
                 let envelope = codec::decode_envelope(&message).map_err(|e| e.to_string())?;
                 self.told(envelope.from.member, answer_to);
                 events.push(TransportEvent::Received(Box::new(envelope)));

@@ -32,6 +32,18 @@ use crate::net::dns::Found;
 pub use crate::net::frame::FrameError;
 use crate::types::address::InvalidAddress;
 
+/// The room in a message for all but its commands.
+pub(crate) const MESSAGE_OVERHEAD_BYTES: u64 = 8 << 20;
+
+/// The length limit of a received message, which fits the highest legal `command_bytes_max`.
+///
+/// It follows no option of this node: a log keeps the entries that an earlier value has admitted,
+/// and a peer may have another value. Buffers grow only as the bytes arrive.
+const RECEIVED_BYTES_MAX: u64 = (256 << 20) + MESSAGE_OVERHEAD_BYTES;
+
+/// The byte limit of a queue, as a multiple of the largest message.
+const LARGEST_WAITING: u64 = 4;
+
 /// Events for the replica thread.
 #[derive(Debug)]
 pub(crate) enum TransportEvent {

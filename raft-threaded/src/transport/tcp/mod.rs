@@ -40,7 +40,7 @@ use self::peers::Peers;
 use self::rejections::{Rejected, refusal};
 use self::who_is::AskOverTcp;
 use super::handshake::{HOSTS, HelloError, Introduction, OPAQUE, peer_of};
-use super::{Contact, Inquiry, Transport, TransportEvent};
+use super::{Contact, Inquiry, LARGEST_WAITING, RECEIVED_BYTES_MAX, Transport, TransportEvent};
 use crate::base::log_limit::LogLimit;
 use crate::net::dns::{Found, Names};
 use crate::net::frame::{Encoder, small_frame};
@@ -67,6 +67,7 @@ pub(crate) struct Tcp {
     listener: Listener,
     listener_token: Token,
     tokens: Tokens,
+    /// The length limit of opaque messages. Releases up to 0.1.1 receive no longer ones.
     frame_bytes_max: u64,
     queue_bytes_max: u64,
     security: Security,
@@ -130,7 +131,7 @@ impl Tcp {
                 range: tokens.start + 1..tokens.end,
             },
             frame_bytes_max,
-            queue_bytes_max: 4 * frame_bytes_max,
+            queue_bytes_max: LARGEST_WAITING * frame_bytes_max,
             peers: Peers::new(own, port, security.clone()),
             security,
             incoming: BTreeMap::new(),
@@ -260,6 +261,8 @@ impl Transport for Tcp {
             return self.spares.keep(envelope);
         }
         let frame = self.encoder.encode(&envelope);
+        // An entry may be from a time, or from a leader, with a higher `command_bytes_max`.
+        self.queue_bytes_max = self.queue_bytes_max.max(LARGEST_WAITING * frame.len());
         let is_queued = if is_host {
             let takes = |from: &Incoming| from.from == Some(to) && from.takes_fragments;
             let in_fragments = needs_fragments(&frame) && self.incoming.values().any(takes);
@@ -402,7 +405,6 @@ impl Transport for Tcp {
     }
 
     fn receive(&mut self, now: Time, registry: &Registry, events: &mut Vec<TransportEvent>) {
-        let limit = self.frame_bytes_max;
         for token in core::mem::take(&mut self.ready) {
             let Some(incoming) = self.incoming.get_mut(&token) else {
                 continue;
@@ -414,7 +416,7 @@ impl Transport for Tcp {
                 &mut self.scratch,
                 &mut self.spares,
                 self.peers.own(),
-                limit,
+                RECEIVED_BYTES_MAX,
                 |event| {
                     if let TransportEvent::Received(envelope) = &event
                         && envelope.body.is_answer()

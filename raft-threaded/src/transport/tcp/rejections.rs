@@ -47,10 +47,10 @@ pub(super) fn refusal(error: &IncomingError) -> Option<(Refusal, String)> {
         IncomingError::Hello(HelloError::NotAPeer) | IncomingError::Frame(_) => {
             "use the client address for clients"
         }
-        IncomingError::TooLong(_) | IncomingError::Fragment(FragmentError::TooLong { .. }) => {
-            "give all nodes the same limit for commands"
-        }
-        IncomingError::Damaged => {
+        // No options allow so long a message, so its length is damaged.
+        IncomingError::TooLong(_)
+        | IncomingError::Fragment(FragmentError::TooLong { .. })
+        | IncomingError::Damaged => {
             "nothing, unless it persists: then test the network and the memory of both machines"
         }
         IncomingError::Hello(HelloError::Encrypted) | IncomingError::Unsafe(_) => {
