@@ -9,11 +9,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_core::groups::Groups;
+use raft_core::groups::{Groups, GroupsOptions};
 use raft_core::replica::StateMachine;
 use raft_core::wal::{RecoveryError, SharedWal};
 use raft_core::{ClusterId, GroupId, NodeId, RestoreError, Versions};
-use tracing::info;
+use tracing::{info, warn};
 
 use super::handle::HostHandle;
 use super::options::HostOptions;
@@ -95,8 +95,6 @@ where
         let mut disk = open_host(data)?;
         let unusable = |error| log_error(data, error);
         let (node, cluster) = SharedWal::peek(&mut disk).map_err(unusable)?;
-        let groups = Groups::new(clock::now(), node, options.groups, random()?)
-            .map_err(RestoreError::from)?;
         let security = security(&options, node)?;
 
         // Listen before opening the log: a start that fails because the port is in use must not consume a boot number.
@@ -110,6 +108,9 @@ where
         // A crash may have interrupted a restore or a deletion, and left a folder of snapshots without a store.
         let stored_groups = stores.iter().map(|store| store.identity.group).collect();
         remove_leftovers(&disk, &stored_groups);
+        admit_stored_replicas(&mut options.groups, stores.len());
+        let groups = Groups::new(clock::now(), node, options.groups, random()?)
+            .map_err(RestoreError::from)?;
 
         let (poll, registry, wakeup) = poller()?;
         let own = Introduction {
@@ -232,7 +233,23 @@ fn complete_options(options: &mut HostOptions) -> Result<(), StartError> {
     // For idle groups, the pulses between hosts replace the heartbeats, and a silent link replaces the election timeout.
     options.groups.pulse_interval = options.node.heartbeat_interval;
     options.groups.link_timeout = options.node.election_timeout;
+    options.groups.validate().map_err(RestoreError::from)?;
     Ok(())
+}
+
+/// Raises `replicas_max` to the number of stores. Otherwise a lower value would stop the same groups
+/// on each host.
+fn admit_stored_replicas(options: &mut GroupsOptions, stores: usize) {
+    let replicas = u32::try_from(stores).unwrap_or(u32::MAX);
+    let replicas_max = options.replicas_max;
+    if replicas > replicas_max {
+        warn!(
+            replicas,
+            replicas_max,
+            "this host has more replicas than `replicas_max`: their number is its limit until the next start"
+        );
+        options.replicas_max = replicas;
+    }
 }
 
 /// Returns the hosts with their addresses in normal form. It fails if an address is invalid, if two hosts have the same one, or if
