@@ -27,8 +27,10 @@ pub(crate) fn check_ranges(ranges: impl IntoIterator<Item = Range>) -> Result<()
     Ok(())
 }
 
-/// Options of a node. They must be the same on all nodes of a cluster, unless a field says otherwise. Fields that are
-/// missing in a file have their defaults.
+/// Options of a node. Fields that are missing in a file have their defaults.
+///
+/// Use the same values on all nodes, unless a field says otherwise. They may differ while a rolling
+/// restart changes them: "Changing options" in the guide of `raft-threaded` has the details.
 ///
 /// Spans are in the unit of the driver's clock. The defaults assume nanoseconds: a driver with another unit has to set
 /// every span.
@@ -43,6 +45,9 @@ pub(crate) fn check_ranges(ranges: impl IntoIterator<Item = Range>) -> Result<()
 #[serde(default, deny_unknown_fields)]
 pub struct Options {
     /// The interval between heartbeats of a leader.
+    ///
+    /// It should also be at most half of the election timeout of every other node. So raise that on
+    /// all nodes before this interval, and lower it afterwards.
     ///
     /// In the driver's unit; default 50 ms; at least 1 and at most half of `election_timeout`.
     pub heartbeat_interval: Span,
@@ -61,6 +66,9 @@ pub struct Options {
     /// Default 0; any value; may differ between nodes.
     pub seed: u64,
     /// The largest command, including the header that a replica adds: 1 byte, or 26 bytes in a session.
+    ///
+    /// It applies only to new commands. The transport has to carry the entries that an earlier,
+    /// higher value has admitted, so do not derive its limit from the present one.
     ///
     /// Default 16 MiB; legal 1 B to 256 MiB.
     pub command_bytes_max: u64,
@@ -118,6 +126,8 @@ pub struct Options {
     ///
     /// Leave it at 0 on [machines whose clock can stop](crate::guide::reads), such as virtual machines that can be
     /// paused.
+    ///
+    /// After each start, a node keeps the longest promise that it ever gave, also with a lower value.
     ///
     /// In the driver's unit; default 0; at most `election_timeout`.
     pub lease_promise: Span,

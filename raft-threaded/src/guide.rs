@@ -7,6 +7,7 @@
 //! | How do other processes send commands, or administer the cluster? | [`remote_clients`] |
 //! | How do clients learn of changes at once? | [`watching`] |
 //! | How do I add commands and change types while the cluster runs? | [`upgrades`] |
+//! | How do I raise or lower an option while the cluster runs? | [`options`] |
 //! | What happens if my code panics, fails or hangs? | [`failures`] |
 //! | How do I run thousands of groups in one process? | [`hosts`] |
 //! | How do I move groups, and drain, replace, restart or back up hosts? | [`operating_hosts`] |
@@ -91,6 +92,16 @@ pub mod watching {}
 #[doc = ""]
 #[doc = include_str!("../docs/upgrades.md")]
 pub mod upgrades {}
+
+/// [troubles]: monitoring#troubles
+/// [encrypt]: procedures#turn-on-encryption
+/// [authority]: procedures#replace-the-authority
+/// [password]: procedures#change-the-password
+/// [move]: procedures#move-a-node
+/// [room]: operations#room-for-data
+#[doc = ""]
+#[doc = include_str!("../docs/options.md")]
+pub mod options {}
 
 #[doc = include_str!("../docs/failures.md")]
 pub mod failures {}
@@ -177,6 +188,7 @@ pub mod log_messages {}
 /// [encryption]: operations#encryption
 /// [file-permissions]: operations#file-permissions
 /// [disks]: operations#full-or-stalled-disks
+/// [changing-options]: crate::guide::options
 /// [requirements]: operations#requirements
 /// [room]: operations#room-for-data
 /// [the-default-quota]: operations#the-default-quota

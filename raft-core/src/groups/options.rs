@@ -32,6 +32,7 @@ pub struct GroupsOptions {
     /// `Create` waits at most half of this time for a host that may have the group id (see `requires_all_answers`).
     pub call_timeout: Span,
     /// The maximum number of replicas, and that of pending `Create` and `Attach` requests.
+    /// At a start, a driver has to raise it to the number of its stores, as `Host` does.
     ///
     /// Default 16,384; at most 262,144.
     pub replicas_max: u32,

@@ -26,6 +26,7 @@ pub struct SharedWalOptions {
     /// Default 64 MiB; legal 4 KiB to 1 GiB, in multiples of 4 KiB.
     pub segment_bytes: u64,
     /// Size of all segments above which the oldest one is emptied. Retained entries are limited to half of it.
+    /// Lower it on one host at a time: replicas above the limit take no commands until they compact.
     ///
     /// Default 1 GiB; legal four segments to 1 PiB.
     pub log_bytes_max: u64,

@@ -43,6 +43,8 @@ SIGTERM, SIGINT or Ctrl-C shuts the node down cleanly; a second signal ends it i
 files with passwords and certificates are used within a second without it.
 
 Use the same --heartbeat-ms, --election-timeout-ms, --lease-ms and --clock-drift-per-mille on all nodes of a cluster.
+To change them, restart one node at a time. Raise --election-timeout-ms on all nodes before
+--heartbeat-ms, and lower it afterwards.
 
 Examples:
   raft-kv serve --id 1 --data node-1 --peer-addr 0.0.0.0:7101 --client-addr 0.0.0.0:6379
