@@ -21,7 +21,7 @@ const STEP_MAX: Span = Span::from_millis(250);
 /// The steps after which a leader replicates the time while the state machine has a deadline.
 const UNREPLICATED_STEPS_MAX: u64 = 10;
 
-/// Returns the step of the clock: the time after which a refused entry is tried again.
+/// Returns the step of the clock: the time after which a refused entry for a deadline is tried again.
 fn step(election_timeout: Span) -> Span {
     election_timeout.min(STEP_MAX)
 }
@@ -201,7 +201,8 @@ impl<S: StateMachine> Replica<S> {
         let Some(executor) = &mut self.executor else {
             return;
         };
-        let needed = executor.time_needed(self.options.election_timeout);
+        let election_timeout = self.options.election_timeout;
+        let needed = executor.time_needed(election_timeout);
         let Some(span) = executor.elapsed.due(now, needed) else {
             return;
         };
@@ -213,9 +214,9 @@ impl<S: StateMachine> Replica<S> {
         };
         match self.node.append_unasked(now, elapsed.encode()) {
             Some(entry) => executor.elapsed.told(now, entry, interval),
-            None => executor
-                .elapsed
-                .put_off(now + step(self.options.election_timeout)),
+            None if needed.is_some() => executor.elapsed.put_off(now + step(election_timeout)),
+            // Sessions need no precise end.
+            None => executor.elapsed.put_off(now + election_timeout),
         }
     }
 
