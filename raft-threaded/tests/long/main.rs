@@ -6,6 +6,7 @@
 
 mod failures;
 mod hosts;
+mod options;
 mod slow_machine;
 #[path = "../support/mod.rs"]
 mod support;

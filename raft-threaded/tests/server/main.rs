@@ -12,7 +12,6 @@ mod leadership;
 mod ledgers;
 mod mistakes;
 mod network;
-mod options;
 mod remote;
 mod remote_admin;
 mod remote_guards;

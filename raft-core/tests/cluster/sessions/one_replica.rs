@@ -187,7 +187,11 @@ fn internal_requests_do_not_reach_the_state_machine() {
 #[test]
 fn a_replica_halts_before_a_committed_command_it_does_not_know() {
     for bytes in [&[][..], &[9], &[1, 2, 3], &[2], &[3, 0], &[0, 251]] {
-        let mut alone = Alone::new(Options::default());
+        // Entries are applied one by one also after the restart.
+        let mut alone = Alone::new(Options {
+            apply_bytes_max: 1,
+            ..Options::default()
+        });
         alone.propose(4);
         let before = alone.replica.status().last_applied;
         let bytes = raft_core::Bytes::copy_from_slice(bytes);
