@@ -47,8 +47,8 @@ use crate::runtime::resources::Resources;
 use crate::server::client::Client;
 use crate::server::ports::Ports;
 use crate::server::start::{LOG_EVENTS_WAITING, ServerHandle, poller, start_replica, versions};
-#[cfg(feature = "tls")]
 use crate::storage::disk::file::FileDisk;
+#[cfg(feature = "tls")]
 use crate::storage::folder::identity_of;
 use crate::storage::folder::recordings::{RecordError, save_recording};
 use crate::storage::folder::{open, recovery};
