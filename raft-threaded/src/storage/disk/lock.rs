@@ -115,8 +115,8 @@ impl FolderLock {
 
         let id = FileId::of(&handle.metadata().map_err(data)?);
         let lock_path = directory.join(LOCK_NAME);
-        let has_lost_lock_file = !lock_path.exists() && newest_segment(directory).is_some();
-        if has_lost_lock_file && is_deleted_lock_held(id) {
+        // A lock file proves nothing: it may have been created after the locked one was deleted.
+        if newest_segment(directory).is_some() && is_deleted_lock_held(id) {
             return Err(in_use());
         }
         let file = match only_reads {
