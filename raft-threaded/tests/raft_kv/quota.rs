@@ -143,6 +143,21 @@ fn a_pipeline_spends_the_room_of_a_deleted_key_once() {
     );
 }
 
+/// Regression: the writes behind it counted as overwrites, and passed the quota without bound.
+#[test]
+fn an_aborted_transaction_makes_no_room() {
+    let (_cluster, mut client) = at_its_quota();
+    says(&mut client, "WATCH count");
+    says(&mut client, "INCR count");
+    let pipeline = "MULTI\r\nDEL b\r\nSET c 1\r\nEXEC\r\nSET c 1\r\nSET b 123456789 XX\r\n";
+    client.send(pipeline.as_bytes()).unwrap();
+    for _ in pipeline.lines() {
+        client.receive().unwrap();
+    }
+    assert_eq!(says(&mut client, "EXISTS c"), "(integer) 0");
+    assert_eq!(says(&mut client, "STRLEN b"), "(integer) 5");
+}
+
 /// Regression: release 0.1.1 counted more for the same data, and limited single writes and lifetimes.
 #[test]
 fn a_configured_quota_admits_what_it_did_in_its_first_release() {

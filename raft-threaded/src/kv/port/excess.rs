@@ -25,7 +25,11 @@ const ASSUMED_LIMIT_BYTES: u64 = 4 << 30;
 
 /// Returns the memory up to which clients may exceed their budget. Their commands are copied when
 /// they are executed, so more than half of the memory does not fit even without data.
-pub(super) fn ceiling_bytes() -> u64 {
+pub(super) fn ceiling_bytes(quota: Option<u64>) -> u64 {
+    // That quota turns all guards of the memory off.
+    if quota == Some(u64::MAX) {
+        return u64::MAX;
+    }
     memory_limit_bytes().unwrap_or(ASSUMED_LIMIT_BYTES) / 2
 }
 

@@ -5,6 +5,8 @@ use raft_core::{Span, Time};
 const MIB: u64 = 1 << 20;
 /// The memory beside data and clients: the recording, entries on their way, scripts, threads, and the first sessions.
 const BUFFER_BYTES: u64 = 192 * MIB;
+/// The part of [`BUFFER_BYTES`] that any load fills in time, above all with the recording.
+const USUAL_BUFFER_BYTES: u64 = 64 * MIB;
 /// The part of [`BUFFER_BYTES`] for sessions.
 pub(super) const SESSION_BYTES: u64 = 16 * MIB;
 /// The further memory for as many sessions as a replica keeps, each with a short reply. A new one then ends the oldest.
@@ -45,8 +47,14 @@ pub(super) struct MemoryGuard {
 }
 
 impl MemoryGuard {
+    /// Returns the guard beside a configured quota. Its margin is small, because releases without a
+    /// guard have run with almost all of the memory in use.
     pub(super) fn new(memory_limit: u64) -> Self {
-        let margin = (memory_limit / 3).min(128 * MIB);
+        Self::with_margin(memory_limit, memory_limit / 8)
+    }
+
+    fn with_margin(memory_limit: u64, margin: u64) -> Self {
+        let margin = margin.min(128 * MIB);
         Self {
             resident_max: memory_limit - margin,
             margin,
@@ -58,7 +66,10 @@ impl MemoryGuard {
     /// Deleted values stay resident as holes, so these count as room. New values may have other
     /// sizes, so they count only for a part of the margin.
     pub(super) fn limit(self, data: u64, resident: u64, holes: u64) -> u64 {
-        (data + self.resident_max + holes.min(self.margin / 4)).saturating_sub(resident)
+        // A restarted node has to show its lack of room before the next one is restarted.
+        let buffers = USUAL_BUFFER_BYTES.min(self.resident_max / 4);
+        let unfilled = buffers.saturating_sub(resident.saturating_sub(data));
+        (data + self.resident_max + holes.min(self.margin / 4)).saturating_sub(resident + unfilled)
     }
 
     /// Whether the process has gone on growing after the data has stopped.
@@ -72,7 +83,7 @@ impl MemoryGuard {
 pub(super) struct MemoryPlan {
     /// The default quota.
     pub(super) quota: u64,
-    resident_max: u64,
+    pub(super) guard: MemoryGuard,
 }
 
 impl MemoryPlan {
@@ -83,7 +94,7 @@ impl MemoryPlan {
             / 2;
         Self {
             quota: copy.saturating_sub(allowance(copy)).max(memory_limit / 8),
-            resident_max: MemoryGuard::new(memory_limit).resident_max,
+            guard: MemoryGuard::with_margin(memory_limit, memory_limit / 3),
         }
     }
 
@@ -105,10 +116,10 @@ impl MemoryPlan {
     /// Other overhead, such as the old values in a snapshot that is being written, is gone before a snapshot is installed.
     /// Holes are not, so they take room from both copies.
     pub(super) fn limit(self, overhead: u64, holes: u64) -> u64 {
-        let planned_overhead = self.resident_max.saturating_sub(2 * self.quota);
+        let planned_overhead = self.guard.resident_max.saturating_sub(2 * self.quota);
         let wasted = holes.min(overhead.saturating_sub(planned_overhead));
         let for_two_copies = self.quota.saturating_sub(wasted / 2);
-        for_two_copies.min(self.resident_max.saturating_sub(overhead))
+        for_two_copies.min(self.guard.resident_max.saturating_sub(overhead))
     }
 }
 
@@ -184,11 +195,22 @@ mod tests {
             |data, resident, holes| guard.limit(data * MIB, resident * MIB, holes * MIB) / MIB;
         assert_eq!(limit(600, 700, 0), 796);
         // The estimate for the data is too high.
-        assert_eq!(limit(900, 800, 0), 996);
+        assert_eq!(limit(900, 800, 0), 932);
+        // The node has just started.
+        assert_eq!(limit(850, 860, 0), 832);
         assert_eq!(limit(400, 896, 400), 432);
         // The new values did not fit into the holes.
         assert_eq!(limit(432, 928, 400), 432);
         assert!(!guard.is_exhausted(959 * MIB) && guard.is_exhausted(960 * MIB));
+    }
+
+    /// Regression: nodes that had run for good with 268 of 336 MiB refused writes after their upgrade.
+    #[test]
+    fn the_guard_leaves_a_small_node_most_of_its_memory() {
+        assert_eq!(
+            MemoryGuard::new(336 * MIB).limit(130 * MIB, 268 * MIB, 0),
+            156 * MIB
+        );
     }
 
     /// Regression: short-lived clients filled the share of sessions before any was evicted, and no new one could write for an hour.

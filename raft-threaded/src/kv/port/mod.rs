@@ -111,7 +111,7 @@ pub(super) struct RespFront {
     quota: Quota,
     notes: Notes,
     due: Due,
-    /// The memory of all clients from which the process is short of it, whatever the quota.
+    /// The memory of all clients from which the process is short of it, even without data.
     ceiling_bytes: u64,
     /// The work for input since the last `flush`.
     intake: TurnBudget,
@@ -171,7 +171,7 @@ impl RespFront {
             ),
             notes: Notes::default(),
             due: Due::new(now, limits_of_all.memory_bytes_max),
-            ceiling_bytes: excess::ceiling_bytes(),
+            ceiling_bytes: excess::ceiling_bytes(limits_of_all.quota_bytes),
             intake: TurnBudget::default(),
             reserve_intake: TurnBudget::default(),
             slow: SlowLog::new(span(limits_of_all.slow), now),

@@ -20,12 +20,17 @@ pub(crate) struct Projection(BTreeMap<u64, Pending>);
 struct Pending {
     writes: usize,
     size: Option<KeySize>,
+    /// Whether the key may be larger than `size`, or exist although that is `None`.
+    is_uncertain: bool,
 }
 
 /// The predicted effect of one write.
 #[derive(Debug, Default)]
 pub(crate) struct Change {
     sizes: BTreeMap<u64, Option<KeySize>>,
+    /// For a transaction that its watched keys can abort: the smallest size that each key may have
+    /// afterwards. Later writes can rely only on that.
+    smallest: Option<BTreeMap<u64, Option<KeySize>>>,
     added_bytes: u64,
     removed_bytes: u64,
     removes_all: bool,
@@ -58,10 +63,11 @@ impl Projection {
 
     /// Notes that a write is accepted.
     pub(crate) fn add(&mut self, change: &Change) {
-        for (key, size) in &change.sizes {
+        for (key, size) in change.smallest.as_ref().unwrap_or(&change.sizes) {
             let pending = self.0.entry(*key).or_default();
             pending.writes += 1;
             pending.size = *size;
+            pending.is_uncertain |= change.smallest.is_some();
         }
     }
 
@@ -99,9 +105,18 @@ impl Prediction<'_> {
                 condition,
                 expiry,
                 ..
-            } => self.update(key, |before| {
-                after_set(before, value.len(), *condition, *expiry)
-            }),
+            } => {
+                let pending = self.pending.0.get(&hash(key));
+                let may_exist = pending.is_some_and(|pending| pending.is_uncertain);
+                let condition = if *condition == Condition::Present && may_exist {
+                    Condition::Always
+                } else {
+                    *condition
+                };
+                self.update(key, |before| {
+                    after_set(before, value.len(), condition, *expiry)
+                })
+            }
             KvCommand::SetNx { key, value } => {
                 self.update(key, |before| before.or(lasting(value.len())))
             }
@@ -125,10 +140,15 @@ impl Prediction<'_> {
                 self.change.removes_all = true;
                 Some(())
             }
-            KvCommand::All { steps, .. } => steps
-                .iter()
-                .filter_map(Step::command)
-                .try_for_each(|command| self.execute(command)),
+            KvCommand::All { watched, steps } => {
+                if !watched.0.is_empty() {
+                    self.change.smallest = Some(self.change.sizes.clone());
+                }
+                steps
+                    .iter()
+                    .filter_map(Step::command)
+                    .try_for_each(|command| self.execute(command))
+            }
         }
     }
 
@@ -148,8 +168,13 @@ impl Prediction<'_> {
             (None, None) => (self.stored)(key),
         };
         let after = effect(before);
-        self.change.removed_bytes += before.map_or(0, |size| size.data_bytes(key));
-        self.change.added_bytes += after.map_or(0, |size| size.data_bytes(key));
+        let bytes = |size: &Option<KeySize>| size.map_or(0, |size| size.data_bytes(key));
+        self.change.removed_bytes += bytes(&before);
+        self.change.added_bytes += bytes(&after);
+        if let Some(sizes) = &mut self.change.smallest {
+            let smallest = sizes.entry(hash).or_insert(before);
+            *smallest = core::cmp::min_by_key(*smallest, after, bytes);
+        }
         self.change.sizes.insert(hash, after);
         (self.change.sizes.len() <= KEYS_MAX).then_some(())
     }

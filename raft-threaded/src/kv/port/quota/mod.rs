@@ -448,9 +448,12 @@ impl Quota {
             return;
         }
         let status = status();
-        self.guard = status.memory_limit_bytes.map(MemoryGuard::new);
         let for_default = status.memory_limit_bytes.filter(|_| self.setting.is_none());
         self.plan = for_default.map(|limit| MemoryPlan::new(limit, self.client_bytes));
+        self.guard = match self.plan {
+            Some(plan) => Some(plan.guard),
+            None => status.memory_limit_bytes.map(MemoryGuard::new),
+        };
         if self.free().memory_bytes < AMPLE_BYTES {
             let_allocator_purge();
         }
