@@ -109,6 +109,8 @@ fn an_older_release_keeps_its_folder_with_and_without_its_lock_file() {
     let before = files(data);
     check_all_refused(data);
     assert_eq!(files(data), before);
+    fs::write(data.join("lock"), "").unwrap();
+    check_all_refused(data);
 }
 
 #[test]

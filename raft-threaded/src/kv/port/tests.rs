@@ -369,7 +369,7 @@ fn tokens_begin_again_without_those_that_may_still_get_replies() {
 #[test]
 fn too_many_watched_keys_are_refused() {
     let mut port = TestPort::open();
-    let keys = "k ".repeat(1_025);
+    let keys = String::from_iter((0..1_025).map(|key| format!("{key} ")));
     let commands = format!("watch {keys}\r\nmulti\r\nexec\r\nget a\r\n");
     let asked = port.requests_for(&commands, 1);
     assert!(matches!(asked[..], [(_, Request::Query(..))]), "{asked:?}");
