@@ -162,7 +162,7 @@ fn an_aborted_transaction_makes_no_room() {
 #[test]
 fn a_configured_quota_admits_what_it_did_in_its_first_release() {
     let (cluster, mut client) = with_quota(1);
-    let key = "k".repeat(6 << 20);
+    let value = "x".repeat(7 << 20);
     let below = format!(
         "SET ready {}",
         "x".repeat((1 << 20) - "ready".len() - 64 - 1)
@@ -174,12 +174,9 @@ fn a_configured_quota_admits_what_it_did_in_its_first_release() {
     };
     assert_eq!(says(&mut client, &below), "OK");
     wait_for_size((1 << 20) - 1);
-    assert_eq!(says(&mut client, &format!("SET {key} {key}")), "OK");
-    assert_eq!(
-        says(&mut client, &format!("EXPIRE {key} 999")),
-        "(integer) 1"
-    );
-    wait_for_size((1 << 20) - 1 + 4 * key.len() + 64 + 144);
+    assert_eq!(says(&mut client, &format!("SET a {value}")), "OK");
+    assert_eq!(says(&mut client, "EXPIRE a 999"), "(integer) 1");
+    wait_for_size((1 << 20) - 1 + (1 + value.len() + 64) + (2 + 144));
 }
 
 /// Regression: each restarted node was ready, so a rolling restart went on until no write succeeded.

@@ -48,9 +48,13 @@ pub(super) struct MemoryGuard {
 
 impl MemoryGuard {
     /// Returns the guard beside a configured quota. Its margin is small, because releases without a
-    /// guard have run with almost all of the memory in use.
-    pub(super) fn new(memory_limit: u64) -> Self {
-        Self::with_margin(memory_limit, memory_limit / 8)
+    /// guard have run with almost all of the memory in use. Large values need more, for their
+    /// copies in buffers.
+    pub(super) fn new(memory_limit: u64, large_bytes: u64) -> Self {
+        Self::with_margin(
+            memory_limit,
+            large_bytes.clamp(memory_limit / 8, memory_limit / 3),
+        )
     }
 
     fn with_margin(memory_limit: u64, margin: u64) -> Self {
@@ -190,7 +194,7 @@ mod tests {
 
     #[test]
     fn the_guard_follows_the_resident_memory_and_deletions_make_room() {
-        let guard = MemoryGuard::new(1_024 * MIB);
+        let guard = MemoryGuard::new(1_024 * MIB, 0);
         let limit =
             |data, resident, holes| guard.limit(data * MIB, resident * MIB, holes * MIB) / MIB;
         assert_eq!(limit(600, 700, 0), 796);
@@ -208,7 +212,7 @@ mod tests {
     #[test]
     fn the_guard_leaves_a_small_node_most_of_its_memory() {
         assert_eq!(
-            MemoryGuard::new(336 * MIB).limit(130 * MIB, 268 * MIB, 0),
+            MemoryGuard::new(336 * MIB, 0).limit(130 * MIB, 268 * MIB, 0),
             156 * MIB
         );
     }

@@ -114,6 +114,10 @@ impl Growth {
         self.data_bytes > 0
     }
 
+    pub(crate) const fn is_large(self) -> bool {
+        self.data_bytes >= blocks::LARGE_BYTES
+    }
+
     fn of_value(key: &[u8], value_bytes: usize) -> Self {
         let pair_bytes = key.len() + value_bytes;
         Self {

@@ -97,7 +97,7 @@ fn explain(trouble: &Trouble, status: &ServerStatus) -> String {
         Trouble::ReceivingSnapshot => why_receiving(status).unwrap_or_else(|| trouble.to_string()),
         Trouble::RefusesClients => REFUSES_CLIENTS.to_string(),
         Trouble::LessRoom(why) => format!(
-            "the node has less room than the others, so restart no further one: its data has {} bytes, and its limit is {}; {why}",
+            "the node has less room than the others, so give no other node its limits: its data has {} bytes, and its limit is {}; {why}",
             status.data_bytes.unwrap_or(0),
             status.data_limit_bytes.unwrap_or(0)
         ),

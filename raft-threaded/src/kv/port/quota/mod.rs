@@ -14,7 +14,7 @@ mod in_flight;
 mod shortage;
 
 use raft_core::replica::Replica;
-use raft_core::{Member, RequestId, Status, Time};
+use raft_core::{Member, RequestId, Span, Status, Time};
 use tracing::warn;
 
 use self::in_flight::{InFlight, Write};
@@ -36,6 +36,8 @@ const MIB: u64 = 1 << 20;
 const AMPLE_BYTES: u64 = 512 * MIB;
 /// The writes after which the memory of the process is measured again.
 const UNMEASURED_BYTES_MAX: u64 = 4 * MIB;
+/// The time after which scarce memory is measured again. Overwrites at other nodes take some, too.
+const SCARCE_INTERVAL: Span = Span::from_millis(20);
 /// The most that a request adds to the sessions: a kept reply, in a buffer of twice its length.
 const SESSION_GROWTH_BYTES: u64 = 9 << 10;
 
@@ -63,13 +65,18 @@ pub(super) struct Quota {
     session_bytes: u64,
     /// The limit of the data's memory.
     memory_limit: u64,
-    /// Whether the process is about to run out of memory.
-    is_exhausted: bool,
+    /// The memory that the process may use, and its use at the last measurement.
+    process_limit: Option<u64>,
+    resident_bytes: u64,
+    /// When to measure that use again, while memory is scarce.
+    measure_memory_at: Time,
     guard: Option<MemoryGuard>,
     /// The basis of the default quota.
     plan: Option<MemoryPlan>,
     /// The holes between the keys.
     hole_bytes: u64,
+    /// The memory of the large values.
+    large_bytes: u64,
     /// The memory of the data when that of the process was measured, and the writes that were let
     /// through since.
     measured_bytes: u64,
@@ -266,7 +273,7 @@ impl Quota {
         peers: &mut dyn Peers,
         now: Time,
     ) {
-        self.follow_size(replica);
+        self.follow_size(replica, now);
         let own = self.own_shortage(self.size);
         if own.is_none() && self.tell_at.is_none() && self.peers.is_empty() {
             self.of_cluster = None;
@@ -348,9 +355,19 @@ impl Quota {
             scarcest = peers.shortage;
         }
         let size = self.size + self.in_flight.added();
+        let shortage = self.shortage_at(size);
+        let is_process_full = match self.plan {
+            // The default quota leaves room for a second copy of each value.
+            Some(plan) => self.resident_bytes >= plan.guard.resident_max,
+            None => shortage == Some(Shortage::Memory),
+        };
+        let is_exhausted = self
+            .guard
+            .is_some_and(|guard| guard.is_exhausted(self.resident_bytes));
         Room {
-            shortage: self.shortage_at(size).map(Shortage::error),
-            exhaustion: self.is_exhausted.then_some(Shortage::Memory.error()),
+            shortage: shortage.map(Shortage::error),
+            pressure: is_process_full.then_some(Shortage::Memory.error()),
+            exhaustion: is_exhausted.then_some(Shortage::Memory.error()),
             bytes: capacity
                 .saturating_add(limits::allowance(capacity))
                 .saturating_sub(size.memory_bytes),
@@ -450,10 +467,7 @@ impl Quota {
         let status = status();
         let for_default = status.memory_limit_bytes.filter(|_| self.setting.is_none());
         self.plan = for_default.map(|limit| MemoryPlan::new(limit, self.client_bytes));
-        self.guard = match self.plan {
-            Some(plan) => Some(plan.guard),
-            None => status.memory_limit_bytes.map(MemoryGuard::new),
-        };
+        self.process_limit = status.memory_limit_bytes;
         if self.free().memory_bytes < AMPLE_BYTES {
             let_allocator_purge();
         }
@@ -470,27 +484,37 @@ impl Quota {
         let data = self.size.memory_bytes;
         self.measured_bytes = data;
         self.unmeasured_bytes = 0;
-        let Some(guard) = self.guard else {
+        let Some(process_limit) = self.process_limit else {
             return;
         };
         if let Some(store) = store {
             self.hole_bytes = store.hole_bytes();
+            self.large_bytes = store.large_bytes();
         }
+        let guard = match self.plan {
+            Some(plan) => plan.guard,
+            None => MemoryGuard::new(process_limit, self.large_bytes),
+        };
+        self.guard = Some(guard);
         let resident = resident_bytes();
-        self.is_exhausted = guard.is_exhausted(resident);
+        self.resident_bytes = resident;
         self.memory_limit = match self.plan {
             Some(plan) => plan.limit(resident.saturating_sub(data), self.hole_bytes),
             None => guard.limit(data, resident, self.hole_bytes),
         };
     }
 
-    fn follow_size(&mut self, replica: &Replica<KvStore>) {
+    fn follow_size(&mut self, replica: &Replica<KvStore>, now: Time) {
         let sessions = replica.sessions().memory_bytes();
         self.session_bytes = sessions.saturating_sub(limits::SESSION_BYTES);
         self.size = replica.machine().size();
         self.size.memory_bytes += self.session_bytes;
         // A snapshot that was being loaded at the last measurement would count twice.
-        if self.size.memory_bytes.abs_diff(self.measured_bytes) >= UNMEASURED_BYTES_MAX {
+        let has_changed =
+            self.size.memory_bytes.abs_diff(self.measured_bytes) >= UNMEASURED_BYTES_MAX;
+        let is_due = self.free().memory_bytes < AMPLE_BYTES && now >= self.measure_memory_at;
+        if has_changed || is_due {
+            self.measure_memory_at = now + SCARCE_INTERVAL;
             self.measure_memory(Some(replica.machine()));
         }
     }
