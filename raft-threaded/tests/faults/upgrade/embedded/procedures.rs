@@ -17,15 +17,19 @@ pub(super) fn check(machines: &[Machine], group: GroupId, has_old_hosts: bool) {
         options.password = Password::new(ADMIN_PASSWORD);
         options.timeout = PATIENCE;
         options.follows_members = false;
-        let hosts = RemoteHosts::new(options).unwrap();
+        let hosts = RemoteHosts::new(options.clone()).unwrap();
         let admin = hosts.admin();
         let folder = machine.data.with_extension("backup");
         if !has_old_hosts {
             eventually("a call that changes nothing", || {
                 admin.set_group_hosts(group, &all).ok()
             });
+            // A backup is read at the leader of each group, so it needs the ports of all hosts.
+            options.nodes = Vec::from_iter(machines.iter().map(|host| host.clients.to_string()));
+            let hosts = RemoteHosts::new(options).unwrap();
             eventually("a backup of all groups", || {
-                hosts.backup_all(&folder, |_| {}).ok()
+                let result = hosts.backup_all(&folder, |_| {});
+                result.inspect_err(|error| println!("{error}")).ok()
             });
             assert!(folder.join(format!("{group}.backup")).exists());
             std::fs::remove_dir_all(&folder).unwrap();
