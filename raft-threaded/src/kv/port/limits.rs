@@ -53,7 +53,7 @@ impl MemoryGuard {
     pub(super) fn new(memory_limit: u64, large_bytes: u64) -> Self {
         Self::with_margin(
             memory_limit,
-            large_bytes.clamp(memory_limit / 8, memory_limit / 3),
+            large_bytes.clamp(memory_limit / 6, memory_limit / 3),
         )
     }
 
@@ -78,7 +78,7 @@ impl MemoryGuard {
 
     /// Whether the process has gone on growing after the data has stopped.
     pub(super) const fn is_exhausted(self, resident: u64) -> bool {
-        resident >= self.resident_max + self.margin / 2
+        resident >= self.resident_max + self.margin / 3
     }
 }
 
@@ -205,7 +205,7 @@ mod tests {
         assert_eq!(limit(400, 896, 400), 432);
         // The new values did not fit into the holes.
         assert_eq!(limit(432, 928, 400), 432);
-        assert!(!guard.is_exhausted(959 * MIB) && guard.is_exhausted(960 * MIB));
+        assert!(!guard.is_exhausted(938 * MIB) && guard.is_exhausted(939 * MIB));
     }
 
     /// Regression: nodes that had run for good with 268 of 336 MiB refused writes after their upgrade.
@@ -213,7 +213,7 @@ mod tests {
     fn the_guard_leaves_a_small_node_most_of_its_memory() {
         assert_eq!(
             MemoryGuard::new(336 * MIB, 0).limit(130 * MIB, 268 * MIB, 0),
-            156 * MIB
+            142 * MIB
         );
     }
 

@@ -11,8 +11,8 @@ const HEADER_BYTES: usize = 20;
 const SHARED_LOG: u32 = 19;
 const CLASSES: usize = (SHARED_LOG << STEPS_LOG) as usize;
 const KIB: u64 = 1 << 10;
-/// The size from which a pair or a write is large: its copies need pages that small ones cannot free.
-pub(crate) const LARGE_BYTES: u64 = 64 * KIB;
+/// The size from which a pair is large: its copies need pages that small ones cannot free.
+const LARGE_BYTES: u64 = 64 * KIB;
 
 /// The part of its page that a block of each class takes in mimalloc, with the unused rest.
 const SHARES: [u64; CLASSES] = {
