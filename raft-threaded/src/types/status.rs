@@ -184,7 +184,7 @@ pub struct NodeStatus {
     /// Why the file of the latest snapshot is of no use for the next start, if that is known.
     pub lost_snapshot: Option<String>,
     /// The cause of [`Trouble::LessRoom`](crate::Trouble::LessRoom).
-    pub(crate) less_room: Option<&'static str>,
+    pub less_room: Option<String>,
 }
 
 impl NodeStatus {

@@ -241,8 +241,8 @@ impl ServerStatus {
         if self.refuses_clients {
             troubles.add(Trouble::RefusesClients);
         }
-        if let Some(why) = self.node.less_room {
-            troubles.add(Trouble::LessRoom(why.to_string()));
+        if let Some(why) = &self.node.less_room {
+            troubles.add(Trouble::LessRoom(why.clone()));
         }
         if let Some(why) = &self.writes_fail {
             troubles.add(Trouble::WritesFail(why.clone()));

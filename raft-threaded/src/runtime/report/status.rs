@@ -150,7 +150,7 @@ impl Reporter {
         ServerStatus {
             node: NodeStatus {
                 lost_snapshot: lost_snapshot.map(|lost| lost.error.to_string()),
-                less_room: served.less_room,
+                less_room: served.less_room.map(str::to_string),
                 disk_limit: measured.disk_limit.map(|limit| limit.to_string()),
                 ..replica.node
             },
