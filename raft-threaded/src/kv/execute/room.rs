@@ -11,11 +11,11 @@ use crate::kv::store::size::Growth;
 pub(crate) struct Room {
     /// The error for writes that add data and store a value, if the data has reached a limit.
     pub(crate) shortage: Option<&'static str>,
-    /// The error for large writes, if the memory of the process is full. Even an overwrite takes
-    /// memory: in buffers, and while a snapshot or a backup holds the old value.
-    pub(crate) pressure: Option<&'static str>,
-    /// The error for all writes that store a value, if the process has grown further.
-    pub(crate) exhaustion: Option<&'static str>,
+    /// The size of the largest write for which the process has memory. Even an overwrite takes
+    /// some: in buffers, and while a snapshot or a backup holds the old value.
+    pub(crate) write_bytes_max: u64,
+    /// The error for a larger write.
+    pub(crate) too_large: &'static str,
     /// The most memory that any write may add. It reaches beyond the limit, so that keys can still
     /// get lifetimes there.
     pub(crate) bytes: u64,
@@ -31,14 +31,15 @@ impl Room {
 
     /// Returns the error for a write, if there is no room for it.
     pub(crate) fn refusal(&self, growth: Growth, change: Option<&Change>) -> Option<&'static str> {
-        let pressure = self.pressure.filter(|_| growth.is_large());
-        let of_process = pressure.or(self.exhaustion.filter(|_| growth.stores_value()));
+        if growth.data_bytes > self.write_bytes_max {
+            return Some(self.too_large);
+        }
         if change.is_some_and(|change| !change.adds_data()) {
-            return of_process;
+            return None;
         }
         let shortage = self.shortage.filter(|_| growth.stores_value());
         let excess = (growth.memory_bytes > self.bytes).then_some(self.excess);
-        of_process.or(shortage).or(excess)
+        shortage.or(excess)
     }
 }
 

@@ -11,6 +11,13 @@ const USUAL_BUFFER_BYTES: u64 = 64 * MIB;
 pub(super) const SESSION_BYTES: u64 = 16 * MIB;
 /// The further memory for as many sessions as a replica keeps, each with a short reply. A new one then ends the oldest.
 const ALL_SESSIONS_BYTES: u64 = 52 * MIB;
+/// The memory that suffices for any writes in flight.
+const MARGIN_BYTES_MAX: u64 = 128 * MIB;
+/// A write that passes in a full process, such as the extension of a lock.
+const SMALL_WRITE_BYTES: u64 = 1 << 10;
+/// The room that a write needs, as a multiple of its size. It is copied into several buffers, and
+/// others like it are on their way at each node.
+const ROOM_PER_WRITTEN_BYTE: u64 = 64;
 /// The time for which less space has to be measured before that counts.
 const SHRINKS_AFTER: Span = Span::from_millis(10_000);
 
@@ -44,24 +51,23 @@ pub(super) struct MemoryGuard {
     pub(super) resident_max: u64,
     /// The rest of the limit, which is for writes in flight.
     margin: u64,
+    /// The further room that the largest writes need beside a small margin.
+    for_large_writes: u64,
 }
 
 impl MemoryGuard {
     /// Returns the guard beside a configured quota. Its margin is small, because releases without a
-    /// guard have run with almost all of the memory in use. Large values need more, for their
-    /// copies in buffers.
-    pub(super) fn new(memory_limit: u64, large_bytes: u64) -> Self {
-        Self::with_margin(
-            memory_limit,
-            large_bytes.clamp(memory_limit / 6, memory_limit / 3),
-        )
+    /// guard have run with almost all of the memory in use.
+    pub(super) fn new(memory_limit: u64) -> Self {
+        Self::with_margin(memory_limit, memory_limit / 6)
     }
 
     fn with_margin(memory_limit: u64, margin: u64) -> Self {
-        let margin = margin.min(128 * MIB);
+        let margin = margin.min(MARGIN_BYTES_MAX);
         Self {
             resident_max: memory_limit - margin,
             margin,
+            for_large_writes: (memory_limit / 3).min(MARGIN_BYTES_MAX) - margin,
         }
     }
 
@@ -76,9 +82,17 @@ impl MemoryGuard {
         (data + self.resident_max + holes.min(self.margin / 4)).saturating_sub(resident + unfilled)
     }
 
-    /// Whether the process has gone on growing after the data has stopped.
-    pub(super) const fn is_exhausted(self, resident: u64) -> bool {
-        resident >= self.resident_max + self.margin / 3
+    /// Returns the size of the largest write for a process that may grow by `free`, whether or not the
+    /// write adds data.
+    pub(super) fn write_bytes_max(self, resident: u64, free: u64) -> u64 {
+        if resident >= self.resident_max + self.margin / 3 {
+            // The process has gone on growing after the data has stopped.
+            0
+        } else if free <= self.for_large_writes {
+            (free / ROOM_PER_WRITTEN_BYTE).max(SMALL_WRITE_BYTES)
+        } else {
+            u64::MAX
+        }
     }
 }
 
@@ -194,7 +208,7 @@ mod tests {
 
     #[test]
     fn the_guard_follows_the_resident_memory_and_deletions_make_room() {
-        let guard = MemoryGuard::new(1_024 * MIB, 0);
+        let guard = MemoryGuard::new(1_024 * MIB);
         let limit =
             |data, resident, holes| guard.limit(data * MIB, resident * MIB, holes * MIB) / MIB;
         assert_eq!(limit(600, 700, 0), 796);
@@ -205,14 +219,24 @@ mod tests {
         assert_eq!(limit(400, 896, 400), 432);
         // The new values did not fit into the holes.
         assert_eq!(limit(432, 928, 400), 432);
-        assert!(!guard.is_exhausted(938 * MIB) && guard.is_exhausted(939 * MIB));
+    }
+
+    /// Regression: overwrites of large values aborted nodes that still had room for small ones.
+    #[test]
+    fn large_writes_stop_before_small_ones() {
+        let guard = MemoryGuard::new(384 * MIB);
+        let largest = |resident, free| guard.write_bytes_max(resident * MIB, free * MIB);
+        assert_eq!(largest(255, 65), u64::MAX);
+        assert_eq!(largest(288, 32), MIB / 2);
+        assert_eq!(largest(341, 0), 1_024);
+        assert_eq!(largest(342, 0), 0);
     }
 
     /// Regression: nodes that had run for good with 268 of 336 MiB refused writes after their upgrade.
     #[test]
     fn the_guard_leaves_a_small_node_most_of_its_memory() {
         assert_eq!(
-            MemoryGuard::new(336 * MIB, 0).limit(130 * MIB, 268 * MIB, 0),
+            MemoryGuard::new(336 * MIB).limit(130 * MIB, 268 * MIB, 0),
             142 * MIB
         );
     }

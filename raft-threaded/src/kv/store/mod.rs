@@ -111,11 +111,6 @@ impl KvStore {
         Size::of(&self.values, self.expiries.by_key())
     }
 
-    /// Returns the memory of the large values.
-    pub(super) const fn large_bytes(&self) -> u64 {
-        self.values.large_bytes()
-    }
-
     /// Returns an upper bound for the memory that removed data has left between the present data.
     pub(super) fn hole_bytes(&self) -> u64 {
         // The queue of deadlines has had another copy of each key that expired.

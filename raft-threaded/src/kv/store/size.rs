@@ -114,11 +114,6 @@ impl Growth {
         self.data_bytes > 0
     }
 
-    /// Whether it is more than the extension of a lock or the update of a counter.
-    pub(crate) const fn is_large(self) -> bool {
-        self.data_bytes >= 1 << 10
-    }
-
     fn of_value(key: &[u8], value_bytes: usize) -> Self {
         let pair_bytes = key.len() + value_bytes;
         Self {

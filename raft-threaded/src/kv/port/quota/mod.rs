@@ -65,18 +65,15 @@ pub(super) struct Quota {
     session_bytes: u64,
     /// The limit of the data's memory.
     memory_limit: u64,
-    /// The memory that the process may use, and its use at the last measurement.
-    process_limit: Option<u64>,
+    /// The memory of the process at the last measurement.
     resident_bytes: u64,
-    /// When to measure that use again, while memory is scarce.
+    /// When to measure it again, while memory is scarce.
     measure_memory_at: Time,
     guard: Option<MemoryGuard>,
     /// The basis of the default quota.
     plan: Option<MemoryPlan>,
     /// The holes between the keys.
     hole_bytes: u64,
-    /// The memory of the large values.
-    large_bytes: u64,
     /// The memory of the data when that of the process was measured, and the writes that were let
     /// through since.
     measured_bytes: u64,
@@ -356,18 +353,18 @@ impl Quota {
         }
         let size = self.size + self.in_flight.added();
         let shortage = self.shortage_at(size);
-        let is_process_full = match self.plan {
+        let free = match self.plan {
             // The default quota leaves room for a second copy of each value.
-            Some(plan) => self.resident_bytes >= plan.guard.resident_max,
-            None => shortage == Some(Shortage::Memory),
+            Some(plan) => plan.guard.resident_max.saturating_sub(self.resident_bytes),
+            None if shortage == Some(Shortage::Memory) => 0,
+            None => self.memory_limit.saturating_sub(size.memory_bytes),
         };
-        let is_exhausted = self
-            .guard
-            .is_some_and(|guard| guard.is_exhausted(self.resident_bytes));
         Room {
             shortage: shortage.map(Shortage::error),
-            pressure: is_process_full.then_some(Shortage::Memory.error()),
-            exhaustion: is_exhausted.then_some(Shortage::Memory.error()),
+            write_bytes_max: self.guard.map_or(u64::MAX, |guard| {
+                guard.write_bytes_max(self.resident_bytes, free)
+            }),
+            too_large: Shortage::Memory.error(),
             bytes: capacity
                 .saturating_add(limits::allowance(capacity))
                 .saturating_sub(size.memory_bytes),
@@ -467,7 +464,10 @@ impl Quota {
         let status = status();
         let for_default = status.memory_limit_bytes.filter(|_| self.setting.is_none());
         self.plan = for_default.map(|limit| MemoryPlan::new(limit, self.client_bytes));
-        self.process_limit = status.memory_limit_bytes;
+        self.guard = match self.plan {
+            Some(plan) => Some(plan.guard),
+            None => status.memory_limit_bytes.map(MemoryGuard::new),
+        };
         if self.free().memory_bytes < AMPLE_BYTES {
             let_allocator_purge();
         }
@@ -484,18 +484,12 @@ impl Quota {
         let data = self.size.memory_bytes;
         self.measured_bytes = data;
         self.unmeasured_bytes = 0;
-        let Some(process_limit) = self.process_limit else {
+        let Some(guard) = self.guard else {
             return;
         };
         if let Some(store) = store {
             self.hole_bytes = store.hole_bytes();
-            self.large_bytes = store.large_bytes();
         }
-        let guard = match self.plan {
-            Some(plan) => plan.guard,
-            None => MemoryGuard::new(process_limit, self.large_bytes),
-        };
-        self.guard = Some(guard);
         let resident = resident_bytes();
         self.resident_bytes = resident;
         self.memory_limit = match self.plan {

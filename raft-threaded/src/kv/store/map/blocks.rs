@@ -11,8 +11,6 @@ const HEADER_BYTES: usize = 20;
 const SHARED_LOG: u32 = 19;
 const CLASSES: usize = (SHARED_LOG << STEPS_LOG) as usize;
 const KIB: u64 = 1 << 10;
-/// The size from which a pair is large: its copies need pages that small ones cannot free.
-const LARGE_BYTES: u64 = 64 * KIB;
 
 /// The part of its page that a block of each class takes in mimalloc, with the unused rest.
 const SHARES: [u64; CLASSES] = {
@@ -39,8 +37,6 @@ const SHARES: [u64; CLASSES] = {
 #[derive(Clone, Debug)]
 pub(super) struct Blocks {
     used_bytes: u64,
-    /// The part of that for large pairs.
-    large_bytes: u64,
     /// The number of free blocks of each class of sizes. Pages that became empty still count.
     holes: [u32; CLASSES],
 }
@@ -49,7 +45,6 @@ impl Default for Blocks {
     fn default() -> Self {
         Self {
             used_bytes: 0,
-            large_bytes: 0,
             holes: [0; _],
         }
     }
@@ -88,22 +83,14 @@ const fn block_bytes(class: usize) -> u64 {
 
 impl Blocks {
     pub(super) fn note_added(&mut self, pair_bytes: usize) {
-        let memory = memory_of(pair_bytes);
-        self.used_bytes += memory;
-        if memory >= LARGE_BYTES {
-            self.large_bytes += memory;
-        }
+        self.used_bytes += memory_of(pair_bytes);
         if let Some(blocks) = self.holes.get_mut(class_of(pair_bytes)) {
             *blocks = blocks.saturating_sub(1);
         }
     }
 
     pub(super) fn note_removed(&mut self, pair_bytes: usize) {
-        let memory = memory_of(pair_bytes);
-        self.used_bytes -= memory;
-        if memory >= LARGE_BYTES {
-            self.large_bytes -= memory;
-        }
+        self.used_bytes -= memory_of(pair_bytes);
         if let Some(blocks) = self.holes.get_mut(class_of(pair_bytes)) {
             *blocks = blocks.saturating_add(1);
         }
@@ -111,10 +98,6 @@ impl Blocks {
 
     pub(super) const fn used_bytes(&self) -> u64 {
         self.used_bytes
-    }
-
-    pub(super) const fn large_bytes(&self) -> u64 {
-        self.large_bytes
     }
 
     pub(super) fn hole_bytes(&self) -> u64 {

@@ -69,10 +69,6 @@ impl Shards {
         self.blocks.used_bytes()
     }
 
-    pub(super) const fn large_bytes(&self) -> u64 {
-        self.blocks.large_bytes()
-    }
-
     /// Returns an upper bound for the memory of removed pairs that is not in use again.
     pub(super) fn hole_bytes(&self) -> u64 {
         self.blocks.hole_bytes()
