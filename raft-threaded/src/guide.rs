@@ -175,6 +175,7 @@ pub mod monitoring {}
 /// [authority]: procedures#replace-the-authority
 /// [salvage]: procedures#salvage-damaged-logs
 /// [types-that-change]: upgrades#types-that-change
+/// [lock]: operations#the-lock-of-a-data-folder
 #[doc = ""]
 #[doc = include_str!("../docs/log-messages.md")]
 pub mod log_messages {}
@@ -201,6 +202,7 @@ pub mod procedures {}
 /// [procedures]: procedures
 /// [reasons]: procedures#check-the-cluster
 /// [salvage]: procedures#salvage-damaged-logs
+/// [pipes]: raft_kv#files-and-pipes
 #[doc = ""]
 #[doc = include_str!("../docs/backups.md")]
 pub mod backups {}
