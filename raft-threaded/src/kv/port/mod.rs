@@ -430,9 +430,8 @@ impl Front<KvStore> for RespFront {
         self.serve_ready(ids, status, requests);
         self.quota.admit(requests, store, status, self.due.now);
         if !self.programs.is_idle() {
-            let admitted = requests.len();
             self.programs.take_requests(ids, requests, self.due.now);
-            self.quota.count_programs(&requests[admitted..], store);
+            self.quota.count_programs(requests, store);
             self.complete_programs();
         }
     }

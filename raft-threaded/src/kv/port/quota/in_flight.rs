@@ -55,6 +55,10 @@ impl InFlight {
         &self.projection
     }
 
+    pub(super) fn contains(&self, request: RequestId) -> bool {
+        self.writes.contains_key(&request)
+    }
+
     pub(super) fn add(&mut self, request: RequestId, write: Write) {
         match &write.change {
             Some(change) => self.projection.add(change),

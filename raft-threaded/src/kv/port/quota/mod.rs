@@ -236,13 +236,13 @@ impl Quota {
     }
 
     /// Counts the transactions of programs, which were checked when they ran, among the writes in flight.
-    pub(super) fn count_programs(
-        &mut self,
-        requests: &[(RequestId, Request<KvStore>)],
-        store: Option<&KvStore>,
-    ) {
+    pub(super) fn count_programs(&mut self, requests: &Requests, store: Option<&KvStore>) {
         if let Some(room) = self.room() {
             for (id, request) in requests {
+                // Programs hold other writes back, and release them among their own.
+                if self.in_flight.contains(*id) {
+                    continue;
+                }
                 let growth = growth_of(request, store);
                 let store = store.filter(|_| room.needs_prediction(growth));
                 let change = self.predict(request, store);
