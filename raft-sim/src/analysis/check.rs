@@ -2,20 +2,18 @@
 
 use std::ops::Range;
 
-use raft_core::replica::{Applied, StateMachine};
+use raft_core::replica::{Applied, Command, StateMachine};
 use raft_core::{EntryId, Index, Term};
 
 use crate::base::panics::{caught, quietly};
 use crate::judge::OUTSIDE_THE_LOG;
-use crate::simulation::{Report, Simulation, Verdict};
-use crate::workload::answers::Answers;
+use crate::simulation::{Report, Runner, Simulation, Verdict};
 use crate::workload::coverage::Coverage;
+use crate::workload::erased::ErasedReply;
 use crate::workload::{Request, Workload, guidance};
 
 /// The number of requests whose replies are compared before and after a check.
 const REHEARSED: u64 = 200;
-
-type Reply<W> = <<W as Workload>::Machine as StateMachine>::Reply;
 
 impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     /// Executes the runs of several seeds, up to the first violation. Prints what they have [left untested](Coverage).
@@ -26,6 +24,40 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     /// the workload's [situations](Workload::sometimes).
     #[track_caller]
     pub fn check(&self, seeds: Range<u64>) {
+        self.runner().check(seeds);
+    }
+
+    /// Executes the run that a fuzzer's input determines: see [`Simulation::with_input`]. This is a whole fuzz target:
+    ///
+    /// ```
+    /// # use raft_sim::{RegisterWorkload, Simulation};
+    /// # let bytes: &[u8] = b"any bytes";
+    /// Simulation::new(RegisterWorkload).fuzz(bytes);
+    /// ```
+    ///
+    /// # Panics
+    ///
+    /// If an invariant is broken, with the story of a shrunk run.
+    #[track_caller]
+    pub fn fuzz(&self, input: &[u8]) {
+        self.with_input(input).runner().check_input(input);
+    }
+
+    /// Does the same without nodes, which is much faster. It makes all direct checks of a seed: determinism, images, encodings, events,
+    /// deadlines, the model, the store and the old program. See [`Simulation::with_machine_input`].
+    ///
+    /// # Panics
+    ///
+    /// If an invariant is broken, with the story of a shrunk run.
+    #[track_caller]
+    pub fn fuzz_machine(&self, input: &[u8]) {
+        self.with_machine_input(input).runner().check_input(input);
+    }
+}
+
+impl Runner {
+    #[track_caller]
+    fn check(&self, seeds: Range<u64>) {
         let mut proved = false;
         let mut coverage = Coverage::default();
         let before = self.rehearse();
@@ -54,33 +86,6 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         coverage.assert_reached(&seeds);
     }
 
-    /// Executes the run that a fuzzer's input determines: see [`Simulation::with_input`]. This is a whole fuzz target:
-    ///
-    /// ```
-    /// # use raft_sim::{RegisterWorkload, Simulation};
-    /// # let bytes: &[u8] = b"any bytes";
-    /// Simulation::new(RegisterWorkload).fuzz(bytes);
-    /// ```
-    ///
-    /// # Panics
-    ///
-    /// If an invariant is broken, with the story of a shrunk run.
-    #[track_caller]
-    pub fn fuzz(&self, input: &[u8]) {
-        self.with_input(input).check_input(input);
-    }
-
-    /// Does the same without nodes, which is much faster. It makes all direct checks of a seed: determinism, images, encodings, events,
-    /// deadlines, the model, the store and the old program. See [`Simulation::with_machine_input`].
-    ///
-    /// # Panics
-    ///
-    /// If an invariant is broken, with the story of a shrunk run.
-    #[track_caller]
-    pub fn fuzz_machine(&self, input: &[u8]) {
-        self.with_machine_input(input).check_input(input);
-    }
-
     #[track_caller]
     fn check_input(&self, input: &[u8]) {
         let report = guidance::running(input, || quietly(|| self.run(0)));
@@ -90,14 +95,17 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     }
 
     /// Sends the first requests of seed 0 straight to a new machine. Returns them in words, with their replies.
-    fn rehearse(&self) -> Vec<(String, Reply<W>)> {
+    fn rehearse(&self) -> Vec<(String, ErasedReply)> {
         let source = self.source(&self.plan(0));
-        let mut answers = Answers::default();
-        let mut machine = source.workload.machine();
+        let mut requester = self.workload.hooks.clone().requester();
+        let mut machine = self.workload.hooks.fresh();
         let ask = |op| {
-            let request = source.request(op, &answers);
+            let request = source.request(op, &*requester);
             let text = format!("{request:?}");
-            answers.asked(op, &request);
+            match &request {
+                Request::Command(command) => requester.proposed(op, &command.encode()),
+                Request::Query(query) => requester.queried(op, query),
+            }
             let term = Term(1);
             let index = Index(op);
             let id = EntryId { term, index };
@@ -106,7 +114,7 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
                 Request::Command(command) => machine.apply(Applied { id, command }),
                 Request::Query(query) => machine.query(&query),
             };
-            answers.answered(op, &reply);
+            requester.answered(op, &reply);
             Some((text, reply))
         };
         // Runs report panics.

@@ -14,7 +14,7 @@ use super::shrink::Shrunk;
 use crate::base::draw::Draw;
 use crate::events::step::{Line, LineError};
 use crate::judge::Violation;
-use crate::simulation::{Plan, Profile, Scope, Simulation};
+use crate::simulation::{Plan, Profile, Scope, register_setup};
 use crate::workload::registers::{RegisterCommand, RegisterQuery, RegisterWorkload};
 use crate::workload::{Request, Workload as _};
 use crate::world::WAL_OPTIONS;
@@ -214,9 +214,8 @@ impl Schedule {
     /// Plays the schedule to its end, or to the first violation.
     #[must_use]
     pub fn play(&self, trace: bool) -> Play {
-        let simulation = Simulation::new(RegisterWorkload);
         let ask = |op, _: &_| self.requests.get(&op).cloned();
-        Play::of(play(simulation.setup(&self.plan), &self.lines, trace, &ask))
+        Play::of(play(register_setup(&self.plan), &self.lines, trace, &ask))
     }
 
     /// Plays the schedule and returns the violation, if any.

@@ -19,13 +19,14 @@ use crate::events::step::{Line, Step};
 use crate::events::trace::Happening;
 use crate::judge::{Invariant, Violation};
 use crate::simulation::{
-    AGAIN, Asked, Course, Fault, FaultKind, Keep, Plan, READY, REPETITIONS, Report, Simulation,
-    TURN, Target,
+    AGAIN, Asked, Course, Fault, FaultKind, Keep, Plan, READY, REPETITIONS, Report, Runner,
+    Simulation, TURN, Target, register_setup,
 };
 use crate::workload::Workload;
-use crate::workload::registers::RegisterWorkload;
+use crate::workload::erased::ErasedMachine;
+use crate::workload::machine::Machine;
 use crate::world::player::{Ask, Play, play, play_what_is_left};
-use crate::world::{Network, World};
+use crate::world::{Network, Setup, World};
 
 /// A minimal run that violates the same invariant.
 #[derive(Clone, Debug)]
@@ -104,15 +105,31 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     /// Shrinks like [`Simulation::shrink`], and reports the number of attempts so far.
     #[must_use]
     pub fn shrink_with(&self, seed: u64, mut progress: impl FnMut(u64)) -> Option<Shrunk> {
+        self.runner().shrink(seed, &mut progress)
+    }
+
+    /// Plays a schedule in a cluster configured by the plan, without the plan's faults and requests.
+    #[must_use]
+    pub fn play(&self, plan: &Plan, lines: &[Line], trace: bool) -> Play {
+        self.runner().play(plan, lines, trace)
+    }
+}
+
+impl Runner {
+    fn shrink(&self, seed: u64, progress: &mut dyn FnMut(u64)) -> Option<Shrunk> {
         quietly(|| {
-            let mut shrunk = self.shrink_within(&self.run(seed), u64::MAX, &mut progress)?;
+            let mut shrunk = self.shrink_within(&self.run(seed), u64::MAX, progress)?;
             if !shrunk.violation.invariant.is_liveness()
                 && !shrunk.violation.is_unrepeatable()
                 && let Some(recorder) = self.course(&shrunk.plan, Keep::SCHEDULE).recorder
             {
                 let source = self.source(&shrunk.plan);
-                let ask = |op, answers: &_| Some(source.request(op, answers));
-                self.shrink_lines(&mut shrunk, &recorder.lines, &ask, &mut progress);
+                let ask = |op, requester: &_| Some(source.request(op, requester));
+                let shrinker = ScheduleShrinker {
+                    setup: &|plan| self.setup(plan),
+                    ask: &ask,
+                };
+                shrinker.shrink_lines(&mut shrunk, &recorder.lines, progress);
             }
             Some(shrunk)
         })
@@ -127,7 +144,7 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         &self,
         report: &Report,
         events_max: u64,
-        progress: &mut impl FnMut(u64),
+        progress: &mut dyn FnMut(u64),
     ) -> Option<Shrunk> {
         let plan = self.plan(report.seed);
         let violation = report.violation.clone()?;
@@ -183,11 +200,7 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         let course = self.course(&shrunk.plan, Keep::TRACE);
         let mut planned = shrunk.plan.requests.clone().into_iter();
         let mut left = EVENTS_MAX;
-        let version = self
-            .source(&shrunk.plan)
-            .workload
-            .machine()
-            .commands_version();
+        let version = self.workload.hooks.fresh().commands_version();
         // Only a machine with deadlines needs the pauses between the requests.
         let [dense, paused] = [false, true].map(|pauses| alone(&course, version, pauses));
         let direct = paused.clone().without_nodes();
@@ -222,7 +235,7 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         true
     }
 
-    fn shrink_plan(&self, shrunk: &mut Shrunk, mut left: u64, progress: &mut impl FnMut(u64)) {
+    fn shrink_plan(&self, shrunk: &mut Shrunk, mut left: u64, progress: &mut dyn FnMut(u64)) {
         let all = shrunk.plan.clone();
         let tries_max = shrunk.tries + PLAN_TRIES;
         let mut fails = |shrunk: &mut Shrunk, change: &dyn Fn(&mut Plan)| {
@@ -245,24 +258,41 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         }
     }
 
-    fn shrink_lines(
+    pub(super) fn play(&self, plan: &Plan, lines: &[Line], trace: bool) -> Play {
+        Play::of(self.replayed(plan, lines, trace))
+    }
+
+    pub(crate) fn replayed(
         &self,
-        shrunk: &mut Shrunk,
+        plan: &Plan,
         lines: &[Line],
-        ask: &Ask<'_, W::Machine>,
-        progress: &mut impl FnMut(u64),
-    ) {
+        trace: bool,
+    ) -> World<ErasedMachine> {
+        let source = self.source(plan);
+        let ask = |op, requester: &_| Some(source.request(op, requester));
+        play(self.setup(plan), lines, trace, &ask)
+    }
+}
+
+/// Shrinks the steps of a run.
+struct ScheduleShrinker<'a, S: Machine> {
+    setup: &'a dyn Fn(&Plan) -> Setup<S>,
+    ask: &'a Ask<'a, S>,
+}
+
+impl<S: Machine> ScheduleShrinker<'_, S> {
+    fn shrink_lines(&self, shrunk: &mut Shrunk, lines: &[Line], progress: &mut dyn FnMut(u64)) {
         let invariant = shrunk.violation.invariant;
         // A schedule does not contain everything, for example damage to a disk, so it may not reproduce the
         // failure.
-        let reduced = self.reduce_lines(&shrunk.plan, invariant, (lines, ask), progress);
+        let reduced = self.reduce_lines(&shrunk.plan, invariant, lines, progress);
         let Some(mut lines) = reduced else {
             return;
         };
         let mut tries = 0;
         let mut played = 0;
         let broken = |plan: &Plan, lines: &[Line]| {
-            let world = play(self.setup(plan), lines, false, ask);
+            let world = play((self.setup)(plan), lines, false, self.ask);
             let violation = world.violation().cloned();
             violation.filter(|violation| violation.invariant == invariant)
         };
@@ -309,11 +339,11 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         &self,
         plan: &Plan,
         invariant: Invariant,
-        (lines, ask): (&[Line], &Ask<'_, W::Machine>),
-        progress: &mut impl FnMut(u64),
+        lines: &[Line],
+        progress: &mut dyn FnMut(u64),
     ) -> Option<Vec<Line>> {
         let attempt = |lines: &[Line]| {
-            let (violation, left) = play_what_is_left(self.setup(plan), lines, ask)?;
+            let (violation, left) = play_what_is_left((self.setup)(plan), lines, self.ask)?;
             (violation.invariant == invariant).then_some(left)
         };
         // Without clock times many more lines can be removed, but some failures need them.
@@ -328,18 +358,6 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
             (played <= LINES_MAX).then(|| attempt(lines))
         }))
     }
-
-    /// Plays a schedule in a cluster configured by the plan, without the plan's faults and requests.
-    #[must_use]
-    pub fn play(&self, plan: &Plan, lines: &[Line], trace: bool) -> Play {
-        Play::of(self.replayed(plan, lines, trace))
-    }
-
-    pub(crate) fn replayed(&self, plan: &Plan, lines: &[Line], trace: bool) -> World<W::Machine> {
-        let source = self.source(plan);
-        let ask = |op, answers: &_| Some(source.request(op, answers));
-        play(self.setup(plan), lines, trace, &ask)
-    }
 }
 
 impl Schedule {
@@ -347,6 +365,10 @@ impl Schedule {
     /// of attempts so far.
     #[must_use]
     pub fn shrink_with(&self, mut progress: impl FnMut(u64)) -> Option<(Violation, Self)> {
+        self.shrunk(&mut progress)
+    }
+
+    fn shrunk(&self, progress: &mut dyn FnMut(u64)) -> Option<(Violation, Self)> {
         let mut shrunk = Shrunk {
             violation: self.violation()?,
             plan: self.plan.clone(),
@@ -357,8 +379,11 @@ impl Schedule {
             tries: 0,
         };
         let ask = |op, _: &_| self.requests.get(&op).cloned();
-        let simulation = Simulation::new(RegisterWorkload);
-        simulation.shrink_lines(&mut shrunk, &self.lines, &ask, &mut progress);
+        let shrinker = ScheduleShrinker {
+            setup: &register_setup,
+            ask: &ask,
+        };
+        shrinker.shrink_lines(&mut shrunk, &self.lines, progress);
         let mut requests = self.requests.clone();
         let needed = shrunk.ops();
         requests.retain(|op, _| needed.contains(op));

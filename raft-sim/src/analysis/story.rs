@@ -14,7 +14,7 @@ use crate::base::panics::quietly;
 use crate::base::text::{joined, shortened};
 use crate::events::trace::{Happening, Trace};
 use crate::judge::{OUTSIDE_THE_LOG, PART, Violation};
-use crate::simulation::{Asked, Keep, Simulation};
+use crate::simulation::{Asked, Keep, Runner, Simulation};
 use crate::workload::Workload;
 use crate::world::player::Play;
 
@@ -30,6 +30,18 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     /// and the faults. Otherwise it has one line for each step of the protocol.
     #[must_use]
     pub fn story(&self, shrunk: &Shrunk) -> String {
+        self.runner().story(shrunk)
+    }
+
+    /// Draws a minimal run of this simulation as a [`Timeline`], and returns the HTML page.
+    #[must_use]
+    pub fn picture(&self, shrunk: &Shrunk) -> String {
+        self.runner().picture(shrunk)
+    }
+}
+
+impl Runner {
+    pub(super) fn story(&self, shrunk: &Shrunk) -> String {
         if !shrunk.violation.invariant.concerns_machine() {
             return shrunk.steps(&self.request_texts(shrunk));
         }
@@ -48,9 +60,7 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         story + &joined(lines, if is_luck { LUCKY_LINES_MAX } else { usize::MAX })
     }
 
-    /// Draws a minimal run of this simulation as a [`Timeline`], and returns the HTML page.
-    #[must_use]
-    pub fn picture(&self, shrunk: &Shrunk) -> String {
+    fn picture(&self, shrunk: &Shrunk) -> String {
         let Play { violation, trace } = self.again(shrunk);
         let timeline = Timeline {
             title: &format!("seed {}, shrunk", shrunk.plan.seed),
@@ -88,7 +98,7 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
             return self.course(&shrunk.plan, Keep::SCHEDULE).requests;
         }
         let world = self.replayed(&shrunk.plan, &shrunk.lines, false);
-        world.answers.texts()
+        world.requester.texts()
     }
 }
 

@@ -1,23 +1,25 @@
 //! The calls of a client to one cluster.
 
-use std::cell::RefCell;
 use std::fmt;
-use std::rc::Rc;
+use std::marker::PhantomData;
 
 use raft_core::replica::{RequestError, Serial, SessionId, StateMachine};
 use raft_core::{NodeId, Span};
 
 use super::environment::Environment;
 use super::mishap::{Mishap, NODES};
+use super::shared_site::SharedSite;
 use super::site::{Answer, Message, Outcome, Site};
 use crate::base::text::shortened;
 use crate::workload::Request;
+use crate::workload::erased::{ErasedCommand, erase_request};
 use crate::workload::machine::Machine;
 
 /// A client's access to a cluster with the nodes 1, 2 and 3. Any node accepts any request, and forwards it to the leader.
 pub struct Connection<S: Machine + 'static> {
     environment: Environment,
-    site: Rc<RefCell<Site<S>>>,
+    site: SharedSite<Site>,
+    machine: PhantomData<fn() -> S>,
 }
 
 type Reply<S> = Result<<S as StateMachine>::Reply, CallError>;
@@ -42,8 +44,12 @@ pub enum CallError {
 }
 
 impl<S: Machine + 'static> Connection<S> {
-    pub(super) const fn new(environment: Environment, site: Rc<RefCell<Site<S>>>) -> Self {
-        Self { environment, site }
+    pub(super) const fn new(environment: Environment, site: SharedSite<Site>) -> Self {
+        Self {
+            environment,
+            site,
+            machine: PhantomData,
+        }
     }
 
     /// Allows a further mishap: a reply is lost, and all sessions expire before the client tries again.
@@ -95,13 +101,16 @@ impl<S: Machine + 'static> Connection<S> {
         command: S::Command,
         timeout: Span,
     ) -> Reply<S> {
-        let ticket = self.transmit(node, Message::InSession(serial, command));
+        let ticket = self.transmit(
+            node,
+            Message::InSession(serial, ErasedCommand::new(command)),
+        );
         self.wait(ticket, timeout)
     }
 
     /// Sends a request without waiting, so that several requests overlap.
     pub fn send(&self, node: NodeId, request: Request<S::Command, S::Query>) -> Ticket {
-        self.transmit(node, Message::Plain(request))
+        self.transmit(node, Message::Plain(erase_request(request)))
     }
 
     /// Waits for the reply to a request of this connection. After a timeout, it can be called again.
@@ -111,7 +120,7 @@ impl<S: Machine + 'static> Connection<S> {
     /// If there is no reply within the timeout.
     pub fn wait(&self, ticket: Ticket, timeout: Span) -> Reply<S> {
         match self.outcome(ticket, timeout)? {
-            Answer::Reply(reply) => Ok(reply),
+            Answer::Reply(reply) => Ok(reply.typed::<S::Reply>().clone()),
             Answer::Session(_) => unreachable!("registrations have no public ticket"),
         }
     }
@@ -120,10 +129,10 @@ impl<S: Machine + 'static> Connection<S> {
     /// see [`Environment::settle`]. The function must not use the connection or the environment.
     pub fn inspect<T>(&self, inspect: impl FnOnce(&S) -> T) -> T {
         let site = self.site.borrow();
-        inspect(site.run.cluster.world.judge.machines.original())
+        inspect(site.run.cluster.world.judge.machines.original().typed())
     }
 
-    fn transmit(&self, node: NodeId, message: Message<S>) -> Ticket {
+    fn transmit(&self, node: NodeId, message: Message) -> Ticket {
         assert!(
             (1..=NODES).contains(&node.0),
             "expected a node from 1 to {NODES}, found {node}"
@@ -136,7 +145,7 @@ impl<S: Machine + 'static> Connection<S> {
         Ticket(number)
     }
 
-    fn outcome(&self, Ticket(number): Ticket, timeout: Span) -> Outcome<S::Reply> {
+    fn outcome(&self, Ticket(number): Ticket, timeout: Span) -> Outcome {
         let is_own = self.site.borrow().calls.contains_key(&number);
         assert!(is_own, "the ticket belongs to another cluster");
         let end = self.environment.deadline(timeout);

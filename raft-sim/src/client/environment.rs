@@ -13,13 +13,15 @@ use raft_core::{Bytes, Span, Time};
 
 use super::connection::Connection;
 use super::mishap::{Cause, MISHAPS, Mishap, NODES, RequestKey};
+use super::shared_site::SharedSite;
 use super::site::{AnySite, Site, WAY};
 use super::tasks::{MAIN, Tasks};
 use crate::base::draw::Draw;
 use crate::base::text::joined;
 use crate::judge::{Invariant, Violation};
-use crate::simulation::{Asked, Keep, MILLI, Plan, READY, Simulation, TURN, Target};
+use crate::simulation::{Asked, Keep, MILLI, Plan, READY, Runner, Simulation, TURN, Target};
 use crate::workload::coverage::Coverage;
+use crate::workload::erased::MachineType;
 use crate::workload::machine::Machine;
 use crate::workload::{Idle, Workload};
 
@@ -60,7 +62,7 @@ struct State {
     keep: Keep,
     /// The number of requests that the client has sent.
     sent: usize,
-    sites: Vec<Rc<RefCell<dyn AnySite>>>,
+    sites: Vec<SharedSite<dyn AnySite>>,
     notes: Vec<(Time, String)>,
     /// The reason why the client was stopped.
     violation: Option<Violation>,
@@ -172,6 +174,11 @@ impl Environment {
         workload: W,
         load: Span,
     ) -> Connection<W::Machine> {
+        let runner = Simulation::new(workload).erased();
+        Connection::new(self.clone(), self.add_plain_site(&runner, load))
+    }
+
+    fn add_plain_site(&self, runner: &Runner, load: Span) -> SharedSite<Site> {
         let mut state = self.0.borrow_mut();
         let number = state.sites.len();
         let now = state.now;
@@ -189,19 +196,20 @@ impl Environment {
             plan.requests.push(Asked { at, target, op });
         }
         drop(state);
-        let site =
-            self.add_site(|_, keep| Site::new(Simulation::new(workload).prepare(&plan, keep)));
-        Connection::new(self.clone(), site)
+        self.add_site(runner.workload.machine_type, |_, keep| {
+            Site::new(runner.prepare(&plan, keep))
+        })
     }
 
     /// Creates a cluster from its seed, and brings it to the client's time.
-    pub(super) fn add_site<T: AnySite + 'static>(
+    pub(super) fn add_site<T: AnySite>(
         &self,
+        machine_type: MachineType,
         create: impl FnOnce(u64, Keep) -> T,
-    ) -> Rc<RefCell<T>> {
+    ) -> SharedSite<T> {
         let mut state = self.0.borrow_mut();
-        let site = Rc::new(RefCell::new(create(state.next_seed(), state.keep)));
-        state.sites.push(site.clone());
+        let site = SharedSite::new(machine_type, || create(state.next_seed(), state.keep));
+        state.sites.push(site.to_any());
         let now = state.now;
         drop(state);
         self.advance(now);
@@ -263,7 +271,7 @@ impl Environment {
     pub(super) fn advance(&self, end: Time) {
         let state = &mut *self.0.borrow_mut();
         state.now = end;
-        let advance = |site: &Rc<RefCell<dyn AnySite>>| site.borrow_mut().advance(end);
+        let advance = |site: &SharedSite<dyn AnySite>| site.borrow_mut().advance(end);
         let took = (end - READY).0 / MILLI;
         let limit = state.time_max.0 / MILLI;
         let late = (took >= limit || state.sent > REQUESTS_MAX).then(|| {

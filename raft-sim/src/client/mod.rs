@@ -41,6 +41,7 @@ mod connection;
 mod environment;
 mod mishap;
 mod remote;
+mod shared_site;
 mod site;
 mod tasks;
 

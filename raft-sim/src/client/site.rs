@@ -2,6 +2,7 @@
 //!
 //! Invariant: a request reaches its node at most once, as over a connection. Only the client repeats it.
 
+use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 
 use raft_core::replica::{Serial, SessionId};
@@ -17,7 +18,7 @@ use crate::judge::Violation;
 use crate::simulation::{Fault, Run, Target};
 use crate::workload::Request;
 use crate::workload::answers::RequestOf;
-use crate::workload::machine::Machine;
+use crate::workload::erased::{ErasedCommand, ErasedMachine, ErasedReply};
 
 /// The time that a request or a reply travels.
 pub(super) const WAY: Span = Span(500_000);
@@ -26,39 +27,39 @@ pub(super) const CALM: Span = Span::from_millis(2_000);
 /// The client's requests are numbered from here on, above those of a workload.
 const FIRST_OP: u64 = 1 << 41;
 
-pub(super) enum Message<S: Machine> {
-    Plain(RequestOf<S>),
-    InSession(Serial, S::Command),
+pub(super) enum Message {
+    Plain(RequestOf<ErasedMachine>),
+    InSession(Serial, ErasedCommand),
     Register,
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Answer<R> {
-    Reply(R),
+pub(super) enum Answer {
+    Reply(ErasedReply),
     Session(SessionId),
 }
 
-pub(super) type Outcome<R> = Result<Answer<R>, CallError>;
+pub(super) type Outcome = Result<Answer, CallError>;
 
 /// A request of the client, and its outcome.
-pub(super) struct Call<S: Machine> {
+pub(super) struct Call {
     sent: Time,
     node: NodeId,
     text: String,
     mishap: Option<Mishap>,
     request: Option<RequestId>,
     /// The outcome, with the time at which it reaches the client.
-    pub(super) outcome: Option<(Time, Outcome<S::Reply>)>,
+    pub(super) outcome: Option<(Time, Outcome)>,
     /// The result of the client's last wait, in words.
     pub(super) seen: Option<String>,
 }
 
-pub(super) struct Site<S: Machine + 'static> {
-    pub(super) run: Run<S>,
+pub(super) struct Site {
+    pub(super) run: Run<ErasedMachine>,
     /// The client's requests, by their numbers.
-    pub(super) calls: BTreeMap<usize, Call<S>>,
+    pub(super) calls: BTreeMap<usize, Call>,
     /// Requests on their way, by the time of their arrival.
-    travelling: BTreeMap<(Time, usize), Message<S>>,
+    travelling: BTreeMap<(Time, usize), Message>,
     /// Requests that a running node has not answered yet.
     open: BTreeSet<usize>,
     calm_until: Time,
@@ -67,8 +68,8 @@ pub(super) struct Site<S: Machine + 'static> {
     expiring: BTreeSet<usize>,
 }
 
-/// The part of a site that does not depend on its state machine.
-pub(super) trait AnySite {
+/// What the environment needs of a site, with or without remote clients.
+pub(super) trait AnySite: Any {
     /// Runs until a time. Returns the violation, if there is one.
     fn advance(&mut self, end: Time) -> Option<Violation>;
     /// Returns the time by which all requests have arrived and all faults have ended.
@@ -80,8 +81,8 @@ pub(super) trait AnySite {
     }
 }
 
-impl<S: Machine + 'static> Site<S> {
-    pub(super) fn new(mut run: Run<S>) -> Self {
+impl Site {
+    pub(super) fn new(mut run: Run<ErasedMachine>) -> Self {
         run.cluster.keeps_replies = true;
         run.cluster.last_op = FIRST_OP;
         run.watch(Run::launch);
@@ -100,7 +101,7 @@ impl<S: Machine + 'static> Site<S> {
         &mut self,
         number: usize,
         node: NodeId,
-        message: Message<S>,
+        message: Message,
         mut mishap: Option<Mishap>,
     ) {
         let sent = self.run.cluster.now();
@@ -238,9 +239,9 @@ impl<S: Machine + 'static> Site<S> {
     }
 }
 
-impl<S: Machine + 'static> Call<S> {
+impl Call {
     /// Sends the outcome if the node has one. Returns whether it may still come.
-    fn stays_open(&mut self, Run { cluster, .. }: &Run<S>) -> bool {
+    fn stays_open(&mut self, Run { cluster, .. }: &Run<ErasedMachine>) -> bool {
         let Some(request) = self.request else {
             return false;
         };
@@ -253,7 +254,7 @@ impl<S: Machine + 'static> Call<S> {
         false
     }
 
-    fn answer(&mut self, now: Time, outcome: Outcome<S::Reply>) {
+    fn answer(&mut self, now: Time, outcome: Outcome) {
         self.outcome = match self.mishap {
             Some(Mishap::LostReply | Mishap::Expiry) => None,
             Some(Mishap::LateReply(by)) => Some((now + WAY + by, outcome)),
@@ -262,7 +263,7 @@ impl<S: Machine + 'static> Call<S> {
     }
 }
 
-impl<S: Machine + 'static> AnySite for Site<S> {
+impl AnySite for Site {
     fn advance(&mut self, end: Time) -> Option<Violation> {
         self.run_until(end, None);
         self.run.cluster.violation().cloned()

@@ -188,13 +188,13 @@ impl<S: Machine + 'static> Run<S> {
         let reply = match request {
             Request::Query(query) => {
                 world.note(|| Happening::ask(node, op, format!("{query:?}?")));
-                world.answers.queried(op, &query);
+                world.requester.queried(op, &query);
                 world.judge.pretend_read(op, &query, self.clock)
             }
             Request::Command(command) => {
                 world.note(|| Happening::ask(node, op, format!("{command:?}")));
                 let tagged = Tagged::new(op, command);
-                world.answers.proposed(op, &tagged.encoded);
+                world.requester.proposed(op, &tagged.encoded);
                 world
                     .judge
                     .check_acceptable(&tagged.command, &tagged.encoded);
@@ -202,7 +202,7 @@ impl<S: Machine + 'static> Run<S> {
             }
         };
         if let Some(reply) = reply {
-            world.answers.answered(op, &reply);
+            world.requester.answered(op, &reply);
         }
         world.note_applied();
     }

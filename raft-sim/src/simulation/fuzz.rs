@@ -13,6 +13,7 @@ use super::Simulation;
 use super::direct::{FUZZED_REQUESTS, PAUSE_MAX};
 use super::plan::fault::{Fault, FaultKind, TOLERATED};
 use super::plan::{Asked, MILLI, Plan, READY, TURN, Target};
+use super::settings::Settings;
 use crate::base::draw::Draw;
 use crate::events::order::Order;
 use crate::workload::Workload;
@@ -35,7 +36,7 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     #[must_use]
     pub fn with_input(&self, input: &[u8]) -> Self {
         let mut draw = Draw::of_input(input);
-        self.with_steps(self.first_plan(draw.below(256)), draw)
+        self.with_steps(self.settings.first_plan(draw.below(256)), draw)
     }
 
     /// Does the same for [`Simulation::fuzz_machine`]: the input determines the requests, the pauses and the time of the agreement, and no
@@ -45,9 +46,29 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         self.with_steps(Plan::plain(0, 1).without_nodes(), Draw::of_input(input))
     }
 
-    fn with_steps(&self, mut plan: Plan, mut draw: Draw) -> Self {
+    fn with_steps(&self, plan: Plan, draw: Draw) -> Self {
+        let has_old_program = self.workload.has_old_program();
+        let skip_request = |draw: &mut Draw| drop(self.workload.request(draw));
+        let settings = self
+            .settings
+            .with_steps(plan, draw, has_old_program, &skip_request);
+        Self {
+            workload: self.workload.clone(),
+            settings,
+        }
+    }
+}
+
+impl Settings {
+    fn with_steps(
+        &self,
+        mut plan: Plan,
+        mut draw: Draw,
+        has_old_program: bool,
+        skip_request: &dyn Fn(&mut Draw),
+    ) -> Self {
         let is_direct = plan.is_direct();
-        let upgrades = self.workload.has_old_program() && self.groups.is_none();
+        let upgrades = has_old_program && self.groups.is_none();
         let time = if is_direct {
             PAUSE_MAX
         } else {
@@ -65,8 +86,8 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
                 0..=11 => {
                     let op = plan.requests.len() as u64 + 1;
                     inputs.insert(op, draw.input().clone());
-                    // This skips the bytes of the request. The run draws it again, when the earlier replies are known.
-                    self.workload.request(&mut draw);
+                    // The run draws the request again, when the earlier replies are known.
+                    skip_request(&mut draw);
                     plan.requests.push(Asked { at, target, op });
                 }
                 12 | 13 => at = at + span(&mut draw),
@@ -90,7 +111,6 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         let ends = plan.faults.iter().map(|fault| fault.at + fault.lasts);
         plan.time = Span(ends.fold(at, Time::max).0 + 100 * MILLI);
         Self {
-            workload: self.workload.clone(),
             fixed: Some(plan),
             inputs: Arc::new(inputs),
             ..*self

@@ -15,10 +15,11 @@ use crate::base::draw::Draw;
 use crate::events::recorder::Recorder;
 use crate::events::trace::{Happening, Trace};
 use crate::judge::{Invariant, Judge};
+use crate::workload::Request;
 use crate::workload::answers::RequestOf;
 use crate::workload::coverage::{Coverage, Fact};
 use crate::workload::machine::Machine;
-use crate::workload::{Request, RequestSource};
+use crate::workload::requests::RequestSource;
 use crate::world::{Cluster, Setup, World};
 
 use super::agenda::{Act, Agenda};
@@ -77,7 +78,7 @@ pub(crate) struct Course {
 
 /// A cluster that executes a plan.
 pub(crate) struct Run<S: Machine + 'static> {
-    pub(super) source: RequestSource<S>,
+    pub(super) source: RequestSource,
     pub(super) plan: Plan,
     pub(crate) cluster: Cluster<S>,
     pub(super) agenda: Agenda,
@@ -114,7 +115,7 @@ pub(crate) struct Run<S: Machine + 'static> {
 }
 
 impl<S: Machine + 'static> Run<S> {
-    pub(crate) fn new(source: RequestSource<S>, setup: Setup<S>, plan: Plan, keep: Keep) -> Self {
+    pub(crate) fn new(source: RequestSource, setup: Setup<S>, plan: Plan, keep: Keep) -> Self {
         let mut cluster = Cluster::stopped(setup, plan.network);
         cluster.keeps_replies = false;
         cluster.listens = plan.clients > 0;
@@ -448,7 +449,7 @@ impl<S: Machine + 'static> Run<S> {
 
     /// Returns the request for a number, given the replies so far.
     pub(super) fn request(&self, op: u64) -> RequestOf<S> {
-        self.source.request(op, &self.cluster.world.answers)
+        self.source.request(op, &*self.cluster.world.requester)
     }
 
     pub(super) fn hit(&mut self, name: &'static str) {
@@ -604,7 +605,7 @@ impl<S: Machine + 'static> Run<S> {
             hash: cluster.trace_hash(),
         };
         let recorder = cluster.recorder.take();
-        let requests = recorder.as_ref().map(|_| cluster.world.answers.texts());
+        let requests = recorder.as_ref().map(|_| cluster.world.requester.texts());
         Course {
             report,
             coverage: cluster.coverage(),

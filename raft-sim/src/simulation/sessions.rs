@@ -226,7 +226,7 @@ impl<S: Machine + 'static> Run<S> {
         let mut draw = self.clients.draw(last);
         let node = NodeId(draw.number() % self.plan.servers() + 1);
         if self.cluster.is_running(node) && !self.cluster.is_paused(node) {
-            if let Some(Request::Command(command)) = self.cluster.world.answers.request(first) {
+            if let Some(Request::Command(command)) = self.cluster.world.requester.request(first) {
                 self.send(node, first, command);
             }
         } else {

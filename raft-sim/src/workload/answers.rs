@@ -83,13 +83,6 @@ impl<S: Machine> Answers<S> {
         requests.collect()
     }
 
-    pub(crate) fn asked(&mut self, op: OpId, request: &RequestOf<S>) {
-        match request {
-            Request::Command(command) => self.proposed(op, &command.encode()),
-            Request::Query(query) => self.queried(op, query),
-        }
-    }
-
     pub(crate) fn proposed(&mut self, op: OpId, encoded: &Bytes) {
         self.asked.insert(op, Request::Command(encoded.clone()));
     }

@@ -2,22 +2,24 @@
 
 pub(crate) mod answers;
 pub(crate) mod coverage;
+pub(crate) mod erased;
 pub(crate) mod guidance;
 pub(crate) mod machine;
 pub(crate) mod registers;
+pub(crate) mod requests;
 pub(crate) mod store;
 pub mod upgrade;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use raft_core::NodeId;
 use raft_core::replica::StateMachine;
-use raft_core::{Bytes, NodeId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use self::answers::{Answers, RequestOf};
-use self::machine::{Machine, OpId};
+use self::machine::Machine;
+use self::requests::{Requester, WorkloadClients};
 use crate::base::disk::MemoryDisk;
 use crate::base::draw::Draw;
 
@@ -165,7 +167,7 @@ pub(crate) type Reference<S> = Box<
         >,
 >;
 
-/// The methods of a workload that concern its machine.
+/// The methods of a workload, as the simulator calls them.
 pub(crate) trait MachineHooks<S: StateMachine> {
     fn fresh(&self) -> S;
     fn on_node(&self, context: &NodeContext) -> S;
@@ -179,12 +181,14 @@ pub(crate) trait MachineHooks<S: StateMachine> {
     fn reference(&self) -> Reference<S>;
     fn invariant(&self, machine: &S) -> Result<(), String>;
     fn description(&self, machine: &S) -> Option<String>;
+    /// Returns clients that have sent no request yet.
+    fn requester(self: Arc<Self>) -> Box<dyn Requester<S>>;
 }
 
 /// Creates, checks and describes the machines of a cluster.
 pub(crate) type Hooks<S> = Arc<dyn MachineHooks<S> + Send + Sync>;
 
-impl<S: Machine, W: Workload<Machine = S>> MachineHooks<S> for W {
+impl<S: Machine, W: Workload<Machine = S> + 'static> MachineHooks<S> for W {
     fn on_node(&self, context: &NodeContext) -> S {
         self.machine_on(context)
     }
@@ -223,6 +227,13 @@ impl<S: Machine, W: Workload<Machine = S>> MachineHooks<S> for W {
     fn description(&self, machine: &W::Machine) -> Option<String> {
         self.describe(machine)
     }
+
+    fn requester(self: Arc<Self>) -> Box<dyn Requester<S>> {
+        Box::new(WorkloadClients {
+            workload: self,
+            answers: Answers::default(),
+        })
+    }
 }
 
 /// The workload of a cluster whose requests all come from elsewhere. It holds the function that creates a machine.
@@ -237,32 +248,5 @@ impl<S: Machine + 'static, F: Fn() -> S> Workload for Idle<F> {
 
     fn request(&self, _: &mut Draw) -> RequestOf<S> {
         unreachable!("a plan without requests draws none")
-    }
-}
-
-/// The source of the requests of a run.
-pub(crate) struct RequestSource<S: Machine + 'static> {
-    pub(crate) workload: Arc<dyn Workload<Machine = S> + Send + Sync>,
-    pub(crate) seed: u64,
-    /// The bytes of a fuzzer's input that determine each request.
-    pub(crate) inputs: Arc<BTreeMap<OpId, Bytes>>,
-}
-
-impl<S: Machine + 'static> Clone for RequestSource<S> {
-    fn clone(&self) -> Self {
-        Self {
-            workload: self.workload.clone(),
-            seed: self.seed,
-            inputs: self.inputs.clone(),
-        }
-    }
-}
-
-impl<S: Machine + 'static> RequestSource<S> {
-    /// Returns the request for a number, given the replies to earlier ones.
-    pub(crate) fn request(&self, op: OpId, answers: &Answers<S>) -> RequestOf<S> {
-        let mut draw = Draw::new(self.seed, op);
-        *draw.input() = self.inputs.get(&op).cloned().unwrap_or_default();
-        self.workload.request_after(&mut draw, answers)
     }
 }

@@ -53,7 +53,7 @@ impl<S: Machine> World<S> {
         };
         self.note(|| Happening::ask(node, op, text()));
         let tagged = Tagged::new(op, command);
-        self.answers.proposed(op, &tagged.encoded);
+        self.requester.proposed(op, &tagged.encoded);
         if let Some(replica) = self.given(node) {
             match serial {
                 Some(serial) => replica.propose_in(at, RequestId(op), serial, &tagged),
@@ -66,7 +66,7 @@ impl<S: Machine> World<S> {
     pub(crate) fn query(&mut self, at: Time, node: NodeId, op: OpId, query: S::Query) {
         let now = self.now;
         self.note(|| Happening::ask(node, op, format!("{query:?}?")));
-        self.answers.queried(op, &query);
+        self.requester.queried(op, &query);
         // With leases, every other query may be answered from one.
         let consistency = if self.setup.options.lease_promise > Span(0) && op.is_multiple_of(2) {
             Consistency::Lease

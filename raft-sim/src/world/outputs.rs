@@ -219,7 +219,7 @@ impl<S: Machine> World<S> {
         self.note(|| Happening::answer(node, op, &result));
         let result = result.map(|witnessed| witnessed.reply);
         if let Ok(reply) = &result {
-            self.answers.answered(op, reply);
+            self.requester.answered(op, reply);
         }
         self.effects.replies.push((op, result));
     }

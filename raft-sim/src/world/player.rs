@@ -20,11 +20,13 @@ use crate::events::step::{Line, Sent, Step};
 use crate::events::trace::{Fate, Happening, Trace, message_name};
 use crate::judge::{Invariant, Violation};
 use crate::workload::Request;
-use crate::workload::answers::{Answers, RequestOf};
+use crate::workload::answers::RequestOf;
 use crate::workload::machine::{Machine, OpId, place};
+use crate::workload::requests::Requester;
 
 /// Returns the request for a number, given the replies to earlier ones.
-pub(crate) type Ask<'a, S> = dyn Fn(OpId, &Answers<S>) -> Option<RequestOf<S>> + 'a;
+pub(crate) type Ask<'a, S> =
+    dyn Fn(OpId, &(dyn Requester<S> + 'static)) -> Option<RequestOf<S>> + 'a;
 
 /// Result of a schedule.
 #[derive(Clone, Debug)]
@@ -155,7 +157,7 @@ impl<S: Machine> Player<S> {
         if let Step::Deliver { message } = step {
             self.deliver(message, at);
         } else if let Step::Request { op, .. } = step {
-            match request(*op, &world.answers) {
+            match request(*op, &*world.requester) {
                 Some(Request::Command(command)) => world.propose(at, node, *op, (command, None)),
                 Some(Request::Query(query)) => world.query(at, node, *op, query),
                 None => {}
@@ -163,8 +165,8 @@ impl<S: Machine> Player<S> {
         } else if let Step::InSession { op, repeat, .. } = step {
             let session = self.sessions.get(&repeat.registers);
             let first = repeat.command;
-            let again = world.answers.request(first);
-            let command = again.or_else(|| request(first, &world.answers));
+            let again = world.requester.request(first);
+            let command = again.or_else(|| request(first, &*world.requester));
             let command = command.and_then(Request::command);
             if let (Some(session), Some(command)) = (session, command) {
                 world.propose(at, node, *op, (command, Some(repeat.serial(*session))));

@@ -28,8 +28,8 @@ use crate::base::disk::MemoryDisk;
 use crate::events::order::{Order, member};
 use crate::events::trace::{Happening, Trace};
 use crate::judge::{Invariant, Judge, Violation};
-use crate::workload::answers::Answers;
 use crate::workload::machine::{Machine, Watched, place};
+use crate::workload::requests::Requester;
 
 /// Commands of operators are numbered above the requests of clients.
 pub(super) const ORDERS: u64 = 1 << 62;
@@ -70,7 +70,7 @@ pub(crate) struct World<S: Machine> {
     pub(super) agreements: Agreements,
     pub(crate) effects: Effects<S::Reply>,
     pub(crate) port_work: PortWork<S::Reply>,
-    pub(crate) answers: Answers<S>,
+    pub(crate) requester: Box<dyn Requester<S>>,
     pub(crate) counts: Counts,
     pub(crate) alerts: Vec<(NodeId, Alert)>,
     /// Open commands of operators: the node, the command and its time.
@@ -152,10 +152,10 @@ impl<S: Machine> World<S> {
             subscribers: Default::default(),
             event_bytes_max: BUDGETS[(setup.options.seed % 3) as usize],
             drains: 0,
+            requester: setup.hooks.clone().requester(),
             setup,
             agreements: Agreements::new(),
             port_work: PortWork::default(),
-            answers: Answers::default(),
             effects: Effects {
                 sent: Vec::new(),
                 state: 0,

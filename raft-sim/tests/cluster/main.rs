@@ -8,6 +8,7 @@ mod alone;
 mod courses;
 mod incident_evidence;
 mod links;
+mod machine_types;
 mod mangled;
 mod registers;
 mod scenarios;

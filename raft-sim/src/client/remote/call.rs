@@ -4,23 +4,22 @@ use std::fmt;
 use std::task::Waker;
 
 use raft_core::remote::{Backup, Subscriber, Task, TaskError};
-use raft_core::replica::{Batch, Filter, Position, StateMachine, WatchRefusal};
+use raft_core::replica::{Batch, Filter, Position, StateMachine, WatchRefusal, decode_reply};
 use raft_core::{Bytes, Consistency, EntryId, GroupId, Index, NodeId, Span, Time};
 
 use crate::base::text::shortened;
 use crate::client::mishap::RemoteMishap;
 use crate::workload::RemoteMachine;
-use crate::workload::machine::{
-    Machine, OpId, Watched, Witnessed, command_text, header_bytes, padded_op,
-};
+use crate::workload::erased::{ErasedMachine, ErasedQuery, ErasedReply};
+use crate::workload::machine::{OpId, Watched, Witnessed, command_text, header_bytes, padded_op};
 
 /// The least padding of a command.
 const PADDING_BYTES: u64 = 2;
 
-pub(super) enum Kind<Q> {
+pub(super) enum Kind {
     /// An encoded command.
     Command(Bytes),
-    Query(Read, Q),
+    Query(Read, ErasedQuery),
     Position,
     Events(Position, Filter),
     /// A backup of a node, with its state once it has a position.
@@ -36,20 +35,20 @@ pub(super) enum Read {
 
 /// The result of a call.
 #[derive(Clone)]
-pub(super) enum Value<R> {
-    Reply(Witnessed<R>, Option<Position>),
+pub(super) enum Value {
+    Reply(Witnessed<ErasedReply>, Option<Position>),
     Position(Position),
     Events(Result<Batch, WatchRefusal>),
     Snapshot(EntryId),
 }
 
-pub(super) type Outcome<R> = Result<Value<R>, TaskError>;
+pub(super) type Outcome = Result<Value, TaskError>;
 
-pub(super) struct Call<S: Machine> {
+pub(super) struct Call {
     pub(super) number: usize,
     pub(super) client: usize,
     pub(super) group: Option<GroupId>,
-    pub(super) kind: Kind<S::Query>,
+    pub(super) kind: Kind,
     pub(super) began: Time,
     pub(super) timeout: Span,
     pub(super) mishap: Option<RemoteMishap>,
@@ -60,10 +59,36 @@ pub(super) struct Call<S: Machine> {
     /// The last time at which it had a reason to make no progress.
     pub(super) hindered: Time,
     pub(super) waker: Option<Waker>,
-    pub(super) outcome: Option<(Time, Outcome<S::Reply>)>,
+    pub(super) outcome: Option<(Time, Outcome)>,
 }
 
-impl<S: RemoteMachine> Call<S> {
+/// The encoding of queries, which only a [`RemoteMachine`] has. A query travels with the number of
+/// its call.
+pub(super) struct QueryCodec {
+    task: fn(Read, usize, &ErasedQuery) -> Task,
+    pub(super) decode: fn(&Bytes) -> Option<(usize, ErasedQuery)>,
+}
+
+impl QueryCodec {
+    pub(super) fn of<S: RemoteMachine>() -> Self {
+        Self {
+            task: |read, number, query| {
+                let numbered = (number, query.typed::<S::Query>());
+                match read {
+                    Read::Linearizable => Task::query(Consistency::Linearizable, &numbered),
+                    Read::WithPosition => Task::query_with_position(&numbered),
+                    Read::Stale => Task::query_stale(&numbered),
+                }
+            },
+            decode: |bytes| {
+                let (number, query): (usize, S::Query) = decode_reply(bytes)?;
+                Some((number, ErasedQuery::new(query)))
+            },
+        }
+    }
+}
+
+impl Call {
     /// Returns its id for the invariant checker.
     pub(super) const fn op(&self) -> OpId {
         let padding = if let Some(RemoteMishap::LargeCommand(bytes)) = self.mishap {
@@ -85,17 +110,11 @@ impl<S: RemoteMachine> Call<S> {
         bytes.into()
     }
 
-    /// Returns its next request. A query has the number of the call with it.
-    pub(super) fn task(&self) -> Task {
+    /// Returns its next request.
+    pub(super) fn task(&self, queries: &QueryCodec) -> Task {
         match &self.kind {
             Kind::Command(_) => Task::command(&self.command_bytes()),
-            Kind::Query(Read::Linearizable, query) => {
-                Task::query(Consistency::Linearizable, &(self.number, query))
-            }
-            Kind::Query(Read::WithPosition, query) => {
-                Task::query_with_position(&(self.number, query))
-            }
-            Kind::Query(Read::Stale, query) => Task::query_stale(&(self.number, query)),
+            Kind::Query(read, query) => (queries.task)(*read, self.number, query),
             Kind::Position | Kind::Backup(_, None) => Task::position(),
             Kind::Events(after, filter) => Subscriber::new(*after, filter.clone()).poll(),
             Kind::Backup(_, Some((_, backup))) => backup.task(),
@@ -133,10 +152,10 @@ impl<S: RemoteMachine> Call<S> {
     }
 }
 
-impl<S: Machine> fmt::Display for Call<S> {
+impl fmt::Display for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = match &self.kind {
-            Kind::Command(command) => command_text::<S>(command),
+            Kind::Command(command) => command_text::<ErasedMachine>(command),
             Kind::Query(Read::Stale, query) => format!("the stale query {query:?}"),
             Kind::Query(_, query) => format!("the query {query:?}"),
             Kind::Position => "the position".into(),
@@ -157,28 +176,25 @@ impl<S: Machine> fmt::Display for Call<S> {
 }
 
 /// Encodes a reply with the clock at which it was given, after some padding.
-pub(super) fn encode_padded<S: Machine>(
-    reply: &Witnessed<S::Reply>,
-    padding_bytes: usize,
-) -> Option<Bytes> {
+pub(super) fn encode_padded(reply: &Witnessed<ErasedReply>, padding_bytes: usize) -> Option<Bytes> {
     let header = [reply.clock.0, padding_bytes as u64].map(u64::to_le_bytes);
     Some(
         [
             header.as_flattened(),
             &vec![0; padding_bytes],
-            &Watched::<S>::encode_reply(reply)?,
+            &Watched::<ErasedMachine>::encode_reply(reply)?,
         ]
         .concat()
         .into(),
     )
 }
 
-pub(super) fn decode_padded<S: Machine>(bytes: &Bytes) -> Option<Witnessed<S::Reply>> {
+pub(super) fn decode_padded(bytes: &Bytes) -> Option<Witnessed<ErasedReply>> {
     let (clock, rest) = bytes.split_first_chunk()?;
     let (padding_bytes, rest) = rest.split_first_chunk()?;
     let reply = rest.get(usize::try_from(u64::from_le_bytes(*padding_bytes)).ok()?..)?;
     Some(Witnessed {
         clock: Span(u64::from_le_bytes(*clock)),
-        ..Watched::<S>::decode_reply(&bytes.slice_ref(reply))?
+        ..Watched::<ErasedMachine>::decode_reply(&bytes.slice_ref(reply))?
     })
 }

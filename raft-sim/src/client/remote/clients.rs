@@ -10,7 +10,7 @@ use raft_core::remote::{
     Backup, Client, ClientInput, ClientOptions, ClientOutput, LinkError, LinkId, Reply, Subscriber,
     TaskError,
 };
-use raft_core::{Bytes, GroupId, Index, NodeId, RequestId, Span, Time};
+use raft_core::{GroupId, Index, NodeId, RequestId, Span, Time};
 
 use super::call::{Call, Kind, Read, Value, decode_padded};
 use super::link::{FarEnd, Link, NEVER, Stream};
@@ -18,7 +18,6 @@ use super::ports::{OLD_MINOR, address_of, applied_in};
 use super::site::RemoteSite;
 use crate::client::mishap::RemoteMishap;
 use crate::client::site::WAY;
-use crate::workload::RemoteMachine;
 
 /// The rate of a slow link, in bytes per second.
 const SLOW_RATE: u64 = 100_000;
@@ -62,7 +61,7 @@ impl ClientProcess {
     }
 }
 
-impl<S: RemoteMachine> RemoteSite<S> {
+impl RemoteSite {
     pub(super) fn add_client(&mut self) -> usize {
         let mut nodes = self.run.cluster.nodes();
         nodes.rotate_left(self.settings.pick(&[0, 0, 1, 2]));
@@ -100,7 +99,7 @@ impl<S: RemoteMachine> RemoteSite<S> {
         number: usize,
         client: usize,
         group: Option<GroupId>,
-        kind: Kind<S::Query>,
+        kind: Kind,
         timeout: Span,
         mishap: Option<RemoteMishap>,
     ) {
@@ -167,7 +166,7 @@ impl<S: RemoteMachine> RemoteSite<S> {
             let request = process.client.ask(
                 now,
                 call.group,
-                call.task(),
+                call.task(&self.queries),
                 (call.began + call.timeout).max(now) - now,
             );
             process.calls.insert(request, number);
@@ -301,14 +300,14 @@ impl<S: RemoteMachine> RemoteSite<S> {
     }
 }
 
-impl<S: RemoteMachine> Call<S> {
+impl Call {
     /// Takes the reply to its last request. Returns its result, or the pause before its next request.
     fn advance(
         &mut self,
         now: Time,
         mut reply: Reply,
-    ) -> Result<ControlFlow<Value<S::Reply>, Span>, TaskError> {
-        let decode = |reply: Reply| reply.decode_with(|bytes: &Bytes| decode_padded::<S>(bytes));
+    ) -> Result<ControlFlow<Value, Span>, TaskError> {
+        let decode = |reply: Reply| reply.decode_with(decode_padded);
         Ok(ControlFlow::Break(match &mut self.kind {
             Kind::Command(_) | Kind::Query(Read::Linearizable, _) => {
                 Value::Reply(decode(reply)?, None)

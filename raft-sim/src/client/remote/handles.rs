@@ -1,22 +1,23 @@
 //! The calls of your code to remote clients.
 
-use std::cell::RefCell;
 use std::fmt;
 use std::future::{Future, poll_fn};
+use std::marker::PhantomData;
 use std::pin::{Pin, pin};
-use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use raft_core::remote::TaskError;
 use raft_core::replica::{Batch, Command, Filter, Position, WatchRefusal};
 use raft_core::{EntryId, GroupId, NodeId, Span, Time};
 
-use super::call::{Kind, Read, Value};
+use super::call::{Kind, QueryCodec, Read, Value};
 use super::site::RemoteSite;
 use crate::client::environment::Environment;
 use crate::client::mishap::{Mishap, RemoteMishap};
+use crate::client::shared_site::SharedSite;
 use crate::client::tasks::TaskHandle;
-use crate::simulation::{READY, Simulation, TURN};
+use crate::simulation::{READY, Runner, Simulation, TURN};
+use crate::workload::erased::ErasedQuery;
 use crate::workload::{Idle, RemoteMachine, Workload};
 
 /// Three servers or hosts, each with a [`Port`](raft_core::remote::Port). Commands may have up to 256 KiB.
@@ -70,7 +71,8 @@ use crate::workload::{Idle, RemoteMachine, Workload};
 /// ```
 pub struct RemoteCluster<S: RemoteMachine> {
     environment: Environment,
-    site: Rc<RefCell<RemoteSite<S>>>,
+    site: SharedSite<RemoteSite>,
+    machine: PhantomData<fn() -> S>,
 }
 
 /// The [`Client`](raft_core::remote::Client) that `raft_threaded::RemoteClient` runs. Clones share its connections and sessions.
@@ -88,7 +90,7 @@ pub struct RemoteClient<S: RemoteMachine> {
 pub struct Pending<S: RemoteMachine, T> {
     cluster: RemoteCluster<S>,
     number: usize,
-    select: fn(Value<S::Reply>) -> Option<T>,
+    select: fn(Value) -> Option<T>,
 }
 
 impl Environment {
@@ -125,14 +127,21 @@ impl Environment {
         &self,
         simulation: Simulation<impl Workload<Machine = S> + Send + Sync + 'static>,
     ) -> RemoteCluster<S> {
-        let site = self.add_site(|seed, keep| RemoteSite::new(seed, keep, simulation));
+        RemoteCluster {
+            environment: self.clone(),
+            site: self.add_remote_site(simulation.erased(), QueryCodec::of::<S>()),
+            machine: PhantomData,
+        }
+    }
+
+    fn add_remote_site(&self, runner: Runner, queries: QueryCodec) -> SharedSite<RemoteSite> {
+        let site = self.add_site(runner.workload.machine_type, |seed, keep| {
+            RemoteSite::new(seed, keep, runner, queries)
+        });
         while !site.borrow().is_created() {
             self.sleep(TURN);
         }
-        RemoteCluster {
-            environment: self.clone(),
-            site,
-        }
+        site
     }
 }
 
@@ -249,22 +258,31 @@ impl<S: RemoteMachine> RemoteClient<S> {
 
     /// Sends a linearizable query.
     pub fn query(&self, query: &S::Query) -> Pending<S, S::Reply> {
-        self.call(Kind::Query(Read::Linearizable, query.clone()), reply_of)
+        self.call(
+            Kind::Query(Read::Linearizable, ErasedQuery::new(query.clone())),
+            reply_of,
+        )
     }
 
     /// Queries the state of one node, which may be behind.
     pub fn query_stale(&self, query: &S::Query) -> Pending<S, S::Reply> {
-        self.call(Kind::Query(Read::Stale, query.clone()), reply_of)
+        self.call(
+            Kind::Query(Read::Stale, ErasedQuery::new(query.clone())),
+            reply_of,
+        )
     }
 
     /// Sends a linearizable query, and also asks for the position of the state that it reads.
     pub fn query_with_position(&self, query: &S::Query) -> Pending<S, (S::Reply, Position)> {
-        self.call(Kind::Query(Read::WithPosition, query.clone()), |value| {
-            let Value::Reply(witnessed, position) = value else {
-                return None;
-            };
-            Some((witnessed.reply, position?))
-        })
+        self.call(
+            Kind::Query(Read::WithPosition, ErasedQuery::new(query.clone())),
+            |value| {
+                let Value::Reply(witnessed, position) = value else {
+                    return None;
+                };
+                Some((witnessed.reply.typed::<S::Reply>().clone(), position?))
+            },
+        )
     }
 
     /// Asks for a position at or after all acknowledged commands.
@@ -316,15 +334,12 @@ impl<S: RemoteMachine> RemoteClient<S> {
                 .world(self.group)
                 .judge
                 .machines
-                .original(),
+                .original()
+                .typed(),
         )
     }
 
-    fn call<T>(
-        &self,
-        kind: Kind<S::Query>,
-        select: fn(Value<S::Reply>) -> Option<T>,
-    ) -> Pending<S, T> {
+    fn call<T>(&self, kind: Kind, select: fn(Value) -> Option<T>) -> Pending<S, T> {
         let may_crash = self.cluster.site.borrow().clients[self.client]
             .task
             .is_some();
@@ -361,12 +376,12 @@ impl<S: RemoteMachine, T> Pending<S, T> {
     ///
     /// If it has no reply. The variant tells what is known of its effect.
     pub fn wait(self) -> Result<T, TaskError> {
-        let RemoteCluster { environment, site } = &self.cluster;
+        let RemoteCluster {
+            environment, site, ..
+        } = &self.cluster;
         loop {
             let end = environment.deadline(Span(u64::MAX));
-            let now = site
-                .borrow_mut()
-                .run_until(end, |site| !site.open.contains(&self.number));
+            let now = site.borrow_mut().run_until_done(end, self.number);
             environment.advance(now);
             if let Some(result) = self.result() {
                 return result;
@@ -409,11 +424,11 @@ impl<S: RemoteMachine, T> Future for Pending<S, T> {
     }
 }
 
-fn reply_of<R>(value: Value<R>) -> Option<R> {
+fn reply_of<R: Clone + 'static>(value: Value) -> Option<R> {
     let Value::Reply(witnessed, _) = value else {
         return None;
     };
-    Some(witnessed.reply)
+    Some(witnessed.reply.typed::<R>().clone())
 }
 
 impl<S: RemoteMachine> Clone for RemoteCluster<S> {
@@ -421,6 +436,7 @@ impl<S: RemoteMachine> Clone for RemoteCluster<S> {
         Self {
             environment: self.environment.clone(),
             site: self.site.clone(),
+            machine: PhantomData,
         }
     }
 }

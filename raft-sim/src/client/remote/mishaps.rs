@@ -14,7 +14,6 @@ use crate::base::draw::Draw;
 use crate::client::mishap::{Disturbance, NODES, RemoteMishap};
 use crate::client::site::CALM;
 use crate::simulation::{Fault, FaultKind, MILLI, TOLERATED, Target};
-use crate::workload::RemoteMachine;
 use crate::workload::machine::place;
 
 /// The number of sessions in a cluster. So many new ones end all others.
@@ -103,11 +102,7 @@ impl RemoteMishap {
 
 impl Mishaps {
     /// Returns whether a mishap can happen to a new call, and plans it if so.
-    pub(super) fn schedule<S: RemoteMachine>(
-        &mut self,
-        mishap: &RemoteMishap,
-        call: &Call<S>,
-    ) -> bool {
+    pub(super) fn schedule(&mut self, mishap: &RemoteMishap, call: &Call) -> bool {
         match mishap {
             RemoteMishap::LargeCommand(_) | RemoteMishap::Expiry => {
                 matches!(call.kind, Kind::Command(_))
@@ -152,7 +147,7 @@ impl Mishaps {
     }
 }
 
-impl<S: RemoteMachine> RemoteSite<S> {
+impl RemoteSite {
     pub(super) fn strike_due(&mut self) {
         while self
             .mishaps

@@ -10,7 +10,7 @@ use raft_core::remote::{
     Absence, Access, Backend, ClientInput, Failure, LinkId, Order, Port, PortInput, PortOptions,
     PortOutput, Response, Roster, Work,
 };
-use raft_core::replica::{EventLog, Position, Replica, WatchRefusal, decode_reply};
+use raft_core::replica::{EventLog, Position, Replica, WatchRefusal};
 use raft_core::{Bytes, ClusterId, GroupId, Index, NodeId, RequestId, Span, Time};
 
 use super::call::encode_padded;
@@ -18,8 +18,8 @@ use super::link::{FarEnd, Link, NEVER};
 use super::site::RemoteSite;
 use crate::base::draw::Draw;
 use crate::client::mishap::RemoteMishap;
-use crate::workload::RemoteMachine;
-use crate::workload::machine::{Machine, Watched, Witnessed, place};
+use crate::workload::erased::{ErasedMachine, ErasedReply};
+use crate::workload::machine::{Watched, Witnessed, place};
 use crate::world::{Cluster, WorkDone};
 
 /// The minor version of the format before withdrawals and shared connections.
@@ -68,8 +68,8 @@ struct Published {
 }
 
 /// The replicas behind a port.
-struct Replicas<'a, S: Machine> {
-    cluster: &'a Cluster<S>,
+struct Replicas<'a> {
+    cluster: &'a Cluster<ErasedMachine>,
     node: NodeId,
     followed: &'a mut BTreeMap<Option<GroupId>, Option<Published>>,
 }
@@ -83,11 +83,11 @@ pub(super) fn applied_in(status: &[u8]) -> Option<Index> {
     Some(Index(u64::from_le_bytes(*status.first_chunk()?)))
 }
 
-fn replica_of<S: Machine>(
-    cluster: &Cluster<S>,
+fn replica_of(
+    cluster: &Cluster<ErasedMachine>,
     node: NodeId,
     group: Option<GroupId>,
-) -> Result<&Replica<Watched<S>>, Absence> {
+) -> Result<&Replica<Watched<ErasedMachine>>, Absence> {
     let world = cluster.world_of(group);
     cluster.replica_in(group, node).ok_or_else(|| match group {
         Some(group) if !world.is_some_and(|world| world.has_store(node)) => {
@@ -97,8 +97,8 @@ fn replica_of<S: Machine>(
     })
 }
 
-fn published<S: Machine>(
-    cluster: &Cluster<S>,
+fn published(
+    cluster: &Cluster<ErasedMachine>,
     node: NodeId,
     group: Option<GroupId>,
 ) -> Option<Published> {
@@ -110,7 +110,7 @@ fn published<S: Machine>(
     })
 }
 
-impl<S: Machine> Backend for Replicas<'_, S> {
+impl Backend for Replicas<'_> {
     fn access(&self, _: &[u8]) -> Access {
         Access::Admin
     }
@@ -168,7 +168,7 @@ impl Server {
     }
 
     /// Returns whether the node has started or stopped, or has anything for its port.
-    pub(super) fn has_news<S: Machine>(&self, cluster: &Cluster<S>) -> bool {
+    pub(super) fn has_news(&self, cluster: &Cluster<ErasedMachine>) -> bool {
         let node = self.options.node;
         let Some(process) = self.process.as_ref().filter(|_| cluster.is_up(node)) else {
             return self.process.is_some() != cluster.is_up(node);
@@ -178,7 +178,7 @@ impl Server {
         done.any(|done| done.node == node) || process.followed.iter().any(has_changed)
     }
 
-    pub(super) fn next_event<S: Machine>(&self, cluster: &Cluster<S>) -> Time {
+    pub(super) fn next_event(&self, cluster: &Cluster<ErasedMachine>) -> Time {
         let Some(process) = &self.process else {
             return NEVER;
         };
@@ -192,7 +192,7 @@ impl Server {
     }
 }
 
-impl<S: RemoteMachine> RemoteSite<S> {
+impl RemoteSite {
     /// Gives a port its inputs, and carries out its outputs. Returns whether there were any.
     pub(super) fn drive_port(&mut self, node: NodeId) -> bool {
         let now = self.now();
@@ -420,19 +420,22 @@ impl<S: RemoteMachine> RemoteSite<S> {
                 &replica.status().last_applied.0.to_le_bytes(),
             ));
         }
-        let decoded = job.work.clone().decode_with::<Watched<S>>(|bytes| {
-            let (number, query) = decode_reply(bytes)?;
-            job.query = Some(number);
-            Some(query)
-        });
+        let decoded = job
+            .work
+            .clone()
+            .decode_with::<Watched<ErasedMachine>>(|bytes| {
+                let (number, query) = (self.queries.decode)(bytes)?;
+                job.query = Some(number);
+                Some(query)
+            });
         let work = decoded.inspect_err(|_| self.note_refusal(job.client))?;
         let selected = self.run.cluster.select(group.unwrap_or(GroupId(0)));
         let submitted = self.run.cluster.submit(node, work);
         self.run.cluster.select(selected);
-        submitted.map_err(Response::encode::<Watched<S>>)
+        submitted.map_err(Response::encode::<Watched<ErasedMachine>>)
     }
 
-    fn work_ended(&mut self, group: GroupId, done: WorkDone<S::Reply>) {
+    fn work_ended(&mut self, group: GroupId, done: WorkDone<ErasedReply>) {
         let now = self.now();
         let node = done.node;
         let key = (self.key(group), done.request);
@@ -479,7 +482,7 @@ impl<S: RemoteMachine> RemoteSite<S> {
         &mut self,
         node: NodeId,
         job: &Job,
-        response: Response<Witnessed<S::Reply>>,
+        response: Response<Witnessed<ErasedReply>>,
     ) -> Response {
         let client = &self.clients[job.client];
         let is_padded = job
@@ -489,7 +492,7 @@ impl<S: RemoteMachine> RemoteSite<S> {
         let mut size = Some(0);
         let response = response.encode_with(|reply| {
             size = None;
-            encode_padded::<S>(reply, padding_bytes).inspect(|bytes| size = Some(bytes.len()))
+            encode_padded(reply, padding_bytes).inspect(|bytes| size = Some(bytes.len()))
         });
         let process = self.process(node);
         match size {

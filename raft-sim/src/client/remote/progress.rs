@@ -12,7 +12,6 @@ use super::site::RemoteSite;
 use crate::client::mishap::RemoteMishap;
 use crate::judge::Invariant;
 use crate::simulation::MILLI;
-use crate::workload::RemoteMachine;
 use crate::workload::machine::place;
 
 /// The longest time of a call without a hindrance: a node's request timeout, and the client's patience with each of the nodes.
@@ -22,7 +21,7 @@ const NEWS_MAX: Span = Span::from_millis(5_000);
 /// The time by which a call may miss its timeout: the last pause between attempts, or the wait of a poll.
 const TOLERANCE: Span = Span::from_millis(1_000);
 
-impl<S: RemoteMachine> RemoteSite<S> {
+impl RemoteSite {
     /// Lets the time of all calls begin again.
     pub(super) fn hinder_all(&mut self) {
         for number in &self.open {
@@ -68,11 +67,7 @@ impl<S: RemoteMachine> RemoteSite<S> {
     }
 
     /// Checks that an early error, a gap or the lack of news has a cause.
-    pub(super) fn check_cause(
-        &mut self,
-        number: usize,
-        result: &Result<Value<S::Reply>, TaskError>,
-    ) {
+    pub(super) fn check_cause(&mut self, number: usize, result: &Result<Value, TaskError>) {
         let call = &self.calls[&number];
         let text = match (&call.kind, result) {
             (Kind::Events(after, filter), Ok(Value::Events(Ok(batch))))
@@ -116,7 +111,7 @@ impl<S: RemoteMachine> RemoteSite<S> {
             || self.slow_queries(node, group).next().is_some()
     }
 
-    fn is_hindered(&self, call: &Call<S>) -> bool {
+    fn is_hindered(&self, call: &Call) -> bool {
         let now = self.now();
         let world = self.world(call.group);
         let members = Vec::from_iter(world.nodes().filter(|node| world.has_store(*node)));
@@ -139,7 +134,7 @@ impl<S: RemoteMachine> RemoteSite<S> {
             || now < self.clients[call.client].slow_until
     }
 
-    fn may_fail(&self, call: &Call<S>) -> bool {
+    fn may_fail(&self, call: &Call) -> bool {
         let world = self.world(call.group);
         let is_impossible = match &call.kind {
             // A node may refuse a snapshot.
@@ -159,7 +154,7 @@ impl<S: RemoteMachine> RemoteSite<S> {
             || self.clients[call.client].refused.max(self.mishaps.replaced) >= call.began
     }
 
-    fn has_old_event(&self, call: &Call<S>, after: Position, filter: &Filter) -> bool {
+    fn has_old_event(&self, call: &Call, after: Position, filter: &Filter) -> bool {
         let commits = self
             .histories
             .get(&call.group)
@@ -179,7 +174,7 @@ impl<S: RemoteMachine> RemoteSite<S> {
     }
 
     /// Returns whether a node that the client could use all the time has the events after a position.
-    fn could_serve(&self, call: &Call<S>, after: Position) -> bool {
+    fn could_serve(&self, call: &Call, after: Position) -> bool {
         let world = self.world(call.group);
         let since = Time(call.began.0.saturating_sub(NEWS_MAX.0));
         let healthy = world

@@ -11,8 +11,9 @@ use super::link::FarEnd;
 use super::site::RemoteSite;
 use crate::client::mishap::RemoteMishap;
 use crate::judge::Invariant;
+use crate::workload::Request;
+use crate::workload::erased::ErasedCommand;
 use crate::workload::machine::{number_of, place, tag_of};
-use crate::workload::{RemoteMachine, Request};
 
 /// The memory that a connection may take for short answers and the frames of replies.
 const SHORT_ANSWERS_BYTES: usize = 32 << 10;
@@ -28,7 +29,7 @@ pub(super) struct History {
     pub(super) commits: Vec<(Time, Index)>,
 }
 
-impl<S: RemoteMachine> RemoteSite<S> {
+impl RemoteSite {
     /// Tells the checker of the present cluster that a call is under way.
     pub(super) fn announce(&mut self, number: usize) {
         let now = self.now();
@@ -38,7 +39,7 @@ impl<S: RemoteMachine> RemoteSite<S> {
             .expect("calls are never removed");
         call.floor = self.histories.entry(call.group).or_default().acknowledged;
         let request = match &call.kind {
-            Kind::Command(command) => S::Command::decode(command).ok().map(Request::Command),
+            Kind::Command(command) => ErasedCommand::decode(command).ok().map(Request::Command),
             Kind::Query(Read::Linearizable | Read::WithPosition, query) => {
                 Some(Request::Query(query.clone()))
             }
@@ -78,11 +79,7 @@ impl<S: RemoteMachine> RemoteSite<S> {
         }
     }
 
-    pub(super) fn check_result(
-        &mut self,
-        number: usize,
-        result: &Result<Value<S::Reply>, TaskError>,
-    ) {
+    pub(super) fn check_result(&mut self, number: usize, result: &Result<Value, TaskError>) {
         self.check_commits();
         let call = &self.calls[&number];
         let checked = call.check_effect().and_then(|()| {
@@ -209,11 +206,7 @@ impl<S: RemoteMachine> RemoteSite<S> {
         checked
     }
 
-    fn check_value(
-        &self,
-        call: &Call<S>,
-        value: &Value<S::Reply>,
-    ) -> Result<(), (Invariant, String)> {
+    fn check_value(&self, call: &Call, value: &Value) -> Result<(), (Invariant, String)> {
         let cluster = self.world(call.group).cluster_id();
         let lacks = |index| {
             format!(
@@ -272,7 +265,7 @@ impl<S: RemoteMachine> RemoteSite<S> {
     }
 }
 
-impl<S: RemoteMachine> Call<S> {
+impl Call {
     /// Compares the result of a command with its effect.
     fn check_effect(&self) -> Result<(), (Invariant, String)> {
         let Some((_, result)) = self

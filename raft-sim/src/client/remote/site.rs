@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raft_core::{ClusterId, GroupId, Index, Span, Time};
 
-use super::call::{Call, Value};
+use super::call::{Call, QueryCodec, Value};
 use super::clients::ClientProcess;
 use super::link::{FarEnd, Link};
 use super::mishaps::{Mishaps, SESSIONS_MAX};
@@ -18,8 +18,8 @@ use crate::base::hash::mix;
 use crate::client::mishap::NODES;
 use crate::client::site::AnySite;
 use crate::judge::{Invariant, Violation};
-use crate::simulation::{Keep, Plan, Run, Simulation};
-use crate::workload::{RemoteMachine, Workload};
+use crate::simulation::{Keep, Plan, Run, Runner};
+use crate::workload::erased::ErasedMachine;
 use crate::world::World;
 
 /// The random streams of the settings, and of the links.
@@ -31,14 +31,15 @@ const ROUNDS_MAX: u32 = 10_000;
 /// The number of calls above which a story has only the one that fails a check, and the errors of its client.
 const STORY_CALLS_MAX: usize = 30;
 
-pub(super) struct RemoteSite<S: RemoteMachine> {
-    pub(super) run: Run<S>,
+pub(super) struct RemoteSite {
+    pub(super) run: Run<ErasedMachine>,
     /// Starts a cluster at a time.
-    pub(super) launch: Box<dyn Fn(Time) -> Run<S>>,
+    pub(super) launch: Box<dyn Fn(Time) -> Run<ErasedMachine>>,
+    pub(super) queries: QueryCodec,
     pub(super) servers: Vec<Server>,
     pub(super) clients: Vec<ClientProcess>,
     pub(super) links: Vec<Link>,
-    pub(super) calls: BTreeMap<usize, Call<S>>,
+    pub(super) calls: BTreeMap<usize, Call>,
     /// The calls without a result.
     pub(super) open: BTreeSet<usize>,
     /// Calls that send their next request at a time.
@@ -57,13 +58,9 @@ pub(super) struct RemoteSite<S: RemoteMachine> {
     pub(super) notes: Vec<(Time, String)>,
 }
 
-impl<S: RemoteMachine> RemoteSite<S> {
-    pub(super) fn new<W: Workload<Machine = S> + Send + Sync + 'static>(
-        seed: u64,
-        keep: Keep,
-        simulation: Simulation<W>,
-    ) -> Self {
-        let launch = move |now: Time| launch(&simulation, mix(seed, now.0), keep, now);
+impl RemoteSite {
+    pub(super) fn new(seed: u64, keep: Keep, runner: Runner, queries: QueryCodec) -> Self {
+        let launch = move |now: Time| launch(&runner, mix(seed, now.0), keep, now);
         let run = launch(Time(1));
         let mut settings = Draw::new(seed, SETTINGS);
         let old_percent = settings.pick(&[0, 0, 40]);
@@ -77,6 +74,7 @@ impl<S: RemoteMachine> RemoteSite<S> {
             servers: servers.collect(),
             run,
             launch: Box::new(launch),
+            queries,
             clients: Vec::new(),
             links: Vec::new(),
             calls: BTreeMap::new(),
@@ -102,7 +100,7 @@ impl<S: RemoteMachine> RemoteSite<S> {
         self.run.cluster.world.is_hosted().then_some(group)
     }
 
-    pub(super) fn world(&self, group: Option<GroupId>) -> &World<S> {
+    pub(super) fn world(&self, group: Option<GroupId>) -> &World<ErasedMachine> {
         self.run
             .cluster
             .world_of(group)
@@ -124,8 +122,13 @@ impl<S: RemoteMachine> RemoteSite<S> {
         self.run.cluster.world.judge.report(None, invariant, text);
     }
 
+    /// Runs until a time, or until a call has ended. Returns the time then.
+    pub(super) fn run_until_done(&mut self, end: Time, call: usize) -> Time {
+        self.run_until(end, |site| !site.open.contains(&call))
+    }
+
     /// Runs until a time, or until a condition holds or a check fails. Returns the time then.
-    pub(super) fn run_until(&mut self, end: Time, holds: impl Fn(&Self) -> bool) -> Time {
+    fn run_until(&mut self, end: Time, holds: impl Fn(&Self) -> bool) -> Time {
         while self.run.cluster.violation().is_none() {
             self.exchange();
             if self.now() >= end || holds(self) {
@@ -201,7 +204,7 @@ impl<S: RemoteMachine> RemoteSite<S> {
     }
 }
 
-impl<S: RemoteMachine> AnySite for RemoteSite<S> {
+impl AnySite for RemoteSite {
     fn advance(&mut self, end: Time) -> Option<Violation> {
         self.run_until(end, |_| false);
         let mut violation = self.run.cluster.violation()?.clone();
@@ -234,7 +237,7 @@ impl<S: RemoteMachine> AnySite for RemoteSite<S> {
                 .values()
                 .find(|call| violation.text.starts_with(&call.to_string()))
         {
-            let has_failed = |call: &Call<S>| {
+            let has_failed = |call: &Call| {
                 call.client == named.client && matches!(call.outcome, Some((_, Err(_))))
             };
             calls.retain(|call| call.number == named.number || has_failed(call));
@@ -250,22 +253,17 @@ impl<S: RemoteMachine> AnySite for RemoteSite<S> {
 }
 
 /// Starts a cluster whose id and options follow from a seed.
-fn launch<W: Workload + Send + Sync + 'static>(
-    simulation: &Simulation<W>,
-    seed: u64,
-    keep: Keep,
-    now: Time,
-) -> Run<W::Machine> {
+fn launch(runner: &Runner, seed: u64, keep: Keep, now: Time) -> Run<ErasedMachine> {
     let mut plan = Plan::plain(seed, NODES);
     plan.options.sessions_max = SESSIONS_MAX;
     if Draw::new(seed, SETTINGS).percent(25) {
         plan.options.session_timeout = plan.options.request_timeout;
     }
-    let mut setup = simulation.setup(&plan);
+    let mut setup = runner.setup(&plan);
     setup.cluster = ClusterId(u128::from(seed) + 1);
     // As on servers, a node goes on while its state machine executes a slow query.
     setup.slow_calls = Span::from_millis(1);
-    let mut run = Run::new(simulation.source(&plan), setup, plan, keep);
+    let mut run = Run::new(runner.source(&plan), setup, plan, keep);
     run.cluster.world.now = now;
     for group in run.cluster.groups() {
         run.cluster.in_group(group, |cluster| {

@@ -292,7 +292,14 @@ impl<S: Machine + 'static> Run<S> {
         // A member that lags has no part in the verdict, and may fetch the damaged state before there is one.
         if !self.has_converged()
             || self.cluster.world.is_calling(wrong)
-            || self.source.workload.machine().canonical_image().is_none()
+            || self
+                .cluster
+                .world
+                .setup
+                .hooks
+                .fresh()
+                .canonical_image()
+                .is_none()
         {
             return;
         }

@@ -5,8 +5,9 @@ use std::ops::Range;
 
 use raft_core::{GroupId, NodeId, Span, Time};
 
+use crate::workload::Request;
 use crate::workload::machine::{Machine, OpId, padded_op};
-use crate::workload::{Request, RequestSource};
+use crate::workload::requests::RequestSource;
 use crate::world::Cluster;
 
 /// The bytes that are added to each command, so that its packets count as large and logs fill up.
@@ -34,8 +35,8 @@ struct Attempt {
     retries: u32,
 }
 
-pub(super) struct Clients<S: Machine + 'static> {
-    source: RequestSource<S>,
+pub(super) struct Clients {
+    source: RequestSource,
     timeout: Span,
     /// The nodes that get the requests, in turn.
     pub(super) nodes: Vec<NodeId>,
@@ -52,9 +53,9 @@ pub(super) struct Clients<S: Machine + 'static> {
     retries: BTreeSet<(Time, Attempt)>,
 }
 
-impl<S: Machine + 'static> Clients<S> {
+impl Clients {
     pub(super) const fn new(
-        source: RequestSource<S>,
+        source: RequestSource,
         timeout: Span,
         groups: u64,
         interval: Span,
@@ -81,7 +82,7 @@ impl<S: Machine + 'static> Clients<S> {
     }
 
     /// Sends the request or the repetition that is due.
-    pub(super) fn act(&mut self, cluster: &mut Cluster<S>) {
+    pub(super) fn act(&mut self, cluster: &mut Cluster<impl Machine>) {
         let now = cluster.now();
         if self.next == Some(now) {
             self.next = Some(now + self.interval);
@@ -107,7 +108,7 @@ impl<S: Machine + 'static> Clients<S> {
     }
 
     /// Records the outcomes that the nodes have reported.
-    pub(super) fn listen(&mut self, cluster: &mut Cluster<S>) {
+    pub(super) fn listen(&mut self, cluster: &mut Cluster<impl Machine>) {
         let now = cluster.now();
         while let Some((request, result)) = cluster.take_reply() {
             let Some(attempt) = self.open.remove(&request.0) else {
@@ -123,12 +124,17 @@ impl<S: Machine + 'static> Clients<S> {
     }
 
     /// Sends the next request of the workload, without a record of it.
-    pub(super) fn send(&mut self, cluster: &mut Cluster<S>, group: GroupId, node: NodeId) -> Sent {
+    pub(super) fn send(
+        &mut self,
+        cluster: &mut Cluster<impl Machine>,
+        group: GroupId,
+        node: NodeId,
+    ) -> Sent {
         self.attempts += 1;
         let op = padded_op(self.attempts, self.padding_bytes);
         let now = cluster.now();
         let selected = cluster.select(group);
-        let request = self.source.request(op, &cluster.world.answers);
+        let request = self.source.request(op, &*cluster.world.requester);
         let is_command = matches!(request, Request::Command(_));
         let is_taken =
             cluster.is_running(node) && cluster.capacity(node).take_input(now, 0).is_some();
@@ -159,7 +165,7 @@ impl<S: Machine + 'static> Clients<S> {
         last.map_or(Span(0), |asked| asked.at - period.start)
     }
 
-    fn attempt(&mut self, cluster: &mut Cluster<S>, attempt: Attempt) {
+    fn attempt(&mut self, cluster: &mut Cluster<impl Machine>, attempt: Attempt) {
         let group = self.asked[attempt.request].group;
         let round = attempt.request as u64 / self.groups;
         let turn = (round + group.0 + u64::from(attempt.retries)) % self.nodes.len() as u64;

@@ -21,8 +21,10 @@ pub use self::report::{CaseReport, Summary};
 use self::sickness::{DeadRuns, Scene};
 use self::testbed::{Checked, Subject};
 use crate::base::panics::caught;
+use crate::workload::Workload;
+use crate::workload::erased::ErasedWorkload;
 use crate::workload::machine::Machine;
-use crate::workload::{RequestSource, Workload};
+use crate::workload::requests::RequestSource;
 
 /// The shortest election timeout. Some times of the simulated disks are fixed, and have to be small beside it.
 const TIMEOUT_MIN: Span = Span::from_millis(20);
@@ -81,34 +83,8 @@ impl<W: Workload + Send + Sync + 'static> Degradation<W> {
     /// Runs each case with one seed.
     #[must_use]
     pub fn run(&self, seed: u64) -> Vec<CaseReport> {
-        let subject = Subject {
-            source: RequestSource {
-                workload: self.workload.clone(),
-                seed,
-                inputs: Arc::default(),
-            },
-            hooks: self.workload.clone(),
-            options: Options {
-                seed,
-                ..self.options
-            },
-        };
-        let mut dead_runs = DeadRuns::new();
-        let report = |&case| {
-            let result =
-                caught(|| run_case(&subject, case, &mut dead_runs)).unwrap_or_else(|panic| {
-                    // It may have interrupted one of them.
-                    dead_runs.clear();
-                    Err(panic)
-                });
-            CaseReport {
-                case,
-                seed,
-                election_timeout: self.options.election_timeout,
-                result,
-            }
-        };
-        self.cases.iter().map(report).collect()
+        let workload = ErasedWorkload::new(self.workload.clone());
+        run_cases(workload, &self.cases, self.options, seed)
     }
 
     /// Runs each case with each seed, and returns the measured times.
@@ -127,6 +103,38 @@ impl<W: Workload + Send + Sync + 'static> Degradation<W> {
         assert!(summary.failures().next().is_none(), "{summary}");
         summary
     }
+}
+
+fn run_cases(
+    workload: ErasedWorkload,
+    cases: &[Case],
+    options: Options,
+    seed: u64,
+) -> Vec<CaseReport> {
+    let _entered = workload.machine_type.enter(());
+    let subject = Subject {
+        source: RequestSource {
+            seed,
+            inputs: Arc::default(),
+        },
+        hooks: workload.hooks,
+        options: Options { seed, ..options },
+    };
+    let mut dead_runs = DeadRuns::new();
+    let report = |&case| {
+        let result = caught(|| run_case(&subject, case, &mut dead_runs)).unwrap_or_else(|panic| {
+            // It may have interrupted one of them.
+            dead_runs.clear();
+            Err(panic)
+        });
+        CaseReport {
+            case,
+            seed,
+            election_timeout: options.election_timeout,
+            result,
+        }
+    };
+    cases.iter().map(report).collect()
 }
 
 fn run_case<S: Machine>(

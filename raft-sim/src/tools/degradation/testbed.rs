@@ -11,9 +11,9 @@ use super::case::Shape;
 use super::clients::{Clients, PADDING_BYTES};
 use crate::base::draw::Draw;
 use crate::events::order::Order;
-use crate::workload::answers::Answers;
+use crate::workload::Hooks;
 use crate::workload::machine::Machine;
-use crate::workload::{Hooks, RequestSource};
+use crate::workload::requests::RequestSource;
 use crate::world::{Cluster, Hosting, Network, Setup, Traffic, World};
 
 /// The result of a step. The error says which demand was not met.
@@ -43,7 +43,7 @@ const SEVERITY: u64 = 1 << 50;
 
 /// The program under test, and the seed of a run.
 pub(super) struct Subject<S: Machine + 'static> {
-    pub(super) source: RequestSource<S>,
+    pub(super) source: RequestSource,
     pub(super) hooks: Hooks<S>,
     pub(super) options: Options,
 }
@@ -59,7 +59,7 @@ pub(super) enum Population {
 
 pub(super) struct Testbed<S: Machine + 'static> {
     pub(super) cluster: Cluster<S>,
-    pub(super) clients: Clients<S>,
+    pub(super) clients: Clients,
     pub(super) shape: Shape,
     pub(super) options: Options,
     pub(super) draw: Draw,
@@ -69,7 +69,8 @@ pub(super) struct Testbed<S: Machine + 'static> {
 
 impl<S: Machine + 'static> Subject<S> {
     fn command_bytes(&self) -> Checked<u64> {
-        let requests = (0..SAMPLED_REQUESTS).map(|op| self.source.request(op, &Answers::default()));
+        let requester = self.hooks.clone().requester();
+        let requests = (0..SAMPLED_REQUESTS).map(|op| self.source.request(op, &*requester));
         let commands = requests.filter_map(|request| request.command());
         let sizes = Vec::from_iter(commands.map(|command| command.encode().len() as u64));
         let mean = sizes.iter().sum::<u64>().checked_div(sizes.len() as u64);

@@ -11,9 +11,9 @@ use crate::analysis::schedule::Schedule;
 use crate::events::order::Order;
 use crate::events::recorder::named;
 use crate::events::step::{Line, Sent, Step};
-use crate::simulation::Simulation;
+use crate::simulation::register_setup;
 use crate::workload::Request;
-use crate::workload::registers::{RegisterCommand, RegisterQuery, RegisterWorkload, Registers};
+use crate::workload::registers::{RegisterCommand, RegisterQuery, Registers};
 use crate::world::player::Player;
 
 /// Limit of disk operations after one step of a node.
@@ -32,7 +32,7 @@ impl Course {
         let mut schedule = Schedule::empty();
         schedule.plan.nodes = nodes.into();
         schedule.plan.options = options();
-        let player = Player::new(Simulation::new(RegisterWorkload).setup(&schedule.plan));
+        let player = Player::new(register_setup(&schedule.plan));
         let mut course = Self {
             schedule,
             player,

@@ -20,9 +20,9 @@ use crate::events::order::Order;
 use crate::events::recorder::{Recorder, named};
 use crate::events::step::{Line, Sent, Step, Trouble};
 use crate::events::trace::{forwarded_text, message_name};
-use crate::simulation::Simulation;
+use crate::simulation::register_setup;
 use crate::workload::Request;
-use crate::workload::registers::{RegisterCommand, RegisterQuery, RegisterWorkload, Registers};
+use crate::workload::registers::{RegisterCommand, RegisterQuery, Registers};
 use crate::world::player::Player;
 
 /// The most steps of a disk that can follow each other until all writes are durable.
@@ -380,8 +380,7 @@ impl Incident {
 
 /// Plays the steps, and keeps them with the messages that were delivered.
 fn played(mut schedule: Schedule, steps: Vec<(i128, RecordedStep)>) -> Repeated {
-    let simulation = Simulation::new(RegisterWorkload);
-    let mut player = Player::new(simulation.setup(&schedule.plan));
+    let mut player = Player::new(register_setup(&schedule.plan));
     let requests = &schedule.requests;
     let ask = |op, _: &_| requests.get(&op).cloned();
     let begin = steps.first().map_or(0, |(at, ..)| *at);

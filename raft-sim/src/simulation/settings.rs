@@ -1,0 +1,104 @@
+//! The settings of a simulation, and the plans and clusters that follow from them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use raft_core::{Bytes, Span};
+
+use super::plan::profile::Profile;
+use super::plan::{Plan, Scope};
+use crate::workload::Hooks;
+use crate::workload::machine::Machine;
+use crate::workload::registers::{RegisterWorkload, Registers};
+use crate::world::{CLUSTER, Setup};
+
+/// All of a [`Simulation`](super::Simulation) but its workload.
+#[derive(Clone, Debug)]
+pub(super) struct Settings {
+    pub(super) scope: Scope,
+    pub(super) compare_interval: Span,
+    /// The fewest and the most groups, if the machines host many.
+    pub(super) groups: Option<(u64, u64)>,
+    /// Whether the replicas of a host share one log.
+    pub(super) shares_log: bool,
+    pub(super) runs_procedures: bool,
+    /// The plan of every seed, if a fuzzer's input determines it.
+    pub(super) fixed: Option<Plan>,
+    /// The bytes of that input for each request.
+    pub(super) inputs: Arc<BTreeMap<u64, Bytes>>,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            scope: Scope {
+                nodes: None,
+                time: Span(60_000_000_000),
+                profile: Profile::Tolerated,
+            },
+            compare_interval: Span(0),
+            groups: None,
+            shares_log: false,
+            runs_procedures: false,
+            fixed: None,
+            inputs: Arc::default(),
+        }
+    }
+}
+
+impl Settings {
+    pub(super) fn plan(&self, seed: u64, has_old_program: bool) -> Plan {
+        let fixed = self.fixed.clone();
+        let mut plan = fixed.unwrap_or_else(|| match self.groups {
+            Some(groups) => Plan::draw_on_hosts(seed, &self.scope, groups),
+            None => Plan::draw(seed, &self.scope),
+        });
+        if has_old_program && self.fixed.is_none() {
+            plan.draw_rolling_upgrade(self.groups.map(|groups| plan.group_count(groups)));
+        }
+        if let Some(groups) = self.groups.filter(|_| self.runs_procedures) {
+            plan.draw_procedures(plan.group_count(groups));
+        }
+        if self.shares_log {
+            plan.share_logs();
+        }
+        plan
+    }
+
+    pub(super) fn setup<S: Machine>(&self, plan: &Plan, hooks: Hooks<S>) -> Setup<S> {
+        let latest = hooks.fresh().commands_version().max(1);
+        // Shrinking tries a single node without faults first, which needs no host.
+        let is_plain = plan.nodes == 1 && plan.profile == Profile::Reference;
+        let groups = self.groups.filter(|_| !is_plain);
+        let old_version = hooks.old_version();
+        // An old node alone would refuse the commands of new clients.
+        let program = match old_version {
+            Some(old) => (!is_plain).then_some(old),
+            None => plan.has_upgrades().then_some(latest - 1),
+        };
+        Setup {
+            old_version,
+            damages_logs: matches!(plan.profile, Profile::Detected | Profile::Outside),
+            cluster: CLUSTER,
+            hosting: groups.map(|groups| plan.hosting(groups, self.shares_log)),
+            nodes: plan.nodes,
+            spares: plan.spares,
+            options: plan.options,
+            priorities: plan.priorities.clone(),
+            wal_options: plan.wal_options,
+            hooks,
+            keeps_state: plan.keeps_state(),
+            slow_calls: plan.slow_calls(),
+            methods: plan.methods(),
+            compare_interval: plan.compare_interval(self.compare_interval),
+            program: program.filter(|_| groups.is_none()),
+            disk_traits: plan.disk_traits(),
+            checks_images: true,
+        }
+    }
+}
+
+/// Returns the cluster in which schedule files are played.
+pub(crate) fn register_setup(plan: &Plan) -> Setup<Registers> {
+    Settings::default().setup(plan, Arc::new(RegisterWorkload))
+}
