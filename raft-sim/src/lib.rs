@@ -78,7 +78,7 @@
 //! | `base/` | random numbers, hashes, the disk in memory, caught panics |
 //! | [`history`] | linearizability checker for histories from any source |
 //! | [`conformance`] | the test of runtimes that are written for `raft-core` |
-//! | `workload/` | the user's state machine, its requests and their replies; coverage and hints for a fuzzer; [`upgrade`] |
+//! | `workload/` | the user's state machine, its requests and their replies; the erasure of its type; coverage and hints for a fuzzer; [`upgrade`] |
 //! | `events/` | a run as data: the steps of schedules, the commands of operators, and traces |
 //! | `judge/` | the invariant checker; it observes every event and keeps its own record across crashes |
 //! | `world/` | servers with their disks, links and clocks, and hosts of many groups; [`Cluster`] runs them in virtual time |
