@@ -33,6 +33,8 @@ jobs:
           # The released versions are commits in the history.
           fetch-depth: 0
       - run: rustup toolchain install stable --profile minimal --component clippy,rustfmt
+      # In the user namespace of a test, root has no privileges on the folders of other users.
+      - run: chmod o+x "$HOME"
       # As root: it installs tools, and makes network namespaces.
       - run: sudo -E env "PATH=$PATH" "HOME=$HOME" .ci/nightly "${{ matrix.section }}"
       # The input with which a fuzzer has failed.
