@@ -120,7 +120,7 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
         let mut limits = options.limits(node);
         if let Owner::Host(host) = &owner {
             limits.is_host = true;
-            limits.host_cluster = Some(host.cluster);
+            limits.host_cluster = Some(host.cluster());
         }
         let (to_results, results) = unbounded();
         let (to_changes, changes) = unbounded();
