@@ -2,6 +2,8 @@
 //!
 //! Each is a newtype, so that the compiler finds arguments in the wrong order.
 
+#[doc(hidden)]
+pub mod collections;
 pub(crate) mod group_map;
 
 use core::fmt;
