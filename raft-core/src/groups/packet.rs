@@ -161,6 +161,8 @@ impl Packet {
     /// # Errors
     ///
     /// If the frame is not exactly one packet.
+    // Only programs with groups optimise the decoder.
+    #[cfg_attr(not(debug_assertions), inline)]
     pub fn decode(frame: &Bytes) -> Result<Self, DecodeError> {
         codec::need("a packet", 1, frame.len())?;
         match frame[0] {
