@@ -12,13 +12,14 @@
 //!
 //! Invariant: no configuration is sent while a host is known to have a store of another cluster.
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
 use rand_core::Rng;
 
 use crate::membership::change::MEMBERS_MAX;
 use crate::replica::StateMachine;
+use crate::types::collections::{IdMap, VecMap, set_of};
 use crate::types::{ClusterId, GroupId, Member, NodeId, RequestId, Time};
 
 use super::link::{Link, PeerVersion};
@@ -41,11 +42,11 @@ const ROUNDS: u64 = 4;
 #[derive(Debug, Default)]
 pub(super) struct Calls {
     /// The calls under way, by their random numbers.
-    open: BTreeMap<u64, Call>,
+    open: IdMap<u64, Call>,
     /// When each call is repeated, in order of time. It may have ended by then.
     repetitions: BTreeSet<Repetition>,
     /// The open calls that are in the window, each with the time at which it leaves.
-    in_window: BTreeMap<u64, Time>,
+    in_window: IdMap<u64, Time>,
     /// The requests that wait for the window.
     queued: VecDeque<Queued>,
 }
@@ -77,7 +78,7 @@ struct Call {
     /// When the call fails for lack of an answer.
     until: Time,
     /// The hosts whose stores the call needs, with those stores once the hosts have replied.
-    hosts: BTreeMap<NodeId, Option<Store>>,
+    hosts: VecMap<NodeId, Option<Store>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -207,7 +208,7 @@ impl Call {
 
     /// Records the store that a host has named. Its first store counts for the whole call.
     fn note_store(&mut self, host: NodeId, store: Store) {
-        let known = self.hosts.entry(host).or_default().get_or_insert(store);
+        let known = self.hosts.get_or_default(host).get_or_insert(store);
         // Replies arrive in any order, and a store stays in its cluster. So only a blank one is updated.
         if known.id == store.id && known.cluster == ClusterId::NONE {
             *known = store;
@@ -235,7 +236,7 @@ impl<S: StateMachine> Groups<S> {
     /// Queues the creation of a group on these hosts, unless their list is invalid.
     pub(super) fn on_create(&mut self, request: RequestId, group: GroupId, hosts: &[NodeId]) {
         let found = hosts.len();
-        let different = BTreeSet::from_iter(hosts).len();
+        let different = set_of(hosts.iter().copied()).len();
         if found != different || !(1..=MEMBERS_MAX).contains(&found) {
             return self.finish(request, Err(GroupsError::Hosts { found, different }));
         }
@@ -275,7 +276,7 @@ impl<S: StateMachine> Groups<S> {
             purpose: Purpose::Explain(error),
             survey: None,
             until: self.now + self.options.link_timeout,
-            hosts: BTreeMap::from([(host, None)]),
+            hosts: VecMap::from_iter([(host, None)]),
         });
     }
 
@@ -596,8 +597,8 @@ impl<S: StateMachine> Groups<S> {
         let Some(survey) = &call.survey else {
             return;
         };
-        let mut hosts = call.hosts.keys();
-        let has_gap = hosts.any(|host| survey.may_have_missed(*host, &self.links));
+        let may_be_missed = |host: &NodeId| survey.may_have_missed(*host, &self.links);
+        let has_gap = call.hosts.keys().any(may_be_missed);
         if !has_gap && !survey.is_outdated(self.now, &self.options) {
             return;
         }

@@ -10,8 +10,7 @@
 //!
 //! Invariant: silence shrinks the window only for a bounded time. Groups whose other members are gone must not starve the rest.
 
-use alloc::collections::BTreeMap;
-
+use crate::types::collections::VecMap;
 use crate::types::{NodeId, Span, Time};
 
 /// The window of a host that knows nothing of its peers' speed.
@@ -51,7 +50,7 @@ pub(super) struct CampaignWindow {
     successes: u32,
     link_timeout: Span,
     /// The shortest recent round trip of a pre-vote to each host. Anything beyond it was spent in queues.
-    round_trips: BTreeMap<NodeId, RoundTrip>,
+    round_trips: VecMap<NodeId, RoundTrip>,
     /// When a delayed or late ballot has last cut the window.
     last_cut: Time,
     /// The end of a break, in which no campaign begins. Even the smallest window may be too much, because each new leader goes on
@@ -79,7 +78,7 @@ impl CampaignWindow {
             size: INITIAL,
             successes: 0,
             link_timeout,
-            round_trips: BTreeMap::new(),
+            round_trips: VecMap::new(),
             last_cut: Time(0),
             break_ends: Time(0),
             last_begun: Time(0),
@@ -204,10 +203,11 @@ impl CampaignWindow {
         let assumed = self.part_of_timeout(ASSUMED_ROUND_TRIP_DIVISOR);
         let step = self.part_of_timeout(ROUND_TRIP_STEP_DIVISOR);
         let longest = self.part_of_timeout(LONGEST_ROUND_TRIP_DIVISOR);
-        let shortest = self.round_trips.entry(voter).or_insert(RoundTrip {
+        let first = RoundTrip {
             took: assumed,
             until,
-        });
+        };
+        let shortest = self.round_trips.get_or_insert(voter, first);
 
         // The round trip rises slowly while no ballot is as quick: the host is distant, or the queue is that of clients.
         if shortest.until <= now {

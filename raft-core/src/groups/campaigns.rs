@@ -11,7 +11,6 @@
 //!
 //! Invariant: a replica without an election timer and without a leader is in a queue. Every permit ends within a bounded time.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use rand_core::Rng;
@@ -21,6 +20,7 @@ use crate::message::Envelope;
 use crate::node::Candidacy;
 use crate::quorum::Tally;
 use crate::replica::StateMachine;
+use crate::types::collections::IdMap;
 use crate::types::{EntryId, Member, NodeId, Span, Time};
 
 use super::Groups;
@@ -54,7 +54,7 @@ enum Queue {
 pub(super) struct Campaigns {
     window: CampaignWindow,
     /// For each [`Queue`]: the replicas that wait in it, by their numbers. The lowest number has waited longest.
-    waiting: [BTreeMap<u64, Place>; 3],
+    waiting: [IdMap<u64, Place>; 3],
     /// The number of the replica that has last begun to wait.
     last_number: u64,
     /// For each [`Queue`]: the number of permits that its replicas hold.

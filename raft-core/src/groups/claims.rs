@@ -48,7 +48,7 @@ impl<S: StateMachine> Groups<S> {
                 self.link_changed(host);
             }
             let new_link = Link::new(self.now, self.random.next_u64(), Time::NEVER);
-            let link = self.links.entry(host).or_insert(new_link);
+            let link = self.links.get_or_insert(host, new_link);
             // An existing link keeps its state, but no longer ends.
             link.ends = Time::NEVER;
         }

@@ -4,10 +4,10 @@
 //!
 //! Invariant: the index may name too many places, also empty ones, but never too few.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use crate::types::NodeId;
+use crate::types::collections::VecMap;
 
 use super::slot::Place;
 
@@ -17,13 +17,13 @@ const WORD_BITS: usize = u64::BITS as usize;
 #[derive(Debug, Default)]
 pub(super) struct HostIndex {
     /// Bit `b` of word `w` stands for the place `w * WORD_BITS + b`.
-    bitmaps: BTreeMap<NodeId, Vec<u64>>,
+    bitmaps: VecMap<NodeId, Vec<u64>>,
 }
 
 impl HostIndex {
     /// Adds a place to the set of a host.
     pub(super) fn insert(&mut self, host: NodeId, place: Place) {
-        let words = self.bitmaps.entry(host).or_default();
+        let words = self.bitmaps.get_or_default(host);
         let position = place / WORD_BITS;
         if words.len() <= position {
             words.resize(position + 1, 0);

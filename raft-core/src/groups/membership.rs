@@ -8,7 +8,6 @@
 //! replica knows it by a random id, because the program may use the request's own id for another request to the replica.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 
 use rand_core::Rng;
@@ -17,6 +16,7 @@ use crate::action::{Action, Observation, Rejection};
 use crate::event::Input;
 use crate::membership::change::{ChangeRefusal, MemberChange, MembershipChange};
 use crate::replica::{Admin, AdminStep, Output, RequestError, StateMachine};
+use crate::types::collections::IdMap;
 use crate::types::{ClusterId, GroupId, Member, NodeId, RequestId, Time};
 
 use super::packet::Store;
@@ -29,7 +29,7 @@ pub(super) struct Changes {
     /// Decides the next step of each change, and continues an addition after a change of leader.
     admin: Admin,
     /// The changes, by the ids under which the replica and `admin` know them.
-    open: BTreeMap<RequestId, Change>,
+    open: IdMap<RequestId, Change>,
 }
 
 /// One change of membership or transfer of leadership.
@@ -121,7 +121,7 @@ impl<S: StateMachine> Groups<S> {
         let changes = slot.changes.get_or_insert_with(|| {
             Box::new(Changes {
                 admin: Admin::new(slot.replica.node().options(), self.options.call_timeout),
-                open: BTreeMap::new(),
+                open: IdMap::new(),
             })
         });
 

@@ -34,7 +34,6 @@ mod survey;
 mod twins;
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
@@ -46,6 +45,7 @@ use crate::error::OptionsError;
 use crate::event::{Event, Input};
 use crate::message::{Body, Envelope};
 use crate::replica::{Replica, SnapshotDone, StateMachine};
+use crate::types::collections::{IdMap, VecMap};
 use crate::types::{GroupId, NodeId, RequestId, Time};
 
 use self::batch::PREFETCHED_MAX;
@@ -91,7 +91,7 @@ pub struct Groups<S: StateMachine> {
     /// The replicas that wait for a turn, and the timers of the others.
     schedule: Schedule,
     /// The link to each other host with which this one exchanges pulses.
-    links: BTreeMap<NodeId, Link>,
+    links: VecMap<NodeId, Link>,
     /// When the next pulses are sent.
     pulse_due: Time,
     /// The next pulse, or an earlier timeout of a link.
@@ -108,9 +108,9 @@ pub struct Groups<S: StateMachine> {
     /// The permits to receive a snapshot.
     receiving: Permits,
     /// Stores that the driver is creating or deleting.
-    stores: BTreeMap<GroupId, PendingStore>,
+    stores: IdMap<GroupId, PendingStore>,
     /// The tickets for new stores. Only groups without a store here have one.
-    tickets: BTreeMap<GroupId, Ticket>,
+    tickets: IdMap<GroupId, Ticket>,
     /// The requests that wait for answers of other hosts, such as `Create`. They are not the calls of state machines.
     calls: Calls,
     twins: Twins,
@@ -151,7 +151,7 @@ impl<S: StateMachine> Groups<S> {
             uses_mailboxes: false,
             prepared_replies: Vec::new(),
             schedule: Schedule::default(),
-            links: BTreeMap::new(),
+            links: VecMap::new(),
             pulse_due: at,
             links_due: at,
             by_host: HostIndex::default(),
@@ -160,8 +160,8 @@ impl<S: StateMachine> Groups<S> {
             last_admitted: None,
             taking: Permits::new(options.snapshots_taken_max),
             receiving: Permits::new(options.snapshots_received_max),
-            stores: BTreeMap::new(),
-            tickets: BTreeMap::new(),
+            stores: IdMap::new(),
+            tickets: IdMap::new(),
             calls: Calls::default(),
             twins: Twins::default(),
             procedures: Procedures::default(),

@@ -195,7 +195,7 @@ impl<S: StateMachine> Groups<S> {
         if self.stores.contains_key(&group) || !has_room {
             return None;
         }
-        let ticket = self.tickets.entry(group).or_insert_with(|| Ticket {
+        let ticket = self.tickets.get_or_insert_with(group, || Ticket {
             number: self.random.next_u64(),
             until: self.now + self.options.link_timeout.times(TICKET_TIMEOUTS),
         });

@@ -8,10 +8,11 @@
 //!
 //! Invariant: a survey that ends without an answer of some host has waited for it while it could still answer in time.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::mem::take;
 
+use crate::types::collections::VecMap;
 use crate::types::{ClusterId, NodeId, Span, Time};
 
 use super::GroupsError;
@@ -33,7 +34,7 @@ pub(super) struct Survey {
     pub(super) round: u64,
     stage: Stage,
     /// The hosts that have a replica of the group, with its cluster.
-    found: BTreeMap<NodeId, ClusterId>,
+    found: VecMap<NodeId, ClusterId>,
     /// When it has ended. Later answers do not count.
     pub(super) ended: Option<Time>,
 }
@@ -63,7 +64,7 @@ impl Survey {
             answered: BTreeSet::new(),
             round,
             stage: Stage::FirstRound,
-            found: BTreeMap::new(),
+            found: VecMap::new(),
             ended: None,
         }
     }
@@ -82,7 +83,7 @@ impl Survey {
     }
 
     /// Begins the second round, in which the hosts have to answer again.
-    pub(super) fn begin_second_round(&mut self, now: Time, links: &BTreeMap<NodeId, Link>) {
+    pub(super) fn begin_second_round(&mut self, now: Time, links: &VecMap<NodeId, Link>) {
         let mut silent = BTreeSet::new();
         for (host, link) in links {
             if link.is_up() && !self.answered.contains(host) {
@@ -100,7 +101,7 @@ impl Survey {
     pub(super) fn awaited(
         &self,
         now: Time,
-        links: &BTreeMap<NodeId, Link>,
+        links: &VecMap<NodeId, Link>,
         options: &GroupsOptions,
     ) -> Vec<NodeId> {
         let patience = patience(options);
@@ -145,7 +146,7 @@ impl Survey {
     /// Returns whether the survey has found nothing, but lacks an answer of this host in one of its rounds. The group may have been there.
     ///
     /// A host of version 0 does not count, because it would not answer another survey either.
-    pub(super) fn may_have_missed(&self, host: NodeId, links: &BTreeMap<NodeId, Link>) -> bool {
+    pub(super) fn may_have_missed(&self, host: NodeId, links: &VecMap<NodeId, Link>) -> bool {
         let version = links.get(&host).map(|link| link.peer_version);
         if version == Some(PeerVersion::Older) {
             return false;

@@ -5,12 +5,13 @@
 //!
 //! Invariant: a group stays in the queue of a host until that host has answered for it, or its link goes down.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use rand_core::Rng;
 
 use crate::replica::StateMachine;
+use crate::types::collections::{IdMap, VecMap, set_of};
 use crate::types::{ClusterId, GroupId, Identity, NodeId, Time};
 
 use super::Groups;
@@ -29,9 +30,9 @@ pub(super) struct Twins {
     /// When the hosts are asked about the known twins again.
     recheck_due: Time,
     /// The stores of this host whose replicas the driver could not start.
-    pub(super) unopened: BTreeMap<GroupId, Identity>,
+    pub(super) unopened: IdMap<GroupId, Identity>,
     /// The hosts that have to answer.
-    queues: BTreeMap<NodeId, Queue>,
+    queues: VecMap<NodeId, Queue>,
 }
 
 /// A replica on another host whose cluster differs from that of the group here. Twins are ordered by their group first.
@@ -153,7 +154,7 @@ impl<S: StateMachine> Groups<S> {
 
             let needs_groups = queue.asked.is_none() && queue.waiting.len() < GROUPS_MAX;
             if needs_groups && let Some(from) = queue.all_from {
-                let unopened = twins.unopened.range(from..).map(|(group, _)| *group);
+                let unopened = twins.unopened.keys_from(from);
                 queue.refill(self.slots.groups_from(from), unopened);
             }
             queue.asked.is_some() || !queue.waiting.is_empty()
@@ -256,7 +257,7 @@ impl Queue {
         // One more group than fits is the next value of `all_from`.
         let opened = opened.take(GROUPS_MAX + 1);
         let unopened = unopened.take(GROUPS_MAX + 1);
-        let mut ascending = BTreeSet::from_iter(opened.chain(unopened)).into_iter();
+        let mut ascending = set_of(opened.chain(unopened)).into_iter();
 
         self.waiting.extend(ascending.by_ref().take(GROUPS_MAX));
         self.all_from = ascending.next();
@@ -266,6 +267,6 @@ impl Queue {
 impl Twins {
     /// Notes that a host has to be asked about a group.
     fn enqueue(&mut self, host: NodeId, group: GroupId) {
-        self.queues.entry(host).or_default().waiting.insert(group);
+        self.queues.get_or_default(host).waiting.insert(group);
     }
 }

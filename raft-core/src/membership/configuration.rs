@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::membership::members::Members;
 use crate::quorum::{self, Tally};
+use crate::types::collections::set_of;
 use crate::types::{EntryId, Index, Member, NodeId};
 
 /// The members of a cluster and their roles.
@@ -69,7 +70,7 @@ impl Configuration {
     #[must_use]
     pub fn members(&self) -> BTreeSet<Member> {
         let voters = self.voters.iter().chain(&self.outgoing);
-        voters.chain(&self.learners).copied().collect()
+        set_of(voters.chain(&self.learners).copied())
     }
 
     /// Returns the member with this node id. If the store of a node is being replaced, this is the new member.

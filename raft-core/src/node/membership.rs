@@ -9,7 +9,6 @@
 //! same voters, or voters that differ by one (§4.1), or one of them is the joint configuration of both.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -23,6 +22,7 @@ use crate::membership::versions::Versions;
 use crate::message::{Body, ControlOutcome, DiskHealth, Session};
 use crate::node::parts::by_member::ByMember;
 use crate::node::parts::progress::Progress;
+use crate::types::collections::VecMap;
 use crate::types::{EntryId, Index, Member, NodeId, Span, Time};
 
 use super::outgoing::Kind;
@@ -78,7 +78,7 @@ pub(super) struct CatchUp {
     old: Arc<Configuration>,
     new: Configuration,
     way: ChangeWay,
-    rounds: BTreeMap<Member, CatchUpRound>,
+    rounds: VecMap<Member, CatchUpRound>,
     /// Begins once all of them have caught up.
     check: Option<QuorumCheck>,
 }

@@ -1,7 +1,6 @@
 //! State that idle nodes do not have, in one box, so that a process can run many idle groups.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
@@ -11,6 +10,7 @@ use crate::action::HaltReason;
 use crate::node::parts::backoff::Backoff;
 use crate::node::parts::proposal_queue::ProposalQueue;
 use crate::snapshot::SnapshotMeta;
+use crate::types::collections::VecMap;
 use crate::types::{EntryId, Index, Member, ReadTicket, Term, Time};
 
 use super::identity::{Emptying, Joining, Solo};
@@ -31,7 +31,7 @@ pub(super) struct Rare {
     pub(super) outgoing: Outgoing,
     pub(super) vacancy: Vacancy,
     /// Pending reads of the log on disk, for a peer or for `Apply`.
-    pub(super) log_reads: BTreeMap<ReadTicket, LogRead>,
+    pub(super) log_reads: VecMap<ReadTicket, LogRead>,
     /// The pending read for `Apply`.
     pub(super) reading: Option<ReadTicket>,
     /// Snapshot to restore next, not passed to the state machine yet.
@@ -87,7 +87,7 @@ impl Rare {
             table: Table::new(),
             outgoing: Outgoing::new(),
             vacancy: Vacancy::new(),
-            log_reads: BTreeMap::new(),
+            log_reads: VecMap::new(),
             reading: None,
             restore: None,
             restoring: None,

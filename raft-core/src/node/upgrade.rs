@@ -9,7 +9,6 @@
 //! when the configuration that adds it is appended.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
@@ -20,6 +19,7 @@ use crate::membership::change::{ChangeRefusal, Laggards, MEMBERS_MAX, Membership
 use crate::membership::configuration::Configuration;
 use crate::membership::versions::{SESSION_ENDS, Versions};
 use crate::message::{Body, Control, ControlOutcome, Envelope};
+use crate::types::collections::VecMap;
 use crate::types::{Boot, EntryId, Member, RequestId, Time};
 
 use super::membership::Stage;
@@ -46,7 +46,7 @@ pub(super) struct Survey {
     /// The requested version.
     commands: u32,
     /// The latest answer of each member, and the boot that gave it: a restart may have changed the program.
-    answers: BTreeMap<Member, (Boot, Versions)>,
+    answers: VecMap<Member, (Boot, Versions)>,
     until: Time,
 }
 
@@ -208,7 +208,7 @@ impl Node {
     fn begin_survey(&mut self, asker: Option<Ticket>, commands: u32) {
         let survey = Survey {
             commands,
-            answers: BTreeMap::new(),
+            answers: VecMap::new(),
             until: self.now + self.options.election_timeout.times(WAIT_TIMEOUTS),
         };
         self.set_change(asker, Stage::Survey(survey));

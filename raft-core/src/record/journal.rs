@@ -5,12 +5,12 @@
 //!
 //! Invariant: the first of equal events is reported at once. Repetitions follow as one note, less and less often.
 
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use super::history::{Kind, Note};
+use crate::types::collections::VecMap;
 use crate::types::{ClusterId, EntryId, Index, NodeId, Span, Time};
 use crate::{DiskHealth, HandOverReason, LeaderChange, LeaderChangeReason, Status, TransferCause};
 
@@ -36,7 +36,7 @@ const MEMBERS_AGAIN_AFTER: usize = 1_000;
 pub struct Journal {
     /// The notes that the driver has not taken yet.
     notes: Vec<Note>,
-    series: BTreeMap<SeriesKey, Series>,
+    series: VecMap<SeriesKey, Series>,
     /// The latest change of leader; `None` if there was none since the start.
     change: Option<SeenChange>,
     /// Whether the node has known a leader since its start.

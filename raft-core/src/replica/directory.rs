@@ -3,12 +3,13 @@
 //! The addresses are not in the log. A replica that has one asks each member until that member replies, and tells its
 //! own with each question. Only a reply to a question of the present boot counts, so all others learn the address of each boot.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::membership::change::ADDRESS_BYTES_MAX;
 use crate::message::{Body, Envelope, Session};
+use crate::types::collections::VecMap;
 use crate::types::{Boot, Member, Time};
 
 use super::{Replica, StateMachine};
@@ -18,7 +19,7 @@ use super::{Replica, StateMachine};
 pub(super) struct Directory {
     own: String,
     /// The address of each other member that has told it, which is empty if it serves no clients.
-    known: BTreeMap<Member, (Boot, String)>,
+    known: VecMap<Member, (Boot, String)>,
     /// The members that have replied to a question of this boot, and so have received its address.
     told: BTreeSet<Member>,
     /// When to ask the members that have not replied.
@@ -42,7 +43,7 @@ impl<S: StateMachine> Replica<S> {
     pub fn advertise(&mut self, at: Time, address: String) {
         let directory = Directory {
             own: address,
-            known: BTreeMap::new(),
+            known: VecMap::new(),
             told: BTreeSet::new(),
             ask_at: Some(at),
             is_member: false,
@@ -137,7 +138,7 @@ impl<S: StateMachine> Replica<S> {
             if is_reply && envelope.session == session(self.node.status().boot) {
                 directory.told.insert(from);
             }
-            let (boot, known) = directory.known.entry(from).or_default();
+            let (boot, known) = directory.known.get_or_default(from);
             // A late message must not replace the address of a later boot, or remove that of the same one.
             if *boot < envelope.boot || *boot == envelope.boot && !address.is_empty() {
                 directory.has_changed |= known != address;

@@ -8,9 +8,10 @@
 //!
 //! Invariant: each step lowers the sum of the squares of these numbers, and no group moves twice in one plan.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use crate::types::collections::VecMap;
 use crate::types::{GroupId, NodeId};
 
 use super::inventory::{Inventory, Leader, Stores};
@@ -33,9 +34,9 @@ pub(super) enum Targets {
 /// The state of a plan in the making.
 struct Planner {
     /// The number of groups that each host leads after the transfers so far.
-    leaders: BTreeMap<NodeId, usize>,
+    leaders: VecMap<NodeId, usize>,
     /// For each host and each other one, the groups that the first can give to the second.
-    offers: BTreeMap<NodeId, BTreeMap<NodeId, Vec<GroupId>>>,
+    offers: VecMap<NodeId, VecMap<NodeId, Vec<GroupId>>>,
     /// The groups that the plan already moves. They may still be listed in `offers`.
     moved: BTreeSet<GroupId>,
 }
@@ -95,17 +96,17 @@ impl Planner {
     fn new(inventory: &Inventory, targets: Targets) -> Self {
         let mut planner = Self {
             leaders: inventory.answered.keys().map(|host| (*host, 0)).collect(),
-            offers: BTreeMap::new(),
+            offers: VecMap::new(),
             moved: BTreeSet::new(),
         };
         for (group, stores) in &inventory.groups {
             let Some(leader) = stores.leader() else {
                 continue;
             };
-            *planner.leaders.entry(leader.host).or_default() += 1;
-            let offers = planner.offers.entry(leader.host).or_default();
+            *planner.leaders.get_or_default(leader.host) += 1;
+            let offers = planner.offers.get_or_default(leader.host);
             for host in successors(stores, leader, targets) {
-                offers.entry(host).or_default().push(*group);
+                offers.get_or_default(host).push(*group);
             }
         }
         planner
@@ -118,7 +119,7 @@ impl Planner {
     /// Returns the shortest chain from `start` to a host with at least two leaders fewer, with its last transfer first.
     fn find_chain(&mut self, start: NodeId) -> Option<Vec<Offer>> {
         // A breadth-first search: each round reaches the hosts that are one more transfer away.
-        let mut reached_by: BTreeMap<NodeId, Offer> = BTreeMap::new();
+        let mut reached_by: VecMap<NodeId, Offer> = VecMap::new();
         let mut frontier = Vec::from([start]);
         let end = loop {
             let mut next = Vec::new();
@@ -152,8 +153,8 @@ impl Planner {
     /// another, so only the numbers at its ends change.
     fn add_chain(&mut self, chain: &[Offer], transfers: &mut Vec<Transfer>) {
         for &Offer { group, from, to } in chain {
-            *self.leaders.entry(from).or_default() -= 1;
-            *self.leaders.entry(to).or_default() += 1;
+            *self.leaders.get_or_default(from) -= 1;
+            *self.leaders.get_or_default(to) += 1;
             self.moved.insert(group);
             transfers.push(Transfer {
                 group,

@@ -4,7 +4,6 @@
 //! it is continued, it has to schedule its next deadline again.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use rand_chacha::ChaCha8Rng;
@@ -13,6 +12,7 @@ use rand_core::Rng;
 use crate::groups::link::Link;
 use crate::groups::options::GroupsOptions;
 use crate::groups::packet::Content;
+use crate::types::collections::VecMap;
 use crate::types::{GroupId, NodeId, Span, Time};
 
 use super::interface::Obstacle;
@@ -25,7 +25,7 @@ pub(super) struct Context<'a> {
     /// When the procedure that is being continued has begun.
     pub(super) begun: Time,
     pub(super) options: &'a GroupsOptions,
-    pub(super) links: &'a BTreeMap<NodeId, Link>,
+    pub(super) links: &'a VecMap<NodeId, Link>,
     pub(super) random: &'a mut ChaCha8Rng,
     /// The messages that the host sends afterwards, in this order.
     pub(super) sent: Vec<Message>,

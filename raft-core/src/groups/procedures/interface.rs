@@ -8,6 +8,7 @@ use core::ops::RangeInclusive;
 use serde::{Deserialize, Serialize};
 
 use crate::membership::change::{ChangeRefusal, MEMBERS_MAX};
+use crate::types::collections::set_of;
 use crate::types::{ClusterId, GroupId, NodeId, Span};
 
 /// The number of unfinished groups that the text of a report names.
@@ -202,7 +203,7 @@ impl GroupHosts {
     /// Returns whether a group can have these hosts: at least one voter, not too many members, and no host twice.
     pub(super) fn is_valid(&self) -> bool {
         let count = self.iter().count();
-        let is_distinct = BTreeSet::from_iter(self.iter()).len() == count;
+        let is_distinct = set_of(self.iter()).len() == count;
         !self.voters.is_empty() && count <= MEMBERS_MAX && is_distinct
     }
 }

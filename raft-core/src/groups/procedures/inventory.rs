@@ -5,11 +5,12 @@
 //!
 //! Invariant: a host counts as having no store of a group only if it has answered for the whole range.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 
 use crate::membership::configuration::Configuration;
+use crate::types::collections::{IdMap, VecMap};
 use crate::types::{ClusterId, GroupId, NodeId, Time};
 
 use super::context::Context;
@@ -33,11 +34,11 @@ pub(super) struct Collector {
     /// The work that each order takes from the older procedures of its receiver.
     claim: Option<Claim>,
     /// The hosts that have not sent their last page, and are still waited for.
-    awaited: BTreeMap<NodeId, Cursor>,
+    awaited: VecMap<NodeId, Cursor>,
     found: Inventory,
     has_next_round: bool,
     /// The groups that the first of two rounds has found.
-    earlier: BTreeMap<GroupId, Stores>,
+    earlier: IdMap<GroupId, Stores>,
 }
 
 /// The next page of one host.
@@ -53,9 +54,9 @@ struct Cursor {
 /// The stores that the hosts have of a range of groups.
 #[derive(Debug, Default)]
 pub(super) struct Inventory {
-    pub(super) groups: BTreeMap<GroupId, Stores>,
+    pub(super) groups: IdMap<GroupId, Stores>,
     /// The hosts that have answered, each with the hosts to which its links are up.
-    pub(super) answered: BTreeMap<NodeId, Vec<NodeId>>,
+    pub(super) answered: VecMap<NodeId, Vec<NodeId>>,
     /// The hosts that have not sent all pages in time.
     pub(super) silent: BTreeSet<NodeId>,
     /// The hosts whose disks are full, whether or not a replica has noticed it.
@@ -67,7 +68,7 @@ pub(super) struct Inventory {
 /// The stores of one group, by their hosts. Each was looked at at another moment.
 #[derive(Debug, Default)]
 pub(super) struct Stores {
-    views: BTreeMap<NodeId, View>,
+    views: VecMap<NodeId, View>,
 }
 
 /// The leader of a group.
@@ -137,7 +138,7 @@ impl Collector {
             claim: None,
             found: Inventory::default(),
             has_next_round: false,
-            earlier: BTreeMap::new(),
+            earlier: IdMap::new(),
         }
     }
 
@@ -167,7 +168,7 @@ impl Collector {
             self.found.full.insert(host);
         }
         for (group, view) in page.views {
-            let stores = self.found.groups.entry(group).or_default();
+            let stores = self.found.groups.get_or_default(group);
             stores.views.insert(host, view);
         }
 
@@ -200,7 +201,7 @@ impl Collector {
         }
         // A group that only the first round has seen may have been moving during the second.
         for (group, stores) in core::mem::take(&mut self.earlier) {
-            found.groups.entry(group).or_insert(stores);
+            found.groups.get_or_insert_with(group, || stores);
         }
         Ok(Some(found))
     }

@@ -6,11 +6,12 @@
 //!
 //! Invariant: success is reported only from an inventory that shows it, never from the answers to transfers.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use crate::quorum::Tally;
+use crate::types::collections::VecMap;
 use crate::types::{GroupId, Member, NodeId, Time};
 
 use super::balance::{self, Targets};
@@ -158,7 +159,7 @@ impl Passes {
     /// Drops an aged inventory, and begins another. It leaves out the silent hosts, which would keep it waiting again.
     fn ask_again(&mut self, context: &mut Context<'_>, aged: Inventory) {
         self.aged += 1;
-        let answering = Vec::from_iter(aged.answered.into_keys());
+        let answering = Vec::from_iter(aged.answered.keys().copied());
         self.stage = Stage::Collecting(Collector::new(context, &answering, ALL_GROUPS));
     }
 
@@ -246,10 +247,10 @@ impl Purpose {
 /// Judges a balancing. The groups without a leader remain, and those whose leadership should move.
 fn judge_balance(inventory: &Inventory) -> Verdict {
     let mut remaining = Vec::new();
-    let mut leaders: BTreeMap<NodeId, usize> = BTreeMap::new();
+    let mut leaders: VecMap<NodeId, usize> = VecMap::new();
     for (group, stores) in &inventory.groups {
         if let Some(leader) = stores.leader() {
-            *leaders.entry(leader.host).or_default() += 1;
+            *leaders.get_or_default(leader.host) += 1;
         } else if stores.has_cluster() {
             remaining.push((*group, Obstacle::NoLeader));
         }
@@ -279,7 +280,7 @@ fn judge_balance(inventory: &Inventory) -> Verdict {
 fn judge_hand_over(inventory: &Inventory) -> Verdict {
     let mut verdict = Verdict::default();
     // The number of groups that each host is given in this pass.
-    let mut given: BTreeMap<NodeId, usize> = BTreeMap::new();
+    let mut given: VecMap<NodeId, usize> = VecMap::new();
     for (&group, stores) in &inventory.groups {
         let Some(leader) = stores.leader() else {
             continue;
@@ -298,7 +299,7 @@ fn judge_hand_over(inventory: &Inventory) -> Verdict {
         });
         let to = best.map(|(member, _)| member.node);
         if let Some(host) = to {
-            *given.entry(host).or_default() += 1;
+            *given.get_or_default(host) += 1;
         }
 
         verdict.transfers.push(Transfer { group, from, to });

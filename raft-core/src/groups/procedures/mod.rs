@@ -28,6 +28,7 @@ use alloc::vec::Vec;
 
 use crate::message::Body;
 use crate::replica::StateMachine;
+use crate::types::collections::{IdMap, set_of, sort_by_key};
 use crate::types::{GroupId, NodeId, RequestId, Span, Time};
 
 use self::automatic::Automatic;
@@ -100,7 +101,7 @@ struct Exchange {
     /// A host that need not answer, because another one replaces it.
     lost: Option<NodeId>,
     /// The goals that the operator has given for some groups. They override the exchange.
-    wanted: BTreeMap<GroupId, Goal>,
+    wanted: IdMap<GroupId, Goal>,
     /// The claims of later procedures that arrive before this one knows its groups.
     claims: BTreeSet<Claim>,
 }
@@ -275,7 +276,7 @@ impl Exchange {
     /// Returns the exchange that moves all replicas off `from`. Fails if that host is unknown, or `to` names no other one.
     fn drain(context: &Context<'_>, from: NodeId, to: &[NodeId]) -> Result<Self, Obstacle> {
         context.check_known(from)?;
-        let others = BTreeSet::from_iter(to.iter().copied().filter(|host| *host != from));
+        let others = set_of(to.iter().copied().filter(|host| *host != from));
         if others.is_empty() {
             return Err(Obstacle::InvalidHosts);
         }
@@ -283,13 +284,13 @@ impl Exchange {
             from,
             to: others.into_iter().collect(),
             lost: None,
-            wanted: BTreeMap::new(),
+            wanted: IdMap::new(),
             claims: BTreeSet::new(),
         })
     }
 
     /// Returns the exchange that gives `new` the places of `old`, apart from the groups with a `wanted` goal.
-    fn replacement(old: NodeId, new: NodeId, wanted: BTreeMap<GroupId, Goal>) -> Self {
+    fn replacement(old: NodeId, new: NodeId, wanted: IdMap<GroupId, Goal>) -> Self {
         Self {
             from: old,
             to: Vec::from([new]),
@@ -382,8 +383,8 @@ fn first_stage(
 fn goals_of(
     context: &Context<'_>,
     wanted: &BTreeMap<GroupId, GroupHosts>,
-) -> Result<BTreeMap<GroupId, Goal>, Obstacle> {
-    let mut goals = BTreeMap::new();
+) -> Result<IdMap<GroupId, Goal>, Obstacle> {
+    let mut goals = IdMap::new();
     for (group, hosts) in wanted {
         if !hosts.is_valid() {
             return Err(Obstacle::InvalidHosts);
@@ -400,11 +401,11 @@ fn goals_of(
 fn list(inventory: Inventory) -> Report {
     let groups = inventory.groups.iter();
     Report {
-        total: groups.len(),
-        finished: groups.len(),
+        total: inventory.groups.len(),
+        finished: inventory.groups.len(),
         unfinished: Vec::new(),
         groups: groups.map(|(group, stores)| stores.info(*group)).collect(),
-        answered: inventory.answered.into_keys().collect(),
+        answered: set_of(inventory.answered.keys().copied()),
         silent: inventory.silent,
     }
 }
@@ -523,7 +524,7 @@ impl<S: StateMachine> Groups<S> {
         };
 
         if let Ok(report) = &mut result {
-            report.unfinished.sort_by_key(|(group, _)| *group);
+            sort_by_key(&mut report.unfinished, |(group, _)| *group);
         }
         let result = Box::new(result);
         self.outbox.push(GroupsOutput::Ended { request, result });

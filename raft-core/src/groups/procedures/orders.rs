@@ -176,10 +176,10 @@ impl<S: StateMachine> Groups<S> {
 
         // Stores with a replica, and stores whose replica could not be started.
         add(&mut self.slots.groups_from(first));
-        add(&mut self.twins.unopened.range(first..).map(|(group, _)| *group));
+        add(&mut self.twins.unopened.keys_from(first));
         // Stores that are being created or deleted, and those that may still be created with a ticket.
-        add(&mut self.stores.range(first..).map(|(group, _)| *group));
-        add(&mut self.tickets.range(first..).map(|(group, _)| *group));
+        add(&mut self.stores.keys_from(first));
+        add(&mut self.tickets.keys_from(first));
         groups
     }
 

@@ -6,12 +6,13 @@
 //!
 //! Invariant: the groups follow from the stores that exist, so a repetition also finds what an interrupted call has left over.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use rand_core::Rng;
 
 use crate::membership::change::ChangeRefusal;
+use crate::types::collections::{IdMap, VecMap, sort_by_key};
 use crate::types::{GroupId, NodeId, Span, Time};
 
 use super::context::Context;
@@ -34,7 +35,7 @@ const LONE_FAILURES_MAX: u32 = 3;
 #[derive(Debug)]
 pub(super) struct Relocations {
     /// The groups that have not had their turn.
-    waiting: BTreeMap<GroupId, Goal>,
+    waiting: IdMap<GroupId, Goal>,
     /// The relocations in progress. Their limit is the *window*.
     open: Vec<Relocation>,
     /// The number by which quick relocations have widened the window.
@@ -45,7 +46,7 @@ pub(super) struct Relocations {
     /// Whether the lone attempts have begun. They follow all first attempts.
     is_retrying: bool,
     /// The lone attempts that have failed since the last success, by the host that was too slow.
-    lone_failures: BTreeMap<NodeId, u32>,
+    lone_failures: VecMap<NodeId, u32>,
     /// When it may end, once it has been superseded.
     ends_at: Option<Time>,
     /// A host whose silence leaves nothing to do, because its disk is lost.
@@ -64,7 +65,7 @@ struct CrowdedOut {
 impl Relocations {
     /// Prepares the work on these groups, and enters their number in the report.
     pub(super) fn new(
-        goals: BTreeMap<GroupId, Goal>,
+        goals: IdMap<GroupId, Goal>,
         lost: Option<NodeId>,
         report: &mut Report,
     ) -> Self {
@@ -75,7 +76,7 @@ impl Relocations {
             raised_by: 0,
             crowded_out: VecDeque::new(),
             is_retrying: false,
-            lone_failures: BTreeMap::new(),
+            lone_failures: VecMap::new(),
             ends_at: None,
             lost,
         }
@@ -203,7 +204,7 @@ impl Relocations {
 
     /// Counts a lone attempt for which a host was too slow. After too many, it gives up all groups that have failed because of that host.
     fn count_lone_failure(&mut self, host: NodeId, report: &mut Report) {
-        let failures = self.lone_failures.entry(host).or_default();
+        let failures = self.lone_failures.get_or_default(host);
         *failures += 1;
         if *failures < LONE_FAILURES_MAX {
             return;
@@ -259,14 +260,14 @@ pub(super) fn exchanges(
     inventory: &Inventory,
     from: NodeId,
     to: &[NodeId],
-) -> BTreeMap<GroupId, Goal> {
+) -> IdMap<GroupId, Goal> {
     // The number of replicas on each host, including those that the goals so far will add.
-    let mut replicas: BTreeMap<NodeId, usize> = BTreeMap::new();
+    let mut replicas: VecMap<NodeId, usize> = VecMap::new();
     for (host, _) in inventory.groups.values().flat_map(Stores::iter) {
-        *replicas.entry(host).or_default() += 1;
+        *replicas.get_or_default(host) += 1;
     }
 
-    let mut goals = BTreeMap::new();
+    let mut goals = IdMap::new();
     for (group, stores) in &inventory.groups {
         // A replica may have an old configuration, or one that is lost. The relocation finds out from the leader.
         let mut configurations = stores.iter().map(|(_, view)| &view.configuration);
@@ -277,7 +278,7 @@ pub(super) fn exchanges(
 
         // Hosts that answer come first, then those that already have a store, then those with the fewest replicas.
         let mut to = to.to_vec();
-        to.sort_by_key(|host| {
+        sort_by_key(&mut to, |host| {
             let is_silent = !inventory.has_answered(*host);
             let lacks_store = stores.at(*host).is_none();
             (is_silent, lacks_store, replicas.get(host).copied())
@@ -287,7 +288,7 @@ pub(super) fn exchanges(
             && let Some(&successor) = to.iter().find(|host| !is_member(stores, **host))
             && stores.at(successor).is_none()
         {
-            *replicas.entry(successor).or_default() += 1;
+            *replicas.get_or_default(successor) += 1;
         }
         goals.insert(*group, Goal::Exchange { from, to });
     }

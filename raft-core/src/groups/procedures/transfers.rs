@@ -3,9 +3,9 @@
 //! A procedure about leadership works in *passes*: it takes an inventory of the hosts, queues the transfers that follow from
 //! it, and polls them until all have ended (`leadership.rs`).
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use crate::types::collections::IdMap;
 use crate::types::{GroupId, NodeId, Time};
 
 use super::context::Context;
@@ -31,7 +31,7 @@ pub(super) struct Transfer {
 pub(super) struct Transfers {
     waiting: Vec<Unsent>,
     /// The calls without an answer, each with its deadline.
-    open: BTreeMap<u64, Time>,
+    open: IdMap<u64, Time>,
 }
 
 /// The order for a transfer, while it waits for room in the window.

@@ -6,8 +6,7 @@
 //! Invariant: no pause is lengthened beyond the time for which its own request has been failing. So a short failure of one group
 //! stays short, however many others are down.
 
-use alloc::collections::BTreeMap;
-
+use crate::types::collections::IdMap;
 use crate::{RequestId, Span, Time};
 
 /// The longest pause grows by this time for each failing request. So all together make one to two thousand rounds a second.
@@ -16,14 +15,14 @@ const PAUSE_EACH: Span = Span::from_millis(1);
 #[derive(Debug, Default)]
 pub(super) struct Pacing {
     /// The requests that have failed at all hosts, and when they first did.
-    failing: BTreeMap<RequestId, Time>,
+    failing: IdMap<RequestId, Time>,
 }
 
 impl Pacing {
     /// Returns the least pause of a request that has failed at all hosts. It leaves time for more attempts before `until`.
     /// Called after each such round. The request counts as failing from the first call until it ends.
     pub(super) fn pause(&mut self, id: RequestId, now: Time, until: Time, random: u64) -> Span {
-        let since = *self.failing.entry(id).or_insert(now);
+        let since = *self.failing.get_or_insert_with(id, || now);
         let for_all = PAUSE_EACH.times(self.failing.len() as u64).0;
         let failing_for = now.0 - since.0;
         let time_left = until.0.saturating_sub(now.0);

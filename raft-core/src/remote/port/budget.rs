@@ -16,6 +16,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt::Display;
 
+use crate::types::collections::sort_by_key;
 use crate::{Span, Time};
 
 /// The interval between checks while a client does not read.
@@ -216,7 +217,7 @@ impl Budget {
 
         // A connection with no more than an equal part is not the cause of the shortage.
         let equal_part = self.bytes_max / uses.len().max(1);
-        idle.sort_by_key(|connection| core::cmp::Reverse(connection.bytes));
+        sort_by_key(&mut idle, |connection| core::cmp::Reverse(connection.bytes));
         for connection in idle {
             if remaining <= target || connection.bytes <= equal_part {
                 break;

@@ -2,8 +2,7 @@
 //!
 //! Invariant: a refusal ends by itself, and affects one group. The machine may lack an encoding for only some replies.
 
-use alloc::collections::BTreeMap;
-
+use crate::types::collections::IdMap;
 use crate::{GroupId, Span, Time};
 
 /// The time after which commands are tried again.
@@ -13,7 +12,7 @@ const REFUSAL: Span = Span::from_millis(10_000);
 #[derive(Debug)]
 pub(super) enum Encoding {
     /// No reply was encoded yet. The commands of these groups are refused until these times.
-    Unproven(BTreeMap<Option<GroupId>, Time>),
+    Unproven(IdMap<Option<GroupId>, Time>),
     /// Some reply was encoded, so no command is refused any more.
     Implemented,
 }

@@ -35,6 +35,7 @@ use self::polls::Topics;
 use crate::remote::format::calls::encode;
 use crate::remote::format::messages::Refusal;
 use crate::remote::link_id::LinkId;
+use crate::types::collections::IdMap;
 use crate::{NodeId, Time};
 
 /// The number of connections beside those of clients, for strangers: these have not sent a valid hello, or were refused. The oldest of
@@ -62,7 +63,7 @@ struct Shared {
     now: Time,
     budget: Budget,
     /// Connections that wait for memory.
-    without_memory: BTreeMap<LinkId, Lack>,
+    without_memory: IdMap<LinkId, Lack>,
     /// The most memory that has to be left free for any of them.
     wanted_bytes: usize,
     /// Whether memory was released since these began to wait.
@@ -105,11 +106,11 @@ impl Port {
                 budget: Budget::new(options.memory_bytes_max),
                 options,
                 now: Time(0),
-                without_memory: BTreeMap::new(),
+                without_memory: IdMap::new(),
                 wanted_bytes: 0,
                 has_freed: false,
                 topics: Topics::default(),
-                encoding: Encoding::Unproven(BTreeMap::new()),
+                encoding: Encoding::Unproven(IdMap::new()),
                 hosts: Bytes::new(),
                 clients: 0,
                 requests: 0,

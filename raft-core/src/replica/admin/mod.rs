@@ -7,7 +7,6 @@ mod move_member;
 pub(crate) mod standing;
 pub(crate) mod troubles;
 
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 
 use crate::action::Outcome;
@@ -15,6 +14,7 @@ use crate::membership::change::MembershipChange;
 use crate::membership::configuration::Configuration;
 use crate::node::Status;
 use crate::options::Options;
+use crate::types::collections::IdMap;
 use crate::types::{EntryId, Identity, RequestId, Span, Time};
 
 use self::attach::Attachment;
@@ -61,8 +61,8 @@ pub struct Admin {
     pause: Span,
     leader_timeout: Span,
     request_timeout: Span,
-    attachments: BTreeMap<RequestId, Attachment>,
-    moves: BTreeMap<RequestId, AddressChange>,
+    attachments: IdMap<RequestId, Attachment>,
+    moves: IdMap<RequestId, AddressChange>,
 }
 
 /// The next step of a request to [`Admin`].
@@ -94,8 +94,8 @@ impl Admin {
             pause: options.heartbeat_interval,
             leader_timeout,
             request_timeout: options.request_timeout,
-            attachments: BTreeMap::new(),
-            moves: BTreeMap::new(),
+            attachments: IdMap::new(),
+            moves: IdMap::new(),
         }
     }
 

@@ -5,7 +5,6 @@
 //!
 //! Invariant: every replica adopts an agreement at the same entry, or halts before it.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -14,6 +13,7 @@ use crate::action::{Outcome, Rejection};
 use crate::error::RestoreError;
 use crate::membership::versions::Versions;
 use crate::node::Node;
+use crate::types::collections::IdMap;
 use crate::types::{EntryId, Member, RequestId, Time};
 
 use super::executor::Executor;
@@ -30,7 +30,7 @@ pub(crate) struct Agreed {
     known: Versions,
     /// Requests without a reply. For those with an outcome, the entry that the state machine has to reach first, and the
     /// deadline for that. Otherwise the caller's next command could be refused here.
-    pub(crate) requests: BTreeMap<RequestId, Option<(EntryId, Time)>>,
+    pub(crate) requests: IdMap<RequestId, Option<(EntryId, Time)>>,
 }
 
 impl Agreed {
@@ -56,7 +56,7 @@ impl Agreed {
         Ok(Self {
             versions,
             known,
-            requests: BTreeMap::new(),
+            requests: IdMap::new(),
         })
     }
 }

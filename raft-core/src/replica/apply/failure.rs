@@ -4,13 +4,13 @@
 //! that it has computed since leaves the replica.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::executor::Executor;
 use crate::event::Input;
 use crate::replica::machine::panics::{MachineFailure, contain, named};
 use crate::replica::{Output, Replica, RequestError, StateMachine};
+use crate::types::collections::IdMap;
 use crate::types::{Index, RequestId};
 
 /// Failures that the driver has not taken yet.
@@ -21,7 +21,7 @@ pub(crate) struct Failures {
     /// The failure after which the state cannot be trusted.
     pub(crate) fatal: Option<Box<MachineFailure>>,
     pub(crate) image: Option<Box<MachineFailure>>,
-    pub(super) requests: BTreeMap<RequestId, Box<MachineFailure>>,
+    pub(super) requests: IdMap<RequestId, Box<MachineFailure>>,
 }
 
 impl Failures {

@@ -12,7 +12,6 @@
 mod stored_verdict;
 mod wrong_state;
 
-use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
@@ -22,6 +21,7 @@ use crate::membership::change::Laggards;
 use crate::membership::configuration::Configuration;
 use crate::message::{Body, Session};
 use crate::quorum::Tally;
+use crate::types::collections::VecMap;
 use crate::types::{Boot, ClusterId, Index, Member, NodeId, Span, Time};
 
 use super::apply::frozen::{FrozenState, StateHash};
@@ -111,15 +111,15 @@ pub(super) struct Comparison {
     /// The entry after which the state is being hashed, and since when.
     hashing: Option<(Index, Time)>,
     /// The hashes after each entry.
-    rounds: BTreeMap<Index, BTreeMap<Member, u64>>,
+    rounds: VecMap<Index, VecMap<Member, u64>>,
     /// The entry after which hashes differ while others are missing, and how long to wait for these.
     open: Option<(Index, Time)>,
     /// The last entry after which each member's state was equal to that of others.
-    equal: BTreeMap<Member, Index>,
+    equal: VecMap<Member, Index>,
     /// For members without such an entry: the number of early comparisons, and the earliest time of another.
-    early: BTreeMap<Member, (u8, Time)>,
+    early: VecMap<Member, (u8, Time)>,
     divergence: Option<Divergence>,
-    pub(super) verdicts: BTreeMap<Member, Verdict>,
+    pub(super) verdicts: VecMap<Member, Verdict>,
     /// Whether the verdict about this replica is from before its start, and no comparison has confirmed it since.
     is_recalled: bool,
     /// The end of the last snapshot that replaced this replica's state. Comparisons before it concern the old state.
@@ -160,7 +160,7 @@ impl Comparison {
         if self.equal.contains_key(&member) || self.verdicts.contains_key(&member) {
             return;
         }
-        let (count, again) = self.early.entry(member).or_default();
+        let (count, again) = self.early.get_or_default(member);
         if *count < EARLY_COMPARISONS_MAX && *again <= now {
             *count += 1;
             *again = now + pause;
@@ -179,7 +179,7 @@ impl Comparison {
     /// Records the hash of a member's state.
     fn add(&mut self, index: Index, member: Member, hash: u64) {
         if index >= self.replaced {
-            self.rounds.entry(index).or_default().insert(member, hash);
+            self.rounds.get_or_default(index).insert(member, hash);
         }
         while self.rounds.len() > ROUNDS_MAX {
             self.rounds.pop_first();
@@ -199,9 +199,9 @@ impl Comparison {
         self.equal.retain(|member, _| members.contains(member));
         self.early.retain(|member, _| members.contains(member));
         let hashes = self.rounds.get(&index).into_iter().flatten();
-        let mut groups: BTreeMap<u64, Vec<Member>> = BTreeMap::new();
+        let mut groups: VecMap<u64, Vec<Member>> = VecMap::new();
         for (member, hash) in hashes.filter(|(member, _)| members.contains(member)) {
-            groups.entry(*hash).or_default().push(*member);
+            groups.get_or_default(*hash).push(*member);
         }
         let groups: Vec<Vec<Member>> = groups.into_values().collect();
         let compared: usize = groups.iter().map(Vec::len).sum();
@@ -221,7 +221,7 @@ impl Comparison {
         let agreeing = agreeing.find(|group| groups.len() == 1 || **group == majority);
         let agreeing = agreeing.map_or(&[][..], Vec::as_slice);
         for member in agreeing {
-            let equal = self.equal.entry(*member).or_default();
+            let equal = self.equal.get_or_default(*member);
             *equal = index.max(*equal);
         }
         if groups.len() < 2 {

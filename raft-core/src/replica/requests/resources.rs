@@ -59,7 +59,6 @@ impl<S: StateMachine> Replica<S> {
         self.held.give_back();
         self.reads.give_back();
         self.snapshots.give_back();
-        shrink(&mut self.agreed.requests);
         shrink(&mut self.asked);
         shrink(&mut self.session_requests);
         self.deadlines.shrink_to_fit();

@@ -6,12 +6,11 @@
 //! Invariant: the number of parts that are requested, in memory or being written is limited. Only replies to open
 //! requests are accepted.
 
-use alloc::collections::BTreeMap;
-
 use bytes::Bytes;
 
 use crate::message::Body;
 use crate::options::Options;
+use crate::types::collections::VecMap;
 use crate::types::{EntryId, Member, SnapshotTicket, Time};
 
 use super::rate::{Flow, Pace};
@@ -77,7 +76,7 @@ struct Parts {
     /// Nothing from this offset on has been requested.
     next: u64,
     /// The parts between `handed` and `next`, without gaps.
-    open: BTreeMap<u64, Open>,
+    open: VecMap<u64, Open>,
 }
 
 /// A part that was requested.
@@ -258,7 +257,7 @@ impl Fetch {
                     written: 0,
                     handed: 0,
                     next: length,
-                    open: BTreeMap::from([(0, Open::Here(bytes))]),
+                    open: VecMap::from_iter([(0, Open::Here(bytes))]),
                 });
                 Taken::Begins { id, total }
             }
@@ -445,7 +444,7 @@ impl Parts {
         let found = bytes.len() as u64;
         if found < wanted {
             // The source sends shorter parts than expected. Request everything after this part again.
-            self.open.split_off(&offset);
+            self.open.retain(|start, _| *start < offset);
             self.stride = found;
             self.next = offset + found;
         }

@@ -19,6 +19,7 @@ use alloc::vec::Vec;
 use crate::event::{Event, Input};
 use crate::snapshot::SnapshotMeta;
 use crate::state::replica_image::ReplicaImage;
+use crate::types::collections::sort;
 use crate::types::{EntryId, Index, Member, NodeId, RequestId, Span, Time};
 use crate::wal::SharedTask;
 
@@ -536,7 +537,7 @@ impl<S: StateMachine> Replica<S> {
         let mut keep: Vec<EntryId> = self.transfer.in_use(self.now).collect();
         keep.extend(&snapshots.unmarked);
         keep.extend([durable, snapshots.restoring, taking].into_iter().flatten());
-        keep.sort_unstable();
+        sort(&mut keep);
         keep.dedup();
         let retained = &mut self.snapshots.retained;
         if retained.iter().any(|id| !keep.contains(id)) {

@@ -3,9 +3,8 @@
 //! Invariant: the number of parts being read is limited, for each peer and in total. A peer repeats requests that are
 //! not answered.
 
-use alloc::collections::BTreeMap;
-
 use crate::options::Options;
+use crate::types::collections::VecMap;
 use crate::types::{EntryId, Index, Member, Time};
 
 use super::rate::Flow;
@@ -16,7 +15,7 @@ const PEERS_MAX: usize = 64;
 /// The snapshots that other nodes fetch from this one.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Serving {
-    peers: BTreeMap<Member, Peer>,
+    peers: VecMap<Member, Peer>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -82,12 +81,13 @@ impl Serving {
         let until = now
             + options.request_timeout.max(Flow::longest(options))
             + options.time_to_fetch_part();
-        let peer = self.peers.entry(asked.from).or_insert(Peer {
+        let new_peer = Peer {
             id,
             until,
             furthest: None,
             reading: 0,
-        });
+        };
+        let peer = self.peers.get_or_insert(asked.from, new_peer);
         if peer.reading >= options.snapshot_chunks_max {
             return Served::Busy;
         }

@@ -5,6 +5,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use crate::types::collections::{sort, sort_by};
 use crate::wal::disk::{Disk, DiskError};
 
 use super::error::{RecoveryError, damaged};
@@ -53,7 +54,7 @@ pub(crate) fn open_chain<D: Disk>(
         .iter()
         .filter_map(|name| segment_number(name))
         .collect();
-    numbers.sort_unstable_by(|one, other| other.cmp(one));
+    sort_by(&mut numbers, |one, other| other.cmp(one));
     let mut chain = Chain::default();
     let mut wanted = numbers.first().copied();
     for number in numbers {
@@ -165,7 +166,7 @@ pub(crate) fn check_files(
         .iter()
         .filter_map(|name| segment_number(name))
         .collect();
-    found.sort_unstable();
+    sort(&mut found);
     match expected.find(|number| found.binary_search(number).is_err()) {
         Some(missing) => Err(DiskError::NotFound {
             name: segment_name(missing),

@@ -9,7 +9,6 @@
 //! Invariant: nothing is written, and no contents of the disk cause a panic.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
 
@@ -17,6 +16,7 @@ use bytes::Bytes;
 
 use crate::entry::Entry;
 use crate::types::GroupId;
+use crate::types::collections::IdMap;
 use crate::wal::disk::Disk;
 use crate::wal::segments::chain::{Chain, Segment};
 use crate::wal::segments::damage::{check_torn, known_synced};
@@ -39,9 +39,9 @@ const COUNTER_LIMIT: u64 = u64::MAX / 2;
 /// The stores according to the newest segment.
 pub(crate) struct Stores {
     pub(super) head: Head,
-    pub(crate) by_slot: BTreeMap<Slot, Box<Store>>,
+    pub(crate) by_slot: IdMap<Slot, Box<Store>>,
     /// The slot of each group's store.
-    slots: BTreeMap<GroupId, Slot>,
+    slots: IdMap<GroupId, Slot>,
 }
 
 /// A verified log, and what a start has to write.
@@ -191,8 +191,8 @@ impl Stores {
 
         let mut stores = Self {
             head,
-            by_slot: BTreeMap::new(),
-            slots: BTreeMap::new(),
+            by_slot: IdMap::new(),
+            slots: IdMap::new(),
         };
         for image in images {
             if !stores.open(image) {

@@ -13,6 +13,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use crate::node::Restored;
+use crate::types::collections::IdMap;
 use crate::types::group_map::GroupMap;
 use crate::types::{Boot, ClusterId, GroupId, Identity, Member, NodeId, StorageId};
 use crate::wal::creation::create_log;
@@ -179,9 +180,9 @@ impl<D: Disk> SharedWal<D> {
 }
 
 /// Returns the same stores, by their groups.
-fn by_group(by_slot: BTreeMap<Slot, Box<Store>>) -> GroupMap<Store> {
+fn by_group(by_slot: IdMap<Slot, Box<Store>>) -> GroupMap<Store> {
     // Sort them first: in the order of the groups, each insertion takes constant time.
-    let sorted: BTreeMap<GroupId, Box<Store>> = by_slot
+    let sorted: IdMap<GroupId, Box<Store>> = by_slot
         .into_values()
         .map(|store| (store.identity.group, store))
         .collect();

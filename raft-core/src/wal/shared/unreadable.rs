@@ -9,6 +9,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use crate::types::collections::{IdMap, set_of};
 use crate::types::{GroupId, Span, Time};
 use crate::wal::disk::DiskError;
 
@@ -36,7 +37,7 @@ pub(super) struct Unreadable {
     /// The records that have failed in this round and will be tried again.
     failed: BTreeMap<Position, GroupId>,
     /// The groups of the records that this round has given up.
-    given_up: BTreeMap<GroupId, DiskError>,
+    given_up: IdMap<GroupId, DiskError>,
     /// How many more records this round may give up.
     allowance: u32,
     suspect: Option<Suspect>,
@@ -133,7 +134,7 @@ impl Unreadable {
             0
         };
 
-        let groups: BTreeSet<GroupId> = failed.values().chain(given_up.keys()).copied().collect();
+        let groups = set_of(failed.values().chain(given_up.keys()).copied());
         let new = groups.difference(&self.affected).copied().collect();
         self.affected = groups;
         Affected {

@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 
 use crate::membership::configuration::Configuration;
 use crate::node::Restored;
+use crate::types::collections::map_of;
 use crate::types::{Boot, ClusterId, EntryId, Identity, Index};
 use crate::wal::creation::FRESH_NAME;
 use crate::wal::disk::{Disk, DiskError, block_of, unless_full};
@@ -475,9 +476,7 @@ impl<F> Newest<F> {
 /// Returns the segments of a chain by their numbers.
 fn by_number(chain: &Chain) -> BTreeMap<u64, Segment> {
     let segments = chain.headers.iter();
-    segments
-        .map(|segment| (segment.header.number, *segment))
-        .collect()
+    map_of(segments.map(|segment| (segment.header.number, *segment)))
 }
 
 /// Returns whether some record replaces all entries from an index on.

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use crate::snapshot::SnapshotMeta;
 use crate::state::image::{Image, ImageError, Sink};
 use crate::types::EntryId;
+use crate::types::collections::sort;
 use crate::wal::disk::{Disk, DiskError, no_retry};
 
 use super::arrival::Arrival;
@@ -378,7 +379,7 @@ impl<D: Disk> SnapshotStore<D> {
         let found = list(&mut self.disk)?;
         let whole = found.iter().filter(|(_, stage)| *stage == Stage::Whole);
         let mut ids: Vec<EntryId> = whole.map(|(id, _)| *id).collect();
-        ids.sort_unstable();
+        sort(&mut ids);
         Ok(ids)
     }
 

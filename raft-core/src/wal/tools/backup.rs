@@ -1,6 +1,5 @@
 //! Backups: copies of snapshot files, from which new clusters are made.
 
-use alloc::collections::BTreeMap;
 use alloc::string::ToString;
 use alloc::sync::Arc;
 
@@ -8,6 +7,7 @@ use crate::membership::configuration::Configuration;
 use crate::snapshot::SnapshotMeta;
 use crate::state::image::{ImageError, Sink, Source};
 use crate::state::replica_image::copy_without_sessions;
+use crate::types::collections::map_of;
 use crate::types::{EntryId, Identity, Span, Term};
 use crate::wal::disk::Disk;
 use crate::wal::single::options::WalOptions;
@@ -84,7 +84,7 @@ pub fn restore_backup_with<D: Disk, E: Disk + Clone>(
     // Also in the snapshot, which may be the next backup.
     let term = Term(term.0 + RESTORE_TERM_STEP);
     let configuration = Configuration {
-        addresses: BTreeMap::from([(identity.member, address.to_string())]),
+        addresses: map_of([(identity.member, address.to_string())]),
         ..Configuration::of_voters([identity.member])
     };
     let meta = SnapshotMeta {

@@ -4,10 +4,10 @@
 //! read.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::vec;
 use alloc::vec::Vec;
 
+use crate::types::collections::IdMap;
 use crate::types::{GroupId, Index};
 use crate::wal::disk::Disk;
 use crate::wal::segments::chain::{Segment, open_chain};
@@ -51,14 +51,14 @@ impl<D: Disk> SharedWal<D> {
         // The segments of a log that a start refuses are reported, too. All of them count as needed then.
         let loaded =
             Loaded::read(disk, &chain, Keeping::Synced).map(|loaded| loaded.stores.by_slot);
-        let no_stores = BTreeMap::new();
+        let no_stores = IdMap::new();
         let stores = loaded.as_ref().unwrap_or(&no_stores);
         let oldest_needed = stores
             .values()
             .filter_map(|store| store.places.first_segment())
             .min();
 
-        let mut groups = BTreeMap::new();
+        let mut groups = IdMap::new();
         for (slot, store) in stores {
             groups.insert(*slot, store.identity.group);
         }
@@ -104,8 +104,8 @@ fn inspect_segment<D: Disk>(
     segment: &Segment,
     link: Option<Link>,
     is_needed: bool,
-    stores: &BTreeMap<Slot, Box<Store>>,
-    groups: &mut BTreeMap<Slot, GroupId>,
+    stores: &IdMap<Slot, Box<Store>>,
+    groups: &mut IdMap<Slot, GroupId>,
 ) -> Result<InspectedHostFile, RecoveryError> {
     let number = segment.header.number;
     let (walk, mut damage) = read_segment(disk, segment, link)?;
@@ -152,7 +152,7 @@ fn is_place_of(store: &Store, record: &Record, first: Index) -> bool {
 /// Returns the description of a record, and its write if it belongs to a slot. Notes the groups of the slots that it names.
 fn describe(
     record: &Record,
-    groups: &mut BTreeMap<Slot, GroupId>,
+    groups: &mut IdMap<Slot, GroupId>,
 ) -> Result<(InspectedRecord, Option<Write>), RecoveryError> {
     let mut inspected = InspectedRecord {
         offset: record.offset,

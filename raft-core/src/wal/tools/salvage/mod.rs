@@ -20,6 +20,7 @@ use crate::membership::configuration::Configuration;
 use crate::membership::members::Members;
 use crate::quorum::{self, Tally};
 use crate::snapshot::SnapshotMeta;
+use crate::types::collections::sort;
 use crate::types::{ClusterId, EntryId, Identity, Member};
 use crate::wal::disk::{Disk, DiskError};
 use crate::wal::segments::error::RecoveryError;
@@ -278,7 +279,7 @@ impl Ground {
             let found = found.filter(|(_, stage)| *stage == Stage::Whole && is_own);
             whole.extend(found.map(|(id, _)| (id, *place)));
         }
-        whole.sort_unstable();
+        sort(&mut whole);
         for (id, place) in whole.into_iter().rev() {
             let file = SnapshotFile::open(&mut logs[place], snapshot_name(id));
             match file.and_then(|mut file| file.verify(id)) {

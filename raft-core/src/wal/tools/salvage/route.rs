@@ -6,6 +6,7 @@
 use alloc::vec::Vec;
 
 use crate::log::TermRuns;
+use crate::types::collections::sort;
 use crate::types::{EntryId, Index, Term};
 
 /// One log, joined from pieces.
@@ -43,7 +44,7 @@ pub(super) fn find_route(pieces: &[&TermRuns], base: Option<Base>) -> Route {
     let mut ends: Vec<(EntryId, usize)> =
         pieces.iter().map(|piece| piece.last()).zip(0..).collect();
     ends.retain(|(last, _)| *last > known);
-    ends.sort_unstable();
+    sort(&mut ends);
     for (last, piece) in ends.into_iter().rev() {
         if let Some(parts) = base.and_then(|base| lead_up(pieces, piece, base)) {
             route.parts = parts;

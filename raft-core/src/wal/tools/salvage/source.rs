@@ -12,6 +12,7 @@ use bytes::Bytes;
 use crate::entry::Entry;
 use crate::log::TermRuns;
 use crate::membership::configuration::Configuration;
+use crate::types::collections::{map_of, sort_by};
 use crate::types::{EntryId, Identity, Index, Term};
 use crate::wal::disk::{Disk, DiskError};
 use crate::wal::segments::chain::{Segment, check_length, segment_of};
@@ -85,6 +86,7 @@ impl Source {
         let Some(oldest) = chain.first().map(|segment| segment.header) else {
             return Err(damage.pop().unwrap_or(RecoveryError::Empty));
         };
+        let numbered = |segment: &Segment| (segment.header.number, *segment);
         let mut source = Self {
             identity: oldest.identity,
             founding: None,
@@ -92,10 +94,7 @@ impl Source {
             term: Term(0),
             is_read_to_its_end: true,
             damage,
-            segments: chain
-                .iter()
-                .map(|segment| (segment.header.number, *segment))
-                .collect(),
+            segments: map_of(chain.iter().map(numbered)),
             state: None,
         };
 
@@ -306,7 +305,7 @@ impl Found {
             .iter()
             .filter_map(|name| segment_number(name))
             .collect();
-        numbers.sort_unstable_by(|one, other| other.cmp(one));
+        sort_by(&mut numbers, |one, other| other.cmp(one));
         let mut found = Self {
             has_newest: true,
             ..Self::default()
