@@ -15,8 +15,25 @@ use crate::runtime::main_loop::io::Io;
 use crate::runtime::request::{AdminOutcome, Answer};
 use crate::types::error::ClientError;
 
-/// A channel for the replies of a [`crate::Queue`], with the tokens of their commands.
-pub(crate) type Replies<R> = Sender<(u64, Result<R, ClientError>)>;
+/// The result of a command, with its token.
+type Tagged<R> = (u64, Result<R, ClientError>);
+
+/// A channel for the replies of a [`crate::Queue`].
+pub(crate) struct Replies<R> {
+    sender: Sender<Tagged<R>>,
+    /// A pointer, so that sending is compiled only for the types that have a queue.
+    send: fn(&Sender<Tagged<R>>, Tagged<R>),
+}
+
+impl<R> Replies<R> {
+    pub(crate) fn new(sender: Sender<Tagged<R>>) -> Self {
+        Self {
+            sender,
+            // The queue may have been dropped.
+            send: |sender, reply| drop(sender.send(reply)),
+        }
+    }
+}
 
 /// The client's end of a request. It receives exactly one result, on the thread that drives the replica, even if the
 /// server stops.
@@ -34,8 +51,7 @@ impl<R> Complete<R> {
         // If the thread is already unwinding, a second panic would abort the process.
         let completed = MachineFailure::catch("callback", || match self {
             Self::Call(complete) => complete(result),
-            // The queue may have been dropped.
-            Self::Queue(token, replies) => drop(replies.send((token, result))),
+            Self::Queue(token, replies) => (replies.send)(&replies.sender, (token, result)),
             Self::Pending(outcome) => outcome.change(|place| *place = Some(result)),
         });
         if let Err(panic) = completed {

@@ -59,7 +59,7 @@ impl<S: StateMachine> Queue<S> {
         let (replies, replied) = unbounded();
         Self {
             client,
-            replies: Arc::new(replies),
+            replies: Arc::new(Replies::new(replies)),
             replied,
             under_way: 0,
             untold: 0,
