@@ -2,9 +2,9 @@
 //!
 //! A rejected node, for example, retries every second for as long as its own cluster waits for replies.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use raft_core::collections::VecMap;
 use raft_core::{Span, Time};
 
 /// Time after which the same reason is logged again.
@@ -15,7 +15,7 @@ const REMEMBERED_MAX: usize = 256;
 /// The reasons that were logged, by address and text, with their times.
 #[derive(Debug, Default)]
 pub(crate) struct LogLimit {
-    told: BTreeMap<(Option<IpAddr>, String), Time>,
+    told: VecMap<(Option<IpAddr>, String), Time>,
 }
 
 impl LogLimit {

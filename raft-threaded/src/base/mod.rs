@@ -1,6 +1,7 @@
 //! The lowest layer: the clock, queues between threads, watched files, text, and limits on log lines.
 
 pub(crate) mod advice;
+pub(crate) mod channel;
 pub(crate) mod clock;
 pub(crate) mod disk_limit;
 #[cfg(test)]

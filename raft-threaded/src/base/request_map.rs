@@ -3,9 +3,10 @@
 //! Request ids are consecutive, and most requests are answered roughly in order. So recent requests are stored in a
 //! ring buffer, and only old ones in a map.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use raft_core::RequestId;
+use raft_core::collections::IdMap;
 
 /// Capacity for recent requests.
 const PLACES: usize = 4_096;
@@ -18,7 +19,7 @@ pub(crate) struct RequestMap<W> {
     /// Clients of recent requests. The first one is never `None`.
     late: VecDeque<Option<W>>,
     /// Clients of requests that are too old for `late`.
-    early: BTreeMap<RequestId, W>,
+    early: IdMap<RequestId, W>,
 }
 
 impl<W> Default for RequestMap<W> {
@@ -26,7 +27,7 @@ impl<W> Default for RequestMap<W> {
         Self {
             first: 0,
             late: VecDeque::new(),
-            early: BTreeMap::new(),
+            early: IdMap::new(),
         }
     }
 }
@@ -99,6 +100,8 @@ impl<W> RequestMap<W> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
 
     properties! {

@@ -1,5 +1,7 @@
 //! The number of voters that may fail while some links between them are broken. The library and `raft-kv` both compile this file.
 
+use raft_core::collections::sort_by;
+
 /// Returns how many of the `able` voters may fail, whichever they are, while another voter still exchanges messages with a
 /// majority of all `voters`. `is_broken` tells whether the first of two voters cannot reach the second.
 ///
@@ -17,7 +19,7 @@ pub(crate) fn failures_tolerated<T: Copy + PartialEq>(
         able.iter().filter(is_linked).count()
     };
     let mut reaches: Vec<usize> = able.iter().map(reach_of).collect();
-    reaches.sort_unstable_by(|one, other| other.cmp(one));
+    sort_by(&mut reaches, |one, other| other.cmp(one));
     // After `failures`, one of the best connected `failures + 1` voters is left, and it has lost at most that many links.
     let survivable = reaches
         .iter()

@@ -8,9 +8,9 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
-use crossbeam_channel::{RecvTimeoutError, Sender, bounded};
 use tracing::{info, warn};
 
+use crate::base::channel::{RecvTimeoutError, Sender, bounded};
 use crate::base::mutex::lock;
 use crate::base::threads::spawn;
 

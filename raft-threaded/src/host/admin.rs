@@ -5,10 +5,10 @@
 //! This code runs on the caller's thread, as does `progress`. The procedure itself runs on the driving thread of one host, which
 //! gives orders to the others.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
+use raft_core::collections::{map_of, set_of};
 use raft_core::groups::{GroupHosts, GroupInfo, Obstacle, Procedure, Report};
 use raft_core::{GroupId, NodeId};
 
@@ -72,12 +72,12 @@ impl HostAdmin {
     /// gets a new one. On the way, the group never survives fewer failures than both before and after.
     pub fn set_group_hosts(&self, group: GroupId, voters: &[NodeId]) -> Result<(), AdminError> {
         let hosts = GroupHosts::of_voters(voters.iter().copied());
-        self.run_without_report(Procedure::SetHosts(BTreeMap::from([(group, hosts)])))
+        self.run_without_report(Procedure::SetHosts(map_of([(group, hosts)])))
     }
 
     /// Deletes the replicas of a group on all hosts, as [`Host::delete`](crate::Host::delete) does on one.
     pub fn remove_group(&self, group: GroupId) -> Result<(), AdminError> {
-        self.run_without_report(Procedure::Remove(BTreeSet::from([group])))
+        self.run_without_report(Procedure::Remove(set_of([group])))
     }
 
     /// Moves all replicas off a host that runs. Each goes to the host in `to` that has the fewest and is no member of its group.

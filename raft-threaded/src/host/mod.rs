@@ -20,13 +20,13 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, RecvTimeoutError};
 use raft_core::groups::GroupsInput;
 use raft_core::replica::StateMachine;
 use raft_core::{ClusterId, GroupId, NodeId};
 
 use self::admin::HostAdmin;
 use self::handle::HostHandle;
+use crate::base::channel::{Receiver, RecvTimeoutError};
 use crate::base::random::random;
 use crate::runtime::leadership::LeadershipEvents;
 use crate::runtime::main_loop::StopFlag;

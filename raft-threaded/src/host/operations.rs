@@ -9,7 +9,6 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::time::Duration;
 
-use crossbeam_channel::{RecvTimeoutError, bounded};
 use raft_core::groups::{GroupsInput, Obstacle, Procedure, Report};
 use raft_core::{ClusterId, GroupId, Identity, Member, NodeId, RequestId, StorageId};
 use tracing::info;
@@ -18,6 +17,7 @@ use super::admin::Operator;
 use super::handle::HostHandle;
 use super::options::{HostList, collect_hosts};
 use super::start::parse_hosts;
+use crate::base::channel::{RecvTimeoutError, bounded};
 use crate::base::clock;
 use crate::base::random::random;
 use crate::runtime::group::SendMachine;

@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raft_core::collections::set_of;
 use raft_core::groups::{Groups, GroupsOptions};
 use raft_core::replica::StateMachine;
 use raft_core::wal::{RecoveryError, SharedWal};
@@ -18,6 +19,7 @@ use tracing::{info, warn};
 use super::handle::HostHandle;
 use super::options::HostOptions;
 use super::{Host, Running};
+use crate::base::channel;
 use crate::base::clock;
 use crate::base::inbox::{Outlet, inbox};
 use crate::base::random::random;
@@ -106,7 +108,7 @@ where
         let (wal, stores) = SharedWal::recover(disk.clone(), options.log).map_err(unusable)?;
         info!(node = node.0, %cluster, boot = wal.boot().0, replicas = stores.len(), "recovered");
         // A crash may have interrupted a restore or a deletion, and left a folder of snapshots without a store.
-        let stored_groups = stores.iter().map(|store| store.identity.group).collect();
+        let stored_groups = set_of(stores.iter().map(|store| store.identity.group));
         remove_leftovers(&disk, &stored_groups);
         admit_stored_replicas(&mut options.groups, stores.len());
         let groups = Groups::new(clock::now(), node, options.groups, random()?)
@@ -122,7 +124,7 @@ where
         let setup = setup(&options, &own, machine, &disk, &changes);
         // The threads of the pools keep these two until the last one ends. The disk keeps the folder locked while a state machine,
         // which can have files there, may be called. The channel tells `Host::join` of that end.
-        let (pools_alive, pools_ended) = crossbeam_channel::bounded(0);
+        let (pools_alive, pools_ended) = channel::bounded(0);
         let mut replicas = Replicas::new(
             groups,
             setup,

@@ -3,15 +3,16 @@
 //! Invariant: a silent name server delays no one for longer than they allow, nor disconnects names that were looked up
 //! before.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, Sender, unbounded};
+use raft_core::collections::{VecMap, sort_by_key};
 use raft_core::{Span, Time};
 
+use crate::base::channel::{Receiver, Sender, unbounded};
 use crate::base::clock::{self, span};
 use crate::base::mutex::lock;
 use crate::base::threads::spawn;
@@ -69,7 +70,7 @@ pub(crate) struct Names(Arc<Shared>);
 
 struct Shared {
     look_up: Box<LookUp>,
-    entries: Mutex<BTreeMap<String, Entry>>,
+    entries: Mutex<VecMap<String, Entry>>,
 }
 
 #[derive(Default)]
@@ -123,7 +124,7 @@ impl Names {
         then: impl FnOnce(Found) + Send + 'static,
     ) -> Result<Time, String> {
         let mut entries = lock(&self.0.entries);
-        let entry = entries.entry(name.to_string()).or_default();
+        let entry = entries.get_or_default(name.to_string());
         if entry.waiting.is_empty() {
             let names = self.clone();
             let name = name.to_string();
@@ -143,7 +144,7 @@ impl Names {
         });
         let found = found.map_err(|error| format!("cannot resolve {name}: {error}"));
         let mut entries = lock(&self.0.entries);
-        let entry = entries.entry(name.to_string()).or_default();
+        let entry = entries.get_or_default(name.to_string());
         if let Ok(found) = &found {
             renew(&mut entry.known, found);
             entry.found = clock::now();
@@ -323,7 +324,7 @@ where
         match found {
             Ok(mut found) => {
                 // Begin with the address that was reached last.
-                found.sort_by_key(|address| known.first() != Some(address));
+                sort_by_key(&mut found, |address| known.first() != Some(address));
                 self.queue(&found);
             }
             Err(error) => {

@@ -1,12 +1,12 @@
 //! Connections with or without TLS, over blocking and non-blocking sockets.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use raft_core::NodeId;
+use raft_core::collections::VecMap;
 
 use crate::base::mutex::lock;
 use crate::net::tls::{Keys, Session};
@@ -17,7 +17,7 @@ use crate::types::status::CertificateStatus;
 pub(crate) struct Security {
     keys: Option<Arc<Keys>>,
     /// The latest address of each peer.
-    peers: Arc<Mutex<BTreeMap<NodeId, SocketAddr>>>,
+    peers: Arc<Mutex<VecMap<NodeId, SocketAddr>>>,
 }
 
 impl fmt::Debug for Security {

@@ -7,9 +7,9 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use tracing::warn;
 
+use crate::base::channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use crate::base::clock;
 use crate::base::disk_limit::DiskLimit;
 use crate::base::inbox::Outlet;

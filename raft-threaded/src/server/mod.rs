@@ -19,7 +19,6 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crossbeam_channel::Receiver;
 use mio::Registry;
 use raft_core::replica::{RequestError, StateMachine};
 use raft_core::wal::{Wal, WalOptions};
@@ -28,6 +27,7 @@ use raft_core::{
 };
 use tracing::{info, warn};
 
+use crate::base::channel::Receiver;
 use crate::base::clock;
 use crate::base::inbox::{self, Wakeup};
 use crate::base::threads::spawn;

@@ -9,6 +9,7 @@ use raft_core::replica::StateMachine;
 use raft_core::wal::{Disk, RecoveryError, Wal, WalOptions};
 use raft_core::{Boot, ClusterId, Configuration, NodeId, Options, RestoreError};
 
+use crate::base::channel;
 use crate::base::inbox;
 use crate::base::random::random;
 use crate::base::serving::{Service, WOULD_DEADLOCK};
@@ -228,7 +229,7 @@ impl Network {
         let io = Io::new(registry, Box::new(port), Resources::default());
         let main_loop = MainLoop::new(io, (log, log_events), replicas, wakeup);
         let stopped = main_loop.stop_flag();
-        let (ends, ended) = crossbeam_channel::bounded(1);
+        let (ends, ended) = channel::bounded(1);
         let main_loop = Box::new(main_loop);
         self.shared.admit(Entry {
             main_loop,

@@ -3,8 +3,7 @@
 //! The limit of a disk allows for two snapshots. A third one therefore stays only while a backup reads it and the disk has
 //! space for it. A backup that loses its snapshot goes on with an [export](super::export).
 
-use std::collections::BTreeMap;
-
+use raft_core::collections::VecMap;
 use raft_core::{EntryId, Time};
 
 use super::export::{KEPT, is_export};
@@ -13,7 +12,7 @@ use crate::base::clock;
 /// The snapshots and exports that backups of one replica read.
 #[derive(Debug, Default)]
 pub(crate) struct Copies {
-    by_snapshot: BTreeMap<EntryId, Copying>,
+    by_snapshot: VecMap<EntryId, Copying>,
 }
 
 /// The backups that read one snapshot or export.
@@ -37,7 +36,7 @@ impl Copying {
 impl Copies {
     /// Notes a request for the part at an offset.
     pub(super) fn note_request(&mut self, now: Time, id: EntryId, offset: u64) {
-        let copy = self.by_snapshot.entry(id).or_default();
+        let copy = self.by_snapshot.get_or_default(id);
         copy.asked_at = now;
 
         // Requests do not name their backup. Each backup asks for offset 0 once, so that counts them. A later offset without any

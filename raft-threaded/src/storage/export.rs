@@ -9,11 +9,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use crossbeam_channel::{Receiver, bounded};
 use raft_core::replica::{Export, Image, ImageError, MachineFailure};
 use raft_core::wal::{Chunk, DiskError, SnapshotError};
 use raft_core::{EntryId, Index, Term};
 
+use crate::base::channel::{Receiver, bounded};
 use crate::base::mutex::lock;
 use crate::base::threads::spawn;
 

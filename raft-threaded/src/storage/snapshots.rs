@@ -9,16 +9,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 
-use crossbeam_channel::{Receiver, Sender};
 use raft_core::replica::{Image, MachineFailure, SnapshotDone, SnapshotJob};
 use raft_core::wal::{Chunk, Disk, DiskError, SnapshotError, SnapshotStore};
 use raft_core::{EntryId, Index, RequestId, StorageId, Time};
 use tracing::{debug, error, info, warn};
 
+use crate::base::channel::{self, Receiver, Sender};
 use crate::base::clock;
 use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
 use crate::base::log_limit::LogLimit;
 use crate::base::serving::Service;
+use crate::base::threads::spawn;
 use crate::storage::copies::Copies;
 use crate::storage::disk::abortable::AbortableDisk;
 use crate::storage::export::{ExportReader, PART_BYTES, is_export};
@@ -143,18 +144,17 @@ impl<I: Image> SnapshotWorkers<I> {
         wakeup: &Arc<Wakeup>,
     ) -> io::Result<(Self, SnapshotThreads)> {
         let (outlet, events) = inbox(EVENTS_WAITING, wakeup);
-        let (alive, ended) = crossbeam_channel::bounded(0);
+        let (alive, ended) = channel::bounded(0);
         let mut threads = Vec::new();
         let mut start = |name: &str| {
             // Unbounded, but the replica limits the jobs: one snapshot at a time, and few chunks in flight.
-            let (jobs, taken) = crossbeam_channel::unbounded();
+            let (jobs, taken) = channel::unbounded();
             let store = store.clone();
             let ending = Arc::clone(&ending);
             let alive = alive.clone();
             let outlet: Outlet<_> = outlet.clone();
-            let thread = thread::Builder::new().name(name.to_string());
             let service = Service::of(wakeup);
-            threads.push(thread.spawn(move || {
+            threads.push(spawn(name, move || {
                 let _serving = service.serve();
                 let _alive: Sender<Infallible> = alive;
                 run(store, &taken, &outlet, &ending);
@@ -208,7 +208,7 @@ fn run<I: Image, D: Disk>(
     ending: &Arc<AtomicBool>,
 ) {
     let mut told = LogLimit::default();
-    for job in jobs {
+    for job in jobs.iter() {
         if ending.load(Ordering::SeqCst) {
             break;
         }
@@ -415,7 +415,7 @@ mod tests {
     #[test]
     fn the_thread_ends_although_its_events_are_not_received() {
         let store = SnapshotStore::open(MemoryDisk::new()).unwrap();
-        let (jobs, taken) = crossbeam_channel::unbounded::<Work<Serde<()>>>();
+        let (jobs, taken) = channel::unbounded::<Work<Serde<()>>>();
         let (outlet, inbox) = silent(1);
         let ending = Arc::new(AtomicBool::new(false));
         for index in 1..=3 {

@@ -4,15 +4,14 @@
 //!
 //! Invariant: the courier need not understand letters, and may lose, repeat or reorder them.
 
-use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use crossbeam_channel::Sender;
 use mio::Registry;
+use raft_core::collections::{IdMap, VecMap};
 use raft_core::{Configuration, Identity, Member, Time, codec};
 use serde::{Deserialize, Serialize};
 use tracing::debug;
@@ -20,6 +19,7 @@ use tracing::debug;
 use super::handshake::{Introduction, decode_with_more, encode};
 use super::tcp::who_is::AskError;
 use super::{Inquiry, LARGEST_WAITING, RECEIVED_BYTES_MAX, Transport, TransportEvent};
+use crate::base::channel::{self, Sender};
 use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
 use crate::base::mutex::lock;
 use crate::net::frame::{Encoder, small_frame, take_frame};
@@ -104,7 +104,7 @@ pub(crate) struct CustomTransport {
     own: Introduction,
     /// The address of this node in the configuration.
     address: String,
-    addresses: BTreeMap<Member, Addresses>,
+    addresses: VecMap<Member, Addresses>,
     courier: Box<dyn Courier>,
     letters: Inbox<Bytes>,
     /// The number of bytes in `letters`.
@@ -134,7 +134,7 @@ impl CustomTransport {
         Ok(Self {
             own,
             address: String::new(),
-            addresses: BTreeMap::new(),
+            addresses: VecMap::new(),
             courier: Box::new(connect(mailbox)?),
             letters,
             waiting,
@@ -189,7 +189,7 @@ impl CustomTransport {
         if guests.count() >= GUESTS_MAX && !self.addresses.contains_key(&member) {
             self.addresses.retain(|_, known| known.configured.is_some());
         }
-        self.addresses.entry(member).or_default().told = Some(address);
+        self.addresses.get_or_default(member).told = Some(address);
     }
 
     /// Returns the possible addresses of a member: the one in the configuration and the one that the member last
@@ -212,7 +212,7 @@ impl Transport for CustomTransport {
             known.configured = None;
         }
         for (member, address) in &configuration.addresses {
-            self.addresses.entry(*member).or_default().configured = Some(address.clone());
+            self.addresses.get_or_default(*member).configured = Some(address.clone());
         }
     }
 
@@ -287,7 +287,7 @@ struct Questions {
 #[derive(Default)]
 struct Open {
     last: AtomicU64,
-    waiting: Mutex<BTreeMap<u64, Sender<Introduction>>>,
+    waiting: Mutex<IdMap<u64, Sender<Introduction>>>,
 }
 
 impl Questions {
@@ -302,7 +302,7 @@ impl Questions {
 impl Inquiry for Questions {
     fn who_is(&self, address: &str, timeout: Duration) -> Result<Introduction, AskError> {
         let question = self.open.last.fetch_add(1, Ordering::Relaxed) + 1;
-        let (answers, answered) = crossbeam_channel::bounded(1);
+        let (answers, answered) = channel::bounded(1);
         lock(&self.open.waiting).insert(question, answers);
         let mut answer = Err(AskError::Io(ErrorKind::TimedOut.into()));
         // Repeat the request, because letters may be lost.

@@ -3,12 +3,13 @@
 //! Invariant: a node can only register its own mailbox, so no authentication is needed. As on other
 //! transports, a message is lost if the receiver has no mailbox or a full one.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use mio::Registry;
+use raft_core::collections::VecMap;
 use raft_core::{Configuration, Envelope, Identity, Member, NodeId, Time};
 
 use super::handshake::Introduction;
@@ -30,7 +31,7 @@ pub(crate) struct Exchange {
 
 #[derive(Default)]
 struct Mailboxes {
-    mailboxes: BTreeMap<Member, Mailbox>,
+    mailboxes: VecMap<Member, Mailbox>,
     /// Nodes that are disconnected from all others.
     cut_off: BTreeSet<NodeId>,
 }

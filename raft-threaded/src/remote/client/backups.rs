@@ -15,7 +15,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::thread;
 
-use crossbeam_channel::unbounded;
+use raft_core::collections::{IdMap, sort};
 use raft_core::groups::{GroupHosts, GroupInfo, Obstacle, Procedure, Report};
 use raft_core::{ClusterId, GroupId, NodeId};
 use serde::{Deserialize, Serialize};
@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use super::admin::RemoteAdmin;
 use super::hosts::RemoteHosts;
 use super::jobs::{Upload, after_effects};
+use crate::base::channel::unbounded;
 use crate::base::random::random;
 use crate::host::admin::{Operator, require_complete};
 use crate::remote::jobs::Job;
@@ -81,7 +82,7 @@ impl RemoteHosts {
         progress: impl FnMut(&Report),
     ) -> Result<Report, AdminError> {
         let listed = self.admin().list()?;
-        let found = BTreeMap::from_iter(listed.groups.iter().map(|info| (info.group, info)));
+        let found = IdMap::from_iter(listed.groups.iter().map(|info| (info.group, info)));
         // A complete list stays as it is. A partial one is made again, because the silent hosts may answer now.
         let has_all_groups = folder.join(MANIFEST).exists();
         let manifest = if has_all_groups {
@@ -139,7 +140,7 @@ impl RemoteHosts {
 
         // A silent host may have a group of an earlier attempt, which would get a twin.
         let listed = require_complete(self.admin().list()?)?;
-        let existing = BTreeMap::from_iter(listed.groups.iter().map(|info| (info.group, info)));
+        let existing = IdMap::from_iter(listed.groups.iter().map(|info| (info.group, info)));
         let is_restored = |info: &GroupInfo| backup_of(info.cluster) == u128::from(id);
         for (group, hosts) in &mut wanted {
             // A restore gives a group one voter, and then all of its members in one change. An operator may have moved it since.
@@ -183,7 +184,7 @@ impl RemoteHosts {
         for (group, obstacle) in &report.unfinished {
             failed.push((*group, obstacle.to_string()));
         }
-        failed.sort();
+        sort(&mut failed);
         Err(AdminError::Groups(failed))
     }
 
@@ -398,7 +399,7 @@ fn in_parallel(
         }
         // The loop below ends when the last sender is gone, so only the workers may have one.
         drop(results);
-        for (group, result) in finished {
+        for (group, result) in finished.iter() {
             match result {
                 Ok(()) => report.finished += 1,
                 Err(cause) => failed.push((group, cause)),
@@ -406,7 +407,7 @@ fn in_parallel(
             progress(&report);
         }
     });
-    failed.sort();
+    sort(&mut failed);
     Results { report, failed }
 }
 

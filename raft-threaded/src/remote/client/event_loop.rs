@@ -11,13 +11,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, Sender, TryRecvError, unbounded};
+use crossbeam_channel::{Receiver, TryRecvError};
 use mio::net::TcpStream;
 use mio::{Events, Poll};
 use raft_core::remote::{Client, ClientInput, ClientOutput, LinkError, LinkId};
 use raft_core::{Bytes, RequestId, Time};
 
 use super::handle::{Caller, Submission};
+use crate::base::channel;
 use crate::base::clock::{self, span};
 use crate::base::inbox::Wakeup;
 use crate::base::threads::spawn;
@@ -56,8 +57,8 @@ pub(super) struct Driver {
     callers: BTreeMap<RequestId, Caller>,
     /// The links that other threads are connecting, and that the client still wants.
     dialing: BTreeSet<LinkId>,
-    to_dialed: Sender<Dialed>,
-    dialed: Receiver<Dialed>,
+    to_dialed: channel::Sender<Dialed>,
+    dialed: channel::Receiver<Dialed>,
     sockets: BTreeMap<LinkId, Socket>,
     /// The sockets that may have input.
     ready: BTreeSet<LinkId>,
@@ -72,7 +73,7 @@ impl Driver {
         wakeup: Arc<Wakeup>,
         submissions: Receiver<Submission>,
     ) -> Self {
-        let (to_dialed, dialed) = unbounded();
+        let (to_dialed, dialed) = channel::unbounded();
         Self {
             client,
             options: Arc::new(options),

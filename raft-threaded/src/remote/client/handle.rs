@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::thread::{self, ThreadId};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
+use crossbeam_channel::{Sender, unbounded};
 use mio::Poll;
 use raft_core::GroupId;
 use raft_core::remote::{Client, Reply, Task, TaskError};
@@ -18,6 +18,7 @@ use raft_core::replica::MachineFailure;
 use tracing::error;
 
 use super::event_loop::Driver;
+use crate::base::channel;
 use crate::base::inbox::Wakeup;
 use crate::base::serving::Service;
 use crate::base::slot::Outcome;
@@ -94,7 +95,7 @@ pub(super) struct Handle {
     requests_max: usize,
     thread: ThreadId,
     /// Closes when the thread ends.
-    ended: Receiver<()>,
+    ended: channel::Receiver<()>,
 }
 
 impl Caller {
@@ -125,7 +126,7 @@ impl Handle {
         let driver = Driver::new(client, options, poll, wakeup.clone(), submissions);
 
         // Nothing is sent on this channel. The thread drops `runs` when it ends, and so closes it.
-        let (runs, ended) = bounded(0);
+        let (runs, ended) = channel::bounded(0);
         let service = Service::of(&wakeup);
         let retries = Arc::<AtomicU64>::default();
         let counter = Arc::clone(&retries);

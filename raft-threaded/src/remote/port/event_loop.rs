@@ -24,6 +24,7 @@ use tracing::warn;
 
 use super::backend::{Owner, Replicas};
 use super::jobs::Jobs;
+use crate::base::channel;
 use crate::base::clock;
 use crate::base::inbox::Wakeup;
 use crate::base::log_limit::LogLimit;
@@ -80,7 +81,7 @@ pub(super) struct Driver<S: StateMachine> {
     /// The replicas whose roster or events have changed. `None` is the replica of a server.
     changes: Receiver<Option<GroupId>>,
     /// On a host: each new list of the client ports of all hosts.
-    hosts: Receiver<Vec<(NodeId, String)>>,
+    hosts: channel::Receiver<Vec<(NodeId, String)>>,
     /// On a host: the jobs of administrators.
     pub(super) jobs: Jobs,
     /// A client whose server has to be woken for requests. One wake-up serves all replicas of a host.
@@ -132,7 +133,7 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
             wakeup: Arc::clone(&wakeup),
         };
         let system = StartError::system("cannot start the threads of the client port");
-        let (to_hosts, hosts) = unbounded();
+        let (to_hosts, hosts) = channel::unbounded();
         Self::announce(&mut replicas, address, to_hosts).map_err(system)?;
 
         let driver = Self {
@@ -170,7 +171,7 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
     fn announce(
         replicas: &mut Replicas<S>,
         address: SocketAddr,
-        to_hosts: Sender<Vec<(NodeId, String)>>,
+        to_hosts: channel::Sender<Vec<(NodeId, String)>>,
     ) -> io::Result<()> {
         let advertised = replicas.options.advertised(address);
         match &replicas.owner {

@@ -6,18 +6,18 @@
 //!
 //! Invariant: the thread of the port never waits for a job. A procedure or an upload whose client has stopped asking is given up.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use crossbeam_channel::{Receiver, Sender, bounded};
+use raft_core::collections::IdMap;
 use raft_core::groups::{Obstacle, Procedure, Report};
 use raft_core::{ClusterId, GroupId, Span, Time};
 use tracing::info;
 
+use crate::base::channel::{Receiver, Sender, bounded};
 use crate::base::clock;
 use crate::base::mutex::lock;
 use crate::base::threads::spawn;
@@ -42,9 +42,9 @@ const LAST_ANSWER: Duration = Duration::from_millis(2_000);
 pub(super) struct Jobs {
     /// The jobs that were asked for once. A job begins with the second request: the first may be a late one, of a client that has
     /// done the job elsewhere.
-    announced: BTreeMap<u128, Announced>,
+    announced: IdMap<u128, Announced>,
     /// The jobs that have begun, until their client has fetched the result.
-    running: BTreeMap<u128, Running>,
+    running: IdMap<u128, Running>,
 }
 
 /// A job that waits for its second request.

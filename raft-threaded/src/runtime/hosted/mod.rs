@@ -33,6 +33,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use raft_core::collections::{IdMap, map_of};
 use raft_core::groups::{Groups, GroupsInput, GroupsOutput, Packet, ReplicaId};
 use raft_core::replica::{Output, Replica, StateMachine};
 use raft_core::wal::{SharedEvent, SharedSpace, SharedTask};
@@ -143,7 +144,7 @@ impl<T> Channel<T> {
 /// The requests to the host that have no result yet, such as the creation of a group.
 #[derive(Default)]
 struct HostRequests {
-    callbacks: BTreeMap<RequestId, Callback>,
+    callbacks: IdMap<RequestId, Callback>,
     last_id: u64,
 }
 
@@ -174,14 +175,14 @@ pub(crate) struct Replicas<S: StateMachine> {
     round: Round<S>,
     direct: DirectCalls<S>,
     /// Stores that are being created, and have no entry yet.
-    opening: BTreeMap<GroupId, Opening<S>>,
+    opening: IdMap<GroupId, Opening<S>>,
     /// Stores that are being deleted, and have no entry any more.
-    deleting: BTreeMap<GroupId, Deletion>,
+    deleting: IdMap<GroupId, Deletion>,
     pub(crate) directory: Directory,
     /// When to look at active replicas, the earliest first.
     timers: BTreeSet<Timer>,
     /// Why snapshots fail, for replicas that are not active. It is no part of an [`Entry`], because few have a failure.
-    snapshot_failures: BTreeMap<GroupId, SnapshotFailure>,
+    snapshot_failures: IdMap<GroupId, SnapshotFailure>,
     /// The calls of clients to single replicas.
     pub(crate) calls: Channel<Addressed<S>>,
     /// Requests to the host, and results of the pools.
@@ -237,11 +238,11 @@ impl<S: SendMachine> Replicas<S> {
             entries: GroupTable::default(),
             round: Round::default(),
             direct: DirectCalls::default(),
-            opening: BTreeMap::new(),
-            deleting: BTreeMap::new(),
+            opening: IdMap::new(),
+            deleting: IdMap::new(),
             directory: Directory::default(),
             timers: BTreeSet::new(),
-            snapshot_failures: BTreeMap::new(),
+            snapshot_failures: IdMap::new(),
             calls: Channel::new(wakeup),
             machine_pool: pool("raft-machines"),
             snapshot_pool: pool("raft-snapshots"),
@@ -270,10 +271,8 @@ impl<S: SendMachine> Replicas<S> {
         self.publish_addresses();
 
         // The transport connects the members of a configuration, so each host appears there as one voter.
-        let addresses: BTreeMap<Member, String> = hosts
-            .into_iter()
-            .map(|(node, address)| (host_member(node), address))
-            .collect();
+        let hosts = hosts.into_iter();
+        let addresses = map_of(hosts.map(|(node, address)| (host_member(node), address)));
         let own = io.transport.identity().member;
         let mut peers = Configuration::of_voters(addresses.keys().copied().chain([own]));
         peers.addresses = addresses;

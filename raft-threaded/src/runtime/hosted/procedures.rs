@@ -5,13 +5,12 @@
 //! This code runs on the driving thread. The waiting thread sends it steps to begin, follow and cancel a procedure
 //! (`HostHandle::run_procedure`).
 
-use std::collections::BTreeMap;
-
-use crossbeam_channel::Sender;
+use raft_core::collections::IdMap;
 use raft_core::groups::{GroupsInput, Obstacle, Procedure, Report};
 use raft_core::{GroupId, RequestId, StorageId};
 
 use super::Replicas;
+use crate::base::channel::Sender;
 use crate::runtime::group::SendMachine;
 use crate::runtime::main_loop::io::Io;
 use crate::types::membership::Force;
@@ -22,7 +21,7 @@ type ResultSender = Sender<Result<Report, Obstacle>>;
 /// The receivers of the results of procedures.
 #[derive(Default)]
 pub(super) struct Procedures {
-    awaited: BTreeMap<RequestId, ResultSender>,
+    awaited: IdMap<RequestId, ResultSender>,
     last_id: u64,
 }
 

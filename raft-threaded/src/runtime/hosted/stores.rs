@@ -18,7 +18,6 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, Sender, bounded};
 use raft_core::groups::{GroupsError, GroupsInput, ReplicaId};
 use raft_core::replica::{MachineFailure, Replica, StateMachine};
 use raft_core::wal::{SharedTask, SnapshotStore};
@@ -28,6 +27,7 @@ use raft_core::{
 
 use super::call_budget::CallDebt;
 use super::{Callback, DeletionHook, Entry, Listed, Replicas, Step};
+use crate::base::channel::{Receiver, Sender, bounded};
 use crate::base::clock;
 use crate::base::disk_limit::DiskLimit;
 use crate::base::mutex::lock;

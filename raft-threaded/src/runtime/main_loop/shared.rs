@@ -12,11 +12,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, TryLockError};
 
-use crossbeam_channel::Sender;
 use crossbeam_utils::Backoff;
 use mio::{Events, Poll};
 use raft_core::Time;
 
+use crate::base::channel::Sender;
 use crate::base::clock::until;
 use crate::base::inbox::Wakeup;
 use crate::base::mutex::lock;
@@ -227,6 +227,7 @@ mod tests {
     use mio::Token;
 
     use super::*;
+    use crate::base::channel;
     use crate::base::clock;
     use crate::base::threads::spawn;
 
@@ -249,7 +250,7 @@ mod tests {
         thread: thread::JoinHandle<()>,
         tell: mpsc::Sender<Next>,
         turned: mpsc::Receiver<ThreadId>,
-        ended: crossbeam_channel::Receiver<Result<(), StopError>>,
+        ended: channel::Receiver<Result<(), StopError>>,
     }
 
     fn asleep() -> Asleep {
@@ -258,7 +259,7 @@ mod tests {
         let main_loop = Arc::new(SharedThread::new(wakeup));
         let (tell, next) = mpsc::channel();
         let (turns, turned) = mpsc::channel();
-        let (ends, ended) = crossbeam_channel::bounded(1);
+        let (ends, ended) = channel::bounded(1);
         main_loop.admit(Entry {
             main_loop: Box::new(Told { next, turns }),
             ended: ends,

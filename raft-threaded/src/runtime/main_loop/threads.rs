@@ -12,11 +12,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use mio::{Events, Poll};
 use raft_core::{Options, Span};
 use tracing::warn;
 
+use crate::base::channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use crate::base::clock::until;
 use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
 use crate::base::serving::Service;

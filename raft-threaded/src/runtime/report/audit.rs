@@ -2,8 +2,7 @@
 //!
 //! Each method that logs also returns a sentence for the history. The other nodes log only the resulting configuration. Its entry connects their lines with these.
 
-use std::collections::BTreeMap;
-
+use raft_core::collections::{IdMap, VecMap};
 use raft_core::replica::RequestError;
 use raft_core::{
     ChangeRefusal, Configuration, EntryId, Member, MemberChange, Outcome, Rejection, RequestId,
@@ -49,9 +48,9 @@ impl Ordered {
 #[derive(Debug, Default)]
 pub(crate) struct Audit {
     /// Orders without a result.
-    open: BTreeMap<RequestId, Ordered>,
+    open: IdMap<RequestId, Ordered>,
     /// Recent failures: the error, and its time.
-    failed: BTreeMap<(String, String), (String, Time)>,
+    failed: VecMap<(String, String), (String, Time)>,
 }
 
 impl Audit {

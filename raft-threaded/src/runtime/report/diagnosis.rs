@@ -2,8 +2,7 @@
 //!
 //! Invariant: the texts contain no numbers that change while the cause stays the same, so each is logged once.
 
-use std::collections::BTreeMap;
-
+use raft_core::collections::{VecMap, sort_by};
 use raft_core::{DiskHealth, Member, Members, NodeId, RoleKind, Span, Status, Time};
 
 use super::links::LinkReports;
@@ -24,7 +23,7 @@ pub(crate) fn troubles(
     status: &Status<'_>,
     transport: &dyn Transport,
     now: Time,
-) -> BTreeMap<Member, String> {
+) -> VecMap<Member, String> {
     let own = status.identity.member;
     let members = status.configuration.members().into_iter();
     let others = members.filter(|member| *member != own);
@@ -62,7 +61,7 @@ fn unreachable_for(reason: Option<String>) -> String {
     format!("cannot be reached{reason}")
 }
 
-fn full_disks<'a>(status: &Status<'_>) -> BTreeMap<Member, &'a str> {
+fn full_disks<'a>(status: &Status<'_>) -> VecMap<Member, &'a str> {
     status.full_disks().map(|member| (member, FULL)).collect()
 }
 
@@ -108,7 +107,7 @@ fn is_silent(status: &Status<'_>, member: Member, heard: Time, now: Time) -> boo
 /// Returns why a member knows no leader, as far as it can tell; `None` if it knows one, or belongs to no cluster.
 pub(crate) fn why_no_leader(
     status: &Status<'_>,
-    troubles: &BTreeMap<Member, String>,
+    troubles: &VecMap<Member, String>,
 ) -> Option<String> {
     if status.leader.is_some() || standing::refusal(status, clock::now()).is_some() {
         return None;
@@ -120,7 +119,7 @@ pub(crate) fn why_no_leader(
 /// Returns the faults that may keep a member from having a leader; `None` if it sees none.
 pub(super) fn cause_of_no_leader(
     status: &Status<'_>,
-    troubles: &BTreeMap<Member, String>,
+    troubles: &VecMap<Member, String>,
 ) -> Option<String> {
     let mut found = full_disks(status);
     found.extend(troubles.iter().map(|(member, why)| (*member, &**why)));
@@ -138,12 +137,12 @@ pub(super) fn cause_of_no_leader(
 
 /// Joins the troubles of several nodes in a sentence; `None` if there are none.
 pub(crate) fn list<'a>(troubles: impl Iterator<Item = (NodeId, &'a str)>) -> Option<String> {
-    let mut nodes: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
+    let mut nodes: VecMap<&str, Vec<NodeId>> = VecMap::new();
     for (node, trouble) in troubles {
-        nodes.entry(trouble).or_default().push(node);
+        nodes.get_or_default(trouble).push(node);
     }
     let mut groups = Vec::from_iter(nodes);
-    groups.sort_by(|(_, one), (_, other)| one.cmp(other));
+    sort_by(&mut groups, |(_, one), (_, other)| one.cmp(other));
     let sentence = |(trouble, nodes): (&str, Vec<NodeId>)| match trouble.strip_prefix("has ") {
         Some(what) if nodes.len() > 1 => format!("{} have {what}", names(&nodes)),
         Some(_) | None => format!("{} {trouble}", names(&nodes)),
@@ -158,7 +157,7 @@ const VOTER_SILENCE_MAX: Span = Span::from_millis(2_000);
 /// Returns whether this node can exchange messages with a member, if it can know.
 pub(crate) fn is_reachable(
     status: &Status<'_>,
-    troubles: &BTreeMap<Member, String>,
+    troubles: &VecMap<Member, String>,
     member: Member,
     now: Time,
 ) -> Option<bool> {
@@ -175,7 +174,7 @@ pub(crate) fn is_reachable(
 /// lost. Only a leader knows.
 pub(crate) fn failures_tolerated(
     status: &Status<'_>,
-    troubles: &BTreeMap<Member, String>,
+    troubles: &VecMap<Member, String>,
     links: &LinkReports,
     now: Time,
 ) -> Option<u64> {
@@ -234,7 +233,7 @@ pub(crate) fn writes_fail(
         return Some(why);
     }
     let configuration = status.configuration;
-    let mut unable: BTreeMap<Member, Inability> = status
+    let mut unable: VecMap<Member, Inability> = status
         .full_disks()
         .map(|member| (member, Inability::FullDisk))
         .collect();
@@ -249,7 +248,7 @@ pub(crate) fn writes_fail(
     }
     unable.retain(|member, _| configuration.is_voter(*member));
     let leader_is_full = unable.get(&leader) == Some(&Inability::FullDisk);
-    let fail = |unable: &BTreeMap<Member, Inability>| {
+    let fail = |unable: &VecMap<Member, Inability>| {
         let halves = [&configuration.voters, &configuration.outgoing];
         let mut halves = halves.into_iter().filter(|voters| !voters.is_empty());
         let missing = |voters: &Members| {

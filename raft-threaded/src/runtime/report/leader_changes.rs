@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use raft_core::collections::map_of;
 use raft_core::{
     HandOverReason, Index, LeaderChange, LeaderChangeReason, Member, NodeId, Span, Term, Time,
     TransferCause,
@@ -280,7 +281,7 @@ impl Default for LeaderChanges {
     fn default() -> Self {
         Self {
             last: None,
-            counts: REASONS.map(|reason| (reason, 0)).into(),
+            counts: map_of(REASONS.map(|reason| (reason, 0))),
             is_stopping: false,
         }
     }

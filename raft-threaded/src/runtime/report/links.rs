@@ -4,8 +4,7 @@
 //!
 //! Invariant: a report counts only for a short time, and nothing is sent while all links work.
 
-use std::collections::BTreeMap;
-
+use raft_core::collections::VecMap;
 use raft_core::{Member, NodeId, Span, Status, Time};
 
 use super::diagnosis::troubles;
@@ -22,7 +21,7 @@ const VALID: Span = Span::from_millis(2_000);
 #[derive(Debug, Default)]
 pub(crate) struct LinkReports {
     /// The latest report of each voter.
-    received: BTreeMap<NodeId, Report>,
+    received: VecMap<NodeId, Report>,
     send_at: Time,
 }
 

@@ -8,12 +8,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use raft_core::record::{Archive, Kind, Note};
 use raft_core::{NodeId, Time};
 use tracing::{error, warn};
 
 use super::incidents::unix_nanos;
+use crate::base::channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use crate::base::clock;
 use crate::base::log_limit::LogLimit;
 use crate::base::threads::spawn;

@@ -1,8 +1,7 @@
 //! Assembles the status of a server.
 
-use std::collections::BTreeMap;
-
 use raft_core::codec::{FORMAT_MINOR, FORMAT_VERSION};
+use raft_core::collections::VecMap;
 use raft_core::replica::{
     Divergence, MachineCalls, MachineFailure, Receiving, Replica, SnapshotDone, SnapshotRefusal,
     StateMachine,
@@ -254,7 +253,7 @@ fn divergence(divergence: &Divergence) -> DivergenceStatus {
     }
 }
 
-fn replication(status: &Status<'_>) -> BTreeMap<Member, ReplicationStatus> {
+fn replication(status: &Status<'_>) -> VecMap<Member, ReplicationStatus> {
     let now = clock::now();
     let last = status.last.index.0;
     let peers = status.peers().zip(status.replication());
@@ -279,14 +278,10 @@ fn ids(members: &Members) -> Vec<u64> {
     members.iter().map(|member| member.node.0).collect()
 }
 
-fn members(
-    status: &Status<'_>,
-    troubles: &BTreeMap<Member, String>,
-    now: Time,
-) -> Vec<MemberStatus> {
+fn members(status: &Status<'_>, troubles: &VecMap<Member, String>, now: Time) -> Vec<MemberStatus> {
     let configuration = status.configuration;
     let matched = status.peers().map(|(member, index, _)| (member, index.0));
-    let mut matched: BTreeMap<Member, u64> = matched.collect();
+    let mut matched: VecMap<Member, u64> = matched.collect();
     let replication = replication(status);
     // A node also knows its own durable index.
     matched.insert(status.identity.member, status.durable.0);

@@ -1,7 +1,6 @@
 //! The log lines of a host about its groups: at most one for each cause and second.
 
-use std::collections::BTreeMap;
-
+use raft_core::collections::VecMap;
 use raft_core::{GroupId, Span, Time};
 use tracing::{info, warn};
 
@@ -10,7 +9,7 @@ const INTERVAL: Span = Span::from_millis(1_000);
 /// The events that were not logged yet.
 #[derive(Debug, Default)]
 pub(crate) struct Summary {
-    causes: BTreeMap<&'static str, Series>,
+    causes: VecMap<&'static str, Series>,
     due: Option<Time>,
 }
 
@@ -57,7 +56,7 @@ impl Summary {
             first_group: group,
             details: details(),
         };
-        self.causes.entry(cause).or_insert_with(new).count += 1;
+        self.causes.get_or_insert_with(cause, new).count += 1;
     }
 
     /// Logs one line for each cause.

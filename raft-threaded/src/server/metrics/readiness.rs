@@ -9,9 +9,9 @@
 
 use std::task::Poll;
 
-use crossbeam_channel::{Receiver, Sender, bounded};
 use raft_core::{ClusterId, NodeId, Span, Time};
 
+use crate::base::channel::{Receiver, Sender, bounded};
 use crate::base::threads::spawn;
 use crate::runtime::report::diagnosis::list;
 use crate::types::error::{ClientError, StartError};
@@ -238,6 +238,7 @@ fn late() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::channel;
 
     const SECOND: u64 = 1_000_000_000;
 
@@ -253,7 +254,7 @@ mod tests {
 
     #[test]
     fn frequent_probes_cause_one_read_per_second() {
-        let (read, reads) = crossbeam_channel::unbounded();
+        let (read, reads) = channel::unbounded();
         let count = move || read.send(()).map_err(|_| ClientError::Stopped);
         let mut probe = Reads::start(count).unwrap();
         for at in 0..3_000 {

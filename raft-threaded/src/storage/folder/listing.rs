@@ -5,12 +5,14 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use raft_core::collections::sort;
+
 /// Returns the files whose names end like this, in the order of their names.
 pub(super) fn files_in(folder: &Path, name_end: &str) -> Vec<PathBuf> {
     let files = fs::read_dir(folder).into_iter().flatten().flatten();
     let files = files.filter(|file| file.file_name().to_string_lossy().ends_with(name_end));
     let mut files: Vec<PathBuf> = files.map(|file| file.path()).collect();
-    files.sort_unstable();
+    sort(&mut files);
     files
 }
 

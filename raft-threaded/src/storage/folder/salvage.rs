@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use raft_core::collections::sort_by_key;
 use raft_core::wal::{self, Disk, RecoveryError, Salvaged, WalOptions};
 use raft_core::{EntryId, NodeId};
 
@@ -126,7 +127,9 @@ impl<'a> Target<'a> {
     /// any segment, it would look like the remains of a node, and refuse the next attempt.
     pub(crate) fn fill(mut self, mut new: FileDisk) -> io::Result<()> {
         let mut names = new.list().map_err(io::Error::other)?;
-        names.sort_unstable_by_key(|name| (is_witness(name), is_log(name), Reverse(name.clone())));
+        sort_by_key(&mut names, |name| {
+            (is_witness(name), is_log(name), Reverse(name.clone()))
+        });
         for name in names {
             fs::rename(self.begun.join(&name), self.folder.join(&name))?;
             fs::File::open(self.folder)?.sync_all()?;

@@ -16,6 +16,7 @@ use raft_core::wal::{
 use raft_core::{Input, LogReadOutcome, ReadLog, ReadTicket, Span, Time};
 use tracing::{error, info, warn};
 
+use crate::base::channel;
 use crate::base::clock;
 use crate::base::inbox::Outlet;
 use crate::storage::log::read_ahead::ReadAhead;
@@ -116,7 +117,7 @@ pub(crate) struct LogWork<D: Disk> {
     /// The results of the lane that are not sent yet.
     results: Vec<LaneEvent>,
     /// Disconnected when all snapshot threads have ended.
-    snapshots: crossbeam_channel::Receiver<Infallible>,
+    snapshots: channel::Receiver<Infallible>,
     reads: VecDeque<ReadLog>,
     ahead: ReadAhead,
     sync_times: SyncTimes,
@@ -142,7 +143,7 @@ impl<D: Disk> LogWork<D> {
     pub(crate) fn new(
         wal: Wal<D>,
         events: Outlet<LogEvent>,
-        snapshots: crossbeam_channel::Receiver<Infallible>,
+        snapshots: channel::Receiver<Infallible>,
     ) -> Self {
         Self {
             lane: LogLane::new(wal),

@@ -1,12 +1,13 @@
 //! Measuring the data folder of a host, with its folder of snapshots for each group.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use raft_core::GroupId;
+use raft_core::collections::{IdMap, set_of};
 use raft_core::wal::SharedWalOptions;
 use tracing::warn;
 
@@ -25,7 +26,7 @@ pub(crate) struct DiskGauge {
     snapshots: PathBuf,
     options: SharedWalOptions,
     /// As [`Usage::folders`].
-    folders: Arc<BTreeMap<GroupId, Option<Snapshots>>>,
+    folders: Arc<IdMap<GroupId, Option<Snapshots>>>,
     /// The groups whose folders were never read, or not at the last attempt.
     unread: BTreeSet<GroupId>,
     warning: Warning,
@@ -43,7 +44,7 @@ impl DiskGauge {
             snapshots,
             options,
             folders: Arc::default(),
-            unread: retention.groups().map(|(group, _)| group).collect(),
+            unread: set_of(retention.groups().map(|(group, _)| group)),
             warning: Warning::default(),
         }
     }

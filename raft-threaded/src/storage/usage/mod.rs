@@ -9,10 +9,10 @@ pub(crate) mod disk;
 pub(crate) mod log;
 mod warning;
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use raft_core::GroupId;
+use raft_core::collections::IdMap;
 use raft_core::groups::ReplicaId;
 use raft_core::wal::{Disk, SharedWal};
 
@@ -23,7 +23,7 @@ use crate::base::mutex::lock;
 pub(crate) struct Changes {
     retention: Mutex<Arc<Retention>>,
     /// The groups whose folders may have changed since the last measurement, with the number of jobs that still work there.
-    folders: Mutex<BTreeMap<GroupId, usize>>,
+    folders: Mutex<IdMap<GroupId, usize>>,
 }
 
 /// The stores of the log at one moment.
@@ -46,7 +46,7 @@ pub(crate) struct FolderJob<'a> {
 pub(crate) struct Usage {
     retention: Arc<Retention>,
     /// The groups that have files of snapshots; `None` for a folder that could not be read.
-    folders: Arc<BTreeMap<GroupId, Option<Snapshots>>>,
+    folders: Arc<IdMap<GroupId, Option<Snapshots>>>,
     /// The size of all snapshots, if every folder could be read.
     pub(crate) snapshot_bytes: Option<u64>,
 }
@@ -69,7 +69,7 @@ impl Changes {
 
     /// Notes that files in the folder of a group may change from now on.
     pub(crate) fn begin_job(&self, group: GroupId) -> FolderJob<'_> {
-        *lock(&self.folders).entry(group).or_default() += 1;
+        *lock(&self.folders).get_or_default(group) += 1;
         FolderJob {
             changes: self,
             group,
@@ -111,7 +111,9 @@ impl Retention {
 impl Drop for FolderJob<'_> {
     fn drop(&mut self) {
         let mut folders = lock(&self.changes.folders);
-        folders.entry(self.group).and_modify(|jobs| *jobs -= 1);
+        if let Some(jobs) = folders.get_mut(&self.group) {
+            *jobs -= 1;
+        }
     }
 }
 

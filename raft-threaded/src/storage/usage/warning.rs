@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use raft_core::collections::sort_by_key;
 use raft_core::{GroupId, Span, Time};
 
 /// The pause between two warnings of one shortage.
@@ -39,7 +40,7 @@ impl Warning {
 /// Names the groups with the most bytes, the largest first.
 pub(super) fn largest(groups: impl Iterator<Item = (GroupId, u64)>) -> String {
     let mut groups: Vec<(GroupId, u64)> = groups.collect();
-    groups.sort_by_key(|(_, bytes)| Reverse(*bytes));
+    sort_by_key(&mut groups, |(_, bytes)| Reverse(*bytes));
     let named = groups.iter().take(NAMED_MAX);
     let named = named.map(|(group, bytes)| format!("group {group} with {bytes} bytes"));
     named.collect::<Vec<_>>().join(", ")

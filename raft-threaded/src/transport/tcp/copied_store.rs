@@ -4,9 +4,9 @@
 //! connection of one replaces an open connection of the other. If only one of them runs at the address in the
 //! configuration, the peers keep its connection and refuse the other process.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use raft_core::collections::VecMap;
 use raft_core::{Member, Span, Time};
 
 /// The number of replaced connections that prove a second process, if it is reached within [`WINDOW`]. After a failure
@@ -17,16 +17,16 @@ const WINDOW: Span = Span::from_millis(10_000);
 #[derive(Debug, Default)]
 pub(crate) struct CopiedStores {
     /// For each member, how many open connections were replaced, and since when.
-    replaced: BTreeMap<Member, (u32, Time)>,
+    replaced: VecMap<Member, (u32, Time)>,
     /// The machines of the two processes that act as a member, and when that was last found.
-    proved: BTreeMap<Member, ([Option<IpAddr>; 2], Time)>,
+    proved: VecMap<Member, ([Option<IpAddr>; 2], Time)>,
 }
 
 impl CopiedStores {
     /// Records that a member has replaced an open connection. Returns whether two processes act as this member.
     pub(super) fn replaced(&mut self, member: Member, now: Time) -> bool {
         self.replaced.retain(|_, (_, since)| now < *since + WINDOW);
-        let (count, _) = self.replaced.entry(member).or_insert((0, now));
+        let (count, _) = self.replaced.get_or_insert(member, (0, now));
         *count += 1;
         *count >= REPLACED_MAX
     }

@@ -2,10 +2,10 @@
 //!
 //! Invariant: the addresses of a name are kept until a lookup finds others, so a silent name server disconnects no one.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
+use raft_core::collections::VecMap;
 use rustix::io::Errno;
 
 use crate::net::dns::{Found, renew};
@@ -14,9 +14,9 @@ use crate::net::dns::{Found, renew};
 #[derive(Debug, Default)]
 pub(super) struct Addresses {
     /// By endpoint: `host:port`.
-    hosts: BTreeMap<String, Host>,
+    hosts: VecMap<String, Host>,
     /// Results of the latest connections. Addresses without a result are absent.
-    signs: BTreeMap<SocketAddr, Outcome>,
+    signs: VecMap<SocketAddr, Outcome>,
 }
 
 /// One endpoint of a peer.
@@ -63,8 +63,7 @@ impl Addresses {
 
     fn host(&mut self, endpoint: &str) -> &mut Host {
         self.hosts
-            .entry(endpoint.to_string())
-            .or_insert_with(|| Host {
+            .get_or_insert_with(endpoint.to_string(), || Host {
                 addresses: endpoint.parse().into_iter().collect(),
                 ..Host::default()
             })

@@ -26,6 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mio::event::Event;
 use mio::{Interest, Registry, Token};
+use raft_core::collections::sort;
 use raft_core::{Body, Configuration, Envelope, Identity, Member, NodeId, Refusal, Span, Time};
 use tracing::field::display;
 use tracing::{debug, info, warn};
@@ -547,7 +548,7 @@ impl Tcp {
             let copy = copy_of(origins, |origin| self.peers.fits(member, origin));
             let mut hosts = origins.map(|(host, _)| host);
             // They take turns, and the message should stay the same.
-            hosts.sort_unstable();
+            sort(&mut hosts);
             self.copied_stores.prove(member, hosts, now);
             let error = match copy {
                 Some(_) => IncomingError::Copy(member.node),

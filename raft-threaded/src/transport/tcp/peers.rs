@@ -7,9 +7,8 @@
 //! Invariant: a member is first contacted at its address in the configuration. Alternatives are the address that it
 //! sent itself, the one where it last answered, and those with stable connections since.
 
-use std::collections::BTreeMap;
-
 use mio::Token;
+use raft_core::collections::VecMap;
 use raft_core::{ClusterId, Configuration, Identity, Member, NodeId, Span, Time};
 
 use super::copied_store::Origin;
@@ -47,7 +46,7 @@ pub(super) struct Peers {
     address: String,
     /// The situation of this node.
     situation: Situation,
-    peers: BTreeMap<Member, Peer>,
+    peers: VecMap<Member, Peer>,
 }
 
 impl Peers {
@@ -62,7 +61,7 @@ impl Peers {
                 is_stopping: false,
                 takes_opaque: false,
             },
-            peers: BTreeMap::new(),
+            peers: VecMap::new(),
         }
     }
 
@@ -193,7 +192,7 @@ impl Peers {
         let member = hello.from.member;
         let guard = (member.node, self.security.clone());
         let new = || Peer::new(&hello.address, token(), guard);
-        let peer = self.peers.entry(member).or_insert_with(new);
+        let peer = self.peers.get_or_insert_with(member, new);
         peer.cluster = hello.from.cluster;
         peer.told = Some(hello.address.clone());
         let endpoint = peer.configured.as_deref().unwrap_or(&hello.address);

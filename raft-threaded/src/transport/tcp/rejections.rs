@@ -1,8 +1,8 @@
 //! Rejected connections: how they are counted, advice for operators, and the machines that were rejected lately.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use raft_core::collections::VecMap;
 use raft_core::{Refusal, Span, Time};
 
 use super::fragments::FragmentError;
@@ -92,7 +92,7 @@ const REMEMBERED_MAX: usize = 256;
 
 /// The reason and the time of the last rejection, by machine, to tell why a member there sends nothing.
 #[derive(Debug, Default)]
-pub(crate) struct Rejected(BTreeMap<IpAddr, (String, Time)>);
+pub(crate) struct Rejected(VecMap<IpAddr, (String, Time)>);
 
 impl Rejected {
     pub(super) fn note(&mut self, machine: IpAddr, why: String, now: Time) {

@@ -1,10 +1,10 @@
 //! `raft-kv top`: shows the status of all nodes, again and again.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal, Write as _};
 use std::time::{Duration, Instant};
 
+use raft_core::collections::{VecMap, set_of};
 use serde_json::Value;
 
 use super::status::{different_versions, disk_state, size};
@@ -135,7 +135,7 @@ fn table(nodes: &[String], samples: &[Sample], before: Option<(Duration, &[Sampl
     }
     let differences = samples.iter().flatten();
     let differences = differences.filter_map(|status| status["divergence"]["text"].as_str());
-    for difference in differences.collect::<BTreeSet<_>>() {
+    for difference in set_of(differences) {
         text.push_str(difference);
         text.push('\n');
     }
@@ -150,13 +150,13 @@ fn is_learner(status: &Value) -> bool {
 /// Returns a warning if the nodes belong to several clusters, for example because `init` was run for a node that had lost
 /// its disk; empty otherwise.
 fn cluster_warning(nodes: &[String], samples: &[Sample]) -> String {
-    let mut clusters: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    let mut clusters: VecMap<&str, Vec<&str>> = VecMap::new();
     for (node, sample) in nodes.iter().zip(samples) {
         if let Ok(status) = sample
             && status["standing"] == "member"
             && let Some(cluster) = status["cluster_id"].as_str()
         {
-            clusters.entry(cluster).or_default().push(node);
+            clusters.get_or_default(cluster).push(node);
         }
     }
     if clusters.len() < 2 {

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use raft_core::collections::map_of;
 use raft_core::{Span, Time};
 use tracing::{debug, info, warn};
 
@@ -161,7 +162,7 @@ fn request(
         may_write,
         processor_time: limits.processor,
         excerpt: Excerpt {
-            keys: states.collect(),
+            keys: map_of(states),
             agreed: state.agreed(),
         },
     };

@@ -66,6 +66,7 @@ pub(super) fn enter() -> Result<(), String> {
     )
 ))]
 fn filter_system_calls() -> Result<(), Box<dyn std::error::Error>> {
+    use raft_core::collections::map_of;
     use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
 
     let allowed = [
@@ -86,7 +87,7 @@ fn filter_system_calls() -> Result<(), Box<dyn std::error::Error>> {
         libc::SYS_rt_sigreturn,
         libc::SYS_exit_group,
     ];
-    let rules = allowed.into_iter().map(|call| (call, Vec::new())).collect();
+    let rules = map_of(allowed.into_iter().map(|call| (call, Vec::new())));
     let refuse = SeccompAction::Errno(libc::EPERM.cast_unsigned());
     let processor = std::env::consts::ARCH.try_into()?;
     let filter = SeccompFilter::new(rules, refuse, SeccompAction::Allow, processor)?;

@@ -1,9 +1,9 @@
 //! `COMMAND` and `CONFIG GET`: the commands and settings of this server, for clients and tools.
 
-use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
+use raft_core::collections::VecMap;
 
 use super::unknown_sub;
 use crate::kv::parse::ReplySize;
@@ -33,7 +33,7 @@ pub(super) fn describe(arguments: &[Bytes]) -> Reply {
 
 /// Returns the reply to `COMMAND INFO` with these names.
 pub(crate) fn describe_named(names: &[Bytes]) -> Repeating {
-    static BY_NAME: LazyLock<BTreeMap<&[u8], usize>> = LazyLock::new(|| {
+    static BY_NAME: LazyLock<VecMap<&[u8], usize>> = LazyLock::new(|| {
         COMMANDS
             .iter()
             .map(|spec| spec.name.as_bytes())

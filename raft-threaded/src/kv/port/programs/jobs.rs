@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use raft_core::collections::map_of;
 use raft_core::{Span, Time};
 
 use super::client::{Claim, Origin, Queue, Stage, Task, Work};
@@ -237,7 +238,7 @@ fn base(calls: &[Call], is_whole: bool, view: &View<'_>) -> Box<dyn Base + Send>
         .into_iter()
         .map(|key| (key.clone(), view.store.key_state(key, view.clock)));
     Box::new(Excerpt {
-        keys: keys.collect(),
+        keys: map_of(keys),
         agreed: view.store.agreed(),
     })
 }

@@ -2,9 +2,7 @@
 //!
 //! Invariant: a reply leaves the node only after a transaction with the keys that it depends on, or from a fresh state.
 
-use std::collections::BTreeSet;
-
-use bytes::Bytes;
+use raft_core::collections::set_of;
 use raft_core::replica::Stale;
 use raft_core::{Rejection, Span};
 
@@ -210,7 +208,7 @@ impl Programs {
         self.under_way.remove(&group.queue);
         let watched = group.watched.0.iter();
         let changed = watched.filter(|(key, version)| view.store.version(key) != *version);
-        let changed: BTreeSet<&Bytes> = changed.map(|(key, _)| key).collect();
+        let changed = set_of(changed.map(|(key, _)| key));
         for (claim, runs) in &group.runs {
             let Some(client) = self.claimed(*claim) else {
                 continue;

@@ -9,8 +9,7 @@
 //! | 8 | the memory of the data at which the sender's memory or disk is full |
 //! | 1 | 1 if the memory is short, otherwise 0 |
 
-use std::collections::BTreeMap;
-
+use raft_core::collections::VecMap;
 use raft_core::quorum::Tally;
 use raft_core::{Member, Span, Status, Time};
 
@@ -84,7 +83,7 @@ impl Full {
 
 /// The peers without room, each with the time until which its report counts.
 #[derive(Debug, Default)]
-pub(super) struct FullPeers(BTreeMap<Member, (Full, Time)>);
+pub(super) struct FullPeers(VecMap<Member, (Full, Time)>);
 
 impl FullPeers {
     pub(super) fn is_empty(&self) -> bool {
