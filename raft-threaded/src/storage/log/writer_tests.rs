@@ -41,7 +41,7 @@ fn damage_to_a_compaction_is_detected_in_an_idle_log() {
     let mut disk = MemoryDisk::of_one_voter();
     let (wal, restored) = Wal::recover(disk.clone(), OPTIONS).unwrap();
     let (events, _inbox) = silent(64);
-    let (_, nobody) = crate::base::channel::bounded(0);
+    let (_, nobody) = channel::bounded(0);
     let mut log = LogWork::new(wal, events, nobody);
 
     let configuration = Arc::new(Configuration::default());
