@@ -8,5 +8,7 @@ mod command;
 mod history;
 mod history_command;
 mod history_format;
+#[cfg(all(feature = "cli", target_os = "linux"))]
+mod needs;
 mod pipes;
 mod program;

@@ -5,6 +5,7 @@
 
 use std::process::Command;
 
+use crate::needs::lacks_programs;
 use crate::program::{stderr, stdout};
 
 const READERS: [&str; 8] = [
@@ -37,6 +38,9 @@ fn shell(script: &str, code: i32, expected: &str) -> String {
 /// Regression: `--html -` created a file with that name.
 #[test]
 fn a_page_on_standard_output_has_no_messages() {
+    if lacks_programs(&["bash"]) {
+        return;
+    }
     let check = r#"sim check - < "$CRATE/tests/histories/stale-read.jsonl""#;
     let incident = "sim replay 1 --record all --last 0 > events; cat all/00-* | sim incident -";
     for (script, code, expected) in [
@@ -59,6 +63,9 @@ fn a_page_on_standard_output_has_no_messages() {
 
 #[test]
 fn a_scenario_from_a_pipe_is_run_and_updated() {
+    if lacks_programs(&["bash", "cmp"]) {
+        return;
+    }
     let cat = r#"cat "$CRATE/scenarios/figure-8.txt""#;
     assert_eq!(shell(&format!("{cat} | sim scenario -"), 0, ""), "-: ok\n");
     let update = format!("UPDATE_EXPECT=1 sim scenario <({cat}) | cmp - <({cat})");
@@ -70,6 +77,9 @@ fn a_scenario_from_a_pipe_is_run_and_updated() {
 
 #[test]
 fn a_dash_that_cannot_work_is_refused() {
+    if lacks_programs(&["bash"]) {
+        return;
+    }
     shell("sim man -", 2, "expected a folder");
     shell("sim replay 1 --record -", 2, "expected a folder");
     shell(
@@ -83,6 +93,9 @@ fn a_dash_that_cannot_work_is_refused() {
 
 #[test]
 fn lost_output_is_no_success() {
+    if lacks_programs(&["bash"]) {
+        return;
+    }
     shell("sim completions bash > /dev/full", 1, "cannot write");
     shell("sim view <(echo) --html - > /dev/full", 1, "cannot write");
 }
@@ -90,6 +103,9 @@ fn lost_output_is_no_success() {
 /// Regression: `check` aborted on 2 GiB of zeros.
 #[test]
 fn an_endless_input_is_refused_with_the_cause() {
+    if lacks_programs(&["bash"]) {
+        return;
+    }
     for verb in READERS {
         shell(
             &format!("ulimit -d 100000; sim {verb} /dev/zero"),

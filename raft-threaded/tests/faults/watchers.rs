@@ -2,6 +2,9 @@
 //!
 //! Each server is this test program again, with the variable `RAFT_WATCH_NODE`. `RAFT_WATCH_ROUNDS` repeats the faults.
 
+// The memory of a process is read from `/proc`.
+#![cfg(target_os = "linux")]
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;

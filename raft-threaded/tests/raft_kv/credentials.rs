@@ -8,7 +8,7 @@ use std::process::Command;
 use raft_core::NodeId;
 use raft_threaded::{Password, Server, ServerOptions, TlsOptions, init_joiner};
 
-use crate::support::{Authority, Counter, eventually};
+use crate::support::{Authority, Counter, eventually, lacks_programs};
 
 fn password_in(text: impl AsRef<[u8]>) -> Result<Password, String> {
     let file = tempfile::NamedTempFile::new().unwrap();
@@ -174,6 +174,9 @@ fn shell(folder: &Path, script: &str) -> bool {
 /// Regression: these files got errors such as "no items found", or were skipped.
 #[test]
 fn other_formats_are_named_and_the_suggested_command_converts_them() {
+    if lacks_programs(&["openssl"]) {
+        return;
+    }
     let pkcs12 = "openssl pkcs12 -export -in node.crt -inkey node.key -passout pass:abcd";
     let pkcs7 = "openssl crl2pkcs7 -nocrl -certfile node.crt";
     let locked = |kind| format!("openssl {kind} -in node.key -aes256 -passout pass:abcd");
@@ -212,6 +215,9 @@ fn other_formats_are_named_and_the_suggested_command_converts_them() {
 
 #[test]
 fn keys_that_cannot_be_used_are_refused_with_the_cause() {
+    if lacks_programs(&["openssl"]) {
+        return;
+    }
     let folder = tempfile::tempdir().unwrap();
     let (mut tls, _) = files(folder.path());
     tls.key = folder.path().join("FILE");
@@ -235,6 +241,9 @@ fn keys_that_cannot_be_used_are_refused_with_the_cause() {
 /// Regression: Python 3.13 refused the authority, because it had no key usage.
 #[test]
 fn certify_creates_certificates_for_strict_clients_and_keeps_the_key_of_the_authority() {
+    if lacks_programs(&["openssl"]) {
+        return;
+    }
     let folder = tempfile::tempdir().unwrap();
     let (folder, node) = (folder.path(), folder.path().join("node-1"));
     let script = "sh \"$CERTIFY\" 1 db1 10.0.0.1 ::1

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::support::{
-    Client, Cluster, RAFT_KV, Value, check, done, own_file_system, raft_kv, run, set,
+    Client, Cluster, Value, check, copy, done, own_file_system, raft_kv, run, set,
 };
 use raft_core::NodeId;
 use raft_threaded::{Seat, StartError};
@@ -86,23 +86,19 @@ fn a_failed_salvage_leaves_no_files() {
 /// File systems are often read-only after a device error, and so are mounted copies of volumes.
 #[test]
 fn a_read_only_folder_can_be_verified_and_salvaged() {
-    let cluster = stopped();
-    let (data, to) = (&cluster.nodes[0].data, cluster.folder.path().join("new"));
-    let mount = cluster.folder.path().join("mount");
-    fs::create_dir(&mount).unwrap();
-    let (data, mount, to) = (data.display(), mount.display(), to.display());
-    let script = format!(
-        "mount --bind {data} {mount} && mount -o remount,bind,ro {mount} && echo mounted || exit
-         {RAFT_KV} wal verify {mount} && {RAFT_KV} wal dump {mount} && {RAFT_KV} wal salvage --id 1 --to {to} {mount}"
-    );
-    let mut own_mounts = Command::new("unshare");
-    own_mounts.args(["--user", "--map-root-user", "--mount", "sh", "-c", &script]);
-    let ran = own_mounts.output().ok();
-    let Some(ran) = ran.filter(|ran| ran.stdout.starts_with(b"mounted")) else {
-        println!("skipped: this machine does not allow mounts");
+    let Some(mounted) = own_file_system("-t tmpfs") else {
         return;
     };
-    assert!(ran.status.success(), "{ran:?}");
+    let cluster = stopped();
+    copy(&cluster.nodes[0].data, &mounted.join("node"));
+    let mut remount = Command::new("mount");
+    remount.args(["-o", "remount,bind,ro"]).arg(&mounted);
+    assert!(remount.status().unwrap().success());
+    let data = mounted.join("node").display().to_string();
+    let to = cluster.folder.path().join("new").display().to_string();
+    done(&["wal", "verify", &data]);
+    done(&["wal", "dump", &data]);
+    done(&["wal", "salvage", "--id", "1", "--to", &to, &data]);
 }
 
 /// Regression: such a file system counted as full. All writes failed after the first sixty, and no recording was saved.
@@ -212,11 +208,11 @@ fn a_disk_that_lost_entries_is_reported_until_the_next_start() {
         cluster.nodes[2].data.clone(),
         cluster.folder.path().join("old"),
     );
-    crate::support::copy(&data, &old);
+    copy(&data, &old);
     for losses in ["0", "1", "0"] {
         if losses == "1" {
             fs::remove_dir_all(&data).unwrap();
-            crate::support::copy(&old, &data);
+            copy(&old, &data);
         }
         cluster.nodes[2].start();
         set(&cluster, 0, losses);

@@ -11,7 +11,9 @@ use raft_core::record::Archive;
 use raft_core::wal::Chunk;
 use raft_threaded::{BackupError, stream_backup};
 
-use crate::support::{Client, Cluster, RAFT_KV, Value, ask, check, eventually, set};
+use crate::support::{
+    Client, Cluster, RAFT_KV, Value, ask, check, done, eventually, lacks_programs, set,
+};
 
 /// Runs a script, in which `kv` is the program. Checks its exit code and a part of its messages.
 #[track_caller]
@@ -39,14 +41,22 @@ fn backed_up(values: usize) -> Cluster {
             (reply == Value::ok()).then_some(())
         });
     }
-    let script = format!("kv backup --to {} saved", cluster.nodes[0].to());
-    shell(cluster.folder.path(), &script, 0, "");
+    let saved = cluster.folder.path().join("saved");
+    done(&[
+        "backup",
+        "--to",
+        &cluster.nodes[0].to(),
+        saved.to_str().unwrap(),
+    ]);
     cluster
 }
 
 /// Regression: `backup - | gzip` succeeded, and the archive had one line of text.
 #[test]
 fn a_backup_passes_through_each_kind_of_pipe() {
+    if lacks_programs(&["bash"]) {
+        return;
+    }
     let mut cluster = backed_up(6);
     let folder = &cluster.folder.path().to_path_buf();
     let backup = format!("kv backup --to {}", cluster.nodes[0].to());
@@ -116,6 +126,9 @@ fn a_damaged_snapshot_does_not_reach_a_stream_whole() {
 
 #[test]
 fn a_backup_begins_again_only_while_its_stream_is_empty() {
+    if lacks_programs(&["bash", "cmp"]) {
+        return;
+    }
     let cluster = backed_up(0);
     let saved = fs::read(cluster.folder.path().join("saved")).unwrap();
     let part = |bytes: &[u8]| {
@@ -146,6 +159,9 @@ fn a_backup_begins_again_only_while_its_stream_is_empty() {
 #[cfg(target_os = "linux")]
 #[test]
 fn a_backup_is_verified_and_restored_in_little_memory() {
+    if lacks_programs(&["bash"]) {
+        return;
+    }
     let mut cluster = backed_up(60);
     let script = "ulimit -d 100000; kv backup --verify saved; cat saved | kv restore --data new 1=127.0.0.1:1 -";
     shell(cluster.folder.path(), script, 0, "has 61 keys");
@@ -160,6 +176,9 @@ fn a_backup_is_verified_and_restored_in_little_memory() {
 
 #[test]
 fn recordings_and_pages_go_to_standard_output_without_messages() {
+    if lacks_programs(&["bash"]) {
+        return;
+    }
     let cluster = backed_up(0);
     let folder = cluster.folder.path();
     let to = cluster.nodes[0].to();
@@ -179,6 +198,9 @@ fn recordings_and_pages_go_to_standard_output_without_messages() {
 
 #[test]
 fn settings_come_from_standard_input() {
+    if lacks_programs(&["bash"]) {
+        return;
+    }
     let folder = tempfile::tempdir().unwrap();
     for (script, expected) in [
         ("echo 'priority = 256' | kv serve --config -", "found '256'"),
@@ -193,6 +215,9 @@ fn settings_come_from_standard_input() {
 /// Regression: the status hung while the node waited for the next writer of the pipe.
 #[test]
 fn a_password_comes_from_a_named_pipe() {
+    if lacks_programs(&["bash"]) {
+        return;
+    }
     let mut cluster = Cluster::new(1);
     shell(cluster.folder.path(), "mkfifo password", 0, "");
     let pipe = cluster.folder.path().join("password");
@@ -216,6 +241,9 @@ fn a_password_comes_from_a_named_pipe() {
 
 #[test]
 fn a_dash_is_no_folder() {
+    if lacks_programs(&["bash"]) {
+        return;
+    }
     let folder = tempfile::tempdir().unwrap();
     for command in [
         "local --dir -",

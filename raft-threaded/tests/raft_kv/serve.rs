@@ -1,6 +1,5 @@
 //! `raft-kv serve`: settings, and reasons to refuse a start.
 
-use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::process::Stdio;
@@ -9,9 +8,6 @@ use crate::support::{
     Client, Cluster, Value, eventually, free_port, newest_segment, raft_kv, run, set, wait_for_log,
 };
 use rustix::process::Signal;
-
-/// Capacity of a pipe.
-const PIPE_BYTES: usize = 64 << 10;
 
 fn serve(data: &str, peer: u16, client: u16) -> Vec<String> {
     vec![
@@ -84,9 +80,15 @@ fn sighup_has_no_effect_and_is_logged() {
 }
 
 /// Standard error fails because its disk is full, or blocks because nothing reads it.
+#[cfg(target_os = "linux")]
 #[test]
 fn a_server_continues_if_its_log_cannot_be_written() {
-    let full = File::options().write(true).open("/dev/full").unwrap();
+    /// Capacity of a pipe.
+    const PIPE_BYTES: usize = 64 << 10;
+    let full = std::fs::File::options()
+        .write(true)
+        .open("/dev/full")
+        .unwrap();
     let (_reader, mut stuck) = std::io::pipe().unwrap();
     stuck.write_all(&vec![b'\n'; PIPE_BYTES]).unwrap();
     for log in [Stdio::from(full), Stdio::from(stuck)] {

@@ -5,12 +5,16 @@
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use raft_core::record::{Archive, Kind, Note};
 use raft_threaded::collect_history;
 
-use crate::support::{Cluster, RAFT_KV, eventually, newest_segment, set};
+use crate::support::{Cluster, RAFT_KV, eventually, newest_segment, set, skip_for_lack_of};
+
+const OTHER_USER: u32 = 64_001;
+const WITHOUT_PRIVILEGES: [&str; 3] = ["setpriv", "--inh-caps=-all", "--bounding-set=-all"];
 
 fn stopped() -> (Cluster, PathBuf) {
     let mut cluster = Cluster::started(1);
@@ -31,15 +35,20 @@ fn notes(data: &Path) -> Vec<Note> {
 /// since the last note counted as an outage.
 #[test]
 fn a_node_shows_that_it_runs_in_the_history_of_another_user() {
-    // Only root can give files away.
-    if !rustix::process::geteuid().is_root() {
-        return;
+    let probe = tempfile::NamedTempFile::new().unwrap();
+    if chown(probe.path(), Some(OTHER_USER), None).is_err() {
+        return skip_for_lack_of("root", "this user cannot give files away");
+    }
+    let [setpriv, flags @ ..] = WITHOUT_PRIVILEGES;
+    let dropped = Command::new(setpriv).args(flags).arg("true").output();
+    if !dropped.is_ok_and(|ran| ran.status.success()) {
+        return skip_for_lack_of(setpriv, "it is missing or cannot drop capabilities");
     }
     for mode in [0o660, 0o640, 0o600] {
         let (mut cluster, data) = stopped();
         for file in fs::read_dir(data.join("history")).unwrap() {
             let file = file.unwrap().path();
-            chown(&file, Some(64_001), None).unwrap();
+            chown(&file, Some(OTHER_USER), None).unwrap();
             fs::set_permissions(&file, Permissions::from_mode(mode)).unwrap();
         }
         let program = cluster.folder.path().join("unprivileged");

@@ -12,6 +12,7 @@ mod ledger;
 #[cfg(feature = "raft-kv")]
 mod log;
 mod mounts;
+mod needs;
 #[cfg(feature = "raft-kv")]
 mod raft_kv;
 mod scarce;
@@ -29,6 +30,7 @@ pub use self::ledger::*;
 #[cfg(feature = "raft-kv")]
 pub use self::log::log;
 pub use self::mounts::{fill_file_system, mount_small_disk, own_file_system};
+pub(crate) use self::needs::{lacks_programs, skip_for_lack_of};
 #[cfg(feature = "raft-kv")]
 pub use self::raft_kv::*;
 pub use self::scarce::{Scarce, lose_follower, scarce_cluster};

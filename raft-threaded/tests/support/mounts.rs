@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs, thread};
 
+use super::skip_for_lack_of;
+
 /// The variable with which a test finds its file system.
 const MOUNTED: &str = "RAFT_TEST_MOUNTED";
 
@@ -25,7 +27,7 @@ pub fn own_file_system(arguments: &str) -> Option<PathBuf> {
     command.arg(thread::current().name().unwrap());
     let ran = command.env(MOUNTED, folder.path()).output().ok();
     let Some(ran) = ran.filter(|ran| ran.stdout.starts_with(b"mounted")) else {
-        println!("skipped: this machine does not allow mounts");
+        skip_for_lack_of("mount", "`unshare` or `mount` is missing or not allowed");
         return None;
     };
     let output = [ran.stdout, ran.stderr].concat();

@@ -29,7 +29,7 @@ use self::history::{History, Kind};
 use self::process::{LastWords, Process, poll};
 use self::program::{Order, Settings, Status};
 use self::work::Cluster;
-use crate::support::{eventually, free_port};
+use crate::support::{eventually, free_port, skip_for_lack_of};
 use crate::torture::links::Links;
 
 /// The size of a run.
@@ -216,7 +216,7 @@ impl Stage {
                     *counts.entry(fault).or_default() += 1;
                 } else {
                     assert_eq!(scale.seconds, 0, "the long run needs strace");
-                    println!("skipped {fault:?}: strace is not installed or not allowed to attach");
+                    skip_for_lack_of("strace", "it is missing or may not attach: no disk fails");
                 }
                 let repaired = history.now();
                 self.wait_for_progress();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::disks::{Failing, Refusing};
 use super::links::{Link, Links};
-use crate::support::{Cluster, Node, eventually, order};
+use crate::support::{Cluster, Node, eventually, order, skip_for_lack_of};
 
 /// A fault of nodes, disks or links, or a change by an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +68,7 @@ impl Stage {
         let process = stage.cluster.nodes[0].process();
         stage.disks_fail = Failing::new(process, Refusing::Writes).is_some();
         if !stage.disks_fail {
-            println!("skipped faults of disks: strace is not installed or not allowed to attach");
+            skip_for_lack_of("strace", "it is missing or may not attach: no disk fails");
         }
         stage.wait_until_whole();
         stage

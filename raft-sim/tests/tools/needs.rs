@@ -1,0 +1,1 @@
+../../../raft-threaded/tests/support/needs.rs
