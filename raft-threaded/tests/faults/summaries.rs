@@ -1,14 +1,13 @@
 //! The summary of `raft-sim incident` about real nodes: it has what their clients saw, or says that it does not know.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 
 use raft_core::record::Archive;
 use raft_sim::incident::Incident;
 
 use crate::support::{
-    Client, Cluster, RAFT_KV, Value, done, eventually, fill_file_system, own_file_system, request,
-    set, shown,
+    Client, Cluster, Value, done, eventually, fill_file_system, own_file_system, request, set,
+    shown,
 };
 
 /// Collects the files of a node with a flag of `raft-kv record`, and reads them.
@@ -44,14 +43,7 @@ fn connect(cluster: &Cluster) -> Client {
 #[test]
 fn refused_clients_are_an_outage() {
     let mut cluster = Cluster::new(1);
-    let program = cluster.folder.path().join("limited");
-    fs::write(
-        &program,
-        format!("#!/bin/sh\nulimit -n 514\nexec '{RAFT_KV}' \"$@\"\n"),
-    )
-    .unwrap();
-    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
-    cluster.nodes[0].program = program;
+    cluster.nodes[0].limit("-n 514");
     cluster.start_all();
     let mut clients = Vec::new();
     eventually("a refused client", || {

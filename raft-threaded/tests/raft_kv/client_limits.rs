@@ -109,15 +109,8 @@ fn open_transactions_leave_the_memory_for_clients_to_a_pipeline() {
 #[cfg(target_os = "linux")]
 #[test]
 fn replies_that_share_a_value_do_not_make_the_process_short_of_memory() {
-    use std::os::unix::fs::PermissionsExt;
-
     let mut cluster = Cluster::new(1);
-    let program = cluster.folder.path().join("limited");
-    let real = cluster.nodes[0].program.display();
-    let script = format!("#!/bin/sh\nulimit -d 1048576\nexec '{real}' \"$@\"\n");
-    std::fs::write(&program, script).unwrap();
-    std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
-    cluster.nodes[0].program = program;
+    cluster.nodes[0].limit("-d 1048576");
     cluster.start_all();
     set(&cluster, 0, "ready");
 

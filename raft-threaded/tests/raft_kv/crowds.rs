@@ -2,7 +2,6 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use raft_core::NodeId;
@@ -10,8 +9,7 @@ use raft_threaded::resp::{Link, Reply};
 use raft_threaded::{ClientError, Network, NetworkOptions, serve_metrics_with_reads};
 
 use crate::support::{
-    Authority, Client, Cluster, Counter, RAFT_KV, Value, done, eventually, free_port, get, raft_kv,
-    run, set,
+    Authority, Client, Cluster, Counter, Value, done, eventually, free_port, get, raft_kv, run, set,
 };
 
 /// The time limit after which a test fails; no result depends on it.
@@ -31,13 +29,10 @@ fn crowd(port: u16, count: usize, bytes: &[u8]) -> Vec<TcpStream> {
 
 /// Prepares a node with two places for clients. Returns the port of its metrics.
 fn limited(cluster: &mut Cluster) -> u16 {
-    let (program, port) = (cluster.folder.path().join("limited"), free_port());
-    let script = format!("#!/bin/sh\nulimit -n 514\nexec '{RAFT_KV}' \"$@\"\n");
-    std::fs::write(&program, script).unwrap();
-    std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
+    let port = free_port();
     let node = &mut cluster.nodes[0];
     node.flags.push(format!("--metrics-addr=127.0.0.1:{port}"));
-    node.program = program;
+    node.limit("-n 514");
     port
 }
 

@@ -2,14 +2,12 @@
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
-use std::os::unix::fs::PermissionsExt;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use crate::support::{
-    Client, Cluster, Counter, Node, RAFT_KV, Value, asked, done, eventually, free_port, get,
-    metrics_as, set,
+    Client, Cluster, Counter, Node, Value, asked, done, eventually, free_port, get, metrics_as, set,
 };
 use raft_core::replica::Trouble;
 use raft_core::{Index, NodeId};
@@ -157,13 +155,10 @@ fn writes_fail_through_a_node_whose_own_disk_is_unusable() {
 #[test]
 fn a_node_that_refuses_all_new_clients_is_not_ready() {
     let (mut cluster, port) = (Cluster::new(1), free_port());
-    let (program, to) = (cluster.folder.path().join("limited"), cluster.nodes[0].to());
-    let script = format!("#!/bin/sh\nulimit -n 530\nexec '{}' \"$@\"\n", RAFT_KV);
-    std::fs::write(&program, script).unwrap();
-    std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
+    let to = cluster.nodes[0].to();
     let node = &mut cluster.nodes[0];
     node.flags.push(format!("--metrics-addr=127.0.0.1:{port}"));
-    node.program = program;
+    node.limit("-n 530");
     node.start();
     let ready = |expected: &str| {
         eventually(expected, || {

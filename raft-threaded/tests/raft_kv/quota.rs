@@ -1,8 +1,6 @@
 //! The quota for the data, against real nodes. `.ci/scripts/full` and `.ci/scripts/memory` have real limits of disks and memory.
 
-use std::os::unix::fs::PermissionsExt;
-
-use crate::support::{Client, Cluster, RAFT_KV, ask, eventually, free_port, get, set, shown};
+use crate::support::{Client, Cluster, ask, eventually, free_port, get, set, shown};
 
 fn says(client: &mut Client, command: &str) -> String {
     let words: Vec<&str> = command.split(' ').collect();
@@ -218,11 +216,7 @@ fn only_the_first_node_with_too_little_room_is_unready() {
 
 /// Gives a node a default quota of 28 MiB, with an allowance of 8 MiB.
 fn limit_memory(cluster: &mut Cluster, place: usize) {
-    let program = cluster.folder.path().join("limited");
-    let script = format!("#!/bin/sh\nulimit -d 262144\nexec '{RAFT_KV}' \"$@\"\n");
-    std::fs::write(&program, script).unwrap();
-    std::fs::set_permissions(&program, PermissionsExt::from_mode(0o755)).unwrap();
-    cluster.nodes[place].program = program;
+    cluster.nodes[place].limit("-d 262144");
 }
 
 fn with_little_memory() -> (Cluster, Client) {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use raft_core::record::{Archive, Kind, Note};
 use raft_threaded::collect_history;
 
-use crate::support::{Cluster, RAFT_KV, eventually, newest_segment, set, skip_for_lack_of};
+use crate::support::{Cluster, eventually, newest_segment, set, skip_for_lack_of};
 
 const OTHER_USER: u32 = 64_001;
 const WITHOUT_PRIVILEGES: [&str; 3] = ["setpriv", "--inh-caps=-all", "--bounding-set=-all"];
@@ -51,13 +51,7 @@ fn a_node_shows_that_it_runs_in_the_history_of_another_user() {
             chown(&file, Some(OTHER_USER), None).unwrap();
             fs::set_permissions(&file, Permissions::from_mode(mode)).unwrap();
         }
-        let program = cluster.folder.path().join("unprivileged");
-        let script = format!(
-            "#!/bin/sh\nexec setpriv --inh-caps=-all --bounding-set=-all '{RAFT_KV}' \"$@\"\n"
-        );
-        fs::write(&program, script).unwrap();
-        fs::set_permissions(&program, Permissions::from_mode(0o700)).unwrap();
-        cluster.nodes[0].program = program;
+        cluster.nodes[0].launcher = WITHOUT_PRIVILEGES.map(String::from).to_vec();
         cluster.nodes[0].start();
         eventually("a sign of life after the last note", || {
             let mut notes = notes(&data);

@@ -21,6 +21,8 @@ pub struct Node {
     pub variable: Option<(&'static str, &'static str)>,
     /// The `raft-kv` to run: the one under test by default.
     pub program: PathBuf,
+    /// A command that gets the program and its flags as further arguments, and becomes it.
+    pub launcher: Vec<String>,
     child: Option<Child>,
 }
 
@@ -34,6 +36,7 @@ impl Node {
             flags: Vec::new(),
             variable: None,
             program: RAFT_KV.into(),
+            launcher: Vec::new(),
             child: None,
         }
     }
@@ -48,6 +51,21 @@ impl Node {
         format!("127.0.0.1:{}", self.client)
     }
 
+    /// Limits the process from its next start on, with these arguments of `ulimit`.
+    pub fn limit(&mut self, arguments: &str) {
+        let script = format!(r#"ulimit {arguments}; exec "$0" "$@""#);
+        self.launcher = vec!["sh".to_string(), "-c".to_string(), script];
+    }
+
+    fn command(&self) -> Command {
+        let Some((launcher, arguments)) = self.launcher.split_first() else {
+            return Command::new(&self.program);
+        };
+        let mut command = Command::new(launcher);
+        command.args(arguments).arg(&self.program);
+        command
+    }
+
     /// Starts the process. With `--join`, a node without a data folder creates one and waits to be attached.
     pub fn start(&mut self) {
         let log = std::fs::File::options()
@@ -55,7 +73,8 @@ impl Node {
             .append(true)
             .open(self.data.with_extension("log"))
             .unwrap();
-        let child = Command::new(&self.program)
+        let child = self
+            .command()
             .args(["serve", "--join", "--log=info", "--stop-with-stdin"])
             .arg(format!("--id={}", self.id))
             .arg(format!("--data={}", self.data.display()))
