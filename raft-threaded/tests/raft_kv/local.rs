@@ -9,18 +9,12 @@ use std::io::{BufRead, BufReader, Read};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Stdio;
-use std::sync::atomic::{AtomicU16, Ordering};
 
-use crate::support::{Client, Value, done, eventually, is_free, raft_kv, run};
+use crate::support::{Client, Value, done, eventually, free_ports, raft_kv, run};
 
-/// Returns a base port whose ports were free a moment ago. They are above those of `free_port`, and below the ephemeral
-/// ones.
+/// Returns a base port for four nodes. Their ports for peers are 100 above those for clients.
 fn free_base_port() -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let own = u16::try_from(std::process::id() % 50).unwrap();
-    let fits = |base: &u16| (1..=4).all(|node| is_free(base + node) && is_free(base + 100 + node));
-    let next = || 32_000 + (own + NEXT.fetch_add(1, Ordering::Relaxed)) % 50 * 10;
-    std::iter::repeat_with(next).find(fits).unwrap()
+    free_ports(105)
 }
 
 #[test]

@@ -13,17 +13,14 @@ mod ledger;
 mod log;
 mod mounts;
 mod needs;
+mod ports;
 #[cfg(feature = "raft-kv")]
 mod raft_kv;
 mod scarce;
 
-use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
-
-use socket2::{Domain, Socket, Type};
 
 pub use self::counter::{Counter, add, leader, sum};
 pub use self::ledger::*;
@@ -31,6 +28,7 @@ pub use self::ledger::*;
 pub use self::log::log;
 pub use self::mounts::{fill_file_system, mount_small_disk, own_file_system};
 pub(crate) use self::needs::{lacks_programs, skip_for_lack_of};
+pub use self::ports::{free_port, free_ports};
 #[cfg(feature = "raft-kv")]
 pub use self::raft_kv::*;
 pub use self::scarce::{Scarce, lose_follower, scarce_cluster};
@@ -55,28 +53,6 @@ pub fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
         assert!(start.elapsed() < PATIENCE, "never came: {what}");
         thread::park_timeout(Duration::from_millis(5));
     }
-}
-
-/// Returns whether a server can listen on a port.
-///
-/// The socket of this check never listens. A process that another test starts at the same moment keeps a copy of it until
-/// its `exec`, and a copy that listens would make the port busy.
-pub fn is_free(port: u16) -> bool {
-    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-    socket.set_reuse_address(true).unwrap();
-    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    socket.bind(&address.into()).is_ok()
-}
-
-/// Returns a port that was free a moment ago. It is below the ephemeral ports, so that no outgoing connection takes it
-/// while its node is down.
-pub fn free_port() -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let own = u16::try_from(std::process::id() % 1_000).unwrap() * 20;
-    let next = || 10_000 + (own + NEXT.fetch_add(1, Ordering::Relaxed)) % 22_000;
-    std::iter::repeat_with(next)
-        .find(|port| is_free(*port))
-        .unwrap()
 }
 
 /// Copies a folder with everything in it.
