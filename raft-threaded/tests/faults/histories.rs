@@ -141,7 +141,7 @@ fn a_history_that_cannot_be_written_harms_no_node_and_is_written_later() {
 
 #[test]
 fn a_killed_leader_is_saved_without_secrets_and_what_it_displaces_is_named() {
-    let mut cluster = Cluster::started(3);
+    let mut cluster = Cluster::new(3).with_short_timeout().start();
     let leader = cluster.wait_for_leader();
     let other = (leader + 1) % 3;
     let folder = cluster.nodes[other].data.join("history");

@@ -56,7 +56,7 @@ fn resident(cluster: &Cluster) -> Vec<u64> {
 /// Entries that the dead node lacks stay on disk only, and are compacted soon.
 #[test]
 fn memory_stays_bounded_while_a_follower_is_down() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = Cluster::new(3).with_short_timeout();
     for node in &mut cluster.nodes {
         node.variable = Some(GIVE_BACK);
     }

@@ -92,7 +92,7 @@ fn wait_for_progress(count: &AtomicU64) {
 
 #[test]
 fn no_acknowledged_write_is_lost_when_the_leader_is_killed_ten_times() {
-    let mut cluster = Cluster::started(3);
+    let mut cluster = Cluster::new(3).with_short_timeout().start();
     write_while(&mut cluster, |cluster, count| {
         for _ in 0..10 {
             wait_for_progress(count);
@@ -108,7 +108,7 @@ fn no_acknowledged_write_is_lost_when_the_leader_is_killed_ten_times() {
 
 #[test]
 fn no_acknowledged_write_is_lost_when_all_nodes_are_killed_at_once() {
-    let mut cluster = Cluster::started(3);
+    let mut cluster = Cluster::new(3).with_short_timeout().start();
     write_while(&mut cluster, |cluster, count| {
         for _ in 0..3 {
             wait_for_progress(count);
@@ -123,7 +123,7 @@ fn no_acknowledged_write_is_lost_when_all_nodes_are_killed_at_once() {
 
 #[test]
 fn no_acknowledged_write_is_lost_during_membership_changes() {
-    let mut cluster = Cluster::started(1);
+    let mut cluster = Cluster::new(1).with_short_timeout().start();
     write_while(&mut cluster, |cluster, count| {
         for _ in 0..2 {
             wait_for_progress(count);
@@ -151,7 +151,7 @@ fn no_acknowledged_write_is_lost_during_membership_changes() {
 
 #[test]
 fn a_cleanly_stopped_cluster_keeps_all_data() {
-    let mut cluster = Cluster::started(3);
+    let mut cluster = Cluster::new(3).with_short_timeout().start();
     let port = cluster.nodes[0].client;
     let mut client = Client::connect(port).unwrap();
     for key in 0..100 {
@@ -176,7 +176,7 @@ fn a_cleanly_stopped_cluster_keeps_all_data() {
 
 #[test]
 fn a_follower_far_behind_catches_up() {
-    let mut cluster = Cluster::started(3);
+    let mut cluster = Cluster::new(3).with_short_timeout().start();
     let leader = cluster.wait_for_leader();
     let behind = (leader + 1) % 3;
     cluster.nodes[behind].kill();
@@ -263,7 +263,7 @@ fn count_at(node: &Node) -> i64 {
 /// Dissertation §6.3. The reply is lost with the leader, so the client has to send the command again.
 #[test]
 fn a_retried_session_write_takes_effect_once_despite_crashes() {
-    let mut cluster = Cluster::started(3);
+    let mut cluster = Cluster::new(3).with_short_timeout().start();
     let mut session = Session::begin(&cluster);
     for sequence in 1..=3 {
         let leader = cluster.wait_for_leader();
@@ -307,7 +307,7 @@ fn a_retried_session_write_takes_effect_once_despite_crashes() {
 /// Regression: each restart of a leader caused an election timeout for its clients.
 #[test]
 fn a_leader_transfers_leadership_before_it_stops() {
-    let mut cluster = Cluster::with_long_timeout(3);
+    let mut cluster = Cluster::new(3);
     cluster.start_all();
     let leader = cluster.wait_for_leader();
     let term = |node: &Node| -> u64 { node.status("term").unwrap().parse().unwrap() };

@@ -26,7 +26,7 @@ fn replayed(file: &Path) -> (String, Term) {
 
 #[test]
 fn every_node_of_a_cluster_can_be_recorded_and_replayed() {
-    let cluster = Cluster::started(3);
+    let cluster = Cluster::new(3).with_short_timeout().start();
     cluster.wait_for_leader();
     (0..50).for_each(|number| set(&cluster, number % 3, &format!("key-{number}")));
     for node in 0..3 {
@@ -45,7 +45,7 @@ fn every_node_of_a_cluster_can_be_recorded_and_replayed() {
 
 #[test]
 fn a_transfer_has_the_order_as_its_only_reason() {
-    let cluster = Cluster::started(3);
+    let cluster = Cluster::new(3).with_short_timeout().start();
     let leader = cluster.wait_for_leader();
     let next = (leader + 1) % 3;
     let (to, node) = (cluster.nodes[leader].to(), (next + 1).to_string());

@@ -42,7 +42,7 @@ fn connect(cluster: &Cluster) -> Client {
 /// Regression: all clients were refused for seconds, and the summary had no outage and no failed request.
 #[test]
 fn refused_clients_are_an_outage() {
-    let mut cluster = Cluster::new(1);
+    let mut cluster = Cluster::new(1).with_short_timeout();
     cluster.nodes[0].limit("-n 514");
     cluster.start_all();
     let mut clients = Vec::new();
@@ -64,7 +64,7 @@ fn refused_clients_are_an_outage() {
 /// Regression: only errors of the replica and of plain writes were counted, and the summary lacked `FLUSHALL`.
 #[test]
 fn errors_of_the_port_and_orders_among_commands_are_listed_without_data() {
-    let mut cluster = Cluster::new(1);
+    let mut cluster = Cluster::new(1).with_short_timeout();
     cluster.nodes[0].flags.push("--quota-mib=1".to_string());
     cluster.start_all();
     set(&cluster, 0, "a");
@@ -111,7 +111,7 @@ fn errors_of_the_port_and_orders_among_commands_are_listed_without_data() {
 #[test]
 #[cfg_attr(not(feature = "scripts"), ignore = "needs scripts")]
 fn scripts_that_the_node_refuses_are_an_outage() {
-    let mut cluster = Cluster::new(1);
+    let mut cluster = Cluster::new(1).with_short_timeout();
     cluster.nodes[0].flags.push("--quota-mib=1".to_string());
     cluster.start_all();
     let call = |script| shown(&connect(&cluster).call(&["EVAL", script, "0"]).unwrap());
@@ -133,7 +133,7 @@ fn scripts_that_the_node_refuses_are_an_outage() {
 /// Regression: the node counted as down until the copy was read, although it had run again.
 #[test]
 fn a_copy_of_a_folder_covers_no_time_after_the_stop() {
-    let mut cluster = Cluster::started(1);
+    let mut cluster = Cluster::new(1).with_short_timeout().start();
     set(&cluster, 0, "a");
     cluster.nodes[0].kill();
     std::thread::park_timeout(std::time::Duration::from_millis(50));
@@ -162,7 +162,7 @@ fn an_outage_by_a_full_disk_is_listed_or_its_period_is_named() {
     let Some(mounted) = own_file_system("-t tmpfs -o size=100m") else {
         return;
     };
-    let mut cluster = Cluster::within(&mounted, 1);
+    let mut cluster = Cluster::within(&mounted, 1).with_short_timeout();
     cluster.start_all();
     set(&cluster, 0, "a");
     let folder = format!("--data={}", cluster.nodes[0].data.display());
@@ -203,7 +203,7 @@ fn an_outage_by_a_full_disk_is_listed_or_its_period_is_named() {
 /// Regression: `raft-sim incident` refused the file, because its recordings were "from different clusters".
 #[test]
 fn the_clusters_before_and_after_solo_belong_together() {
-    let mut cluster = Cluster::started(2);
+    let mut cluster = Cluster::new(2).with_short_timeout().start();
     set(&cluster, 0, "a");
     cluster.nodes[1].kill();
     cluster.nodes[0].stop();
@@ -223,7 +223,7 @@ fn the_clusters_before_and_after_solo_belong_together() {
 
 #[test]
 fn the_pause_of_the_only_voter_is_a_period_without_evidence() {
-    let cluster = Cluster::started(1);
+    let cluster = Cluster::new(1).with_short_timeout().start();
     set(&cluster, 0, "a");
     eventually("the gap", || {
         cluster.nodes[0].pause();
@@ -236,7 +236,7 @@ fn the_pause_of_the_only_voter_is_a_period_without_evidence() {
 /// Regression: the notes of many such commands left no room for the order that followed them.
 #[test]
 fn removals_of_all_keys_hide_no_order() {
-    let cluster = Cluster::started(1);
+    let cluster = Cluster::new(1).with_short_timeout().start();
     set(&cluster, 0, "a");
     for _ in 0..40 {
         assert_eq!(connect(&cluster).call(&["FLUSHALL"]).unwrap(), Value::ok());

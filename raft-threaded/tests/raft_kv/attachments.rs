@@ -6,16 +6,8 @@ use crate::support::{
     Cluster, Gate, Held, check, done, eventually, let_lead, order, run, set, transfer,
 };
 
-/// Waits until a node knows the leader, so that it can forward commands.
-fn wait_until_led(cluster: &Cluster, node: usize) {
-    eventually("the node to know its leader", || {
-        (cluster.nodes[node].status("leader")? != "null").then_some(())
-    });
-}
-
 /// Attaches a node through `asked`, calls `interrupt` as soon as it is a learner, and only then lets it catch up.
 fn attach_meanwhile(cluster: &mut Cluster, asked: usize, interrupt: impl FnOnce(&mut Cluster)) {
-    wait_until_led(cluster, asked);
     let to = cluster.nodes[asked].to();
     let joiner = cluster.add_joiner();
     let gate = Gate::before(&cluster.nodes[joiner], Held::Peers);
@@ -67,7 +59,6 @@ fn an_attachment_reverted_by_an_operator_is_not_repeated() {
     let mut cluster = Cluster::started(3);
     let leader = cluster.wait_for_leader();
     let (asked, next) = ((leader + 1) % 3, (leader + 2) % 3);
-    wait_until_led(&cluster, asked);
     let joiner = cluster.add_joiner();
     let gate = Gate::before(&cluster.nodes[joiner], Held::Peers);
     let place = format!("4=127.0.0.1:{}", gate.port);
@@ -96,7 +87,6 @@ fn a_refused_change_names_the_change_in_progress() {
     let mut cluster = Cluster::started(3);
     let leader = cluster.wait_for_leader();
     let asked = (leader + 1) % 3;
-    wait_until_led(&cluster, asked);
     let joiner = cluster.add_joiner();
     let gate = Gate::before(&cluster.nodes[joiner], Held::Peers);
     let place = format!("4=127.0.0.1:{}", gate.port);

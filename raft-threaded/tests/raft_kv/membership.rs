@@ -276,8 +276,7 @@ fn dangerous_membership_orders_are_refused() {
 
 #[test]
 fn leadership_can_be_transferred_or_given_up() {
-    let mut cluster = Cluster::with_long_timeout(3);
-    cluster.start_all();
+    let cluster = Cluster::started(3);
     let leader = cluster.wait_for_leader();
     let target = (leader + 1) % 3;
     // Any node accepts the command, even one that is neither the leader nor the target.

@@ -254,7 +254,7 @@ fn write_through(ports: [u16; 2], stop: &AtomicBool) -> (i64, Vec<Value>) {
 /// is no longer gap either.
 #[test]
 fn a_rolling_restart_that_waits_for_ready_refuses_no_write() {
-    let mut cluster = Cluster::with_long_timeout(3);
+    let mut cluster = Cluster::new(3);
     let ports = [(); 3].map(|()| free_port());
     for (node, port) in cluster.nodes.iter_mut().zip(ports) {
         node.flags.push(format!("--metrics-addr=127.0.0.1:{port}"));

@@ -9,8 +9,7 @@ use crate::support::{
 
 /// Starts three voters, two of which were attached. Those did not know their own addresses at the first connection.
 fn grown_cluster() -> Cluster {
-    let mut cluster = Cluster::with_long_timeout(1);
-    cluster.start_all();
+    let mut cluster = Cluster::started(1);
     let (two, three) = (cluster.add_joiner(), cluster.add_joiner());
     let to = cluster.nodes[0].to();
     let (two, three) = (cluster.nodes[two].place(), cluster.nodes[three].place());

@@ -180,7 +180,7 @@ fn a_configured_quota_admits_what_it_did_in_its_first_release() {
 /// Regression: each restarted node was ready, so a rolling restart went on until no write succeeded.
 #[test]
 fn only_the_first_node_with_too_little_room_is_unready() {
-    let mut cluster = Cluster::with_long_timeout(3);
+    let mut cluster = Cluster::new(3);
     cluster.start_all();
     ask(&cluster, 0, &["SET", "a", &"x".repeat(2 << 20)], |reply| {
         (shown(&reply) == "OK").then_some(())

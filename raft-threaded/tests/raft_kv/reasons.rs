@@ -119,7 +119,7 @@ fn a_transfer_is_traced_to_the_client_that_ordered_it() {
 /// one did not know the reason.
 #[test]
 fn all_nodes_know_the_reason_after_a_planned_stop() {
-    let mut cluster = Cluster::with_long_timeout(3);
+    let mut cluster = Cluster::new(3);
     let ports: Vec<u16> = (0..3).map(|_| free_port()).collect();
     for (node, port) in cluster.nodes.iter_mut().zip(&ports) {
         node.flags.push(format!("--metrics-addr=127.0.0.1:{port}"));

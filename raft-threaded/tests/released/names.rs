@@ -127,8 +127,7 @@ struct Observed {
 impl Observed {
     fn start() -> Self {
         let _promise = Promise("the metrics of the released versions keep working".to_string());
-        // The leader stays, also on a busy machine.
-        let mut cluster = Cluster::with_long_timeout(3);
+        let mut cluster = Cluster::new(3);
         let authority = Authority::new(cluster.folder.path(), "ca");
         let ports = [(); 3].map(|()| free_port());
         for (node, port) in cluster.nodes.iter_mut().zip(ports) {

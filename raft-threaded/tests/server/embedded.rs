@@ -12,7 +12,7 @@ use raft_threaded::{
     StopError, init, init_joiner,
 };
 
-use crate::support::{Counter, LONG_ELECTION_TIMEOUT, add, eventually, free_port};
+use crate::support::{Counter, add, elect, eventually, free_port, server_options};
 
 fn seat(folder: &Path, node: u64) -> Seat {
     Seat {
@@ -31,11 +31,17 @@ fn seats(folder: &Path, nodes: u64) -> Vec<Seat> {
 fn options_of(seat: &Seat) -> ServerOptions {
     let port: u16 = seat.address.rsplit_once(':').unwrap().1.parse().unwrap();
     let listen = SocketAddr::from(([127, 0, 0, 1], port));
-    ServerOptions::new(&seat.data, listen)
+    server_options(&seat.data, listen)
 }
 
 fn start(seat: &Seat) -> Server<Counter> {
     Server::start(options_of(seat), Counter::default()).unwrap()
+}
+
+fn start_all(seats: &[Seat]) -> Vec<Server<Counter>> {
+    let servers = Vec::from_iter(seats.iter().map(start));
+    elect(&servers[0]);
+    servers
 }
 
 #[test]
@@ -43,7 +49,7 @@ fn three_servers_replicate_and_survive_a_restart() {
     let folder = tempfile::tempdir().unwrap();
     let seats = seats(folder.path(), 3);
     for round in 1..=2 {
-        let servers: Vec<Server<Counter>> = seats.iter().map(start).collect();
+        let servers = start_all(&seats);
         for (place, server) in servers.iter().enumerate() {
             let expected = (round - 1) * 3 + place as u64 + 1;
             assert_eq!(add(&server.client(), 10), (expected * 10, expected));
@@ -108,7 +114,7 @@ fn commands_of_many_threads_take_effect_once() {
 fn a_session_command_sent_again_elsewhere_takes_effect_once() {
     let folder = tempfile::tempdir().unwrap();
     let seats = seats(folder.path(), 3);
-    let servers: Vec<Server<Counter>> = seats.iter().map(start).collect();
+    let servers = start_all(&seats);
     let session = eventually("a session", || servers[0].client().register().ok());
     let serial = ClientSession::new(session).begin().unwrap();
     for server in &servers {
@@ -131,7 +137,7 @@ fn a_session_command_sent_again_elsewhere_takes_effect_once() {
 fn a_server_without_its_peers_answers_only_stale_reads() {
     let folder = tempfile::tempdir().unwrap();
     let seats = seats(folder.path(), 3);
-    let mut servers: Vec<Server<Counter>> = seats.iter().map(start).collect();
+    let mut servers = start_all(&seats);
     let client = servers[2].client();
     add(&client, 7);
     let leased = eventually("a leader", || {
@@ -246,11 +252,6 @@ fn new_addresses_are_normalized_or_refused() {
 
 #[test]
 fn a_program_can_change_members_and_transfer_leadership() {
-    let start = |seat: &Seat| {
-        let mut options = options_of(seat);
-        options.node.election_timeout = LONG_ELECTION_TIMEOUT;
-        Server::start(options, Counter::default()).unwrap()
-    };
     let folder = tempfile::tempdir().unwrap();
     let seats = seats(folder.path(), 1);
     let first = start(&seats[0]);
@@ -302,6 +303,7 @@ fn a_reset_server_stops_and_can_be_attached_again() {
     let folder = tempfile::tempdir().unwrap();
     let seats = seats(folder.path(), 2);
     let (one, two) = (start(&seats[0]), start(&seats[1]));
+    elect(&one);
     add(&one.client(), 5);
     let refused = two.client().reset(Force::No);
     assert_eq!(refused, Err(ClientError::StillAMember { node: NodeId(2) }));
@@ -331,6 +333,7 @@ fn a_server_continues_alone_and_restarts_from_a_snapshot() {
     let folder = tempfile::tempdir().unwrap();
     let seats = seats(folder.path(), 2);
     let (one, two) = (start(&seats[0]), start(&seats[1]));
+    elect(&one);
     add(&one.client(), 5);
     let (cluster, client) = (one.identity().cluster, one.client());
     let others = 1;

@@ -128,7 +128,7 @@ fn a_port_on_all_interfaces_is_advertised_with_the_host_for_peers() {
 
 #[test]
 fn a_stale_read_needs_no_leader() {
-    let mut cluster = Ledgers::start(3);
+    let mut cluster = Ledgers::with_short_timeout(3);
     let client = cluster.remote(1);
     client.propose(&append("", 1)).unwrap();
     eventually("the entry at node 1", || {
@@ -169,7 +169,7 @@ fn a_client_needs_only_the_types_of_a_state_machine() {
 /// An idle client went back and forth between two such servers without a pause, and never tried another one again.
 #[test]
 fn servers_without_a_leader_that_know_different_ports_do_not_hold_a_client() {
-    let mut cluster = Ledgers::start(3);
+    let mut cluster = Ledgers::with_short_timeout(3);
     let (client, silent) = client_with_a_silent_server(&cluster);
     client.position().unwrap();
     cluster.isolate(1);
@@ -182,7 +182,7 @@ fn servers_without_a_leader_that_know_different_ports_do_not_hold_a_client() {
 /// The client's search for a leader directed new requests to unreachable servers, so stale reads took seconds.
 #[test]
 fn stale_reads_do_not_wait_for_unreachable_servers() {
-    let mut cluster = Ledgers::start(3);
+    let mut cluster = Ledgers::with_short_timeout(3);
     let (client, silent) = client_with_a_silent_server(&cluster);
     client.position().unwrap();
     cluster.servers.retain(|node, _| *node == 1);
@@ -197,7 +197,7 @@ fn stale_reads_do_not_wait_for_unreachable_servers() {
 /// A client was also given the address of a second cluster. When its server stopped, its writes went there.
 #[test]
 fn a_client_changes_to_another_cluster_only_if_its_own_is_gone() {
-    let (mut cluster, other) = (Ledgers::start(3), Ledgers::start(1));
+    let (mut cluster, other) = (Ledgers::with_short_timeout(3), Ledgers::start(1));
     let mut options = cluster.options(1);
     options.nodes.push(other.addresses[&1].clone());
     let client = LedgerClient::new(options).unwrap();
@@ -213,7 +213,7 @@ fn a_client_changes_to_another_cluster_only_if_its_own_is_gone() {
 /// The search for a node with a leader took all further requests to another server, although none had failed.
 #[test]
 fn following_the_members_does_not_change_the_server_of_requests() {
-    let cluster = Ledgers::start(3);
+    let cluster = Ledgers::with_short_timeout(3);
     let (client, writer) = (cluster.remote(1), cluster.remote(2));
     client.position().unwrap();
     cluster.network.cut_off(NodeId(1));

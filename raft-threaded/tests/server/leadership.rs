@@ -1,9 +1,9 @@
 //! Reports of leadership: a program may act on one node at a time.
 
-use raft_core::{NodeId, RoleKind, Span, Term};
-use raft_threaded::{LeadershipEvents, Network, NetworkOptions, Server};
+use raft_core::{NodeId, RoleKind, Term};
+use raft_threaded::{LeadershipEvents, Network, Server};
 
-use crate::support::{Counter, eventually};
+use crate::support::{Counter, elect, eventually, network_options};
 
 /// Three servers, each with a receiver of its reports.
 struct Cluster {
@@ -15,9 +15,7 @@ struct Cluster {
 impl Cluster {
     fn start(has_leases: bool) -> Self {
         let network = Network::new().unwrap();
-        let mut options = NetworkOptions::default();
-        // Long enough that a busy machine causes no elections.
-        options.node.election_timeout = Span::from_millis(1_000);
+        let mut options = network_options();
         if has_leases {
             options.node.lease_promise = options.node.election_timeout;
         }
@@ -25,8 +23,7 @@ impl Cluster {
         let servers = disks.map(|disk| network.start(options, disk, Counter::default()).unwrap());
         let servers: Vec<_> = servers.collect();
         let events = servers.iter().map(Server::leadership).collect();
-        let client = servers[0].client();
-        eventually("a leader", || client.campaign().ok());
+        elect(&servers[0]);
         Self {
             network,
             servers,
@@ -90,7 +87,7 @@ fn a_leader_has_no_token_after_a_transfer() {
 fn a_new_receiver_of_a_leader_has_the_token_from_its_first_state_on() {
     let network = Network::new().unwrap();
     let disk = Network::init(&[NodeId(1)]).unwrap().remove(0);
-    let server = network.start(NetworkOptions::default(), disk, Counter::default());
+    let server = network.start(network_options(), disk, Counter::default());
     let server = server.unwrap();
     let token = eventually("a token", || server.status()?.node.leadership.token);
     let mut events = server.leadership();

@@ -10,21 +10,33 @@ use raft_threaded::{
     RemoteClient, RemoteOptions, Server,
 };
 
-use crate::support::{Ledger, LedgerClient, eventually};
+use crate::support::{Ledger, LedgerClient, elect, eventually, network_options};
 
 pub(crate) struct Ledgers {
     pub(crate) network: Network,
     pub(crate) servers: BTreeMap<u64, Server<Simple<Ledger>>>,
     pub(crate) addresses: BTreeMap<u64, String>,
-    /// The options of the servers that start from now on.
-    pub(crate) server_options: NetworkOptions,
+    server_options: NetworkOptions,
     configure: fn(&mut ClientPort),
 }
 
 impl Ledgers {
     /// Starts a cluster, and waits until all nodes know each other's ports.
     pub(crate) fn start(nodes: u64) -> Self {
-        let cluster = Self::with(nodes, |port| port.admin_password = Password::new("admin"));
+        Self::start_with(nodes, network_options())
+    }
+
+    /// The same for tests that wait until nodes miss each other. The leader may change at any time.
+    pub(crate) fn with_short_timeout(nodes: u64) -> Self {
+        let mut options = NetworkOptions::default();
+        options.node.request_timeout = raft_core::Span::from_millis(1_000);
+        Self::start_with(nodes, options)
+    }
+
+    fn start_with(nodes: u64, options: NetworkOptions) -> Self {
+        let cluster = Self::new(nodes, options, |port| {
+            port.admin_password = Password::new("admin")
+        });
         for node in 1..=nodes {
             let admin = cluster.admin(node);
             eventually("the addresses of all members", || {
@@ -39,8 +51,10 @@ impl Ledgers {
     }
 
     pub(crate) fn with(nodes: u64, configure: fn(&mut ClientPort)) -> Self {
-        let mut server_options = NetworkOptions::default();
-        server_options.node.request_timeout = raft_core::Span::from_millis(1_000);
+        Self::new(nodes, network_options(), configure)
+    }
+
+    fn new(nodes: u64, server_options: NetworkOptions, configure: fn(&mut ClientPort)) -> Self {
         let mut cluster = Self {
             network: Network::new().unwrap(),
             servers: BTreeMap::new(),
@@ -52,6 +66,7 @@ impl Ledgers {
         for (node, disk) in (1..).zip(Network::init(&ids).unwrap()) {
             cluster.run(node, disk);
         }
+        elect(&cluster.servers[&1]);
         eventually("a leader", || cluster.local(1).position().ok());
         cluster
     }

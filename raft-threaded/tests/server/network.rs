@@ -11,18 +11,21 @@ use raft_threaded::{
 };
 
 use crate::support::{
-    Counter, Scarce, add, eventually, leader, lose_follower, scarce_cluster, sum,
+    Counter, LONG_ELECTION_TIMEOUT, Scarce, add, elect, eventually, leader, lose_follower,
+    network_options, scarce_cluster, sum,
 };
 
 const THREE: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
 fn start(network: &Network, disk: &MemoryDisk) -> Server<Counter> {
-    let started = network.start(NetworkOptions::default(), disk.clone(), Counter::default());
+    let started = network.start(network_options(), disk.clone(), Counter::default());
     started.unwrap()
 }
 
 fn start_all(network: &Network, disks: &[MemoryDisk]) -> Vec<Server<Counter>> {
-    disks.iter().map(|disk| start(network, disk)).collect()
+    let servers = Vec::from_iter(disks.iter().map(|disk| start(network, disk)));
+    elect(&servers[0]);
+    servers
 }
 
 #[test]
@@ -54,6 +57,8 @@ fn a_disconnected_leader_is_replaced_and_follows_later() {
     network.cut_off(THREE[old]);
     let unknown = servers[old].client().propose(Serde(100));
     assert!(unknown.is_err(), "no other node has the entry: {unknown:?}");
+    // A command that still goes to the former leader would have an unknown outcome.
+    assert_eq!(sum(&next), (1, 1));
     assert_eq!(add(&next, 2), (3, 2));
     network.reconnect(THREE[old]);
     assert_eq!(
@@ -91,6 +96,7 @@ fn an_attachment_waits_for_the_next_leader() {
             .is_err()
     );
     network.reconnect(away);
+    elect(&servers[0]);
     attaching.wait().unwrap();
     assert_eq!(sum(&fourth.client()), (5, 1));
 }
@@ -119,7 +125,9 @@ fn a_node_attached_by_its_address_receives_all_data() {
     client.attach(vec![joiner]).unwrap();
     assert_eq!(sum(&third.client()), (5, 1));
     client.detach(&[NodeId(2)]).unwrap();
-    assert_eq!(third.status().unwrap().voters, [1, 3]);
+    eventually("the new voters", || {
+        (third.status()?.voters == [1, 3]).then_some(())
+    });
 }
 
 #[test]
@@ -152,7 +160,7 @@ fn a_node_cannot_run_twice_at_the_same_time() {
     let network = Network::new().unwrap();
     let disks = Network::init(&[NodeId(1)]).unwrap();
     let server = start(&network, &disks[0]);
-    let (options, disk) = (NetworkOptions::default(), disks[0].clone());
+    let (options, disk) = (network_options(), disks[0].clone());
     let twice = network.start(options, disk, Counter::default());
     assert!(matches!(
         twice,
@@ -203,14 +211,15 @@ fn a_follower_behind_the_compacted_log_receives_a_snapshot() {
             compact_keep_bytes: 1_000,
             compact_wait_bytes_max: 1_000,
             tail_bytes_max: 1_000,
-            ..NetworkOptions::default().node
+            ..network_options().node
         },
-        ..NetworkOptions::default()
+        ..network_options()
     };
     let disks = Network::init(&THREE).unwrap();
     let servers = disks.into_iter();
     let servers = servers.map(|disk| network.start(options, disk, Counter::default()).unwrap());
     let servers: Vec<Server<Counter>> = servers.collect();
+    elect(&servers[0]);
     add(&servers[0].client(), 0);
     let leader = leader(&servers);
     let away = (leader + 1) % 3;
@@ -229,7 +238,7 @@ fn a_follower_behind_the_compacted_log_receives_a_snapshot() {
 
 /// Returns options with small segments, so that few writes need another one.
 fn soon_full() -> NetworkOptions {
-    let mut options = NetworkOptions::default();
+    let mut options = network_options();
     options.log.segment_bytes = 64 << 10;
     options
 }
@@ -379,7 +388,7 @@ fn a_node_without_space_for_the_snapshot_is_not_attached() {
     let network = Network::new().unwrap();
     let options = NetworkOptions {
         node: Options {
-            catch_up_timeout: Span::from_millis(1_000),
+            catch_up_timeout: LONG_ELECTION_TIMEOUT,
             ..soon_full().node
         },
         ..soon_full()
@@ -442,9 +451,7 @@ fn a_state_machine_panic_stops_only_its_own_server() {
     let disks = Network::init(&THREE).unwrap().into_iter().zip(THREE);
     let servers = disks.map(|(disk, node)| {
         let machine = Fragile(Counter::default(), node);
-        network
-            .start(NetworkOptions::default(), disk, machine)
-            .unwrap()
+        network.start(network_options(), disk, machine).unwrap()
     });
     let mut servers: Vec<Server<Fragile>> = servers.collect();
     let client = servers[0].client();

@@ -13,10 +13,12 @@ use raft_core::NodeId;
 use raft_core::replica::{Applied, Serde, StateMachine};
 use raft_threaded::{
     ClientPort, Password, RemoteClient, RemoteError, RemoteOptions, Retry, Seat, Server,
-    ServerOptions, TlsOptions, init,
+    TlsOptions, init,
 };
 
-use crate::support::{Authority, Counter, add, eventually, free_port, leader, sum};
+use crate::support::{
+    Authority, Counter, add, elect, eventually, free_port, leader, server_options, sum,
+};
 
 /// Three nodes with the addresses of their client ports.
 struct Nodes {
@@ -47,13 +49,19 @@ impl Nodes {
 
     fn start(&self, place: usize, change: impl Fn(&mut ClientPort)) -> Server<Counter> {
         let seat = &self.seats[place];
-        let mut options = ServerOptions::new(&seat.data, seat.address.parse().unwrap());
+        let mut options = server_options(&seat.data, seat.address.parse().unwrap());
         options.tls.clone_from(&self.tls[place]);
         let server = Server::start(options, Counter::default()).unwrap();
         let mut port = ClientPort::new(self.clients[place]);
         change(&mut port);
         server.serve_clients(port).unwrap();
         server
+    }
+
+    fn start_all(&self, change: impl Fn(&mut ClientPort)) -> Vec<Server<Counter>> {
+        let servers = Vec::from_iter((0..3).map(|place| self.start(place, &change)));
+        elect(&servers[0]);
+        servers
     }
 
     fn options(&self) -> RemoteOptions {
@@ -78,7 +86,7 @@ fn each_command_takes_effect_once_despite_leader_restarts() {
     let authority = Authority::new(folder.path(), "authority");
     let nodes = Nodes::new(folder.path(), Some(&authority));
     let protect = |port: &mut ClientPort| port.password = Password::new("sesame");
-    let mut servers: Vec<_> = (0..3).map(|place| nodes.start(place, protect)).collect();
+    let mut servers = nodes.start_all(protect);
     let mut options = nodes.options();
     options.password = Password::new("sesame");
     options.tls_ca = Some(authority.file);
@@ -132,7 +140,7 @@ fn one_thread_can_have_thousands_of_requests_in_flight() {
         port.waiting_bytes_max = 200;
         port.request_bytes_max = 2;
     };
-    let servers: Vec<_> = (0..3).map(|place| nodes.start(place, few)).collect();
+    let servers = nodes.start_all(few);
     let client = client(nodes.options());
     let (replies, replied) = mpsc::channel();
     for _ in 0..COMMANDS {
@@ -182,7 +190,7 @@ fn a_refused_client_gets_the_reason() {
         port.clients_max = 1;
         port.request_bytes_max = 100;
     };
-    let servers: Vec<_> = (0..3).map(|place| nodes.start(place, protect)).collect();
+    let servers = nodes.start_all(protect);
     let at = |port: SocketAddr, password: &str| {
         let mut options = RemoteOptions::new([port.to_string()]);
         options.password = Password::new(password.to_string());
@@ -235,8 +243,13 @@ fn a_refused_client_gets_the_reason() {
     assert!(refused() > Some(6), "the full server was not asked");
     let mut options = at(first, "sesame");
     options.timeout = Duration::from_millis(100);
-    let full = client(options).propose(&Serde(1)).unwrap_err();
-    assert!(full.to_string().contains("the server is full"), "{full}");
+    let full = eventually("a refusal within the timeout", || {
+        let error = client(options.clone()).propose(&Serde(1)).unwrap_err();
+        error
+            .to_string()
+            .contains("the server is full")
+            .then_some(error)
+    });
     assert_eq!(full.retry(), Retry::Safe);
 }
 
@@ -264,7 +277,7 @@ impl StateMachine for Other {
 fn a_refused_request_does_not_close_the_connection() {
     let folder = tempfile::tempdir().unwrap();
     let nodes = Nodes::new(folder.path(), None);
-    let servers: Vec<_> = (0..3).map(|place| nodes.start(place, |_| ())).collect();
+    let servers = nodes.start_all(|_| ());
     add(&servers[0].client(), 1);
     let mut options = nodes.options();
     options.nodes.truncate(1);

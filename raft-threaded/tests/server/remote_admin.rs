@@ -10,7 +10,7 @@ use raft_threaded::{
 };
 
 use crate::ledgers::Ledgers;
-use crate::support::{LONG_ELECTION_TIMEOUT, append, eventually};
+use crate::support::{append, eventually};
 
 fn refusal<T: std::fmt::Debug>(result: Result<T, RemoteError>) -> String {
     match result {
@@ -53,9 +53,6 @@ fn administration_is_off_by_default_and_has_its_own_password() {
 #[test]
 fn a_cluster_is_created_and_changed_from_another_process() {
     let mut cluster = Ledgers::start(1);
-    let options = &mut cluster.server_options.node;
-    options.election_timeout = LONG_ELECTION_TIMEOUT;
-    options.request_timeout = LONG_ELECTION_TIMEOUT.times(2);
     let [_, second, third] = [11, 12, 13].map(|node| cluster.joiner(node));
     let (admin, first) = (cluster.admin(11), NodeId(11));
     eventually("the advice to create a cluster", || {

@@ -25,7 +25,7 @@ fn impatient(cluster: &Ledgers) -> LedgerClient {
 /// The node answered, so the client read its old state for as long as the partition lasted.
 #[test]
 fn stale_reads_leave_a_node_that_is_cut_off() {
-    let cluster = Ledgers::start(3);
+    let cluster = Ledgers::with_short_timeout(3);
     let client = impatient(&cluster);
     client.query(&Described(())).unwrap();
     cluster.network.cut_off(NodeId(1));

@@ -2,14 +2,14 @@
 
 use raft_core::{NodeId, Span};
 use raft_threaded::{
-    ClientError, Force, Joiner, Part, Retry, Seat, Server, ServerOptions, init, init_joiner,
-    restore_backup, solo_stopped,
+    ClientError, Force, Joiner, Part, Retry, Seat, Server, init, init_joiner, restore_backup,
+    solo_stopped,
 };
 
-use crate::support::{Counter, add, eventually, free_port, sum};
+use crate::support::{Counter, add, eventually, free_port, server_options, sum};
 
 fn start(seat: &Seat) -> Server<Counter> {
-    let mut options = ServerOptions::new(&seat.data, seat.address.parse().unwrap());
+    let mut options = server_options(&seat.data, seat.address.parse().unwrap());
     // A slow disk causes no unknown outcomes.
     options.node.request_timeout = Span::from_millis(60_000);
     Server::start(options, Counter::default()).unwrap()

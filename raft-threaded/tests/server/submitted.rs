@@ -5,9 +5,9 @@ use std::thread;
 
 use raft_core::NodeId;
 use raft_core::replica::Serde;
-use raft_threaded::{Client, ClientError, Network, NetworkOptions, Server, StopError};
+use raft_threaded::{Client, ClientError, Network, Server, StopError};
 
-use crate::support::{Counter, add, eventually, leader, sum};
+use crate::support::{Counter, add, elect, eventually, leader, network_options, sum};
 
 const THREE: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 /// A command at which the counter panics.
@@ -16,10 +16,12 @@ const UNBEARABLE: u64 = 1_000;
 fn start_all(network: &Network, nodes: &[NodeId]) -> Vec<Server<Counter>> {
     let disks = Network::init(nodes).unwrap();
     let started = disks.into_iter().map(|disk| {
-        let (options, machine) = (NetworkOptions::default(), Counter::default());
+        let (options, machine) = (network_options(), Counter::default());
         network.start(options, disk, machine).unwrap()
     });
-    started.collect()
+    let servers = Vec::from_iter(started);
+    elect(&servers[0]);
+    servers
 }
 
 #[test]

@@ -6,10 +6,10 @@
 #[expect(unreachable_pub, reason = "it is a program of its own")]
 mod http;
 
-use crate::support::{Authority, free_port};
+use crate::support::{Authority, free_port, server_options};
 use raft_core::NodeId;
 use raft_threaded::conformance::{self, Ground, Journal};
-use raft_threaded::{Seat, Server, ServerOptions, StartError, TlsOptions, init, init_joiner};
+use raft_threaded::{Seat, Server, StartError, TlsOptions, init, init_joiner};
 use tempfile::TempDir;
 
 /// Nodes that reach each other over TCP, encrypted or not.
@@ -46,7 +46,7 @@ impl Ground for Sockets {
     fn start(&mut self, node: NodeId) -> Result<Server<Journal>, StartError> {
         let place = self.seat(node);
         let seat = &self.seats[place];
-        let mut options = ServerOptions::new(&seat.data, seat.address.parse().unwrap());
+        let mut options = server_options(&seat.data, seat.address.parse().unwrap());
         options.tls = self.tls.as_ref().map(|tls| tls[place].clone());
         Server::start(options, Journal::default())
     }

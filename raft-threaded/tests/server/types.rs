@@ -9,13 +9,13 @@ use raft_core::replica::{
 };
 use raft_core::{EntryId, HaltReason, NodeId};
 use raft_threaded::{
-    ClientError, ClientPort, MemoryDisk, Network, NetworkOptions, RemoteClient, RemoteError,
-    RemoteOptions, Seat, Server, ServerOptions, StopError, init, restore_backup,
+    ClientError, ClientPort, MemoryDisk, Network, RemoteClient, RemoteError, RemoteOptions, Seat,
+    Server, StopError, init, restore_backup,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::support::{eventually, free_port};
+use crate::support::{eventually, free_port, network_options, server_options};
 
 const WAIT: Duration = Duration::from_secs(60);
 
@@ -222,13 +222,13 @@ fn alone(folder: &Path) -> Seat {
 }
 
 fn start<S: SendMachine>(seat: &Seat, machine: S) -> Server<S> {
-    let mut options = ServerOptions::new(&seat.data, seat.address.parse().unwrap());
+    let mut options = server_options(&seat.data, seat.address.parse().unwrap());
     options.log.segment_bytes = 1 << 20;
     Server::start(options, machine).unwrap()
 }
 
 pub(crate) fn join<S: SendMachine>(network: &Network, disk: &MemoryDisk, machine: S) -> Server<S> {
-    let server = network.start(NetworkOptions::default(), disk.clone(), machine);
+    let server = network.start(network_options(), disk.clone(), machine);
     server.unwrap()
 }
 

@@ -115,7 +115,7 @@ fn subscribers_can_be_awaited_and_cancelled() {
 /// The node still answers, so nothing but the age of its state tells that it lacks events.
 #[test]
 fn subscribers_leave_a_node_that_is_cut_off() {
-    let cluster = Ledgers::start(3);
+    let cluster = Ledgers::with_short_timeout(3);
     let writer = cluster.remote(2);
     let start = writer.position().unwrap();
     let [mut alone, mut remote] = both(&cluster, 1, start, &Filter::ALL);
@@ -272,7 +272,7 @@ fn a_position_beyond_the_log_of_a_lagging_node_is_no_gap() {
 
 #[test]
 fn a_subscriber_of_a_stopped_server_continues_elsewhere() {
-    let mut cluster = Ledgers::start(3);
+    let mut cluster = Ledgers::with_short_timeout(3);
     let start = cluster.remote(1).position().unwrap();
     let mut numbers: Numbers = cluster.local(1).watch(start, Filter::ALL);
     cluster.remote(1).propose(&append("", 1)).unwrap();
@@ -446,7 +446,7 @@ fn subscribers_of_followers_do_not_wait_for_a_heartbeat() {
 /// A node that did not know the ports of the others counted as the whole cluster, and its subscribers had to read again.
 #[test]
 fn a_member_with_an_unknown_port_may_have_the_events() {
-    let cluster = Ledgers::start(3);
+    let cluster = Ledgers::with_short_timeout(3);
     let writer = cluster.remote(2);
     let start = writer.position().unwrap();
     cluster.servers[&1].keep_events(0).unwrap();

@@ -8,6 +8,7 @@
 )]
 
 mod counter;
+mod elections;
 mod ledger;
 #[cfg(feature = "raft-kv")]
 mod log;
@@ -23,6 +24,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 pub use self::counter::{Counter, add, leader, sum};
+pub use self::elections::{LONG_ELECTION_TIMEOUT, elect, network_options, server_options};
 pub use self::ledger::*;
 #[cfg(feature = "raft-kv")]
 pub use self::log::log;
@@ -35,9 +37,6 @@ pub use self::scarce::{Scarce, lose_follower, scarce_cluster};
 
 /// Time limit after which a test fails. No other result depends on it.
 const PATIENCE: Duration = Duration::from_secs(60);
-
-/// The election timeout of tests that rely on which node leads. With the default, a busy machine causes elections of its own.
-pub const LONG_ELECTION_TIMEOUT: raft_core::Span = raft_core::Span::from_millis(2_000);
 
 /// Calls `ask` until it returns a value.
 pub fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {

@@ -74,7 +74,7 @@ impl Links {
             address: format!("127.0.0.1:{}", self.door(node.id, node.peer)),
         });
         raft_threaded::init(&seats.collect::<Vec<_>>()).unwrap();
-        Cluster { folder, nodes }
+        Cluster { folder, nodes }.with_short_timeout()
     }
 
     /// Starts a proxy to a node that listens on `peer`, and returns its port. Clients have the id 0.

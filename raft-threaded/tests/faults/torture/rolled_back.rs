@@ -32,7 +32,7 @@ fn roll_back(cluster: &mut Cluster) {
 /// count for a majority.
 #[test]
 fn a_rolled_back_follower_receives_missing_entries_and_counts_again() {
-    let mut cluster = Cluster::started(3);
+    let mut cluster = Cluster::new(3).with_short_timeout().start();
     roll_back(&mut cluster);
     cluster.nodes[2].start();
     check(&cluster, 2, "three");

@@ -242,7 +242,7 @@ fn a_cluster_is_upgraded_and_downgraded_node_by_node() {
     );
     let programs = programs();
     // An election would interrupt the changes of membership, and could give the other version the leadership.
-    let mut cluster = Cluster::with_long_timeout(3);
+    let mut cluster = Cluster::new(3);
     for node in &mut cluster.nodes {
         node.program.clone_from(&programs[0]);
         node.flags.push("--lease-ms=200".to_string());

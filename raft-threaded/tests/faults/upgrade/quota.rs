@@ -38,7 +38,7 @@ fn upgrade_with_values_of(value_bytes: usize) {
     if !done_with(&programs[0], &["serve", "--help"]).contains("--quota-mib") {
         return println!("this release has no quota");
     }
-    let mut cluster = Cluster::with_long_timeout(3);
+    let mut cluster = Cluster::new(3);
     let probes = [(); 3].map(|()| free_port());
     for (node, port) in cluster.nodes.iter_mut().zip(probes) {
         node.program.clone_from(&programs[0]);

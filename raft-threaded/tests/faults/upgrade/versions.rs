@@ -38,7 +38,7 @@ impl StateMachine for Opaque {
 
 #[test]
 fn released_nodes_ignore_a_version_agreement_and_continue() {
-    let mut cluster = Cluster::with_long_timeout(3);
+    let mut cluster = Cluster::new(3);
     for node in &mut cluster.nodes[1..] {
         node.program.clone_from(&programs()[0]);
         node.start();
@@ -80,7 +80,7 @@ fn features(program: &Path) -> usize {
 #[test]
 fn released_nodes_take_part_until_the_operator_enables_new_features() {
     const TIME: &str = "4102444800123";
-    let mut cluster = Cluster::with_long_timeout(3);
+    let mut cluster = Cluster::new(3);
     let released = &programs()[0];
     let known = features(Path::new(RAFT_KV));
     assert!(known > 0, "the help of `agree` has no list of features");

@@ -99,13 +99,6 @@ impl Hosts {
         Self::start_with(count, is_protected, |_| {})
     }
 
-    /// Starts hosts that keep their leaders on a busy machine.
-    fn with_long_timeout(count: u64) -> Self {
-        Self::start_with(count, false, |options| {
-            options.node.election_timeout = LONG_ELECTION_TIMEOUT;
-        })
-    }
-
     fn start_with(count: u64, is_protected: bool, adjust: impl Fn(&mut HostOptions)) -> Self {
         Self::start_in(CLUSTER, count, is_protected, adjust)
     }
@@ -128,6 +121,7 @@ impl Hosts {
             init_host(node, cluster, &data).unwrap();
             let mut options = HostOptions::new(&data, address.parse().unwrap(), peers.clone());
             options.log.segment_bytes = 1 << 20;
+            options.node.election_timeout = LONG_ELECTION_TIMEOUT;
             adjust(&mut options);
             let name = format!("raft-node-{node}");
             options.tls = authority
@@ -261,7 +255,7 @@ fn one_protected_port_keeps_the_commands_and_events_of_groups_apart() {
 
 #[test]
 fn an_administrator_acts_on_one_group() {
-    let hosts = Hosts::with_long_timeout(3);
+    let hosts = Hosts::start(3, false);
     hosts.create(1, &[1, 2]);
     hosts.create(2, &[2, 3]);
     push(&hosts.client(1), 10);

@@ -221,7 +221,7 @@ impl Drop for SetOnDrop<'_> {
 fn a_rolling_restart_fails_no_request_and_causes_no_election_by_timeout() {
     // `RAFT_ROLLING_GROUPS` sets another number.
     let groups = std::env::var("RAFT_ROLLING_GROUPS").map_or(30, |text| text.parse().unwrap());
-    let mut hosts = Hosts::with_long_timeout(3);
+    let mut hosts = Hosts::start(3, false);
     let remote = hosts.fill(groups);
     let admin = remote.admin();
     let (is_over, rounds) = (AtomicBool::new(false), AtomicU64::new(0));

@@ -9,9 +9,9 @@ use tempfile::TempDir;
 use super::eventually;
 use super::node::Node;
 
-const LONG_TIMEOUT_FLAG: &str = "--election-timeout-ms=2000";
-
 /// A cluster of real processes with its own data folders.
+///
+/// Its election timeout is long, so that a busy machine causes no elections.
 #[derive(Debug)]
 pub struct Cluster {
     pub folder: TempDir,
@@ -32,20 +32,29 @@ impl Cluster {
         Self { folder, nodes }
     }
 
-    /// Creates a cluster in which an election fits into the election timeout, even if the disk is busy.
-    pub fn with_long_timeout(nodes: u64) -> Self {
-        let mut cluster = Self::new(nodes);
-        for node in &mut cluster.nodes {
-            node.flags.push(LONG_TIMEOUT_FLAG.to_string());
+    /// Gives all nodes the default election timeout of `raft-kv`, for tests that wait for it to pass.
+    /// The leader may then change at any time.
+    pub fn with_short_timeout(mut self) -> Self {
+        for node in &mut self.nodes {
+            node.election_timeout = None;
         }
-        cluster
+        self
     }
 
-    /// Creates a cluster, starts all nodes and waits for a leader.
+    /// Creates a cluster, and [starts](Self::start) it.
     pub fn started(nodes: u64) -> Self {
-        let mut cluster = Self::new(nodes);
-        cluster.start_all();
-        cluster
+        Self::new(nodes).start()
+    }
+
+    /// Starts the nodes of a new cluster, and waits until each has applied an entry of a leader.
+    pub fn start(mut self) -> Self {
+        self.start_all();
+        for node in &self.nodes {
+            eventually("the first entry", || {
+                node.status("applied_index").filter(|index| index != "0")
+            });
+        }
+        self
     }
 
     pub fn start_all(&mut self) {
@@ -55,6 +64,12 @@ impl Cluster {
         // A majority may elect a leader before the last node listens.
         for node in &self.nodes {
             node.wait_until_it_answers();
+        }
+        if let [first, _, ..] = &self.nodes[..]
+            && first.election_timeout.is_some()
+            && self.leader().is_none()
+        {
+            first.campaign();
         }
         self.wait_for_leader();
     }
@@ -74,9 +89,8 @@ impl Cluster {
 
     fn join(&mut self, mut node: Node) -> usize {
         // All nodes of a cluster need the same election timeout.
-        let mut flags = self.nodes.iter().flat_map(|member| &member.flags);
-        if flags.any(|flag| flag == LONG_TIMEOUT_FLAG) {
-            node.flags.push(LONG_TIMEOUT_FLAG.to_string());
+        if let Some(member) = self.nodes.first() {
+            node.election_timeout = member.election_timeout;
         }
         node.start();
         node.wait_until_it_answers();

@@ -3,10 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 
+use raft_core::Span;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::client::{Client, Value};
 use super::{RAFT_KV, eventually, free_port};
+use crate::support::LONG_ELECTION_TIMEOUT;
 
 /// One node, running or not.
 #[derive(Debug)]
@@ -15,6 +17,8 @@ pub struct Node {
     pub data: PathBuf,
     pub peer: u16,
     pub client: u16,
+    /// `None` stands for the default of `raft-kv`. A flag takes precedence.
+    pub election_timeout: Option<Span>,
     /// Additional flags of `serve`.
     pub flags: Vec<String>,
     /// An environment variable for the process, and its value.
@@ -33,6 +37,7 @@ impl Node {
             data: folder.join(format!("node-{id}")),
             peer: free_port(),
             client: free_port(),
+            election_timeout: Some(LONG_ELECTION_TIMEOUT),
             flags: Vec::new(),
             variable: None,
             program: RAFT_KV.into(),
@@ -73,6 +78,9 @@ impl Node {
             .append(true)
             .open(self.data.with_extension("log"))
             .unwrap();
+        let millis = self
+            .election_timeout
+            .map(|timeout| timeout.0 / Span::from_millis(1).0);
         let child = self
             .command()
             .args(["serve", "--join", "--log=info", "--stop-with-stdin"])
@@ -80,6 +88,7 @@ impl Node {
             .arg(format!("--data={}", self.data.display()))
             .arg(format!("--peer-addr=127.0.0.1:{}", self.peer))
             .arg(format!("--client-addr=127.0.0.1:{}", self.client))
+            .args(millis.map(|millis| format!("--election-timeout-ms={millis}")))
             .args(&self.flags)
             .envs(self.variable)
             .stdin(Stdio::piped())
@@ -94,6 +103,11 @@ impl Node {
         eventually(&format!("an answer of node {}", self.id), || {
             self.status("id")
         });
+    }
+
+    /// Asks the node to campaign. If that fails, an election follows after the timeout.
+    pub fn campaign(&self) {
+        let _ = Client::connect(self.client).and_then(|mut client| client.call(&["RAFT.CAMPAIGN"]));
     }
 
     /// Returns its log so far.
