@@ -3,7 +3,7 @@
 use std::thread;
 
 use crate::support::{
-    Cluster, Gate, Held, check, done, eventually, let_lead, order, run, set, transfer,
+    Cluster, Gate, Held, check, done, eventually, let_lead, order, set, times_out, transfer,
 };
 
 /// Attaches a node through `asked`, calls `interrupt` as soon as it is a learner, and only then lets it catch up.
@@ -100,15 +100,10 @@ fn a_refused_change_names_the_change_in_progress() {
         let at = cluster.nodes[asked].id;
         let voters = format!("from 1, 2, 3 to 1, 2, 3, 4, as ordered at node {at}");
         for (node, expected) in [(asked, &ordered), (leader, &voters)] {
-            let ran = run(&["detach", "--to", &to(node), "--timeout=1", "3"]);
-            assert!(
-                // `raft-kv` recognises these words, and waits until its timeout.
-                ran.err
-                    .contains("BUSY another membership change is in progress: ")
-                    && ran.err.contains(expected),
-                "{}",
-                ran.err
-            );
+            // `raft-kv` recognises these words, and waits until its timeout.
+            let busy = "BUSY another membership change is in progress: ";
+            let ran = times_out(&["detach", "--to", &to(node), "3"], busy);
+            assert!(ran.err.contains(expected), "{}", ran.err);
         }
         let said = cluster.nodes[leader].status("membership_change").unwrap();
         assert!(said.contains(&voters), "{said}");

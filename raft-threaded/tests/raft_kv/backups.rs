@@ -5,6 +5,7 @@ use std::path::Path;
 
 use crate::support::{
     Cluster, Counter, add, ask, check, done, eventually, free_port, refused, run, set, shown, sum,
+    times_out,
 };
 use raft_core::NodeId;
 use raft_threaded::{BackupError, Seat, Server, ServerOptions, init, restore_backup};
@@ -55,9 +56,9 @@ fn a_new_cluster_from_a_backup_has_every_earlier_write() {
 fn check_only_stale(cluster: &Cluster, node: usize) {
     let (to, path) = (cluster.nodes[node].to(), cluster.folder.path().join("b"));
     let file = path.to_str().unwrap();
-    let ran = run(&["backup", "--timeout=1", "--to", &to, file]);
+    let ran = times_out(&["backup", "--to", &to, file], "--stale");
     assert_eq!(ran.code, Some(1), "{}{}", ran.out, ran.err);
-    assert!(ran.err.contains("--stale") && !path.exists(), "{}", ran.err);
+    assert!(!path.exists(), "{}", ran.err);
 
     let said = done(&["backup", "--stale", "--to", &to, file]);
     assert!(said.contains("may be missing"), "{said}");

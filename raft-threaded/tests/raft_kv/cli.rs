@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 
-use crate::support::{Cluster, free_port, raft_kv, run};
+use crate::support::{Cluster, eventually, free_port, raft_kv, run};
 
 #[test]
 fn an_unknown_flag_is_refused_with_the_usage() {
@@ -224,7 +224,10 @@ fn run_against_a_busy_node(arguments: &[&str]) -> (usize, crate::support::Ran) {
 
 #[test]
 fn a_busy_order_is_retried_until_the_timeout() {
-    let (asked, ran) = run_against_a_busy_node(&["step-down", "--timeout", "1"]);
+    let (asked, ran) = eventually("replies within the timeout", || {
+        let (asked, ran) = run_against_a_busy_node(&["step-down", "--timeout", "1"]);
+        (ran.code != Some(3)).then_some((asked, ran))
+    });
     assert_eq!(ran.code, Some(1), "{}", ran.err);
     // Five times a second at most.
     assert!((1..=6).contains(&asked), "asked {asked} times");

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use crate::support::{
-    Cluster, Value, ask, check, done, eventually, free_port, get, run, set, wait_for_log,
+    Cluster, Value, ask, check, done, eventually, free_port, get, set, times_out, wait_for_log,
 };
 use raft_core::record::Recording;
 use raft_core::replica::{Image, ImageError, Sink, Source};
@@ -106,17 +106,10 @@ fn a_flipped_bit_is_reported_until_its_node_is_replaced() {
         ask(&cluster, 1, words, |reply| is_refusal(reply).then_some(()));
     }
     let backup = cluster.folder.path().join("backup");
-    let ran = run(&[
-        "backup",
-        "--timeout=1",
-        "--to",
-        &cluster.nodes[1].to(),
-        backup.to_str().unwrap(),
-    ]);
-    assert!(
-        ran.err.contains("differs from that of the majority"),
-        "{}",
-        ran.err
+    let to = cluster.nodes[1].to();
+    times_out(
+        &["backup", "--to", &to, backup.to_str().unwrap()],
+        "differs from that of the majority",
     );
     assert!(!backup.exists());
 

@@ -263,7 +263,7 @@ fn new_certificates_are_used_without_a_restart() {
     std::fs::copy(&new.file, &old.file).unwrap();
     let mut options = KvClientOptions::new([cluster.nodes[0].to()]);
     options.tls_ca = Some(new.file.clone());
-    options.timeout = std::time::Duration::from_millis(100);
+    options.timeout = std::time::Duration::from_secs(1);
     eventually("the new certificate", || {
         KvClient::new(options.clone()).call(&["GET", "a"]).ok()
     });

@@ -37,6 +37,9 @@ pub use self::scarce::{Scarce, lose_follower, scarce_cluster};
 
 /// Time limit after which a test fails. No other result depends on it.
 const PATIENCE: Duration = Duration::from_secs(60);
+/// The bounds of the pause between two questions of [`eventually`].
+const PAUSE_MIN: Duration = Duration::from_millis(5);
+const PAUSE_MAX: Duration = Duration::from_millis(40);
 
 /// Calls `ask` until it returns a value.
 pub fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
@@ -50,7 +53,8 @@ pub fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
             return answer;
         }
         assert!(start.elapsed() < PATIENCE, "never came: {what}");
-        thread::park_timeout(Duration::from_millis(5));
+        // Each question takes CPU time from the servers, so a long wait asks less often.
+        thread::park_timeout((start.elapsed() / 8).clamp(PAUSE_MIN, PAUSE_MAX));
     }
 }
 

@@ -56,6 +56,7 @@ impl Authority {
     pub fn client(&self, nodes: &[Node]) -> KvClient {
         let mut options = KvClientOptions::new(nodes.iter().map(Node::to));
         options.tls_ca = Some(self.file.clone());
+        options.timeout = super::PATIENCE;
         KvClient::new(options)
     }
 }

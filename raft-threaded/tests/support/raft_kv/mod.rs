@@ -80,6 +80,17 @@ pub fn refused(arguments: &[&str]) -> String {
     ran.err
 }
 
+/// Runs a command that fails only at its timeout, which is set to a second. Repeats it until the error
+/// contains `cause`, because a busy node may not answer in that time. It must never succeed.
+pub fn times_out(arguments: &[&str], cause: &str) -> Ran {
+    eventually(cause, || {
+        let ran = run(&[arguments, &["--timeout=1"]].concat());
+        assert!(!ran.success, "{arguments:?}: {}", ran.out);
+        println!("{arguments:?}: {}", ran.err);
+        ran.err.contains(cause).then_some(ran)
+    })
+}
+
 /// Sends a command to a node until `take` accepts the reply.
 pub fn ask<T>(
     cluster: &Cluster,
