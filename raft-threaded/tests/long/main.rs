@@ -1,4 +1,5 @@
-//! Hosts, and servers whose state machines fail or are slow, in the process of a program that embeds them.
+//! Hosts, and servers whose state machines fail, are slow or change their types, in the process of
+//! a program that embeds them.
 //!
 //! These tests run with `cargo test --test long`, and not with a plain `cargo test`.
 
@@ -6,7 +7,10 @@
 
 mod failures;
 mod hosts;
+#[path = "../server/mixed.rs"]
+mod mixed;
 mod options;
 mod slow_machine;
 #[path = "../support/mod.rs"]
 mod support;
+mod upgrades;

@@ -11,6 +11,7 @@ mod host_remote;
 mod leadership;
 mod ledgers;
 mod mistakes;
+mod mixed;
 mod network;
 mod remote;
 mod remote_admin;

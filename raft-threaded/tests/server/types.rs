@@ -9,13 +9,14 @@ use raft_core::replica::{
 };
 use raft_core::{EntryId, HaltReason, NodeId};
 use raft_threaded::{
-    ClientError, ClientPort, MemoryDisk, Network, RemoteClient, RemoteError, RemoteOptions, Seat,
-    Server, StopError, init, restore_backup,
+    ClientError, ClientPort, Network, RemoteClient, RemoteError, RemoteOptions, Seat, Server,
+    StopError, init, restore_backup,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::support::{eventually, free_port, network_options, server_options};
+use crate::mixed::join;
+use crate::support::{SendMachine, eventually, free_port, server_options};
 
 const WAIT: Duration = Duration::from_secs(60);
 
@@ -199,12 +200,6 @@ impl SimpleMachine for After {
     }
 }
 
-pub(crate) trait SendMachine:
-    StateMachine<Command: Send, Query: Send, Reply: Send> + Send + 'static
-{
-}
-impl<S: StateMachine<Command: Send, Query: Send, Reply: Send> + Send + 'static> SendMachine for S {}
-
 fn seat(data: &Path) -> Seat {
     let (node, data) = (NodeId(1), data.to_path_buf());
     let address = format!("127.0.0.1:{}", free_port());
@@ -225,11 +220,6 @@ fn start<S: SendMachine>(seat: &Seat, machine: S) -> Server<S> {
     let mut options = server_options(&seat.data, seat.address.parse().unwrap());
     options.log.segment_bytes = 1 << 20;
     Server::start(options, machine).unwrap()
-}
-
-pub(crate) fn join<S: SendMachine>(network: &Network, disk: &MemoryDisk, machine: S) -> Server<S> {
-    let server = network.start(network_options(), disk.clone(), machine);
-    server.unwrap()
 }
 
 fn run<S: SendMachine<Command: Clone>>(server: &Server<S>, command: S::Command) -> S::Reply {

@@ -7,10 +7,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use raft_core::Span;
-use raft_core::replica::StateMachine;
 use raft_threaded::{NetworkOptions, Server, ServerOptions};
 
-use super::eventually;
+use super::{SendMachine, eventually};
 
 /// Longer than the pauses of a busy machine, and within the defaults of the other timeouts.
 pub const LONG_ELECTION_TIMEOUT: Span = Span::from_millis(2_000);
@@ -28,9 +27,6 @@ pub fn server_options(data: &Path, listen: SocketAddr) -> ServerOptions {
 }
 
 /// Makes a server the leader, without waiting for an election timeout.
-pub fn elect<S>(server: &Server<S>)
-where
-    S: StateMachine<Command: Send, Query: Send, Reply: Send> + Send + 'static,
-{
+pub fn elect<S: SendMachine>(server: &Server<S>) {
     eventually("the leadership", || server.client().campaign().ok());
 }

@@ -23,6 +23,8 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use raft_core::replica::StateMachine;
+
 pub use self::counter::{Counter, add, leader, sum};
 pub use self::elections::{LONG_ELECTION_TIMEOUT, elect, network_options, server_options};
 pub use self::ledger::*;
@@ -40,6 +42,13 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// The bounds of the pause between two questions of [`eventually`].
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(40);
+
+/// A state machine that a server can run.
+pub trait SendMachine:
+    StateMachine<Command: Send, Query: Send, Reply: Send> + Send + 'static
+{
+}
+impl<S: StateMachine<Command: Send, Query: Send, Reply: Send> + Send + 'static> SendMachine for S {}
 
 /// Calls `ask` until it returns a value.
 pub fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
