@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::thread;
 
-use raft_core::replica::{Applied, RequestError, Serde, StateMachine};
+use raft_core::replica::{RequestError, Serde};
 use raft_core::{ChangeRefusal, HaltReason, NodeId, Options, Rejection, Span};
 use raft_threaded::{
     ClientError, Force, Joiner, JoinerError, MemoryDisk, Network, NetworkOptions, Part, Server,
@@ -417,43 +417,16 @@ fn a_node_without_space_for_the_snapshot_is_not_attached() {
     assert_eq!(sum(&second.client()), (1, 1));
 }
 
-/// A state machine that panics at the first command, but only on node 2.
-struct Fragile(Counter, NodeId);
-
-impl StateMachine for Fragile {
-    type Command = Serde<u64>;
-    type Query = ();
-    type Reply = (u64, u64);
-
-    fn apply(&mut self, entry: Applied<Serde<u64>>) -> (u64, u64) {
-        assert_ne!(self.1, NodeId(2), "panic of the state machine");
-        self.0.apply(entry)
-    }
-
-    fn query(&self, (): &()) -> (u64, u64) {
-        self.0.query(&())
-    }
-
-    type Image = Serde<(u64, u64)>;
-
-    fn image(&self) -> Self::Image {
-        self.0.image()
-    }
-
-    fn restore(&mut self, image: Self::Image) {
-        self.0.restore(image);
-    }
-}
-
 #[test]
 fn a_state_machine_panic_stops_only_its_own_server() {
     let network = Network::new().unwrap();
     let disks = Network::init(&THREE).unwrap().into_iter().zip(THREE);
     let servers = disks.map(|(disk, node)| {
-        let machine = Fragile(Counter::default(), node);
+        let mut machine = Counter::default();
+        machine.is_fragile = node == NodeId(2);
         network.start(network_options(), disk, machine).unwrap()
     });
-    let mut servers: Vec<Server<Fragile>> = servers.collect();
+    let mut servers: Vec<Server<Counter>> = servers.collect();
     let client = servers[0].client();
     let taken = |error: &ClientError| {
         matches!(

@@ -11,6 +11,8 @@ use super::eventually;
 pub struct Counter {
     sum: u64,
     times: u64,
+    /// Whether it panics at any command, and not only at those from 1,000 on.
+    pub is_fragile: bool,
 }
 
 impl StateMachine for Counter {
@@ -19,7 +21,10 @@ impl StateMachine for Counter {
     type Reply = (u64, u64);
 
     fn apply(&mut self, entry: Applied<Serde<u64>>) -> (u64, u64) {
-        assert!(entry.command.0 < 1_000, "panic of the state machine");
+        assert!(
+            entry.command.0 < 1_000 && !self.is_fragile,
+            "panic of the state machine"
+        );
         self.sum += entry.command.0;
         self.times += 1;
         (self.sum, self.times)

@@ -26,7 +26,7 @@ use raft_threaded::{
 use tempfile::TempDir;
 
 use crate::support::{
-    Authority, LONG_ELECTION_TIMEOUT, Numbers, eventually, free_port, next_number,
+    Authority, Counter, LONG_ELECTION_TIMEOUT, Numbers, eventually, free_port, next_number,
 };
 
 /// The number at which the replicas on host 1 panic.
@@ -331,7 +331,7 @@ fn a_client_with_the_wrong_kind_of_port_or_an_unknown_group_is_told_so() {
     let (network, node) = (Network::new().unwrap(), NodeId(1));
     let disk = Network::init(&[node]).unwrap().remove(0);
     let server = network
-        .start(NetworkOptions::default(), disk, List::at(node))
+        .start(NetworkOptions::default(), disk, Counter::default())
         .unwrap();
     let address = server.serve_clients(ClientPort::new(any_port())).unwrap();
     let mut options = hosts.options(0);
