@@ -166,7 +166,7 @@ fn a_salvage_without_readable_entries_fails() {
 /// all folders reported that nothing was missing, although node 1 had halted because of this write.
 #[test]
 fn a_salvage_names_the_only_folder_with_acknowledged_writes() {
-    let mut cluster = Cluster::started(3);
+    let mut cluster = Cluster::new(3).with_short_timeout().start();
     let_lead(&cluster, 0, 0);
     cluster.nodes[1].stop();
     let image = cluster.folder.path().join("image");

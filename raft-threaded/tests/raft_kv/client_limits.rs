@@ -13,9 +13,7 @@ fn started(flags: &[&str]) -> Cluster {
 }
 
 fn connect(cluster: &Cluster) -> Client {
-    let client = Client::connect(cluster.nodes[0].client).unwrap();
-    client.wait_longer().unwrap();
-    client
+    Client::connect(cluster.nodes[0].client).unwrap()
 }
 
 /// Regression: a client with a long name could not connect after an upgrade.

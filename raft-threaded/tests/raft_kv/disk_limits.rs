@@ -46,7 +46,6 @@ fn a_node_without_inodes_says_so_until_it_has_some() {
     let to = cluster.nodes[0].to();
     let others = take_inodes(&mounted);
     let mut client = Client::connect(cluster.nodes[0].client).unwrap();
-    client.wait_longer().unwrap();
     let value = "v".repeat(1_000_000);
     let refusal = eventually("a refusal", || {
         take_inodes(&mounted);

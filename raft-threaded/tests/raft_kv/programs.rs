@@ -108,27 +108,22 @@ fn a_script_sees_its_writes_with_and_without_declared_keys() {
 /// They were refused above 100 ms.
 #[test]
 fn long_scripts_work_like_short_ones() {
-    const LONG: &str = "for i = 1, tonumber(ARGV[2]) do end return redis.call(ARGV[1], KEYS[1])";
-    // Too long for a short program on a fast machine, and within the limit of a long one on a busy machine.
-    let rounds = if cfg!(debug_assertions) {
-        "4e6"
-    } else {
-        "12e6"
-    };
+    // It takes 30 ms of CPU time on any machine, and a short script may take 20.
+    const LONG: &str = "local t = os.clock() while os.clock() < t + 0.03 do end return redis.call(ARGV[1], KEYS[1])";
     let cluster = Cluster::started(1);
     let mut client = Client::connect(cluster.nodes[0].client).unwrap();
     let script = format!(
         r#"
-        EVAL "{LONG}" 1 n incr {rounds} -> (integer) 1
-        EVAL_RO "{LONG}" 1 n get {rounds} -> "1"
+        EVAL "{LONG}" 1 n incr -> (integer) 1
+        EVAL_RO "{LONG}" 1 n get -> "1"
         RAFT.READS STALE -> OK
-        EVAL_RO "{LONG}" 1 n get {rounds} -> "1"
+        EVAL_RO "{LONG}" 1 n get -> "1"
         READWRITE -> OK
-        EVAL "{LONG}" 1 n lpush {rounds} -> (error) ERR Unknown Redis command called from script script: 4d44487dd9739b8973c25765127fe538ac3f1788, on @user_script:1.
+        EVAL "{LONG}" 1 n lpush -> (error) ERR Unknown Redis command called from script script: 64cf608c61ba666d53c4f188d2e652efab3eb95c, on @user_script:1.
         WATCH n -> OK
         MULTI -> OK
         INCR n -> QUEUED
-        EVAL "{LONG}" 1 n incr {rounds} -> QUEUED
+        EVAL "{LONG}" 1 n incr -> QUEUED
         GET n -> QUEUED
         EXEC -> [(integer) 2 (integer) 3 "3"]
         GET n -> "3"

@@ -144,7 +144,6 @@ fn a_command_may_have_half_a_million_arguments() {
     check(&mut client, "MSET 1 a 400000 b -> OK");
     let keys = (0..500_000).map(|key| key.to_string());
     let words: Vec<String> = std::iter::once("DEL".to_string()).chain(keys).collect();
-    client.wait_longer().unwrap();
     assert_eq!(client.call(&words).unwrap(), Value::Integer(2));
     check(&mut client, "PING -> PONG");
 }

@@ -57,7 +57,7 @@ pub struct Client {
 impl Client {
     pub fn connect(port: u16) -> io::Result<Self> {
         let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
-        stream.set_read_timeout(Some(Duration::from_secs(10)))?;
+        stream.set_read_timeout(Some(PATIENCE))?;
         stream.set_nodelay(true)?;
         Ok(Self {
             stream: BufReader::new(stream),
@@ -83,11 +83,6 @@ impl Client {
     /// Lets the system keep only little of what the server has sent. Its own choice grows to 32 MiB and more.
     pub fn buffer_little(&self) -> io::Result<()> {
         socket2::SockRef::from(self.stream.get_ref()).set_recv_buffer_size(64 << 10)
-    }
-
-    /// Waits longer for each reply. A large command takes many seconds in a debug build on a busy machine.
-    pub fn wait_longer(&self) -> io::Result<()> {
-        self.wait_up_to(PATIENCE)
     }
 
     /// Sets the time to wait for each reply.
