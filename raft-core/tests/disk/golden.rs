@@ -449,11 +449,12 @@ fn a_seeded_cluster_run_gives_the_same_result_everywhere() {
         }
         course.finalize()
     };
-    assert_eq!(run(7), run(7));
-    assert_ne!(run(7), run(8));
+    let course = run(7);
+    assert_eq!(course, run(7));
+    assert_ne!(course, run(8));
     let promise =
         "the same inputs give the same outputs; if the change is intended, update the checksum";
-    expect("course", promise, COURSE, &format!("{:08x}", run(7)));
+    expect("course", promise, COURSE, &format!("{course:08x}"));
 }
 
 #[derive(Debug, Default)]

@@ -77,6 +77,7 @@ fn start(tls: &TlsOptions) -> Result<(), String> {
     let data = tempfile::tempdir().unwrap();
     init_joiner(NodeId(1), data.path()).unwrap();
     let mut options = ServerOptions::new(data.path(), (Ipv4Addr::LOCALHOST, 0).into());
+    options.log.segment_bytes = 64 << 10;
     options.tls = Some(tls.clone());
     let server = Server::start(options, Counter::default()).map_err(|error| error.to_string())?;
     let certificate = eventually("the status", || server.status()?.certificates);

@@ -27,7 +27,12 @@ fn files(folder: &Path) -> Vec<PathBuf> {
 
 fn files_with(folder: &Path, text: &str) -> Vec<PathBuf> {
     let mut files = files(folder);
-    files.retain(|file| String::from_utf8_lossy(&fs::read(file).unwrap()).contains(text));
+    files.retain(|file| {
+        let bytes = fs::read(file).unwrap();
+        // Most of a segment is zeros, and a debug build searches slowly.
+        let blocks = Vec::from_iter(bytes.chunks(4_096).filter(|block| **block != [0; 4_096]));
+        String::from_utf8_lossy(&blocks.concat()).contains(text)
+    });
     files
 }
 

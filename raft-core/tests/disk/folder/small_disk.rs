@@ -20,12 +20,12 @@ use raft_sim::MemoryDisk;
 const KIB: u64 = 1 << 10;
 const SEGMENT: u64 = 32 * KIB;
 
-/// A map from keys to values.
+/// A map from keys to values. They are strings, which serde copies whole, and not byte by byte.
 #[derive(Default)]
-struct Values(BTreeMap<u64, Vec<u8>>);
+struct Values(BTreeMap<u64, String>);
 
 impl StateMachine for Values {
-    type Command = Serde<(u64, Vec<u8>)>;
+    type Command = Serde<(u64, String)>;
     type Query = ();
     type Reply = ();
 
@@ -36,7 +36,7 @@ impl StateMachine for Values {
 
     fn query(&self, (): &()) {}
 
-    type Image = Serde<BTreeMap<u64, Vec<u8>>>;
+    type Image = Serde<BTreeMap<u64, String>>;
 
     fn image(&self) -> Self::Image {
         Serde(self.0.clone())
@@ -165,7 +165,7 @@ impl Server {
 
     fn set(&mut self, number: u64, keys: u64) {
         self.now = self.now + Span::from_millis(1_200);
-        let value = vec![0xee; usize::try_from(KIB).unwrap()];
+        let value = "e".repeat(usize::try_from(KIB).unwrap());
         let command = Serde((number % keys, value));
         self.replica.propose(self.now, RequestId(number), &command);
         self.settle();
