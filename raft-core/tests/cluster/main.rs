@@ -14,4 +14,6 @@ mod remote;
 mod sessions;
 #[cfg(feature = "described")]
 mod simple;
+#[path = "../sizes/mod.rs"]
+mod sizes;
 mod versions;

@@ -3,4 +3,6 @@
 mod folder;
 mod golden;
 mod shared;
+#[path = "../sizes/mod.rs"]
+mod sizes;
 mod wal;

@@ -8,6 +8,8 @@
 #[path = "../../src/base/inbox.rs"]
 #[expect(dead_code, reason = "the server uses all of it")]
 mod inbox;
+#[path = "../sizes/mod.rs"]
+mod sizes;
 mod sync;
 
 use inbox::{Wakeup, inbox, silent};
@@ -16,14 +18,14 @@ use shuttle::{Config, Runner};
 use sync::{Arc, AtomicUsize, Ordering, Registry, Token};
 
 const SEED: u64 = 0;
-const ORDERS: usize = 5_000;
 /// Preemptions per schedule, in addition to the switches where a thread waits.
 const SWITCHES: usize = 3;
 
 fn in_many_orders(test: impl Fn() + Send + Sync + Copy + 'static) {
-    let random = RandomScheduler::new_from_seed(SEED, ORDERS);
+    let orders = sizes::sized(500, 5_000);
+    let random = RandomScheduler::new_from_seed(SEED, orders);
     Runner::new(random, Config::default()).run(test);
-    let few_switches = PctScheduler::new_from_seed(SEED, SWITCHES, ORDERS);
+    let few_switches = PctScheduler::new_from_seed(SEED, SWITCHES, orders);
     Runner::new(few_switches, Config::default()).run(test);
 }
 

@@ -10,6 +10,8 @@ use crate::support::{
 use raft_core::NodeId;
 use raft_threaded::{Seat, StartError};
 
+use crate::sizes::sized;
+
 /// Returns a cluster with one stopped node, which has one key.
 fn stopped() -> Cluster {
     let mut cluster = Cluster::started(1);
@@ -33,7 +35,8 @@ fn check_salvaged(cluster: &mut Cluster, to: &Path) {
 /// after all data was copied, and the leftovers made the next attempt fail too.
 #[test]
 fn a_log_can_be_salvaged_into_any_empty_folder() {
-    for (name, to) in [("new", "new/"), ("here", "."), ("disk", "../disk")] {
+    let targets = [("disk", "../disk"), ("new", "new/"), ("here", ".")];
+    for (name, to) in targets.into_iter().take(sized(1, 3)) {
         let mut cluster = stopped();
         let folder = cluster.folder.path().join(name);
         let from = cluster.nodes[0].data.clone();

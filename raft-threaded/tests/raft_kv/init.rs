@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use crate::sizes::sized;
 use crate::support::{Client, Cluster, Node, Ran, Value, done, refused, run, wait_for_log};
 
 /// A temporary folder for the cluster.
@@ -173,7 +174,7 @@ fn repeated_init_requests_create_one_cluster() {
 #[test]
 fn an_interrupted_init_is_finished_by_the_same_command() {
     let folder = tempfile::tempdir().unwrap();
-    for id in 1..=8 {
+    for id in 1..=sized(2, 8) {
         let mut node = waiting(folder.path(), id);
         let mut client = Client::connect(node.client).unwrap();
         let (id, address) = (id.to_string(), format!("127.0.0.1:{}", node.peer));

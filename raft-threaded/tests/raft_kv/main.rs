@@ -39,6 +39,8 @@ mod reads;
 mod reasons;
 mod secrets;
 mod serve;
+#[path = "../sizes/mod.rs"]
+mod sizes;
 mod snapshots;
 mod solo;
 mod stopped;

@@ -16,6 +16,8 @@ use raft_threaded::{
     serve_metrics_with_reads,
 };
 
+use crate::sizes::sized;
+
 /// Creates a cluster and starts its first node. Returns the port of its metrics.
 fn answering(nodes: u64) -> (Cluster, u16) {
     let (mut cluster, port) = (Cluster::new(nodes), free_port());
@@ -267,8 +269,8 @@ fn a_rolling_restart_that_waits_for_ready_refuses_no_write() {
     cluster.start_all();
     (0..3).for_each(wait_for_ready);
     let mut total = 0;
-    // Twice, so that each node also restarts as the leader.
-    for node in [0, 1, 2, 0, 1, 2] {
+    // In two rounds, each node also restarts as the leader.
+    for node in [0, 1, 2].repeat(sized(1, 2)) {
         let others = [1, 2].map(|step| cluster.nodes[(node + step) % 3].client);
         let stop = AtomicBool::new(false);
         let (written, refused) = thread::scope(|scope| {

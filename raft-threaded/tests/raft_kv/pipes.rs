@@ -11,6 +11,7 @@ use raft_core::record::Archive;
 use raft_core::wal::Chunk;
 use raft_threaded::{BackupError, stream_backup};
 
+use crate::sizes::sized;
 use crate::support::{
     Client, Cluster, RAFT_KV, Value, ask, check, done, eventually, lacks_programs, set,
 };
@@ -57,7 +58,8 @@ fn a_backup_passes_through_each_kind_of_pipe() {
     if lacks_programs(&["bash"]) {
         return;
     }
-    let mut cluster = backed_up(6);
+    let values = sized(2, 6);
+    let mut cluster = backed_up(values);
     let folder = &cluster.folder.path().to_path_buf();
     let backup = format!("kv backup --to {}", cluster.nodes[0].to());
     for script in [
@@ -72,7 +74,12 @@ fn a_backup_passes_through_each_kind_of_pipe() {
         let script = script
             .replace("BACKUP", &backup)
             .replace("VERIFY", "kv backup --verify");
-        shell(folder, &script, 0, "is intact, and has 7 keys");
+        shell(
+            folder,
+            &script,
+            0,
+            &format!("is intact, and has {} keys", values + 1),
+        );
     }
     shell(
         folder,
@@ -85,7 +92,7 @@ fn a_backup_passes_through_each_kind_of_pipe() {
     let restore = format!("kv restore --data new {} -", cluster.nodes[0].place());
     for source in [
         "true",
-        "head -c 5000000 saved",
+        &format!("head -c {}000000 saved", values - 1),
         "cat saved saved",
         "cat /dev/zero",
     ] {
@@ -162,9 +169,16 @@ fn a_backup_is_verified_and_restored_in_little_memory() {
     if lacks_programs(&["bash"]) {
         return;
     }
-    let mut cluster = backed_up(60);
+    // Only the full size exceeds half of the memory.
+    let values = sized(4, 60);
+    let mut cluster = backed_up(values);
     let script = "ulimit -d 100000; kv backup --verify saved; cat saved | kv restore --data new 1=127.0.0.1:1 -";
-    shell(cluster.folder.path(), script, 0, "has 61 keys");
+    shell(
+        cluster.folder.path(),
+        script,
+        0,
+        &format!("has {} keys", values + 1),
+    );
     // A log is read in whole segments, which may not fit.
     cluster.nodes[0].stop();
     let data = cluster.nodes[0].data.display();

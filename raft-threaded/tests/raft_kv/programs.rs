@@ -5,6 +5,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 
+use crate::sizes::sized;
 use crate::support::{Client, Cluster, Promise, Value, eventually, shown};
 
 /// Releases a lock if it is still the caller's, as the clients of Redis do.
@@ -312,13 +313,14 @@ fn a_lock_has_one_holder_across_nodes_and_leader_changes() {
     let _promise = Promise("clients at different nodes never hold a lock together".to_string());
     let cluster = Cluster::started(3);
     cluster.wait_for_leader();
+    let rounds = sized(3, 10);
     let (holders, held) = (AtomicU32::new(0), AtomicU32::new(0));
     thread::scope(|scope| {
         for number in 0..6 {
             let (holders, held, node) = (&holders, &held, &cluster.nodes[number % 3]);
             scope.spawn(move || {
                 let mut client = Client::connect(node.client).unwrap();
-                for round in 0..10 {
+                for round in 0..rounds {
                     let token = format!("{number}-{round}");
                     eventually("the lock", || {
                         // After an unknown outcome, the lock may already be ours.
@@ -343,7 +345,7 @@ fn a_lock_has_one_holder_across_nodes_and_leader_changes() {
                 }
             });
         }
-        for count in [10, 30] {
+        for count in [rounds, 3 * rounds] {
             eventually("some locks", || {
                 (held.load(Ordering::SeqCst) >= count).then_some(())
             });
@@ -352,5 +354,5 @@ fn a_lock_has_one_holder_across_nodes_and_leader_changes() {
             client.call(&["RAFT.STEPDOWN"]).unwrap();
         }
     });
-    assert_eq!(held.into_inner(), 60);
+    assert_eq!(held.into_inner(), 6 * rounds);
 }

@@ -6,6 +6,8 @@ use crate::support::{
 use raft_threaded::kv::{KvClient, KvClientOptions};
 use raft_threaded::resp::{Link, Reply};
 
+use crate::sizes::sized;
+
 /// Starts an encrypted cluster and returns it with its certificate authority.
 fn started(nodes: u64) -> (Cluster, Authority) {
     let mut cluster = Cluster::new(nodes);
@@ -22,7 +24,7 @@ fn started(nodes: u64) -> (Cluster, Authority) {
 fn nodes_and_clients_communicate_over_tls() {
     let (mut cluster, authority) = started(3);
     let mut client = authority.client(&cluster.nodes);
-    let large = "v".repeat(3 << 20);
+    let large = "v".repeat(sized(300 << 10, 3 << 20));
     assert_eq!(client.call(&["SET", "a", &large]), Ok(Reply::OK));
     for place in 0..3 {
         let mut client = authority.client(&cluster.nodes[place..=place]);
@@ -53,7 +55,10 @@ fn nodes_and_clients_communicate_over_tls() {
     let said = String::from_utf8_lossy(&attach.stderr);
     assert!(attach.status.success(), "{said}");
     let mut client = authority.client(&cluster.nodes[3..]);
-    assert_eq!(client.call(&["STRLEN", "a"]), Ok(Reply::Integer(3 << 20)));
+    assert_eq!(
+        client.call(&["STRLEN", "a"]),
+        Ok(Reply::Integer(large.len().try_into().unwrap()))
+    );
 }
 
 /// Returns three nodes, of which only the first has a certificate that the others accept, and its authority.

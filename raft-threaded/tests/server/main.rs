@@ -21,6 +21,9 @@ mod remote_outages;
 mod replaced;
 mod restores;
 mod sessions;
+#[cfg(feature = "raft-kv")]
+#[path = "../sizes/mod.rs"]
+mod sizes;
 mod stores;
 mod submitted;
 #[path = "../support/mod.rs"]

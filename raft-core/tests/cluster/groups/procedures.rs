@@ -6,6 +6,7 @@ use raft_core::groups::{GroupHosts, GroupsInput, Obstacle, Packet, Procedure, Re
 use raft_core::{Body, GroupId, Input, NodeId, RequestId, Span};
 
 use super::world::{Fate, Work, World, nodes};
+use crate::sizes::sized;
 
 pub(super) const LIST: Procedure = Procedure::List(GroupId(0)..=GroupId(u64::MAX));
 
@@ -87,7 +88,7 @@ impl World {
 fn a_move_is_finished_after_a_crash_of_any_host_at_any_moment() {
     let mut interrupted = 0;
     for (millis, victim) in (2..60)
-        .step_by(2)
+        .step_by(sized(10, 2))
         .flat_map(|millis| [1, 4, 5].map(|victim| (millis, victim)))
     {
         let mut world = World::new(5).with_groups(1, &[1, 2, 3]);
@@ -105,7 +106,7 @@ fn a_move_is_finished_after_a_crash_of_any_host_at_any_moment() {
         );
         assert_eq!(world.values(5, 1), [7]);
     }
-    assert!(interrupted > 30, "{interrupted}");
+    assert!(interrupted > sized(6, 30), "{interrupted}");
 }
 
 #[test]

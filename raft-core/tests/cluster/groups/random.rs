@@ -8,6 +8,7 @@ use raft_core::{DiskHealth, GroupId, Input, NodeId, RequestId};
 
 use super::wire::check_round_trip;
 use super::world::{Fate, World};
+use crate::sizes::sized;
 
 const HOSTS: u64 = 4;
 /// The group whose members change.
@@ -147,7 +148,8 @@ fn run(seed: u64) -> World {
 
 #[test]
 fn all_groups_are_led_and_silent_once_the_network_is_calm() {
-    let seeds = std::env::var("QUICKCHECK_TESTS").map_or(12, |count| count.parse().unwrap());
+    let seeds =
+        std::env::var("QUICKCHECK_TESTS").map_or(sized(3, 12), |count| count.parse().unwrap());
     for seed in 0..seeds {
         println!("seed {seed}");
         run(seed);

@@ -4,6 +4,7 @@ use raft_core::replica::Replica;
 use raft_core::{Body, ClusterId, Event, Index, Input, NodeId, Span, StorageId};
 
 use super::world::{Work, World};
+use crate::sizes::sized;
 
 const ALL: &[u64] = &[1, 2, 3];
 
@@ -227,7 +228,7 @@ fn a_restart_of_all_members_without_comparisons_ends_a_verdict() {
             world.restart(host);
             world.run(3_000);
         }
-        world.run(600_000);
+        world.run(sized(60_000, 600_000));
         assert!(!world.replica(3, 1).is_wrong(), "in the order {order:?}");
     }
 }

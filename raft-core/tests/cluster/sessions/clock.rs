@@ -7,6 +7,7 @@ use raft_core::{EntryId, Options, Span, Time};
 use raft_sim::{Cluster, Network};
 
 use super::clusters::others;
+use crate::sizes::sized;
 
 /// Numbers with their remaining time.
 #[derive(Debug, Default)]
@@ -132,7 +133,7 @@ fn an_idle_state_machine_causes_no_clock_entries() {
     cluster.run_for(SECOND);
     let last = |cluster: &Cluster<Kept>| cluster.status(leader).last.index;
     let before = last(&cluster);
-    cluster.run_for(Span(600 * SECOND.0));
+    cluster.run_for(SECOND.times(sized(30, 600)));
     assert_eq!(last(&cluster), before);
     keep(&mut cluster, 1, SECOND);
     cluster.run_for(Span(2 * SECOND.0));
@@ -142,14 +143,14 @@ fn an_idle_state_machine_causes_no_clock_entries() {
         before.0 + 3,
         "one entry each to store it, to start its time and to end it"
     );
-    cluster.run_for(Span(600 * SECOND.0));
+    cluster.run_for(SECOND.times(sized(30, 600)));
     assert_eq!(last(&cluster), after);
 }
 
 /// Leaders change, and are partitioned while they still consider themselves leader. Time may be lost but never added.
 #[test]
 fn values_never_expire_early_despite_leader_changes() {
-    for seed in 0..10 {
+    for seed in 0..sized(2, 10) {
         let mut cluster = cluster(seed);
         for number in 0..12 {
             let span = Span((1 + number % 4) * SECOND.0);

@@ -5,6 +5,7 @@ use raft_core::{NodeId, Options, RequestId, Span};
 use raft_sim::{Cluster, Machine, Network, Order};
 
 use super::alone::{Journal, serial};
+use crate::sizes::sized;
 
 const SECOND: Span = Span(1_000_000_000);
 
@@ -148,7 +149,7 @@ fn an_inactive_session_ends_on_all_nodes_despite_leader_changes() {
 /// Two nodes may consider themselves leader and measure time. The committed sum must not exceed real time.
 #[test]
 fn the_session_clock_is_never_ahead_of_real_time() {
-    for seed in 0..10 {
+    for seed in 0..sized(2, 10) {
         let options = Options {
             // The leader records the time every 625 ms.
             session_timeout: Options::default().request_timeout,
@@ -197,7 +198,7 @@ fn the_session_clock_is_never_ahead_of_real_time() {
 /// reply. Every command takes effect once, in the order of the replies.
 #[test]
 fn repeated_commands_take_effect_once_under_random_faults() {
-    for seed in 0..40 {
+    for seed in 0..sized(5, 40) {
         let network = Network {
             lost_per_mille: 50,
             repeated_per_mille: 50,

@@ -16,6 +16,8 @@ use raft_core::{
 };
 use raft_sim::MemoryDisk;
 
+use crate::sizes::sized;
+
 /// All sizes are a thousandth of those on a small machine with segments of 32 MiB and values of 1 MiB.
 const KIB: u64 = 1 << 10;
 const SEGMENT: u64 = 32 * KIB;
@@ -191,7 +193,7 @@ fn a_disk_for_two_states_and_four_segments_keeps_accepting_writes() {
         Wal::create(&mut disk, identity, &Configuration::of_voters([member])).unwrap();
         disk.set_capacity(Some(2 * keys * (KIB + 64) + 4 * SEGMENT));
         let mut server = Server::start(&disk);
-        for number in 1..=3_000 {
+        for number in 1..=sized(1_000, 3_000) {
             server.set(number, keys);
         }
     }

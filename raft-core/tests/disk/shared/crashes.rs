@@ -5,13 +5,14 @@ use raft_sim::MemoryDisk;
 
 use super::host_of;
 use super::model::{Dice, GROUPS, Host, SEGMENT, new_disk, options};
+use crate::sizes::sized;
 
 /// The size of the log in segments. It is small, so that cleaning is always busy.
 const SEGMENTS: u64 = 8;
 
 /// Returns the number of images that `RAFT_CRASH_IMAGES` asks for.
 fn images_wanted() -> u64 {
-    std::env::var("RAFT_CRASH_IMAGES").map_or(2_000, |images| images.parse().unwrap())
+    std::env::var("RAFT_CRASH_IMAGES").map_or(sized(300, 2_000), |images| images.parse().unwrap())
 }
 
 /// A host with random tasks, whose driver calls the log in any order.

@@ -27,6 +27,7 @@ use raft_core::{
 use raft_sim::MemoryDisk;
 
 use self::model::{Dice, Host, SEGMENT, new_disk, options};
+use crate::sizes::sized;
 
 const IDENTITY: Identity = Identity {
     group: GroupId(0),
@@ -78,7 +79,7 @@ fn a_flipped_bit_is_reported_or_harmless() {
     let step = if std::env::var_os("RAFT_CRASH_IMAGES").is_some() {
         1
     } else {
-        67
+        sized(1_009, 67)
     };
     let (mut refused, mut halted) = (0, 0);
     for (bytes, name) in contents(&disk) {

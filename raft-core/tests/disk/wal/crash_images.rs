@@ -5,6 +5,7 @@ use raft_core::wal::Wal;
 use raft_sim::MemoryDisk;
 
 use super::model::{Model, model, new_store, open, options, script};
+use crate::sizes::sized;
 
 /// Images tested at each moment, unless `RAFT_CRASH_IMAGES` sets another number: all sets of surviving sectors, or a
 /// random sample of this size.
@@ -111,7 +112,8 @@ fn a_destroyed_block_contains_no_synced_writes() {
 fn switch_off_at_every_operation(disk: impl Fn() -> MemoryDisk) {
     let script = script();
     let mut total = 0;
-    for seed in 0..3_u64 {
+    let seeds: u64 = sized(1, 3);
+    for seed in 0..seeds {
         let mut cut = 0;
         loop {
             let (finished, synced, disk) = run_until_off(disk(), &script, cut);
@@ -134,7 +136,10 @@ fn switch_off_at_every_operation(disk: impl Fn() -> MemoryDisk) {
             }
         }
     }
-    assert!(total > 200, "the script has many operations: {total}");
+    assert!(
+        total >= 67 * seeds,
+        "the script has many operations: {total}"
+    );
 }
 
 /// Runs the script until the power fails. Returns whether it completed, the number of synced writes, and the disk.

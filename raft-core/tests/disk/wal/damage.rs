@@ -8,14 +8,12 @@ use raft_core::{
 use raft_sim::MemoryDisk;
 
 use super::model::{MEMBER, entries, entry, new_store, persist, read_undamaged};
+use crate::sizes::sized;
 
 const OPTIONS: WalOptions = WalOptions {
     segment_bytes: 4 << 10,
     tail_bytes_max: 1 << 20,
 };
-
-/// The distance between flipped bits. Debug builds are slow, so they flip one or two bits of each byte.
-const STRIDE: u64 = if cfg!(debug_assertions) { 5 } else { 1 };
 
 /// Returns a closed log that begins after a snapshot and has a sealed segment.
 fn folder() -> MemoryDisk {
@@ -79,6 +77,12 @@ fn start(disk: &MemoryDisk) -> Result<Found, String> {
 
 #[test]
 fn every_flipped_bit_in_a_folder_is_detected_or_harmless() {
+    // The distance between flipped bits. Debug builds are slow, so they flip only some.
+    let stride: u64 = if cfg!(debug_assertions) {
+        sized(31, 5)
+    } else {
+        1
+    };
     let folder = folder();
     let whole = start(&folder.image()).unwrap();
     let names = folder.names();
@@ -90,7 +94,7 @@ fn every_flipped_bit_in_a_folder_is_detected_or_harmless() {
         let written = bytes.iter().rposition(|byte| *byte != 0);
         let bits = written.map_or(0, |last| (last as u64 + 1) * 8);
         let mut seen = 0;
-        for bit in (0..bits).step_by(STRIDE as usize) {
+        for bit in (0..bits).step_by(usize::try_from(stride).unwrap()) {
             let disk = folder.image();
             disk.flip(name, bit);
             match start(&disk) {
@@ -102,13 +106,13 @@ fn every_flipped_bit_in_a_folder_is_detected_or_harmless() {
             }
         }
         let expected = if name.ends_with(".snap") {
-            bits.div_ceil(STRIDE)
+            bits.div_ceil(stride)
         } else if Some(name) == newest {
             // The last record only marks the log as closed.
-            (bits - bits % (512 * 8)).div_ceil(STRIDE)
+            (bits - bits % (512 * 8)).div_ceil(stride)
         } else {
             // Half of the segment is compacted.
-            seen.max(bits / STRIDE / 3)
+            seen.max(bits / stride / 3)
         };
         assert_eq!(seen, expected, "of {bits} bits of {name}");
     }

@@ -26,13 +26,13 @@ use super::*;
 use crate::base::fixtures::{identity_with, listener};
 use crate::kv::resp::{ReplyError, read_reply, write_request};
 use crate::kv::store::{KvCommand, KvQuery, Step};
+use crate::sizes::sized;
 
 /// The time without any event after which a test fails. Otherwise, something always happens at once.
 const SILENCE: Duration = Duration::from_secs(20);
 /// The size of the sockets' buffers, which the system may increase.
 const SOCKET_BYTES: usize = 128 << 10;
 const CLIENTS: usize = 3;
-const SEEDS: u64 = 20;
 
 /// The expected reply to a command.
 struct Expected {
@@ -430,7 +430,7 @@ impl World {
 /// A client waits forever if its connection has no further turn, and only `CLIENT KILL` releases it.
 #[test]
 fn every_command_gets_its_reply_despite_other_clients() {
-    for seed in 0..SEEDS {
+    for seed in 0..sized(3, 20) {
         let mut world = World::new(seed);
         for client in 0..CLIENTS {
             for _ in 0..[1, 30, 1_500][world.below(3)] {

@@ -1,6 +1,7 @@
 //! The commands that libraries send when they connect, and what they conclude from the replies.
 
 use super::{check, one_node};
+use crate::sizes::sized;
 use crate::support::{Client, Cluster, Value, eventually, shown};
 
 fn info(client: &mut Client, sections: &[&str]) -> String {
@@ -141,8 +142,8 @@ fn an_unneeded_password_is_refused_as_in_redis() {
 #[test]
 fn a_command_may_have_half_a_million_arguments() {
     let (_cluster, mut client) = one_node();
-    check(&mut client, "MSET 1 a 400000 b -> OK");
-    let keys = (0..500_000).map(|key| key.to_string());
+    check(&mut client, "MSET 5 a 400000 b -> OK");
+    let keys = (0..500_000).step_by(sized(5, 1)).map(|key| key.to_string());
     let words: Vec<String> = std::iter::once("DEL".to_string()).chain(keys).collect();
     assert_eq!(client.call(&words).unwrap(), Value::Integer(2));
     check(&mut client, "PING -> PONG");

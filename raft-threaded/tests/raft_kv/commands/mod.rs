@@ -10,6 +10,7 @@ mod identity;
 mod sessions;
 mod values;
 
+use crate::sizes::sized;
 use crate::support::{Client, Cluster, Node, Value, done, eventually, request, shown};
 
 fn one_node() -> (Cluster, Client) {
@@ -390,15 +391,21 @@ fn pipelined_commands_are_executed_and_answered_in_order() {
 /// Regression: back-pressure has to end when the buffer has space again.
 #[test]
 fn a_pipeline_larger_than_any_buffer_is_answered_completely() {
+    let descriptions = sized(200, 3_000);
+    let reads = sized(40, 100);
     let (_cluster, mut client) = one_node();
-    client.send(&request(&["COMMAND"]).repeat(3_000)).unwrap();
-    for _ in 0..3_000 {
+    client
+        .send(&request(&["COMMAND"]).repeat(descriptions))
+        .unwrap();
+    for _ in 0..descriptions {
         assert!(matches!(client.receive().unwrap(), Value::Array(_)));
     }
     let value = vec![b'v'; 1 << 20];
     client.call(&[&b"SET"[..], &b"big"[..], &value]).unwrap();
-    client.send(&request(&["GET", "big"]).repeat(100)).unwrap();
-    for _ in 0..100 {
+    client
+        .send(&request(&["GET", "big"]).repeat(reads))
+        .unwrap();
+    for _ in 0..reads {
         assert_eq!(client.receive().unwrap(), Value::Bulk(Some(value.clone())));
     }
 }

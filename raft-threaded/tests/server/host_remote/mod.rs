@@ -25,6 +25,7 @@ use raft_threaded::{
 };
 use tempfile::TempDir;
 
+use crate::sizes::sized;
 use crate::support::{
     Authority, Counter, LONG_ELECTION_TIMEOUT, Numbers, eventually, free_port, next_number,
 };
@@ -490,6 +491,7 @@ fn the_subscribers_of_all_groups_share_a_thread_that_ends_with_the_last() {
 
 /// The ids lie above [`POISON`], so they can serve as commands.
 fn many_groups() -> impl Iterator<Item = GroupId> {
-    let count = std::env::var("RAFT_REMOTE_GROUPS").map_or(30, |count| count.parse().unwrap());
+    let count =
+        std::env::var("RAFT_REMOTE_GROUPS").map_or(sized(6, 30), |count| count.parse().unwrap());
     (1_000..).map(GroupId).take(count)
 }

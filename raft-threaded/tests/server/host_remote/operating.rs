@@ -15,6 +15,7 @@ use raft_threaded::{
 };
 
 use super::{Hosts, List, PATIENCE, push, start_host};
+use crate::sizes::sized;
 use crate::support::{eventually, free_port};
 
 fn ids<const N: usize>(hosts: [u64; N]) -> Vec<NodeId> {
@@ -220,7 +221,8 @@ impl Drop for SetOnDrop<'_> {
 #[test]
 fn a_rolling_restart_fails_no_request_and_causes_no_election_by_timeout() {
     // `RAFT_ROLLING_GROUPS` sets another number.
-    let groups = std::env::var("RAFT_ROLLING_GROUPS").map_or(30, |text| text.parse().unwrap());
+    let groups =
+        std::env::var("RAFT_ROLLING_GROUPS").map_or(sized(6, 30), |text| text.parse().unwrap());
     let mut hosts = Hosts::start(3, false);
     let remote = hosts.fill(groups);
     let admin = remote.admin();
