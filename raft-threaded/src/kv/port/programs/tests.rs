@@ -326,8 +326,9 @@ fn a_program_that_the_leader_declines_runs_at_the_follower() {
 #[test]
 fn a_long_script_delays_no_others_and_is_repeated_after_a_conflict() {
     let mut node = Node::alone();
-    // It takes 30 ms of CPU time on any machine, and a short script may take 20.
-    let script = "local~t=os.clock()~while~os.clock()<t+0.03~do~end~return~redis.call('incr','n')";
+    // Too long for a short program on a fast machine, and within the limit of a long one on a busy machine.
+    let rounds = if cfg!(debug_assertions) { "8e6" } else { "3e7" };
+    let script = format!("for~i=1,{rounds}~do~end~return~redis.call('incr','n')");
     node.receive(1, &format!("eval {script} 0"));
     node.receive(1, "incrbyfloat n 1");
     let fresh = node.requests();
