@@ -1,4 +1,4 @@
-//! The checks of sick nodes and overload, as users call them. `.ci/run` and `.ci/nightly` run more cases.
+//! The checks of sick nodes and overload, as users call them. `.ci/nightly` runs more cases.
 
 use raft_core::{Options, Span};
 use raft_sim::RegisterWorkload;
