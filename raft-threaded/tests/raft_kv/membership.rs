@@ -35,7 +35,7 @@ fn an_attached_node_receives_all_data_and_votes() {
 /// Regression: one of three nodes had lost its disk, and another one was removed by mistake. No leader was elected again.
 #[test]
 fn voters_are_not_removed_if_the_rest_would_have_no_majority() {
-    let mut cluster = Cluster::started(3);
+    let mut cluster = Cluster::new(3).with_short_timeout().start();
     set(&cluster, 0, "before");
     cluster.nodes[2].kill();
     for has_new_disk in [false, true] {

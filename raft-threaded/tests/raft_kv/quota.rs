@@ -2,9 +2,13 @@
 
 use crate::support::{Client, Cluster, ask, eventually, free_port, get, set, shown};
 
+/// Returns the reply to a command, which is repeated if a busy machine did not compute it in time.
 fn says(client: &mut Client, command: &str) -> String {
     let words: Vec<&str> = command.split(' ').collect();
-    shown(&client.call(&words).unwrap())
+    eventually("a reply in time", || {
+        let reply = shown(&client.call(&words).unwrap());
+        (!reply.contains("BUSY the command waited too long")).then_some(reply)
+    })
 }
 
 /// Nodes aborted when their data filled the memory.
