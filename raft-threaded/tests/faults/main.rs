@@ -19,6 +19,7 @@ mod logged;
 mod memory;
 mod processes;
 mod processor;
+mod quota;
 mod recordings;
 mod salvaged;
 mod simulated_kv;

@@ -1,15 +1,8 @@
 //! The quota for the data, against real nodes. `.ci/scripts/full` and `.ci/scripts/memory` have real limits of disks and memory.
 
-use crate::support::{Client, Cluster, ask, eventually, free_port, get, set, shown};
-
-/// Returns the reply to a command, which is repeated if a busy machine did not compute it in time.
-fn says(client: &mut Client, command: &str) -> String {
-    let words: Vec<&str> = command.split(' ').collect();
-    eventually("a reply in time", || {
-        let reply = shown(&client.call(&words).unwrap());
-        (!reply.contains("BUSY the command waited too long")).then_some(reply)
-    })
-}
+use crate::support::{
+    Client, Cluster, ask, eventually, free_port, get, says, set, shown, with_little_memory,
+};
 
 /// Nodes aborted when their data filled the memory.
 #[test]
@@ -218,20 +211,6 @@ fn only_the_first_node_with_too_little_room_is_unready() {
     }
 }
 
-/// Gives a node a default quota of 28 MiB, with an allowance of 8 MiB.
-fn limit_memory(cluster: &mut Cluster, place: usize) {
-    cluster.nodes[place].limit("-d 262144");
-}
-
-fn with_little_memory() -> (Cluster, Client) {
-    let mut cluster = Cluster::new(1);
-    limit_memory(&mut cluster, 0);
-    cluster.start_all();
-    set(&cluster, 0, "ready");
-    let client = Client::connect(cluster.nodes[0].client).unwrap();
-    (cluster, client)
-}
-
 /// Regression: the repetition of an executed command got `OOM`, which says that it was not executed.
 #[test]
 fn a_repetition_in_a_session_gets_its_reply_above_the_quota() {
@@ -317,77 +296,6 @@ fn new_lifetimes_exceed_the_default_quota_only_by_its_allowance() {
     );
     assert_eq!(
         says(&mut client, &format!("PERSIST {}", key(0))),
-        "(integer) 1"
-    );
-}
-
-#[test]
-fn no_single_write_exceeds_the_allowance() {
-    let (_cluster, mut client) = with_little_memory();
-    // With their pages, these leave less than 1 MiB.
-    for key in 0..26 {
-        assert_eq!(
-            says(&mut client, &format!("SETRANGE large:{key} 999999 x")),
-            "(integer) 1000000"
-        );
-    }
-    let reply = says(&mut client, "SETRANGE a 8388600 x");
-    assert!(reply.starts_with("(error) OOM "), "{reply}");
-    let pairs: Vec<String> = (0..120_000).map(|key| format!("{key} 1")).collect();
-    let reply = says(&mut client, &format!("MSET {}", pairs.join(" ")));
-    assert!(reply.starts_with("(error) OOM "), "{reply}");
-    assert_eq!(says(&mut client, "SET a 1"), "OK");
-}
-
-/// Regression: a node with more room let the lifetimes triple the data of the others.
-#[test]
-fn the_allowance_of_the_other_voters_counts() {
-    let mut cluster = Cluster::new(2);
-    limit_memory(&mut cluster, 1);
-    cluster.start_all();
-    set(&cluster, 0, "ready");
-    let key = |number: u32| format!("{number}{}", "k".repeat(512 << 10));
-    let reply_to = |words: &[&str]| {
-        ask(&cluster, 0, words, |reply| {
-            (!reply.says_again()).then(|| shown(&reply))
-        })
-    };
-    let mut keys = 0;
-    while reply_to(&["SET", &key(keys), "1"]) == "OK" {
-        keys += 1;
-    }
-    let refusal = (0..keys)
-        .map(|number| reply_to(&["EXPIRE", &key(number), "999"]))
-        .position(|reply| reply.contains("OOM"));
-    assert!(
-        refusal.is_some_and(|place| place > 0),
-        "{refusal:?} of {keys}"
-    );
-}
-
-/// Regression: it took the size of its data during the replay for the limit of its peers.
-#[test]
-fn a_restarted_node_of_a_full_cluster_sets_lifetimes() {
-    let mut cluster = Cluster::new(3);
-    for node in &mut cluster.nodes {
-        node.flags.push("--quota-mib=24".to_string());
-    }
-    cluster.start_all();
-    let reply_to = |cluster: &Cluster, node, words: &[&str]| {
-        ask(cluster, node, words, |reply| {
-            (!reply.says_again()).then(|| shown(&reply))
-        })
-    };
-    set(&cluster, 2, "ready");
-    cluster.nodes[2].kill();
-    let (value, mut keys) = ("x".repeat(512 << 10), 0);
-    while reply_to(&cluster, 0, &["SET", &keys.to_string(), &value]) == "OK" {
-        keys += 1;
-    }
-    cluster.nodes[2].start();
-    assert_eq!(reply_to(&cluster, 2, &["EXISTS", "0"]), "(integer) 1");
-    assert_eq!(
-        reply_to(&cluster, 2, &["EXPIRE", "0", "999"]),
         "(integer) 1"
     );
 }

@@ -6,6 +6,7 @@ mod cluster;
 mod gate;
 mod http;
 mod node;
+mod quota;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -16,6 +17,7 @@ pub use self::cluster::Cluster;
 pub use self::gate::{Gate, HEADER_BYTES, Held, PREFIX_BYTES, first_frame};
 pub use self::http::{asked, get, metrics_as};
 pub use self::node::Node;
+pub use self::quota::{limit_memory, says, with_little_memory};
 use super::{PATIENCE, eventually, free_port};
 
 /// The program under test.
