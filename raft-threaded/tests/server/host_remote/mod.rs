@@ -100,6 +100,13 @@ impl Hosts {
         Self::start_with(count, is_protected, |_| {})
     }
 
+    /// Starts hosts for a test that waits until they give up on each other.
+    fn with_short_timeout(count: u64) -> Self {
+        Self::start_with(count, false, |options| {
+            options.node.election_timeout = raft_core::Options::default().election_timeout;
+        })
+    }
+
     fn start_with(count: u64, is_protected: bool, adjust: impl Fn(&mut HostOptions)) -> Self {
         Self::start_in(CLUSTER, count, is_protected, adjust)
     }

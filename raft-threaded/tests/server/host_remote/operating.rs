@@ -155,7 +155,7 @@ fn a_restore_that_loses_its_hosts_has_an_unknown_outcome() {
 
 #[test]
 fn an_interrupted_replacement_is_noticed() {
-    let mut hosts = Hosts::start(4, false);
+    let mut hosts = Hosts::with_short_timeout(4);
     hosts.fill(3);
     hosts.hosts.remove(2).shutdown().unwrap();
     let admin = hosts.hosts[0].admin();
@@ -368,7 +368,7 @@ fn a_repeated_backup_names_a_group_that_was_created_again() {
 
 #[test]
 fn a_backup_without_a_host_counts_only_once_it_is_repeated_with_that_host() {
-    let mut hosts = Hosts::start(2, false);
+    let mut hosts = Hosts::with_short_timeout(2);
     hosts.create(1, &[1]);
     hosts.create(2, &[2]);
     let remote = hosts.administrator(1);
@@ -389,7 +389,7 @@ fn a_backup_without_a_host_counts_only_once_it_is_repeated_with_that_host() {
 
 #[test]
 fn a_partial_backup_keeps_the_groups_of_a_host_that_is_lost_later() {
-    let mut hosts = Hosts::start(3, false);
+    let mut hosts = Hosts::with_short_timeout(3);
     hosts.create(1, &[1]);
     hosts.create(2, &[2]);
     let remote = hosts.administrator(1);
