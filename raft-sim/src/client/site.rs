@@ -68,7 +68,7 @@ pub(super) struct Site {
     expiring: BTreeSet<usize>,
 }
 
-/// What the environment needs of a site, with or without remote clients.
+/// The methods that the environment calls on a site, with or without remote clients.
 pub(super) trait AnySite: Any {
     /// Runs until a time. Returns the violation, if there is one.
     fn advance(&mut self, end: Time) -> Option<Violation>;

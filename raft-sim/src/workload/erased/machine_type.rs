@@ -35,6 +35,7 @@ pub(crate) struct Entered<T> {
 /// The methods that need `Self: Sized` in the traits of `raft-core`.
 pub(super) trait SizedMethods {
     fn decode_command(&self, bytes: &Bytes) -> Result<ErasedCommand, CommandError>;
+    fn decode_leniently(&self, bytes: &Bytes) -> Result<ErasedCommand, CommandError>;
     fn read_image(&self, source: &mut dyn Source) -> Result<ErasedImage, ImageError>;
     fn encode_reply(&self, reply: &ErasedReply) -> Option<Bytes>;
     fn decode_reply(&self, bytes: &Bytes) -> Option<ErasedReply>;
@@ -83,6 +84,10 @@ impl<T> Drop for Entered<T> {
 impl<S: Machine + 'static> SizedMethods for PhantomData<S> {
     fn decode_command(&self, bytes: &Bytes) -> Result<ErasedCommand, CommandError> {
         S::Command::decode(bytes).map(ErasedCommand::new)
+    }
+
+    fn decode_leniently(&self, bytes: &Bytes) -> Result<ErasedCommand, CommandError> {
+        S::Command::decode_leniently(bytes).map(ErasedCommand::new)
     }
 
     fn read_image(&self, source: &mut dyn Source) -> Result<ErasedImage, ImageError> {

@@ -7,7 +7,8 @@
 //!
 //! Read first: [`machine`], then [`machine_type`].
 //!
-//! Invariant: the user's code gets the same calls as without erasure.
+//! Invariant: the user's machine gets the same calls as without erasure. Only clones of a query or
+//! a reply share one value.
 
 mod hooks;
 mod machine;

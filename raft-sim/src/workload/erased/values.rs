@@ -77,6 +77,10 @@ impl Command for ErasedCommand {
     fn decode(bytes: &Bytes) -> Result<Self, CommandError> {
         current().decode_command(bytes)
     }
+
+    fn decode_leniently(bytes: &Bytes) -> Result<Self, CommandError> {
+        current().decode_leniently(bytes)
+    }
 }
 
 impl fmt::Debug for ErasedCommand {
