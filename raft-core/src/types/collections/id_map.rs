@@ -48,6 +48,8 @@ impl Id for Option<GroupId> {
 }
 
 /// An ordered map whose insertions and removals take amortized logarithmic time.
+///
+/// Unlike a `BTreeMap`, it does not drop its values in the order of their keys.
 #[derive(Clone)]
 pub struct IdMap<K, V> {
     /// Absent while the map is empty, and boxed, to keep idle replicas small.

@@ -7,8 +7,9 @@
 //! Invariant: a member is first contacted at its address in the configuration. Alternatives are the address that it
 //! sent itself, the one where it last answered, and those with stable connections since.
 
+use std::collections::BTreeMap;
+
 use mio::Token;
-use raft_core::collections::VecMap;
 use raft_core::{ClusterId, Configuration, Identity, Member, NodeId, Span, Time};
 
 use super::copied_store::Origin;
@@ -46,7 +47,7 @@ pub(super) struct Peers {
     address: String,
     /// The situation of this node.
     situation: Situation,
-    peers: VecMap<Member, Peer>,
+    peers: BTreeMap<Member, Peer>,
 }
 
 impl Peers {
@@ -61,7 +62,7 @@ impl Peers {
                 is_stopping: false,
                 takes_opaque: false,
             },
-            peers: VecMap::new(),
+            peers: BTreeMap::new(),
         }
     }
 
@@ -192,7 +193,7 @@ impl Peers {
         let member = hello.from.member;
         let guard = (member.node, self.security.clone());
         let new = || Peer::new(&hello.address, token(), guard);
-        let peer = self.peers.get_or_insert_with(member, new);
+        let peer = self.peers.entry(member).or_insert_with(new);
         peer.cluster = hello.from.cluster;
         peer.told = Some(hello.address.clone());
         let endpoint = peer.configured.as_deref().unwrap_or(&hello.address);
