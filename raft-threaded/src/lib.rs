@@ -136,9 +136,6 @@
 #[macro_use]
 #[path = "../tests/seeded/mod.rs"]
 mod seeded;
-#[cfg(all(test, feature = "raft-kv"))]
-#[path = "../tests/sizes/mod.rs"]
-mod sizes;
 
 mod base;
 #[cfg(any(doc, doctest))]

@@ -16,6 +16,9 @@ pub(crate) mod process;
 pub(crate) mod random;
 pub(crate) mod request_map;
 pub(crate) mod serving;
+#[cfg(all(test, feature = "raft-kv"))]
+#[path = "../../tests/sizes/mod.rs"]
+pub(crate) mod sizes;
 pub(crate) mod slot;
 mod sync;
 pub(crate) mod text;

@@ -1,4 +1,4 @@
-//! What a test needs beyond Linux, Rust and a C compiler. `raft-sim` links to this file.
+//! The needs of tests beyond Linux, Rust and a C compiler. `raft-sim` links to this file.
 //!
 //! A test whose need is not met says that it was skipped. It fails instead if the need is in
 //! `RAFT_TESTS_REQUIRE`, a comma-separated list of `mount`, `root` and names of programs.

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use raft_core::replica::Serde;
 use raft_core::wal::{Disk, DiskError};
 use raft_core::{NodeId, Span};
-use raft_threaded::{MemoryDisk, MemoryFile, Network, NetworkOptions, Server};
+use raft_threaded::{MemoryDisk, MemoryFile, Network, Server};
 
-use super::{Counter, add, eventually, leader};
+use super::{Counter, LONG_ELECTION_TIMEOUT, add, elect, eventually, leader, network_options};
 
 /// A disk on which no file can be created while it is full. Counts the failed attempts.
 #[derive(Clone)]
@@ -92,10 +92,10 @@ impl Disk for Scarce {
 
 /// Starts nodes 1 to 3 on disks that can be filled. Returns the disks, the servers and the place of the leader.
 pub fn scarce_cluster(network: &Network) -> (Vec<Scarce>, Vec<Server<Counter>>, usize) {
-    let mut options = NetworkOptions::default();
+    let mut options = network_options();
     // Few writes need another segment, and writes that no majority can store end soon.
     options.log.segment_bytes = 64 << 10;
-    options.node.request_timeout = Span::from_millis(1_500);
+    options.node.request_timeout = LONG_ELECTION_TIMEOUT;
     let disks = Network::init(&[1, 2, 3].map(NodeId)).unwrap().into_iter();
     let disks: Vec<Scarce> = disks.map(Scarce::new).collect();
     let servers = disks.iter().map(|disk| {
@@ -103,6 +103,7 @@ pub fn scarce_cluster(network: &Network) -> (Vec<Scarce>, Vec<Server<Counter>>, 
         started.unwrap()
     });
     let servers: Vec<Server<Counter>> = servers.collect();
+    elect(&servers[0]);
     add(&servers[0].client(), 1);
     let leader = leader(&servers);
     (disks, servers, leader)
@@ -116,7 +117,8 @@ pub fn lose_follower(network: &Network, servers: &[Server<Counter>], leader: usi
     eventually("the leader to miss the other node", || {
         let status = servers[leader].status()?;
         let member = status.members.iter().find(|member| member.id == silent.0)?;
-        (member.replication?.silent_ms > 2_000).then_some(())
+        let silence = Span::from_millis(member.replication?.silent_ms);
+        (silence > LONG_ELECTION_TIMEOUT.times(3)).then_some(())
     });
     (leader + 2) % 3
 }

@@ -128,12 +128,18 @@ fn every_node_answers_the_remaining_time_between_clock_entries() {
 
 #[test]
 fn an_idle_state_machine_causes_no_clock_entries() {
-    let mut cluster = cluster(3);
+    // A machine that uses the clock gets eight entries in each session timeout.
+    let options = Options {
+        seed: 3,
+        session_timeout: SECOND.times(30),
+        ..Options::default()
+    };
+    let mut cluster = Cluster::with_options(3, Network::default(), options);
     let leader = cluster.elect();
     cluster.run_for(SECOND);
     let last = |cluster: &Cluster<Kept>| cluster.status(leader).last.index;
     let before = last(&cluster);
-    cluster.run_for(SECOND.times(sized(30, 600)));
+    cluster.run_for(options.session_timeout);
     assert_eq!(last(&cluster), before);
     keep(&mut cluster, 1, SECOND);
     cluster.run_for(Span(2 * SECOND.0));
@@ -143,7 +149,7 @@ fn an_idle_state_machine_causes_no_clock_entries() {
         before.0 + 3,
         "one entry each to store it, to start its time and to end it"
     );
-    cluster.run_for(SECOND.times(sized(30, 600)));
+    cluster.run_for(options.session_timeout);
     assert_eq!(last(&cluster), after);
 }
 

@@ -24,9 +24,9 @@ use socket2::SockRef;
 use super::tests::{Issued, serve};
 use super::*;
 use crate::base::fixtures::{identity_with, listener};
+use crate::base::sizes::sized;
 use crate::kv::resp::{ReplyError, read_reply, write_request};
 use crate::kv::store::{KvCommand, KvQuery, Step};
-use crate::sizes::sized;
 
 /// The time without any event after which a test fails. Otherwise, something always happens at once.
 const SILENCE: Duration = Duration::from_secs(20);
