@@ -50,6 +50,14 @@ jobs:
       # The cache is pruned and saved without privileges.
       - run: sudo chown -R "$(id -u):$(id -g)" . "$HOME/.cargo"
 
+  oldest-rust:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v4
+      - uses: Swatinem/rust-cache@v2
+      - run: .ci/platforms oldest
+
   # The settings are in .cargo/deny.toml. It is no step of .ci/run, because it downloads advisories.
   dependencies:
     runs-on: ubuntu-latest

@@ -54,6 +54,7 @@ impl Test {
             .current_dir(&self.folder)
             .env("CARGO_MANIFEST_DIR", &self.folder)
             .env("MUTANT", mutant)
+            .env("RAFT_TESTS_FULL", "1")
             .env("RUST_BACKTRACE", "0")
             .stdin(Stdio::null())
             .stdout(Stdio::null())

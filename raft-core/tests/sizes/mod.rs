@@ -1,7 +1,21 @@
 //! The two sizes of heavy tests. `raft-threaded` links to this file, because each package needs it.
 
-/// Returns the full size in a release build or if `RAFT_TESTS_FULL` is set, else the short one.
+use std::io::Write;
+use std::{env, fs, thread};
+
+/// Returns the full size in a release build or with `RAFT_TESTS_FULL=1`, else the short one.
+///
+/// Call it on the thread of the test. The name of that thread is appended to the file
+/// `RAFT_TESTS_SHORTENED`, from which `.ci/run` repeats the tests at their full size.
 pub(crate) fn sized<T>(short: T, full: T) -> T {
-    let is_full = !cfg!(debug_assertions) || std::env::var_os("RAFT_TESTS_FULL").is_some();
-    if is_full { full } else { short }
+    if !cfg!(debug_assertions) || env::var("RAFT_TESTS_FULL").is_ok_and(|value| value == "1") {
+        return full;
+    }
+    if let Some(path) = env::var_os("RAFT_TESTS_SHORTENED") {
+        let line = format!("{}\n", thread::current().name().expect("a test has a name"));
+        let list = fs::File::options().append(true).open(path);
+        let written = list.and_then(|mut list| list.write_all(line.as_bytes()));
+        written.expect("RAFT_TESTS_SHORTENED names a writable file");
+    }
+    short
 }
