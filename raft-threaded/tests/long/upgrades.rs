@@ -1,6 +1,6 @@
 //! Clusters in which two programs have different types: the table of "Types that change" in `docs/upgrades.md`.
 
-use raft_core::replica::{Applied, Command, Described, Image, Serde, Simple, SimpleMachine};
+use raft_core::replica::{Applied, Described, Serde, Simple, SimpleMachine};
 use raft_core::{ClusterId, GroupId, NodeId};
 use raft_threaded::{Host, HostOptions, RemoteClient, init_host};
 use serde::de::DeserializeOwned;
