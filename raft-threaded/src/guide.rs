@@ -260,7 +260,7 @@ pub mod clients {}
 pub mod scripts {}
 
 /// The source code of the examples. [Embedding a server](embedding#examples) says what each one shows.
-// `cargo test` builds the examples as programs, so they are no doc tests.
+// `cargo test` checks the examples itself, so they are no doc tests.
 #[cfg(not(doctest))]
 pub mod examples {
     /// Defines a page that shows the files of an example.

@@ -16,7 +16,8 @@ pub(crate) mod process;
 pub(crate) mod random;
 pub(crate) mod request_map;
 pub(crate) mod serving;
-#[cfg(all(test, feature = "raft-kv"))]
+#[cfg(test)]
+#[allow(dead_code, reason = "only the tests of some features are heavy")]
 #[path = "../../tests/sizes/mod.rs"]
 pub(crate) mod sizes;
 pub(crate) mod slot;
