@@ -13,7 +13,7 @@ use raft_core::{Bytes, EntryId, Index, NodeId, Span};
 use super::store::MachineStore;
 use crate::base::disk::MemoryDisk;
 use crate::base::hash::{mix, mix_bytes};
-use crate::base::panics::naming;
+use crate::base::panics::{caught, naming};
 
 /// Id of a client's operation, unique in a run.
 pub(crate) type OpId = u64;
@@ -63,10 +63,12 @@ impl<C: Command> Tagged<C> {
 
 /// Returns an encoded command in words.
 pub(crate) fn command_text<S: Machine>(encoded: &[u8]) -> String {
-    match S::Command::decode(&Bytes::copy_from_slice(encoded)) {
+    let text = || match S::Command::decode(&Bytes::copy_from_slice(encoded)) {
         Ok(command) => format!("{command:?}"),
         Err(error) => error.to_string(),
-    }
+    };
+    // A story is written outside of its run, and may be about this very panic.
+    caught(text).unwrap_or_else(|panic| format!("a command whose `decode` or `Debug` {panic}"))
 }
 
 /// Bytes that the judge reads back itself.

@@ -43,6 +43,7 @@ impl Command for Add {
 
     fn decode(bytes: &Bytes) -> Result<Self, CommandError> {
         match **bytes {
+            [0] => panic!("nothing to add"),
             [amount] => Ok(Self(amount.into())),
             _ => Err(CommandError("expected one byte".into())),
         }
@@ -229,4 +230,17 @@ fn a_client_uses_clusters_of_two_types_in_turn() {
         Ok(())
     };
     ClientSimulation::new(client).check(0..1);
+}
+
+/// Regression: the story decoded the command again, so the panic escaped without a seed or a story.
+#[test]
+fn a_panic_in_the_decoder_of_a_remote_command_is_a_failure_with_a_story() {
+    let client = |environment: &Environment| {
+        let sums = environment.remote_cluster(Sum::default).client();
+        let result = sums.propose(&Add(0.into())).wait();
+        result.map(drop).map_err(|error| error.to_string())
+    };
+    let failure = ClientSimulation::new(client).run(0).unwrap_err();
+    let expected = "a command whose `decode` or `Debug` panics: nothing to add";
+    assert!(failure.story.contains(expected), "{failure}");
 }
