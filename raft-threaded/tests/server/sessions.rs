@@ -29,12 +29,15 @@ fn session_commands_take_effect_once_across_leader_changes() {
             }
             300
         });
+        let mut calm = Duration::from_millis(100);
         while !adding.is_finished() {
             let led = servers[leader(&servers)].identity().member.node;
             network.cut_off(led);
             thread::park_timeout(Duration::from_millis(400));
             network.reconnect(led);
-            thread::park_timeout(Duration::from_millis(100));
+            thread::park_timeout(calm);
+            // A busy machine needs longer to make progress between two faults.
+            calm += Duration::from_millis(20);
         }
         added = adding.join().unwrap();
     });

@@ -405,13 +405,26 @@ fn clients_that_never_read_are_disconnected_with_an_error() {
     port.front.flush(port.poll.registry());
     let deadline = port.front.next_deadline().expect("the server checks again");
     assert!(port.front.due.budget.share() < MEMORY);
-    let wait = |port: &mut TestPort, seconds: u64| {
-        port.front.due.now = deadline + Span::from_millis(seconds * 1_000);
-        port.front.flush(port.poll.registry());
+    let unsent = |port: &TestPort| -> usize {
+        port.front
+            .connections
+            .values()
+            .map(Connection::unsent_bytes)
+            .sum()
     };
-    wait(&mut port, 60);
-    assert!(!port.front.connections.values().any(Connection::is_gone));
-    wait(&mut port, 120);
+    port.front.due.now = deadline;
+    let mut unread_minutes = 0;
+    while unread_minutes < 2 {
+        assert!(!port.front.connections.values().any(Connection::is_gone));
+        let before = unsent(&port);
+        port.front.due.now = port.front.due.now + Span::from_millis(60_000);
+        port.front.flush(port.poll.registry());
+        unread_minutes += 1;
+        // After a delayed acknowledgement, the kernel takes more bytes. That counts as reading.
+        if unread_minutes == 1 && unsent(&port) < before {
+            unread_minutes = 0;
+        }
+    }
     assert!(port.front.connections.values().all(Connection::is_gone));
     // The client reads after all: it receives the value, then the reason.
     let mut client = port.client.get_ref().try_clone().unwrap();
