@@ -2,6 +2,7 @@
 //!
 //! Invariant: only characters around the content are dropped, never some inside it.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read as _};
 use std::os::fd::AsFd as _;
@@ -9,8 +10,6 @@ use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::Path;
 use std::str::FromStr;
 use std::sync::{Mutex, PoisonError};
-
-use raft_core::collections::VecMap;
 
 /// Returns a text without the spaces and invisible characters around it, which come from copying.
 pub(crate) fn trimmed(text: &str) -> &str {
@@ -36,7 +35,7 @@ pub(crate) const STANDARD_INPUT: &str = "/dev/stdin";
 
 /// The texts of the pipes that this process has inherited, by device and inode. Such a pipe gives
 /// its text once, but certificates are read for each connection of a client, and after a reset.
-static PIPED: Mutex<VecMap<(u64, u64), Vec<u8>>> = Mutex::new(VecMap::new());
+static PIPED: Mutex<BTreeMap<(u64, u64), Vec<u8>>> = Mutex::new(BTreeMap::new());
 
 /// Opens a file for reading.
 pub(crate) fn open(file: &Path) -> io::Result<File> {
