@@ -16,7 +16,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use raft_core::collections::map_of;
 use raft_core::{Span, Time};
 use tracing::{debug, info, warn};
 
@@ -162,7 +161,7 @@ fn request(
         may_write,
         processor_time: limits.processor,
         excerpt: Excerpt {
-            keys: map_of(states),
+            keys: states.collect(),
             agreed: state.agreed(),
         },
     };

@@ -6,7 +6,6 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use raft_core::collections::map_of;
 use raft_core::{Span, Time};
 
 use super::client::{Claim, Origin, Queue, Stage, Task, Work};
@@ -238,7 +237,7 @@ fn base(calls: &[Call], is_whole: bool, view: &View<'_>) -> Box<dyn Base + Send>
         .into_iter()
         .map(|key| (key.clone(), view.store.key_state(key, view.clock)));
     Box::new(Excerpt {
-        keys: map_of(keys),
+        keys: keys.collect(),
         agreed: view.store.agreed(),
     })
 }
