@@ -9,6 +9,7 @@ pub(crate) mod library;
 pub(crate) mod logged_reads;
 mod memory;
 mod output;
+mod pipeline;
 mod program_memory;
 mod reply_order;
 pub(crate) mod slowlog;
@@ -20,25 +21,21 @@ use std::net::{Shutdown, SocketAddr};
 
 use bytes::{Bytes, BytesMut};
 use mio::net::TcpStream;
-use raft_core::{RequestId, Time};
+use raft_core::Time;
 
 use self::access::{Access, Database, Permission};
 use self::library::Library;
-use self::logged_reads::Effect;
 use self::output::Output;
 use self::program_memory::ProgramMemory;
 use self::reply_order::Replies;
-use self::slowlog::SlowLog;
 use self::transaction::Transaction;
 use super::FULL;
 use super::notes::{Event, Subject};
 use super::reserve::Place;
 use crate::kv::parse::table::has_subcommands;
-use crate::kv::parse::{Local, Parsed, Program, Reads};
+use crate::kv::parse::{Parsed, Reads};
 use crate::kv::resp::{Limits, Parser, Protocol, Reply, Request as Words};
-use crate::kv::store::{KvQuery, KvStore};
 use crate::net::stream::Stream;
-use crate::runtime::request::Request;
 
 pub(crate) use self::output::{Repeating, shared_bytes};
 pub(crate) use self::reply_order::Slot;
@@ -56,8 +53,6 @@ const UNSENT_BYTES_MAX: usize = 1 << 20;
 const SCARCE_BYTES: usize = 16 << 10;
 /// The expected size of the first reply.
 const REPLY_BYTES: usize = 1 << 10;
-/// The memory of a full page of `SCAN`, with the overhead of its keys.
-const PAGE_BYTES: usize = 2 << 20;
 /// The size of the pending programs and of the expected replies above which no more commands are executed.
 const EXPECTED_BYTES_MAX: usize = 16 << 20;
 /// The length that is kept of a command's name.
@@ -522,135 +517,6 @@ impl Connection {
     pub(super) fn answer_repeating(&mut self, array: &Repeating) {
         self.replies.skip();
         self.output.push_repeating(array, self.protocol);
-    }
-
-    /// Whether a command may be executed now, rather than after the pending ones.
-    pub(super) fn may_take(&self, parsed: &Parsed) -> bool {
-        match Waiting::of(parsed) {
-            Some(kind) => self.may_ask(kind) || self.goes_through_log(parsed),
-            // These commands change the protocol or the state that earlier replies depend on.
-            None => {
-                use Local::{Discard, Hello, Quit, Reset, Unwatch};
-                let waits = matches!(
-                    parsed,
-                    Parsed::Local(Hello(_) | Discard | Unwatch | Quit | Reset)
-                );
-                // Its reply goes straight to the output.
-                let is_repeating =
-                    matches!(parsed, Parsed::Local(local) if local.many_command_names().is_some());
-                self.replies.is_empty() || !(waits || is_repeating)
-            }
-        }
-    }
-
-    /// Whether a request of this kind may be sent now.
-    fn may_ask(&self, kind: Waiting) -> bool {
-        let is_alone = self.pending == 0 && !self.replies.has_failed();
-        is_alone
-            || self.is_waiting_for(kind) && !matches!(kind, Waiting::SingleQuery | Waiting::Admin)
-    }
-
-    pub(super) fn is_waiting_for(&self, kind: Waiting) -> bool {
-        self.pending > 0 && self.waiting == Some(kind) && !self.replies.has_failed()
-    }
-
-    /// Whether a command is a read that has to travel through the log, after the writes that are pending there.
-    ///
-    /// A read that may be stale waits instead, because it must also work without a leader.
-    pub(super) fn goes_through_log(&self, parsed: &Parsed) -> bool {
-        let Parsed::Read(query) = parsed else {
-            return false;
-        };
-        let is_fresh = matches!(self.reads, Reads::Fresh(_));
-        self.is_waiting_for(Waiting::Writes) && is_fresh && logged_reads::fits(query)
-    }
-
-    /// Makes way for a write: converts the reads before it, which were not sent yet, so that all travel through the log.
-    /// Returns false if other requests are pending, or these are not only such reads.
-    pub(super) fn let_write(&mut self, unsent: &mut [(RequestId, Request<KvStore>)]) -> bool {
-        if !self.is_waiting_for(Waiting::Reads) || self.pending != unsent.len() {
-            return false;
-        }
-        let slots = self.replies.awaited();
-        let replies = &mut self.replies;
-        let converted =
-            logged_reads::convert(unsent, |place, query| replies.log(slots[place], query));
-        if converted {
-            self.waiting = Some(Waiting::Writes);
-        }
-        converted
-    }
-
-    /// Notes a request that was sent; returns the position of its reply.
-    pub(super) fn asked(&mut self, kind: Waiting) -> Slot {
-        self.waiting = Some(kind);
-        self.pending += 1;
-        self.replies.reserve(kind == Waiting::Writes)
-    }
-
-    /// Expects a full page of `SCAN`. Otherwise a whole pipeline of them would run before the first reply shows their size.
-    pub(super) fn expect_page(&mut self) {
-        self.reply_bytes = self.reply_bytes.max(PAGE_BYTES);
-    }
-
-    /// Notes that the last command begins as a program with this much memory; returns the position of its reply.
-    pub(super) fn asked_program(&mut self, program: &Program, bytes: usize) -> Slot {
-        if program.lists_keys() {
-            self.expect_page();
-        }
-        let slot = self.asked(Waiting::of_program(program));
-        self.programs.add(slot, bytes);
-        slot
-    }
-
-    /// Stores the reply to a program or a wait.
-    pub(super) fn completed(&mut self, slot: Slot, reply: Reply, slow: &mut SlowLog) {
-        self.programs.release(slot);
-        self.replied(slot, reply, Effect::Done, slow);
-    }
-
-    /// Notes a read that was sent through the log; returns the position of its reply.
-    pub(super) fn asked_log(&mut self, query: KvQuery) -> Slot {
-        self.pending += 1;
-        let slot = self.replies.reserve(false);
-        self.replies.log(slot, query);
-        slot
-    }
-
-    /// Stores the reply to a request.
-    pub(super) fn replied(&mut self, slot: Slot, reply: Reply, effect: Effect, slow: &mut SlowLog) {
-        self.pending -= 1;
-        // The next replies are probably similar. One large value is forgotten after a few small ones.
-        let fading = self.reply_bytes - self.reply_bytes / 8;
-        self.reply_bytes = reply.bytes().max(fading);
-        if let Some(arrived) = self.replies.fill(slot, reply, effect)
-            && slow.is_slow(arrived)
-        {
-            slow.add(
-                arrived,
-                || self.replies.words(slot),
-                self.from,
-                self.short_name(),
-            );
-        }
-        self.encode();
-    }
-
-    /// Whether reads failed in the log, and can now be repeated.
-    fn must_repeat(&self) -> bool {
-        self.pending == 0 && self.replies.has_failed()
-    }
-
-    /// Returns the reads to send again, without the log. Until they have replies, no write is sent.
-    pub(crate) fn repeat(&mut self) -> Vec<(Slot, KvQuery)> {
-        if !self.must_repeat() {
-            return Vec::new();
-        }
-        let repeated = self.replies.repeat();
-        self.pending = repeated.len();
-        self.waiting = Some(Waiting::Reads);
-        self.encode();
-        repeated
     }
 
     /// Encodes finished replies up to the limit of the output buffer; the rest follows as it is written.

@@ -1,0 +1,145 @@
+//! The pending requests of a connection: which commands may join them, and where their replies go.
+
+use raft_core::RequestId;
+
+use super::logged_reads::{self, Effect};
+use super::slowlog::SlowLog;
+use super::{Connection, Slot, Waiting};
+use crate::kv::parse::{Local, Parsed, Program, Reads};
+use crate::kv::resp::Reply;
+use crate::kv::store::{KvQuery, KvStore};
+use crate::runtime::request::Request;
+
+/// The memory of a full page of `SCAN`, with the overhead of its keys.
+const PAGE_BYTES: usize = 2 << 20;
+
+impl Connection {
+    /// Whether a command may be executed now, rather than after the pending ones.
+    pub(crate) fn may_take(&self, parsed: &Parsed) -> bool {
+        match Waiting::of(parsed) {
+            Some(kind) => self.may_ask(kind) || self.goes_through_log(parsed),
+            // These commands change the protocol or the state that earlier replies depend on.
+            None => {
+                use Local::{Discard, Hello, Quit, Reset, Unwatch};
+                let waits = matches!(
+                    parsed,
+                    Parsed::Local(Hello(_) | Discard | Unwatch | Quit | Reset)
+                );
+                // Its reply goes straight to the output.
+                let is_repeating =
+                    matches!(parsed, Parsed::Local(local) if local.many_command_names().is_some());
+                self.replies.is_empty() || !(waits || is_repeating)
+            }
+        }
+    }
+
+    /// Whether a request of this kind may be sent now.
+    fn may_ask(&self, kind: Waiting) -> bool {
+        let is_alone = self.pending == 0 && !self.replies.has_failed();
+        is_alone
+            || self.is_waiting_for(kind) && !matches!(kind, Waiting::SingleQuery | Waiting::Admin)
+    }
+
+    pub(crate) fn is_waiting_for(&self, kind: Waiting) -> bool {
+        self.pending > 0 && self.waiting == Some(kind) && !self.replies.has_failed()
+    }
+
+    /// Whether a command is a read that has to travel through the log, after the writes that are pending there.
+    ///
+    /// A read that may be stale waits instead, because it must also work without a leader.
+    pub(crate) fn goes_through_log(&self, parsed: &Parsed) -> bool {
+        let Parsed::Read(query) = parsed else {
+            return false;
+        };
+        let is_fresh = matches!(self.reads, Reads::Fresh(_));
+        self.is_waiting_for(Waiting::Writes) && is_fresh && logged_reads::fits(query)
+    }
+
+    /// Makes way for a write: converts the reads before it, which were not sent yet, so that all travel through the log.
+    /// Returns false if other requests are pending, or these are not only such reads.
+    pub(crate) fn let_write(&mut self, unsent: &mut [(RequestId, Request<KvStore>)]) -> bool {
+        if !self.is_waiting_for(Waiting::Reads) || self.pending != unsent.len() {
+            return false;
+        }
+        let slots = self.replies.awaited();
+        let replies = &mut self.replies;
+        let converted =
+            logged_reads::convert(unsent, |place, query| replies.log(slots[place], query));
+        if converted {
+            self.waiting = Some(Waiting::Writes);
+        }
+        converted
+    }
+
+    /// Notes a request that was sent; returns the position of its reply.
+    pub(crate) fn asked(&mut self, kind: Waiting) -> Slot {
+        self.waiting = Some(kind);
+        self.pending += 1;
+        self.replies.reserve(kind == Waiting::Writes)
+    }
+
+    /// Expects a full page of `SCAN`. Otherwise a whole pipeline of them would run before the first reply shows their size.
+    pub(crate) fn expect_page(&mut self) {
+        self.reply_bytes = self.reply_bytes.max(PAGE_BYTES);
+    }
+
+    /// Notes that the last command begins as a program with this much memory; returns the position of its reply.
+    pub(crate) fn asked_program(&mut self, program: &Program, bytes: usize) -> Slot {
+        if program.lists_keys() {
+            self.expect_page();
+        }
+        let slot = self.asked(Waiting::of_program(program));
+        self.programs.add(slot, bytes);
+        slot
+    }
+
+    /// Stores the reply to a program or a wait.
+    pub(crate) fn completed(&mut self, slot: Slot, reply: Reply, slow: &mut SlowLog) {
+        self.programs.release(slot);
+        self.replied(slot, reply, Effect::Done, slow);
+    }
+
+    /// Notes a read that was sent through the log; returns the position of its reply.
+    pub(crate) fn asked_log(&mut self, query: KvQuery) -> Slot {
+        self.pending += 1;
+        let slot = self.replies.reserve(false);
+        self.replies.log(slot, query);
+        slot
+    }
+
+    /// Stores the reply to a request.
+    pub(crate) fn replied(&mut self, slot: Slot, reply: Reply, effect: Effect, slow: &mut SlowLog) {
+        self.pending -= 1;
+        // The next replies are probably similar. One large value is forgotten after a few small ones.
+        let fading = self.reply_bytes - self.reply_bytes / 8;
+        self.reply_bytes = reply.bytes().max(fading);
+        if let Some(arrived) = self.replies.fill(slot, reply, effect)
+            && slow.is_slow(arrived)
+        {
+            slow.add(
+                arrived,
+                || self.replies.words(slot),
+                self.from,
+                self.short_name(),
+            );
+        }
+        self.encode();
+    }
+
+    /// Whether reads failed in the log, and can now be repeated.
+    pub(super) fn must_repeat(&self) -> bool {
+        self.pending == 0 && self.replies.has_failed()
+    }
+
+    /// Returns the reads to send again, without the log. Until they have replies, no write is sent.
+    pub(crate) fn repeat(&mut self) -> Vec<(Slot, KvQuery)> {
+        if !self.must_repeat() {
+            return Vec::new();
+        }
+        let repeated = self.replies.repeat();
+        self.pending = repeated.len();
+        self.waiting = Some(Waiting::Reads);
+        self.encode();
+        repeated
+    }
+}
