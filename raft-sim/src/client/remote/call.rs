@@ -66,7 +66,14 @@ pub(super) struct Call {
 /// its call.
 pub(super) struct QueryCodec {
     task: fn(Read, usize, &ErasedQuery) -> Task,
-    pub(super) decode: fn(&Bytes) -> Option<(usize, ErasedQuery)>,
+    decode: fn(&Bytes) -> Option<ReceivedQuery>,
+}
+
+/// A query that a port has decoded.
+pub(super) struct ReceivedQuery {
+    /// The number of its call.
+    pub(super) call: usize,
+    pub(super) query: ErasedQuery,
 }
 
 impl QueryCodec {
@@ -81,10 +88,15 @@ impl QueryCodec {
                 }
             },
             decode: |bytes| {
-                let (number, query): (usize, S::Query) = decode_reply(bytes)?;
-                Some((number, ErasedQuery::new(query)))
+                let (call, query): (usize, S::Query) = decode_reply(bytes)?;
+                let query = ErasedQuery::new(query);
+                Some(ReceivedQuery { call, query })
             },
         }
+    }
+
+    pub(super) fn decode(&self, bytes: &Bytes) -> Option<ReceivedQuery> {
+        (self.decode)(bytes)
     }
 }
 

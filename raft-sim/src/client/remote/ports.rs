@@ -420,14 +420,12 @@ impl RemoteSite {
                 &replica.status().last_applied.0.to_le_bytes(),
             ));
         }
-        let decoded = job
-            .work
-            .clone()
-            .decode_with::<Watched<ErasedMachine>>(|bytes| {
-                let (number, query) = (self.queries.decode)(bytes)?;
-                job.query = Some(number);
-                Some(query)
-            });
+        let encoded = job.work.clone();
+        let decoded = encoded.decode_with::<Watched<ErasedMachine>>(|bytes| {
+            let received = self.queries.decode(bytes)?;
+            job.query = Some(received.call);
+            Some(received.query)
+        });
         let work = decoded.inspect_err(|_| self.note_refusal(job.client))?;
         let selected = self.run.cluster.select(group.unwrap_or(GroupId(0)));
         let submitted = self.run.cluster.submit(node, work);
