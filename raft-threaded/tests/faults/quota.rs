@@ -1,6 +1,6 @@
 //! Nodes and clusters that are filled up to a large quota. `raft_kv/quota.rs` has the short tests.
 
-use crate::support::{Cluster, ask, limit_memory, says, set, shown, with_little_memory};
+use crate::support::{Cluster, limit_memory, reply_to, says, set, with_little_memory};
 
 #[test]
 fn no_single_write_exceeds_the_allowance() {
@@ -30,17 +30,12 @@ fn the_allowance_of_the_other_voters_counts() {
     cluster.start_all();
     set(&cluster, 0, "ready");
     let key = |number: u32| format!("{number}{}", "k".repeat(512 << 10));
-    let reply_to = |words: &[&str]| {
-        ask(&cluster, 0, words, |reply| {
-            (!reply.says_again()).then(|| shown(&reply))
-        })
-    };
     let mut keys = 0;
-    while reply_to(&["SET", &key(keys), "1"]) == "OK" {
+    while reply_to(&cluster, 0, &["SET", &key(keys), "1"]) == "OK" {
         keys += 1;
     }
     let refusal = (0..keys)
-        .map(|number| reply_to(&["EXPIRE", &key(number), "999"]))
+        .map(|number| reply_to(&cluster, 0, &["EXPIRE", &key(number), "999"]))
         .position(|reply| reply.contains("OOM"));
     assert!(
         refusal.is_some_and(|place| place > 0),
@@ -57,11 +52,6 @@ fn a_restarted_node_of_a_full_cluster_sets_lifetimes() {
         node.flags.push("--quota-mib=24".to_string());
     }
     cluster.start_all();
-    let reply_to = |cluster: &Cluster, node, words: &[&str]| {
-        ask(cluster, node, words, |reply| {
-            (!reply.says_again()).then(|| shown(&reply))
-        })
-    };
     set(&cluster, 2, "ready");
     cluster.nodes[2].kill();
     let (value, mut keys) = ("x".repeat(512 << 10), 0);

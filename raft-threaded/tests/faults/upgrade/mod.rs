@@ -17,7 +17,7 @@ use std::process::Command;
 
 use crate::clients::Clients;
 use crate::support::{
-    Cluster, Node, Promise, RAFT_KV, Value, ask, done, eventually, let_lead, order, shown,
+    Cluster, Node, Promise, RAFT_KV, Value, ask, done, eventually, let_lead, order, reply_to, shown,
 };
 use writer::Writer;
 
@@ -211,9 +211,7 @@ fn contents(cluster: &Cluster, node: usize) -> BTreeMap<String, String> {
         };
         for key in keys {
             let key = shown(key).replace('"', "");
-            let value = ask(cluster, node, &["GET", &key], |value| {
-                (!value.says_again()).then(|| shown(&value))
-            });
+            let value = reply_to(cluster, node, &["GET", &key]);
             found.insert(key, value);
         }
         cursor = shown(next).replace('"', "");

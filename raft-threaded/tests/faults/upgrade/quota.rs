@@ -4,17 +4,10 @@ use std::path::Path;
 
 use super::{programs, replace, write};
 use crate::support::{
-    Cluster, Promise, RAFT_KV, ask, done_with, eventually, free_port, get, shown,
+    Cluster, Promise, RAFT_KV, ask, done_with, eventually, free_port, get, reply_to, shown,
 };
 
 const QUOTA_MIB: u64 = 4;
-
-/// Returns the first reply that does not ask for another attempt.
-fn reply(cluster: &Cluster, node: usize, words: &[&str]) -> String {
-    ask(cluster, node, words, |reply| {
-        (!reply.says_again()).then(|| shown(&reply))
-    })
-}
 
 /// Adds keys until the nodes count 95 % of their quota.
 fn fill(cluster: &Cluster, value_bytes: usize) {
@@ -27,7 +20,7 @@ fn fill(cluster: &Cluster, value_bytes: usize) {
         let keys = Vec::from_iter(names.by_ref().take(batch));
         let mut words = vec!["MSET"];
         words.extend(keys.iter().flat_map(|key| [key.as_str(), &value]));
-        assert_eq!(reply(cluster, 0, &words), "OK");
+        assert_eq!(reply_to(cluster, 0, &words), "OK");
     }
 }
 
@@ -57,9 +50,9 @@ fn upgrade_with_values_of(value_bytes: usize) {
             });
             for node in 0..3 {
                 let new = format!("new:{round}:{place}:{node}");
-                assert_eq!(reply(&cluster, node, &["SET", &new, "1"]), "OK");
+                assert_eq!(reply_to(&cluster, node, &["SET", &new, "1"]), "OK");
                 assert_eq!(
-                    reply(&cluster, node, &["EXPIRE", "lock", "3600"]),
+                    reply_to(&cluster, node, &["EXPIRE", "lock", "3600"]),
                     "(integer) 1"
                 );
             }

@@ -93,6 +93,13 @@ pub fn times_out(arguments: &[&str], cause: &str) -> Ran {
     })
 }
 
+/// Returns the first reply of a node that does not ask for another attempt.
+pub fn reply_to(cluster: &Cluster, node: usize, words: &[&str]) -> String {
+    ask(cluster, node, words, |reply| {
+        (!reply.says_again()).then(|| shown(&reply))
+    })
+}
+
 /// Sends a command to a node until `take` accepts the reply.
 pub fn ask<T>(
     cluster: &Cluster,
