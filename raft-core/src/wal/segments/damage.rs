@@ -9,7 +9,7 @@ use super::error::RecoveryError;
 use super::range_crc::RangeCrc;
 use super::record::{BadRecord, RECORD_HEADER_BYTES, passes, peek_watermark};
 use super::segment::Header;
-use super::walk::Walk;
+use super::walk::{Walk, without_zeros};
 
 /// Returns the highest offset up to which header and records prove that everything was synced.
 pub(crate) fn known_synced(header: &Header, bytes: &Bytes, walk: &Walk) -> u64 {
@@ -49,13 +49,4 @@ pub(crate) fn check_torn(
         offset += 8;
     }
     Ok(())
-}
-
-/// Strips most of the zeros at the end.
-fn without_zeros(bytes: &[u8]) -> &[u8] {
-    const ZEROS: [u8; 4 << 10] = [0; 4 << 10];
-    let parts = bytes.rchunks(ZEROS.len());
-    let zeros = parts.take_while(|part| **part == ZEROS[..part.len()]);
-    let zeros: usize = zeros.map(<[u8]>::len).sum();
-    &bytes[..bytes.len() - zeros]
 }

@@ -177,25 +177,37 @@ fn walk_from(seed: Seed, bytes: &Bytes, begin: u64, chain: u32, limit: u64) -> W
     walk
 }
 
+/// Strips most of the zeros at the end.
+pub(super) fn without_zeros(bytes: &[u8]) -> &[u8] {
+    const ZEROS: [u8; 4 << 10] = [0; 4 << 10];
+    let parts = bytes.rchunks(ZEROS.len());
+    let zeros = parts.take_while(|part| **part == ZEROS[..part.len()]);
+    let zeros: usize = zeros.map(<[u8]>::len).sum();
+    &bytes[..bytes.len() - zeros]
+}
+
 /// Finds records after a part of the segment that cannot be read.
 pub(crate) struct Gaps<'a> {
     seed: Seed,
     bytes: &'a Bytes,
+    /// Only zeros follow this offset, so no record begins there.
+    written: u64,
     ranges: Option<RangeCrc<'a>>,
 }
 
 impl<'a> Gaps<'a> {
-    pub(crate) const fn new(seed: Seed, bytes: &'a Bytes) -> Self {
+    pub(crate) fn new(seed: Seed, bytes: &'a Bytes) -> Self {
         Self {
             seed,
             bytes,
+            written: without_zeros(bytes).len() as u64,
             ranges: None,
         }
     }
 
     /// Reads records from the next valid one at or after an offset, if there is one before `limit`.
     pub(crate) fn walk(&mut self, from: u64, limit: u64) -> Option<Walk> {
-        let end = limit.min(self.bytes.len() as u64);
+        let end = limit.min(self.written);
         let mut offsets = (from..end).step_by(8);
         let record = offsets.find_map(|offset| self.record(offset))?;
         Some(walk_from(
