@@ -98,8 +98,10 @@ impl DirectWriter {
     }
 
     fn aligned(&mut self, piece: &[u8]) -> &[u8] {
-        self.buffer
-            .resize(self.buffer.len().max(self.block_bytes + piece.len()), 0);
+        let needed = self.block_bytes + piece.len();
+        if self.buffer.len() < needed {
+            self.buffer = vec![0; needed];
+        }
         let start = self.buffer.as_ptr().addr().wrapping_neg() % self.block_bytes;
         let aligned = &mut self.buffer[start..][..piece.len()];
         aligned.copy_from_slice(piece);
