@@ -11,12 +11,13 @@ const SECOND: Span = Span::from_millis(1_000);
 /// Needs as many calls of `elapsed` as its last command says. Its deadline follows the clock: the simulator would end a run
 /// with a constant one.
 #[derive(Debug, Default)]
-struct Backlog<const COMPARES: bool> {
+struct Backlog {
     calls: Cell<u64>,
     clock: Span,
+    compares: Cell<bool>,
 }
 
-impl<const COMPARES: bool> SimpleMachine for Backlog<COMPARES> {
+impl SimpleMachine for Backlog {
     type Command = u64;
     type Query = ();
     type Reply = ();
@@ -47,11 +48,11 @@ impl<const COMPARES: bool> SimpleMachine for Backlog<COMPARES> {
     }
 
     fn canonical_image(&self) -> Option<u32> {
-        COMPARES.then_some(1)
+        self.compares.get().then_some(1)
     }
 }
 
-fn cluster<const COMPARES: bool>() -> (Cluster<Simple<Backlog<COMPARES>>>, NodeId) {
+fn cluster() -> (Cluster<Simple<Backlog>>, NodeId) {
     let mut cluster = Cluster::with_options(3, Network::default(), Options::default());
     let leader = cluster.elect();
     (cluster, leader)
@@ -60,7 +61,7 @@ fn cluster<const COMPARES: bool>() -> (Cluster<Simple<Backlog<COMPARES>>>, NodeI
 /// An idle leader wrote entries as fast as it could.
 #[test]
 fn entries_are_limited_while_a_deadline_stays_due() {
-    let (mut cluster, leader) = cluster::<false>();
+    let (mut cluster, leader) = cluster();
     cluster.propose(leader, Described(u64::MAX));
     cluster.run_for(SECOND.times(5));
     let before = cluster.commit_index();
@@ -82,7 +83,7 @@ fn entries_are_limited_while_a_deadline_stays_due() {
 /// The deadline is due after nearly every batch, but not because of `elapsed`.
 #[test]
 fn commands_that_keep_asking_for_the_time_get_it_at_once() {
-    let (mut cluster, leader) = cluster::<false>();
+    let (mut cluster, leader) = cluster();
     for _ in 0..3_000 {
         cluster.propose(leader, Described(1));
         cluster.run_for(Span::from_millis(1));
@@ -92,8 +93,11 @@ fn commands_that_keep_asking_for_the_time_get_it_at_once() {
     assert_eq!(cluster.machine(leader).0.calls.get(), 0, "slowed down");
 }
 
-fn finds_damage<const COMPARES: bool>() -> bool {
-    let (mut cluster, leader) = cluster::<COMPARES>();
+fn finds_damage(compares: bool) -> bool {
+    let (mut cluster, leader) = cluster();
+    for node in [1, 2, 3].map(NodeId) {
+        cluster.machine(node).0.compares.set(compares);
+    }
     cluster.compare_states(SECOND);
     cluster.propose(leader, Described(1));
     cluster.run_for(SECOND.times(3));
@@ -107,6 +111,6 @@ fn finds_damage<const COMPARES: bool>() -> bool {
 
 #[test]
 fn different_states_are_found_if_the_machine_opts_in() {
-    assert!(finds_damage::<true>());
-    assert!(!finds_damage::<false>());
+    assert!(finds_damage(true));
+    assert!(!finds_damage(false));
 }

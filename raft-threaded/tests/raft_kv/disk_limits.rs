@@ -1,31 +1,12 @@
 //! Disks that refuse writes although they have free space.
 
-use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::fs;
 use std::process::Command;
 
-use raft_core::{ClusterId, NodeId};
-use raft_threaded::kv::KvStore;
-use raft_threaded::{Host, HostOptions};
-
 use crate::support::{
-    Client, Cluster, RAFT_KV, Value, done, eventually, free_port, own_file_system, run, set, shown,
-    wait_for_log,
+    Client, Cluster, FEW_INODES, NO_INODES, RAFT_KV, Value, done, eventually, own_file_system, run,
+    set, shown, take_inodes, wait_for_log,
 };
-
-const FEW_INODES: &str = "-t tmpfs -o size=600m,nr_inodes=64";
-const NO_INODES: &str = "no free inodes";
-
-/// Takes all free inodes of a file system. Returns the folder that has them.
-fn take_inodes(mounted: &Path) -> PathBuf {
-    let folder = mounted.join("others");
-    fs::create_dir_all(&folder).unwrap();
-    let mut number = 0;
-    while File::create(folder.join(number.to_string())).is_ok() {
-        number += 1;
-    }
-    folder
-}
 
 #[track_caller]
 fn check_names_inodes(command: &[&str]) {
@@ -66,28 +47,6 @@ fn a_node_without_inodes_says_so_until_it_has_some() {
         let is_written = client.call(&["SET", "key", "1"]).unwrap() == Value::ok();
         (is_written && !done(&["status", "--to", &to]).contains(NO_INODES)).then_some(())
     });
-}
-
-#[test]
-fn a_host_without_inodes_says_so_at_its_start_and_in_its_status() {
-    let Some(mounted) = own_file_system(FEW_INODES) else {
-        return;
-    };
-    let data = mounted.join("host");
-    raft_threaded::init_host(NodeId(1), ClusterId(1), &data).unwrap();
-    let address = format!("127.0.0.1:{}", free_port());
-    let mut options = HostOptions::new(data, address.parse().unwrap(), [(NodeId(1), address)]);
-    options.log.segment_bytes = 1 << 20;
-    let start = || Host::<KvStore>::start(options.clone(), |_| None);
-    let others = take_inodes(&mounted);
-    let said = start().map(drop).unwrap_err().to_string();
-    assert!(said.contains(NO_INODES), "{said}");
-
-    fs::remove_dir_all(others).unwrap();
-    let host = start().unwrap();
-    take_inodes(&mounted);
-    let limit = eventually("the limit", || host.status()?.disk_limit);
-    assert!(limit.contains(NO_INODES), "{limit}");
 }
 
 /// A signal ended the process without a message.

@@ -7,8 +7,7 @@ use std::time::SystemTime;
 
 use raft_core::wal::{Disk, DiskError};
 use raft_core::{ClusterId, NodeId};
-use raft_threaded::kv::KvStore;
-use raft_threaded::{FileDisk, Force, Host, HostOptions, StartError};
+use raft_threaded::{FileDisk, Force};
 
 use crate::support::{Client, Cluster, Value, check, done, free_port, run, set};
 
@@ -75,27 +74,6 @@ fn a_folder_stays_locked_if_its_lock_file_is_deleted_or_replaced() {
     cluster.start_all();
     check(&cluster, 0, "deleted");
     check(&cluster, 0, "replaced");
-}
-
-#[test]
-fn the_folder_of_a_host_stays_locked_without_its_lock_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("host");
-    raft_threaded::init_host(NodeId(1), ClusterId(1), &data).unwrap();
-    let address = format!("127.0.0.1:{}", free_port());
-    let mut options = HostOptions::new(
-        data.clone(),
-        address.parse().unwrap(),
-        [(NodeId(1), address)],
-    );
-    options.log.segment_bytes = 1 << 20;
-    let start = || Host::<KvStore>::start(options.clone(), |_| None);
-    let _host = start().unwrap();
-    fs::remove_file(data.join("lock")).unwrap();
-    for refused in [start().map(drop), raft_threaded::inspect_host(&data, drop)] {
-        assert!(matches!(refused, Err(StartError::InUse { .. })));
-    }
-    assert!(!data.join("lock").exists());
 }
 
 #[cfg(target_os = "linux")]

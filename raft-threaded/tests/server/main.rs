@@ -6,6 +6,7 @@ mod backups;
 mod embedded;
 mod following;
 mod futures;
+mod host_folders;
 mod host_metrics;
 mod host_remote;
 mod leadership;

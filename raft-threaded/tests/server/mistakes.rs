@@ -5,14 +5,12 @@
 use std::time::Duration;
 
 use raft_core::replica::{Applied, Deadlines, Described, Simple, SimpleMachine};
-use raft_core::{ClusterId, GroupId, NodeId, Span};
-use raft_threaded::{
-    ClientPort, Host, HostOptions, Network, NetworkOptions, RemoteClient, RemoteOptions, Server,
-    init_host,
-};
+use raft_core::{GroupId, NodeId, Span};
+use raft_threaded::{ClientPort, Network, NetworkOptions, RemoteClient, RemoteOptions, Server};
 use serde_json::Value;
 
-use crate::support::{eventually, free_port, log};
+use crate::host_remote::{STAYS_DUE, init_single_host, start_single_host};
+use crate::support::{eventually, log};
 
 const LONG: Duration = Duration::from_secs(60);
 
@@ -80,17 +78,12 @@ fn a_server_names_a_deadline_that_stays_due() {
 fn a_host_names_the_group_whose_deadline_stays_due() {
     log();
     let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("host");
-    init_host(NodeId(1), ClusterId(1), &data).unwrap();
-    let address = format!("127.0.0.1:{}", free_port());
-    let mut options = HostOptions::new(data, address.parse().unwrap(), [(NodeId(1), address)]);
-    options.log.segment_bytes = 1 << 20;
-    let host = Host::start(options, |_| Some(Simple(Leases::default()))).unwrap();
+    let host = start_single_host(&init_single_host(folder.path())).unwrap();
     host.create(GroupId(7), &[NodeId(1)]).unwrap();
     host.client(GroupId(7))
         .unwrap()
         .session(LONG)
-        .propose(&Described(1))
+        .propose(&Described(STAYS_DUE))
         .unwrap();
     check_warns_once(7);
 }

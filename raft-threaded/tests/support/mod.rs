@@ -30,7 +30,9 @@ pub use self::elections::{LONG_ELECTION_TIMEOUT, elect, network_options, server_
 pub use self::ledger::*;
 #[cfg(feature = "raft-kv")]
 pub use self::log::log;
-pub use self::mounts::{fill_file_system, mount_small_disk, own_file_system};
+pub use self::mounts::{
+    FEW_INODES, NO_INODES, fill_file_system, mount_small_disk, own_file_system, take_inodes,
+};
 pub(crate) use self::needs::{lacks_programs, skip_for_lack_of};
 pub use self::ports::{free_port, free_ports};
 #[cfg(feature = "raft-kv")]

@@ -55,3 +55,19 @@ pub fn fill_file_system(mounted: &Path) -> PathBuf {
     std::io::copy(&mut std::io::repeat(0), &mut file).unwrap_err();
     filler
 }
+
+/// The options of a file system whose inodes run out long before its space.
+pub const FEW_INODES: &str = "-t tmpfs -o size=600m,nr_inodes=64";
+/// The cause that errors name then.
+pub const NO_INODES: &str = "no free inodes";
+
+/// Takes all free inodes of a file system. Returns the folder that has them.
+pub fn take_inodes(mounted: &Path) -> PathBuf {
+    let folder = mounted.join("others");
+    fs::create_dir_all(&folder).unwrap();
+    let mut number = 0;
+    while fs::File::create(folder.join(number.to_string())).is_ok() {
+        number += 1;
+    }
+    folder
+}

@@ -11,6 +11,7 @@ mod other_clusters;
 use std::cell::RefCell;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener};
+use std::path::Path;
 use std::sync::Arc;
 use std::task::{Context, Wake, Waker};
 use std::thread::{self, ThreadId};
@@ -18,10 +19,10 @@ use std::time::Duration;
 
 use crossbeam_channel::{RecvTimeoutError, Sender, unbounded};
 use raft_core::replica::{Applied, Described, Filter, Outbox, Simple, SimpleMachine};
-use raft_core::{ClusterId, GroupId, NodeId};
+use raft_core::{ClusterId, GroupId, NodeId, Span};
 use raft_threaded::{
     ClientError, ClientPort, Force, Host, HostOptions, Network, NetworkOptions, Password,
-    RemoteAdmin, RemoteClient, RemoteError, RemoteOptions, WatchError, init_host,
+    RemoteAdmin, RemoteClient, RemoteError, RemoteOptions, StartError, WatchError, init_host,
 };
 use tempfile::TempDir;
 
@@ -32,6 +33,8 @@ use crate::support::{
 
 /// The number at which the replicas on host 1 panic.
 pub(crate) const POISON: u64 = 666;
+/// The number after which a replica has a deadline that it never moves.
+pub(crate) const STAYS_DUE: u64 = u64::MAX;
 const CLUSTER: ClusterId = ClusterId(7);
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -66,6 +69,10 @@ impl SimpleMachine for List {
         self.numbers.clone()
     }
 
+    fn next_deadline(&self) -> Option<Span> {
+        (self.numbers.last() == Some(&STAYS_DUE)).then_some(Span(0))
+    }
+
     fn outbox(&mut self) -> Option<&mut Outbox> {
         Some(&mut self.outbox)
     }
@@ -84,6 +91,20 @@ impl SimpleMachine for List {
 }
 
 type Lists = RemoteClient<Simple<List>>;
+
+/// Creates the data of a host without peers, within a folder.
+pub(crate) fn init_single_host(folder: &Path) -> HostOptions {
+    let data = folder.join("host");
+    init_host(NodeId(1), CLUSTER, &data).unwrap();
+    let address = format!("127.0.0.1:{}", free_port());
+    let mut options = HostOptions::new(data, address.parse().unwrap(), [(NodeId(1), address)]);
+    options.log.segment_bytes = 1 << 20;
+    options
+}
+
+pub(crate) fn start_single_host(options: &HostOptions) -> Result<Host<Simple<List>>, StartError> {
+    Host::start(options.clone(), |_| Some(List::at(NodeId(1))))
+}
 
 /// Hosts with the ids from 1 on, and their client ports.
 pub(crate) struct Hosts {
