@@ -4,7 +4,9 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpStream};
 use std::time::Duration;
 
-use crate::support::PATIENCE;
+use crate::support::{PATIENCE, eventually};
+
+const LATE: &str = "BUSY the command waited too long";
 
 /// A reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,9 +66,15 @@ impl Client {
         })
     }
 
+    /// Returns the reply to a command. Repeats it if a busy machine did not compute it in time.
     pub fn call<A: AsRef<[u8]>>(&mut self, words: &[A]) -> io::Result<Value> {
-        self.send(&request(words))?;
-        self.receive()
+        let request = request(words);
+        eventually("a reply in time", || {
+            let reply = self.send(&request).and_then(|()| self.receive());
+            let is_late = matches!(&reply, Ok(Value::Error(error)) if error.starts_with(LATE));
+            // A failed `EXEC` discards its commands, so only the caller can repeat them.
+            (!is_late || words[0].as_ref().eq_ignore_ascii_case(b"EXEC")).then_some(reply)
+        })
     }
 
     /// Sends a line as typed into redis-cli.

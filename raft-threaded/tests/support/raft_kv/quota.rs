@@ -1,14 +1,11 @@
 //! Nodes near their quota.
 
-use super::{Client, Cluster, eventually, set, shown};
+use super::{Client, Cluster, set, shown};
 
-/// Returns the reply to a command, which is repeated if a busy machine did not compute it in time.
+/// Returns the reply to a command, as redis-cli shows it.
 pub fn says(client: &mut Client, command: &str) -> String {
     let words: Vec<&str> = command.split(' ').collect();
-    eventually("a reply in time", || {
-        let reply = shown(&client.call(&words).unwrap());
-        (!reply.contains("BUSY the command waited too long")).then_some(reply)
-    })
+    shown(&client.call(&words).unwrap())
 }
 
 /// Gives a node a default quota of 28 MiB, with an allowance of 8 MiB.

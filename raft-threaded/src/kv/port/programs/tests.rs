@@ -325,14 +325,16 @@ fn a_program_that_the_leader_declines_runs_at_the_follower() {
 #[cfg(feature = "scripts")]
 #[test]
 fn a_long_script_delays_no_others_and_is_repeated_after_a_conflict() {
-    let mut node = Node::alone();
-    // Too long for a short program on a fast machine, and within the limit of a long one on a busy machine.
-    let rounds = if cfg!(debug_assertions) { "8e6" } else { "3e7" };
-    let script = format!("for~i=1,{rounds}~do~end~return~redis.call('incr','n')");
-    node.receive(1, &format!("eval {script} 0"));
-    node.receive(1, "incrbyfloat n 1");
-    let fresh = node.requests();
-    assert_matches!(fresh[..], [(_, Request::Query(..))]);
+    // The script grows until it is too long for a short program on this machine.
+    let long = (20..30).find_map(|doublings| {
+        let mut node = Node::alone();
+        let script = format!("for~i=1,2^{doublings}~do~end~return~redis.call('incr','n')");
+        node.receive(1, &format!("eval {script} 0"));
+        node.receive(1, "incrbyfloat n 1");
+        let requests = node.requests();
+        matches!(requests[..], [(_, Request::Query(..))]).then_some((node, requests))
+    });
+    let (mut node, fresh) = long.expect("a long script asks for a fresh state");
     node.receive(2, "incrbyfloat other 1");
     assert_eq!(node.finish(), ["2: 1"]);
     node.carry_out(fresh);
