@@ -170,9 +170,9 @@ fn lease_reads_end_before_voters_can_elect_another_leader() {
 /// Proves that the test above detects a violation: the full bound on clock drift is necessary.
 #[test]
 fn leases_break_with_less_than_the_full_drift_bound() {
-    let (all, leased, broken) = count(0);
-    assert_eq!((all, leased), (320, 320));
-    assert!(broken > 0);
-    let (.., broken) = count(DRIFT / 2);
-    assert!(broken > 0);
+    for drift in crate::sizes::sized(&[DRIFT / 2][..], &[0, DRIFT / 2]) {
+        let (all, leased, broken) = count(*drift);
+        assert_eq!((all, leased), (320, 320));
+        assert!(broken > 0);
+    }
 }

@@ -46,6 +46,8 @@ mod requests;
 mod restored;
 mod rollback;
 mod rules;
+#[path = "../sizes/mod.rs"]
+mod sizes;
 mod snapshots;
 mod solo;
 mod staleness;

@@ -23,6 +23,7 @@ use raft_core::{
 };
 
 use super::journal::Journal;
+use super::sizes::sized;
 
 type Contents = ReplicaImage<Serde<Vec<u64>>>;
 
@@ -663,6 +664,9 @@ fn survive(seed: u64) -> u32 {
 
 #[test]
 fn replicas_survive_random_faults_during_snapshot_transfers() {
-    let restores: u32 = (0..30).map(survive).sum();
-    assert!(restores > 100, "{restores} snapshots were restored");
+    let restores: u32 = (0..sized(6, 30)).map(survive).sum();
+    assert!(
+        restores > sized(15, 100),
+        "{restores} snapshots were restored"
+    );
 }

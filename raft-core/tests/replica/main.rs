@@ -28,6 +28,8 @@ mod outages;
 mod recordings;
 mod reports;
 mod requests;
+#[path = "../sizes/mod.rs"]
+mod sizes;
 mod snapshots;
 mod subject;
 mod tasks;

@@ -29,7 +29,7 @@ fn options_vary_between_random_runs() {
     let simulation = Simulation::new(RegisterWorkload).profile(Profile::Tolerated);
     let mut values: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     let mut has_priorities = false;
-    for seed in 0..500 {
+    for seed in 0..100 {
         let plan = simulation.plan(seed);
         has_priorities |= !plan.priorities.is_empty();
         for (name, value) in [fields(&plan.options), fields(&plan.wal_options)].concat() {

@@ -42,7 +42,8 @@ fn a_page_on_standard_output_has_no_messages() {
         return;
     }
     let check = r#"sim check - < "$CRATE/tests/histories/stale-read.jsonl""#;
-    let incident = "sim replay 1 --record all --last 0 > events; cat all/00-* | sim incident -";
+    let incident = "sim replay 1 --time 1s --nodes 3 --record all --last 0 > events; \
+        cat all/00-* | sim incident -";
     for (script, code, expected) in [
         (format!("{check} --html -"), 100, "not linearizable"),
         (

@@ -26,7 +26,8 @@ fn array(reply: Value) -> Vec<Value> {
 #[test]
 fn keys_and_scan_match_megabytes_of_keys() {
     let (_cluster, mut client) = with_keys(20, 520_000);
-    for (pattern, expected) in [("*", 20), ("00*", 20), ("*7", 2)] {
+    let patterns = [("*", 20), ("00*", 20), ("*7", 2)];
+    for &(pattern, expected) in &patterns[..crate::sizes::sized(2, 3)] {
         let keys = array(client.call(&["KEYS", pattern]).unwrap());
         let mut scanned = Vec::new();
         let mut cursor = "0".to_string();

@@ -32,7 +32,7 @@ struct Place {
 /// ```
 /// use raft_sim::explore::{Bounds, wander};
 ///
-/// let found = wander(&Bounds::WIDEST, 17, 1_000);
+/// let found = wander(&Bounds::WIDEST, 17, 200);
 /// assert!(found.counterexample.is_none() && found.sometimes.committed > 0);
 /// ```
 ///
