@@ -263,6 +263,8 @@ fn a_server_accepts_writes_again_when_its_disk_has_space() {
         "{refused:?}"
     );
     let before = disk.in_vain.load(Ordering::SeqCst);
+    // Regression: the thread tried without a pause while a write waited, and took a whole core.
+    assert!(before < 2_000, "{before} attempts");
     let tries = || (disk.in_vain.load(Ordering::SeqCst) > before + 2).then_some(());
     eventually("a look at the disk though nothing happens", tries);
     disk.full.store(false, Ordering::SeqCst);

@@ -199,7 +199,9 @@ impl<D: Disk> LogWork<D> {
 
     /// Returns whether any jobs are pending.
     pub(super) fn is_asked(&self) -> bool {
-        !self.lane.is_idle() || !self.reads.is_empty()
+        // Each attempt on a full disk reports an event, after which the main loop asks again.
+        let waits_for_space = self.lane.is_full() && !self.lane.has_work();
+        !(self.lane.is_idle() || waits_for_space) || !self.reads.is_empty()
     }
 
     /// Processes all queued jobs. Returns false if the log failed.
