@@ -9,14 +9,25 @@ pub(crate) use mio::Token;
 pub(crate) use shuttle::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 pub(crate) use shuttle::sync::{Arc, Condvar, Mutex};
 
-/// A poller, on which one thread waits until it is woken.
+/// Whether a poller was woken.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Registry(Arc<(Mutex<bool>, Condvar)>);
 
-impl Registry {
+/// A poller, on which one thread waits until it is woken.
+pub(crate) struct Poller(Registry);
+
+impl Poller {
+    pub(crate) fn new() -> Self {
+        Self(Registry::default())
+    }
+
+    pub(crate) const fn registry(&self) -> &Registry {
+        &self.0
+    }
+
     /// Waits for a wake-up, which may have happened before the call.
-    pub(crate) fn poll(&self) {
-        let (woken, changed) = &*self.0;
+    pub(crate) fn poll(&mut self) {
+        let (woken, changed) = &*self.0.0;
         let mut woken = woken.lock().unwrap();
         while !*woken {
             woken = changed.wait(woken).unwrap();
