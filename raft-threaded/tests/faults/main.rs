@@ -19,7 +19,6 @@ mod logged;
 mod memory;
 mod processes;
 mod processor;
-mod quota;
 mod recordings;
 mod salvaged;
 mod simulated_kv;

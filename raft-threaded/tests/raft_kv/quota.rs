@@ -1,7 +1,9 @@
 //! The quota for the data, against real nodes. `.ci/scripts/full` and `.ci/scripts/memory` have real limits of disks and memory.
 
+use crate::sizes::sized;
 use crate::support::{
-    Client, Cluster, ask, eventually, free_port, get, says, set, shown, with_little_memory,
+    Client, Cluster, ask, eventually, free_port, get, limit_memory, reply_to, says, set, shown,
+    with_little_memory,
 };
 
 /// Nodes aborted when their data filled the memory.
@@ -325,4 +327,69 @@ fn transactions_and_names_count_as_client_memory_and_pages_are_limited() {
 
     let page = says(&mut client, "SCAN 0 COUNT 1000");
     assert!((1 << 20..2 << 20).contains(&page.len()), "{}", page.len());
+}
+
+#[test]
+fn no_single_write_exceeds_the_allowance() {
+    let (_cluster, mut client) = with_little_memory();
+    // With their pages, these leave less than 1 MiB.
+    for key in 0..26 {
+        assert_eq!(
+            says(&mut client, &format!("SETRANGE large:{key} 999999 x")),
+            "(integer) 1000000"
+        );
+    }
+    let reply = says(&mut client, "SETRANGE a 8388600 x");
+    assert!(reply.starts_with("(error) OOM "), "{reply}");
+    // At the full size, the overhead of each key exceeds the allowance; otherwise the values do.
+    let value = "1".repeat(sized(8_300, 1));
+    let pairs: Vec<String> = (0..sized(1_000, 120_000))
+        .map(|key| format!("{key} {value}"))
+        .collect();
+    let reply = says(&mut client, &format!("MSET {}", pairs.join(" ")));
+    assert!(reply.starts_with("(error) OOM "), "{reply}");
+    assert_eq!(says(&mut client, "SET a 1"), "OK");
+}
+
+/// Regression: a node with more room let the lifetimes triple the data of the others.
+#[test]
+fn the_allowance_of_the_other_voters_counts() {
+    let mut cluster = Cluster::new(2);
+    limit_memory(&mut cluster, 1);
+    cluster.start_all();
+    set(&cluster, 0, "ready");
+    let key = |number: u32| format!("{number}{}", "k".repeat(512 << 10));
+    let mut keys = 0;
+    while reply_to(&cluster, 0, &["SET", &key(keys), "1"]) == "OK" {
+        keys += 1;
+    }
+    let refusal = (0..keys)
+        .map(|number| reply_to(&cluster, 0, &["EXPIRE", &key(number), "999"]))
+        .position(|reply| reply.contains("OOM"));
+    assert!(
+        refusal.is_some_and(|place| place > 0),
+        "{refusal:?} of {keys}"
+    );
+}
+
+/// Regression: it took the size of its data during the replay for the limit of its peers.
+#[test]
+fn a_restarted_node_of_a_full_cluster_sets_lifetimes() {
+    let mut cluster = Cluster::new(3);
+    for node in &mut cluster.nodes {
+        node.flags.push(format!("--quota-mib={}", sized(2, 24)));
+    }
+    cluster.start_all();
+    set(&cluster, 2, "ready");
+    cluster.nodes[2].kill();
+    let (value, mut keys) = ("x".repeat(512 << 10), 0);
+    while reply_to(&cluster, 0, &["SET", &keys.to_string(), &value]) == "OK" {
+        keys += 1;
+    }
+    cluster.nodes[2].start();
+    assert_eq!(reply_to(&cluster, 2, &["EXISTS", "0"]), "(integer) 1");
+    assert_eq!(
+        reply_to(&cluster, 2, &["EXPIRE", "0", "999"]),
+        "(integer) 1"
+    );
 }
