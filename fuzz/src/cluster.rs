@@ -2,7 +2,7 @@
 
 use arbitrary::Unstructured;
 use raft_core::{NodeId, Options, Span};
-use raft_sim::{Cluster, Network, Order, RegisterCommand, RegisterQuery, Registers};
+use raft_sim::{AdminCommand, Cluster, Network, RegisterCommand, RegisterQuery, Registers};
 
 const VOTERS: u64 = 3;
 const SPARES: u64 = 1;
@@ -100,17 +100,21 @@ fn query() -> RegisterQuery {
     "a".parse().expect("a valid query")
 }
 
-fn order(choices: &mut Unstructured<'_>, node: NodeId, other: NodeId) -> arbitrary::Result<Order> {
+fn order(
+    choices: &mut Unstructured<'_>,
+    node: NodeId,
+    other: NodeId,
+) -> arbitrary::Result<AdminCommand> {
     Ok(match choices.int_in_range(0..=6)? {
-        0 => Order::Add { node: other },
-        1 => Order::Learner { node: other },
-        2 => Order::Promote { node: other },
-        3 => Order::Demote { node: other },
-        4 => Order::Replace {
+        0 => AdminCommand::Add { node: other },
+        1 => AdminCommand::Learner { node: other },
+        2 => AdminCommand::Promote { node: other },
+        3 => AdminCommand::Demote { node: other },
+        4 => AdminCommand::Replace {
             old: other,
             new: node,
         },
-        5 => Order::StepDown,
-        _ => Order::Transfer { to: Some(other) },
+        5 => AdminCommand::StepDown,
+        _ => AdminCommand::Transfer { to: Some(other) },
     })
 }

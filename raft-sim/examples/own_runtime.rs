@@ -18,7 +18,7 @@ use raft_core::{
     Action, Boot, Bytes, Event, Index, Input, Node, Options, Outcome, Payload, Persist, RequestId,
     Restored, Status, Time,
 };
-use raft_sim::conformance::{self, Out, Part, Runtime};
+use raft_sim::conformance::{self, Capability, Out, Runtime};
 
 /// A record of the journal.
 enum Record {
@@ -139,8 +139,12 @@ impl Driver {
 }
 
 impl Runtime for Driver {
-    fn parts(&self) -> &[Part] {
-        &[Part::Membership, Part::LeasePromises, Part::Reads]
+    fn parts(&self) -> &[Capability] {
+        &[
+            Capability::Membership,
+            Capability::LeasePromises,
+            Capability::Reads,
+        ]
     }
 
     fn configure(&mut self, options: Options) {

@@ -12,7 +12,7 @@
 //! | test it in many groups on shared hosts | [`Simulation::groups`] |
 //! | check what sick nodes and overload cost with your options | [`degradation`] |
 //! | fuzz a state machine | [`Simulation::fuzz_machine`], [`Simulation::fuzz`] |
-//! | control faults yourself | [`Cluster`], [`Order`], [`scenario`] |
+//! | control faults yourself | [`Cluster`], [`AdminCommand`], [`scenario`] |
 //! | test your own runtime, or a recorded history | [`conformance`], [`history`] |
 //!
 //! # Your state machine
@@ -123,7 +123,7 @@ pub use self::analysis::shrink::Shrunk;
 pub use self::analysis::timeline::Timeline;
 pub use self::base::disk::{MemoryDisk, MemoryFile};
 pub use self::base::draw::Draw;
-pub use self::events::order::{Order, OrderError};
+pub use self::events::order::{AdminCommand, AdminCommandError};
 pub use self::events::step::{Death, Line, LineError, Repeat, Sent, Step, Trouble};
 pub use self::events::trace::{Clock, Fate, Happening, Trace, TraceEvent};
 pub use self::judge::{Invariant, Violation};
@@ -141,6 +141,10 @@ pub use self::workload::upgrade::Upgrade;
 pub use self::workload::{NodeContext, Request, Workload};
 pub use self::world::player::Play;
 pub use self::world::{Cluster, Network};
+
+// The names before 0.1.2.
+#[doc(no_inline)]
+pub use self::{AdminCommand as Order, AdminCommandError as OrderError};
 
 #[doc = include_str!("../docs/testing.md")]
 pub mod guide {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use raft_core::NodeId;
 use raft_core::replica::{Applied, Described, RequestError, StateMachine};
-use raft_threaded::{AsyncClient, ClientError, Seat, Server, ServerOptions, init};
+use raft_threaded::{AsyncClient, ClientError, InitialMember, Server, ServerOptions, init};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
@@ -115,16 +115,16 @@ async fn add(port: u16) -> io::Result<()> {
 async fn main() -> Result<(), Box<dyn Error>> {
     // All three nodes run in this process. `docs/embedding.md` starts a cluster on several machines.
     let folder = tempfile::tempdir()?;
-    let seat = |node: u64| Seat {
+    let member = |node: u64| InitialMember {
         node: NodeId(node),
         data: folder.path().join(format!("node-{node}")),
         address: format!("127.0.0.1:743{node}"),
     };
-    let seats = [1, 2, 3].map(seat);
-    init(&seats)?;
+    let members = [1, 2, 3].map(member);
+    init(&members)?;
     let mut servers = Vec::new();
-    for (seat, port) in seats.iter().zip(7441..) {
-        let options = ServerOptions::new(&seat.data, seat.address.parse()?);
+    for (member, port) in members.iter().zip(7441..) {
+        let options = ServerOptions::new(&member.data, member.address.parse()?);
         let server = Server::start(options, Counter::default())?;
         let listener = TcpListener::bind(("127.0.0.1", port)).await?;
         tokio::spawn(serve(listener, server.client().to_async()));

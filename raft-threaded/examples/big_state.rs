@@ -19,7 +19,7 @@ use raft_core::replica::{
     write_part,
 };
 use raft_core::{EntryId, Index, NodeId, Term};
-use raft_threaded::{Joiner, Part, Seat, Server, ServerOptions, init, init_joiner};
+use raft_threaded::{InitialMember, Joiner, MemberRole, Server, ServerOptions, init, init_joiner};
 use redb::{
     Database, Durability, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition,
     WriteTransaction,
@@ -256,7 +256,7 @@ fn address(node: u64) -> SocketAddr {
 fn main() -> Result<(), Box<dyn Error>> {
     let folder = tempfile::tempdir()?;
     let folder = folder.path();
-    init(&[Seat {
+    init(&[InitialMember {
         node: NodeId(1),
         data: data(folder, 1),
         address: address(1).to_string(),
@@ -286,7 +286,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     client.attach(vec![Joiner {
         node: NodeId(2),
         address: address(2).to_string(),
-        part: Part::Voter,
+        part: MemberRole::Voter,
     }])?;
     let found = second.client().session(patience).query(&key)?;
     println!("{key}, at node 2: {found:?}");

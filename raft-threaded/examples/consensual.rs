@@ -9,7 +9,7 @@ use std::error::Error;
 use raft_core::replica::{Processors, RequestError};
 use raft_core::{IdentityRefusal, NodeId, Rejection};
 use raft_threaded::{
-    CallError, Client, ClientError, Force, Joiner, MemoryDisk, Network, NetworkOptions, Part,
+    CallError, Client, ClientError, Force, Joiner, MemberRole, MemoryDisk, Network, NetworkOptions,
     Server,
 };
 
@@ -47,7 +47,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let joiner = Joiner {
         node: OTHER,
         address: Network::address(OTHER),
-        part: Part::Voter,
+        part: MemberRole::Voter,
     };
     tell("node.attach_nodes([other])", node.attach(vec![joiner]));
     tell("node.enqueue('dummy', 42)", enqueue(&node, 42));

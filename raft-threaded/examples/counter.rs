@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use raft_core::NodeId;
 use raft_core::replica::{Applied, Described, StateMachine};
-use raft_threaded::{Seat, Server, ServerOptions, Session, init};
+use raft_threaded::{InitialMember, Server, ServerOptions, Session, init};
 
 /// The replicated state.
 #[derive(Default)]
@@ -57,17 +57,17 @@ impl StateMachine for Counter {
 
 /// The folders and addresses of the three nodes, all on this machine. `docs/embedding.md` starts a cluster on
 /// several.
-fn seats(folder: &Path) -> Vec<Seat> {
-    let seat = |node: u64| Seat {
+fn members(folder: &Path) -> Vec<InitialMember> {
+    let member = |node: u64| InitialMember {
         node: NodeId(node),
         data: folder.join(format!("node-{node}")),
         address: format!("127.0.0.1:742{node}"),
     };
-    (1..=3).map(seat).collect()
+    (1..=3).map(member).collect()
 }
 
-fn start(seat: &Seat) -> Result<Server<Counter>, Box<dyn Error>> {
-    let options = ServerOptions::new(&seat.data, seat.address.parse()?);
+fn start(member: &InitialMember) -> Result<Server<Counter>, Box<dyn Error>> {
+    let options = ServerOptions::new(&member.data, member.address.parse()?);
     Ok(Server::start(options, Counter::default())?)
 }
 
@@ -84,15 +84,17 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 fn by_hand(number: &str) -> Result<(), Box<dyn Error>> {
-    let seats = seats(&std::env::temp_dir().join("raft-counter"));
-    let seat = seats.iter().find(|seat| seat.node.to_string() == number);
-    let seat = seat.ok_or("expected 1, 2 or 3")?;
+    let members = members(&std::env::temp_dir().join("raft-counter"));
+    let member = members
+        .iter()
+        .find(|member| member.node.to_string() == number);
+    let member = member.ok_or("expected 1, 2 or 3")?;
     // The first process creates the folders of all three nodes in one call, because each call creates a separate
     // cluster.
-    if !seat.data.exists() {
-        init(&seats)?;
+    if !member.data.exists() {
+        init(&members)?;
     }
-    let server = start(seat)?;
+    let server = start(member)?;
     let mut session = session(&server);
     println!("Enter a number to add it, or an empty line to query the sum.");
     for line in std::io::stdin().lines() {
@@ -118,9 +120,9 @@ fn by_hand(number: &str) -> Result<(), Box<dyn Error>> {
 
 fn by_itself() -> Result<(), Box<dyn Error>> {
     let folder = tempfile::tempdir()?;
-    let seats = seats(folder.path());
-    init(&seats)?;
-    let mut servers = seats.iter().map(start).collect::<Result<Vec<_>, _>>()?;
+    let members = members(folder.path());
+    init(&members)?;
+    let mut servers = members.iter().map(start).collect::<Result<Vec<_>, _>>()?;
     for server in &servers {
         let (node, sum) = (
             server.identity().member.node,
@@ -134,7 +136,7 @@ fn by_itself() -> Result<(), Box<dyn Error>> {
     servers.remove(leader).shutdown()?;
     println!("added 1: {}", session(&servers[0]).propose(&Described(1))?);
     println!("restarting it");
-    servers.push(start(&seats[leader])?);
+    servers.push(start(&members[leader])?);
     let sum = session(&servers[2]).query(&())?;
     println!("its state after the restart: {sum}");
     assert_eq!(sum, 4);

@@ -1,7 +1,7 @@
 //! A custom transport: servers that communicate over HTTP, like those of the Python library *consensual*.
 //!
-//! Each letter is the body of a `POST /`. One thread serves each destination, and one each accepted connection. This
-//! is enough to show the duties of a [`Courier`].
+//! Each message is the body of a `POST /`. One thread serves each destination, and one each accepted connection. This
+//! is enough to show the duties of a [`Transport`].
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -14,18 +14,18 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender};
 use raft_core::{Bytes, NodeId};
-use raft_threaded::conformance::{self, Ground, Journal};
-use raft_threaded::{Courier, Mailbox, Seat, Server, ServerOptions, StartError};
+use raft_threaded::conformance::{self, Journal, TestEnvironment};
+use raft_threaded::{InitialMember, Mailbox, Server, ServerOptions, StartError, Transport};
 
-/// Capacity of the queue for one address. When it is full, new letters are dropped.
-const LETTERS_WAITING: usize = 256;
+/// Capacity of the queue for one address. When it is full, new messages are dropped.
+const MESSAGES_WAITING: usize = 256;
 /// Maximum number of destinations.
 const WAYS_MAX: usize = 64;
-/// Maximum length of a received letter.
-const LETTER_BYTES_MAX: usize = 64 << 20;
+/// Maximum length of a received message.
+const MESSAGE_BYTES_MAX: usize = 64 << 20;
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Sends letters over HTTP.
+/// Sends messages over HTTP.
 #[derive(Debug)]
 pub struct Http {
     ways: BTreeMap<String, Sender<Bytes>>,
@@ -35,7 +35,7 @@ pub struct Http {
 }
 
 impl Http {
-    /// Listens on an address, and delivers received letters to the mailbox.
+    /// Listens on an address, and delivers received messages to the mailbox.
     ///
     /// # Errors
     ///
@@ -75,31 +75,31 @@ impl Drop for Http {
     }
 }
 
-impl Courier for Http {
-    fn send(&mut self, address: &str, letter: Bytes) {
-        // Letters can contain any address for the reply, so limit the number of threads.
+impl Transport for Http {
+    fn send(&mut self, address: &str, message: Bytes) {
+        // Messages can contain any address for the reply, so limit the number of threads.
         if self.ways.len() >= WAYS_MAX && !self.ways.contains_key(address) {
             return;
         }
         let way = self.ways.entry(address.to_string()).or_insert_with(|| {
-            let (way, letters) = crossbeam_channel::bounded(LETTERS_WAITING);
+            let (way, messages) = crossbeam_channel::bounded(MESSAGES_WAITING);
             let to = address.to_string();
-            drop(thread::Builder::new().spawn(move || carry(&to, &letters)));
+            drop(thread::Builder::new().spawn(move || carry(&to, &messages)));
             way
         });
-        // If the queue is full, the letter is dropped.
-        let _ = way.try_send(letter);
+        // If the queue is full, the message is dropped.
+        let _ = way.try_send(message);
     }
 }
 
-/// Sends letters to one address. Reuses the connection as long as possible.
-fn carry(address: &str, letters: &Receiver<Bytes>) {
+/// Sends messages to one address. Reuses the connection as long as possible.
+fn carry(address: &str, messages: &Receiver<Bytes>) {
     let mut connection = None;
-    for letter in letters {
+    for message in messages {
         let sent = connection
             .take()
             .map_or_else(|| connect(address), Ok)
-            .and_then(|connected| post(connected, address, &letter));
+            .and_then(|connected| post(connected, address, &message));
         connection = sent.ok();
     }
 }
@@ -115,12 +115,12 @@ fn connect(address: &str) -> io::Result<BufReader<TcpStream>> {
 fn post(
     mut connection: BufReader<TcpStream>,
     address: &str,
-    letter: &[u8],
+    message: &[u8],
 ) -> io::Result<BufReader<TcpStream>> {
-    let length = letter.len();
+    let length = message.len();
     let head = format!("POST / HTTP/1.1\r\nHost: {address}\r\nContent-Length: {length}\r\n\r\n");
     let stream = connection.get_mut();
-    stream.write_all(&[head.as_bytes(), letter].concat())?;
+    stream.write_all(&[head.as_bytes(), message].concat())?;
     match length_of_body(&mut connection)? {
         Some(_) => Ok(connection),
         None => Err(io::ErrorKind::UnexpectedEof.into()),
@@ -151,15 +151,15 @@ fn length_of_body(connection: &mut impl BufRead) -> io::Result<Option<usize>> {
 fn take_in(stream: &TcpStream, mailbox: &Mailbox) -> io::Result<()> {
     let mut connection = BufReader::new(stream);
     while let Some(length) = length_of_body(&mut connection)? {
-        if length > LETTER_BYTES_MAX {
+        if length > MESSAGE_BYTES_MAX {
             return Err(io::ErrorKind::InvalidData.into());
         }
-        let mut letter = Vec::new();
+        let mut message = Vec::new();
         connection
             .by_ref()
             .take(length as u64)
-            .read_to_end(&mut letter)?;
-        if !mailbox.deliver(Bytes::from(letter)) {
+            .read_to_end(&mut message)?;
+        if !mailbox.deliver(Bytes::from(message)) {
             // Another server may use this address now. Close the connection, so that the sender reconnects.
             return write!(
                 connection.get_mut(),
@@ -173,23 +173,25 @@ fn take_in(stream: &TcpStream, mailbox: &Mailbox) -> io::Result<()> {
 
 /// Nodes with data folders and ports on this machine.
 struct Folders {
-    seats: Vec<Seat>,
+    members: Vec<InitialMember>,
 }
 
-impl Ground for Folders {
+impl TestEnvironment for Folders {
     fn start(&mut self, node: NodeId) -> Result<Server<Journal>, StartError> {
-        let seat = self.seats.iter().find(|seat| seat.node == node);
-        let seat = seat.expect("there are four nodes");
-        // The courier opens its own port, so this address is not used.
-        let options = ServerOptions::new(&seat.data, ([127, 0, 0, 1], 0).into());
-        Server::start_with_courier(options, Journal::default(), |mailbox| {
-            Http::open(&seat.address, mailbox)
+        let member = self.members.iter().find(|member| member.node == node);
+        let member = member.expect("there are four nodes");
+        // The transport opens its own port, so this address is not used.
+        let options = ServerOptions::new(&member.data, ([127, 0, 0, 1], 0).into());
+        Server::start_with_transport(options, Journal::default(), |mailbox| {
+            Http::open(&member.address, mailbox)
         })
     }
 
     fn address(&self, node: NodeId) -> String {
-        let seat = self.seats.iter().find(|seat| seat.node == node);
-        seat.map(|seat| seat.address.clone()).unwrap_or_default()
+        let member = self.members.iter().find(|member| member.node == node);
+        member
+            .map(|member| member.address.clone())
+            .unwrap_or_default()
     }
 }
 
@@ -200,18 +202,18 @@ impl Ground for Folders {
 /// If ports or folders are not available.
 pub fn main() -> Result<(), Box<dyn Error>> {
     let folder = tempfile::tempdir()?;
-    let seats = [1, 2, 3, 4].map(|node| -> io::Result<Seat> {
+    let members = [1, 2, 3, 4].map(|node| -> io::Result<InitialMember> {
         let free = TcpListener::bind(("127.0.0.1", 0))?.local_addr()?;
-        Ok(Seat {
+        Ok(InitialMember {
             node: NodeId(node),
             data: folder.path().join(node.to_string()),
             address: free.to_string(),
         })
     });
-    let seats = seats.into_iter().collect::<io::Result<Vec<_>>>()?;
-    raft_threaded::init(&seats[..3])?;
-    raft_threaded::init_joiner(NodeId(4), &seats[3].data)?;
-    conformance::check(&mut Folders { seats });
+    let members = members.into_iter().collect::<io::Result<Vec<_>>>()?;
+    raft_threaded::init(&members[..3])?;
+    raft_threaded::init_joiner(NodeId(4), &members[3].data)?;
+    conformance::check(&mut Folders { members });
     println!("the servers communicate over HTTP");
     Ok(())
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use raft_core::remote::{ClientOptions, Task, TaskError};
 use raft_core::replica::{Applied, Described, Simple, SimpleMachine};
 use raft_core::{Consistency, NodeId};
-use raft_threaded::{ClientPort, Seat, Server, ServerOptions, init};
+use raft_threaded::{ClientPort, InitialMember, Server, ServerOptions, init};
 use tokio::task::{JoinSet, spawn_blocking};
 
 mod driver {
@@ -276,15 +276,15 @@ async fn sum(client: &driver::Handle) -> Result<u64, TaskError> {
 
 /// Starts three servers, and returns them with the leader first.
 fn start_servers(folder: &Path) -> Result<Vec<Server<Simple<Counter>>>, Box<dyn Error>> {
-    let seats = [1, 2, 3].map(|node| Seat {
+    let members = [1, 2, 3].map(|node| InitialMember {
         node: NodeId(node),
         data: folder.join(format!("node-{node}")),
         address: format!("127.0.0.1:753{node}"),
     });
-    init(&seats)?;
+    init(&members)?;
     let mut servers = Vec::new();
-    for seat in seats {
-        let options = ServerOptions::new(seat.data, seat.address.parse()?);
+    for member in members {
+        let options = ServerOptions::new(member.data, member.address.parse()?);
         servers.push(Server::start(options, Simple(Counter(0)))?);
     }
     // A session waits for the election.

@@ -7,7 +7,7 @@
 //! ```
 //! use raft_core::NodeId;
 //! use raft_core::replica::{Applied, Described, Simple, SimpleMachine};
-//! use raft_threaded::{Seat, Server, ServerOptions, init};
+//! use raft_threaded::{InitialMember, Server, ServerOptions, init};
 //! use std::time::Duration;
 //!
 //! struct Counter(u64);
@@ -39,7 +39,7 @@
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let folder = tempfile::tempdir()?;
 //! let data = folder.path().join("node-1");
-//! init(&[Seat { node: NodeId(1), data: data.clone(), address: "127.0.0.1:0".into() }])?;
+//! init(&[InitialMember { node: NodeId(1), data: data.clone(), address: "127.0.0.1:0".into() }])?;
 //! let server = Server::start(ServerOptions::new(data, "127.0.0.1:0".parse()?), Simple(Counter(0)))?;
 //! let client = server.client();
 //! // There may be no leader yet: a session retries until its timeout.
@@ -55,7 +55,7 @@
 //!
 //! | task | items |
 //! | --- | --- |
-//! | create a cluster | [`init`], [`Seat`] |
+//! | create a cluster | [`init`], [`InitialMember`] |
 //! | run a node | [`Server`], [`ServerOptions`], [`ServerStatus`] |
 //! | send commands and queries | [`Client`], [`Session`], [`RemoteClient`], [`ClientError`] |
 //! | learn of changes | [`Client::watch`], [`RemoteClient::watch`], [`Watch`] |
@@ -152,11 +152,15 @@ mod transport;
 mod types;
 
 pub mod custom_transport {
-    //! Items for authors of transports: [`Courier`] and [`Mailbox`] for one of your own, and the handshake of connections.
+    //! Items for authors of transports: [`Transport`] and [`Mailbox`] for one of your own, and the handshake of connections.
 
     pub use crate::transport::{
-        Courier, FrameError, Hello, HelloError, Introduction, Mailbox, Opening,
+        FrameError, Hello, HelloError, Introduction, Mailbox, Opening, Transport,
     };
+
+    // The name before 0.1.2.
+    #[doc(no_inline)]
+    pub use self::Transport as Courier;
 }
 
 #[cfg(feature = "raft-kv")]
@@ -176,7 +180,7 @@ pub mod resp {
 pub use self::base::clock::stop_clock;
 #[doc(no_inline)]
 pub use self::custom_transport::{
-    Courier, FrameError, Hello, HelloError, Introduction, Mailbox, Opening,
+    FrameError, Hello, HelloError, Introduction, Mailbox, Opening, Transport,
 };
 pub use self::host::Host;
 pub use self::host::admin::HostAdmin;
@@ -217,7 +221,7 @@ pub use self::storage::folder::offline::{
 pub use self::storage::folder::piped_backup::{stream_backup, stream_export};
 pub use self::storage::folder::recordings::{RecordError, save_recording};
 pub use self::storage::folder::salvage::salvage;
-pub use self::storage::folder::{Seat, identity_of, init, init_joiner, inspect};
+pub use self::storage::folder::{InitialMember, identity_of, init, init_joiner, inspect};
 pub use self::types::address::{
     AddressError, InvalidAddress, InvalidNode, ListenAddressError, NodeIdError, check_address,
     parse_address, parse_listen_address, parse_node_id, parse_nodes,
@@ -228,10 +232,17 @@ pub use self::types::host_error::HostError;
 pub use self::types::host_status::{GroupStatus, HostStatus, LinkStatus};
 pub use self::types::log_stats::SyncTimes;
 pub use self::types::membership::MoveError;
-pub use self::types::membership::{Alone, Force, Joiner, Part};
+pub use self::types::membership::{Force, Joiner, MemberRole, SoloOutcome};
 pub use self::types::retry::Retry;
 pub use self::types::status::{
     CertificateStatus, DivergenceStatus, FormatsStatus, LeaderChangeStatus, MachineCallsStatus,
     MemberStatus, NodeStatus, ReceivingStatus, ReplicationStatus, ServerStatus, SpaceStatus,
 };
-pub use self::types::trouble::Trouble;
+pub use self::types::trouble::HealthIssue;
+
+// The names before 0.1.2.
+#[doc(no_inline)]
+pub use self::{
+    HealthIssue as Trouble, InitialMember as Seat, MemberRole as Part, SoloOutcome as Alone,
+    Transport as Courier,
+};

@@ -12,7 +12,7 @@ use crate::types::{ClusterId, GroupId, Identity, NodeId, ReplicaId, RequestId, S
 #[cfg(doc)]
 use super::Groups;
 use super::packet::Packet;
-use super::procedures::interface::{Obstacle, Procedure, Report};
+use super::procedures::interface::{Procedure, ProcedureError, Report};
 
 /// An event or a request for a host.
 ///
@@ -95,7 +95,7 @@ pub enum GroupsInput<S: StateMachine> {
         /// The procedure.
         procedure: Box<Procedure>,
     },
-    /// End a procedure with [`Obstacle::Cancelled`]. Changes that leaders have begun go on.
+    /// End a procedure with [`ProcedureError::Cancelled`]. Changes that leaders have begun go on.
     Cancel {
         /// The id with which it was begun.
         request: RequestId,
@@ -138,7 +138,7 @@ pub enum GroupsOutput<S: StateMachine> {
         /// The request.
         request: RequestId,
         /// The result.
-        result: Box<Result<Report, Obstacle>>,
+        result: Box<Result<Report, ProcedureError>>,
     },
     /// A procedure, perhaps of another host, has found that this store is no longer needed. Pass [`GroupsInput::Delete`] with `force`
     /// before the next drain, unless the store is gone. For a store without a replica, delete it and report

@@ -61,13 +61,17 @@ use self::packet::{Content, NoStore};
 pub use self::packet::{HostMessage, Packet};
 use self::permits::Permits;
 use self::procedures::Procedures;
-pub use self::procedures::interface::{GroupHosts, GroupInfo, Obstacle, Procedure, Report};
+pub use self::procedures::interface::{GroupHosts, GroupInfo, Procedure, ProcedureError, Report};
 use self::schedule::Schedule;
 use self::serve::Scratch;
 use self::slot::{Place, Slots};
 use self::stores::{PendingStore, Ticket};
 use self::twins::Twins;
 pub use crate::types::ReplicaId;
+
+// The name before 0.1.2.
+#[doc(no_inline)]
+pub use self::ProcedureError as Obstacle;
 
 /// The replicas of one host, at most one of each group.
 ///

@@ -7,7 +7,7 @@ use core::ops::ControlFlow;
 
 use super::client::error::TaskError;
 use super::client::task::{Reply, Task};
-use super::format::calls::{Order, Roster};
+use super::format::calls::{AdminRequest, MemberList};
 use crate::replica::Position;
 use crate::{EntryId, Index, NodeId, Span, Time};
 
@@ -17,7 +17,7 @@ const PAUSE: Span = Span::from_millis(20);
 /// Lets a node take a snapshot with all commands that were acknowledged before, even if it lags or restarts.
 ///
 /// Ask for [`Backup::task`] as an administrator, and pass each reply to [`Backup::advance`]. Then read the snapshot with
-/// [`Order::ReadSnapshot`], [only in the cluster](Task::only_in) of the position.
+/// [`AdminRequest::ReadSnapshot`], [only in the cluster](Task::only_in) of the position.
 #[derive(Clone, Copy, Debug)]
 pub struct Backup {
     node: NodeId,
@@ -51,9 +51,9 @@ impl Backup {
     #[must_use]
     pub fn task(&self) -> Task {
         let order = if self.has_caught_up {
-            Order::Snapshot
+            AdminRequest::Snapshot
         } else {
-            Order::Status
+            AdminRequest::Status
         };
         // The index means nothing in another cluster.
         Task::order(Some(self.node), order).only_in(self.position.cluster)
@@ -80,7 +80,7 @@ impl Backup {
             snapshot.index
         } else {
             // The status follows a roster, which is not needed here.
-            let _roster: Roster = reply.take_value()?;
+            let _roster: MemberList = reply.take_value()?;
             (self.applied_of)(&reply.into_bytes())
                 .ok_or_else(|| TaskError::Refused("cannot read the status".into()))?
         };

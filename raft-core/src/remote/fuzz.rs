@@ -9,7 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::client::Client;
 use super::client::interface::{ClientInput, ClientOptions, ClientOutput};
 use super::client::task::Task;
-use super::format::calls::Roster;
+use super::format::calls::MemberList;
 use super::format::check::check_client_frames;
 use super::format::frame::frame;
 use super::link_id::LinkId;
@@ -38,8 +38,8 @@ impl Backend for Idle {
         Access::Admin
     }
 
-    fn roster(&mut self, _: Option<GroupId>) -> Result<Option<Roster>, Absence> {
-        Ok(Some(Roster {
+    fn roster(&mut self, _: Option<GroupId>) -> Result<Option<MemberList>, Absence> {
+        Ok(Some(MemberList {
             cluster: START.cluster,
             is_current: true,
             members: Vec::new(),

@@ -23,7 +23,7 @@
 //!
 //! impl Backend for Open {
 //!     fn access(&self, _: &[u8]) -> Access { Access::Open }
-//!     fn roster(&mut self, _: Option<GroupId>) -> Result<Option<Roster>, Absence> { Ok(None) }
+//!     fn roster(&mut self, _: Option<GroupId>) -> Result<Option<MemberList>, Absence> { Ok(None) }
 //!     fn with_events<T>(&self, _: Option<GroupId>, _: impl FnOnce(&EventLog) -> T) -> Result<T, WatchRefusal> {
 //!         Err(WatchRefusal::NoEvents)
 //!     }
@@ -79,13 +79,17 @@ pub use self::client::Client;
 pub use self::client::error::TaskError;
 pub use self::client::interface::{ClientInput, ClientOptions, ClientOutput, LinkError};
 pub use self::client::task::{Reply, Task};
-pub use self::format::calls::{Joiner, Order, Roster};
+pub use self::format::calls::{AdminRequest, Joiner, MemberList};
 pub use self::link_id::LinkId;
 pub use self::port::Port;
 pub use self::port::interface::{Absence, Access, Backend, PortInput, PortOptions, PortOutput};
 pub use self::port::work::{Receipt, Response, Work, WorkId};
 pub use self::retry::Failure;
 pub use self::subscriber::Subscriber;
+
+// The names before 0.1.2.
+#[doc(no_inline)]
+pub use self::{AdminRequest as Order, MemberList as Roster};
 
 /// Rules that the other ports and clients of `raft-threaded` share. They are no part of the public API.
 #[doc(hidden)]

@@ -23,7 +23,7 @@
 //! | store snapshots in files | [`SnapshotJob`], [`SnapshotDone`], [`SnapshotBackoff`], [`SnapshotRefusal`], [`ReplicaImage`], [`ReadChunk`], [`Receiving`]; for a backup without a file: [`Export`] |
 //! | store snapshots in a database | [`SnapshotTable`], [`TableSnapshots`] |
 //! | compare the states of replicas | [`FrozenState`], [`StateHash`], [`Divergence`] |
-//! | change the members in several steps, and report health | [`Admin`], [`AdminStep`], [`Standing`], [`LeaveRefusal`], [`Trouble`] |
+//! | change the members in several steps, and report health | [`Admin`], [`AdminStep`], [`Standing`], [`LeaveRefusal`], [`HealthIssue`] |
 //! | read the entries of a log | [`ReplicatedRequest`], [`command_of`] |
 #![cfg_attr(
     feature = "described",
@@ -115,7 +115,7 @@ use bytes::Bytes;
 
 pub use self::admin::standing::{LeaveRefusal, Standing};
 use self::admin::troubles::Gap;
-pub use self::admin::troubles::Trouble;
+pub use self::admin::troubles::HealthIssue;
 pub use self::admin::{Admin, AdminStep};
 use self::apply::agreed_version::Agreed;
 use self::apply::durable::{self, Store};
@@ -181,6 +181,10 @@ use crate::node::{Leadership, Node, Restored, Status};
 use crate::options::Options;
 use crate::record::{Occasion, RecordedNode};
 use crate::types::{EntryId, Identity, Index, RequestId, Term, Time};
+
+// The name before 0.1.2.
+#[doc(no_inline)]
+pub use self::HealthIssue as Trouble;
 
 /// A node and its state machine. The [module](self#example) has a complete example.
 ///

@@ -4,7 +4,7 @@ use raft_core::replica::{Applied, RequestError, Serde, StateMachine};
 use raft_core::{
     ChangeRefusal, EntryId, HaltReason, NodeId, Options, Outcome, Rejection, RequestId, Span,
 };
-use raft_sim::{Cluster, Network, Order};
+use raft_sim::{AdminCommand, Cluster, Network};
 
 const SECOND: Span = Span(1_000_000_000);
 
@@ -71,12 +71,12 @@ impl Subject {
     /// Restarts a node with a program that knows the commands up to this version.
     fn install(&mut self, node: u64, version: u32) {
         let node = NodeId(node);
-        self.0.order(node, Order::Install { version });
+        self.0.order(node, AdminCommand::Install { version });
         self.0.start(node).expect("its log is whole");
         self.0.run_for(Span(10 * SECOND.0));
     }
 
-    fn order(&mut self, node: u64, order: Order) -> Result<Outcome, RequestError> {
+    fn order(&mut self, node: u64, order: AdminCommand) -> Result<Outcome, RequestError> {
         let request = self.0.order(NodeId(node), order);
         self.0
             .run_until(|cluster| cluster.ordered(request).is_some());
@@ -84,7 +84,7 @@ impl Subject {
     }
 
     fn agree(&mut self, node: u64, version: u32) -> Result<Outcome, RequestError> {
-        self.order(node, Order::Agree { version })
+        self.order(node, AdminCommand::Agree { version })
     }
 
     fn add(&mut self, node: u64, number: i64) -> Result<i64, RequestError> {
@@ -189,11 +189,11 @@ fn a_node_with_an_old_program_is_not_added_after_the_agreement() {
     let outdated = ChangeRefusal::NewMemberOutdated { node, agreed: 2 };
     let outdated = Err(RequestError::Rejected(Rejection::Change(outdated)));
     for at in 1..=3 {
-        assert_eq!(subject.order(at, Order::Add { node }), outdated);
-        assert_eq!(subject.order(at, Order::Learner { node }), outdated);
+        assert_eq!(subject.order(at, AdminCommand::Add { node }), outdated);
+        assert_eq!(subject.order(at, AdminCommand::Learner { node }), outdated);
     }
     subject.install(4, 2);
-    assert!(subject.order(1, Order::Add { node }).is_ok());
+    assert!(subject.order(1, AdminCommand::Add { node }).is_ok());
     assert_eq!(subject.add(4, -1), Ok(-1));
 }
 

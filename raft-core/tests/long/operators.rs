@@ -3,7 +3,7 @@
 
 use raft_core::replica::Serde;
 use raft_core::{NodeId, Options, RoleKind, Span};
-use raft_sim::{Cluster, Network, Order};
+use raft_sim::{AdminCommand, Cluster, Network};
 
 use super::journals::{Journal, SECOND, others, small, write};
 
@@ -21,7 +21,7 @@ fn fill(cluster: &mut Journals, leader: NodeId, entries: u64) {
     cluster.run_for(SECOND);
 }
 
-fn carry_out(cluster: &mut Journals, node: NodeId, order: Order) {
+fn carry_out(cluster: &mut Journals, node: NodeId, order: AdminCommand) {
     let request = cluster.order(node, order);
     cluster.run_until(|c| c.ordered(request).is_some());
     let outcome = cluster.ordered(request);
@@ -61,7 +61,7 @@ fn a_leadership_transfer_takes_three_one_way_delays() {
                 let pause = cluster.draw(50 * MILLI);
                 cluster.run_for(Span(SECOND.0 + pause));
                 let begin = cluster.now();
-                cluster.order(leader, Order::Transfer { to: Some(rest[0]) });
+                cluster.order(leader, AdminCommand::Transfer { to: Some(rest[0]) });
                 cluster.run_until(|c| c.status(rest[0]).role == RoleKind::Leader);
                 let took = cluster.now().0 - begin.0;
                 let allowed = (3 * way + 2) * MILLI;
@@ -87,7 +87,7 @@ fn a_transfer_under_load_reaches_its_intended_target() {
                 cluster.propose(node, Serde(step));
             }
             if step == 100 {
-                cluster.order(leader, Order::Transfer { to: Some(to) });
+                cluster.order(leader, AdminCommand::Transfer { to: Some(to) });
             }
             cluster.run_for(Span(MILLI / 2));
         }
@@ -118,7 +118,7 @@ fn a_new_voter_is_added_despite_a_slow_snapshot_transfer() {
         } else {
             leader
         };
-        let order = cluster.order(asked, Order::Add { node: NodeId(4) });
+        let order = cluster.order(asked, AdminCommand::Add { node: NodeId(4) });
         while cluster.ordered(order).is_none() {
             cluster.run_for(SECOND);
         }
@@ -137,7 +137,7 @@ fn a_new_voter_is_added_at_once_in_an_idle_cluster() {
     let taken = cluster.snapshot(leader);
     cluster.run_until(|c| c.snapshotted(taken).is_some());
     let begin = cluster.now();
-    carry_out(&mut cluster, leader, Order::Add { node: NodeId(4) });
+    carry_out(&mut cluster, leader, AdminCommand::Add { node: NodeId(4) });
     assert!(cluster.now() < begin + Span(SECOND.0 / 10));
     assert_eq!(cluster.status(leader).configuration.voters.len(), 4);
 }
@@ -150,18 +150,18 @@ fn a_learner_can_be_removed_during_a_snapshot_and_added_again() {
         write(&mut cluster, 0..200);
         let leader = cluster.elect();
         let node = NodeId(4);
-        carry_out(&mut cluster, leader, Order::Learner { node });
+        carry_out(&mut cluster, leader, AdminCommand::Learner { node });
         let pause = cluster.draw(10 * MILLI);
         cluster.run_for(Span(pause));
-        carry_out(&mut cluster, leader, Order::Remove { node });
+        carry_out(&mut cluster, leader, AdminCommand::Remove { node });
         if seed % 2 == 0 {
-            cluster.order(leader, Order::StepDown);
+            cluster.order(leader, AdminCommand::StepDown);
             let pause = cluster.draw(400 * MILLI);
             cluster.run_for(Span(pause));
         }
         let leader = cluster.elect();
         cluster.run_for(Span(SECOND.0 / 10));
-        carry_out(&mut cluster, leader, Order::Learner { node });
+        carry_out(&mut cluster, leader, AdminCommand::Learner { node });
         cluster.run_for(Span(5 * SECOND.0));
         agree(&mut cluster);
     }
@@ -229,7 +229,7 @@ fn a_removed_node_does_not_lead_after_a_restart() {
         write(&mut cluster, 0..5);
         let leader = cluster.elect();
         let out = others(&cluster, leader)[0];
-        carry_out(&mut cluster, leader, Order::Remove { node: out });
+        carry_out(&mut cluster, leader, AdminCommand::Remove { node: out });
         cluster.run_for(SECOND);
         for node in cluster.nodes() {
             cluster.lose_power(node);

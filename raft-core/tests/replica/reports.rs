@@ -1,6 +1,6 @@
 //! Reports that a driver takes from a replica for its log.
 
-use raft_core::replica::{Applied, RequestError, Serde, StateMachine, Trouble};
+use raft_core::replica::{Applied, HealthIssue, RequestError, Serde, StateMachine};
 use raft_core::{
     AppendOutcome, Body, EntryId, Index, Input, NodeId, Options, RequestId, Round, Span,
 };
@@ -134,7 +134,7 @@ fn only_members_that_do_not_keep_up_are_reported_as_lagging() {
     let matched = Body::AppendReply(AppendOutcome::Matched(Index(1)));
     subject.receive(2, LEADS, matched);
     let troubles = subject.replica.troubles(subject.now, Span(0));
-    assert_eq!(troubles, [Trouble::Lagging(NodeId(3))]);
+    assert_eq!(troubles, [HealthIssue::Lagging(NodeId(3))]);
 }
 
 /// The contents of the state do not belong in a driver's log.
@@ -173,7 +173,7 @@ fn a_follower_reports_an_entry_that_does_not_arrive_until_it_makes_progress() {
         assert_eq!(troubles_after(&mut subject, 10), []);
         assert_eq!(
             troubles_after(&mut subject, 1),
-            [Trouble::MissingEntry(Index(index))]
+            [HealthIssue::MissingEntry(Index(index))]
         );
         subject.receive(2, LEADS, append(previous, 0, vec![command(index)]));
         assert_eq!(troubles_after(&mut subject, 0), []);

@@ -1,6 +1,6 @@
 //! When snapshots are taken, and which are kept.
 
-use raft_core::replica::{Output, ReadChunk, SnapshotDone, SnapshotRefusal, Trouble};
+use raft_core::replica::{HealthIssue, Output, ReadChunk, SnapshotDone, SnapshotRefusal};
 use raft_core::wal::{Chunk, SnapshotError};
 use raft_core::{
     AppendOutcome, Body, Bytes, EntryId, Index, Input, Options, RequestId, Session, SnapshotMeta,
@@ -54,7 +54,7 @@ fn a_failed_snapshot_is_reported_and_can_be_taken_again() {
 fn a_failed_snapshot_is_a_trouble_until_one_is_taken() {
     let snapshots_fail = |subject: &Subject<Journal>| {
         let troubles = subject.replica.troubles(Time(0), Span(0));
-        troubles.contains(&Trouble::SnapshotsFail)
+        troubles.contains(&HealthIssue::SnapshotsFail)
     };
     let mut subject = leader(Options::default());
     let first = taken(&wants(&mut subject, 1)).remove(0).id;

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use raft_core::{Bytes, Event, Options, RequestId, Restored, Status, StoreState, Time};
-use raft_sim::conformance::{Out, Part, Runtime};
+use raft_sim::conformance::{Capability, Out, Runtime};
 use redb::{Database, StorageBackend};
 
 use crate::driver::{Driver, Step};
@@ -94,8 +94,8 @@ impl Tested {
 }
 
 impl Runtime for Tested {
-    fn parts(&self) -> &[Part] {
-        Part::ALL_WITH_READS
+    fn parts(&self) -> &[Capability] {
+        Capability::ALL_WITH_READS
     }
 
     fn configure(&mut self, options: Options) {

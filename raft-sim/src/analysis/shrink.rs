@@ -14,7 +14,7 @@ use raft_core::{NodeId, Options, Span, Time};
 
 use super::schedule::Schedule;
 use crate::base::panics::quietly;
-use crate::events::order::Order;
+use crate::events::order::AdminCommand;
 use crate::events::step::{Line, Step};
 use crate::events::trace::Happening;
 use crate::judge::{Invariant, Violation};
@@ -426,7 +426,7 @@ fn alone(course: &Course, version: u32, pauses: bool) -> Plan {
             at,
             target,
             FaultKind::Order {
-                order: Order::Agree { version: 1 },
+                order: AdminCommand::Agree { version: 1 },
             },
             Span(0),
         )

@@ -12,7 +12,7 @@ use super::connection::CallError;
 use super::mishap::Mishap;
 use crate::analysis::story;
 use crate::base::text::shortened;
-use crate::events::order::Order;
+use crate::events::order::AdminCommand;
 use crate::events::trace::Happening;
 use crate::judge::Violation;
 use crate::simulation::{Fault, Run, Target};
@@ -184,7 +184,9 @@ impl Site {
         self.sessions_expire = true;
         if let Some(leader) = self.run.cluster.leader() {
             let version = self.run.early_version();
-            self.run.cluster.order(leader, Order::Agree { version });
+            self.run
+                .cluster
+                .order(leader, AdminCommand::Agree { version });
         }
     }
 

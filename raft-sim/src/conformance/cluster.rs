@@ -9,7 +9,7 @@ use raft_core::{
 use super::history::{APPLY, History};
 use super::network::Network;
 use super::seat::{LastCall, RARE_WRITE, Seat};
-use super::{Part, Runtime, advice};
+use super::{Capability, Runtime, advice};
 use crate::base::draw::Draw;
 
 /// The number of election timeouts in which a cluster has to reach a goal.
@@ -48,7 +48,11 @@ impl<R: Runtime> Cluster<R> {
             new(member.node)
         });
         let parts = runtimes[0].parts().to_vec();
-        let voters = if parts.contains(&Part::Joining) { 2 } else { 3 };
+        let voters = if parts.contains(&Capability::Joining) {
+            2
+        } else {
+            3
+        };
         let mut history = History::default();
         history.first = Configuration::of_voters(members.into_iter().take(voters)).into();
         let mut draw = Draw::new(seed, 0);
@@ -228,18 +232,19 @@ pub(super) fn loss_pattern(draw: &mut Draw) -> u64 {
 }
 
 /// Returns options with which a short run reaches the parts.
-pub(super) fn options(parts: &[Part], draw: &mut Draw) -> Options {
+pub(super) fn options(parts: &[Capability], draw: &mut Draw) -> Options {
     let mut options = Options::default();
     options.append_bytes_max = draw.pick(&[300, options.append_bytes_max]);
     options.apply_bytes_max = draw.pick(&[300, options.apply_bytes_max]);
     for part in parts {
         match part {
-            Part::Snapshots => options.snapshot_chunk_bytes = 256,
-            Part::Compaction => options.compact_keep_bytes = 0,
-            Part::LogReads => options.tail_bytes_max = draw.pick(&[0, 0, 300]),
+            Capability::Snapshots => options.snapshot_chunk_bytes = 256,
+            Capability::Compaction => options.compact_keep_bytes = 0,
+            Capability::LogReads => options.tail_bytes_max = draw.pick(&[0, 0, 300]),
             // A storage that rounds the promise changes this value.
-            Part::LeasePromises => options.lease_promise = Span(200_000_123),
-            Part::Membership | Part::Joining | Part::Wipe | Part::Reads => {}
+            Capability::LeasePromises => options.lease_promise = Span(200_000_123),
+            Capability::Membership | Capability::Joining | Capability::Wipe | Capability::Reads => {
+            }
         }
     }
     options

@@ -11,7 +11,7 @@ use raft_core::{
     Body, Bytes, Configuration, EntryId, Index, Payload, RequestId, SnapshotMeta, Status,
 };
 
-use super::Part;
+use super::Capability;
 use super::advice::{CONFIGURATIONS, TRUNCATE, UNCHANGED};
 use super::reads::Reads;
 
@@ -31,7 +31,7 @@ pub(super) struct History {
     /// The latest request that a node has acknowledged.
     pub(super) acknowledged: Option<RequestId>,
     pub(super) reads: Reads,
-    pub(super) tested: BTreeSet<Part>,
+    pub(super) tested: BTreeSet<Capability>,
     /// The metadata of the snapshots that nodes have reported.
     snapshots: Vec<SnapshotMeta>,
     /// All commands that a node has applied, in order.

@@ -13,7 +13,7 @@
 //! - an action that is not carried out, or whose completion is not reported;
 //! - a panic, and a [`Runtime::step`] that never runs out of work.
 //!
-//! Snapshots, membership and the other [`Part`]s are tested if [`Runtime::parts`] lists them, and [`untested`] returns those
+//! Snapshots, membership and the other [capabilities](Capability) are tested if [`Runtime::parts`] lists them, and [`untested`] returns those
 //! that were not. `raft-sim/examples/own_runtime.rs` is a small driver under test, and `raft-sim/examples/tokio_redb` a
 //! complete one.
 //!
@@ -22,7 +22,7 @@
 //!
 //! # Reads
 //!
-//! List [`Part::Reads`], or [`Part::ALL_WITH_READS`]. A read asks for the number of applied commands.
+//! List [`Capability::Reads`], or [`Capability::ALL_WITH_READS`]. A read asks for the number of applied commands.
 //!
 //! | driver of a | in [`Runtime::begin_client_read`] | call [`Out::answer`] |
 //! | --- | --- | --- |
@@ -57,6 +57,10 @@ use self::cluster::Cluster;
 use self::seat::LastCall;
 use crate::base::panics;
 
+// The names before 0.1.2.
+#[doc(no_inline)]
+pub use self::{Capability as Part, ContractViolation as Mistake};
+
 /// A runtime under test: the driver of one node, and its storage.
 ///
 /// The nodes use the election timeout of [`Options::default`], or a shorter one.
@@ -84,7 +88,7 @@ pub trait Runtime {
     }
 
     /// Begins a linearizable read, which ends with [`Out::answer`] unless it fails. By default, this is an input of the node.
-    /// With a replica, call its `query`. [`Part::Reads`] needs it.
+    /// With a replica, call its `query`. [`Capability::Reads`] needs it.
     fn begin_client_read(&mut self, at: Time, request: RequestId) {
         let consistency = Consistency::Linearizable;
         let input = Input::Read {
@@ -105,9 +109,9 @@ pub trait Runtime {
     /// select the part. The next call is [`Runtime::start`].
     fn lose_power(&mut self, pattern: u64);
 
-    /// Returns the optional parts of the contract that the runtime implements, such as [`Part::ALL_WITH_READS`]. By
+    /// Returns the optional parts of the contract that the runtime implements, such as [`Capability::ALL_WITH_READS`]. By
     /// default, none.
-    fn parts(&self) -> &[Part] {
+    fn parts(&self) -> &[Capability] {
         &[]
     }
 
@@ -115,11 +119,11 @@ pub trait Runtime {
     /// [parts](Runtime::parts) of the runtime.
     fn configure(&mut self, _options: Options) {}
 
-    /// Begins a snapshot of the applied state, unless there is one. [`Part::Snapshots`] needs it.
+    /// Begins a snapshot of the applied state, unless there is one. [`Capability::Snapshots`] needs it.
     fn take_snapshot(&mut self, _at: Time) {}
 
     /// Returns the metadata in the latest `SnapshotTaken` or `SnapshotReceived` that the driver has reported, so that the
-    /// test can check transfers. Implement it for [`Part::Compaction`], unless a replica transfers the snapshots.
+    /// test can check transfers. Implement it for [`Capability::Compaction`], unless a replica transfers the snapshots.
     fn reported_snapshot(&self) -> Option<&SnapshotMeta> {
         None
     }
@@ -128,7 +132,7 @@ pub trait Runtime {
 /// A part of the contract that a runtime may leave out. See [`Runtime::parts`].
 #[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
-pub enum Part {
+pub enum Capability {
     /// Snapshots are taken, and restored after a start.
     Snapshots,
     /// The log is compacted, and a node that is behind installs a snapshot. Needs `Snapshots`. A driver without a replica
@@ -149,8 +153,8 @@ pub enum Part {
     Reads,
 }
 
-impl Part {
-    /// All parts but [`Part::Reads`]. A runtime that lists them gets a few reads at the end of a run: its answers are checked,
+impl Capability {
+    /// All parts but [`Capability::Reads`]. A runtime that lists them gets a few reads at the end of a run: its answers are checked,
     /// but it need not give any.
     pub const ALL: &[Self] = &[
         Self::Snapshots,
@@ -162,7 +166,7 @@ impl Part {
         Self::LeasePromises,
     ];
 
-    /// The parts of [`Part::ALL`], and [`Part::Reads`].
+    /// The parts of [`Capability::ALL`], and [`Capability::Reads`].
     pub const ALL_WITH_READS: &[Self] = &[
         Self::Snapshots,
         Self::Compaction,
@@ -200,10 +204,10 @@ impl Out {
     }
 }
 
-/// A mistake of a runtime.
+/// A violation of the driving contract by a runtime.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Mistake {
+pub struct ContractViolation {
     /// The seed of the run.
     pub seed: u64,
     /// The node, if the mistake concerns one.
@@ -212,7 +216,7 @@ pub struct Mistake {
     pub text: String,
 }
 
-impl fmt::Display for Mistake {
+impl fmt::Display for ContractViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(node) = self.node {
             write!(f, "node {node} ")?;
@@ -221,7 +225,7 @@ impl fmt::Display for Mistake {
     }
 }
 
-impl std::error::Error for Mistake {}
+impl std::error::Error for ContractViolation {}
 
 /// Runs a cluster for each seed. `new` creates the runtime of a node, with an empty storage. Parts of the contract that
 /// were not tested are listed on the standard error stream.
@@ -248,15 +252,15 @@ pub fn check<R: Runtime>(seeds: Range<u64>, new: impl FnMut(NodeId) -> R) {
 pub fn untested<R: Runtime>(
     seeds: Range<u64>,
     mut new: impl FnMut(NodeId) -> R,
-) -> Result<Vec<Part>, Mistake> {
-    let mut untested = Part::ALL_WITH_READS.to_vec();
+) -> Result<Vec<Capability>, ContractViolation> {
+    let mut untested = Capability::ALL_WITH_READS.to_vec();
     for seed in seeds {
         run_caught(seed, &mut new, &mut untested)?;
     }
     Ok(untested)
 }
 
-/// As [`untested`], but returns only parts of [`Part::ALL`]. So it does not tell whether reads were tested.
+/// As [`untested`], but returns only parts of [`Capability::ALL`]. So it does not tell whether reads were tested.
 ///
 /// # Errors
 ///
@@ -264,9 +268,9 @@ pub fn untested<R: Runtime>(
 pub fn cover<R: Runtime>(
     seeds: Range<u64>,
     new: impl FnMut(NodeId) -> R,
-) -> Result<Vec<Part>, Mistake> {
+) -> Result<Vec<Capability>, ContractViolation> {
     let mut untested = untested(seeds, new)?;
-    untested.retain(|part| Part::ALL.contains(part));
+    untested.retain(|part| Capability::ALL.contains(part));
     Ok(untested)
 }
 
@@ -275,7 +279,7 @@ pub fn cover<R: Runtime>(
 /// # Errors
 ///
 /// The first mistake of a runtime.
-pub fn run<R: Runtime>(seed: u64, new: impl FnMut(NodeId) -> R) -> Result<(), Mistake> {
+pub fn run<R: Runtime>(seed: u64, new: impl FnMut(NodeId) -> R) -> Result<(), ContractViolation> {
     run_caught(seed, new, &mut Vec::new())
 }
 
@@ -305,8 +309,8 @@ pub fn check_clock(mut clock: impl FnMut() -> Time) {
 fn run_caught<R: Runtime>(
     seed: u64,
     new: impl FnMut(NodeId) -> R,
-    untested: &mut Vec<Part>,
-) -> Result<(), Mistake> {
+    untested: &mut Vec<Capability>,
+) -> Result<(), ContractViolation> {
     let create = |last_call: &LastCall| Cluster::new(seed, new, last_call);
     attributed(seed, advice::panicked, create, |cluster| {
         cluster.run()?;
@@ -322,7 +326,7 @@ fn attributed<C>(
     panicked: fn(&str, &str) -> String,
     create: impl FnOnce(&LastCall) -> C,
     run: impl FnOnce(&mut C) -> Result<(), String>,
-) -> Result<(), Mistake> {
+) -> Result<(), ContractViolation> {
     let last_call = LastCall::new((NodeId(1), "new").into());
     let mut cluster = None;
     let result = panics::caught(|| run(cluster.insert(create(&last_call))));
@@ -332,5 +336,5 @@ fn attributed<C>(
     let result = result.unwrap_or_else(|text| Err(panicked(method, &text)));
     let result = result.and(dropped.map_err(|text| panicked("drop", &text)));
     let node = Some(node);
-    result.map_err(|text| Mistake { seed, node, text })
+    result.map_err(|text| ContractViolation { seed, node, text })
 }

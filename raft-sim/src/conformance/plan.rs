@@ -10,7 +10,7 @@ use raft_core::{
 use super::cluster::Cluster;
 use super::history::command_of;
 use super::seat::{CLUSTER, RARE_WRITE, Seat};
-use super::{Part, Runtime};
+use super::{Capability, Runtime};
 
 /// The number of commands that clients propose to random nodes.
 const COMMANDS: u64 = 40;
@@ -19,10 +19,10 @@ impl<R: Runtime> Cluster<R> {
     /// Runs all episodes that the runtime supports.
     pub(super) fn run(&mut self) -> Result<(), String> {
         self.reach("a leader", |cluster| cluster.leader().is_some(), |_| {})?;
-        if self.has(Part::Joining) {
+        if self.has(Capability::Joining) {
             self.add_voter(2)?;
         }
-        if self.has(Part::Membership) {
+        if self.has(Capability::Membership) {
             let place = self.pick();
             let member = self.seats[place].durable.0.member;
             let node = member.node;
@@ -34,16 +34,16 @@ impl<R: Runtime> Cluster<R> {
         }
         self.churn()?;
         self.isolate_leader(false)?;
-        if self.has(Part::Compaction) {
+        if self.has(Capability::Compaction) {
             (0..3).try_for_each(|_| self.isolate_leader(true))?;
         }
-        if self.has(Part::Reads) {
+        if self.has(Capability::Reads) {
             self.test_reads()?;
         }
         self.restart(0..=2)?;
         self.commit_more()?;
-        let joins = self.has(Part::Joining);
-        let wipes = self.has(Part::Wipe);
+        let joins = self.has(Capability::Joining);
+        let wipes = self.has(Capability::Wipe);
         if joins && wipes {
             (1..=3).try_for_each(|round| self.wipe(StorageId(u128::MAX - round)))?;
         }
@@ -64,7 +64,7 @@ impl<R: Runtime> Cluster<R> {
             self.allow_faults();
             let [proposer, other] = [self.pick(), self.pick()];
             self.propose(proposer);
-            if self.has(Part::Reads) {
+            if self.has(Capability::Reads) {
                 self.read(other);
             }
             match self.draw.below(10) {
@@ -84,7 +84,7 @@ impl<R: Runtime> Cluster<R> {
     fn isolate_leader(&mut self, compacts: bool) -> Result<(), String> {
         self.commit_more()?;
         let (old, shared) = self.end_of_log();
-        if self.has(Part::Membership) {
+        if self.has(Capability::Membership) {
             let node = self.seats[old].node();
             let address = format!("lost after {shared}");
             self.request_change(&MemberChange::SetAddress { node, address });
@@ -106,7 +106,7 @@ impl<R: Runtime> Cluster<R> {
         self.reach("a new leader", has_passed, |_| {})?;
         self.reconnect();
         self.allow_faults();
-        if self.has(Part::Reads) {
+        if self.has(Capability::Reads) {
             self.read_until_answered(old)?;
         }
         self.restart(old..=old)
@@ -134,13 +134,13 @@ impl<R: Runtime> Cluster<R> {
             self.read_until_answered(place)?;
             self.agree()?;
         }
-        self.history.tested.insert(Part::Reads);
+        self.history.tested.insert(Capability::Reads);
         Ok(())
     }
 
-    /// Tries reads on a runtime that lists [`Part::ALL`]. It accepts every request, but has not promised to answer these.
+    /// Tries reads on a runtime that lists [`Capability::ALL`]. It accepts every request, but has not promised to answer these.
     fn answers_unlisted_reads(&mut self) -> Result<bool, String> {
-        if self.has(Part::Reads) || !Part::ALL.iter().all(|part| self.has(*part)) {
+        if self.has(Capability::Reads) || !Capability::ALL.iter().all(|part| self.has(*part)) {
             return Ok(false);
         }
         (0..3).for_each(|place| self.read(place));
@@ -213,7 +213,7 @@ impl<R: Runtime> Cluster<R> {
                 cluster.request(place, |request| Input::Reset { request, store });
             }
         })?;
-        if self.has(Part::Joining) {
+        if self.has(Capability::Joining) {
             let is_removed =
                 |configuration: &Configuration| configuration.member_of(node).is_none();
             self.change(&MemberChange::Remove { node }, is_removed)?;
@@ -311,7 +311,7 @@ impl<R: Runtime> Cluster<R> {
         leader.unwrap_or_default()
     }
 
-    fn has(&self, part: Part) -> bool {
+    fn has(&self, part: Capability) -> bool {
         self.seats[0].ask("parts").parts().contains(&part)
     }
 
@@ -334,7 +334,7 @@ impl<R: Runtime> Cluster<R> {
     }
 
     fn take_snapshot(&mut self, place: usize) {
-        if self.has(Part::Snapshots) {
+        if self.has(Capability::Snapshots) {
             self.seats[place].tell("take_snapshot", |runtime| runtime.take_snapshot(self.now));
             self.light_fuse(place, 20);
         }

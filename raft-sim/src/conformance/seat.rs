@@ -12,7 +12,7 @@ use raft_core::{
 
 use super::durable::{Crash, Durable};
 use super::history::{History, brief};
-use super::{Out, Part, Runtime, advice};
+use super::{Capability, Out, Runtime, advice};
 
 /// The cluster that the nodes form.
 pub(super) const CLUSTER: ClusterId = ClusterId(1);
@@ -134,7 +134,7 @@ impl<R: Runtime> Seat<R> {
         let has_new_id = self.wiped_to == Some(status.identity.member.store);
         if has_new_id && is_empty && status.identity.cluster == ClusterId::NONE {
             self.wiped_to = None;
-            history.tested.insert(Part::Wipe);
+            history.tested.insert(Capability::Wipe);
         } else if has_new_id || self.crash.as_ref().is_some_and(|crash| crash.is_wiped) {
             let text = "is not an empty store with the new id after a wipe";
             return Err(format!("{text}: {}", advice::IDENTITY));
@@ -151,12 +151,12 @@ impl<R: Runtime> Seat<R> {
         let was_blank = self.new.identity.cluster == ClusterId::NONE;
         let has_entries = status.last != status.snapshot.unwrap_or_default();
         let reached = [
-            (Part::Snapshots, status.snapshot.is_some()),
-            (Part::Compaction, self.compacted == Some(self.seen.0)),
-            (Part::Membership, status.configured.index > Index(0)),
-            (Part::Joining, is_member && was_blank),
-            (Part::LogReads, has_entries && status.tail_bytes == 0),
-            (Part::LeasePromises, self.bound_until > at),
+            (Capability::Snapshots, status.snapshot.is_some()),
+            (Capability::Compaction, self.compacted == Some(self.seen.0)),
+            (Capability::Membership, status.configured.index > Index(0)),
+            (Capability::Joining, is_member && was_blank),
+            (Capability::LogReads, has_entries && status.tail_bytes == 0),
+            (Capability::LeasePromises, self.bound_until > at),
         ];
         let reached = reached.into_iter().filter(|(_, is_so)| *is_so);
         history.tested.extend(reached.map(|(part, _)| part));
@@ -222,7 +222,7 @@ impl<R: Runtime> Seat<R> {
             self.durable = (status.identity, status.hard_state());
         }
         if status.waits_for(PendingAction::ReadLog) {
-            history.tested.insert(Part::LogReads);
+            history.tested.insert(Capability::LogReads);
         }
         let before = self.seen;
         let base = status.terms().base();

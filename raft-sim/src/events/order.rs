@@ -18,7 +18,7 @@ use raft_core::{
     reason = "the documentation of the variants covers the fields"
 )]
 #[non_exhaustive]
-pub enum Order {
+pub enum AdminCommand {
     /// Adds a node as a voter.
     Add { node: NodeId },
     /// Adds a node as a learner.
@@ -60,7 +60,7 @@ pub enum Order {
     "expected add N [at-once], attach N, learner N, remove N [at-once], promote N, demote N, replace N M, \
      transfer [N], step-down, reset, solo, agree V or install V, found {0:?}"
 )]
-pub struct OrderError(pub String);
+pub struct AdminCommandError(pub String);
 
 /// Returns the identity of a simulated server whose store was emptied `emptied` times.
 pub(crate) fn member(node: NodeId, emptied: u32) -> Member {
@@ -70,7 +70,7 @@ pub(crate) fn member(node: NodeId, emptied: u32) -> Member {
     }
 }
 
-impl Order {
+impl AdminCommand {
     /// Formats the outcome in a line.
     pub(crate) fn told(&self, outcome: &Result<Outcome, RequestError>) -> String {
         match outcome {
@@ -206,7 +206,7 @@ impl Order {
     }
 }
 
-impl fmt::Display for Order {
+impl fmt::Display for AdminCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Add { node } => write!(f, "add {node}"),
@@ -229,11 +229,11 @@ impl fmt::Display for Order {
     }
 }
 
-impl FromStr for Order {
-    type Err = OrderError;
+impl FromStr for AdminCommand {
+    type Err = AdminCommandError;
 
-    fn from_str(text: &str) -> Result<Self, OrderError> {
-        let wrong = || OrderError(text.to_string());
+    fn from_str(text: &str) -> Result<Self, AdminCommandError> {
+        let wrong = || AdminCommandError(text.to_string());
         let id = |word: &str| word.parse().map(NodeId).map_err(|_| wrong());
         let version = |word: &str| word.parse().map_err(|_| wrong());
         let words: Vec<&str> = text.split_whitespace().collect();
@@ -264,7 +264,7 @@ impl FromStr for Order {
 
 #[cfg(test)]
 mod tests {
-    use super::Order;
+    use super::AdminCommand;
 
     #[test]
     fn parsed_orders_print_the_same_text() {
@@ -286,10 +286,10 @@ mod tests {
             "agree 1",
             "install 2",
         ] {
-            let order: Order = text.parse().expect("an order");
+            let order: AdminCommand = text.parse().expect("an order");
             assert_eq!(order.to_string(), text);
         }
-        assert!("add".parse::<Order>().is_err());
-        assert!("remove three".parse::<Order>().is_err());
+        assert!("add".parse::<AdminCommand>().is_err());
+        assert!("remove three".parse::<AdminCommand>().is_err());
     }
 }

@@ -8,7 +8,7 @@ use std::str::FromStr;
 use raft_core::replica::{Sequence, Serial, SessionId};
 use raft_core::{NodeId, Time};
 
-use super::order::Order;
+use super::order::AdminCommand;
 
 /// A scheduled crash of a process, with or without a power failure of its machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -136,7 +136,7 @@ pub enum Step {
     /// A node's disk has space for `bytes` more bytes, or unlimited space.
     Room { node: NodeId, bytes: Option<u64> },
     /// An operator sends a command to a node.
-    Order { node: NodeId, order: Order },
+    Order { node: NodeId, order: AdminCommand },
 }
 
 /// Borrows the node that a step concerns, in the way in which the step is borrowed.

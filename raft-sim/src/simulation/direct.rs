@@ -12,7 +12,7 @@ use super::plan::profile::Profile;
 use super::plan::{MILLI, Plan, TURN};
 use super::run::Run;
 use crate::base::hash::mix;
-use crate::events::order::Order;
+use crate::events::order::AdminCommand;
 use crate::events::trace::Happening;
 use crate::workload::Request;
 use crate::workload::machine::{Machine, Tagged};
@@ -52,7 +52,7 @@ impl<S: Machine + 'static> Run<S> {
             matches!(
                 kind,
                 FaultKind::Order {
-                    order: Order::Agree { .. }
+                    order: AdminCommand::Agree { .. }
                 }
             )
         };

@@ -15,15 +15,15 @@ use super::plan::fault::{Fault, FaultKind, TOLERATED};
 use super::plan::{Asked, MILLI, Plan, READY, TURN, Target};
 use super::settings::Settings;
 use crate::base::draw::Draw;
-use crate::events::order::Order;
+use crate::events::order::AdminCommand;
 use crate::workload::Workload;
 use crate::world::Network;
 
-const UPGRADE_STEPS: [Order; 4] = [
-    Order::Install { version: 1 },
-    Order::Install { version: 1 },
-    Order::Install { version: 0 },
-    Order::Agree { version: 1 },
+const UPGRADE_STEPS: [AdminCommand; 4] = [
+    AdminCommand::Install { version: 1 },
+    AdminCommand::Install { version: 1 },
+    AdminCommand::Install { version: 0 },
+    AdminCommand::Agree { version: 1 },
 ];
 
 impl<W: Workload + Send + Sync + 'static> Simulation<W> {
@@ -93,7 +93,9 @@ impl Settings {
                 12 | 13 => at = at + span(&mut draw),
                 // Pauses cost nothing here, and a deadline may be days away.
                 14 if is_direct => at = at + Span(MILLI << draw.below(32)),
-                15 if is_direct => plan.push_order(at.0, target, Order::Agree { version: 1 }),
+                15 if is_direct => {
+                    plan.push_order(at.0, target, AdminCommand::Agree { version: 1 })
+                }
                 15 if upgrades => plan.push_order(at.0, target, draw.pick(&UPGRADE_STEPS)),
                 _ => plan.faults.push(fault(&mut draw, at, target, plan.nodes)),
             }
@@ -138,7 +140,7 @@ fn fault(draw: &mut Draw, at: Time, target: Target, nodes: u64) -> Fault {
     let kind = if draw.percent(90) {
         draw.pick(&TOLERATED)(draw, nodes)
     } else {
-        let order = Order::Transfer { to: None };
+        let order = AdminCommand::Transfer { to: None };
         FaultKind::Order { order }
     };
     Fault::new(at, target, kind, span(draw))

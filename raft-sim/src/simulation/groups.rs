@@ -15,7 +15,7 @@ use super::plan::{GROUPS, HOSTS, MILLI, MOVES, Plan, SECOND, Scope, Target};
 use super::run::{OPERATOR_DELAY, Run};
 use crate::base::draw::Draw;
 use crate::base::hash::mix;
-use crate::events::order::Order;
+use crate::events::order::AdminCommand;
 use crate::workload::machine::Machine;
 use crate::world::{Deletion, Hosting};
 
@@ -72,13 +72,13 @@ impl Plan {
         let old = NodeId(draw.between(1, self.nodes));
         // Each command with its probability in percent.
         let orders = [
-            (10, Order::StepDown),
-            (20, Order::Transfer { to: None }),
-            (80, Order::Attach { node: new }),
-            (10, Order::Demote { node: old }),
-            (80, Order::Remove { node: old }),
-            (90, Order::Reset),
-            (50, Order::Attach { node: old }),
+            (10, AdminCommand::StepDown),
+            (20, AdminCommand::Transfer { to: None }),
+            (80, AdminCommand::Attach { node: new }),
+            (10, AdminCommand::Demote { node: old }),
+            (80, AdminCommand::Remove { node: old }),
+            (90, AdminCommand::Reset),
+            (50, AdminCommand::Attach { node: old }),
         ];
 
         if draw.percent(10) {
@@ -89,7 +89,7 @@ impl Plan {
             // The group of a command is its time modulo `groups`, so a delay has to be a multiple of that number.
             at += draw.below(1_500 * MILLI) / groups * groups;
             // A reset deletes the replica of the host that gets it.
-            let at_leader = order != Order::Reset && draw.percent(80);
+            let at_leader = order != AdminCommand::Reset && draw.percent(80);
             if draw.percent(percent) {
                 self.push_order(at, Target::leader_or(old, at_leader), order);
             }

@@ -9,7 +9,7 @@ use super::agenda::Act;
 use super::plan::fault::FaultKind;
 use super::run::Run;
 use crate::base::disk::SEGMENT_SUFFIX;
-use crate::events::order::Order;
+use crate::events::order::AdminCommand;
 use crate::events::step::Step;
 use crate::events::trace::Happening;
 use crate::workload::machine::Machine;
@@ -82,7 +82,7 @@ impl<S: Machine + 'static> Run<S> {
         }
         let runs = self.cluster.is_running(node);
         let salvaged = self.cluster.world.counts.salvaged;
-        self.cluster.order(node, Order::Reset);
+        self.cluster.order(node, AdminCommand::Reset);
         if self.cluster.world.counts.salvaged > salvaged {
             self.hit("salvaged");
         }
@@ -101,7 +101,7 @@ impl<S: Machine + 'static> Run<S> {
         if !self.is_settled() || !self.cluster.world.may_go_alone(node) {
             return false;
         }
-        self.cluster.order(node, Order::Solo);
+        self.cluster.order(node, AdminCommand::Solo);
         self.cluster.world.is_leaving(node)
     }
 
@@ -111,7 +111,7 @@ impl<S: Machine + 'static> Run<S> {
         self.cluster.kill(node);
         if !self.lost.contains(&node) && !self.harmed.contains(&node) && self.is_settled() {
             self.cluster.perform(&Step::TurnOff { node, operations });
-            self.cluster.order(node, Order::Solo);
+            self.cluster.order(node, AdminCommand::Solo);
         }
         self.cluster.lose_power_with(node, pattern);
         self.cluster.world.counts.alone.stopped > before

@@ -5,7 +5,7 @@
 use raft_core::NodeId;
 
 use crate::base::disk::MemoryDisk;
-use crate::events::order::Order;
+use crate::events::order::AdminCommand;
 use crate::events::step::{Death, Step};
 use crate::events::trace::Happening;
 use crate::workload::machine::Machine;
@@ -103,27 +103,27 @@ impl<S: Machine + 'static> Run<S> {
 
     /// Sends an operator's command. Returns false if no node can take it, or if an operator would see that it is
     /// wrong.
-    fn give(&mut self, node: NodeId, order: Order) -> bool {
+    fn give(&mut self, node: NodeId, order: AdminCommand) -> bool {
         if self.cluster.is_paused(node) {
             return false;
         }
         let takes = match order {
-            Order::Reset if self.cluster.world.is_hosted() => {
+            AdminCommand::Reset if self.cluster.world.is_hosted() => {
                 return self.delete(node, Deletion::UnlessMember);
             }
-            Order::Reset => return self.reset(node),
-            Order::Solo => return self.solo(node),
-            Order::Install { version } => return self.install(node, version),
-            Order::Agree { version } => return self.agree(node, version),
-            Order::Add { .. }
-            | Order::Attach { .. }
-            | Order::AddAtOnce { .. }
-            | Order::Learner { .. }
-            | Order::Remove { .. }
-            | Order::RemoveAtOnce { .. }
-            | Order::Promote { .. }
-            | Order::Demote { .. }
-            | Order::Replace { .. } => {
+            AdminCommand::Reset => return self.reset(node),
+            AdminCommand::Solo => return self.solo(node),
+            AdminCommand::Install { version } => return self.install(node, version),
+            AdminCommand::Agree { version } => return self.agree(node, version),
+            AdminCommand::Add { .. }
+            | AdminCommand::Attach { .. }
+            | AdminCommand::AddAtOnce { .. }
+            | AdminCommand::Learner { .. }
+            | AdminCommand::Remove { .. }
+            | AdminCommand::RemoveAtOnce { .. }
+            | AdminCommand::Promote { .. }
+            | AdminCommand::Demote { .. }
+            | AdminCommand::Replace { .. } => {
                 // A node of another cluster refuses to join this one. Joining that other cluster is excluded, because
                 // its members are not checked.
                 let joins = order.joins();
@@ -131,7 +131,7 @@ impl<S: Machine + 'static> Run<S> {
                     .is_some_and(|joins| [joins, node].iter().any(|node| self.is_stranger(*node)));
                 self.cluster.is_running(node) && !refused && self.is_complete()
             }
-            Order::Transfer { .. } | Order::StepDown => self.cluster.is_running(node),
+            AdminCommand::Transfer { .. } | AdminCommand::StepDown => self.cluster.is_running(node),
         };
         if takes {
             self.cluster.order(node, order);

@@ -15,7 +15,7 @@ use super::plan::profile::Profile;
 use super::plan::{MILLI, Plan, SECOND, Target, UPGRADE};
 use super::run::{OPERATOR_DELAY, Run};
 use crate::base::draw::Draw;
-use crate::events::order::Order;
+use crate::events::order::AdminCommand;
 use crate::workload::machine::{Machine, Methods, uses};
 
 /// The time that a node is down for the user's other program. A run has many such restarts.
@@ -44,9 +44,9 @@ impl Plan {
         let mut at = draw.below(self.time.0 / 3);
         while at < self.time.0 {
             let order = match draw.below(10) {
-                0..=5 => Order::Install { version: 1 },
-                6 => Order::Install { version: 0 },
-                _ => Order::Agree { version: 1 },
+                0..=5 => AdminCommand::Install { version: 1 },
+                6 => AdminCommand::Install { version: 0 },
+                _ => AdminCommand::Agree { version: 1 },
             };
             let node = NodeId(draw.between(1, self.servers()));
             self.push_order(at, Target::Node(node), order);
@@ -62,7 +62,7 @@ impl Plan {
             !matches!(
                 fault.kind,
                 FaultKind::Order {
-                    order: Order::Install { .. } | Order::Agree { .. }
+                    order: AdminCommand::Install { .. } | AdminCommand::Agree { .. }
                 }
             )
         });
@@ -79,7 +79,7 @@ impl Plan {
             self.push_order(
                 number * gap + draw.below(gap / 2),
                 Target::Node(NodeId(node)),
-                Order::Install { version },
+                AdminCommand::Install { version },
             );
         }
         if self.agrees_late() {
@@ -88,7 +88,11 @@ impl Plan {
         // The group of an order follows from its time.
         for at in [end, end.midpoint(self.time.0)] {
             (0..groups.unwrap_or(1)).for_each(|group| {
-                self.push_order(at + group, Target::Leader, Order::Agree { version: 1 })
+                self.push_order(
+                    at + group,
+                    Target::Leader,
+                    AdminCommand::Agree { version: 1 },
+                )
             });
         }
         self.end_orders();
@@ -158,7 +162,7 @@ impl<S: Machine + 'static> Run<S> {
 
     /// Replaces the program of a node that does not know the version on which the members have agreed.
     pub(super) fn install_version(&mut self, node: NodeId, version: u32) {
-        self.cluster.order(node, Order::Install { version });
+        self.cluster.order(node, AdminCommand::Install { version });
         let takes = self
             .cluster
             .world
@@ -173,7 +177,7 @@ impl<S: Machine + 'static> Run<S> {
         let takes = self.cluster.is_running(node) && !self.is_stranger(node);
         if takes {
             let version = self.version_of(planned).min(self.agreeable_version());
-            self.cluster.order(node, Order::Agree { version });
+            self.cluster.order(node, AdminCommand::Agree { version });
         }
         takes
     }
@@ -194,7 +198,7 @@ impl<S: Machine + 'static> Run<S> {
         if let Some(leader) = leader.filter(|leader| !self.cluster.is_paused(*leader))
             && !self.is_agreed(version)
         {
-            self.cluster.order(leader, Order::Agree { version });
+            self.cluster.order(leader, AdminCommand::Agree { version });
         }
         self.after(Span(SECOND), Act::Agree);
     }
@@ -239,7 +243,7 @@ impl<S: Machine + 'static> Run<S> {
             members.all(|member| self.takes_part(member))
         });
         if whole && !self.defers_agreement() {
-            self.carry_out(Order::Agree {
+            self.carry_out(AdminCommand::Agree {
                 version: self.agreeable_version(),
             });
         }

@@ -16,7 +16,7 @@ use raft_core::{
 use super::server::Process;
 use super::state::World;
 use crate::base::disk::MemoryDisk;
-use crate::events::order::Order;
+use crate::events::order::AdminCommand;
 use crate::judge::Invariant;
 use crate::workload::machine::Machine;
 
@@ -116,8 +116,8 @@ impl<S: Machine> World<S> {
     }
 
     /// Returns the ID of the cluster that a command creates, a new one for each `Solo`.
-    pub(super) const fn next_cluster(&mut self, order: Order) -> ClusterId {
-        if matches!(order, Order::Solo) {
+    pub(super) const fn next_cluster(&mut self, order: AdminCommand) -> ClusterId {
+        if matches!(order, AdminCommand::Solo) {
             self.last_cluster.0 += 1;
         }
         self.last_cluster
@@ -152,7 +152,7 @@ impl<S: Machine> World<S> {
         if !self.judge.may_go_alone(node) {
             return;
         }
-        let cluster = self.next_cluster(Order::Solo);
+        let cluster = self.next_cluster(AdminCommand::Solo);
         self.counts.alone.stopped += 1;
         self.leaving.insert(node, Leaving::new(member, cluster));
         let mut inputs = vec![Input::Solo {

@@ -140,7 +140,7 @@ impl<S: Machine + Default + 'static> Cluster<S> {
     }
 
     /// Creates a cluster with additional servers that are not members yet. Their numbers follow those of the voters.
-    /// They join with [`crate::Order::Add`] or [`crate::Order::Learner`].
+    /// They join with [`crate::AdminCommand::Add`] or [`crate::AdminCommand::Learner`].
     ///
     /// # Panics
     ///

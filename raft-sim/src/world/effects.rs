@@ -5,7 +5,7 @@ use raft_core::{EntryId, Envelope, Outcome, RequestId};
 
 use super::alone::AloneCounts;
 use super::shared_log::SharedCounts;
-use crate::events::order::Order;
+use crate::events::order::AdminCommand;
 use crate::workload::machine::OpId;
 
 /// Effects of a step that its driver must handle.
@@ -18,7 +18,7 @@ pub(crate) struct Effects<R> {
     /// Hash of the node's state after its last actions.
     pub(crate) state: u64,
     pub(crate) replies: Vec<(OpId, Result<R, RequestError>)>,
-    pub(crate) ordered: Vec<(RequestId, Order, Result<Outcome, RequestError>)>,
+    pub(crate) ordered: Vec<(RequestId, AdminCommand, Result<Outcome, RequestError>)>,
     pub(crate) snapshots: Vec<(RequestId, Result<EntryId, SnapshotRefusal>)>,
     pub(crate) registered: Vec<(OpId, SessionId)>,
     /// The process died, and its machine refuses connections.

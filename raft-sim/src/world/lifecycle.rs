@@ -14,7 +14,7 @@ use super::host_requests::{HostRequest, order_of};
 use super::shared_log::Presence;
 use super::state::{ORDERS, World};
 use crate::base::disk::MemoryDisk;
-use crate::events::order::{Order, member};
+use crate::events::order::{AdminCommand, member};
 use crate::events::trace::Happening;
 use crate::judge::Invariant;
 use crate::workload::machine::Machine;
@@ -94,10 +94,10 @@ impl<S: Machine> World<S> {
         at: Time,
         node: NodeId,
         request: RequestId,
-        order: Order,
+        order: AdminCommand,
     ) -> bool {
         let input = match (order, self.id(node)) {
-            (Order::Attach { node: host }, Some(id)) => {
+            (AdminCommand::Attach { node: host }, Some(id)) => {
                 let committed = self.status(node).map(|status| status.commit_index);
                 let since = self
                     .judge
@@ -106,7 +106,7 @@ impl<S: Machine> World<S> {
                     self.begin_request(node, request, HostRequest::Attach { host, since });
                 GroupsInput::Attach { request, id, host }
             }
-            (Order::Remove { node: host }, Some(id)) => {
+            (AdminCommand::Remove { node: host }, Some(id)) => {
                 let request = self.begin_request(node, request, HostRequest::Detach);
                 GroupsInput::Detach { request, id, host }
             }

@@ -14,34 +14,34 @@ use super::log_lane::create;
 use super::server::Owner;
 use super::state::World;
 use crate::base::disk::MemoryDisk;
-use crate::events::order::{Order, member};
+use crate::events::order::{AdminCommand, member};
 use crate::events::trace::Happening;
 use crate::judge::Invariant;
 use crate::workload::machine::Machine;
 
 impl<S: Machine> World<S> {
     /// Sends an operator's command to a node.
-    pub(crate) fn order(&mut self, at: Time, node: NodeId, order: Order) -> RequestId {
+    pub(crate) fn order(&mut self, at: Time, node: NodeId, order: AdminCommand) -> RequestId {
         let request = self.next_order();
         self.note(|| Happening::remark(node, format!("operator command: {order}")));
         if self.order_at_host(at, node, request, order) {
             return request;
         }
         let mut next = self.server(node).member;
-        if matches!(order, Order::Reset | Order::Solo) {
+        if matches!(order, AdminCommand::Reset | AdminCommand::Solo) {
             let server = self.server_mut(node);
             server.changes += 1;
             next = member(node, server.changes);
         }
-        if let Order::Install { version } = order {
+        if let AdminCommand::Install { version } = order {
             self.install(node, version);
             return request;
         }
-        if order == Order::Solo && self.server(node).process.is_none() {
+        if order == AdminCommand::Solo && self.server(node).process.is_none() {
             self.leave_stopped(next);
             return request;
         }
-        if order == Order::Solo && !self.may_leave(node) {
+        if order == AdminCommand::Solo && !self.may_leave(node) {
             return request;
         }
         if let Some(status) = self.status(node) {
@@ -54,7 +54,7 @@ impl<S: Machine> World<S> {
             let members = |other| self.server(other).member;
             match order.input(request, &members, next, clusters) {
                 Some(Input::ChangeMembership { change, .. })
-                    if matches!(order, Order::Attach { .. }) =>
+                    if matches!(order, AdminCommand::Attach { .. }) =>
                 {
                     let (admin, status) = self.admin(node).expect("the node runs");
                     let step = admin.attach(at, &status, request, change);
@@ -64,7 +64,7 @@ impl<S: Machine> World<S> {
                 None => self.agree(at, node, request, order),
             }
             self.leaves(next);
-        } else if order == Order::Reset {
+        } else if order == AdminCommand::Reset {
             self.empty(next);
         }
         request
@@ -212,7 +212,8 @@ impl<S: Machine> World<S> {
                 "reports that it is a cluster of its own, but this is not durable".to_string();
             self.report(node, Invariant::DurablePromises, text);
         }
-        if let (Order::Attach { node: joiner }, Ok(Outcome::Changed(id))) = (order, outcome) {
+        if let (AdminCommand::Attach { node: joiner }, Ok(Outcome::Changed(id))) = (order, outcome)
+        {
             let joiner = self.server(joiner).member;
             self.judge.check_attached(node, joiner, id);
         }

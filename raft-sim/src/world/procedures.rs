@@ -2,7 +2,7 @@
 //!
 //! Invariant: a procedure is an open request in the world of each group that it concerns, so all checks of requests apply to it.
 
-use raft_core::groups::{GroupsInput, Obstacle, Procedure, Report};
+use raft_core::groups::{GroupsInput, Procedure, ProcedureError, Report};
 use raft_core::{GroupId, NodeId, RequestId, StorageId};
 
 use super::cluster::Cluster;
@@ -14,7 +14,7 @@ use crate::judge::Invariant;
 use crate::workload::machine::Machine;
 
 /// The result of a procedure.
-pub(crate) type Ending = Result<Report, Obstacle>;
+pub(crate) type Ending = Result<Report, ProcedureError>;
 
 /// Returns the hosts on which a procedure may create a store of a group.
 fn new_hosts(procedure: &Procedure, group: GroupId) -> Vec<NodeId> {

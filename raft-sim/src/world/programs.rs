@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use raft_core::{NodeId, Payload, Persist, RequestId, Time, Versions};
 
 use super::state::World;
-use crate::events::order::Order;
+use crate::events::order::AdminCommand;
 use crate::judge::Invariant;
 use crate::workload::machine::Machine;
 
@@ -47,8 +47,14 @@ impl<S: Machine> World<S> {
     }
 
     /// Asks for an agreement on a version, like an operator.
-    pub(super) fn agree(&mut self, at: Time, node: NodeId, request: RequestId, order: Order) {
-        if let Order::Agree { version } = order
+    pub(super) fn agree(
+        &mut self,
+        at: Time,
+        node: NodeId,
+        request: RequestId,
+        order: AdminCommand,
+    ) {
+        if let AdminCommand::Agree { version } = order
             && let Some(replica) = self.given(node)
         {
             replica.agree_version(at, request, version);

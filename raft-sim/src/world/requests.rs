@@ -5,7 +5,7 @@ use raft_core::{EntryId, Input, NodeId, Outcome, RequestId, Time};
 
 use super::cluster::Cluster;
 use super::state::World;
-use crate::events::order::Order;
+use crate::events::order::AdminCommand;
 use crate::events::step::Step;
 use crate::workload::machine::{Machine, OpId};
 
@@ -77,7 +77,7 @@ impl<S: Machine> Cluster<S> {
 
     /// Sends an operator's command to a node, for example to change the membership or to transfer leadership.
     /// [`Cluster::ordered`] returns the outcome.
-    pub fn order(&mut self, node: NodeId, order: Order) -> RequestId {
+    pub fn order(&mut self, node: NodeId, order: AdminCommand) -> RequestId {
         self.record(|| Step::Order { node, order });
         self.give(node, |world, at| world.order(at, node, order))
     }

@@ -25,7 +25,7 @@ use super::server::{Process, Server};
 use super::setup::Setup;
 use super::subscribers::{BUDGETS, Subscriber};
 use crate::base::disk::MemoryDisk;
-use crate::events::order::{Order, member};
+use crate::events::order::{AdminCommand, member};
 use crate::events::trace::{Happening, Trace};
 use crate::judge::{Invariant, Judge, Violation};
 use crate::workload::machine::{Machine, Watched, place};
@@ -74,7 +74,7 @@ pub(crate) struct World<S: Machine> {
     pub(crate) counts: Counts,
     pub(crate) alerts: Vec<(NodeId, Alert)>,
     /// Open commands of operators: the node, the command and its time.
-    pub(crate) orders: BTreeMap<RequestId, (NodeId, Order, Time)>,
+    pub(crate) orders: BTreeMap<RequestId, (NodeId, AdminCommand, Time)>,
     pub(super) last_order: u64,
     /// The last command that succeeded.
     pub(crate) carried_out: Option<RequestId>,

@@ -4,7 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
 use raft_core::{NodeId, Options, RequestId, RoleKind, Span};
-use raft_sim::{Cluster, Network, Order, Registers};
+use raft_sim::{AdminCommand, Cluster, Network, Registers};
 
 /// Returns a cluster with entries in its log, and a follower that will leave it.
 fn cluster_and_follower() -> (Cluster<Registers>, NodeId) {
@@ -24,7 +24,7 @@ fn cluster_and_follower() -> (Cluster<Registers>, NodeId) {
 
 /// Requests that the node leave, and stops when its new identity is written but not synced.
 fn begin_solo(cluster: &mut Cluster<Registers>, node: NodeId) -> RequestId {
-    let order = cluster.order(node, Order::Solo);
+    let order = cluster.order(node, AdminCommand::Solo);
     let before = cluster.disk(node).operations();
     cluster.run_until(|cluster| cluster.disk(node).operations() > before);
     order
@@ -114,7 +114,7 @@ fn solo_on_a_stopped_node_is_atomic_under_power_loss() {
         cluster.kill(node);
         let disk = cluster.disk(node);
         disk.turn_off_after(disk.operations() + operations);
-        cluster.order(node, Order::Solo);
+        cluster.order(node, AdminCommand::Solo);
         disk.lose_power(operations);
         cluster.start(node).unwrap();
         if voters(&cluster, node) == 3 {

@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use raft_core::replica::{Applied, Serde, SnapshotRefusal, StateMachine};
 use raft_core::{Alert, Index, NodeId, Options, Rejection, Span};
-use raft_sim::{Cluster, Network, Order, Profile, RegisterWorkload, Simulation};
+use raft_sim::{AdminCommand, Cluster, Network, Profile, RegisterWorkload, Simulation};
 
 const SECOND: Span = Span(1_000_000_000);
 
@@ -194,7 +194,7 @@ fn a_wrong_leader_hands_over_and_keeps_its_state_to_itself() {
     assert_ne!(leader, wrong);
     let requests = [cluster.propose(wrong, Serde(1)), cluster.query(wrong, ())];
     let snapshot = cluster.snapshot(wrong);
-    cluster.order(leader, Order::Add { node: NodeId(4) });
+    cluster.order(leader, AdminCommand::Add { node: NodeId(4) });
     write_for(&mut cluster, 3);
     for request in requests {
         assert_eq!(

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use raft_core::replica::{Applied, Serde, StateMachine};
 use raft_core::{Options, Span};
 use raft_sim::{
-    Answers, Cluster, Draw, Happening, Invariant, Network, Order, Profile, RegisterWorkload,
+    AdminCommand, Answers, Cluster, Draw, Happening, Invariant, Network, Profile, RegisterWorkload,
     Registers, Request, Simulation, Verdict, Workload,
 };
 
@@ -402,7 +402,7 @@ fn the_checker_forgets_a_configuration_that_was_truncated() {
     let mut others = cluster.nodes();
     others.retain(|node| *node != old);
     let probe = cluster.status(old).last.index.next();
-    cluster.order(old, Order::RemoveAtOnce { node: others[0] });
+    cluster.order(old, AdminCommand::RemoveAtOnce { node: others[0] });
     cluster.run_until(|cluster| cluster.status(others[1]).last.index == probe);
     others.iter().for_each(|node| cluster.cut(old, *node));
     cluster.run_until(|cluster| cluster.status(old).configuration.voters.len() == 2);

@@ -18,7 +18,7 @@ use raft_threaded::{RemoteClient, Server, ServerOptions, init, restore_backup};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::time::{ClockId, clock_gettime};
 
-use super::{JOB_LASTS, Jobs, Request, client, seats};
+use super::{JOB_LASTS, Jobs, Request, client, members};
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
@@ -105,7 +105,7 @@ struct Story {
 pub(super) fn run(rounds: usize) -> Result<()> {
     let folder = tempfile::tempdir()?;
     let port = free_ports()?;
-    init(&seats(folder.path(), port))?;
+    init(&members(folder.path(), port))?;
     let mut story = Story {
         program: std::env::current_exe()?,
         folder: folder.path().to_path_buf(),

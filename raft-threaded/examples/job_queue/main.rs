@@ -23,7 +23,9 @@ use std::time::Duration;
 
 use raft_core::replica::{Applied, Deadlines, Described, StateMachine};
 use raft_core::{Bytes, EntryId, NodeId, Span};
-use raft_threaded::{ClientPort, RemoteClient, RemoteOptions, Seat, Server, ServerOptions, init};
+use raft_threaded::{
+    ClientPort, InitialMember, RemoteClient, RemoteOptions, Server, ServerOptions, init,
+};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -134,29 +136,29 @@ const JOB_LASTS: Span = Span::from_millis(2_000);
 const PORT: u16 = 7430;
 
 /// The folders and addresses of the three servers, all on this machine.
-fn seats(folder: &Path, port: u16) -> Vec<Seat> {
-    let seat = |node: u16| Seat {
+fn members(folder: &Path, port: u16) -> Vec<InitialMember> {
+    let member = |node: u16| InitialMember {
         node: NodeId(node.into()),
         data: folder.join(format!("node-{node}")),
         address: format!("127.0.0.1:{}", port + node),
     };
-    (1..=3).map(seat).collect()
+    (1..=3).map(member).collect()
 }
 
 fn serve(number: &str, folder: &Path, port: u16) -> Result<(), Box<dyn Error>> {
-    let seats = seats(folder, port);
-    let place = seats
+    let members = members(folder, port);
+    let place = members
         .iter()
-        .position(|seat| seat.node.to_string() == number);
+        .position(|member| member.node.to_string() == number);
     let place = place.ok_or("expected 1, 2 or 3")?;
-    let seat = &seats[place];
+    let member = &members[place];
     // The first process creates the folders of all three nodes, because each call of `init` creates a separate cluster.
-    if !seat.data.exists() {
-        init(&seats)?;
+    if !member.data.exists() {
+        init(&members)?;
     }
-    let options = ServerOptions::new(&seat.data, seat.address.parse()?);
+    let options = ServerOptions::new(&member.data, member.address.parse()?);
     let server = Server::start(options, Jobs::default())?;
-    let mut clients: SocketAddr = seat.address.parse()?;
+    let mut clients: SocketAddr = member.address.parse()?;
     clients.set_port(clients.port() + 10);
     server.serve_clients(ClientPort::new(clients))?;
     let client = server.client();

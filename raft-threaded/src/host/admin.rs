@@ -9,7 +9,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use raft_core::collections::{map_of, set_of};
-use raft_core::groups::{GroupHosts, GroupInfo, Obstacle, Procedure, Report};
+use raft_core::groups::{GroupHosts, GroupInfo, Procedure, ProcedureError, Report};
 use raft_core::{GroupId, NodeId};
 
 use crate::types::admin_error::AdminError;
@@ -55,7 +55,7 @@ impl HostAdmin {
         }
         // A host that has not answered may have the group.
         match report.silent.first() {
-            Some(host) => Err(Obstacle::NoAnswer(*host).into()),
+            Some(host) => Err(ProcedureError::NoAnswer(*host).into()),
             None => Ok(None),
         }
     }

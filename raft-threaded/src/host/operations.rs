@@ -9,7 +9,7 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::time::Duration;
 
-use raft_core::groups::{GroupsInput, Obstacle, Procedure, Report};
+use raft_core::groups::{GroupsInput, Procedure, ProcedureError, Report};
 use raft_core::{ClusterId, GroupId, Identity, Member, NodeId, RequestId, StorageId};
 use tracing::info;
 
@@ -157,7 +157,7 @@ impl<S: SendMachine> HostHandle<S> {
             if let Some(report) = report.map_err(HostError::from)?
                 && progress(&report).is_break()
             {
-                return Err(Obstacle::Cancelled.into());
+                return Err(ProcedureError::Cancelled.into());
             }
         }
     }

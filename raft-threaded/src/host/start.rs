@@ -80,7 +80,7 @@ where
     ///
     /// `machine` returns a new state machine for a group: now for each replica in the folder, and later on another thread for each
     /// new one. If it returns `None` or panics, a new replica is refused, and an existing one counts as
-    /// [halted](crate::Trouble::Halted).
+    /// [halted](crate::HealthIssue::Halted).
     ///
     /// # Errors
     ///

@@ -1,6 +1,6 @@
 //! The messages with which an administrator runs jobs on a host in another process.
 //!
-//! The bytes of `Order::Host` are a [`Request`] in JSON, a zero byte, and a part of an upload. The reply is a [`State`] in JSON.
+//! The bytes of `AdminRequest::Host` are a [`Request`] in JSON, a zero byte, and a part of an upload. The reply is a [`State`] in JSON.
 //! The client names each job by a random ticket, and asks for its state until it has ended.
 //!
 //! The administrator's thread encodes a request, and the thread of the host's client port answers it. A job has nothing to do with
@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::groups::{Obstacle, Procedure, Report};
+use raft_core::groups::{Procedure, ProcedureError, Report};
 use raft_core::{ClusterId, GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -73,7 +73,7 @@ pub(super) enum Outcome {
 /// The reason why a job has failed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum JobError {
-    Obstacle(Obstacle),
+    Obstacle(ProcedureError),
     Other(String),
 }
 

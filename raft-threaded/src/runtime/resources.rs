@@ -26,7 +26,7 @@ use crate::storage::usage::Usage;
 use crate::storage::usage::disk::DiskGauge;
 use crate::transport::tcp::tls_probe::Reconnection;
 use crate::types::status::{CertificateStatus, SpaceStatus};
-use crate::types::trouble::Trouble;
+use crate::types::trouble::HealthIssue;
 
 /// Interval of the measurements.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -132,7 +132,7 @@ impl Watch {
         }
         self.isolation.clone_from(&certificates.isolation);
         if let Some(why) = &self.isolation {
-            warn!("{}", Trouble::Isolated(why.clone()));
+            warn!("{}", HealthIssue::Isolated(why.clone()));
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! ```
 //! use raft_core::NodeId;
-//! use raft_threaded::conformance::{self, Ground, Journal};
+//! use raft_threaded::conformance::{self, Journal, TestEnvironment};
 //! use raft_threaded::{MemoryDisk, Network, NetworkOptions, Server, StartError};
 //!
 //! /// Servers in one process.
@@ -11,7 +11,7 @@
 //!     disks: Vec<MemoryDisk>,
 //! }
 //!
-//! impl Ground for InProcess {
+//! impl TestEnvironment for InProcess {
 //!     fn start(&mut self, node: NodeId) -> Result<Server<Journal>, StartError> {
 //!         let disk = self.disks[node.0 as usize - 1].clone();
 //!         self.network.start(NetworkOptions::default(), disk, Journal::default())
@@ -40,7 +40,11 @@ use crate::base::clock;
 use crate::server::Server;
 use crate::server::client::Client;
 use crate::types::error::{ClientError, StartError};
-use crate::types::membership::{Joiner, Part};
+use crate::types::membership::{Joiner, MemberRole};
+
+// The name before 0.1.2.
+#[doc(no_inline)]
+pub use self::TestEnvironment as Ground;
 
 /// Time limit for each step of the test.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -50,7 +54,7 @@ const LARGE: usize = 5 << 20;
 /// An environment that starts servers with the transport under test.
 ///
 /// Nodes 1, 2 and 3 form an existing cluster; node 4 waits to be attached.
-pub trait Ground {
+pub trait TestEnvironment {
     /// Starts a node on its existing data. The node may have run before.
     ///
     /// # Errors
@@ -136,7 +140,7 @@ fn expect(server: &Server<Journal>, journal: &[usize]) {
 /// # Panics
 ///
 /// If the transport fails, with a message that names the failed step.
-pub fn check(ground: &mut impl Ground) {
+pub fn check(ground: &mut impl TestEnvironment) {
     let mut started = |node| {
         let server = ground.start(NodeId(node));
         server.unwrap_or_else(|error| panic!("node {node} cannot start: {error}"))
@@ -159,7 +163,7 @@ pub fn check(ground: &mut impl Ground) {
     let joiner = Joiner {
         node: NodeId(4),
         address: ground.address(NodeId(4)),
-        part: Part::Voter,
+        part: MemberRole::Voter,
     };
     until("a node cannot be attached", || {
         servers[2].client().attach(vec![joiner.clone()]).ok()

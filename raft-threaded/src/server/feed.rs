@@ -12,7 +12,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
-use raft_core::remote::Roster;
+use raft_core::remote::MemberList;
 use raft_core::replica::{Batch, EventLog, Filter, MachineFailure, Position, WatchRefusal};
 use raft_core::{Span, Time};
 use tracing::error;
@@ -48,7 +48,7 @@ enum Note {
 pub(crate) struct State {
     /// `None` before the first update.
     log: Option<Result<EventLog, WatchRefusal>>,
-    pub(crate) roster: Arc<Roster>,
+    pub(crate) roster: Arc<MemberList>,
     current_until: Time,
     pub(crate) request_timeout: Option<Span>,
     pub(crate) has_stopped: bool,
@@ -85,7 +85,7 @@ impl State {
 
     /// Takes an update, if there is one. Returns whether subscribers have to look again.
     fn update(&mut self, update: Option<Update>) -> bool {
-        let mut roster = Roster::clone(&self.roster);
+        let mut roster = MemberList::clone(&self.roster);
         let before = self.log().map(EventLog::latest);
         if let Some(update) = update {
             let log = self.log.take().and_then(Result::ok);

@@ -57,7 +57,7 @@ use crate::storage::snapshots::{AbortableStore, SnapshotThreads};
 use crate::transport::custom::CustomTransport;
 use crate::transport::tcp::Tcp;
 use crate::transport::tcp::heartbeat_repeater::Timing;
-use crate::transport::{Courier, Introduction, MESSAGE_OVERHEAD_BYTES, Mailbox, Transport};
+use crate::transport::{Introduction, MESSAGE_OVERHEAD_BYTES, Mailbox, PeerTransport, Transport};
 use crate::types::error::{ClientError, StartError, StopError};
 use crate::types::status::ServerStatus;
 
@@ -121,7 +121,7 @@ impl ServerOptions {
 /// | task | methods |
 /// | --- | --- |
 /// | start | [`init`](crate::init) or [`init_joiner`](crate::init_joiner) once, then [`Server::start`] |
-/// | start over a custom transport | [`Server::start_with_courier`] |
+/// | start over a custom transport | [`Server::start_with_transport`], formerly [`Server::start_with_courier`] |
 /// | send commands and queries, change the members | [`Server::client`]; from other processes: [`Server::serve_clients`] |
 /// | act only while leading | [`Server::leadership`] |
 /// | change settings while it runs | [`Server::compare_states`], [`Server::keep_events`] |
@@ -138,7 +138,7 @@ impl ServerOptions {
 /// ```
 /// use raft_core::NodeId;
 /// use raft_core::replica::{Described, Simple};
-/// use raft_threaded::{Seat, Server, ServerOptions, init};
+/// use raft_threaded::{InitialMember, Server, ServerOptions, init};
 /// use std::time::Duration;
 /// # use raft_core::replica::{Applied, SimpleMachine};
 /// # struct Counter(u64);
@@ -155,7 +155,7 @@ impl ServerOptions {
 /// # let folder = tempfile::tempdir()?;
 /// # let data = folder.path().join("node-1");
 ///
-/// init(&[Seat { node: NodeId(1), data: data.clone(), address: "127.0.0.1:0".into() }])?;
+/// init(&[InitialMember { node: NodeId(1), data: data.clone(), address: "127.0.0.1:0".into() }])?;
 /// let options = ServerOptions::new(data, "127.0.0.1:0".parse()?);
 /// let server = Server::start(options, Simple(Counter(0)))?;
 ///
@@ -191,19 +191,20 @@ where
         Self::start_with_front(options, machine, NoFront)
     }
 
-    /// Starts a server over a custom transport, for example HTTP. `connect` receives the mailbox for incoming letters
-    /// and returns the courier that delivers outgoing ones. [`ServerOptions::listen`] and the encryption options are
-    /// ignored. The addresses of the nodes can have any form that the courier understands.
+    /// Starts a server over a custom transport, for example HTTP. `connect` receives the mailbox
+    /// for incoming messages and returns the transport for outgoing ones. [`ServerOptions::listen`]
+    /// and the encryption options are ignored. The addresses of the nodes can have any form that
+    /// the transport understands.
     ///
     /// `examples/http.rs` is a complete transport.
     ///
     /// # Errors
     ///
     /// As [`Server::start`], or the error that `connect` returned.
-    pub fn start_with_courier<C: Courier + 'static>(
+    pub fn start_with_transport<T: Transport + 'static>(
         options: ServerOptions,
         machine: S,
-        connect: impl FnOnce(Mailbox) -> io::Result<C>,
+        connect: impl FnOnce(Mailbox) -> io::Result<T>,
     ) -> Result<Self, StartError> {
         let letter_bytes_max = frame_bytes_max(&options.node);
         let security = Security::default();
@@ -212,6 +213,19 @@ where
             let post = post.map_err(StartError::system("cannot set up the transport"))?;
             Ok(Box::new(post))
         })
+    }
+
+    /// The name of [`Server::start_with_transport`] before 0.1.2.
+    ///
+    /// # Errors
+    ///
+    /// As [`Server::start_with_transport`].
+    pub fn start_with_courier<C: Transport + 'static>(
+        options: ServerOptions,
+        machine: S,
+        connect: impl FnOnce(Mailbox) -> io::Result<C>,
+    ) -> Result<Self, StartError> {
+        Self::start_with_transport(options, machine, connect)
     }
 
     pub(crate) fn start_with_front<F: Front<S> + 'static>(
@@ -250,7 +264,7 @@ where
             Introduction,
             &Registry,
             &Arc<Wakeup>,
-        ) -> Result<Box<dyn Transport>, StartError>,
+        ) -> Result<Box<dyn PeerTransport>, StartError>,
     ) -> Result<Self, StartError> {
         options.node.validate().map_err(RestoreError::from)?;
         let disk = open(&options.data)?;
@@ -562,7 +576,7 @@ pub(crate) fn frame_bytes_max(options: &Options) -> u64 {
 }
 
 /// Logs the addresses of members at which no peer can connect to them.
-fn warn_of_addresses(members: &Configuration, transport: &dyn Transport) {
+fn warn_of_addresses(members: &Configuration, transport: &dyn PeerTransport) {
     for (member, address) in members.addresses.iter() {
         if let Err(error) = transport.parse_address(address) {
             let node = member.node;

@@ -1,8 +1,9 @@
 //! Custom transports: the program provides a way to send bytes to an address, for example HTTP or a message queue.
 //!
-//! Each letter contains the sender's address for replies, so a new node needs to know no addresses.
+//! The transport carries *letters*: each is a message together with the sender's address for
+//! replies, so a new node needs to know no addresses.
 //!
-//! Invariant: the courier need not understand letters, and may lose, repeat or reorder them.
+//! Invariant: the transport need not understand letters, and may lose, repeat or reorder them.
 
 use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,7 +19,7 @@ use tracing::debug;
 
 use super::handshake::{Introduction, decode_with_more, encode};
 use super::tcp::who_is::AskError;
-use super::{Inquiry, LARGEST_WAITING, RECEIVED_BYTES_MAX, Transport, TransportEvent};
+use super::{Inquiry, LARGEST_WAITING, PeerTransport, RECEIVED_BYTES_MAX, TransportEvent};
 use crate::base::channel::{self, Sender};
 use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
 use crate::base::mutex::lock;
@@ -37,23 +38,22 @@ const GUESTS_MAX: usize = 64;
 /// Interval at which an unanswered identity request is repeated.
 const QUESTION_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Sends letters, which are opaque byte strings, to other servers. These receive them through their [`Mailbox`].
+/// Sends messages, which are opaque byte strings, to other servers. These receive them through their [`Mailbox`].
 ///
-/// Pass an implementation to [`Server::start_with_courier`](crate::Server::start_with_courier), and test it with
-/// [`conformance`](crate::conformance). `examples/http.rs` sends letters over HTTP. The courier is dropped when the
+/// Pass an implementation to [`Server::start_with_transport`](crate::Server::start_with_transport), and test it with
+/// [`conformance`](crate::conformance). `examples/http.rs` sends messages over HTTP. The transport is dropped when the
 /// server stops. It must then release its address, so that another one can use it.
-#[doc(alias("Transport"))]
-pub trait Courier: Send {
-    /// Sends a letter to an address, or drops it.
+pub trait Transport: Send {
+    /// Sends a message to an address, or drops it.
     ///
-    /// Must not block, because the server waits for it to return. It must also bound the letters that it queues.
+    /// Must not block, because the server waits for it to return. It must also bound the messages that it queues.
     ///
-    /// A letter can be up to 8 MiB longer than `append_bytes_max`, or than the largest command in
+    /// A message can be up to 8 MiB longer than `append_bytes_max`, or than the largest command in
     /// the log. That command may be from a time with a higher `command_bytes_max`.
-    fn send(&mut self, address: &str, letter: Bytes);
+    fn send(&mut self, address: &str, message: Bytes);
 }
 
-/// The entrance for letters to a server. Clones are cheap and can be sent to any thread.
+/// The receiver of the messages for a server. Clones are cheap and can be sent to any thread.
 #[derive(Clone, Debug)]
 pub struct Mailbox {
     letters: Outlet<Bytes>,
@@ -63,16 +63,16 @@ pub struct Mailbox {
 }
 
 impl Mailbox {
-    /// Delivers a letter with exactly the bytes that a [`Courier`] received. Returns false if the mailbox is full or
-    /// the server has stopped: the letter is then lost, which is allowed. Invalid bytes are ignored.
-    #[must_use = "the sender can be told that the letter was lost"]
-    pub fn deliver(&self, letter: Bytes) -> bool {
-        let bytes = letter.len() as u64;
+    /// Delivers a message with exactly the bytes that a [`Transport`] received. Returns false if the mailbox is full or
+    /// the server has stopped: the message is then lost, which is allowed. Invalid bytes are ignored.
+    #[must_use = "the sender can be told that the message was lost"]
+    pub fn deliver(&self, message: Bytes) -> bool {
+        let bytes = message.len() as u64;
         let waiting = self.waiting.fetch_add(bytes, Ordering::Relaxed) + bytes;
         // An entry may be from a time, or from a leader, with a higher `command_bytes_max`.
         let largest = self.letter_bytes_max.max(bytes);
         let fits = bytes <= RECEIVED_BYTES_MAX && waiting <= LARGEST_WAITING * largest;
-        let delivered = fits && self.letters.put(letter).is_ok();
+        let delivered = fits && self.letters.put(message).is_ok();
         if !delivered {
             self.waiting.fetch_sub(bytes, Ordering::Relaxed);
         }
@@ -99,13 +99,13 @@ struct Addresses {
     told: Option<String>,
 }
 
-/// A transport that sends letters through a courier.
+/// Adapts the application's [`Transport`] to [`PeerTransport`].
 pub(crate) struct CustomTransport {
     own: Introduction,
     /// The address of this node in the configuration.
     address: String,
     addresses: VecMap<Member, Addresses>,
-    courier: Box<dyn Courier>,
+    transport: Box<dyn Transport>,
     letters: Inbox<Bytes>,
     /// The number of bytes in `letters`.
     waiting: Arc<AtomicU64>,
@@ -117,7 +117,7 @@ pub(crate) struct CustomTransport {
 }
 
 impl CustomTransport {
-    pub(crate) fn open<C: Courier + 'static>(
+    pub(crate) fn open<C: Transport + 'static>(
         own: Introduction,
         letter_bytes_max: u64,
         wakeup: &Arc<Wakeup>,
@@ -135,7 +135,7 @@ impl CustomTransport {
             own,
             address: String::new(),
             addresses: VecMap::new(),
-            courier: Box::new(connect(mailbox)?),
+            transport: Box::new(connect(mailbox)?),
             letters,
             waiting,
             asked,
@@ -165,7 +165,7 @@ impl CustomTransport {
             }
             Head::WhoAreYou(question, answer_to) => {
                 let answer = self.letter_of(&Head::Here(question, self.own));
-                self.courier.send(&answer_to, answer);
+                self.transport.send(&answer_to, answer);
             }
             Head::Here(question, who) => {
                 let who = Introduction { versions, ..who };
@@ -204,7 +204,7 @@ impl CustomTransport {
     }
 }
 
-impl Transport for CustomTransport {
+impl PeerTransport for CustomTransport {
     fn set_members(&mut self, configuration: &Configuration, _now: Time) {
         let own = configuration.addresses.get(&self.own.identity.member);
         self.address = own.cloned().unwrap_or_default();
@@ -241,7 +241,7 @@ impl Transport for CustomTransport {
         letter.extend_from_slice(&message.bulk);
         let letter = letter.freeze();
         for address in &addresses {
-            self.courier.send(address, letter.clone());
+            self.transport.send(address, letter.clone());
         }
     }
 
@@ -252,7 +252,7 @@ impl Transport for CustomTransport {
     fn receive(&mut self, _now: Time, _registry: &Registry, events: &mut Vec<TransportEvent>) {
         while let Some((address, question)) = self.asked.take() {
             let ask = self.letter_of(&Head::WhoAreYou(question, self.address.clone()));
-            self.courier.send(&address, ask);
+            self.transport.send(&address, ask);
         }
         self.more = true;
         for _ in 0..TURN_LETTERS {

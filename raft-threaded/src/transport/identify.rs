@@ -8,7 +8,7 @@ use crate::base::clock;
 use crate::transport::tcp::who_is::AskError;
 use crate::transport::{Inquiry, Introduction};
 use crate::types::error::JoinerError;
-use crate::types::membership::{Joiner, Move, MoveError, Part};
+use crate::types::membership::{Joiner, MemberRole, Move, MoveError};
 
 /// Time limit for a node's answer to the question for its identity.
 pub(crate) const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -114,8 +114,8 @@ impl Joiner {
     fn change(&self, member: Member) -> MemberChange {
         let address = self.address.clone();
         match self.part {
-            Part::Voter => MemberChange::AddVoter { member, address },
-            Part::Learner => MemberChange::AddLearner { member, address },
+            MemberRole::Voter => MemberChange::AddVoter { member, address },
+            MemberRole::Learner => MemberChange::AddLearner { member, address },
         }
     }
 }

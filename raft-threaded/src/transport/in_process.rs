@@ -14,7 +14,7 @@ use raft_core::{Configuration, Envelope, Identity, Member, NodeId, Time};
 
 use super::handshake::Introduction;
 use super::tcp::who_is::AskError;
-use super::{Inquiry, Transport, TransportEvent};
+use super::{Inquiry, PeerTransport, TransportEvent};
 use crate::base::inbox::Wakeup;
 use crate::base::mutex::lock;
 
@@ -163,7 +163,7 @@ impl Drop for Port {
     }
 }
 
-impl Transport for Port {
+impl PeerTransport for Port {
     /// Does nothing: nodes are found by their identity.
     fn set_members(&mut self, _configuration: &Configuration, _now: Time) {}
 

@@ -25,7 +25,7 @@ use mio::event::Event;
 use mio::{Registry, Token};
 use raft_core::{Configuration, Envelope, Identity, Member, NodeId, Refusal, Time};
 
-pub use self::custom::{Courier, Mailbox};
+pub use self::custom::{Mailbox, Transport};
 pub use self::handshake::{Hello, HelloError, Introduction, Opening};
 use self::tcp::who_is::AskError;
 use crate::net::dns::Found;
@@ -83,7 +83,7 @@ pub(crate) enum Contact {
 }
 
 /// Exchanges messages with peers, on the replica thread and without blocking it.
-pub(crate) trait Transport: Send {
+pub(crate) trait PeerTransport: Send {
     /// Connects to the members of a configuration. Peers that are not members may still connect to this node.
     fn set_members(&mut self, configuration: &Configuration, now: Time);
 

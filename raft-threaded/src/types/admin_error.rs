@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use raft_core::GroupId;
-use raft_core::groups::{Obstacle, Report};
+use raft_core::groups::{ProcedureError, Report};
 
 use crate::types::host_error::HostError;
 use crate::types::remote_error::RemoteError;
@@ -15,7 +15,7 @@ use crate::types::remote_error::RemoteError;
 pub enum AdminError {
     /// The procedure could not begin, or could not go on for any group.
     #[error(transparent)]
-    Obstacle(#[from] Obstacle),
+    Obstacle(#[from] ProcedureError),
     /// The procedure has left groups unfinished, or a host did not answer.
     #[error("{0}")]
     Incomplete(Box<Report>),

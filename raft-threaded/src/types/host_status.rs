@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use crate::types::log_stats::SyncTimes;
 use crate::types::status::{CertificateStatus, SpaceStatus};
-use crate::types::trouble::Trouble;
+use crate::types::trouble::HealthIssue;
 
 /// The status of a [`Host`](crate::Host). Counters begin at its start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -23,17 +23,17 @@ pub struct HostStatus {
     pub replicas: usize,
     /// The number of those that lead.
     pub leaders: usize,
-    /// The number of those with any [`Trouble`].
+    /// The number of those with any [`HealthIssue`].
     pub troubled: usize,
-    /// The number of those with [`Trouble::NoLeader`].
+    /// The number of those with [`HealthIssue::NoLeader`].
     pub leaderless: usize,
-    /// The number of those with [`Trouble::Lagging`].
+    /// The number of those with [`HealthIssue::Lagging`].
     pub lagging: usize,
-    /// The number of those with [`Trouble::Halted`].
+    /// The number of those with [`HealthIssue::Halted`].
     pub halted: usize,
-    /// The number of those with [`Trouble::SnapshotsFail`].
+    /// The number of those with [`HealthIssue::SnapshotsFail`].
     pub failing_snapshots: usize,
-    /// The number of those with a trouble that [prevents service](Trouble::prevents_service).
+    /// The number of those with a trouble that [prevents service](HealthIssue::prevents_service).
     pub unavailable: usize,
     /// The links to other hosts.
     pub links: Vec<LinkStatus>,
@@ -119,9 +119,9 @@ pub struct GroupStatus {
     /// also unknown while its folder cannot be read.
     pub snapshot_bytes: Option<u64>,
     /// The most serious reason why it needs attention.
-    pub trouble: Option<Trouble>,
+    pub trouble: Option<HealthIssue>,
     /// All reasons why it needs attention, the most serious first.
-    pub troubles: Vec<Trouble>,
+    pub troubles: Vec<HealthIssue>,
 }
 
 impl HostStatus {
@@ -131,33 +131,33 @@ impl HostStatus {
         self.replicas += 1;
         self.leaders += usize::from(replica.role == RoleKind::Leader);
         self.troubled += usize::from(!troubles.is_empty());
-        self.unavailable += usize::from(troubles.iter().any(Trouble::prevents_service));
+        self.unavailable += usize::from(troubles.iter().any(HealthIssue::prevents_service));
         // A leader counts once, however many of its members lag.
         let mut has_lagging_member = false;
         for trouble in troubles {
             match trouble {
-                Trouble::Halted(_) => self.halted += 1,
-                Trouble::NoLeader => self.leaderless += 1,
-                Trouble::SnapshotsFail(_) => self.failing_snapshots += 1,
-                Trouble::Lagging(_) => has_lagging_member = true,
-                Trouble::WrongState
-                | Trouble::Twin(_)
-                | Trouble::MachineHangs
-                | Trouble::DiskFull
-                | Trouble::DiskStalled
-                | Trouble::Joining
-                | Trouble::Removed
-                | Trouble::Isolated(_)
-                | Trouble::CertificateRefused(_)
-                | Trouble::Recovering(_)
-                | Trouble::ReceivingSnapshot
-                | Trouble::LessRoom(_)
-                | Trouble::MissingEntry(_)
-                | Trouble::RefusesClients
-                | Trouble::WritesFail(_)
-                | Trouble::StatesDiffer(_)
-                | Trouble::DiskAlmostFull
-                | Trouble::CannotRestart(_) => {}
+                HealthIssue::Halted(_) => self.halted += 1,
+                HealthIssue::NoLeader => self.leaderless += 1,
+                HealthIssue::SnapshotsFail(_) => self.failing_snapshots += 1,
+                HealthIssue::Lagging(_) => has_lagging_member = true,
+                HealthIssue::WrongState
+                | HealthIssue::Twin(_)
+                | HealthIssue::MachineHangs
+                | HealthIssue::DiskFull
+                | HealthIssue::DiskStalled
+                | HealthIssue::Joining
+                | HealthIssue::Removed
+                | HealthIssue::Isolated(_)
+                | HealthIssue::CertificateRefused(_)
+                | HealthIssue::Recovering(_)
+                | HealthIssue::ReceivingSnapshot
+                | HealthIssue::LessRoom(_)
+                | HealthIssue::MissingEntry(_)
+                | HealthIssue::RefusesClients
+                | HealthIssue::WritesFail(_)
+                | HealthIssue::StatesDiffer(_)
+                | HealthIssue::DiskAlmostFull
+                | HealthIssue::CannotRestart(_) => {}
             }
         }
         self.lagging += usize::from(has_lagging_member);

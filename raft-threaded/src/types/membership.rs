@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 ///
 /// ```
 /// use raft_core::NodeId;
-/// use raft_threaded::{Joiner, Part};
+/// use raft_threaded::{Joiner, MemberRole};
 ///
-/// let joiner = Joiner { node: NodeId(4), address: "db4:7104".into(), part: Part::Voter };
+/// let joiner = Joiner { node: NodeId(4), address: "db4:7104".into(), part: MemberRole::Voter };
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Joiner {
@@ -19,13 +19,15 @@ pub struct Joiner {
     /// The address on which the node listens for peers: `host:port`.
     pub address: String,
     /// The role of the node in the cluster.
-    pub part: Part,
+    pub part: MemberRole,
 }
 
 /// The role of a member in its cluster: voter or learner.
 #[doc(alias("Role", "suffrage"))]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Part {
+// Some formats write the name of a type, so it stays as released.
+#[serde(rename = "Part")]
+pub enum MemberRole {
     /// Receives all entries and votes, after it has caught up.
     Voter,
     /// Receives all entries and does not vote.
@@ -43,7 +45,7 @@ pub enum Force {
 
 /// The result of making a node a single-node cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Alone {
+pub struct SoloOutcome {
     /// The last entry that was known to be committed. A stopped node knows only what its log recorded, so later
     /// entries may have been committed, too.
     pub committed: u64,

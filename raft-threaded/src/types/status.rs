@@ -180,10 +180,10 @@ pub struct NodeStatus {
     /// The version of the commands on which the members have agreed.
     pub agreed_version: u32,
     /// The troubles that the replica has found by itself. [`ServerStatus::troubles`] has all, with their causes.
-    pub troubles: Vec<replica::Trouble>,
+    pub troubles: Vec<replica::HealthIssue>,
     /// Why the file of the latest snapshot is of no use for the next start, if that is known.
     pub lost_snapshot: Option<String>,
-    /// The cause of [`Trouble::LessRoom`](crate::Trouble::LessRoom).
+    /// The cause of [`HealthIssue::LessRoom`](crate::HealthIssue::LessRoom).
     pub less_room: Option<String>,
 }
 

@@ -5,7 +5,7 @@
 //! Invariant: each selection names all kinds, so a new kind does not compile until all have decided on it.
 
 use raft_core::NodeId;
-use raft_core::replica::Trouble as ReplicaTrouble;
+use raft_core::replica::HealthIssue as ReplicaIssue;
 use serde::Serialize;
 
 use crate::types::status::ServerStatus;
@@ -13,7 +13,9 @@ use crate::types::status::ServerStatus;
 /// A reason why a replica needs attention. [The guide](crate::guide::monitoring#troubles) lists them by seriousness.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, thiserror::Error)]
 #[non_exhaustive]
-pub enum Trouble {
+// Some formats write the name of a type, so it stays as released.
+#[serde(rename = "Trouble")]
+pub enum HealthIssue {
     /// It has stopped for this reason. Restart the host once the cause is gone, or replace the replica
     /// if the others have a leader.
     #[error("it has halted: {0}")]
@@ -101,9 +103,9 @@ pub(crate) struct Causes {
 
 /// The troubles of one replica: each once, the most serious first.
 #[derive(Debug, Default)]
-pub(crate) struct Troubles(Vec<Trouble>);
+pub(crate) struct Troubles(Vec<HealthIssue>);
 
-impl Trouble {
+impl HealthIssue {
     /// Returns whether clients should use another replica.
     #[must_use]
     pub const fn prevents_service(&self) -> bool {
@@ -165,32 +167,32 @@ impl Trouble {
 impl Troubles {
     /// Begins a list with the troubles that the replica has found.
     #[deny(clippy::wildcard_enum_match_arm)]
-    pub(crate) fn of_replica(found: &[ReplicaTrouble], causes: &Causes) -> Self {
+    pub(crate) fn of_replica(found: &[ReplicaIssue], causes: &Causes) -> Self {
         let text = |cause: Option<&str>| cause.unwrap_or("the cause is not known").to_string();
         let mut troubles = Self::default();
         for trouble in found {
             troubles.add(match *trouble {
-                ReplicaTrouble::Halted(reason) => {
+                ReplicaIssue::Halted(reason) => {
                     let failure = causes.machine_failure.clone();
-                    Trouble::Halted(failure.unwrap_or_else(|| reason.to_string()))
+                    HealthIssue::Halted(failure.unwrap_or_else(|| reason.to_string()))
                 }
-                ReplicaTrouble::WrongState => Trouble::WrongState,
-                ReplicaTrouble::MachineHangs => Trouble::MachineHangs,
-                ReplicaTrouble::DiskFull => Trouble::DiskFull,
-                ReplicaTrouble::DiskStalled => Trouble::DiskStalled,
-                ReplicaTrouble::Joining => Trouble::Joining,
-                ReplicaTrouble::Removed => Trouble::Removed,
-                ReplicaTrouble::NoLeader => Trouble::NoLeader,
-                ReplicaTrouble::Recovering(index) => Trouble::Recovering(index.0),
-                ReplicaTrouble::ReceivingSnapshot => Trouble::ReceivingSnapshot,
-                ReplicaTrouble::MissingEntry(index) => Trouble::MissingEntry(index.0),
-                ReplicaTrouble::StatesDiffer => {
-                    Trouble::StatesDiffer(text(causes.divergence.as_deref()))
+                ReplicaIssue::WrongState => HealthIssue::WrongState,
+                ReplicaIssue::MachineHangs => HealthIssue::MachineHangs,
+                ReplicaIssue::DiskFull => HealthIssue::DiskFull,
+                ReplicaIssue::DiskStalled => HealthIssue::DiskStalled,
+                ReplicaIssue::Joining => HealthIssue::Joining,
+                ReplicaIssue::Removed => HealthIssue::Removed,
+                ReplicaIssue::NoLeader => HealthIssue::NoLeader,
+                ReplicaIssue::Recovering(index) => HealthIssue::Recovering(index.0),
+                ReplicaIssue::ReceivingSnapshot => HealthIssue::ReceivingSnapshot,
+                ReplicaIssue::MissingEntry(index) => HealthIssue::MissingEntry(index.0),
+                ReplicaIssue::StatesDiffer => {
+                    HealthIssue::StatesDiffer(text(causes.divergence.as_deref()))
                 }
-                ReplicaTrouble::SnapshotsFail => {
-                    Trouble::SnapshotsFail(text(causes.snapshot_failure.as_deref()))
+                ReplicaIssue::SnapshotsFail => {
+                    HealthIssue::SnapshotsFail(text(causes.snapshot_failure.as_deref()))
                 }
-                ReplicaTrouble::Lagging(node) => Trouble::Lagging(node),
+                ReplicaIssue::Lagging(node) => HealthIssue::Lagging(node),
                 // Only for a later release of raft-core. Clippy rejects this arm as soon as it covers a kind that exists.
                 _ => continue,
             });
@@ -198,7 +200,7 @@ impl Troubles {
         troubles
     }
 
-    pub(crate) fn add(&mut self, trouble: Trouble) {
+    pub(crate) fn add(&mut self, trouble: HealthIssue) {
         if !self.0.contains(&trouble) {
             let rank = trouble.rank();
             let place = self.0.partition_point(|listed| listed.rank() <= rank);
@@ -206,7 +208,7 @@ impl Troubles {
         }
     }
 
-    pub(crate) fn into_vec(self) -> Vec<Trouble> {
+    pub(crate) fn into_vec(self) -> Vec<HealthIssue> {
         self.0
     }
 }
@@ -215,7 +217,7 @@ impl ServerStatus {
     /// Returns all reasons why this server needs attention, the most serious first: [those of its
     /// replica](crate::NodeStatus::troubles), and those that only the server knows.
     #[must_use]
-    pub fn troubles(&self) -> Vec<Trouble> {
+    pub fn troubles(&self) -> Vec<HealthIssue> {
         let divergence = self.divergence.as_ref();
         let causes = Causes {
             // A server stops with that failure as its error.
@@ -230,37 +232,37 @@ impl ServerStatus {
             if let Some(why) = &certificates.isolation
                 && has_peers
             {
-                troubles.add(Trouble::Isolated(why.clone()));
+                troubles.add(HealthIssue::Isolated(why.clone()));
             }
             if let Some(why) = &certificates.refusal
                 && (has_peers || certificates.expired)
             {
-                troubles.add(Trouble::CertificateRefused(why.clone()));
+                troubles.add(HealthIssue::CertificateRefused(why.clone()));
             }
         }
         if self.refuses_clients {
-            troubles.add(Trouble::RefusesClients);
+            troubles.add(HealthIssue::RefusesClients);
         }
         if let Some(why) = &self.node.less_room {
-            troubles.add(Trouble::LessRoom(why.clone()));
+            troubles.add(HealthIssue::LessRoom(why.clone()));
         }
         if let Some(why) = &self.writes_fail {
-            troubles.add(Trouble::WritesFail(why.clone()));
+            troubles.add(HealthIssue::WritesFail(why.clone()));
         }
         let is_almost_full = self.space.is_some_and(|space| space.almost_full);
-        if is_almost_full && !self.node.troubles.contains(&ReplicaTrouble::DiskFull) {
-            troubles.add(Trouble::DiskAlmostFull);
+        if is_almost_full && !self.node.troubles.contains(&ReplicaIssue::DiskFull) {
+            troubles.add(HealthIssue::DiskAlmostFull);
         }
         let unused_certificates = self
             .certificates
             .iter()
             .flat_map(|certificates| &certificates.unused);
         for why in self.unused_passwords.iter().chain(unused_certificates) {
-            troubles.add(Trouble::CannotRestart(why.clone()));
+            troubles.add(HealthIssue::CannotRestart(why.clone()));
         }
         if let Some(error) = &self.node.lost_snapshot {
             let why = format!("{error}; it takes another snapshot after the next write");
-            troubles.add(Trouble::CannotRestart(why));
+            troubles.add(HealthIssue::CannotRestart(why));
         }
         troubles.into_vec()
     }
@@ -272,19 +274,16 @@ mod tests {
 
     #[test]
     fn a_list_has_each_trouble_once_and_the_most_serious_first() {
-        let found = [
-            ReplicaTrouble::MachineHangs,
-            ReplicaTrouble::Lagging(NodeId(2)),
-        ];
+        let found = [ReplicaIssue::MachineHangs, ReplicaIssue::Lagging(NodeId(2))];
         let mut troubles = Troubles::of_replica(&found, &Causes::default());
-        troubles.add(Trouble::Lagging(NodeId(3)));
-        troubles.add(Trouble::MachineHangs);
-        troubles.add(Trouble::Twin(NodeId(4)));
+        troubles.add(HealthIssue::Lagging(NodeId(3)));
+        troubles.add(HealthIssue::MachineHangs);
+        troubles.add(HealthIssue::Twin(NodeId(4)));
         let expected = [
-            Trouble::Twin(NodeId(4)),
-            Trouble::MachineHangs,
-            Trouble::Lagging(NodeId(2)),
-            Trouble::Lagging(NodeId(3)),
+            HealthIssue::Twin(NodeId(4)),
+            HealthIssue::MachineHangs,
+            HealthIssue::Lagging(NodeId(2)),
+            HealthIssue::Lagging(NodeId(3)),
         ];
         assert_eq!(troubles.into_vec(), expected);
     }

@@ -8,8 +8,8 @@ use std::{env, fs, thread};
 use raft_core::replica::{Applied, Described, RequestError, Simple, SimpleMachine};
 use raft_core::{ClusterId, GroupId, NodeId, Rejection, Span};
 use raft_threaded::{
-    Client, ClientError, ClientPort, Force, Host, HostOptions, Password, RemoteAdmin,
-    RemoteOptions, Seat, Server, ServerOptions, init, init_host, load_backup,
+    Client, ClientError, ClientPort, Force, Host, HostOptions, InitialMember, Password,
+    RemoteAdmin, RemoteOptions, Server, ServerOptions, init, init_host, load_backup,
 };
 use tempfile::TempDir;
 
@@ -334,7 +334,7 @@ fn a_server_whose_disk_another_program_has_filled_starts_elects_and_backs_up() {
     let Some(mounted) = own_file_system("-t tmpfs -o size=16m") else {
         return;
     };
-    let seat = Seat {
+    let seat = InitialMember {
         node: NodeId(1),
         data: mounted.join("data"),
         address: format!("127.0.0.1:{}", free_port()),

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use raft_core::record::{Archive, History, Kind, Note};
 use raft_core::{NodeId, Time};
 use raft_sim::incident::Incident;
-use raft_threaded::{Seat, Server, ServerOptions, collect_history, init};
+use raft_threaded::{InitialMember, Server, ServerOptions, collect_history, init};
 use tempfile::TempDir;
 
 use crate::support::{Client, Cluster, Counter, Value, add, done, eventually, free_port, set};
@@ -16,7 +16,7 @@ use crate::support::{Client, Cluster, Counter, Value, add, done, eventually, fre
 fn created() -> (TempDir, PathBuf) {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("node-1");
-    let seat = Seat {
+    let seat = InitialMember {
         node: NodeId(1),
         data: data.clone(),
         address: "127.0.0.1:7101".to_string(),

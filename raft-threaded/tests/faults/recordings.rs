@@ -8,7 +8,7 @@ use raft_core::record::Recording;
 use raft_core::replica::{Applied, Command, Serde, StateMachine, command_of};
 use raft_core::{Action, NodeId, Payload, Term};
 use raft_sim::incident::Incident;
-use raft_threaded::{Seat, Server, ServerOptions, init};
+use raft_threaded::{InitialMember, Server, ServerOptions, init};
 
 fn read(file: &Path) -> Recording {
     Recording::read(&std::fs::read(file).unwrap().into()).unwrap()
@@ -92,7 +92,7 @@ impl StateMachine for Fragile {
 fn a_panic_leaves_a_recording_that_the_next_start_reports() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("node-1");
-    let seat = Seat {
+    let seat = InitialMember {
         node: NodeId(1),
         data: data.clone(),
         address: "127.0.0.1:7101".to_string(),

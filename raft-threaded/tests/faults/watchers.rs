@@ -15,7 +15,7 @@ use std::time::Duration;
 use raft_core::replica::{Described, Filter, Simple, WatchRefusal};
 use raft_core::{NodeId, Span};
 use raft_threaded::{
-    ClientPort, Joiner, Part, Password, RemoteAdmin, RemoteOptions, Server, ServerOptions,
+    ClientPort, Joiner, MemberRole, Password, RemoteAdmin, RemoteOptions, Server, ServerOptions,
     WatchError, init_joiner,
 };
 use rustix::process::{Pid, Signal, kill_process};
@@ -167,7 +167,7 @@ impl Cluster {
             clients,
             child,
         };
-        let (address, part) = (process.peers.clone(), Part::Voter);
+        let (address, part) = (process.peers.clone(), MemberRole::Voter);
         self.nodes.insert(id, process);
         Joiner {
             node,

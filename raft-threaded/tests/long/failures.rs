@@ -12,8 +12,8 @@ use raft_core::replica::{
 };
 use raft_core::{Bytes, EntryId, NodeId, Span};
 use raft_threaded::{
-    Client, ClientError, ClientPort, Network, NetworkOptions, RemoteClient, RemoteOptions, Retry,
-    Seat, Server, ServerOptions, StopError, init,
+    Client, ClientError, ClientPort, InitialMember, Network, NetworkOptions, RemoteClient,
+    RemoteOptions, Retry, Server, ServerOptions, StopError, init,
 };
 
 use self::Effect::{Refused, Stops};
@@ -302,18 +302,18 @@ const TABLE: [Row; 25] = [
     ("StateMachine::commands_version", Cause::Start, AT_START, REPORTED),
 ];
 
-fn seats(folder: &Path, nodes: u64) -> Vec<Seat> {
-    let seat = |node| Seat {
+fn seats(folder: &Path, nodes: u64) -> Vec<InitialMember> {
+    let seat = |node| InitialMember {
         node: NodeId(node),
         data: folder.join(node.to_string()),
         address: format!("127.0.0.1:{}", free_port()),
     };
-    let seats: Vec<Seat> = (1..=nodes).map(seat).collect();
+    let seats: Vec<InitialMember> = (1..=nodes).map(seat).collect();
     init(&seats).unwrap();
     seats
 }
 
-fn start(seat: &Seat, trap: usize) -> Result<Server<Machine>, String> {
+fn start(seat: &InitialMember, trap: usize) -> Result<Server<Machine>, String> {
     let mut options = ServerOptions::new(&seat.data, seat.address.parse().unwrap());
     options.log.segment_bytes = 64 << 10;
     Server::start(options, Machine::new(trap)).map_err(|error| error.to_string())

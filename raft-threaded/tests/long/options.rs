@@ -7,8 +7,8 @@ use std::time::Duration;
 use raft_core::replica::{Applied, Serde, StateMachine, decode_reply, encode_reply};
 use raft_core::{Bytes, ClusterId, GroupId, NodeId, Options, Span};
 use raft_threaded::{
-    Client, Courier, Host, HostOptions, Mailbox, Seat, Server, ServerOptions, Trouble, init,
-    init_host,
+    Client, HealthIssue, Host, HostOptions, InitialMember, Mailbox, Server, ServerOptions,
+    Transport, init, init_host,
 };
 use tempfile::TempDir;
 
@@ -57,7 +57,7 @@ struct Post {
     bytes_max: usize,
 }
 
-impl Courier for Post {
+impl Transport for Post {
     fn send(&mut self, address: &str, letter: Bytes) {
         let mailbox = self.mailboxes.lock().unwrap().get(address).cloned();
         if let Some(mailbox) = mailbox.filter(|_| letter.len() <= self.bytes_max) {
@@ -80,20 +80,20 @@ impl Post {
             self.mailboxes.lock().unwrap().insert(address, mailbox);
             Ok(self.clone())
         };
-        Server::start_with_courier(options, Count::default(), connect).unwrap()
+        Server::start_with_transport(options, Count::default(), connect).unwrap()
     }
 }
 
 /// The data folders and addresses of three servers or hosts.
 struct Folders {
-    seats: [Seat; 3],
+    seats: [InitialMember; 3],
     _folder: TempDir,
 }
 
 impl Folders {
     fn empty() -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let seats = NODES.map(|node| Seat {
+        let seats = NODES.map(|node| InitialMember {
             node,
             data: folder.path().join(node.to_string()),
             address: format!("127.0.0.1:{}", free_port()),
@@ -229,7 +229,7 @@ fn a_host_gets_an_entry_above_the_lowered_command_limit() {
 }
 
 #[test]
-fn a_follower_reports_an_entry_that_its_courier_cannot_carry() {
+fn a_follower_reports_an_entry_that_its_transport_cannot_carry() {
     let folders = Folders::of_servers();
     let post = Post::new(usize::MAX);
     let two = [0, 1].map(|place| post.start(folders.server(place, Options::default())));
@@ -240,7 +240,7 @@ fn a_follower_reports_an_entry_that_its_courier_cannot_carry() {
     let all = [0, 1, 2].map(|place| post.start(folders.server(place, Options::default())));
     let trouble = eventually("the trouble", || {
         let mut troubles = all[2].status()?.troubles().into_iter();
-        troubles.find(|trouble| matches!(trouble, Trouble::MissingEntry(_)))
+        troubles.find(|trouble| matches!(trouble, HealthIssue::MissingEntry(_)))
     });
     assert!(trouble.prevents_service());
 }

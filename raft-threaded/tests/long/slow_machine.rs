@@ -13,7 +13,8 @@ use std::time::Duration;
 use raft_core::replica::{Applied, Serde, StateMachine};
 use raft_core::{EntryId, NodeId, Span};
 use raft_threaded::{
-    Client, ClientError, ClientPort, Seat, Server, ServerOptions, StartError, StopError, init,
+    Client, ClientError, ClientPort, InitialMember, Server, ServerOptions, StartError, StopError,
+    init,
 };
 
 use crate::support::{eventually, free_port, log};
@@ -109,7 +110,11 @@ impl StateMachine for Slow {
     }
 }
 
-fn start(gate: &Arc<Gate>, seat: &Seat, request_timeout: Span) -> Result<Server<Slow>, StartError> {
+fn start(
+    gate: &Arc<Gate>,
+    seat: &InitialMember,
+    request_timeout: Span,
+) -> Result<Server<Slow>, StartError> {
     let listen: SocketAddr = seat.address.parse().unwrap();
     let mut options = ServerOptions::new(&seat.data, listen);
     options.node.election_timeout = Span(u64::try_from(ELECTION_TIMEOUT.as_nanos()).unwrap());
@@ -124,8 +129,8 @@ fn start(gate: &Arc<Gate>, seat: &Seat, request_timeout: Span) -> Result<Server<
 }
 
 /// Creates a cluster.
-fn seats<const N: usize>(folder: &Path, nodes: [u64; N]) -> [Seat; N] {
-    let seats = nodes.map(|node| Seat {
+fn seats<const N: usize>(folder: &Path, nodes: [u64; N]) -> [InitialMember; N] {
+    let seats = nodes.map(|node| InitialMember {
         node: NodeId(node),
         data: folder.join(node.to_string()),
         address: format!("127.0.0.1:{}", free_port()),

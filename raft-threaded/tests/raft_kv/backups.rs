@@ -8,7 +8,7 @@ use crate::support::{
     times_out,
 };
 use raft_core::NodeId;
-use raft_threaded::{BackupError, Seat, Server, ServerOptions, init, restore_backup};
+use raft_threaded::{BackupError, InitialMember, Server, ServerOptions, init, restore_backup};
 
 #[test]
 fn a_new_cluster_from_a_backup_has_every_earlier_write() {
@@ -144,7 +144,7 @@ fn a_damaged_backup_fails_its_verification() {
 fn an_embedding_program_can_back_up_and_restore_its_state() {
     let folder = tempfile::tempdir().unwrap();
     let (old, new) = (folder.path().join("old"), folder.path().join("new"));
-    let seat = |data: &Path| Seat {
+    let seat = |data: &Path| InitialMember {
         node: NodeId(1),
         data: data.to_path_buf(),
         address: "127.0.0.1:7101".to_string(),

@@ -8,7 +8,7 @@ use crate::support::{
     Client, Cluster, Value, check, copy, done, own_file_system, raft_kv, run, set,
 };
 use raft_core::NodeId;
-use raft_threaded::{Seat, StartError};
+use raft_threaded::{InitialMember, StartError};
 
 use crate::sizes::sized;
 
@@ -157,7 +157,7 @@ fn an_interrupted_init_can_be_repeated() {
 #[test]
 fn duplicate_node_ids_are_refused() {
     let folder = tempfile::tempdir().unwrap();
-    let seat = |port: u16| Seat {
+    let seat = |port: u16| InitialMember {
         node: NodeId(1),
         data: folder.path().join(port.to_string()),
         address: format!("db1:{port}"),

@@ -111,7 +111,7 @@ fn only_a_new_local_cluster_enables_new_features() {
     assert!(has_agreed(&folder.path().join("new"), free_base_port()));
 
     let (old, base) = (folder.path().join("old"), free_base_port());
-    let seat = raft_threaded::Seat {
+    let seat = raft_threaded::InitialMember {
         node: raft_core::NodeId(1),
         data: old.join("node-1"),
         address: format!("127.0.0.1:{}", base + 101),

@@ -9,7 +9,7 @@ use std::thread;
 use crate::support::{
     Client, Cluster, Counter, Node, Value, asked, done, eventually, free_port, get, metrics_as, set,
 };
-use raft_core::replica::Trouble;
+use raft_core::replica::HealthIssue;
 use raft_core::{Index, NodeId};
 use raft_threaded::{
     ClientError, Network, NetworkOptions, ReceivingStatus, ServerStatus, serve_metrics,
@@ -39,7 +39,7 @@ fn healthy() -> ServerStatus {
 }
 
 /// Returns a status in which the replica has found these troubles.
-fn with(status: &ServerStatus, troubles: &[Trouble]) -> ServerStatus {
+fn with(status: &ServerStatus, troubles: &[HealthIssue]) -> ServerStatus {
     let mut status = status.clone();
     status.node.troubles = troubles.to_vec();
     status
@@ -101,24 +101,24 @@ fn a_node_that_cannot_serve_its_clients_is_not_ready() {
     );
     let serving = with(
         &well,
-        &[Trouble::SnapshotsFail, Trouble::Lagging(NodeId(2))],
+        &[HealthIssue::SnapshotsFail, HealthIssue::Lagging(NodeId(2))],
     );
     assert_eq!(ready(&serving), ready(&well));
-    let mut lagging = with(&well, &[Trouble::ReceivingSnapshot]);
+    let mut lagging = with(&well, &[HealthIssue::ReceivingSnapshot]);
     lagging.receiving = Some(ReceivingStatus {
         snapshot_id: "2.9".to_string(),
         received_bytes: 1,
         total_bytes: 3,
     });
-    let full = with(&well, &[Trouble::DiskFull]);
-    let stalled = with(&well, &[Trouble::DiskStalled]);
-    let forgetful = with(&well, &[Trouble::Recovering(Index(7))]);
-    let hanging = with(&well, &[Trouble::MachineHangs]);
+    let full = with(&well, &[HealthIssue::DiskFull]);
+    let stalled = with(&well, &[HealthIssue::DiskStalled]);
+    let forgetful = with(&well, &[HealthIssue::Recovering(Index(7))]);
+    let hanging = with(&well, &[HealthIssue::MachineHangs]);
     // Regression: an operator who followed the advice for a removed node would have deleted what it had received.
-    let mut joining = with(&well, &[Trouble::Joining]);
+    let mut joining = with(&well, &[HealthIssue::Joining]);
     joining.applied_index = 5;
     joining.awaited_index = Some(9);
-    let cramped = with(&joining, &[Trouble::DiskFull, Trouble::Joining]);
+    let cramped = with(&joining, &[HealthIssue::DiskFull, HealthIssue::Joining]);
     for (status, reason) in [
         (cramped, "the disk is full"),
         (lagging, "receiving a snapshot: 1 of 3 bytes"),
@@ -142,8 +142,8 @@ fn writes_fail_through_a_node_whose_own_disk_is_unusable() {
     let well = healthy();
     for (disk, expected) in [
         (None, 0),
-        (Some(Trouble::DiskFull), 1),
-        (Some(Trouble::DiskStalled), 1),
+        (Some(HealthIssue::DiskFull), 1),
+        (Some(HealthIssue::DiskStalled), 1),
     ] {
         let status = with(&well, disk.as_slice());
         let listening = serve_metrics(([127, 0, 0, 1], 0).into(), move || Some(status.clone()));
@@ -182,7 +182,7 @@ fn a_node_that_refuses_all_new_clients_is_not_ready() {
 /// Regression: the disks of a majority were full. A load balancer sent no clients to these nodes, although they answered reads.
 #[test]
 fn a_read_only_node_is_ready_while_all_writes_fail() {
-    let mut full = with(&healthy(), &[Trouble::DiskFull]);
+    let mut full = with(&healthy(), &[HealthIssue::DiskFull]);
     let ready = |status: &ServerStatus, read: Result<(), ClientError>| {
         let status = status.clone();
         let ask = move || Some(status.clone());

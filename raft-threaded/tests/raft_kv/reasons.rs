@@ -1,7 +1,7 @@
 //! The logs answer why the leader changed, and who changed the membership.
 
 use raft_core::NodeId;
-use raft_threaded::{Seat, init};
+use raft_threaded::{InitialMember, init};
 
 use crate::support::{
     Client, Cluster, Node, Value, done, eventually, free_port, get, set, wait_for_log,
@@ -41,7 +41,7 @@ fn messages_from_another_cluster_are_counted_as_refused() {
     let folder = cluster.folder.path().join("other");
     std::fs::create_dir(&folder).unwrap();
     let [mut strange, absent] = [8, 9].map(|id| Node::new(&folder, id));
-    let seat = |node: &Node, port| Seat {
+    let seat = |node: &Node, port| InitialMember {
         node: NodeId(node.id),
         data: node.data.clone(),
         address: format!("127.0.0.1:{port}"),

@@ -28,7 +28,7 @@ use std::path::{Path, PathBuf};
 
 use raft_core::wal::{InspectedFile, WalOptions};
 use raft_core::{EntryId, NodeId, Options};
-use raft_threaded::{Seat, ServerOptions, init};
+use raft_threaded::{InitialMember, ServerOptions, init};
 
 use support::{Promise, copy, free_port};
 
@@ -53,7 +53,7 @@ fn begin(data: PathBuf) -> ServerOptions {
     let options = options(&data, port);
     let address = format!("127.0.0.1:{port}");
     let node = NodeId(1);
-    init(&[Seat {
+    init(&[InitialMember {
         node,
         data,
         address,

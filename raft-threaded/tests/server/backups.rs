@@ -8,8 +8,8 @@ use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 use raft_core::replica::{Applied, Described, Simple, SimpleMachine};
 use raft_core::{EntryId, NodeId, Span};
 use raft_threaded::{
-    BackupError, ClientPort, Password, RemoteAdmin, RemoteOptions, Seat, Server, ServerOptions,
-    init, load_backup,
+    BackupError, ClientPort, InitialMember, Password, RemoteAdmin, RemoteOptions, Server,
+    ServerOptions, init, load_backup,
 };
 use tempfile::TempDir;
 
@@ -55,8 +55,8 @@ impl SimpleMachine for Held {
 }
 
 /// Creates the data folder of a cluster with one node.
-fn create(data: PathBuf) -> Seat {
-    let seat = Seat {
+fn create(data: PathBuf) -> InitialMember {
+    let seat = InitialMember {
         node: NodeId(1),
         data,
         address: format!("127.0.0.1:{}", free_port()),
@@ -65,7 +65,7 @@ fn create(data: PathBuf) -> Seat {
     seat
 }
 
-fn start(seat: &Seat, machine: Held) -> Server<Simple<Held>> {
+fn start(seat: &InitialMember, machine: Held) -> Server<Simple<Held>> {
     let mut options = ServerOptions::new(&seat.data, seat.address.parse().unwrap());
     // A stopping server waits this long for its state machine.
     options.node.request_timeout = Span::from_millis(1_000);
@@ -81,7 +81,7 @@ fn write(server: &Server<Simple<Held>>, numbers: impl IntoIterator<Item = u64>) 
 
 /// A backup whose node has stopped while it took the snapshot. Its disk has an older snapshot, without the number 2.
 struct Interrupted {
-    seat: Seat,
+    seat: InitialMember,
     port: ClientPort,
     call: JoinHandle<Result<EntryId, BackupError>>,
     file: PathBuf,
@@ -136,7 +136,7 @@ fn a_backup_waits_for_a_node_that_restarts_during_the_call() {
     let data = backup.folder.path().join("copy");
     copy(&backup.seat.data, &data);
     let server = start(
-        &Seat {
+        &InitialMember {
             data,
             ..backup.seat
         },

@@ -8,37 +8,37 @@ use std::thread;
 use raft_core::replica::{ClientSession, RequestError, Serde, SessionId};
 use raft_core::{Consistency, EntryId, HaltReason, NodeId, Span};
 use raft_threaded::{
-    ClientError, Force, InvalidAddress, Joiner, JoinerError, Part, Seat, Server, ServerOptions,
-    StopError, init, init_joiner,
+    ClientError, Force, InitialMember, InvalidAddress, Joiner, JoinerError, MemberRole, Server,
+    ServerOptions, StopError, init, init_joiner,
 };
 
 use crate::support::{Counter, add, elect, eventually, free_port, server_options};
 
-fn seat(folder: &Path, node: u64) -> Seat {
-    Seat {
+fn seat(folder: &Path, node: u64) -> InitialMember {
+    InitialMember {
         node: NodeId(node),
         data: folder.join(format!("node-{node}")),
         address: format!("localhost:{}", free_port()),
     }
 }
 
-fn seats(folder: &Path, nodes: u64) -> Vec<Seat> {
-    let seats: Vec<Seat> = (1..=nodes).map(|node| seat(folder, node)).collect();
+fn seats(folder: &Path, nodes: u64) -> Vec<InitialMember> {
+    let seats: Vec<InitialMember> = (1..=nodes).map(|node| seat(folder, node)).collect();
     init(&seats).unwrap();
     seats
 }
 
-fn options_of(seat: &Seat) -> ServerOptions {
+fn options_of(seat: &InitialMember) -> ServerOptions {
     let port: u16 = seat.address.rsplit_once(':').unwrap().1.parse().unwrap();
     let listen = SocketAddr::from(([127, 0, 0, 1], port));
     server_options(&seat.data, listen)
 }
 
-fn start(seat: &Seat) -> Server<Counter> {
+fn start(seat: &InitialMember) -> Server<Counter> {
     Server::start(options_of(seat), Counter::default()).unwrap()
 }
 
-fn start_all(seats: &[Seat]) -> Vec<Server<Counter>> {
+fn start_all(seats: &[InitialMember]) -> Vec<Server<Counter>> {
     let servers = Vec::from_iter(seats.iter().map(start));
     elect(&servers[0]);
     servers
@@ -83,7 +83,7 @@ fn waiting_servers_form_a_cluster_on_request() {
     let joiner = Joiner {
         node: other.node,
         address: other.address,
-        part: Part::Voter,
+        part: MemberRole::Voter,
     };
     client.attach(vec![joiner]).unwrap();
     assert_eq!(add(&second.client(), 3), (3, 1));
@@ -211,13 +211,13 @@ fn a_callback_panic_during_unwinding_does_not_abort_the_process() {
 }
 
 /// Creates the folder of a node that waits to be attached.
-fn joiner(folder: &Path, node: u64) -> (Seat, Joiner) {
+fn joiner(folder: &Path, node: u64) -> (InitialMember, Joiner) {
     let seat = seat(folder, node);
     init_joiner(seat.node, &seat.data).unwrap();
     let joiner = Joiner {
         node: seat.node,
         address: seat.address.clone(),
-        part: Part::Voter,
+        part: MemberRole::Voter,
     };
     (seat, joiner)
 }
@@ -236,7 +236,7 @@ fn new_addresses_are_normalized_or_refused() {
     let joiner = Joiner {
         node: NodeId(2),
         address: "db2".to_string(),
-        part: Part::Voter,
+        part: MemberRole::Voter,
     };
     assert_eq!(
         client.attach(vec![joiner]),
@@ -319,7 +319,7 @@ fn a_reset_server_stops_and_can_be_attached_again() {
     let joiner = Joiner {
         node: NodeId(2),
         address: seats[1].address.clone(),
-        part: Part::Learner,
+        part: MemberRole::Learner,
     };
     eventually("the change to be taken", || {
         one.client().attach(vec![joiner.clone()]).ok()

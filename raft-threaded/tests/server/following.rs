@@ -6,8 +6,8 @@ use std::time::Duration;
 use raft_core::NodeId;
 use raft_core::replica::{Described, Filter, Interface, Serde};
 use raft_threaded::{
-    ClientPort, Network, NetworkOptions, RemoteClient, RemoteError, RemoteOptions, Seat, Server,
-    ServerOptions, WatchError, init,
+    ClientPort, InitialMember, Network, NetworkOptions, RemoteClient, RemoteError, RemoteOptions,
+    Server, ServerOptions, WatchError, init,
 };
 
 use crate::ledgers::Ledgers;
@@ -105,7 +105,7 @@ fn a_port_on_all_interfaces_is_advertised_with_the_host_for_peers() {
     let folder = tempfile::tempdir().unwrap();
     let (data, peers) = (folder.path().join("node"), free_port());
     let (node, address) = (NodeId(1), format!("localhost:{peers}"));
-    init(&[Seat {
+    init(&[InitialMember {
         node,
         data: data.clone(),
         address,

@@ -7,8 +7,8 @@ use std::time::Duration;
 use raft_core::NodeId;
 use raft_core::replica::{Processors, Serde};
 use raft_threaded::{
-    AsyncClient, ClientError, ClientPort, Network, NetworkOptions, RemoteClient, RemoteOptions,
-    Retry, Seat, Server, ServerOptions, init,
+    AsyncClient, ClientError, ClientPort, InitialMember, Network, NetworkOptions, RemoteClient,
+    RemoteOptions, Retry, Server, ServerOptions, init,
 };
 use tokio::runtime::{Builder, Runtime};
 
@@ -87,7 +87,7 @@ async fn add_from_tasks(client: AsyncClient<Counter>) -> u64 {
 fn local_clients_work_with_any_async_executor() {
     let folder = tempfile::tempdir().unwrap();
     let port = free_port();
-    let seat = Seat {
+    let seat = InitialMember {
         node: NodeId(1),
         data: folder.path().join("node-1"),
         address: format!("127.0.0.1:{port}"),

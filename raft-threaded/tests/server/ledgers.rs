@@ -6,8 +6,8 @@ use std::time::Duration;
 use raft_core::NodeId;
 use raft_core::replica::Simple;
 use raft_threaded::{
-    Client, ClientPort, Joiner, MemoryDisk, Network, NetworkOptions, Part, Password, RemoteAdmin,
-    RemoteClient, RemoteOptions, Server,
+    Client, ClientPort, Joiner, MemberRole, MemoryDisk, Network, NetworkOptions, Password,
+    RemoteAdmin, RemoteClient, RemoteOptions, Server,
 };
 
 use crate::support::{Ledger, LedgerClient, elect, eventually, network_options};
@@ -87,7 +87,7 @@ impl Ledgers {
     pub(crate) fn joiner(&mut self, id: u64) -> Joiner {
         let node = NodeId(id);
         self.run(id, Network::init_joiner(node).unwrap());
-        let (address, part) = (Network::address(node), Part::Voter);
+        let (address, part) = (Network::address(node), MemberRole::Voter);
         Joiner {
             node,
             address,

@@ -6,8 +6,8 @@ use std::thread;
 use raft_core::replica::{RequestError, Serde};
 use raft_core::{ChangeRefusal, HaltReason, NodeId, Options, Rejection, Span};
 use raft_threaded::{
-    ClientError, Force, Joiner, JoinerError, MemoryDisk, Network, NetworkOptions, Part, Server,
-    StartError, StopError,
+    ClientError, Force, Joiner, JoinerError, MemberRole, MemoryDisk, Network, NetworkOptions,
+    Server, StartError, StopError,
 };
 
 use crate::support::{
@@ -87,7 +87,7 @@ fn an_attachment_waits_for_the_next_leader() {
     let attaching = client.to_async().attach(vec![Joiner {
         node: NodeId(4),
         address: Network::address(NodeId(4)),
-        part: Part::Voter,
+        part: MemberRole::Voter,
     }]);
     assert!(
         client
@@ -110,7 +110,7 @@ fn a_node_attached_by_its_address_receives_all_data() {
     let joiner = Joiner {
         node: NodeId(3),
         address: Network::address(NodeId(3)),
-        part: Part::Voter,
+        part: MemberRole::Voter,
     };
     let nobody = client.attach(vec![joiner.clone()]);
     let silent = matches!(
@@ -149,7 +149,7 @@ fn a_reset_server_stops_and_can_be_attached_again() {
     let joiner = Joiner {
         node: NodeId(2),
         address: Network::address(NodeId(2)),
-        part: Part::Learner,
+        part: MemberRole::Learner,
     };
     client.attach(vec![joiner]).unwrap();
     assert_eq!(sum(&second.client()), (5, 1));
@@ -406,7 +406,7 @@ fn a_node_without_space_for_the_snapshot_is_not_attached() {
     let joiner = Joiner {
         node,
         address: Network::address(node),
-        part: Part::Voter,
+        part: MemberRole::Voter,
     };
     let refusal = Rejection::Change(ChangeRefusal::NotCaughtUp(node));
     let refused = Err(ClientError::Request(RequestError::Rejected(refusal)));

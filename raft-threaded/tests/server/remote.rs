@@ -12,7 +12,7 @@ use std::time::Duration;
 use raft_core::NodeId;
 use raft_core::replica::{Applied, Serde, StateMachine};
 use raft_threaded::{
-    ClientPort, Password, RemoteClient, RemoteError, RemoteOptions, Retry, Seat, Server,
+    ClientPort, InitialMember, Password, RemoteClient, RemoteError, RemoteOptions, Retry, Server,
     TlsOptions, init,
 };
 
@@ -22,21 +22,21 @@ use crate::support::{
 
 /// Three nodes with the addresses of their client ports.
 struct Nodes {
-    seats: Vec<Seat>,
+    seats: Vec<InitialMember>,
     clients: Vec<SocketAddr>,
     tls: Vec<Option<TlsOptions>>,
 }
 
 impl Nodes {
     fn new(folder: &Path, authority: Option<&Authority>) -> Self {
-        let seat = |node| Seat {
+        let seat = |node| InitialMember {
             node: NodeId(node),
             data: folder.join(format!("node-{node}")),
             address: format!("127.0.0.1:{}", free_port()),
         };
-        let seats: Vec<Seat> = (1..=3).map(seat).collect();
+        let seats: Vec<InitialMember> = (1..=3).map(seat).collect();
         init(&seats).unwrap();
-        let certify = |seat: &Seat| {
+        let certify = |seat: &InitialMember| {
             let name = format!("raft-node-{}", seat.node);
             authority.map(|authority| authority.certify(&seat.data, &[&name, "127.0.0.1"]))
         };

@@ -8,8 +8,8 @@ use std::time::Duration;
 use raft_core::replica::{Applied, Durable, Serde, StateMachine, decode_reply, encode_reply};
 use raft_core::{Bytes, NodeId};
 use raft_threaded::{
-    ClientPort, Password, RemoteClient, RemoteError, RemoteOptions, Seat, Server, ServerOptions,
-    init,
+    ClientPort, InitialMember, Password, RemoteClient, RemoteError, RemoteOptions, Server,
+    ServerOptions, init,
 };
 use socket2::{Domain, Socket, Type};
 use tempfile::TempDir;
@@ -82,7 +82,7 @@ fn serve<const ENCODES: bool>(
     let address = format!("127.0.0.1:{}", free_port());
     let mut options = ServerOptions::new(&data, address.parse().unwrap());
     options.node.request_timeout = raft_core::Span::from_millis(60_000);
-    init(&[Seat {
+    init(&[InitialMember {
         node,
         data,
         address,

@@ -5,8 +5,8 @@ use std::time::Duration;
 use raft_core::NodeId;
 use raft_core::replica::{ClientSession, RequestError, Serde};
 use raft_threaded::{
-    ClientError, ClientPort, Force, Network, NetworkOptions, RemoteClient, RemoteError,
-    RemoteOptions, Seat, Server, ServerOptions, init, restore_backup,
+    ClientError, ClientPort, Force, InitialMember, Network, NetworkOptions, RemoteClient,
+    RemoteError, RemoteOptions, Server, ServerOptions, init, restore_backup,
 };
 
 use crate::support::{Counter, add, eventually, free_port, sum};
@@ -56,7 +56,7 @@ fn a_client_opens_another_session_in_a_cluster_that_was_created_again() {
 #[test]
 fn a_client_does_not_disturb_others_after_a_second_restore() {
     let (folder, port) = (tempfile::tempdir().unwrap(), new_port());
-    let seat = Seat {
+    let seat = InitialMember {
         node: NodeId(1),
         data: folder.path().join("node"),
         address: format!("127.0.0.1:{}", free_port()),
@@ -164,7 +164,7 @@ fn a_kv_client_opens_another_session_in_a_cluster_that_was_created_again() {
 
     let (folder, clients) = (tempfile::tempdir().unwrap(), new_port().listen);
     let create = |name: &str| {
-        let seat = Seat {
+        let seat = InitialMember {
             node: NodeId(1),
             data: folder.path().join(name),
             address: format!("127.0.0.1:{}", free_port()),

@@ -2,13 +2,13 @@
 
 use raft_core::{NodeId, Span};
 use raft_threaded::{
-    ClientError, Force, Joiner, Part, Retry, Seat, Server, init, init_joiner, restore_backup,
-    solo_stopped,
+    ClientError, Force, InitialMember, Joiner, MemberRole, Retry, Server, init, init_joiner,
+    restore_backup, solo_stopped,
 };
 
 use crate::support::{Counter, add, eventually, free_port, server_options, sum};
 
-fn start(seat: &Seat) -> Server<Counter> {
+fn start(seat: &InitialMember) -> Server<Counter> {
     let mut options = server_options(&seat.data, seat.address.parse().unwrap());
     // A slow disk causes no unknown outcomes.
     options.node.request_timeout = Span::from_millis(60_000);
@@ -24,7 +24,7 @@ fn token(server: &Server<Counter>) -> u64 {
 #[test]
 fn tokens_grow_across_a_restore_and_solo() {
     let folder = tempfile::tempdir().unwrap();
-    let [old, new, joiner] = [1, 2, 3].map(|node| Seat {
+    let [old, new, joiner] = [1, 2, 3].map(|node| InitialMember {
         node: NodeId(node),
         data: folder.path().join(node.to_string()),
         address: format!("127.0.0.1:{}", free_port()),
@@ -45,7 +45,7 @@ fn tokens_grow_across_a_restore_and_solo() {
     server.client().agree_version(0).unwrap();
     init_joiner(joiner.node, &joiner.data).unwrap();
     let joined = start(&joiner);
-    let (node, address, part) = (joiner.node, joiner.address.clone(), Part::Voter);
+    let (node, address, part) = (joiner.node, joiner.address.clone(), MemberRole::Voter);
     let added = Joiner {
         node,
         address,

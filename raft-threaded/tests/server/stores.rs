@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use raft_core::replica::{Applied, Durable, Serde, StateMachine};
 use raft_core::{NodeId, RestoreError, Span};
 use raft_threaded::{
-    Force, Seat, Server, ServerOptions, StartError, init, restore_backup, solo_stopped,
+    Force, InitialMember, Server, ServerOptions, StartError, init, restore_backup, solo_stopped,
 };
 use tempfile::TempDir;
 
@@ -51,7 +51,7 @@ impl StateMachine for Numbers {
 
 /// The only node of a cluster.
 struct Node {
-    seat: Seat,
+    seat: InitialMember,
     store: Arc<Mutex<Stored>>,
     folder: TempDir,
 }
@@ -60,7 +60,7 @@ impl Node {
     /// Creates a cluster whose members have agreed, with these numbers.
     fn create(numbers: &[u64]) -> (Self, Server<Numbers>) {
         let folder = tempfile::tempdir().unwrap();
-        let seat = Seat {
+        let seat = InitialMember {
             node: NodeId(1),
             data: folder.path().join("node"),
             address: format!("127.0.0.1:{}", free_port()),
@@ -179,7 +179,7 @@ fn a_restore_replaces_a_store_of_the_old_cluster_but_refuses_one_of_another_rest
     server.client().backup(&backup).unwrap();
     drop(server);
     let restore = |stored: Stored, numbers: &[u64]| {
-        let Seat { data, address, .. } = &node.seat;
+        let InitialMember { data, address, .. } = &node.seat;
         std::fs::remove_dir_all(data).unwrap();
         restore_backup(&backup, (NodeId(1), address), data).unwrap();
         let server = node.start(stored).unwrap();

@@ -8,13 +8,13 @@ mod http;
 
 use crate::support::{Authority, free_port, server_options};
 use raft_core::NodeId;
-use raft_threaded::conformance::{self, Ground, Journal};
-use raft_threaded::{Seat, Server, StartError, TlsOptions, init, init_joiner};
+use raft_threaded::conformance::{self, Journal, TestEnvironment};
+use raft_threaded::{InitialMember, Server, StartError, TlsOptions, init, init_joiner};
 use tempfile::TempDir;
 
 /// Nodes that reach each other over TCP, encrypted or not.
 struct Sockets {
-    seats: Vec<Seat>,
+    seats: Vec<InitialMember>,
     tls: Option<Vec<TlsOptions>>,
     folder: TempDir,
 }
@@ -22,12 +22,12 @@ struct Sockets {
 impl Sockets {
     fn new() -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let seats = (1..=4).map(|node| Seat {
+        let seats = (1..=4).map(|node| InitialMember {
             node: NodeId(node),
             data: folder.path().join(format!("node-{node}")),
             address: format!("127.0.0.1:{}", free_port()),
         });
-        let seats: Vec<Seat> = seats.collect();
+        let seats: Vec<InitialMember> = seats.collect();
         init(&seats[..3]).unwrap();
         init_joiner(NodeId(4), &seats[3].data).unwrap();
         Self {
@@ -42,7 +42,7 @@ impl Sockets {
     }
 }
 
-impl Ground for Sockets {
+impl TestEnvironment for Sockets {
     fn start(&mut self, node: NodeId) -> Result<Server<Journal>, StartError> {
         let place = self.seat(node);
         let seat = &self.seats[place];

@@ -9,8 +9,8 @@ use raft_core::replica::{
 };
 use raft_core::{EntryId, HaltReason, NodeId};
 use raft_threaded::{
-    ClientError, ClientPort, Network, RemoteClient, RemoteError, RemoteOptions, Seat, Server,
-    StopError, init, restore_backup,
+    ClientError, ClientPort, InitialMember, Network, RemoteClient, RemoteError, RemoteOptions,
+    Server, StopError, init, restore_backup,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -200,23 +200,23 @@ impl SimpleMachine for After {
     }
 }
 
-fn seat(data: &Path) -> Seat {
+fn seat(data: &Path) -> InitialMember {
     let (node, data) = (NodeId(1), data.to_path_buf());
     let address = format!("127.0.0.1:{}", free_port());
-    Seat {
+    InitialMember {
         node,
         data,
         address,
     }
 }
 
-fn alone(folder: &Path) -> Seat {
+fn alone(folder: &Path) -> InitialMember {
     let seat = seat(&folder.join("node"));
     init(std::slice::from_ref(&seat)).unwrap();
     seat
 }
 
-fn start<S: SendMachine>(seat: &Seat, machine: S) -> Server<S> {
+fn start<S: SendMachine>(seat: &InitialMember, machine: S) -> Server<S> {
     let mut options = server_options(&seat.data, seat.address.parse().unwrap());
     options.log.segment_bytes = 1 << 20;
     Server::start(options, machine).unwrap()
@@ -287,7 +287,7 @@ fn an_image_of_other_types_from_a_peer_is_kept() {
     );
     run(&first, Serde(Old::Add(1)));
     first.client().snapshot().unwrap();
-    let (node, part) = (NodeId(2), raft_threaded::Part::Learner);
+    let (node, part) = (NodeId(2), raft_threaded::MemberRole::Learner);
     let disk = Network::init_joiner(node).unwrap();
     let second = join(&network, &disk, sum::<Old>());
     let address = Network::address(node);

@@ -5,12 +5,16 @@
 //! Invariant: the new version contains every declaration of the old one, types included. An addition breaks only
 //! programs that name or implement all parts of an item; see [`is_closed`] for the items that allow this.
 
+mod renamed;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::process::ExitCode;
 
 use public_api::{Builder, PublicItem};
 use rustdoc_types::{Crate, Id, ItemEnum, StructKind};
+
+use self::renamed::{TypePaths, with_first_name};
 
 /// Enums that may not gain variants although they are `non_exhaustive`: a program must handle every action of a node.
 const CLOSED_ENUMS: [&str; 2] = ["raft_core::Action", "raft_core::Input"];
@@ -55,6 +59,7 @@ fn main() -> ExitCode {
     match (read(old), read(new)) {
         (Ok(old), Ok(new)) => {
             let mut breaks = removals_and_changes(&old, &new);
+            breaks.extend(old.types.breaks_in(&new.types));
             if checks_additions {
                 breaks.extend(additions_to_closed_items(&old, &new));
             }
@@ -79,6 +84,8 @@ struct Version {
     parts: BTreeSet<(String, String)>,
     /// Items whose parts a program may name or implement completely.
     closed: BTreeSet<String>,
+    /// The real paths of renamed types. All other fields know such a type by its first name.
+    types: TypePaths,
 }
 
 fn removals_and_changes(old: &Version, new: &Version) -> Vec<String> {
@@ -162,6 +169,12 @@ impl Version {
 
     fn add(&mut self, item: &PublicItem, json: &Crate, lines: &BTreeMap<Id, String>, root: &str) {
         let inner = &json.index[&item.id()].inner;
+        if matches!(
+            inner,
+            ItemEnum::Struct(_) | ItemEnum::Enum(_) | ItemEnum::Trait(_)
+        ) {
+            self.types.add(path(&item.to_string(), root), item.id());
+        }
         let parent = item
             .parent_id()
             .and_then(|id| Some((&json.index.get(&id)?.inner, &lines[&id])));
@@ -262,7 +275,7 @@ fn is_open(kind: &StructKind) -> bool {
 }
 
 /// Removes the modules from paths of other crates: rustdoc prints the private module that defines a type, which may
-/// change.
+/// change. Gives each renamed type its first name.
 fn shorten(line: &str, root: &str) -> String {
     let mut short = String::new();
     let mut rest = line;
@@ -270,6 +283,7 @@ fn shorten(line: &str, root: &str) -> String {
         let (before, path) = rest.split_at(start);
         let (path, after) = path.split_at(path.find(|c| !is_in_path(c)).unwrap_or(path.len()));
         short.push_str(before);
+        let path = &with_first_name(path);
         match (path.split_once("::"), path.rsplit_once("::")) {
             (Some((first, _)), Some((_, last)))
                 if !first.is_empty() && !last.is_empty() && first != root =>

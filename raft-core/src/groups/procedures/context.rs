@@ -15,7 +15,7 @@ use crate::groups::packet::Content;
 use crate::types::collections::VecMap;
 use crate::types::{GroupId, NodeId, Span, Time};
 
-use super::interface::Obstacle;
+use super::interface::ProcedureError;
 use super::messages::Order;
 
 /// Lent to the procedures while they are continued. It collects their messages, and the time at which they have to go on.
@@ -55,18 +55,20 @@ impl Context<'_> {
     }
 
     /// Fails unless a host is this one, or has a link to it. The link may be down.
-    pub(super) fn check_known(&self, host: NodeId) -> Result<(), Obstacle> {
+    pub(super) fn check_known(&self, host: NodeId) -> Result<(), ProcedureError> {
         if host == self.node || self.links.contains_key(&host) {
             Ok(())
         } else {
-            Err(Obstacle::UnknownHost(host))
+            Err(ProcedureError::UnknownHost(host))
         }
     }
 
     /// Fails if a host is known to run a release without procedures. That is known only while its link is up.
-    pub(super) fn check_version(&self, host: NodeId) -> Result<(), Obstacle> {
+    pub(super) fn check_version(&self, host: NodeId) -> Result<(), ProcedureError> {
         match self.links.get(&host) {
-            Some(link) if link.is_up() && !link.has_procedures() => Err(Obstacle::Outdated(host)),
+            Some(link) if link.is_up() && !link.has_procedures() => {
+                Err(ProcedureError::Outdated(host))
+            }
             Some(_) | None => Ok(()),
         }
     }

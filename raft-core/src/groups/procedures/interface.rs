@@ -86,7 +86,7 @@ pub struct Report {
     /// The number of those that are done.
     pub finished: usize,
     /// The groups that it has given up, each with the reason.
-    pub unfinished: Vec<(GroupId, Obstacle)>,
+    pub unfinished: Vec<(GroupId, ProcedureError)>,
     /// The linked hosts that did not answer. They may have further groups, or stores that should have been deleted.
     pub silent: BTreeSet<NodeId>,
     /// The hosts that have answered a [`Procedure::List`].
@@ -98,7 +98,9 @@ pub struct Report {
 /// The reason why a procedure, or its work on one group, has failed. It can be repeated once the cause is gone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
-pub enum Obstacle {
+// Some formats write the name of a type, so it stays as released.
+#[serde(rename = "Obstacle")]
+pub enum ProcedureError {
     /// There is no link to a host.
     #[error("host {0} is not known here; pass it to `set_hosts` first")]
     UnknownHost(NodeId),

@@ -14,7 +14,7 @@ use crate::types::collections::{IdMap, VecMap};
 use crate::types::{ClusterId, GroupId, NodeId, Time};
 
 use super::context::Context;
-use super::interface::{GroupHosts, GroupInfo, Obstacle};
+use super::interface::{GroupHosts, GroupInfo, ProcedureError};
 use super::messages::{Claim, Leading, Order, Page, View};
 
 /// Link timeouts for which an inventory waits for a page, and for a link that is new or has just gone down. That allows for a few
@@ -188,7 +188,7 @@ impl Collector {
     pub(super) fn poll(
         &mut self,
         context: &mut Context<'_>,
-    ) -> Result<Option<Inventory>, Obstacle> {
+    ) -> Result<Option<Inventory>, ProcedureError> {
         self.ask_hosts(context)?;
         if !self.awaited.is_empty() {
             return Ok(None);
@@ -208,7 +208,7 @@ impl Collector {
 
     /// Sends the orders for the pages that are due, and stops waiting for hosts that have left or are silent. Fails at a host that
     /// runs an earlier release.
-    fn ask_hosts(&mut self, context: &mut Context<'_>) -> Result<(), Obstacle> {
+    fn ask_hosts(&mut self, context: &mut Context<'_>) -> Result<(), ProcedureError> {
         // A host that is gone for good does not count as silent, or no procedure would ever be complete.
         self.awaited.retain(|host, _| !context.has_left(*host));
 

@@ -16,7 +16,7 @@ use crate::types::{GroupId, Member, NodeId, Time};
 
 use super::balance::{self, Targets};
 use super::context::Context;
-use super::interface::{Obstacle, Report};
+use super::interface::{ProcedureError, Report};
 use super::inventory::{ALL_GROUPS, Collector, Inventory, Leader, Stores};
 use super::transfers::{Transfer, Transfers};
 
@@ -69,7 +69,7 @@ enum Stage {
 #[derive(Default)]
 struct Verdict {
     /// The groups that are not done. They are reported as unfinished if this is the last pass.
-    remaining: Vec<(GroupId, Obstacle)>,
+    remaining: Vec<(GroupId, ProcedureError)>,
     /// The transfers to carry out before the next pass.
     transfers: Vec<Transfer>,
     /// A number that falls with each progress.
@@ -111,7 +111,7 @@ impl Passes {
         &mut self,
         context: &mut Context<'_>,
         report: &mut Report,
-    ) -> Result<bool, Obstacle> {
+    ) -> Result<bool, ProcedureError> {
         loop {
             match &mut self.stage {
                 Stage::Transferring {
@@ -232,7 +232,11 @@ impl Purpose {
     }
 
     /// Finds out from an inventory which work is left. A balancing also reports the silent hosts, whose leaders it cannot count.
-    fn judge(&mut self, inventory: &Inventory, report: &mut Report) -> Result<Verdict, Obstacle> {
+    fn judge(
+        &mut self,
+        inventory: &Inventory,
+        report: &mut Report,
+    ) -> Result<Verdict, ProcedureError> {
         match self {
             Self::Balance => {
                 report.silent.clone_from(&inventory.silent);
@@ -252,7 +256,7 @@ fn judge_balance(inventory: &Inventory) -> Verdict {
         if let Some(leader) = stores.leader() {
             *leaders.get_or_default(leader.host) += 1;
         } else if stores.has_cluster() {
-            remaining.push((*group, Obstacle::NoLeader));
+            remaining.push((*group, ProcedureError::NoLeader));
         }
     }
 
@@ -266,7 +270,7 @@ fn judge_balance(inventory: &Inventory) -> Verdict {
     // A group also remains if it should go to a voter that is not fit at the moment. Only fit voters get a transfer.
     for transfer in balance::plan(inventory, Targets::Answering) {
         let to = transfer.to.unwrap_or(transfer.from);
-        remaining.push((transfer.group, Obstacle::NotTransferred(to)));
+        remaining.push((transfer.group, ProcedureError::NotTransferred(to)));
     }
     Verdict {
         remaining,
@@ -305,7 +309,7 @@ fn judge_hand_over(inventory: &Inventory) -> Verdict {
         verdict.transfers.push(Transfer { group, from, to });
         verdict
             .remaining
-            .push((group, Obstacle::NotTransferred(from)));
+            .push((group, ProcedureError::NotTransferred(from)));
     }
     verdict.work = verdict.remaining.len();
     verdict
@@ -317,9 +321,9 @@ fn judge_stop(
     inventory: &Inventory,
     host: NodeId,
     safe: &mut BTreeSet<GroupId>,
-) -> Result<Verdict, Obstacle> {
+) -> Result<Verdict, ProcedureError> {
     if !inventory.has_answered(host) {
-        return Err(Obstacle::NoAnswer(host));
+        return Err(ProcedureError::NoAnswer(host));
     }
 
     let mut verdict = Verdict::default();
@@ -332,8 +336,8 @@ fn judge_stop(
         let only_lags = safe.contains(&group) && has_fit_majority_without(stores, host);
         if !only_lags {
             let obstacle = match unfit_voter(stores, host) {
-                Some(voter) => Obstacle::Unfit(voter.node),
-                None => Obstacle::Needed(host),
+                Some(voter) => ProcedureError::Unfit(voter.node),
+                None => ProcedureError::Needed(host),
             };
             verdict.remaining.push((group, obstacle));
         }

@@ -33,7 +33,7 @@ use crate::types::{GroupId, NodeId, RequestId, Span, Time};
 
 use self::automatic::Automatic;
 use self::context::{Context, Message};
-use self::interface::{GroupHosts, Obstacle, Procedure, Report};
+use self::interface::{GroupHosts, Procedure, ProcedureError, Report};
 use self::inventory::{Collector, Inventory};
 use self::leadership::{Passes, Purpose};
 use self::messages::{Answer, Claim, Page};
@@ -109,7 +109,7 @@ struct Exchange {
 /// A procedure that has ended, and whose result has to be reported.
 struct Ended {
     request: Option<RequestId>,
-    result: Result<Report, Obstacle>,
+    result: Result<Report, ProcedureError>,
 }
 
 impl Default for Procedures {
@@ -232,7 +232,7 @@ impl Procedures {
 
 impl Running {
     /// Goes on as far as possible, and returns whether it has ended. The result is then in `report`.
-    fn poll(&mut self, context: &mut Context<'_>) -> Result<bool, Obstacle> {
+    fn poll(&mut self, context: &mut Context<'_>) -> Result<bool, ProcedureError> {
         let report = &mut self.report;
         context.begun = self.begun;
         loop {
@@ -274,11 +274,11 @@ impl Stage {
 
 impl Exchange {
     /// Returns the exchange that moves all replicas off `from`. Fails if that host is unknown, or `to` names no other one.
-    fn drain(context: &Context<'_>, from: NodeId, to: &[NodeId]) -> Result<Self, Obstacle> {
+    fn drain(context: &Context<'_>, from: NodeId, to: &[NodeId]) -> Result<Self, ProcedureError> {
         context.check_known(from)?;
         let others = set_of(to.iter().copied().filter(|host| *host != from));
         if others.is_empty() {
-            return Err(Obstacle::InvalidHosts);
+            return Err(ProcedureError::InvalidHosts);
         }
         Ok(Self {
             from,
@@ -302,7 +302,7 @@ impl Exchange {
     }
 
     /// Checks that the hosts which may take replicas are known, and begins to look for the groups.
-    fn begin(self, context: &mut Context<'_>) -> Result<Stage, Obstacle> {
+    fn begin(self, context: &mut Context<'_>) -> Result<Stage, ProcedureError> {
         for host in &self.to {
             context.check_known(*host)?;
         }
@@ -336,7 +336,7 @@ fn first_stage(
     context: &mut Context<'_>,
     procedure: &Procedure,
     report: &mut Report,
-) -> Result<Stage, Obstacle> {
+) -> Result<Stage, ProcedureError> {
     // Only a hand-over sends no orders to other hosts, so it works beside any release.
     if !matches!(procedure, Procedure::HandOver(_)) {
         for host in context.hosts() {
@@ -383,11 +383,11 @@ fn first_stage(
 fn goals_of(
     context: &Context<'_>,
     wanted: &BTreeMap<GroupId, GroupHosts>,
-) -> Result<IdMap<GroupId, Goal>, Obstacle> {
+) -> Result<IdMap<GroupId, Goal>, ProcedureError> {
     let mut goals = IdMap::new();
     for (group, hosts) in wanted {
         if !hosts.is_valid() {
-            return Err(Obstacle::InvalidHosts);
+            return Err(ProcedureError::InvalidHosts);
         }
         for host in hosts.iter() {
             context.check_known(host)?;
@@ -438,7 +438,7 @@ impl<S: StateMachine> Groups<S> {
         // A full table must not keep a host from stopping.
         let hands_over = matches!(procedure, Procedure::HandOver(_));
         if !hands_over && self.procedures.running.len() >= RUNNING_MAX {
-            self.end_procedure(request, Err(Obstacle::Busy));
+            self.end_procedure(request, Err(ProcedureError::Busy));
             return;
         }
 
@@ -469,7 +469,7 @@ impl<S: StateMachine> Groups<S> {
         let mut running = self.procedures.running.iter();
         if let Some(position) = running.position(|running| running.request == Some(request)) {
             self.procedures.running.remove(position);
-            self.end_procedure(Some(request), Err(Obstacle::Cancelled));
+            self.end_procedure(Some(request), Err(ProcedureError::Cancelled));
         }
     }
 
@@ -516,7 +516,11 @@ impl<S: StateMachine> Groups<S> {
     }
 
     /// Reports the result of a procedure to the driver. That of an automatic balancing only sets the time of the next one.
-    fn end_procedure(&mut self, request: Option<RequestId>, mut result: Result<Report, Obstacle>) {
+    fn end_procedure(
+        &mut self,
+        request: Option<RequestId>,
+        mut result: Result<Report, ProcedureError>,
+    ) {
         let Some(request) = request else {
             let is_balanced = result.is_ok_and(|report| report.unfinished.is_empty());
             self.end_balancing(is_balanced);

@@ -20,7 +20,7 @@ use crate::membership::versions::Versions;
 use crate::quorum::Tally;
 use crate::types::{Member, NodeId};
 
-use super::interface::{GroupHosts, Obstacle};
+use super::interface::{GroupHosts, ProcedureError};
 use super::inventory::{Inventory, Leader, Stores, hosts_of};
 use super::messages::{Membership, StoreState, View};
 
@@ -42,9 +42,9 @@ pub(super) enum Step {
     /// The goal is reached.
     Done,
     /// Give up at once, because waiting does not help.
-    Fail(Obstacle),
+    Fail(ProcedureError),
     /// Look again soon. This is the error if nothing changes.
-    Wait(Obstacle),
+    Wait(ProcedureError),
     /// Look again, for as long as the leader lets new voters catch up.
     WaitForCatchUp,
     /// Ask these hosts for a blank store each.
@@ -92,12 +92,12 @@ impl Goal {
 
 /// Returns the next step of a removal, which needs no leader, and deletes members, too. Fails if a member on a host that was not
 /// asked would go on serving the group.
-fn remove(stores: &Stores, inventory: &Inventory) -> Result<Step, Obstacle> {
+fn remove(stores: &Stores, inventory: &Inventory) -> Result<Step, ProcedureError> {
     // This comes before any deletion, because a repetition learns of that member only from the configurations of these stores.
     for (_, view) in stores.iter() {
         for member in view.configuration.members() {
             if inventory.has_overlooked(member.node) {
-                return Err(Obstacle::UnknownHost(member.node));
+                return Err(ProcedureError::UnknownHost(member.node));
             }
         }
     }
@@ -110,7 +110,7 @@ fn exchange_preferring_space(
     from: NodeId,
     to: &[NodeId],
     inventory: &Inventory,
-) -> Result<GroupHosts, Obstacle> {
+) -> Result<GroupHosts, ProcedureError> {
     let has_space = |host: &NodeId| !inventory.full.contains(host);
     let with_space = Vec::from_iter(to.iter().copied().filter(has_space));
     exchange(present.clone(), from, &with_space).or_else(|_| exchange(present, from, to))
@@ -118,7 +118,11 @@ fn exchange_preferring_space(
 
 /// Returns the hosts after the member on `from` has given its place to the first suitable one of `to`. They stay the same if `from`
 /// has no member. Fails if no host is suitable.
-fn exchange(mut hosts: GroupHosts, from: NodeId, to: &[NodeId]) -> Result<GroupHosts, Obstacle> {
+fn exchange(
+    mut hosts: GroupHosts,
+    from: NodeId,
+    to: &[NodeId],
+) -> Result<GroupHosts, ProcedureError> {
     if to.contains(&from) {
         // The host keeps its id, and gets new stores.
         return Ok(hosts);
@@ -130,12 +134,12 @@ fn exchange(mut hosts: GroupHosts, from: NodeId, to: &[NodeId]) -> Result<GroupH
         // An interrupted attempt leaves its successor as a learner, so a learner comes first.
         let is_learner = |host: &NodeId| hosts.learners.contains(host);
         let learner = to.iter().copied().find(is_learner);
-        let successor = learner.or(outsider).ok_or(Obstacle::NoSuccessor)?;
+        let successor = learner.or(outsider).ok_or(ProcedureError::NoSuccessor)?;
         hosts.voters.retain(|host| *host != from);
         hosts.voters.push(successor);
         hosts.learners.retain(|host| *host != successor);
     } else if hosts.learners.contains(&from) {
-        let successor = outsider.ok_or(Obstacle::NoSuccessor)?;
+        let successor = outsider.ok_or(ProcedureError::NoSuccessor)?;
         hosts.learners.retain(|host| *host != from);
         hosts.learners.push(successor);
     }
@@ -147,25 +151,25 @@ fn exchange(mut hosts: GroupHosts, from: NodeId, to: &[NodeId]) -> Result<GroupH
 fn place(
     stores: &Stores,
     inventory: &Inventory,
-    wanted: impl FnOnce(GroupHosts) -> Result<GroupHosts, Obstacle>,
-) -> Result<Step, Obstacle> {
+    wanted: impl FnOnce(GroupHosts) -> Result<GroupHosts, ProcedureError>,
+) -> Result<Step, ProcedureError> {
     // The stores of one twin would look like leftovers of the other.
     if let Some((first, second)) = stores.twins() {
-        return Err(Obstacle::Twins(first, second));
+        return Err(ProcedureError::Twins(first, second));
     }
     let Some(leader) = stores.leader() else {
         check_election(stores, inventory)?;
-        return Ok(Step::Wait(Obstacle::NoLeader));
+        return Ok(Step::Wait(ProcedureError::NoLeader));
     };
     // `committed` is the last entry that the leader had committed when it answered.
     let committed = match leader.leading.members {
         Membership::Settled(committed) => committed,
         Membership::CatchingUp => return Ok(Step::WaitForCatchUp),
-        Membership::Changing => return Ok(Step::Wait(Obstacle::NoLeader)),
+        Membership::Changing => return Ok(Step::Wait(ProcedureError::NoLeader)),
     };
     // The leader may be a deposed one, or the members have changed since it answered.
     if stores.iter().any(|(_, view)| view.configured() > committed) {
-        return Ok(Step::Wait(Obstacle::NoLeader));
+        return Ok(Step::Wait(ProcedureError::NoLeader));
     }
 
     let wanted = wanted(hosts_of(&leader.view.configuration))?;
@@ -179,7 +183,7 @@ fn step_towards(
     inventory: &Inventory,
     leader: Leader<'_>,
     wanted: &GroupHosts,
-) -> Result<Step, Obstacle> {
+) -> Result<Step, ProcedureError> {
     let present = &leader.view.configuration;
     // A new store on the host of a member is not that member.
     let is_member = |host| {
@@ -206,7 +210,9 @@ fn step_towards(
                 continue;
             }
             // A silent host keeps the member that it has, but cannot get a new one.
-            None => present.member_of(host).ok_or(Obstacle::NoAnswer(host))?,
+            None => present
+                .member_of(host)
+                .ok_or(ProcedureError::NoAnswer(host))?,
         };
         if wanted.voters.contains(&host) {
             target.voters.insert(member);
@@ -229,7 +235,7 @@ fn step_towards(
 
     // The replicas that the step gives up may be the only usable ones.
     if let Some(host) = needed_voter(stores, &target, |view| !view.is_machine_sound) {
-        return Ok(Step::Wait(Obstacle::Unsound(host)));
+        return Ok(Step::Wait(ProcedureError::Unsound(host)));
     }
     check_space(stores, present, &target)?;
     Ok(step)
@@ -240,7 +246,7 @@ fn check_space(
     stores: &Stores,
     present: &Configuration,
     target: &Configuration,
-) -> Result<(), Obstacle> {
+) -> Result<(), ProcedureError> {
     let is_full = |view: &View| view.is_disk_full;
     let Some(host) = needed_voter(stores, target, is_full) else {
         return Ok(());
@@ -253,7 +259,7 @@ fn check_space(
     if already_depends && !loses_fit_voter {
         Ok(())
     } else {
-        Err(Obstacle::NoSpace(host))
+        Err(ProcedureError::NoSpace(host))
     }
 }
 
@@ -273,19 +279,19 @@ fn needed_voter(
 }
 
 /// Checks that a group without a known leader can get one that this host reaches. Otherwise there is no use in waiting.
-fn check_election(stores: &Stores, inventory: &Inventory) -> Result<(), Obstacle> {
+fn check_election(stores: &Stores, inventory: &Inventory) -> Result<(), ProcedureError> {
     let Some(latest) = stores.latest().filter(|view| view.cluster().is_some()) else {
         // The hosts that answer have at most blank stores. A silent one may have the group.
         return Err(match inventory.silent.first() {
-            Some(host) => Obstacle::NoAnswer(*host),
-            None => Obstacle::NoGroup,
+            Some(host) => ProcedureError::NoAnswer(*host),
+            None => ProcedureError::NoGroup,
         });
     };
     // The group follows a leader that this host does not reach, so it holds no election.
     if let Some(leader) = latest.leader
         && !inventory.has_answered(leader)
     {
-        return Err(Obstacle::NoAnswer(leader));
+        return Err(ProcedureError::NoAnswer(leader));
     }
 
     let runs = |member: Member| {
@@ -303,14 +309,14 @@ fn check_election(stores: &Stores, inventory: &Inventory) -> Result<(), Obstacle
     {
         Ok(())
     } else {
-        Err(Obstacle::NoMajority)
+        Err(ProcedureError::NoMajority)
     }
 }
 
 /// Returns the step that asks the leader for the change from its configuration to `target`.
 fn reconfigure(stores: &Stores, leader: Leader<'_>, target: &Configuration) -> Step {
     let Some(leader_member) = leader.view.member(leader.host) else {
-        return Step::Wait(Obstacle::NoLeader);
+        return Step::Wait(ProcedureError::NoLeader);
     };
     let present = &leader.view.configuration;
     let changed = changed_hosts(present, target);
@@ -375,7 +381,7 @@ fn discard(stores: &Stores, is_chosen: impl Fn(NodeId) -> bool) -> Option<Step> 
     }
 
     if unwanted.is_empty() {
-        busy_host.map(|host| Step::Wait(Obstacle::Slow(host)))
+        busy_host.map(|host| Step::Wait(ProcedureError::Slow(host)))
     } else {
         Some(Step::Discard(unwanted))
     }
@@ -383,14 +389,14 @@ fn discard(stores: &Stores, is_chosen: impl Fn(NodeId) -> bool) -> Option<Step> 
 
 /// Returns the last step, when only members have stores: it is done once all of them run, and none is blank. A change does not
 /// ensure that, because it waits neither for learners nor for voters that it keeps.
-fn check_members(stores: &Stores) -> Result<Step, Obstacle> {
+fn check_members(stores: &Stores) -> Result<Step, ProcedureError> {
     if let Some((host, _)) = stores.iter().find(|(_, view)| !view.is_running()) {
-        return Err(Obstacle::Halted(host));
+        return Err(ProcedureError::Halted(host));
     }
     let blank = stores.iter().find(|(_, view)| view.cluster().is_none());
     Ok(match blank {
-        Some((host, view)) if view.is_disk_full => Step::Wait(Obstacle::NoSpace(host)),
-        Some((host, _)) => Step::Wait(Obstacle::Slow(host)),
+        Some((host, view)) if view.is_disk_full => Step::Wait(ProcedureError::NoSpace(host)),
+        Some((host, _)) => Step::Wait(ProcedureError::Slow(host)),
         None => Step::Done,
     })
 }

@@ -16,7 +16,7 @@ use crate::membership::change::ChangeRefusal;
 use crate::types::{EntryId, GroupId, NodeId, Span, Time};
 
 use super::context::Context;
-use super::interface::Obstacle;
+use super::interface::ProcedureError;
 use super::inventory::{Collector, Inventory, Stores};
 use super::messages::{Claim, Order, Page};
 use super::placement::{Goal, Step, Unwanted};
@@ -53,9 +53,9 @@ pub(super) struct Relocation {
     /// The number of such configurations.
     configurations: u32,
     /// An answer that ends it with the next poll.
-    refusal: Option<Obstacle>,
+    refusal: Option<ProcedureError>,
     /// The reason why an exchange has last passed over one of its hosts.
-    passed_over: Option<Obstacle>,
+    passed_over: Option<ProcedureError>,
 }
 
 /// The hosts that were silent in the last inventory of a relocation that has succeeded.
@@ -67,7 +67,7 @@ enum AfterStep {
     /// Another inventory has to follow.
     Pending {
         /// The error for the case that the step has no effect in time.
-        error_at_deadline: Obstacle,
+        error_at_deadline: ProcedureError,
     },
 }
 
@@ -121,9 +121,9 @@ impl Relocation {
             // The next step needs the stores of all hosts.
             Ok(()) if self.creating.is_empty() => self.end_pause(now),
             Ok(()) => {}
-            Err(NoStore::Refused) => self.on_no_room(now, host, Obstacle::Refused(host)),
-            Err(NoStore::Full) => self.on_no_room(now, host, Obstacle::Full(host)),
-            Err(NoStore::NoSpace) => self.on_no_room(now, host, Obstacle::NoSpace(host)),
+            Err(NoStore::Refused) => self.on_no_room(now, host, ProcedureError::Refused(host)),
+            Err(NoStore::Full) => self.on_no_room(now, host, ProcedureError::Full(host)),
+            Err(NoStore::NoSpace) => self.on_no_room(now, host, ProcedureError::NoSpace(host)),
         }
     }
 
@@ -136,9 +136,9 @@ impl Relocation {
             Err(None | Some(InProgress | TooEarly | Stale { .. })) => {}
             // The full disk explains why the new replica has not caught up.
             Err(Some(NotCaughtUp(host))) if self.full_disks.contains(&host) => {
-                self.on_no_room(now, host, Obstacle::NoSpace(host));
+                self.on_no_room(now, host, ProcedureError::NoSpace(host));
             }
-            Err(Some(refusal)) => self.refusal = Some(Obstacle::Change(refusal)),
+            Err(Some(refusal)) => self.refusal = Some(ProcedureError::Change(refusal)),
         }
     }
 
@@ -147,7 +147,10 @@ impl Relocation {
     /// # Errors
     ///
     /// If it gives the group up.
-    pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Result<Option<Silent>, Obstacle> {
+    pub(super) fn poll(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Result<Option<Silent>, ProcedureError> {
         if let Some(refusal) = self.refusal {
             return Err(refusal);
         }
@@ -169,7 +172,7 @@ impl Relocation {
     }
 
     /// Handles a host that cannot take a replica. An exchange tries its next host, if it has one. Otherwise the relocation fails.
-    fn on_no_room(&mut self, now: Time, host: NodeId, obstacle: Obstacle) {
+    fn on_no_room(&mut self, now: Time, host: NodeId, obstacle: ProcedureError) {
         match &mut self.goal {
             Goal::Exchange { to, .. } if to.len() > 1 && to.contains(&host) => {
                 to.retain(|other| *other != host);
@@ -181,7 +184,10 @@ impl Relocation {
     }
 
     /// Begins an inventory of the group once the pause is over, and returns it when it is complete.
-    fn poll_inventory(&mut self, context: &mut Context<'_>) -> Result<Option<Inventory>, Obstacle> {
+    fn poll_inventory(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Result<Option<Inventory>, ProcedureError> {
         if self.collector.is_none() && context.is_due_or_schedule(self.resume_at) {
             let mut collector = Collector::claiming(context, Claim::Group(self.group));
             if !self.has_claimed_all {
@@ -231,7 +237,7 @@ impl Relocation {
         }
         // Each catch-up moves the deadline. Without this limit, two calls that want different hosts could go on forever.
         if self.configurations > CONFIGURATIONS_MAX {
-            return Step::Fail(Obstacle::Contended);
+            return Step::Fail(ProcedureError::Contended);
         }
         self.goal.next_step(&stores, inventory)
     }
@@ -244,22 +250,26 @@ impl Relocation {
     }
 
     /// Sends the orders of a step. Fails if the step is to give up.
-    fn take_step(&mut self, context: &mut Context<'_>, step: Step) -> Result<AfterStep, Obstacle> {
+    fn take_step(
+        &mut self,
+        context: &mut Context<'_>,
+        step: Step,
+    ) -> Result<AfterStep, ProcedureError> {
         // The requests of the step before are no longer wanted.
         self.creating.clear();
 
         let error_at_deadline = match step {
             Step::Done => return Ok(AfterStep::Done),
             // If a host was passed over, its reason tells the operator more.
-            Step::Fail(Obstacle::NoSuccessor) => {
-                return Err(self.passed_over.unwrap_or(Obstacle::NoSuccessor));
+            Step::Fail(ProcedureError::NoSuccessor) => {
+                return Err(self.passed_over.unwrap_or(ProcedureError::NoSuccessor));
             }
             Step::Fail(obstacle) => return Err(obstacle),
             Step::Wait(obstacle) => obstacle,
             Step::WaitForCatchUp => {
                 // The leader limits the time for a catch-up.
                 self.deadline = context.now + context.options.call_timeout;
-                Obstacle::NoLeader
+                ProcedureError::NoLeader
             }
             Step::CreateStores(hosts) => return Ok(self.create_stores(context, hosts)),
             Step::Reconfigure {
@@ -275,7 +285,7 @@ impl Relocation {
                     newcomers,
                 };
                 context.send(leader.node, order);
-                Obstacle::NoLeader
+                ProcedureError::NoLeader
             }
             Step::Discard(stores) => return Ok(self.discard_stores(context, &stores)),
         };
@@ -285,7 +295,7 @@ impl Relocation {
     /// Asks each host for a blank store. If one of them has a full disk, it asks none, and treats that host as having refused.
     fn create_stores(&mut self, context: &mut Context<'_>, hosts: Vec<NodeId>) -> AfterStep {
         if let Some(&full) = hosts.iter().find(|host| self.full_disks.contains(host)) {
-            let error_at_deadline = Obstacle::NoSpace(full);
+            let error_at_deadline = ProcedureError::NoSpace(full);
             self.on_no_room(context.now, full, error_at_deadline);
             return AfterStep::Pending { error_at_deadline };
         }
@@ -312,7 +322,7 @@ impl AfterStep {
     const fn waiting_for(first_host: Option<NodeId>) -> Self {
         match first_host {
             Some(host) => Self::Pending {
-                error_at_deadline: Obstacle::Slow(host),
+                error_at_deadline: ProcedureError::Slow(host),
             },
             None => Self::Done,
         }

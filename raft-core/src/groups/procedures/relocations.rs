@@ -16,7 +16,7 @@ use crate::types::collections::{IdMap, VecMap, sort_by_key};
 use crate::types::{GroupId, NodeId, Span, Time};
 
 use super::context::Context;
-use super::interface::{Obstacle, Report};
+use super::interface::{ProcedureError, Report};
 use super::inventory::{Inventory, Stores};
 use super::messages::Claim;
 use super::placement::Goal;
@@ -59,7 +59,7 @@ struct CrowdedOut {
     group: GroupId,
     goal: Goal,
     /// The error of its last attempt.
-    obstacle: Obstacle,
+    obstacle: ProcedureError,
 }
 
 impl Relocations {
@@ -115,7 +115,7 @@ impl Relocations {
         }
 
         for group in superseded {
-            report.unfinished.push((group, Obstacle::Superseded));
+            report.unfinished.push((group, ProcedureError::Superseded));
         }
     }
 
@@ -185,7 +185,7 @@ impl Relocations {
     }
 
     /// Queues a group for a lone attempt if other groups may have slowed its host down. Otherwise it reports the group as unfinished.
-    fn on_failure(&mut self, failed: Relocation, obstacle: Obstacle, report: &mut Report) {
+    fn on_failure(&mut self, failed: Relocation, obstacle: ProcedureError, report: &mut Report) {
         let has_other_groups = report.total > 1;
         let Some(host) = slow_host(obstacle).filter(|_| has_other_groups) else {
             report.unfinished.push((failed.group, obstacle));
@@ -225,7 +225,7 @@ impl Relocations {
     /// whose claims would supersede the next one, for as long as the caller repeats without a pause.
     fn may_end(&mut self, context: &mut Context<'_>, report: &Report) -> bool {
         let mut obstacles = report.unfinished.iter().map(|(_, obstacle)| *obstacle);
-        let is_superseded = obstacles.any(|obstacle| obstacle == Obstacle::Superseded);
+        let is_superseded = obstacles.any(|obstacle| obstacle == ProcedureError::Superseded);
         if !is_superseded {
             return true;
         }
@@ -246,8 +246,10 @@ const fn window(context: &Context<'_>, factor: usize) -> usize {
 }
 
 /// Returns the host that has not created, filled or deleted a store in time, if that is the obstacle.
-const fn slow_host(obstacle: Obstacle) -> Option<NodeId> {
-    if let Obstacle::Change(ChangeRefusal::NotCaughtUp(host)) | Obstacle::Slow(host) = obstacle {
+const fn slow_host(obstacle: ProcedureError) -> Option<NodeId> {
+    if let ProcedureError::Change(ChangeRefusal::NotCaughtUp(host)) | ProcedureError::Slow(host) =
+        obstacle
+    {
         Some(host)
     } else {
         None

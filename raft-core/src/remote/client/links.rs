@@ -21,7 +21,7 @@ use super::link::Link;
 use super::polls::NO_CHECKSUM;
 use super::servers::Reach;
 use super::{Client, group_of};
-use crate::remote::format::calls::Roster;
+use crate::remote::format::calls::MemberList;
 use crate::remote::format::frame::{put_frame, take_frame};
 use crate::remote::format::messages::{
     HELLO_BYTES_MAX, Hello, Refusal, Terms, WITHDRAW_MINOR, Welcome, minor_for,
@@ -380,7 +380,7 @@ impl Client {
     }
 
     /// Learns the members in a server's welcome. The first welcome also starts the poll that follows them.
-    fn learn_from_welcome(&mut self, mut roster: Roster) {
+    fn learn_from_welcome(&mut self, mut roster: MemberList) {
         // It may be incomplete, or older than the reply to the last poll. So it must not remove any member.
         roster.is_current = false;
         let group = group_of(&mut self.groups, None);

@@ -14,7 +14,7 @@ use super::error::Failed;
 use super::servers::Servers;
 use super::task::{Kind, Task};
 use super::{Ask, Client, Group, Owner, Stage, group_of};
-use crate::remote::format::calls::{Call, Roster, WAIT_MAX, encode_events, take};
+use crate::remote::format::calls::{Call, MemberList, WAIT_MAX, encode_events, take};
 use crate::remote::link_id::LinkId;
 use crate::remote::retry::Failure;
 use crate::replica::{Position, WatchRefusal};
@@ -72,7 +72,7 @@ impl Client {
         let mut value = reply.clone();
         match call {
             Call::Roster { .. } => {
-                if let Some(roster) = take::<Roster>(&mut value) {
+                if let Some(roster) = take::<MemberList>(&mut value) {
                     return group.screen_roster(server, ask.owner, roster);
                 }
             }
@@ -160,7 +160,12 @@ impl Client {
 impl Group {
     /// Checks the roster with which a server has answered a poll of `owner`. Returns an error if the server has no leader, so that the
     /// poll goes on to the next one.
-    fn screen_roster(&mut self, server: usize, owner: Owner, roster: Roster) -> Result<(), Failed> {
+    fn screen_roster(
+        &mut self,
+        server: usize,
+        owner: Owner,
+        roster: MemberList,
+    ) -> Result<(), Failed> {
         if !roster.is_current {
             // It may still name members that the client does not know, and that have a leader.
             if owner == Owner::Members {

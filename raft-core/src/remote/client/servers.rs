@@ -15,7 +15,7 @@ use core::net::SocketAddr;
 use core::ops::{Deref, DerefMut};
 
 use super::error::{Cause, Failed};
-use crate::remote::format::calls::Roster;
+use crate::remote::format::calls::MemberList;
 use crate::remote::link_id::LinkId;
 use crate::remote::retry::Failure;
 use crate::{ClusterId, NodeId};
@@ -62,7 +62,7 @@ pub(super) struct Servers {
     /// The number of servers from the options, which come first.
     given: usize,
     /// The members, as far as the servers have told them.
-    roster: Roster,
+    roster: MemberList,
     /// While another cluster answers at a given address: the servers that were unreachable since.
     gone: Option<BTreeSet<usize>>,
 }
@@ -89,7 +89,7 @@ impl Servers {
                 .map(|address| Server::at(address))
                 .collect(),
             given: addresses.len(),
-            roster: Roster::default(),
+            roster: MemberList::default(),
             gone: None,
         }
     }
@@ -228,7 +228,7 @@ impl Servers {
 
     /// Takes the roster of a server, and adds a server for each new address in it. A roster that is not current may name former
     /// members only. So it removes no member, and does not replace the roster of another cluster.
-    pub(super) fn learn(&mut self, mut roster: Roster) {
+    pub(super) fn learn(&mut self, mut roster: MemberList) {
         // The loopback address of another machine would lead to some program on this one, which would get the password.
         let given = &self.nodes[..self.given];
         let allows_loopback = given.iter().any(|node| is_loopback(&node.address));
@@ -255,7 +255,7 @@ impl Servers {
     }
 
     /// Adds to a new roster of the known cluster the members and addresses that the client has to keep from the previous one.
-    fn complete(&self, roster: &mut Roster) {
+    fn complete(&self, roster: &mut MemberList) {
         for (node, known) in &self.roster.members {
             match roster.members.iter_mut().find(|(member, _)| member == node) {
                 Some((_, told)) => {
@@ -330,7 +330,7 @@ mod tests {
     /// Returns whether a client with one address in its options would connect to another one that a member advertises.
     fn learns(given: &str, advertised: &str) -> bool {
         let mut servers = Servers::new(&[given.to_string()]);
-        servers.learn(Roster {
+        servers.learn(MemberList {
             cluster: ClusterId(1),
             is_current: true,
             members: vec![(NodeId(1), Some(advertised.to_string()))],
@@ -354,7 +354,7 @@ mod tests {
     fn a_node_of_the_new_cluster_is_no_member_of_the_old_one() {
         let members = [1, 2, 3].map(|id| (NodeId(id), format!("db{id}:7200")));
         let mut servers = Servers::new(&members.clone().map(|(_, address)| address));
-        servers.learn(Roster {
+        servers.learn(MemberList {
             cluster: ClusterId(1),
             is_current: true,
             members: members.map(|(id, address)| (id, Some(address))).into(),
@@ -373,7 +373,7 @@ mod tests {
         let [other, first, second] = [0, 1, 2];
         let mut servers = Servers::new(&["other:7200".to_string()]);
         let members = [1, 2].map(|id| (NodeId(id), Some(format!("db{id}:7200"))));
-        servers.learn(Roster {
+        servers.learn(MemberList {
             cluster: ClusterId(1),
             is_current: true,
             members: members.into(),
@@ -399,7 +399,7 @@ mod tests {
     #[test]
     fn the_error_for_another_cluster_names_the_remedy_after_solo() {
         let mut servers = Servers::new(&["db1:7200".to_string()]);
-        servers.learn(Roster {
+        servers.learn(MemberList {
             cluster: ClusterId(1),
             members: vec![
                 (NodeId(1), Some("db1:7200".to_string())),

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 
 use super::error::TaskError;
 use crate::codec::typed::refusal_in;
-use crate::remote::format::calls::{Call, Order, take};
+use crate::remote::format::calls::{AdminRequest, Call, take};
 use crate::remote::retry::Attempts;
 use crate::replica::{Command, MachineFailure, SessionId, StateMachine, encode_reply};
 use crate::{ClusterId, Consistency, NodeId, Span, Time};
@@ -74,7 +74,7 @@ impl Task {
 
     /// An order of an administrator, for one node or for any.
     #[must_use]
-    pub const fn order(node: Option<NodeId>, order: Order) -> Self {
+    pub const fn order(node: Option<NodeId>, order: AdminRequest) -> Self {
         Self::new(Kind::Call(Call::Order(node, order), Bytes::new()))
     }
 
@@ -135,7 +135,7 @@ impl Kind {
         };
         matches!(
             order,
-            Order::Attach(_) | Order::Change(_) | Order::AgreeVersion(_)
+            AdminRequest::Attach(_) | AdminRequest::Change(_) | AdminRequest::AgreeVersion(_)
         )
     }
 
@@ -143,7 +143,8 @@ impl Kind {
     pub(super) const fn skips_cluster_check(&self) -> bool {
         if let Self::Call(Call::Order(node, order), _) = self {
             // `Init` and the orders that only read from one node have to work without a cluster or a leader.
-            return matches!(order, Order::Init(..)) || (node.is_some() && !order.has_effect());
+            return matches!(order, AdminRequest::Init(..))
+                || (node.is_some() && !order.has_effect());
         }
         // A poll for events names its cluster, and the reply to one for the members is checked.
         self.is_poll()
@@ -175,11 +176,11 @@ impl Kind {
 }
 
 impl Reply {
-    /// Removes the value that the [`Task`] or [`Order`] names.
+    /// Removes the value that the [`Task`] or [`AdminRequest`] names.
     ///
     /// # Errors
     ///
-    /// If the reply does not begin with such a value. An order that [has an effect](Order::has_effect) has had it all the same.
+    /// If the reply does not begin with such a value. An order that [has an effect](AdminRequest::has_effect) has had it all the same.
     pub fn take_value<T: DeserializeOwned>(&mut self) -> Result<T, TaskError> {
         take(&mut self.bytes).ok_or_else(|| self.unreadable(INVALID_REPLY.to_string()))
     }

@@ -15,7 +15,7 @@ use super::link::Attempt;
 use super::sessions::Sessions;
 use super::task::{Kind, invalid_reply};
 use super::{Ask, Client, Sent, Stage, group_of};
-use crate::remote::format::calls::{Call, Order, Roster, encode, take};
+use crate::remote::format::calls::{AdminRequest, Call, MemberList, encode, take};
 use crate::remote::format::frame::take_frame;
 use crate::remote::format::messages::{
     ANSWER_BYTES_MAX, Answer, PING, Refusal, Request, Terms, Welcome,
@@ -261,7 +261,7 @@ impl Client {
     fn check_roster(&mut self, id: LinkId, attempt: Attempt, reply: &Bytes) -> Result<(), Failed> {
         if let Some(ask) = self.asks.get(&attempt.request)
             && ask.kind.is_roster()
-            && let Some(roster) = take::<Roster>(&mut reply.clone())
+            && let Some(roster) = take::<MemberList>(&mut reply.clone())
         {
             return self.check_cluster(id, roster.cluster);
         }
@@ -285,9 +285,8 @@ impl Ask {
             Kind::End(session) => Request::End(*session),
             Kind::Query(consistency, query) => Request::Query(*consistency, query.clone()),
             // An order for a host carries its bytes itself. They are not encoded with the call, and follow it like those of other calls.
-            Kind::Call(call @ Call::Order(_, Order::Host(rest)), _) | Kind::Call(call, rest) => {
-                Request::Call(encode(call, rest))
-            }
+            Kind::Call(call @ Call::Order(_, AdminRequest::Host(rest)), _)
+            | Kind::Call(call, rest) => Request::Call(encode(call, rest)),
             Kind::Command(command) => {
                 let serial = self
                     .serial

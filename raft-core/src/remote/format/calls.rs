@@ -10,7 +10,7 @@
 //! | `Position` | | position | |
 //! | `Events` | key or prefix, at most 4 KiB | the end of the batch, or a refusal | for each event: index (`u64`); number, length of key and of value (`u32` each); key, value |
 //! | `Roster` | | roster | |
-//! | `Order` | those of `Order::Host` | see [`Order`] | |
+//! | `Order` | those of `AdminRequest::Host` | see [`AdminRequest`] | |
 //!
 //! `Events` and `Roster` are *polls*: the server keeps them until it has news, or until their time is over. A client that
 //! does not poll again costs it nothing.
@@ -52,14 +52,16 @@ pub(crate) enum Call {
     /// Return the roster when its checksum is another than this one.
     Roster { known: u32, wait: Span },
     /// Administration. The client sends it only to that node, if it names one.
-    Order(Option<NodeId>, Order),
+    Order(Option<NodeId>, AdminRequest),
 }
 
 /// A request of an administrator. The reply to a change is its entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub enum Order {
-    /// The reply is the roster, followed by the status in JSON.
+// Some formats write the name of a type, so it stays as released.
+#[serde(rename = "Order")]
+pub enum AdminRequest {
+    /// The reply is the [`MemberList`], followed by the status in JSON.
     Status,
     /// The same, from a node that has contact with a leader.
     Members,
@@ -84,7 +86,7 @@ pub enum Order {
     Host(#[serde(skip)] Bytes),
 }
 
-/// A node that [`Order::Attach`] adds.
+/// A node that [`AdminRequest::Attach`] adds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Joiner {
@@ -99,7 +101,9 @@ pub struct Joiner {
 /// The members of a cluster as one node knows them, for the clients that follow it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct Roster {
+// Some formats write the name of a type, so it stays as released.
+#[serde(rename = "Roster")]
+pub struct MemberList {
     /// The node's cluster.
     pub cluster: ClusterId,
     /// Whether the node [has contact](crate::replica::Replica::current_until) with a leader. Otherwise the members may have changed.
@@ -120,7 +124,7 @@ impl Joiner {
     }
 }
 
-impl Order {
+impl AdminRequest {
     /// Returns whether the order changes the cluster, so that its outcome matters.
     #[must_use]
     pub const fn has_effect(&self) -> bool {
@@ -148,7 +152,10 @@ impl Call {
             Self::Stale
             | Self::Read
             | Self::Position
-            | Self::Order(_, Order::Status | Order::Members | Order::Host(_)) => Span(0),
+            | Self::Order(
+                _,
+                AdminRequest::Status | AdminRequest::Members | AdminRequest::Host(_),
+            ) => Span(0),
             // It may take minutes, and another server would refuse it meanwhile.
             Self::Order(..) => Span(u64::MAX),
         }

@@ -6,7 +6,7 @@ use alloc::string::{String, ToString};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 
-use super::calls::{self, CALLS_MINOR, Roster};
+use super::calls::{self, CALLS_MINOR, MemberList};
 use super::frame::{FrameError, frame};
 use super::wrong_protocol::refuse_http;
 use crate::remote::retry::Failure;
@@ -98,7 +98,7 @@ pub(crate) struct Terms {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Introduction {
     pub(crate) node: NodeId,
-    pub(crate) roster: Roster,
+    pub(crate) roster: MemberList,
     /// At a host, the group of the hello.
     pub(crate) group: Option<GroupId>,
     /// At a host since 1.5, its cluster of hosts.

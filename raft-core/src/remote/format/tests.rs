@@ -6,7 +6,7 @@ use alloc::{vec, vec::Vec};
 use bytes::{BufMut, Bytes, BytesMut};
 use quickcheck::{Arbitrary, Gen};
 
-use super::calls::{self, Call, Joiner, Order, Roster, decode_events, encode_events};
+use super::calls::{self, AdminRequest, Call, Joiner, MemberList, decode_events, encode_events};
 use super::check::read;
 use super::frame::{FRAME_HEADER_BYTES, frame, take_frame};
 use super::intake::Received;
@@ -216,11 +216,11 @@ fn the_encoding_of_version_1_2_is_stable() {
     };
     check(events, b"\x03\x09\x08\x07\x06\x01\x05");
     check(Call::Roster { known: 3, wait }, b"\x04\x03\x05");
-    let attach = Call::Order(None, Order::Attach(vec![joiner]));
+    let attach = Call::Order(None, AdminRequest::Attach(vec![joiner]));
     check(attach, b"\x05\0\x03\x01\x04\x01a\x01");
-    let record = Call::Order(Some(node), Order::Record(None));
+    let record = Call::Order(Some(node), AdminRequest::Record(None));
     check(record, b"\x05\x01\x04\x09\0");
-    let roster = Roster {
+    let roster = MemberList {
         cluster,
         is_current: true,
         members: vec![(node, Some("a".into()))],
@@ -281,7 +281,7 @@ fn the_encoding_of_version_1_4_is_stable() {
         waiting_bytes_max: 7,
         member: Some(Introduction {
             node: NodeId(1),
-            roster: Roster::default(),
+            roster: MemberList::default(),
             group: None,
             host_cluster: None,
         }),
@@ -304,7 +304,7 @@ fn the_encoding_of_version_1_5_is_stable_and_earlier_clients_get_their_own() {
             waiting_bytes_max: 7,
             member: Some(Introduction {
                 node: NodeId(1),
-                roster: Roster::default(),
+                roster: MemberList::default(),
                 group: Some(GroupId(2)),
                 host_cluster,
             }),

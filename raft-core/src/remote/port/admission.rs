@@ -12,7 +12,7 @@ use bytes::BytesMut;
 use super::Shared;
 use super::connection::{Connection, Stage};
 use super::interface::{Access, Backend, PortOutput};
-use crate::remote::format::calls::Roster;
+use crate::remote::format::calls::MemberList;
 use crate::remote::format::frame::put_frame;
 use crate::remote::format::messages::{
     Answer, Hello, Introduction, PING, Refusal, Terms, WITHDRAW_MINOR, Welcome, minor_for,
@@ -153,7 +153,7 @@ impl Connection {
         &self,
         shared: &mut Shared,
         backend: &mut impl Backend,
-    ) -> Result<Roster, Refusal> {
+    ) -> Result<MemberList, Refusal> {
         let is_host = shared.options.is_host;
         match self.group {
             None if is_host => return Err(Refusal::NoGroup),
@@ -162,7 +162,7 @@ impl Connection {
         }
         // Since format 1.4, the connection serves all groups, so it does not depend on the one in the hello.
         if is_host && self.minor >= WITHDRAW_MINOR {
-            return Ok(Roster::default());
+            return Ok(MemberList::default());
         }
 
         match shared.topic(self.group, backend).roster.clone() {
@@ -175,7 +175,7 @@ impl Connection {
                 Err(Refusal::NoReplica(absence.to_string()))
             }
             // A replica that is starting or restarting is no reason to refuse the client. The welcome then names no cluster.
-            Ok(_) | Err(_) => Ok(Roster::default()),
+            Ok(_) | Err(_) => Ok(MemberList::default()),
         }
     }
 }

@@ -3,7 +3,7 @@
 use alloc::string::String;
 
 use super::work::{Response, Work, WorkId};
-use crate::remote::format::calls::Roster;
+use crate::remote::format::calls::MemberList;
 use crate::remote::format::messages::{MINOR, NO_REPLICA};
 use crate::remote::link_id::LinkId;
 use crate::remote::retry::Failure;
@@ -156,7 +156,7 @@ pub trait Backend {
     /// # Errors
     ///
     /// If there is no such replica.
-    fn roster(&mut self, group: Option<GroupId>) -> Result<Option<Roster>, Absence>;
+    fn roster(&mut self, group: Option<GroupId>) -> Result<Option<MemberList>, Absence>;
 
     /// Notes that the port needs no more [`PortInput::Changed`] for a replica, until it asks for its roster again.
     fn release(&mut self, _group: Option<GroupId>) {}

@@ -16,7 +16,7 @@ use super::connection::{Connection, Stage};
 use super::interface::{Absence, Backend};
 use super::replies::Turn;
 use super::work::{Content, Response};
-use crate::remote::format::calls::{Roster, WAIT_MAX, encode, encode_events};
+use crate::remote::format::calls::{MemberList, WAIT_MAX, encode, encode_events};
 use crate::remote::format::messages::Answer;
 use crate::remote::link_id::LinkId;
 use crate::remote::retry::Failure;
@@ -81,7 +81,7 @@ pub(super) struct Topics {
 #[derive(Debug)]
 pub(super) struct Topic {
     /// The backend's last answer: `Ok(None)` while the replica does not know its roster yet.
-    pub(super) roster: Result<Option<Roster>, Absence>,
+    pub(super) roster: Result<Option<MemberList>, Absence>,
     /// The checksum of the roster's encoding.
     checksum: u32,
     /// Polls without news, oldest first.
@@ -207,7 +207,7 @@ fn events(batch: &Result<Batch, WatchRefusal>) -> Answer {
 
 impl Topic {
     /// Takes the backend's latest answer about the roster. If it has changed, all parked polls become due.
-    fn update(&mut self, roster: Result<Option<Roster>, Absence>, now: Time) {
+    fn update(&mut self, roster: Result<Option<MemberList>, Absence>, now: Time) {
         if roster == self.roster {
             return;
         }

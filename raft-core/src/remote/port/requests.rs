@@ -15,7 +15,7 @@ use super::interface::{Access, Backend, PortOutput};
 use super::polls::{Poll, Wanted};
 use super::replies::Target;
 use super::work::{NO_ENCODING, Operation, Read};
-use crate::remote::format::calls::{self, Call, FILTER_BYTES_MAX, Order};
+use crate::remote::format::calls::{self, AdminRequest, Call, FILTER_BYTES_MAX};
 use crate::remote::format::messages::{Answer, MAJOR, Refusal, Request, WITHDRAW_MINOR};
 use crate::remote::retry::Failure;
 use crate::replica::{Filter, WatchRefusal};
@@ -107,7 +107,7 @@ impl Connection {
             }
             Parsed::Work(Operation::Order(order)) => {
                 self.check_administrator(shared, backend)?;
-                if matches!(order, Order::Members) {
+                if matches!(order, AdminRequest::Members) {
                     check_members(target, shared, backend)?;
                 }
                 Ok(())
@@ -218,7 +218,9 @@ fn parse_call(mut bytes: Bytes, minor: u16) -> Result<Parsed, Answer> {
         Call::Stale => Parsed::Work(Operation::Query(Read::Stale, bytes)),
         Call::Read => Parsed::Work(Operation::Query(Read::WithPosition, bytes)),
         Call::Position => Parsed::Work(Operation::Position),
-        Call::Order(_, Order::Host(_)) => Parsed::Work(Operation::Order(Order::Host(bytes))),
+        Call::Order(_, AdminRequest::Host(_)) => {
+            Parsed::Work(Operation::Order(AdminRequest::Host(bytes)))
+        }
         Call::Order(_, order) => Parsed::Work(Operation::Order(order)),
         Call::Roster { known, wait } => Parsed::Poll(Wanted::Roster(known), wait),
         Call::Events { .. } if bytes.len() > FILTER_BYTES_MAX => {
@@ -256,7 +258,7 @@ fn unknown(minor: u16, what: impl Display) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::remote::format::calls::Roster;
+    use crate::remote::format::calls::MemberList;
     use crate::remote::port::Port;
     use crate::remote::port::interface::{Absence, PortInput, PortOptions};
     use crate::remote::port::work::{Content, Response};
@@ -270,7 +272,7 @@ mod tests {
             Access::Open
         }
 
-        fn roster(&mut self, _: Option<GroupId>) -> Result<Option<Roster>, Absence> {
+        fn roster(&mut self, _: Option<GroupId>) -> Result<Option<MemberList>, Absence> {
             Ok(None)
         }
 

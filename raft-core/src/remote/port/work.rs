@@ -13,7 +13,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::remote::format::calls::{Order, encode};
+use crate::remote::format::calls::{AdminRequest, encode};
 use crate::remote::format::messages::Answer;
 use crate::remote::link_id::LinkId;
 use crate::remote::retry::Failure;
@@ -49,7 +49,7 @@ pub(super) enum Operation<Q = Bytes> {
     Command(Serial, Bytes),
     Query(Read, Q),
     Position,
-    Order(Order),
+    Order(AdminRequest),
 }
 
 /// The kind of a query.
@@ -185,7 +185,7 @@ impl<Q> Work<Q> {
 
     /// Returns the order, if it is one. The port has checked the administrator's password.
     #[must_use]
-    pub const fn order(&self) -> Option<&Order> {
+    pub const fn order(&self) -> Option<&AdminRequest> {
         if let Operation::Order(order) = &self.operation {
             Some(order)
         } else {
@@ -211,7 +211,7 @@ impl<Q> Work<Q> {
 
     /// Passes the work to a replica as `request`. Give the output that ends this request to the receipt.
     ///
-    /// Of the orders, it carries out only [`Order::Snapshot`]. The others need a driver.
+    /// Of the orders, it carries out only [`AdminRequest::Snapshot`]. The others need a driver.
     ///
     /// # Errors
     ///
@@ -246,7 +246,7 @@ impl<Q> Work<Q> {
                 return Ok(read.submit(at, request, Cancellable { query, token }, replica));
             }
             Operation::Position => replica.read_index(at, request),
-            Operation::Order(Order::Snapshot) => replica.snapshot(at, request),
+            Operation::Order(AdminRequest::Snapshot) => replica.snapshot(at, request),
             Operation::Order(_) => {
                 return Err(Response::failed(
                     Failure::NotHere,
@@ -363,7 +363,7 @@ impl<R> Response<R> {
         Self(Content::Other(Answer::Failed(failure, why.to_string())))
     }
 
-    /// Returns the response to an [`Order`]: a value, followed by bytes.
+    /// Returns the response to an [`AdminRequest`]: a value, followed by bytes.
     pub fn value(value: &impl Serialize, rest: &[u8]) -> Self {
         Self(Content::Other(Answer::reply(
             encode(value, rest),

@@ -27,7 +27,7 @@ pub(crate) struct Gap {
 /// A reason why a replica needs attention: see [`Replica::troubles`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Trouble {
+pub enum HealthIssue {
     /// It has halted. It then has no other trouble.
     Halted(HaltReason),
     /// Its state [differs from that of the majority](Replica::is_wrong).
@@ -64,45 +64,45 @@ impl<S: StateMachine> Replica<S> {
     /// Returns all reasons why this replica needs attention, the most serious first. A driver adds what only it knows, such
     /// as the state of its connections. `silence_max` is that of [`Standing::of`].
     #[must_use]
-    pub fn troubles(&self, now: Time, silence_max: Span) -> Vec<Trouble> {
+    pub fn troubles(&self, now: Time, silence_max: Span) -> Vec<HealthIssue> {
         let status = self.status();
         if let Some(reason) = status.halted {
             // The rest of its state no longer changes, so it says nothing about the present.
-            return Vec::from([Trouble::Halted(reason)]);
+            return Vec::from([HealthIssue::Halted(reason)]);
         }
         let disk = match status.disk {
-            DiskHealth::Full => Some(Trouble::DiskFull),
-            DiskHealth::Stalled => Some(Trouble::DiskStalled),
+            DiskHealth::Full => Some(HealthIssue::DiskFull),
+            DiskHealth::Stalled => Some(HealthIssue::DiskStalled),
             DiskHealth::Healthy => None,
         };
         let standing = match Standing::of(&status, now, silence_max) {
-            Standing::Waiting | Standing::Joining => Some(Trouble::Joining),
-            Standing::Outside | Standing::RemovedBy(_) => Some(Trouble::Removed),
-            Standing::Member => status.leader.is_none().then_some(Trouble::NoLeader),
+            Standing::Waiting | Standing::Joining => Some(HealthIssue::Joining),
+            Standing::Outside | Standing::RemovedBy(_) => Some(HealthIssue::Removed),
+            Standing::Member => status.leader.is_none().then_some(HealthIssue::NoLeader),
         };
         let of_service = [
-            self.is_wrong().then_some(Trouble::WrongState),
-            (self.is_hanging() || self.image_hangs()).then_some(Trouble::MachineHangs),
+            self.is_wrong().then_some(HealthIssue::WrongState),
+            (self.is_hanging() || self.image_hangs()).then_some(HealthIssue::MachineHangs),
             disk,
             standing,
-            status.recovering.map(Trouble::Recovering),
-            self.receiving().map(|_| Trouble::ReceivingSnapshot),
+            status.recovering.map(HealthIssue::Recovering),
+            self.receiving().map(|_| HealthIssue::ReceivingSnapshot),
         ];
-        let mut troubles: Vec<Trouble> = of_service.into_iter().flatten().collect();
+        let mut troubles: Vec<HealthIssue> = of_service.into_iter().flatten().collect();
         if troubles.is_empty() {
-            troubles.extend(self.overdue_entry(now).map(Trouble::MissingEntry));
+            troubles.extend(self.overdue_entry(now).map(HealthIssue::MissingEntry));
         }
         let others = [
-            self.divergence().map(|_| Trouble::StatesDiffer),
+            self.divergence().map(|_| HealthIssue::StatesDiffer),
             self.snapshots
                 .has_failed()
-                .then_some(Trouble::SnapshotsFail),
+                .then_some(HealthIssue::SnapshotsFail),
         ];
         troubles.extend(others.into_iter().flatten());
         for node in lagging(&status, self.options.election_timeout) {
             // A node that is being replaced is a member twice.
-            if !troubles.contains(&Trouble::Lagging(node)) {
-                troubles.push(Trouble::Lagging(node));
+            if !troubles.contains(&HealthIssue::Lagging(node)) {
+                troubles.push(HealthIssue::Lagging(node));
             }
         }
         troubles

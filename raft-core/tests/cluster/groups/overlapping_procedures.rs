@@ -1,6 +1,6 @@
 //! Procedures that run at the same time: a later one supersedes the others, and sees what they have done.
 
-use raft_core::groups::{GroupsOutput, Obstacle, Procedure};
+use raft_core::groups::{GroupsOutput, Procedure, ProcedureError};
 use raft_core::{GroupId, RequestId};
 
 use super::procedures::{LIST, drain, is_page, remove, set_hosts};
@@ -25,7 +25,7 @@ fn a_removal_that_was_repeated_spares_the_next_group() {
     assert_eq!(world.hosts_with(1), [1, 2, 3]);
     assert_eq!(
         world.ending(first).unwrap().unfinished,
-        [(GroupId(1), Obstacle::Superseded)]
+        [(GroupId(1), ProcedureError::Superseded)]
     );
 }
 
@@ -47,7 +47,7 @@ fn a_superseded_call_can_be_repeated_without_a_pause() {
     world.begin(1, procedure.clone());
     world.run(15);
     let first = world.call(2, procedure.clone()).unwrap();
-    assert_eq!(first.unfinished, [(GroupId(1), Obstacle::Superseded)]);
+    assert_eq!(first.unfinished, [(GroupId(1), ProcedureError::Superseded)]);
     world.complete(1, procedure);
 }
 
@@ -209,7 +209,7 @@ fn a_move_fails_and_creates_nothing_if_an_older_call_has_removed_its_group() {
         world.heal();
         assert!(world.ending(removal).unwrap().is_complete());
         let unfinished = world.ending(request).unwrap().unfinished;
-        assert_eq!(unfinished, [(GroupId(1), Obstacle::NoGroup)]);
+        assert_eq!(unfinished, [(GroupId(1), ProcedureError::NoGroup)]);
         assert!(world.hosts_with(1).is_empty());
     }
 }

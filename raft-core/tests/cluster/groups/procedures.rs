@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raft_core::groups::{GroupHosts, GroupsInput, Obstacle, Packet, Procedure, Report};
+use raft_core::groups::{GroupHosts, GroupsInput, Packet, Procedure, ProcedureError, Report};
 use raft_core::{Body, GroupId, Input, NodeId, RequestId, Span};
 
 use super::world::{Fate, Work, World, nodes};
@@ -43,13 +43,13 @@ impl World {
     }
 
     #[track_caller]
-    pub(super) fn ending(&mut self, request: RequestId) -> Result<Report, Obstacle> {
+    pub(super) fn ending(&mut self, request: RequestId) -> Result<Report, ProcedureError> {
         assert!(self.run_until(200_000, |world| world.ended.contains_key(&request)));
         self.ended[&request].clone()
     }
 
     #[track_caller]
-    pub(super) fn call(&mut self, at: u64, procedure: Procedure) -> Result<Report, Obstacle> {
+    pub(super) fn call(&mut self, at: u64, procedure: Procedure) -> Result<Report, ProcedureError> {
         let request = self.begin(at, procedure);
         self.ending(request)
     }
@@ -120,7 +120,7 @@ fn a_late_order_deletes_no_store_that_has_become_a_member_again() {
     let request = world.begin(4, set_hosts(1, &[1, 2]));
     assert!(world.run_until(1_000, |world| !world.held.is_empty()));
     world.handle(4, GroupsInput::Cancel { request });
-    assert_eq!(world.ending(request), Err(Obstacle::Cancelled));
+    assert_eq!(world.ending(request), Err(ProcedureError::Cancelled));
     let store = world.id(3, 1);
     world.complete(1, set_hosts(1, &[1, 2, 3]));
     world.release();
@@ -134,7 +134,10 @@ fn a_drain_spreads_the_replicas_and_names_the_groups_without_a_successor() {
     world.create(1, 11, &[1, 4, 5]).unwrap();
     let report = world.call(1, drain(1, &[4, 5])).unwrap();
     assert_eq!((report.total, report.finished), (11, 10));
-    assert_eq!(report.unfinished, [(GroupId(11), Obstacle::NoSuccessor)]);
+    assert_eq!(
+        report.unfinished,
+        [(GroupId(11), ProcedureError::NoSuccessor)]
+    );
     let stores = Vec::from_iter(world.hosts.values().map(|host| host.stores.len()));
     assert_eq!(stores, [1, 10, 10, 6, 6]);
 }
@@ -162,8 +165,8 @@ fn a_replacement_names_the_groups_that_have_lost_their_majority() {
     assert_eq!(
         report.unfinished,
         [
-            (GroupId(2), Obstacle::NoMajority),
-            (GroupId(3), Obstacle::NoGroup)
+            (GroupId(2), ProcedureError::NoMajority),
+            (GroupId(3), ProcedureError::NoGroup)
         ]
     );
     assert_eq!(world.voters(3, 1), [1, 2, 3]);
@@ -198,7 +201,7 @@ fn a_removal_names_a_member_on_a_running_host_that_it_does_not_know() {
     let mut world = world.with_groups(1, &[2, 3]);
     assert_eq!(
         world.call(1, remove(1)).unwrap().unfinished,
-        [(GroupId(1), Obstacle::UnknownHost(NodeId(3)))]
+        [(GroupId(1), ProcedureError::UnknownHost(NodeId(3)))]
     );
     assert_eq!(world.hosts_with(1), [2, 3]);
 
@@ -223,11 +226,11 @@ fn a_host_that_sends_only_pulses_is_replaced_within_the_timeout() {
 #[test]
 fn wrong_arguments_are_refused_with_the_cause() {
     let mut world = World::new(3).with_groups(1, &[1, 2, 3]);
-    let unknown = Obstacle::UnknownHost(NodeId(9));
+    let unknown = ProcedureError::UnknownHost(NodeId(9));
     let cases = [
-        (set_hosts(1, &[]), Obstacle::InvalidHosts),
-        (set_hosts(1, &[1, 1]), Obstacle::InvalidHosts),
-        (drain(1, &[1]), Obstacle::InvalidHosts),
+        (set_hosts(1, &[]), ProcedureError::InvalidHosts),
+        (set_hosts(1, &[1, 1]), ProcedureError::InvalidHosts),
+        (drain(1, &[1]), ProcedureError::InvalidHosts),
         (set_hosts(1, &[1, 9]), unknown),
         (drain(9, &[1]), unknown),
         (replace(1, 9), unknown),
@@ -237,7 +240,7 @@ fn wrong_arguments_are_refused_with_the_cause() {
         assert_eq!(world.call(1, procedure), Err(obstacle));
     }
     let report = world.call(1, set_hosts(2, &[1])).unwrap();
-    assert_eq!(report.unfinished, [(GroupId(2), Obstacle::NoGroup)]);
+    assert_eq!(report.unfinished, [(GroupId(2), ProcedureError::NoGroup)]);
 }
 
 #[test]
@@ -247,7 +250,7 @@ fn a_host_that_has_no_space_is_named_and_the_group_stays_as_it_is() {
     let report = world.call(1, drain(1, &[4])).unwrap();
     assert_eq!(
         report.unfinished,
-        [(GroupId(1), Obstacle::NoSpace(NodeId(4)))]
+        [(GroupId(1), ProcedureError::NoSpace(NodeId(4)))]
     );
     assert_eq!(
         (world.hosts_with(1), world.voters(1, 1)),
@@ -282,7 +285,10 @@ fn beside_an_earlier_release_only_the_hand_over_works() {
         Procedure::CheckStop(NodeId(1)),
     ];
     for procedure in procedures {
-        assert_eq!(world.call(1, procedure), Err(Obstacle::Outdated(NodeId(3))));
+        assert_eq!(
+            world.call(1, procedure),
+            Err(ProcedureError::Outdated(NodeId(3)))
+        );
     }
     assert_eq!(world.hosts_with(1), [1, 2, 3]);
     world.complete(1, Procedure::HandOver(Span::from_millis(5_000)));
@@ -358,7 +364,7 @@ fn a_host_may_not_stop_until_the_one_before_it_has_caught_up() {
     let report = world.call(1, Procedure::CheckStop(NodeId(2))).unwrap();
     assert_eq!(
         report.unfinished,
-        [(GroupId(2), Obstacle::Unfit(NodeId(3)))]
+        [(GroupId(2), ProcedureError::Unfit(NodeId(3)))]
     );
     world.release();
     world.complete(1, Procedure::CheckStop(NodeId(2)));
@@ -375,8 +381,8 @@ fn a_check_names_the_unfit_voter_unless_the_voters_are_too_few() {
     assert_eq!(
         report.unfinished,
         [
-            (GroupId(1), Obstacle::Unfit(NodeId(3))),
-            (GroupId(2), Obstacle::Needed(NodeId(2)))
+            (GroupId(1), ProcedureError::Unfit(NodeId(3))),
+            (GroupId(2), ProcedureError::Needed(NodeId(2)))
         ]
     );
     assert_eq!((report.total, report.finished), (2, 0));
@@ -439,7 +445,7 @@ fn a_group_is_not_reduced_to_a_replica_with_a_wrong_state() {
     let report = world.call(1, set_hosts(1, &[3])).unwrap();
     assert_eq!(
         report.unfinished,
-        [(GroupId(1), Obstacle::Unsound(NodeId(3)))]
+        [(GroupId(1), ProcedureError::Unsound(NodeId(3)))]
     );
     assert_eq!(world.voters(1, 1), [1, 2, 3]);
     world.complete(1, set_hosts(1, &[1, 2]));
@@ -459,7 +465,10 @@ fn a_drain_passes_over_a_host_without_room_and_drops_no_learner() {
         Procedure::SetHosts(BTreeMap::from([(GroupId(1), hosts)])),
     );
     let report = world.call(1, drain(1, &[2, 3])).unwrap();
-    assert_eq!(report.unfinished, [(GroupId(1), Obstacle::NoSuccessor)]);
+    assert_eq!(
+        report.unfinished,
+        [(GroupId(1), ProcedureError::NoSuccessor)]
+    );
 }
 
 #[test]
@@ -471,7 +480,7 @@ fn a_check_does_not_rely_on_answers_from_before_a_long_wait() {
     world.crash(3);
     assert_eq!(
         world.ending(request).unwrap().unfinished,
-        [(GroupId(1), Obstacle::Unfit(NodeId(3)))]
+        [(GroupId(1), ProcedureError::Unfit(NodeId(3)))]
     );
 }
 
@@ -496,9 +505,12 @@ fn no_procedure_counts_on_an_idle_host_with_a_full_disk() {
         world.groups_mut(host).set_disk_full(true);
     }
     let cases = [
-        (Procedure::CheckStop(NodeId(2)), Obstacle::Unfit(NodeId(3))),
-        (set_hosts(1, &[1, 3]), Obstacle::NoSpace(NodeId(3))),
-        (drain(1, &[4]), Obstacle::NoSpace(NodeId(4))),
+        (
+            Procedure::CheckStop(NodeId(2)),
+            ProcedureError::Unfit(NodeId(3)),
+        ),
+        (set_hosts(1, &[1, 3]), ProcedureError::NoSpace(NodeId(3))),
+        (drain(1, &[4]), ProcedureError::NoSpace(NodeId(4))),
     ];
     for (procedure, obstacle) in cases {
         assert_eq!(
@@ -613,6 +625,6 @@ fn a_check_does_not_rely_on_answers_from_before_a_slow_one() {
     world.heal();
     assert_eq!(
         world.ending(request).unwrap().unfinished,
-        [(GroupId(1), Obstacle::Unfit(NodeId(3)))]
+        [(GroupId(1), ProcedureError::Unfit(NodeId(3)))]
     );
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use raft_core::groups::{
-    Groups, GroupsError, GroupsInput, GroupsOutput, Obstacle, Packet, ReplicaId, Report,
+    Groups, GroupsError, GroupsInput, GroupsOutput, Packet, ProcedureError, ReplicaId, Report,
 };
 use raft_core::replica::{Output, Replica, RequestError, Serde};
 use raft_core::{
@@ -83,7 +83,7 @@ pub(super) struct World {
     /// The host and the group of each turn.
     pub(super) turns: Vec<(u64, u64)>,
     pub(super) done: BTreeMap<RequestId, Result<(), GroupsError>>,
-    pub(super) ended: BTreeMap<RequestId, Result<Report, Obstacle>>,
+    pub(super) ended: BTreeMap<RequestId, Result<Report, ProcedureError>>,
     /// The results of requests to replicas. One without a reply of the state machine counts as 0.
     pub(super) replies: BTreeMap<RequestId, Result<usize, RequestError>>,
     /// The source of request ids and seeds.

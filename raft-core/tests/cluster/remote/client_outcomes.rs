@@ -1,7 +1,7 @@
 //! How the requests of a client end: after failed attempts, and when the client closes.
 
 use raft_core::Span;
-use raft_core::remote::{Order, Subscriber, Task, TaskError};
+use raft_core::remote::{AdminRequest, Subscriber, Task, TaskError};
 use raft_core::replica::{Filter, Position, Serde, WatchRefusal};
 
 use super::network::{position, query};
@@ -107,7 +107,7 @@ fn a_subscriber_gets_no_gap_if_a_member_with_its_events_returns_within_the_patie
 fn a_change_in_doubt_is_repeated_only_in_the_cluster_that_got_it_first() {
     for cluster in [OWN, OTHER] {
         let mut script = Script::new(2);
-        script.ask(Some(0), Task::order(None, Order::AgreeVersion(1)));
+        script.ask(Some(0), Task::order(None, AdminRequest::AgreeVersion(1)));
         script.welcome_to_host(1, 0);
         let question = script.receive(1, Kind::Position);
         script.answer(1, question, REPLY, &encode(&position(1)));

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use raft_core::remote::{
-    Absence, Access, Backend, Client, ClientInput, ClientOptions, ClientOutput, Failure, LinkError,
-    LinkId, Order, Port, PortInput, PortOptions, PortOutput, Response, Roster, Task, Work,
+    Absence, Access, AdminRequest, Backend, Client, ClientInput, ClientOptions, ClientOutput,
+    Failure, LinkError, LinkId, MemberList, Port, PortInput, PortOptions, PortOutput, Response,
+    Task, Work,
 };
 use raft_core::replica::{EventLog, Interface, Position, Serde, WatchRefusal};
 use raft_core::{Bytes, ClusterId, GroupId, NodeId, Span, Time};
@@ -19,7 +20,7 @@ type Types = Interface<Serde<i32>, (), Serde<()>>;
 
 /// The replica behind a port.
 struct Member {
-    roster: Roster,
+    roster: MemberList,
     /// Whether the port knows the roster. It does not when it has just been opened.
     is_known: bool,
 }
@@ -50,7 +51,7 @@ impl Backend for Member {
         Access::Admin
     }
 
-    fn roster(&mut self, _: Option<GroupId>) -> Result<Option<Roster>, Absence> {
+    fn roster(&mut self, _: Option<GroupId>) -> Result<Option<MemberList>, Absence> {
         Ok(self.is_known.then(|| self.roster.clone()))
     }
 
@@ -79,7 +80,10 @@ impl Server {
     fn respond(&mut self, work: &Work) -> Response {
         let cluster = self.member.roster.cluster;
         // A driver reports the status by itself, without the replica's check of the cluster.
-        let is_status = matches!(work.order(), Some(Order::Status | Order::Members));
+        let is_status = matches!(
+            work.order(),
+            Some(AdminRequest::Status | AdminRequest::Members)
+        );
         if !is_status && work.cluster().is_some_and(|bound| bound != cluster) {
             return Response::other_cluster();
         }
@@ -100,7 +104,7 @@ impl Server {
 
 impl World {
     /// Creates servers with these rosters, and a client that is given the first `given` of them.
-    fn new(rosters: &[Roster], given: usize) -> Self {
+    fn new(rosters: &[MemberList], given: usize) -> Self {
         let options = ClientOptions::new((0..given).map(|index| index.to_string()));
         let servers = rosters.iter().zip(1..).map(|(roster, node)| Server {
             port: Port::new(PortOptions::new(NodeId(node))),
@@ -128,7 +132,7 @@ impl World {
         world
     }
 
-    fn set_roster(&mut self, index: usize, roster: Roster) {
+    fn set_roster(&mut self, index: usize, roster: MemberList) {
         let server = &mut self.servers[index];
         server.member.roster = roster;
         server.port.handle(self.now, PortInput::Changed(None));
@@ -214,8 +218,8 @@ impl World {
 }
 
 /// Returns the roster of a node that has no leader.
-fn leaderless(cluster: ClusterId, members: &[u64]) -> Roster {
-    let mut roster = Roster::default();
+fn leaderless(cluster: ClusterId, members: &[u64]) -> MemberList {
+    let mut roster = MemberList::default();
     roster.cluster = cluster;
     for node in members {
         let address = (node - 1).to_string();
@@ -225,7 +229,7 @@ fn leaderless(cluster: ClusterId, members: &[u64]) -> Roster {
 }
 
 /// Returns the roster of a node that has a leader.
-fn led(cluster: ClusterId, members: &[u64]) -> Roster {
+fn led(cluster: ClusterId, members: &[u64]) -> MemberList {
     let mut roster = leaderless(cluster, members);
     roster.is_current = true;
     roster
@@ -243,10 +247,10 @@ fn a_cluster_that_is_named_after_the_welcome_gets_no_request() {
         command(),
         query(1),
         Task::query_stale(&()),
-        Task::order(None, Order::Members),
-        Task::order(None, Order::AgreeVersion(1)),
-        Task::order(None, Order::Transfer(None)),
-        Task::order(Some(NodeId(2)), Order::Transfer(None)),
+        Task::order(None, AdminRequest::Members),
+        Task::order(None, AdminRequest::AgreeVersion(1)),
+        Task::order(None, AdminRequest::Transfer(None)),
+        Task::order(Some(NodeId(2)), AdminRequest::Transfer(None)),
     ];
     for task in tasks {
         for learns_roster in [false, true] {
@@ -292,7 +296,7 @@ fn a_new_cluster_is_used_while_former_members_wait() {
     for is_named_in_welcome in [false, true] {
         let mut world = World::following(3);
         for index in 0..3 {
-            world.set_roster(index, Roster::default());
+            world.set_roster(index, MemberList::default());
         }
         if is_named_in_welcome {
             world.set_roster(0, led(OTHER, &[1]));
@@ -335,8 +339,11 @@ fn a_port_that_was_just_opened_serves_stale_reads_without_a_leader() {
 
 #[test]
 fn a_node_without_a_cluster_gets_the_orders_that_need_none() {
-    for order in [Order::Status, Order::Init(NodeId(2), "db2:7100".into())] {
-        let mut world = World::new(&[led(OWN, &[1]), Roster::default()], 2);
+    for order in [
+        AdminRequest::Status,
+        AdminRequest::Init(NodeId(2), "db2:7100".into()),
+    ] {
+        let mut world = World::new(&[led(OWN, &[1]), MemberList::default()], 2);
         world.ask(Task::order(Some(NodeId(2)), order), 1);
         assert!(world.servers[1].requests > 0);
     }
@@ -349,7 +356,7 @@ fn a_member_that_is_attached_again_counts_again() {
     let mut world = World::new(&[own.clone(), led(OTHER, &[2])], 2);
     world.ask(Task::position(), 1);
     world.servers[1].is_down = true;
-    world.set_roster(0, Roster::default());
+    world.set_roster(0, MemberList::default());
     world.run(3);
     world.set_roster(0, own);
     world.run(3);
@@ -366,7 +373,7 @@ fn a_cluster_that_is_named_in_a_roster_binds_the_connection() {
     world.servers[0].member.is_known = false;
     world.servers[0].learns_roster = true;
     // This order needs no position, which would bind the connection, too.
-    world.ask(Task::order(Some(NodeId(1)), Order::Status), 1);
+    world.ask(Task::order(Some(NodeId(1)), AdminRequest::Status), 1);
     world.run(1);
 
     // The port does not hear of the change, so no roster warns the client.
@@ -382,12 +389,12 @@ fn a_cluster_that_is_named_in_a_roster_binds_the_connection() {
 #[test]
 fn a_member_that_goes_solo_is_not_asked_for_the_members() {
     let mut world = World::following(3);
-    world.ask(Task::order(Some(NodeId(2)), Order::Status), 1);
+    world.ask(Task::order(Some(NodeId(2)), AdminRequest::Status), 1);
     world.set_roster(1, led(OTHER, &[2]));
     world.run(1);
 
     world.servers[1].requests = 0;
-    world.ask(Task::order(None, Order::Members), 1);
+    world.ask(Task::order(None, AdminRequest::Members), 1);
     assert_eq!(world.servers[1].requests, 0);
     assert!(world.servers[2].requests > 0);
 }

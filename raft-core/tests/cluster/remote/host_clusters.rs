@@ -1,6 +1,6 @@
 //! A client of hosts, at whose addresses hosts of another cluster answer.
 
-use raft_core::remote::{Order, Task, TaskError};
+use raft_core::remote::{AdminRequest, Task, TaskError};
 use raft_core::replica::Serde;
 use raft_core::{Bytes, ClusterId, NodeId, Span};
 
@@ -47,8 +47,8 @@ fn after_a_reconnect_no_request_of_any_group_reaches_another_cluster() {
         query(1),
         Task::query_stale(&()),
         Task::position(),
-        Task::order(None, Order::Host(Bytes::new())),
-        Task::order(Some(NodeId(1)), Order::Snapshot),
+        Task::order(None, AdminRequest::Host(Bytes::new())),
+        Task::order(Some(NodeId(1)), AdminRequest::Snapshot),
     ] {
         let mut script = Script::with(1, |options| options.follows_members = false);
         script.ask(Some(0), query(1));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use raft_core::remote::{
     Absence, Access, Backend, Client, ClientInput, ClientOptions, ClientOutput, LinkError, LinkId,
-    Port, PortInput, PortOptions, PortOutput, Reply, Response, Roster, Task, TaskError, Work,
+    MemberList, Port, PortInput, PortOptions, PortOutput, Reply, Response, Task, TaskError, Work,
     WorkId,
 };
 use raft_core::replica::{Emitted, EventLog, Position, WatchRefusal};
@@ -62,8 +62,8 @@ impl Backend for Replicas {
         Access::Admin
     }
 
-    fn roster(&mut self, group: Option<GroupId>) -> Result<Option<Roster>, Absence> {
-        let mut roster = Roster::default();
+    fn roster(&mut self, group: Option<GroupId>) -> Result<Option<MemberList>, Absence> {
+        let mut roster = MemberList::default();
         roster.is_current = self.has_leader;
         Ok(self.followed.entry(group).or_default().then_some(roster))
     }

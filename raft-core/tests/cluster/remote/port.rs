@@ -1,8 +1,8 @@
 //! Remote clients that share a port, on slow links and in virtual time.
 
 use raft_core::remote::{
-    Absence, Access, Backend, Client, ClientInput, ClientOptions, ClientOutput, LinkId, Port,
-    PortInput, PortOptions, PortOutput, Reply, Response, Roster, Subscriber, Task,
+    Absence, Access, Backend, Client, ClientInput, ClientOptions, ClientOutput, LinkId, MemberList,
+    Port, PortInput, PortOptions, PortOutput, Reply, Response, Subscriber, Task,
 };
 use raft_core::replica::{Emitted, EventLog, Filter, Position, WatchRefusal};
 use raft_core::{Bytes, ClusterId, Consistency, GroupId, Index, NodeId, RequestId, Span, Time};
@@ -26,8 +26,8 @@ impl Backend for Events {
         Access::Open
     }
 
-    fn roster(&mut self, _: Option<GroupId>) -> Result<Option<Roster>, Absence> {
-        let mut roster = Roster::default();
+    fn roster(&mut self, _: Option<GroupId>) -> Result<Option<MemberList>, Absence> {
+        let mut roster = MemberList::default();
         roster.cluster = START.cluster;
         roster.is_current = true;
         Ok(Some(roster))

@@ -1,6 +1,6 @@
 //! Requests to replicas that hang, behind ports that answer.
 
-use raft_core::remote::{Order, Task, TaskError, Work};
+use raft_core::remote::{AdminRequest, Task, TaskError, Work};
 use raft_core::{Span, Term};
 
 use super::network::{Network, query};
@@ -34,7 +34,7 @@ fn queries_leave_a_node_that_hangs_with_its_memory_full() {
 fn the_expected_replies_of_a_stuck_group_do_not_stop_other_groups() {
     let mut network = Network::new(1, 256 << 20);
     network.hosts[0].replies.insert(0, (Span(0), 1 << 20));
-    let large = network.ask(0, Task::order(None, Order::Status));
+    let large = network.ask(0, Task::order(None, AdminRequest::Status));
     network.wait_for(large).unwrap();
     for _ in 0..300 {
         network.ask(1, Task::position());
@@ -137,8 +137,8 @@ fn an_order_with_an_unreadable_reply_has_taken_effect() {
         let mut reply = network.wait_for(request).unwrap();
         reply.take_value::<Term>().unwrap_err()
     };
-    let changing = error_of(Order::Transfer(None));
+    let changing = error_of(AdminRequest::Transfer(None));
     assert!(matches!(changing, TaskError::ReplyLost(_)), "{changing}");
-    let reading = error_of(Order::Status);
+    let reading = error_of(AdminRequest::Status);
     assert!(matches!(reading, TaskError::Refused(_)), "{reading}");
 }

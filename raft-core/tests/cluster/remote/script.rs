@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::{Buf, BytesMut};
 use raft_core::remote::internal::take_frame;
 use raft_core::remote::{
-    Client, ClientInput, ClientOptions, ClientOutput, LinkError, LinkId, Reply, Roster, Task,
+    Client, ClientInput, ClientOptions, ClientOutput, LinkError, LinkId, MemberList, Reply, Task,
     TaskError,
 };
 use raft_core::{Bytes, ClusterId, GroupId, NodeId, RequestId, Span, Time};
@@ -126,17 +126,23 @@ impl Script {
 
     /// Accepts the link to a host, whose hello names this group.
     pub(super) fn welcome_to_host(&mut self, node: u64, group: u64) {
-        self.welcome(node, node, &Roster::default(), Some(GroupId(group)), None);
+        self.welcome(
+            node,
+            node,
+            &MemberList::default(),
+            Some(GroupId(group)),
+            None,
+        );
     }
 
     /// Lets the host `id` accept the link to the address of `node`, whose hello names group 0.
     pub(super) fn welcome_as(&mut self, node: u64, id: u64, cluster: Option<ClusterId>) {
-        self.welcome(node, id, &Roster::default(), Some(GroupId(0)), cluster);
+        self.welcome(node, id, &MemberList::default(), Some(GroupId(0)), cluster);
     }
 
     /// Accepts the link to a server, whose cluster has a leader and the nodes 1 and 2.
     pub(super) fn welcome_to_server(&mut self, node: u64, cluster: ClusterId) {
-        let mut roster = Roster::default();
+        let mut roster = MemberList::default();
         roster.cluster = cluster;
         roster.is_current = true;
         for member in [1, 2] {
@@ -185,7 +191,7 @@ impl Script {
         &mut self,
         node: u64,
         id: u64,
-        roster: &Roster,
+        roster: &MemberList,
         group: Option<GroupId>,
         host_cluster: Option<ClusterId>,
     ) {

@@ -2,7 +2,7 @@
 
 use raft_core::replica::{ClientSession, RequestError, Serde, Serial, SessionId};
 use raft_core::{NodeId, Options, RequestId, Span};
-use raft_sim::{Cluster, Machine, Network, Order};
+use raft_sim::{AdminCommand, Cluster, Machine, Network};
 
 use super::alone::{Journal, serial};
 use crate::sizes::sized;
@@ -277,7 +277,7 @@ fn a_client_ends_its_session_once_the_members_have_agreed() {
     send(&mut cluster, leader, serial(ended, 1, 1), 7);
     assert!(!cluster.end_session(follower, ended), "nothing is agreed");
 
-    let agreement = cluster.order(follower, Order::Agree { version: 0 });
+    let agreement = cluster.order(follower, AdminCommand::Agree { version: 0 });
     cluster.run_until(|cluster| cluster.ordered(agreement).is_some());
     for _ in 0..2 {
         assert!(cluster.end_session(follower, ended));

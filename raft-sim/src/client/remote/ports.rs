@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::mem::take;
 
 use raft_core::remote::{
-    Absence, Access, Backend, ClientInput, Failure, LinkId, Order, Port, PortInput, PortOptions,
-    PortOutput, Response, Roster, Work,
+    Absence, Access, AdminRequest, Backend, ClientInput, Failure, LinkId, MemberList, Port,
+    PortInput, PortOptions, PortOutput, Response, Work,
 };
 use raft_core::replica::{EventLog, Position, Replica, WatchRefusal};
 use raft_core::{Bytes, ClusterId, GroupId, Index, NodeId, RequestId, Span, Time};
@@ -115,11 +115,11 @@ impl Backend for Replicas<'_> {
         Access::Admin
     }
 
-    fn roster(&mut self, group: Option<GroupId>) -> Result<Option<Roster>, Absence> {
+    fn roster(&mut self, group: Option<GroupId>) -> Result<Option<MemberList>, Absence> {
         let replica = replica_of(self.cluster, self.node, group)?;
         self.followed
             .insert(group, published(self.cluster, self.node, group));
-        let mut roster = Roster::default();
+        let mut roster = MemberList::default();
         roster.cluster = replica.identity().cluster;
         roster.is_current = self.cluster.local(self.node) < replica.current_until();
         if group.is_none() {
@@ -414,9 +414,9 @@ impl RemoteSite {
         let group = job.work.group();
         let replica = replica_of(&self.run.cluster, node, group)
             .map_err(|absence| Response::failed(absence.failure(), absence))?;
-        if job.work.order() == Some(&Order::Status) {
+        if job.work.order() == Some(&AdminRequest::Status) {
             return Err(Response::value(
-                &Roster::default(),
+                &MemberList::default(),
                 &replica.status().last_applied.0.to_le_bytes(),
             ));
         }

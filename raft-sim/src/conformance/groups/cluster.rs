@@ -9,7 +9,7 @@ use super::host::{Host, Step};
 use super::ledger::{Ledger, in_group};
 use super::{Runtime, Setup};
 use crate::base::draw::Draw;
-use crate::conformance::Part;
+use crate::conformance::Capability;
 use crate::conformance::cluster::{ENDLESS, PATIENCE, STEPS_SHARED_MAX, loss_pattern, options};
 use crate::conformance::network::Network;
 use crate::conformance::seat::LastCall;
@@ -45,7 +45,8 @@ pub(super) struct Cluster<R> {
 impl<R: Runtime> Cluster<R> {
     pub(super) fn new(seed: u64, mut new: impl FnMut(NodeId) -> R, last_call: &LastCall) -> Self {
         let mut draw = Draw::new(seed, 0);
-        let mut replica_options = options(&[Part::Snapshots, Part::Compaction], &mut draw);
+        let mut replica_options =
+            options(&[Capability::Snapshots, Capability::Compaction], &mut draw);
         let timeout = replica_options.election_timeout;
         // A request that a fault has interrupted ends in time for several repetitions.
         replica_options.request_timeout = Span(8 * timeout.0);

@@ -34,7 +34,7 @@ use raft_core::replica::StateMachine;
 use raft_core::{Bytes, NodeId, Options, RequestId, Time};
 
 use self::cluster::Cluster;
-use super::{Mistake, attributed};
+use super::{ContractViolation, attributed};
 
 /// A runtime under test: the driver of one host, and its storage.
 ///
@@ -145,7 +145,7 @@ pub fn check<R: Runtime>(seeds: Range<u64>, mut new: impl FnMut(NodeId) -> R) {
 /// # Errors
 ///
 /// The first mistake of a runtime.
-pub fn run<R: Runtime>(seed: u64, new: impl FnMut(NodeId) -> R) -> Result<(), Mistake> {
+pub fn run<R: Runtime>(seed: u64, new: impl FnMut(NodeId) -> R) -> Result<(), ContractViolation> {
     attributed(
         seed,
         host::panicked,

@@ -8,7 +8,7 @@ use raft_core::{Body, Envelope, NodeId, Span};
 
 use crate::base::disk::MemoryDisk;
 use crate::base::draw::Draw;
-use crate::events::order::Order;
+use crate::events::order::AdminCommand;
 use crate::judge::Invariant;
 use crate::simulation::plan::PATTERNS;
 use crate::simulation::plan::profile::Profile;
@@ -38,7 +38,8 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     fn lead(&mut self, from: NodeId, to: NodeId) {
-        self.cluster.order(from, Order::Transfer { to: Some(to) });
+        self.cluster
+            .order(from, AdminCommand::Transfer { to: Some(to) });
         self.wait(2, |_| false);
     }
 
@@ -174,7 +175,8 @@ impl<S: Machine + 'static> Run<S> {
         let priority = |node: NodeId| priorities[place(node)];
         others.push(follower);
         let best = others.into_iter().map(priority).max();
-        self.cluster.order(leader, Order::Transfer { to: None });
+        self.cluster
+            .order(leader, AdminCommand::Transfer { to: None });
         self.wait(1, |run| {
             run.cluster.leader().is_some_and(|next| next != leader)
         });
@@ -280,7 +282,7 @@ impl<S: Machine + 'static> Run<S> {
         self.cluster.links.mend_all();
         self.cluster.healthy_delay = self.slow_delay();
         self.cluster
-            .order(follower, Order::Transfer { to: Some(follower) });
+            .order(follower, AdminCommand::Transfer { to: Some(follower) });
         self.wait(2, |run| run.cluster.leader() == Some(follower));
         self.cluster.pause(follower, self.cluster.now() + heartbeat);
         self.wait(2, |_| false);
@@ -336,13 +338,13 @@ impl<S: Machine + 'static> Run<S> {
             self.restart_all_beside(wrong);
         } else if self.cluster.leader() != Some(node) {
             // The checker compares the state that the new member restores with the committed log.
-            self.carry_out(Order::Remove { node });
+            self.carry_out(AdminCommand::Remove { node });
             self.reset(node);
             self.wait(2, |_| false);
             if restart == Restart::Forgetting {
                 self.offer_snapshots_of(wrong, node);
             }
-            self.carry_out(Order::Add { node });
+            self.carry_out(AdminCommand::Add { node });
         }
     }
 
@@ -381,7 +383,7 @@ impl<S: Machine + 'static> Run<S> {
         });
         self.restart(wrong, None);
         self.upgrade_joiner(node);
-        self.cluster.order(leader, Order::Add { node });
+        self.cluster.order(leader, AdminCommand::Add { node });
         // Without the wrong node's answers, a leader of two voters steps down.
         self.wait(2, |run| run.cluster.leader() != Some(leader));
         self.cluster.end_holding();

@@ -6,7 +6,7 @@
 use raft_core::{DiskHealth, GroupId, Index, NodeId, Span};
 
 use crate::base::draw::Draw;
-use crate::events::order::Order;
+use crate::events::order::AdminCommand;
 use crate::judge::Invariant;
 use crate::simulation::plan::FULL_DISKS;
 use crate::simulation::run::Run;
@@ -99,7 +99,7 @@ impl<S: Machine + 'static> Run<S> {
             0 => self.restart_on_full_disks(draw),
             1 => self.in_each_group(|run| {
                 if let Some(leader) = run.cluster.leader() {
-                    run.cluster.order(leader, Order::StepDown);
+                    run.cluster.order(leader, AdminCommand::StepDown);
                 }
             }),
             _ => {}

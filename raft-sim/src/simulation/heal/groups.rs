@@ -8,7 +8,7 @@ use raft_core::{Body, GroupId, Index, Member, NodeId, RoleKind, Span};
 
 use super::Electorate;
 use crate::base::draw::Draw;
-use crate::events::order::Order;
+use crate::events::order::AdminCommand;
 use crate::judge::Invariant;
 use crate::simulation::plan::fault::{Fault, FaultKind};
 use crate::simulation::plan::{OUTAGE, Target};
@@ -175,7 +175,7 @@ impl<S: Machine + 'static> Run<S> {
     /// Removes a member. The leader refuses that while an attachment from before the healing is still in progress.
     fn remove_for_good(&mut self, member: Member) {
         for _ in 0..REMOVAL_ATTEMPTS {
-            self.carry_out(Order::Remove { node: member.node });
+            self.carry_out(AdminCommand::Remove { node: member.node });
             self.patiently(|run| run.cluster.world.orders.is_empty() && run.has_converged());
             let status = self.leader_status();
             if self.is_over() || status.is_none_or(|status| !status.configuration.contains(member))
@@ -334,7 +334,7 @@ impl<S: Machine + 'static> Run<S> {
         {
             let request = self
                 .cluster
-                .order(electorate.leader, Order::Transfer { to: None });
+                .order(electorate.leader, AdminCommand::Transfer { to: None });
             let is_done = self.patiently(|run| run.cluster.world.carried_out == Some(request));
             let text = "an idle leader does not transfer its leadership";
             self.require(is_done, Invariant::IdleGroupsWake, text);
@@ -349,7 +349,8 @@ impl<S: Machine + 'static> Run<S> {
             .hold(|envelope| matches!(envelope.body, Body::Fitness { .. }));
         // It may be refused: a preferred node may have become leader at this very moment, and have heard nobody yet.
         if let Some(leader) = self.cluster.leader() {
-            self.cluster.order(leader, Order::Transfer { to: None });
+            self.cluster
+                .order(leader, AdminCommand::Transfer { to: None });
         }
         self.patiently(|run| run.cluster.world.orders.is_empty() && run.is_led_without(None));
         self.wait(1, |_| false);
@@ -367,7 +368,8 @@ impl<S: Machine + 'static> Run<S> {
         let stays_idle = best_follower <= Some(priority(leader));
         if has_willing_successor && stays_idle && self.has_converged() {
             self.hit("lost-report");
-            self.cluster.order(leader, Order::Transfer { to: None });
+            self.cluster
+                .order(leader, AdminCommand::Transfer { to: None });
             self.wait(1, |run| {
                 run.cluster.leader().is_some_and(|next| next != leader)
             });

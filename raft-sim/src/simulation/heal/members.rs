@@ -7,7 +7,7 @@ use raft_core::{ClusterId, Member, NodeId, Span};
 
 use super::Electorate;
 use crate::base::draw::Draw;
-use crate::events::order::Order;
+use crate::events::order::AdminCommand;
 use crate::judge::Invariant;
 use crate::simulation::run::Run;
 use crate::workload::machine::Machine;
@@ -31,9 +31,9 @@ impl<S: Machine + 'static> Run<S> {
         let Some(node) = follower.filter(|_| enough && !self.is_over()) else {
             return;
         };
-        self.carry_out(Order::Demote { node });
-        self.carry_out(Order::Promote { node });
-        self.carry_out(Order::Transfer { to: None });
+        self.carry_out(AdminCommand::Demote { node });
+        self.carry_out(AdminCommand::Promote { node });
+        self.carry_out(AdminCommand::Transfer { to: None });
         self.tell_outsiders();
     }
 
@@ -47,14 +47,14 @@ impl<S: Machine + 'static> Run<S> {
         if let Some(node) = newcomer.filter(waits)
             && !self.is_over()
         {
-            self.carry_out(Order::Add { node });
+            self.carry_out(AdminCommand::Add { node });
         }
     }
 
     /// Removes a voter, and attaches it again through another node while leaders fail at random moments. One command must
     /// be enough (V6), and must not undo the work of a second operator.
     pub(super) fn attach_despite_failovers(&mut self, node: NodeId, draw: &mut Draw) {
-        self.carry_out(Order::Remove { node });
+        self.carry_out(AdminCommand::Remove { node });
         let may_reset = |run: &mut Self| {
             let status = run.cluster.world.status(node);
             status.is_some_and(|status| Admin::check_reset(&status).is_ok())
@@ -76,7 +76,7 @@ impl<S: Machine + 'static> Run<S> {
             self.run_until(end, |_| false);
         }
         let before = self.cluster.status(asked).configured;
-        let request = self.cluster.order(asked, Order::Attach { node });
+        let request = self.cluster.order(asked, AdminCommand::Attach { node });
         for _ in 0..draw.below(3) {
             // Each step of the change adds at least one entry.
             let step = self.cluster.status(asked).last.index.0 + draw.below(4);
@@ -98,13 +98,16 @@ impl<S: Machine + 'static> Run<S> {
         let may_be_demoted = demoted || (tries_demotion && is_done);
         if self.cluster.world.orders.contains_key(&request) {
             self.report(Invariant::OutcomesInTime, "an attachment has no outcome");
-        } else if demoted && self.is_as_ordered(Order::Attach { node }) {
+        } else if demoted && self.is_as_ordered(AdminCommand::Attach { node }) {
             let text = "an attachment reverts a later demotion";
             self.report(Invariant::MembershipChanges, text);
         } else if !demoted && !is_done && self.cluster.status(asked).configured == before {
             let text = "an attachment does not wait for the next leader";
             self.report(Invariant::MembershipChanges, text);
-        } else if !may_be_demoted && !is_given_up && self.is_as_ordered(Order::Learner { node }) {
+        } else if !may_be_demoted
+            && !is_given_up
+            && self.is_as_ordered(AdminCommand::Learner { node })
+        {
             let text = "an attachment leaves a learner behind";
             self.report(Invariant::MembershipChanges, text);
         }
@@ -121,12 +124,12 @@ impl<S: Machine + 'static> Run<S> {
     /// Demotes a node as soon as it is a voter. Returns whether that has succeeded.
     fn demote_once_it_votes(&mut self, node: NodeId) -> bool {
         self.wait(8, |run| {
-            run.is_as_ordered(Order::Add { node }) && run.leader_has_committed_all()
+            run.is_as_ordered(AdminCommand::Add { node }) && run.leader_has_committed_all()
         });
         let Some(leader) = self.cluster.leader() else {
             return false;
         };
-        let request = self.cluster.order(leader, Order::Demote { node });
+        let request = self.cluster.order(leader, AdminCommand::Demote { node });
         self.wait(8, |run| run.cluster.world.carried_out == Some(request))
     }
 
@@ -141,7 +144,7 @@ impl<S: Machine + 'static> Run<S> {
             // A node that left to run alone too late stays a cluster of its own.
             let elsewhere = self.lost.contains(&node) || self.is_stranger(node);
             if !elsewhere && !self.is_over() {
-                self.carry_out(Order::Replace {
+                self.carry_out(AdminCommand::Replace {
                     old: node,
                     new: node,
                 });
@@ -175,7 +178,7 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     /// Repeats a command until it succeeds. It may come too early, or during another change.
-    pub(in crate::simulation) fn carry_out(&mut self, order: Order) {
+    pub(in crate::simulation) fn carry_out(&mut self, order: AdminCommand) {
         if let Some(joiner) = order.joins() {
             self.upgrade_joiner(joiner);
         }
@@ -201,32 +204,32 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     /// Whether the membership is as requested.
-    fn is_as_ordered(&self, order: Order) -> bool {
+    fn is_as_ordered(&self, order: AdminCommand) -> bool {
         let Some(configuration) = self.leader_status().map(|status| status.configuration) else {
             return false;
         };
         let member = |node| self.cluster.world.server(node).member;
         match order {
-            Order::Add { node }
-            | Order::Attach { node }
-            | Order::AddAtOnce { node }
-            | Order::Promote { node } => configuration.is_voter(member(node)),
-            Order::Replace { old, new } => {
+            AdminCommand::Add { node }
+            | AdminCommand::Attach { node }
+            | AdminCommand::AddAtOnce { node }
+            | AdminCommand::Promote { node } => configuration.is_voter(member(node)),
+            AdminCommand::Replace { old, new } => {
                 configuration.is_voter(member(new))
                     && (old == new || !configuration.contains(member(old)))
             }
-            Order::Learner { node } | Order::Demote { node } => {
+            AdminCommand::Learner { node } | AdminCommand::Demote { node } => {
                 configuration.learners.contains(&member(node))
             }
-            Order::Remove { node } | Order::RemoveAtOnce { node } => {
+            AdminCommand::Remove { node } | AdminCommand::RemoveAtOnce { node } => {
                 !configuration.contains(member(node))
             }
-            Order::Agree { version } => self.is_agreed(version),
-            Order::Transfer { .. }
-            | Order::StepDown
-            | Order::Reset
-            | Order::Solo
-            | Order::Install { .. } => false,
+            AdminCommand::Agree { version } => self.is_agreed(version),
+            AdminCommand::Transfer { .. }
+            | AdminCommand::StepDown
+            | AdminCommand::Reset
+            | AdminCommand::Solo
+            | AdminCommand::Install { .. } => false,
         }
     }
 }

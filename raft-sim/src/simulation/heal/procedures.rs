@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raft_core::groups::{GroupHosts, Obstacle, Procedure, Report};
+use raft_core::groups::{GroupHosts, Procedure, ProcedureError, Report};
 use raft_core::{Configuration, GroupId, Index, Member, Members, NodeId, RequestId, Span};
 
 use crate::base::draw::Draw;
@@ -44,7 +44,7 @@ impl Limits {
         let unfinished = report.unfinished.iter().map(|(group, _)| group);
         let mut obstacles = report.unfinished.iter().map(|(_, obstacle)| *obstacle);
         unfinished.eq(&self.stuck)
-            && obstacles.all(|obstacle| obstacle == Obstacle::NoSuccessor)
+            && obstacles.all(|obstacle| obstacle == ProcedureError::NoSuccessor)
             && report.silent.is_empty()
     }
 }

@@ -5,7 +5,7 @@
 use raft_core::replica::{Command as _, Receiving};
 use raft_core::{Index, NodeId, Span, Time};
 
-use crate::events::order::Order;
+use crate::events::order::AdminCommand;
 use crate::judge::Invariant;
 use crate::simulation::run::Run;
 use crate::workload::machine::Machine;
@@ -55,7 +55,8 @@ impl<S: Machine + 'static> Run<S> {
         if self.cluster.leader() != Some(leader) || !self.leader_has_committed_all() {
             return;
         }
-        self.cluster.order(leader, Order::Transfer { to: Some(to) });
+        self.cluster
+            .order(leader, AdminCommand::Transfer { to: Some(to) });
         let end = self.cluster.now() + allowed;
         let is_done = self.run_until(end, |run| run.cluster.leader() == Some(to));
         let text = format!(
@@ -132,7 +133,7 @@ impl<S: Machine + 'static> Run<S> {
         };
         let is_whole = self.patiently(|run| run.cluster.world.verifies(follower));
         if is_whole && self.cluster.world.may_leave(follower) {
-            self.cluster.order(follower, Order::Solo);
+            self.cluster.order(follower, AdminCommand::Solo);
             self.wait(1, |_| false);
         }
     }

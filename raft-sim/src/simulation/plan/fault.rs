@@ -8,7 +8,7 @@ use raft_core::{NodeId, Span, Time};
 use super::Target;
 
 use crate::base::draw::Draw;
-use crate::events::order::Order;
+use crate::events::order::AdminCommand;
 use crate::events::trace::Clock;
 
 use super::profile::Profile;
@@ -57,7 +57,7 @@ pub enum FaultKind {
     /// A spare server is started with a copy of a node's disk, so that two servers have the same identity.
     Clone,
     /// An operator changes the membership or the leader. This is not a fault, but happens at any time.
-    Order { order: Order },
+    Order { order: AdminCommand },
     /// An operator deletes one of many groups on all hosts, and creates it again with the same id.
     Recreate,
     /// An operator runs a procedure on the groups of all hosts. A removed group is created again.

@@ -9,7 +9,7 @@ use super::fault::{Fault, FaultKind, few, pattern};
 use super::profile::Profile;
 use super::{IDLE, LEADING, LEAVING, MILLI, Plan, REPLACING, SECOND, SOLO, STOPPED, Target};
 use crate::base::draw::Draw;
-use crate::events::order::Order;
+use crate::events::order::AdminCommand;
 
 impl Plan {
     /// Draws changes of membership and leadership for some runs.
@@ -57,7 +57,12 @@ impl Plan {
         }
     }
 
-    pub(in crate::simulation) fn push_order(&mut self, at: u64, target: Target, order: Order) {
+    pub(in crate::simulation) fn push_order(
+        &mut self,
+        at: u64,
+        target: Target,
+        order: AdminCommand,
+    ) {
         let fault = Fault::new(Time(at), target, FaultKind::Order { order }, Span(0));
         self.faults.push(fault);
     }
@@ -97,10 +102,10 @@ impl Plan {
                 continue;
             };
             let mut at = (fault.at + fault.lasts).0 + draw.below(5 * SECOND);
-            self.push_order(at, target, Order::Reset);
+            self.push_order(at, target, AdminCommand::Reset);
             for _ in 0..draw.between(0, 6) {
                 at += draw.below(3 * SECOND);
-                let back = Order::Replace {
+                let back = AdminCommand::Replace {
                     old: node,
                     new: node,
                 };
@@ -126,7 +131,7 @@ impl Plan {
         for _ in 0..draw.between(1, 8) {
             let node = NodeId(draw.between(1, self.nodes));
             self.push_death(at, node, &mut deaths);
-            self.push_order(at, Target::Node(node), Order::Solo);
+            self.push_order(at, Target::Node(node), AdminCommand::Solo);
             at += draw.below(SECOND);
         }
         self.draw_stopped(third);
@@ -135,10 +140,10 @@ impl Plan {
                 continue;
             }
             let mut at = at + draw.below(third);
-            self.push_order(at, Target::Node(node), Order::Reset);
+            self.push_order(at, Target::Node(node), AdminCommand::Reset);
             for _ in 0..draw.between(0, 6) {
                 at += draw.below(3 * SECOND);
-                self.push_order(at, Target::Leader, Order::Add { node });
+                self.push_order(at, Target::Leader, AdminCommand::Add { node });
             }
         }
         self.end_orders();
@@ -156,7 +161,7 @@ impl Plan {
         if self.seed.is_multiple_of(2)
             && let Some(node) = self.newcomer()
         {
-            self.push_order(self.time.0 / 2, Target::Leader, Order::Add { node });
+            self.push_order(self.time.0 / 2, Target::Leader, AdminCommand::Add { node });
             self.end_orders();
         }
     }
@@ -218,30 +223,30 @@ impl Plan {
 }
 
 /// Draws a membership change. Half of them are invalid, and must be refused.
-fn change(draw: &mut Draw, nodes: u64) -> Order {
+fn change(draw: &mut Draw, nodes: u64) -> AdminCommand {
     let node = NodeId(draw.between(1, nodes));
     let other = NodeId(draw.between(1, nodes));
     match draw.below(11) {
-        0 | 1 => Order::Add { node },
-        2 => Order::Learner { node },
-        3 | 4 => Order::Remove { node },
-        5 => Order::Promote { node },
-        6 => Order::Demote { node },
-        7 => Order::Reset,
-        8 => Order::AddAtOnce { node },
-        9 => Order::RemoveAtOnce { node },
-        _ => Order::Replace {
+        0 | 1 => AdminCommand::Add { node },
+        2 => AdminCommand::Learner { node },
+        3 | 4 => AdminCommand::Remove { node },
+        5 => AdminCommand::Promote { node },
+        6 => AdminCommand::Demote { node },
+        7 => AdminCommand::Reset,
+        8 => AdminCommand::AddAtOnce { node },
+        9 => AdminCommand::RemoveAtOnce { node },
+        _ => AdminCommand::Replace {
             old: node,
             new: other,
         },
     }
 }
 
-fn handover(draw: &mut Draw, nodes: u64) -> Order {
+fn handover(draw: &mut Draw, nodes: u64) -> AdminCommand {
     match draw.below(4) {
-        0 => Order::StepDown,
-        1 => Order::Transfer { to: None },
-        _ => Order::Transfer {
+        0 => AdminCommand::StepDown,
+        1 => AdminCommand::Transfer { to: None },
+        _ => AdminCommand::Transfer {
             to: Some(NodeId(draw.between(1, nodes))),
         },
     }

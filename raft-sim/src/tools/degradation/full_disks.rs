@@ -6,7 +6,7 @@ use raft_core::{DiskHealth, NodeId, Status};
 
 use super::sickness::FILLING_TIMEOUTS;
 use super::testbed::{Checked, FOLLOWER, LAGGARD, LEADER, Testbed};
-use crate::events::order::Order;
+use crate::events::order::AdminCommand;
 use crate::workload::machine::Machine;
 use crate::world::Deletion;
 
@@ -16,7 +16,7 @@ const PRESSED_TIMEOUTS: u64 = 20;
 pub(super) fn check<S: Machine>(testbed: &mut Testbed<S>) -> Checked {
     testbed.clients.nodes.retain(|node| *node != FOLLOWER);
     fill(testbed, &[FOLLOWER])?;
-    testbed.order_all(Order::Transfer { to: Some(LAGGARD) }, |leader| {
+    testbed.order_all(AdminCommand::Transfer { to: Some(LAGGARD) }, |leader| {
         leader.identity.member.node == LAGGARD
     })?;
     testbed.run_for(1)?;
@@ -32,7 +32,7 @@ pub(super) fn check<S: Machine>(testbed: &mut Testbed<S>) -> Checked {
     fill(testbed, &others)?;
     let terms = testbed.terms();
     // A leader answers queries once an entry of its term is committed.
-    testbed.order_all(Order::StepDown, |leader| {
+    testbed.order_all(AdminCommand::StepDown, |leader| {
         !terms.contains(&(leader.identity.group, Some(leader.term)))
     })?;
     testbed.wait_for("leaders that answer queries on full disks", |testbed| {

@@ -4,7 +4,7 @@ use raft_core::{GroupId, Index, NodeId, Span};
 
 use super::case::{Limit, Shape};
 use super::testbed::{Checked, FOLLOWER, FOREVER, LEADER, Population, Subject, Testbed, is_voter};
-use crate::events::order::Order;
+use crate::events::order::AdminCommand;
 use crate::workload::machine::Machine;
 use crate::world::Loss;
 
@@ -101,7 +101,9 @@ fn remove_dead_voter<S: Machine>(testbed: &mut Testbed<S>, sync: Span) -> Checke
     testbed.run_for(1)?;
     testbed.cluster.set_disk_lag(FOLLOWER, sync);
     let node = NodeId(testbed.shape.voters);
-    testbed.order_all(Order::Remove { node }, |leader| !is_voter(leader, node))
+    testbed.order_all(AdminCommand::Remove { node }, |leader| {
+        !is_voter(leader, node)
+    })
 }
 
 /// As many state machines as the host has permits hang in their snapshots. The other groups still take theirs.

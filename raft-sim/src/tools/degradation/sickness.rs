@@ -14,7 +14,7 @@ use super::report::Times;
 use super::testbed::{
     Checked, FOLLOWER, FOREVER, LAGGARD, LEADER, Population, Subject, Testbed, is_voter,
 };
-use crate::events::order::Order;
+use crate::events::order::AdminCommand;
 use crate::workload::machine::Machine;
 use crate::world::Loss;
 
@@ -89,7 +89,7 @@ impl Scene {
         let mut testbed = Testbed::start(subject, self.shape, Population::Few, spares)?;
         if self.role == Role::Learner {
             testbed.attach(victim)?;
-            testbed.order_all(Order::Demote { node: victim }, |leader| {
+            testbed.order_all(AdminCommand::Demote { node: victim }, |leader| {
                 !is_voter(leader, victim)
             })?;
         }

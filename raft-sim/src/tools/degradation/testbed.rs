@@ -10,7 +10,7 @@ use raft_core::{GroupId, Index, NodeId, Options, Span, Status, Term, Time};
 use super::case::Shape;
 use super::clients::{Clients, PADDING_BYTES};
 use crate::base::draw::Draw;
-use crate::events::order::Order;
+use crate::events::order::AdminCommand;
 use crate::workload::Hooks;
 use crate::workload::machine::Machine;
 use crate::workload::requests::RequestSource;
@@ -281,7 +281,7 @@ impl<S: Machine + 'static> Testbed<S> {
     /// Gives an order to the leader of each group, again and again, until its status shows the committed result.
     pub(super) fn order_all(
         &mut self,
-        order: Order,
+        order: AdminCommand,
         is_done: impl Fn(&Status<'_>) -> bool,
     ) -> Checked {
         let patience =
@@ -303,7 +303,7 @@ impl<S: Machine + 'static> Testbed<S> {
 
     /// Makes one node the leader of all groups.
     pub(super) fn gather_leaders(&mut self) -> Checked {
-        let transfer = Order::Transfer { to: Some(LEADER) };
+        let transfer = AdminCommand::Transfer { to: Some(LEADER) };
         self.order_all(transfer, |leader| leader.identity.member.node == LEADER)?;
         // The groups become idle.
         self.run_for(2)
@@ -311,7 +311,9 @@ impl<S: Machine + 'static> Testbed<S> {
 
     /// Makes a spare machine a voter of all groups.
     pub(super) fn attach(&mut self, node: NodeId) -> Checked {
-        self.order_all(Order::Attach { node }, |leader| is_voter(leader, node))
+        self.order_all(AdminCommand::Attach { node }, |leader| {
+            is_voter(leader, node)
+        })
     }
 
     /// Sends a command to a group at a node, apart from the load.
@@ -429,7 +431,7 @@ impl<S: Machine + 'static> Testbed<S> {
 /// Returns whether an order is carried out in the selected group. If not, gives it to the leader, unless one is pending.
 fn pursue<S: Machine>(
     cluster: &mut Cluster<S>,
-    order: Order,
+    order: AdminCommand,
     is_done: impl Fn(&Status<'_>) -> bool,
 ) -> bool {
     let Some(leader) = cluster.leader() else {

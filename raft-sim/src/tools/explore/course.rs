@@ -8,7 +8,7 @@ use super::host::{Cause, Wish, options};
 use super::names::ELECTION_TIMEOUT;
 use super::situation::{Move, Situation, Walker};
 use crate::analysis::schedule::Schedule;
-use crate::events::order::Order;
+use crate::events::order::AdminCommand;
 use crate::events::recorder::named;
 use crate::events::step::{Line, Sent, Step};
 use crate::simulation::register_setup;
@@ -65,12 +65,12 @@ impl Course {
             Wish::Read => Request::Query(RegisterQuery::of(0)),
             Wish::Transfer(to) => {
                 let to = Some(NodeId(u64::from(to) + 1));
-                let order = Order::Transfer { to };
+                let order = AdminCommand::Transfer { to };
                 return self.happen(Step::Order { node, order });
             }
             Wish::Removal(gone) => {
                 let gone = NodeId(u64::from(gone) + 1);
-                let order = Order::Remove { node: gone };
+                let order = AdminCommand::Remove { node: gone };
                 return self.happen(Step::Order { node, order });
             }
             Wish::Snapshot => return self.happen(Step::Snapshot { node }),

@@ -16,7 +16,7 @@ use super::Incident;
 use super::clocks::Shift;
 use super::replayed::key_of;
 use crate::analysis::schedule::Schedule;
-use crate::events::order::Order;
+use crate::events::order::AdminCommand;
 use crate::events::recorder::{Recorder, named};
 use crate::events::step::{Line, Sent, Step, Trouble};
 use crate::events::trace::{forwarded_text, message_name};
@@ -224,8 +224,8 @@ fn step_of(node: NodeId, input: &Input, number: &mut impl FnMut(&Input) -> u64) 
         }
         Input::PeerUnreachable { peer } => trouble(peer, Trouble::Unreachable),
         Input::PeerDown { peer } => trouble(peer, Trouble::Down),
-        Input::TransferLeadership { to, .. } => order(Order::Transfer { to: *to }),
-        Input::StepDown { .. } => order(Order::StepDown),
+        Input::TransferLeadership { to, .. } => order(AdminCommand::Transfer { to: *to }),
+        Input::StepDown { .. } => order(AdminCommand::StepDown),
         _ => return None,
     })
 }

@@ -25,7 +25,7 @@
 //! | `block 1>2 NAME WORD …` | loses messages on this link that contain all these words; with `after N`, the first N pass. `*` stands for any node |
 //! | `hold 1>2 NAME WORD …`, `release` | holds such messages back, or all messages of the link if no words follow; delivers all held messages and holds no more |
 //! | `deliver 1>2 NAME WORD …`, `drop 1>2 NAME WORD …` | delivers or loses the oldest such message that is held; `all` stands for every message that is held at this moment |
-//! | `order N add 4` | sends an operator's command to a node, to change the membership or the leader: see [`crate::Order`] |
+//! | `order N add 4` | sends an operator's command to a node, to change the membership or the leader: see [`crate::AdminCommand`] |
 //! | `fail-sync N`, `room N 100`, `turn-off N 3`, … | any step of a [`crate::Schedule`] that concerns a node, except messages and requests: see [`crate::Step`] |
 //! | `show logs`, `show members` | includes the terms of whole logs, or the members, in all following states |
 //!

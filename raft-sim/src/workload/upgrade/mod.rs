@@ -4,11 +4,15 @@ mod programs;
 
 use raft_core::replica::{Command as _, StateMachine};
 
-pub use self::programs::{ImageBytes, Programs, SentCommand, SentQuery, SharedReply};
+pub use self::programs::{ImageBytes, SentCommand, SentQuery, SharedReply, VersionedMachine};
 use self::programs::{Program, convert, convert_reply};
 use crate::base::draw::Draw;
 use crate::workload::answers::Answers;
 use crate::workload::{NodeContext, RemoteMachine, Request, Workload};
+
+// The name before 0.1.2.
+#[doc(no_inline)]
+pub use self::VersionedMachine as Programs;
 
 /// The workload of a rolling upgrade: `Simulation::new(Upgrade::new(old, new))`.
 ///
@@ -42,10 +46,10 @@ type Reply<W> = <<W as Workload>::Machine as StateMachine>::Reply;
 impl<Old: Workload<Machine: RemoteMachine>, New: Workload<Machine: RemoteMachine>> Workload
     for Upgrade<Old, New>
 {
-    type Machine = Programs<Old::Machine, New::Machine>;
+    type Machine = VersionedMachine<Old::Machine, New::Machine>;
 
     fn machine(&self) -> Self::Machine {
-        Programs::of(Program::New(self.new.machine()))
+        VersionedMachine::of(Program::New(self.new.machine()))
     }
 
     fn machine_on(&self, context: &NodeContext) -> Self::Machine {
@@ -53,7 +57,7 @@ impl<Old: Workload<Machine: RemoteMachine>, New: Workload<Machine: RemoteMachine
             is_old: false,
             ..context.clone()
         };
-        Programs::of(if context.is_old {
+        VersionedMachine::of(if context.is_old {
             Program::Old(self.old.machine_on(&own))
         } else {
             Program::New(self.new.machine_on(&own))

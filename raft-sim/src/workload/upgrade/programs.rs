@@ -20,7 +20,7 @@ use crate::workload::machine::{Machine, image_bytes, read_image};
 
 /// The state machine of the old or the new program. If it cannot read something of the other one, that is its `fatal_error`.
 #[derive(Debug)]
-pub struct Programs<Old, New> {
+pub struct VersionedMachine<Old, New> {
     pub(super) program: Program<Old, New>,
     error: OnceCell<String>,
 }
@@ -78,7 +78,7 @@ pub(super) fn convert_reply<From: RemoteMachine, To: RemoteMachine>(
     }
 }
 
-impl<Old: RemoteMachine, New: RemoteMachine> Programs<Old, New> {
+impl<Old: RemoteMachine, New: RemoteMachine> VersionedMachine<Old, New> {
     pub(super) const fn of(program: Program<Old, New>) -> Self {
         Self {
             program,
@@ -118,7 +118,7 @@ impl<Old: RemoteMachine, New: RemoteMachine> Programs<Old, New> {
     }
 }
 
-impl<Old: RemoteMachine, New: RemoteMachine> StateMachine for Programs<Old, New> {
+impl<Old: RemoteMachine, New: RemoteMachine> StateMachine for VersionedMachine<Old, New> {
     type Command = SentCommand<Old, New>;
     type Query = SentQuery<Old::Query, New::Query>;
     type Reply = SharedReply<New::Reply>;

@@ -9,7 +9,7 @@ use raft_core::{
     Member, Node, Options, Outcome, Payload, Persist, ReadLog, RequestId, Restored, RoleKind,
     Session, SnapshotMeta, SnapshotTicket, Status, Term, Time,
 };
-use raft_sim::conformance::{Out, Part, Runtime};
+use raft_sim::conformance::{Capability, Out, Runtime};
 
 use super::Bug;
 use super::store::Store;
@@ -30,7 +30,7 @@ pub(super) struct Driver {
     reported_snapshot: Option<SnapshotMeta>,
     applied: Vec<Bytes>,
     last_applied: Index,
-    /// Whether it lists `Part::Reads`.
+    /// Whether it lists `Capability::Reads`.
     lists_reads: bool,
     /// The reads that wait for an entry.
     reads: Vec<(RequestId, Index)>,
@@ -278,11 +278,11 @@ fn skips_sync(bug: Bug, write: &Persist) -> bool {
 }
 
 impl Runtime for Driver {
-    fn parts(&self) -> &[Part] {
+    fn parts(&self) -> &[Capability] {
         if self.lists_reads {
-            Part::ALL_WITH_READS
+            Capability::ALL_WITH_READS
         } else {
-            Part::ALL
+            Capability::ALL
         }
     }
 

@@ -11,7 +11,7 @@ mod on_wal;
 mod store;
 
 use raft_core::Time;
-use raft_sim::conformance::{self, Part};
+use raft_sim::conformance::{self, Capability};
 
 use self::driver::Driver;
 
@@ -120,7 +120,9 @@ fn a_correct_driver_of_a_node_passes_all_parts() {
 
 #[test]
 fn a_correct_driver_of_a_replica_passes_all_parts() {
-    let untested = conformance::untested(0..SEEDS, |_| on_wal::Driver::new(Part::ALL_WITH_READS));
+    let untested = conformance::untested(0..SEEDS, |_| {
+        on_wal::Driver::new(Capability::ALL_WITH_READS)
+    });
     assert_eq!(untested, Ok(vec![]));
 }
 
@@ -129,15 +131,15 @@ fn a_driver_without_optional_parts_passes_and_is_told_which_are_untested() {
     let untested = conformance::cover(0..SEEDS / 4, |_| on_wal::Driver::new(&[]));
     let mut untested = untested.unwrap();
     // A start may load only the end of the log, so some runs read the rest.
-    untested.retain(|part| *part != Part::LogReads);
-    assert_eq!(untested.len(), Part::ALL.len() - 1);
+    untested.retain(|part| *part != Capability::LogReads);
+    assert_eq!(untested.len(), Capability::ALL.len() - 1);
 }
 
 #[test]
 fn each_part_can_be_tested_without_the_later_ones() {
     let rounds = SEEDS.div_ceil(50);
-    for count in 1..Part::ALL.len() {
-        let parts = &Part::ALL[..count];
+    for count in 1..Capability::ALL.len() {
+        let parts = &Capability::ALL[..count];
         let untested = conformance::cover(0..rounds, |_| on_wal::Driver::new(parts));
         assert!(untested.is_ok(), "{parts:?}: {untested:?}");
     }
@@ -146,7 +148,7 @@ fn each_part_can_be_tested_without_the_later_ones() {
 #[test]
 fn a_part_that_is_listed_but_never_reached_is_untested() {
     let untested = conformance::cover(0..2, |_| Driver::new(Bug::NeverCompacts));
-    assert_eq!(untested, Ok(vec![Part::Compaction]));
+    assert_eq!(untested, Ok(vec![Capability::Compaction]));
 }
 
 #[test]
@@ -192,7 +194,7 @@ fn mistakes_in_writes_are_named() {
 #[test]
 fn the_advice_for_a_disk_that_never_syncs_is_to_sync() {
     for seed in 0..SEEDS.max(20) {
-        for parts in [Part::ALL, &[]] {
+        for parts in [Capability::ALL, &[]] {
             let found = conformance::run(seed, |_| on_wal::Driver::without_syncs(parts));
             let mistake = found.unwrap_err();
             assert!(mistake.text.contains("sync "), "{mistake}");
@@ -299,7 +301,10 @@ fn mistakes_in_linearizable_reads_are_named() {
 #[test]
 fn a_driver_without_reads_passes_and_is_told_that_they_are_untested() {
     let new = |_| Driver::new(Bug::AnswersNoReads);
-    assert_eq!(conformance::untested(0..2, new), Ok(vec![Part::Reads]));
+    assert_eq!(
+        conformance::untested(0..2, new),
+        Ok(vec![Capability::Reads])
+    );
     assert_eq!(conformance::cover(0..2, new), Ok(vec![]));
 }
 

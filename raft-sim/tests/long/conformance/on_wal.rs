@@ -7,7 +7,7 @@ use raft_core::replica::{Applied, Output, Replica, Serde, StateMachine};
 use raft_core::wal::{SnapshotStore, Wal, WalOptions};
 use raft_core::{Action, Bytes, Event, Input, Options, RequestId, Restored, Status, Time};
 use raft_sim::MemoryDisk;
-use raft_sim::conformance::{Out, Part, Runtime};
+use raft_sim::conformance::{Capability, Out, Runtime};
 
 #[derive(Default)]
 pub(super) struct Commands(pub(super) Vec<Bytes>);
@@ -38,7 +38,7 @@ impl StateMachine for Commands {
 }
 
 pub(super) struct Driver {
-    parts: &'static [Part],
+    parts: &'static [Capability],
     never_syncs: bool,
     options: Options,
     disk: MemoryDisk,
@@ -54,7 +54,7 @@ struct Running {
 }
 
 impl Driver {
-    pub(super) fn new(parts: &'static [Part]) -> Self {
+    pub(super) fn new(parts: &'static [Capability]) -> Self {
         Self {
             parts,
             never_syncs: false,
@@ -65,7 +65,7 @@ impl Driver {
     }
 
     /// Returns a driver whose disk ignores all syncs after the creation of the log.
-    pub(super) fn without_syncs(parts: &'static [Part]) -> Self {
+    pub(super) fn without_syncs(parts: &'static [Capability]) -> Self {
         Self {
             never_syncs: true,
             ..Self::new(parts)
@@ -139,7 +139,7 @@ impl Running {
 }
 
 impl Runtime for Driver {
-    fn parts(&self) -> &[Part] {
+    fn parts(&self) -> &[Capability] {
         self.parts
     }
 

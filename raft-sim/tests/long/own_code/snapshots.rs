@@ -2,7 +2,7 @@
 
 use raft_core::replica::{Applied, Serde, StateMachine};
 use raft_core::{NodeId, Options};
-use raft_sim::{Cluster, Network, Order, Registers};
+use raft_sim::{AdminCommand, Cluster, Network, Registers};
 
 use super::panic_of;
 
@@ -95,12 +95,12 @@ fn a_snapshot_taken_during_log_replay_is_recognized() {
         cluster.run_until(|cluster| cluster.reply(request).is_some());
     };
     write(&mut cluster);
-    let left = cluster.order(alone, Order::Solo);
+    let left = cluster.order(alone, AdminCommand::Solo);
     cluster.run_until(|cluster| cluster.ordered(left).is_some());
     for _ in 0..3_000 {
         write(&mut cluster);
     }
-    cluster.order(newcomer, Order::Reset);
+    cluster.order(newcomer, AdminCommand::Reset);
     cluster.run_until(|cluster| !cluster.is_running(newcomer));
     cluster.start(newcomer).unwrap();
     cluster.kill(alone);
@@ -108,7 +108,7 @@ fn a_snapshot_taken_during_log_replay_is_recognized() {
     cluster.elect();
     // Membership changes are refused until the new leader has committed an entry.
     cluster.run_until(|cluster| cluster.commit_index() == cluster.status(alone).last.index);
-    let added = cluster.order(alone, Order::Add { node: newcomer });
+    let added = cluster.order(alone, AdminCommand::Add { node: newcomer });
     cluster.run_until(|cluster| cluster.ordered(added).is_some());
     assert!(cluster.ordered(added).unwrap().is_ok());
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use std::{env, io};
 
 use raft_core::ClusterId;
-use raft_threaded::{Seat, init, init_host};
+use raft_threaded::{InitialMember, init, init_host};
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 
@@ -193,7 +193,7 @@ fn create_folders(plan: &Plan) -> Result<()> {
             for group in 0..plan.groups {
                 let seat = |node| {
                     let (data, address) = plan.server(node, group);
-                    Seat {
+                    InitialMember {
                         node: node_id(node),
                         data,
                         address: address.to_string(),

@@ -13,7 +13,7 @@ use super::table::is;
 use crate::base::text::trimmed;
 use crate::kv::resp::Reply;
 use crate::runtime::request::{AdminOp, AdminOutcome, LeaderOp, LocalOp, MemberOp};
-use crate::types::membership::{Joiner, Move, Part};
+use crate::types::membership::{Joiner, MemberRole, Move};
 use crate::types::status::ServerStatus;
 
 /// Parses `RAFT.ATTACH id host:port [id host:port …] [LEARNER] [EXPECT term.index]`.
@@ -25,9 +25,9 @@ pub(super) fn attach(arguments: &[Bytes]) -> Result<Parsed, String> {
     let words = Words::new(arguments, &["EXPECT", "LEARNER"], usage);
     let nodes = node_addresses(words.rest)?.ok_or_else(|| words.wrong())?;
     let part = if words.learner {
-        Part::Learner
+        MemberRole::Learner
     } else {
-        Part::Voter
+        MemberRole::Voter
     };
     each_once(nodes.iter().map(|(node, _)| *node))?;
     let joiners = nodes.into_iter().map(|(node, address)| Joiner {

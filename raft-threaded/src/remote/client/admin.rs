@@ -9,7 +9,7 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::time::Duration;
 
-use raft_core::remote::{self, Backup, Order, Reply, Roster, Task, TaskError};
+use raft_core::remote::{self, AdminRequest, Backup, MemberList, Reply, Task, TaskError};
 use raft_core::replica::Position;
 use raft_core::wal::Chunk;
 use raft_core::{Bytes, ClusterId, EntryId, Index, MemberChange, MembershipChange, NodeId, Term};
@@ -21,7 +21,7 @@ use crate::base::clock::{self, after};
 use crate::remote::options::RemoteOptions;
 use crate::storage::folder::backup::{BackupError, save_backup, save_export};
 use crate::storage::folder::recordings::{RecordError, save_recording};
-use crate::types::membership::{Joiner, Part};
+use crate::types::membership::{Joiner, MemberRole};
 use crate::types::remote_error::RemoteError;
 
 /// The status of a node in another process. The fields are those of [`ServerStatus`](crate::ServerStatus).
@@ -99,23 +99,23 @@ impl RemoteAdmin {
 
     /// Returns the status of a node. It has to be a member, or be named in the options.
     pub fn status(&self, node: NodeId) -> Result<RemoteStatus, RemoteError> {
-        self.read_status(Some(node), Order::Status)
+        self.read_status(Some(node), AdminRequest::Status)
     }
 
     /// Returns the members according to a node that has contact with the leader. It may not know of the very latest change.
     pub fn members(&self) -> Result<Vec<RemoteMember>, RemoteError> {
-        Ok(self.read_status(None, Order::Members)?.members)
+        Ok(self.read_status(None, AdminRequest::Members)?.members)
     }
 
     /// Creates a cluster with one node, as [`Client::init`](crate::Client::init). `address` is that for its peers.
     pub fn init(&self, node: NodeId, address: impl Into<String>) -> Result<bool, RemoteError> {
-        self.order_value(Some(node), Order::Init(node, address.into()))
+        self.order_value(Some(node), AdminRequest::Init(node, address.into()))
     }
 
     /// Adds nodes, as [`Client::attach`](crate::Client::attach).
     pub fn attach(&self, joiners: Vec<Joiner>) -> Result<EntryId, RemoteError> {
         let joiners = joiners.into_iter().map(to_remote).collect();
-        self.order_value(None, Order::Attach(joiners))
+        self.order_value(None, AdminRequest::Attach(joiners))
     }
 
     /// Removes nodes, as [`Client::detach`](crate::Client::detach).
@@ -126,17 +126,17 @@ impl RemoteAdmin {
 
     /// Promotes, demotes or moves members, as [`Client::change_membership`](crate::Client::change_membership).
     pub fn change_membership(&self, change: MembershipChange) -> Result<EntryId, RemoteError> {
-        self.order_value(None, Order::Change(change))
+        self.order_value(None, AdminRequest::Change(change))
     }
 
     /// Lets the members agree on a version, as [`Client::agree_version`](crate::Client::agree_version).
     pub fn agree_version(&self, version: u32) -> Result<EntryId, RemoteError> {
-        self.order_value(None, Order::AgreeVersion(version))
+        self.order_value(None, AdminRequest::AgreeVersion(version))
     }
 
     /// Transfers leadership, as [`Client::transfer_leadership`](crate::Client::transfer_leadership).
     pub fn transfer_leadership(&self, to: Option<NodeId>) -> Result<Term, RemoteError> {
-        self.order_value(None, Order::Transfer(to))
+        self.order_value(None, AdminRequest::Transfer(to))
     }
 
     /// Writes a backup of a node's state to a new file on this machine, and returns the last entry in it. It has all writes
@@ -155,13 +155,13 @@ impl RemoteAdmin {
 
     /// Writes a backup of what a node has applied, even without a leader. Acknowledged writes may be missing.
     pub fn backup_stale(&self, node: NodeId, to: &Path) -> Result<EntryId, BackupError> {
-        let snapshot = self.order_value(Some(node), Order::Snapshot);
+        let snapshot = self.order_value(Some(node), AdminRequest::Snapshot);
         self.download(node, snapshot, None, to)
     }
 
     /// Saves the recording of a node to a new file on this machine, as [`Server::record`](crate::Server::record).
     pub fn record(&self, node: NodeId, to: &Path) -> Result<(), RecordError> {
-        let fetch = |attachment| self.order::<()>(Some(node), Order::Record(attachment));
+        let fetch = |attachment| self.order::<()>(Some(node), AdminRequest::Record(attachment));
         let mut pieces = Vec::new();
         let recording = fetch(None)?.bytes;
         if !recording.is_empty() {
@@ -204,7 +204,8 @@ impl RemoteAdmin {
         let least = least.map_or(Index(0), |position| position.index);
         let has_read_chunk = Cell::new(false);
         let read = |id, offset| -> Result<Chunk, BackupError> {
-            let task = Task::order(Some(node), Order::ReadSnapshot(id, offset)).only_in(cluster);
+            let task =
+                Task::order(Some(node), AdminRequest::ReadSnapshot(id, offset)).only_in(cluster);
             let reply = self.0.wait(task, split)?;
             has_read_chunk.set(true);
             Ok(Chunk {
@@ -234,11 +235,15 @@ impl RemoteAdmin {
     }
 
     /// Gives an order whose reply is a status, and adds to its members the client addresses from the node's roster.
-    fn read_status(&self, node: Option<NodeId>, order: Order) -> Result<RemoteStatus, RemoteError> {
+    fn read_status(
+        &self,
+        node: Option<NodeId>,
+        order: AdminRequest,
+    ) -> Result<RemoteStatus, RemoteError> {
         let OrderReply {
             value: roster,
             bytes: json,
-        } = self.order::<Roster>(node, order)?;
+        } = self.order::<MemberList>(node, order)?;
         let mut status: RemoteStatus = serde_json::from_slice(&json)
             .map_err(|error| RemoteError::Refused(format!("cannot read the status: {error}")))?;
         for member in &mut status.members {
@@ -254,7 +259,7 @@ impl RemoteAdmin {
     fn order<T: DeserializeOwned>(
         &self,
         node: Option<NodeId>,
-        order: Order,
+        order: AdminRequest,
     ) -> Result<OrderReply<T>, RemoteError> {
         self.0.wait(Task::order(node, order), split)
     }
@@ -263,7 +268,7 @@ impl RemoteAdmin {
     fn order_value<T: DeserializeOwned>(
         &self,
         node: Option<NodeId>,
-        order: Order,
+        order: AdminRequest,
     ) -> Result<T, RemoteError> {
         Ok(self.order(node, order)?.value)
     }
@@ -279,6 +284,6 @@ fn split<T: DeserializeOwned>(mut reply: Reply) -> Result<OrderReply<T>, TaskErr
 /// Converts a joiner to the type on the wire.
 fn to_remote(joiner: Joiner) -> remote::Joiner {
     let mut sent = remote::Joiner::new(joiner.node, joiner.address);
-    sent.is_learner = joiner.part == Part::Learner;
+    sent.is_learner = joiner.part == MemberRole::Learner;
     sent
 }

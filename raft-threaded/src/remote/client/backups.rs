@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 
 use raft_core::collections::{IdMap, sort};
-use raft_core::groups::{GroupHosts, GroupInfo, Obstacle, Procedure, Report};
+use raft_core::groups::{GroupHosts, GroupInfo, Procedure, ProcedureError, Report};
 use raft_core::{ClusterId, GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -151,7 +151,7 @@ impl RemoteHosts {
                 hosts.clone_from(&info.hosts);
             }
             if let Some(host) = hosts.iter().find(|host| !listed.answered.contains(host)) {
-                return Err(Obstacle::UnknownHost(host).into());
+                return Err(ProcedureError::UnknownHost(host).into());
             }
         }
 
@@ -192,7 +192,9 @@ impl RemoteHosts {
     /// leader.
     fn back_up(&self, info: &GroupInfo, file: &Path) -> Result<(), String> {
         // Each attempt at a group without a leader would take the whole timeout.
-        let leader = info.leader.ok_or_else(|| Obstacle::NoLeader.to_string())?;
+        let leader = info
+            .leader
+            .ok_or_else(|| ProcedureError::NoLeader.to_string())?;
         let admin = RemoteAdmin(self.group(info.group));
         let Err(error) = admin.backup(leader, file) else {
             return Ok(());
@@ -213,7 +215,7 @@ impl RemoteHosts {
         id: u64,
         path: &Path,
     ) -> Result<(), AdminError> {
-        let host = first_host(group, voters).ok_or(Obstacle::InvalidHosts)?;
+        let host = first_host(group, voters).ok_or(ProcedureError::InvalidHosts)?;
         let file = File::open(path).map_err(|error| unusable(path, error))?;
         let metadata = file.metadata().map_err(|error| unusable(path, error))?;
         let bytes = metadata.len();

@@ -9,8 +9,8 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
-use raft_core::groups::{Obstacle, Procedure, Report};
-use raft_core::remote::{Order, Task};
+use raft_core::groups::{Procedure, ProcedureError, Report};
+use raft_core::remote::{AdminRequest, Task};
 use raft_core::{GroupId, NodeId};
 
 use super::RemoteClient;
@@ -116,7 +116,8 @@ impl JobClient {
             let state = self.ask_with_part(followed, &request);
             match state.map_err(|error| followed.error_after(error))? {
                 // A host also gives a job up, and cancels it, while this process is paused.
-                State::Unknown | State::Ended(Err(JobError::Obstacle(Obstacle::Cancelled))) => {
+                State::Unknown
+                | State::Ended(Err(JobError::Obstacle(ProcedureError::Cancelled))) => {
                     return Ok(None);
                 }
                 State::Ended(Ok(outcome)) => return Ok(Some(outcome)),
@@ -178,7 +179,7 @@ impl JobClient {
         request: &Request,
         part: &[u8],
     ) -> Result<State, AdminError> {
-        let task = Task::order(host, Order::Host(request.encode(part)));
+        let task = Task::order(host, AdminRequest::Host(request.encode(part)));
         let reply = self
             .0
             .wait(task, |reply| Ok(reply.into_bytes()))

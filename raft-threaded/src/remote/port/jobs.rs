@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::collections::IdMap;
-use raft_core::groups::{Obstacle, Procedure, Report};
+use raft_core::groups::{Procedure, ProcedureError, Report};
 use raft_core::{ClusterId, GroupId, Span, Time};
 use tracing::info;
 
@@ -142,7 +142,7 @@ impl Jobs {
     /// Keeps a job for its second request, unless the port has too many. Returns the state for the client.
     fn announce(&mut self, ticket: u128, job: Job) -> State {
         if self.announced.len() + self.running.len() >= JOBS_MAX {
-            return State::Ended(Err(JobError::Obstacle(Obstacle::Busy)));
+            return State::Ended(Err(JobError::Obstacle(ProcedureError::Busy)));
         }
         let at = clock::now();
         self.announced.insert(ticket, Announced { job, at });

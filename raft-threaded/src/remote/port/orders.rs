@@ -3,13 +3,13 @@
 //! These conversions run on the thread of the port: `execution` before an order goes to the replica's thread, and `response` or
 //! `failure` when its result has come back.
 
-use raft_core::remote::{self, Order, Response};
+use raft_core::remote::{self, AdminRequest, Response};
 use raft_core::replica::RequestError;
 use raft_core::{ChangeRefusal, Outcome, Rejection, TransferRefusal};
 
 use crate::runtime::request::{AdminOp, AdminOutcome, LeaderOp, LocalOp, MemberOp};
 use crate::types::error::ClientError;
-use crate::types::membership::{Joiner, Part};
+use crate::types::membership::{Joiner, MemberRole};
 use crate::types::retry::Failure;
 
 /// The way in which a node carries out an order.
@@ -20,23 +20,25 @@ pub(super) enum Execution {
 }
 
 /// Returns how the node carries out an order. An error is the response to an order that this release does not know.
-pub(super) fn execution(order: Order) -> Result<Execution, Response> {
+pub(super) fn execution(order: AdminRequest) -> Result<Execution, Response> {
     let operation = match order {
-        Order::Status | Order::Members => return Ok(Execution::Status),
-        Order::Init(node, address) => AdminOp::Local(LocalOp::Init { node, address }),
-        Order::Attach(joiners) => AdminOp::Members(MemberOp::Attach {
+        AdminRequest::Status | AdminRequest::Members => return Ok(Execution::Status),
+        AdminRequest::Init(node, address) => AdminOp::Local(LocalOp::Init { node, address }),
+        AdminRequest::Attach(joiners) => AdminOp::Members(MemberOp::Attach {
             joiners: joiners.into_iter().map(joiner).collect(),
             expect: None,
         }),
-        Order::Change(change) => AdminOp::Members(MemberOp::Change(change)),
-        Order::AgreeVersion(version) => AdminOp::AgreeVersion(version),
-        Order::Transfer(to) => AdminOp::Leader(LeaderOp::Transfer(to)),
-        Order::Snapshot => AdminOp::Local(LocalOp::Snapshot),
-        Order::ReadSnapshot(id, offset) => AdminOp::Local(LocalOp::ReadSnapshot(id, offset)),
-        Order::Record(None) => AdminOp::Local(LocalOp::Record),
-        Order::Record(Some(attachment)) => AdminOp::Local(LocalOp::History(attachment as usize)),
+        AdminRequest::Change(change) => AdminOp::Members(MemberOp::Change(change)),
+        AdminRequest::AgreeVersion(version) => AdminOp::AgreeVersion(version),
+        AdminRequest::Transfer(to) => AdminOp::Leader(LeaderOp::Transfer(to)),
+        AdminRequest::Snapshot => AdminOp::Local(LocalOp::Snapshot),
+        AdminRequest::ReadSnapshot(id, offset) => AdminOp::Local(LocalOp::ReadSnapshot(id, offset)),
+        AdminRequest::Record(None) => AdminOp::Local(LocalOp::Record),
+        AdminRequest::Record(Some(attachment)) => {
+            AdminOp::Local(LocalOp::History(attachment as usize))
+        }
         // The port answers the orders for a host before it gets here.
-        Order::Host(_) | _ => {
+        AdminRequest::Host(_) | _ => {
             return Err(Response::failed(
                 Failure::NotHere,
                 "this server does not know the order: upgrade it",
@@ -49,9 +51,9 @@ pub(super) fn execution(order: Order) -> Result<Execution, Response> {
 /// Converts a joiner from the type on the wire to that of this crate.
 fn joiner(joiner: remote::Joiner) -> Joiner {
     let part = if joiner.is_learner {
-        Part::Learner
+        MemberRole::Learner
     } else {
-        Part::Voter
+        MemberRole::Voter
     };
     Joiner {
         node: joiner.node,
@@ -68,7 +70,7 @@ pub(super) fn response<R>(outcome: AdminOutcome) -> Response<R> {
             Response::value(&id, &[])
         }
         AdminOutcome::Node(Outcome::Transferred(term)) => Response::value(&term, &[]),
-        // The reply to `Order::Init` tells whether the cluster is new.
+        // The reply to `AdminRequest::Init` tells whether the cluster is new.
         AdminOutcome::Node(Outcome::Alone { .. }) => Response::value(&true, &[]),
         AdminOutcome::Existed => Response::value(&false, &[]),
         AdminOutcome::Position(position) => Response::value(&position, &[]),

@@ -6,7 +6,7 @@
 //! (`HostHandle::run_procedure`).
 
 use raft_core::collections::IdMap;
-use raft_core::groups::{GroupsInput, Obstacle, Procedure, Report};
+use raft_core::groups::{GroupsInput, Procedure, ProcedureError, Report};
 use raft_core::{GroupId, RequestId, StorageId};
 
 use super::Replicas;
@@ -16,7 +16,7 @@ use crate::runtime::main_loop::io::Io;
 use crate::types::membership::Force;
 
 /// The way to the thread that waits for the result of a procedure.
-type ResultSender = Sender<Result<Report, Obstacle>>;
+type ResultSender = Sender<Result<Report, ProcedureError>>;
 
 /// The receivers of the results of procedures.
 #[derive(Default)]
@@ -27,7 +27,7 @@ pub(super) struct Procedures {
 
 impl Procedures {
     /// Passes the result of a procedure to the thread that waits for it.
-    pub(super) fn end(&mut self, request: RequestId, result: Result<Report, Obstacle>) {
+    pub(super) fn end(&mut self, request: RequestId, result: Result<Report, ProcedureError>) {
         if let Some(ended) = self.awaited.remove(&request) {
             // The channel has room for one result, and its thread may have given up.
             let _ = ended.try_send(result);

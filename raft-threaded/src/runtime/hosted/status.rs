@@ -20,7 +20,7 @@ use crate::transport::Contact;
 use crate::transport::handshake::host_member;
 use crate::types::host_status::{GroupStatus, HostStatus, LinkStatus};
 use crate::types::standing::ABANDONED_AFTER;
-use crate::types::trouble::{Causes, Trouble, Troubles};
+use crate::types::trouble::{Causes, HealthIssue, Troubles};
 
 /// The number of replicas that are looked at in one step, so that a list of all does not delay the groups.
 const PAGE_REPLICAS: usize = 1_024;
@@ -166,10 +166,10 @@ impl<S: SendMachine> Replicas<S> {
 
     /// Returns the troubles of a replica, the most serious first: its own, and those that only its host knows. `hosts_down` are the
     /// hosts whose links are down.
-    fn troubles(&self, now: Time, entry: &Entry<S>, hosts_down: &[NodeId]) -> Vec<Trouble> {
+    fn troubles(&self, now: Time, entry: &Entry<S>, hosts_down: &[NodeId]) -> Vec<HealthIssue> {
         if let Some(failure) = &entry.failure {
             // The host knows the cause better than the replica, and some stores have no replica.
-            return vec![Trouble::Halted(failure.to_string())];
+            return vec![HealthIssue::Halted(failure.to_string())];
         }
         let group = entry.id.group;
         let Some(replica) = self.groups.replica(entry.id) else {
@@ -194,18 +194,18 @@ impl<S: SendMachine> Replicas<S> {
         if let Some(host) = self.groups.twin(group)
             && Standing::of(&status, now, ABANDONED_AFTER) == Standing::Member
         {
-            troubles.add(Trouble::Twin(host));
+            troubles.add(HealthIssue::Twin(host));
         }
         // The replica notices a call that hangs only with its next tick.
         if let Some(since) = entry.calling_since
             && since + self.setup.options.request_timeout <= now
         {
-            troubles.add(Trouble::MachineHangs);
+            troubles.add(HealthIssue::MachineHangs);
         }
         // An idle leader expects no messages, so only the link shows that a member is gone.
         for (peer, ..) in status.contacts() {
             if hosts_down.contains(&peer.node) {
-                troubles.add(Trouble::Lagging(peer.node));
+                troubles.add(HealthIssue::Lagging(peer.node));
             }
         }
         troubles.into_vec()

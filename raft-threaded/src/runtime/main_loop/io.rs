@@ -12,7 +12,7 @@ use crate::runtime::report::recorder::Recorder;
 use crate::runtime::report::{ProcessStatus, View};
 use crate::runtime::resources::Resources;
 use crate::storage::log::writer::{LogEvent, LogJob};
-use crate::transport::{Transport, TransportEvent};
+use crate::transport::{PeerTransport, TransportEvent};
 use crate::types::error::StopError;
 use crate::types::log_stats::LogStats;
 
@@ -29,7 +29,7 @@ pub(crate) struct Io {
     pub(crate) now: Time,
     /// For registering sockets with the poller.
     pub(crate) registry: Registry,
-    pub(crate) transport: Box<dyn Transport>,
+    pub(crate) transport: Box<dyn PeerTransport>,
     pub(crate) transport_events: Vec<TransportEvent>,
     /// Jobs for the log, passed on after messages were sent.
     pub(crate) log_jobs: Vec<LogJob>,
@@ -44,7 +44,7 @@ pub(crate) struct Io {
 impl Io {
     pub(crate) fn new(
         registry: Registry,
-        transport: Box<dyn Transport>,
+        transport: Box<dyn PeerTransport>,
         resources: Resources,
     ) -> Self {
         Self {

@@ -16,7 +16,7 @@ use crate::base::advice::Advised;
 use crate::runtime::report::diagnosis::troubles;
 use crate::runtime::request::{AdminOp, AdminOutcome, LeaderOp, LocalOp, MemberOp};
 use crate::types::error::ClientError;
-use crate::types::membership::Part;
+use crate::types::membership::MemberRole;
 use crate::types::retry::Retry;
 
 /// How soon a client repeats a refused order. `raft-kv` does so five times a second, on a new connection each time.
@@ -256,8 +256,8 @@ fn describe(order: &AdminOp) -> Option<String> {
                 let node = joiner.node;
                 let address = &joiner.address;
                 match joiner.part {
-                    Part::Voter => format!("add node {node} at {address}"),
-                    Part::Learner => format!("add node {node} at {address} as a learner"),
+                    MemberRole::Voter => format!("add node {node} at {address}"),
+                    MemberRole::Learner => format!("add node {node} at {address} as a learner"),
                 }
             });
             list(joiners)

@@ -8,7 +8,7 @@ use raft_core::{DiskHealth, Member, Members, NodeId, RoleKind, Span, Status, Tim
 use super::links::LinkReports;
 use crate::base::advice::Advised;
 use crate::base::{clock, tolerance};
-use crate::transport::{Contact, Transport};
+use crate::transport::{Contact, PeerTransport};
 use crate::types::error::names;
 use crate::types::standing;
 
@@ -21,7 +21,7 @@ const SILENCE_MAX: Span = Span::from_millis(5_000);
 /// Returns the members with which this node cannot exchange messages. The texts follow the names of one or more nodes.
 pub(crate) fn troubles(
     status: &Status<'_>,
-    transport: &dyn Transport,
+    transport: &dyn PeerTransport,
     now: Time,
 ) -> VecMap<Member, String> {
     let own = status.identity.member;
@@ -68,7 +68,7 @@ fn full_disks<'a>(status: &Status<'_>) -> VecMap<Member, &'a str> {
 /// Returns why requests of this node do not reach the leader, although it hears the leader.
 pub(crate) fn why_no_request(
     leader: Member,
-    transport: &dyn Transport,
+    transport: &dyn PeerTransport,
     now: Time,
 ) -> Option<String> {
     let why = match transport.contact(leader, now) {
@@ -221,7 +221,7 @@ impl Inability {
 /// stalled disk. The other nodes count those that they cannot reach instead, and see when nothing is committed.
 pub(crate) fn writes_fail(
     status: &Status<'_>,
-    transport: &dyn Transport,
+    transport: &dyn PeerTransport,
     is_stuck: bool,
 ) -> Option<String> {
     let leader = status.leader?;

@@ -8,7 +8,7 @@ use raft_core::collections::VecMap;
 use raft_core::{Member, NodeId, Span, Status, Time};
 
 use super::diagnosis::troubles;
-use crate::transport::Transport;
+use crate::transport::PeerTransport;
 
 /// The first byte of a report. The ids of the voters that its sender cannot reach follow, as little-endian numbers.
 pub(crate) const MESSAGE: u8 = b'l';
@@ -34,7 +34,12 @@ struct Report {
 
 impl LinkReports {
     /// Tells the leader which voters this node cannot reach, at most once in each [`INTERVAL`].
-    pub(crate) fn send(&mut self, status: &Status<'_>, transport: &mut dyn Transport, now: Time) {
+    pub(crate) fn send(
+        &mut self,
+        status: &Status<'_>,
+        transport: &mut dyn PeerTransport,
+        now: Time,
+    ) {
         // Only the links between voters matter for an election.
         let own = status.identity.member;
         if now < self.send_at || !status.configuration.is_voter(own) {

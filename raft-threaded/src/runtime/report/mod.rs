@@ -27,15 +27,15 @@ use self::slow_calls::Busy;
 pub(crate) use self::status::{LostSnapshot, ProcessStatus, SnapshotFailure};
 use crate::base::advice::Advised;
 use crate::base::clock;
-use crate::transport::Transport;
+use crate::transport::PeerTransport;
 use crate::types::error::ClientError;
 use crate::types::retry::Failure;
-use crate::types::trouble::{Causes, Trouble, Troubles};
+use crate::types::trouble::{Causes, HealthIssue, Troubles};
 
 /// A node and its connections at one time.
 pub(crate) struct View<'a> {
     pub(crate) status: Status<'a>,
-    pub(crate) transport: &'a dyn Transport,
+    pub(crate) transport: &'a dyn PeerTransport,
     pub(crate) now: Time,
 }
 
@@ -101,13 +101,13 @@ impl Reporter {
     pub(crate) fn update_journal(
         &mut self,
         view: &View<'_>,
-        found: &[replica::Trouble],
+        found: &[replica::HealthIssue],
         no_room: Option<&str>,
     ) {
         let status = &view.status;
         let mut troubles = Troubles::of_replica(found, &Causes::default());
         if let Some(why) = self.why_writes_fail(status, no_room) {
-            troubles.add(Trouble::WritesFail(why));
+            troubles.add(HealthIssue::WritesFail(why));
         }
         let cause = cause_of_outage(troubles.into_vec(), view);
         let change = status.leader_change;
@@ -160,35 +160,35 @@ impl Reporter {
 }
 
 /// Returns why a member has no leader or its writes fail, if this server knows a reason.
-fn cause_of_outage(troubles: Vec<Trouble>, view: &View<'_>) -> Option<String> {
+fn cause_of_outage(troubles: Vec<HealthIssue>, view: &View<'_>) -> Option<String> {
     for trouble in troubles {
         match trouble {
-            Trouble::NoLeader => {
+            HealthIssue::NoLeader => {
                 let members = diagnosis::troubles(&view.status, view.transport, view.now);
                 return cause_of_no_leader(&view.status, &members);
             }
-            Trouble::WritesFail(why) => return Some(why),
+            HealthIssue::WritesFail(why) => return Some(why),
             // It serves no clients, whatever else is the matter.
-            Trouble::Halted(_) | Trouble::Joining | Trouble::Removed => return None,
+            HealthIssue::Halted(_) | HealthIssue::Joining | HealthIssue::Removed => return None,
             // Other nodes may serve meanwhile. If none does, one of the two outages follows in the list.
-            Trouble::WrongState
-            | Trouble::Twin(_)
-            | Trouble::MachineHangs
-            | Trouble::DiskFull
-            | Trouble::DiskStalled
-            | Trouble::Isolated(_)
-            | Trouble::CertificateRefused(_)
-            | Trouble::Recovering(_)
-            | Trouble::ReceivingSnapshot
-            | Trouble::LessRoom(_)
-            | Trouble::MissingEntry(_)
-            | Trouble::RefusesClients => {}
+            HealthIssue::WrongState
+            | HealthIssue::Twin(_)
+            | HealthIssue::MachineHangs
+            | HealthIssue::DiskFull
+            | HealthIssue::DiskStalled
+            | HealthIssue::Isolated(_)
+            | HealthIssue::CertificateRefused(_)
+            | HealthIssue::Recovering(_)
+            | HealthIssue::ReceivingSnapshot
+            | HealthIssue::LessRoom(_)
+            | HealthIssue::MissingEntry(_)
+            | HealthIssue::RefusesClients => {}
             // Clients are served.
-            Trouble::StatesDiffer(_)
-            | Trouble::SnapshotsFail(_)
-            | Trouble::DiskAlmostFull
-            | Trouble::CannotRestart(_)
-            | Trouble::Lagging(_) => {}
+            HealthIssue::StatesDiffer(_)
+            | HealthIssue::SnapshotsFail(_)
+            | HealthIssue::DiskAlmostFull
+            | HealthIssue::CannotRestart(_)
+            | HealthIssue::Lagging(_) => {}
         }
     }
     None

@@ -18,7 +18,7 @@ use super::leader_changes::LeaderChanges;
 use crate::base::clock;
 use crate::runtime::front::Served;
 use crate::runtime::resources::Measured;
-use crate::transport::Transport;
+use crate::transport::PeerTransport;
 use crate::types::error::ClientError;
 use crate::types::log_stats::LogStats;
 use crate::types::standing;
@@ -29,7 +29,7 @@ use crate::types::status::{
 
 /// The state of the process in which a replica runs.
 pub(crate) struct ProcessStatus<'a> {
-    pub(crate) transport: &'a dyn Transport,
+    pub(crate) transport: &'a dyn PeerTransport,
     pub(crate) log: LogStats,
     pub(crate) measured: Measured,
 }

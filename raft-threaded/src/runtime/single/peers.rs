@@ -6,10 +6,10 @@ use super::Single;
 use crate::runtime::front::{Front, Peers};
 use crate::runtime::group::SendMachine;
 use crate::runtime::main_loop::io::{Io, LocalReplicas};
-use crate::transport::Transport;
+use crate::transport::PeerTransport;
 
 struct PeerAccess<'a> {
-    transport: &'a mut dyn Transport,
+    transport: &'a mut dyn PeerTransport,
     has_sent: bool,
     awaiting_commit: Vec<Member>,
 }

@@ -9,7 +9,7 @@ use raft_core::{ClusterId, EntryId, Index, MembershipChange, NodeId, Term};
 use crate::server::client::Client;
 use crate::storage::folder::backup::{BackupError, save_backup, save_export};
 use crate::types::error::ClientError;
-use crate::types::membership::{Alone, Force, Joiner};
+use crate::types::membership::{Force, Joiner, SoloOutcome};
 use crate::types::status::MemberStatus;
 
 impl<S: StateMachine> Client<S> {
@@ -155,7 +155,7 @@ impl<S: StateMachine> Client<S> {
     ///
     /// If the node is not in the expected cluster. Also if other voters may still be running, unless forced: the two
     /// clusters would serve diverging histories.
-    pub fn solo(&self, expect: ClusterId, force: Force) -> Result<Alone, ClientError> {
+    pub fn solo(&self, expect: ClusterId, force: Force) -> Result<SoloOutcome, ClientError> {
         self.requests.solo(expect, force).wait()
     }
 

@@ -25,7 +25,7 @@ use crate::server::feed::Subscription;
 use crate::server::ports::Counts;
 use crate::server::start::ServerHandle;
 use crate::types::error::ClientError;
-use crate::types::membership::{Alone, Force, Joiner, Move};
+use crate::types::membership::{Force, Joiner, Move, SoloOutcome};
 use crate::types::status::ServerStatus;
 
 /// Returns a function that takes `$value` from the only outcome that a request can have, which `$what` describes.
@@ -268,9 +268,9 @@ impl<S: StateMachine> AsyncClient<S> {
     }
 
     /// Makes this node a single-node cluster, as [`Client::solo`](crate::Client::solo).
-    pub fn solo(&self, expect: ClusterId, force: Force) -> Pending<Alone> {
+    pub fn solo(&self, expect: ClusterId, force: Force) -> Pending<SoloOutcome> {
         let expect = Some(expect);
-        let read = reader!("`Alone`", AdminOutcome::Node(Outcome::Alone { committed, last }) => Alone {
+        let read = reader!("`Alone`", AdminOutcome::Node(Outcome::Alone { committed, last }) => SoloOutcome {
             committed: committed.0,
             last: last.0,
         });

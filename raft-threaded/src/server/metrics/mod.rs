@@ -32,7 +32,7 @@ const TEXT: &str = "text/plain; charset=utf-8";
 ///   `Accept` header prefers it.
 /// - `GET /health` returns 200, unless the server hangs.
 /// - `GET /ready` returns 200 while none of the node's [troubles](ServerStatus::troubles)
-///   [prevents service](crate::Trouble::prevents_service). Otherwise it returns 503 with the reason.
+///   [prevents service](crate::HealthIssue::prevents_service). Otherwise it returns 503 with the reason.
 ///   [`serve_metrics_with_reads`] also proves it.
 ///
 /// `ask` returns the status, for example from [`crate::Server::status`], or `None` before the server has started.

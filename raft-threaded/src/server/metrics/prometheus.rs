@@ -13,7 +13,7 @@ use raft_core::ClusterId;
 
 use crate::types::log_stats::SyncTimes;
 use crate::types::status::{CertificateStatus, MemberStatus, ServerStatus};
-use crate::types::trouble::Trouble;
+use crate::types::trouble::HealthIssue;
 
 /// A format for metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,27 +120,31 @@ impl Flags {
         let mut flags = Self::default();
         for trouble in status.troubles() {
             match trouble {
-                Trouble::Joining | Trouble::Removed => flags.is_outside = true,
-                Trouble::DiskFull => flags.disk_full = true,
-                Trouble::DiskStalled => flags.disk_stalled = true,
-                Trouble::Recovering(_) => flags.recovering = true,
-                Trouble::WritesFail(_) => flags.writes_fail = true,
-                Trouble::StatesDiffer(_) | Trouble::WrongState => flags.states_differ = true,
-                Trouble::SnapshotsFail(_) => flags.snapshots_fail = true,
+                HealthIssue::Joining | HealthIssue::Removed => flags.is_outside = true,
+                HealthIssue::DiskFull => flags.disk_full = true,
+                HealthIssue::DiskStalled => flags.disk_stalled = true,
+                HealthIssue::Recovering(_) => flags.recovering = true,
+                HealthIssue::WritesFail(_) => flags.writes_fail = true,
+                HealthIssue::StatesDiffer(_) | HealthIssue::WrongState => {
+                    flags.states_differ = true
+                }
+                HealthIssue::SnapshotsFail(_) => flags.snapshots_fail = true,
                 // Other metrics show these, also for nodes that are no members or have no peers.
-                Trouble::Isolated(_)
-                | Trouble::CertificateRefused(_)
-                | Trouble::NoLeader
-                | Trouble::ReceivingSnapshot
-                | Trouble::LessRoom(_)
-                | Trouble::RefusesClients
-                | Trouble::DiskAlmostFull
-                | Trouble::CannotRestart(_)
-                | Trouble::Lagging(_) => {}
+                HealthIssue::Isolated(_)
+                | HealthIssue::CertificateRefused(_)
+                | HealthIssue::NoLeader
+                | HealthIssue::ReceivingSnapshot
+                | HealthIssue::LessRoom(_)
+                | HealthIssue::RefusesClients
+                | HealthIssue::DiskAlmostFull
+                | HealthIssue::CannotRestart(_)
+                | HealthIssue::Lagging(_) => {}
                 // Only `/ready` shows these.
-                Trouble::Halted(_) | Trouble::MachineHangs | Trouble::MissingEntry(_) => {}
+                HealthIssue::Halted(_)
+                | HealthIssue::MachineHangs
+                | HealthIssue::MissingEntry(_) => {}
                 // Only hosts have twins.
-                Trouble::Twin(_) => {}
+                HealthIssue::Twin(_) => {}
             }
         }
         // A node answers a write only when the entry is on its own disk.

@@ -16,7 +16,7 @@ use crate::base::threads::spawn;
 use crate::runtime::report::diagnosis::list;
 use crate::types::error::{ClientError, StartError};
 use crate::types::status::ServerStatus;
-use crate::types::trouble::Trouble;
+use crate::types::trouble::HealthIssue;
 
 /// The minimum time between two reads. A result is valid for as long.
 const READ_INTERVAL: Span = Span::from_millis(1_000);
@@ -30,15 +30,15 @@ const REFUSES_CLIENTS: &str = "the node refuses new clients, because all places 
 /// prove the rest.
 pub(crate) fn why_not_ready(
     status: &ServerStatus,
-    troubles: &[Trouble],
+    troubles: &[HealthIssue],
     reads: bool,
 ) -> Option<String> {
     // While writes fail everywhere, a node with a full disk is as good as the others if it answers reads.
     let may_be_full = reads && status.writes_fail.is_some();
-    let is_excused = |trouble: &Trouble| {
+    let is_excused = |trouble: &HealthIssue| {
         // Without the entry the read fails, and that failure names the likely cause.
-        let fails_read = reads && matches!(trouble, Trouble::MissingEntry(_));
-        fails_read || (may_be_full && *trouble == Trouble::DiskFull)
+        let fails_read = reads && matches!(trouble, HealthIssue::MissingEntry(_));
+        fails_read || (may_be_full && *trouble == HealthIssue::DiskFull)
     };
     let mut reasons = troubles.iter().filter(|trouble| trouble.prevents_service());
     let reason = reasons.find(|trouble| !is_excused(trouble))?;
@@ -46,72 +46,74 @@ pub(crate) fn why_not_ready(
 }
 
 /// Returns the most serious trouble that the clients of a ready node notice.
-pub(crate) fn caveat(troubles: &[Trouble]) -> Option<&Trouble> {
+pub(crate) fn caveat(troubles: &[HealthIssue]) -> Option<&HealthIssue> {
     troubles.iter().find(|trouble| match trouble {
-        Trouble::WritesFail(_) | Trouble::StatesDiffer(_) => true,
+        HealthIssue::WritesFail(_) | HealthIssue::StatesDiffer(_) => true,
         // Scripts wait for a plain `ok`, and these are a matter for metrics.
-        Trouble::SnapshotsFail(_)
-        | Trouble::DiskAlmostFull
-        | Trouble::CannotRestart(_)
-        | Trouble::Lagging(_) => false,
+        HealthIssue::SnapshotsFail(_)
+        | HealthIssue::DiskAlmostFull
+        | HealthIssue::CannotRestart(_)
+        | HealthIssue::Lagging(_) => false,
         // It is ready with a full disk only while writes fail, which says more.
-        Trouble::DiskFull => false,
+        HealthIssue::DiskFull => false,
         // It is not ready with these.
-        Trouble::Halted(_)
-        | Trouble::WrongState
-        | Trouble::Twin(_)
-        | Trouble::MachineHangs
-        | Trouble::DiskStalled
-        | Trouble::Joining
-        | Trouble::Removed
-        | Trouble::Isolated(_)
-        | Trouble::CertificateRefused(_)
-        | Trouble::NoLeader
-        | Trouble::Recovering(_)
-        | Trouble::ReceivingSnapshot
-        | Trouble::LessRoom(_)
-        | Trouble::MissingEntry(_)
-        | Trouble::RefusesClients => false,
+        HealthIssue::Halted(_)
+        | HealthIssue::WrongState
+        | HealthIssue::Twin(_)
+        | HealthIssue::MachineHangs
+        | HealthIssue::DiskStalled
+        | HealthIssue::Joining
+        | HealthIssue::Removed
+        | HealthIssue::Isolated(_)
+        | HealthIssue::CertificateRefused(_)
+        | HealthIssue::NoLeader
+        | HealthIssue::Recovering(_)
+        | HealthIssue::ReceivingSnapshot
+        | HealthIssue::LessRoom(_)
+        | HealthIssue::MissingEntry(_)
+        | HealthIssue::RefusesClients => false,
     })
 }
 
 /// Describes a trouble with the details that the status has.
-fn explain(trouble: &Trouble, status: &ServerStatus) -> String {
+fn explain(trouble: &HealthIssue, status: &ServerStatus) -> String {
     match trouble {
-        Trouble::Halted(why) => why.clone(),
-        Trouble::WrongState => match &status.divergence {
+        HealthIssue::Halted(why) => why.clone(),
+        HealthIssue::WrongState => match &status.divergence {
             Some(divergence) => format!("the node returns wrong data: {}", divergence.text),
             None => "the node returns wrong data".to_string(),
         },
-        Trouble::DiskFull => why_full(status),
-        Trouble::DiskStalled => "a write to the disk takes too long".to_string(),
-        Trouble::Joining => why_receiving(status).unwrap_or_else(|| why_new(status)),
-        Trouble::Removed => "the node is not a member of its cluster".to_string(),
-        Trouble::NoLeader => match &status.no_leader {
+        HealthIssue::DiskFull => why_full(status),
+        HealthIssue::DiskStalled => "a write to the disk takes too long".to_string(),
+        HealthIssue::Joining => why_receiving(status).unwrap_or_else(|| why_new(status)),
+        HealthIssue::Removed => "the node is not a member of its cluster".to_string(),
+        HealthIssue::NoLeader => match &status.no_leader {
             Some(why) => format!("no leader: {why}"),
             None => "no leader".to_string(),
         },
-        Trouble::Recovering(index) => format!(
+        HealthIssue::Recovering(index) => format!(
             "the disk lost acknowledged entries; the leader is sending entries up to {index} again"
         ),
-        Trouble::ReceivingSnapshot => why_receiving(status).unwrap_or_else(|| trouble.to_string()),
-        Trouble::RefusesClients => REFUSES_CLIENTS.to_string(),
-        Trouble::LessRoom(why) => format!(
+        HealthIssue::ReceivingSnapshot => {
+            why_receiving(status).unwrap_or_else(|| trouble.to_string())
+        }
+        HealthIssue::RefusesClients => REFUSES_CLIENTS.to_string(),
+        HealthIssue::LessRoom(why) => format!(
             "the node has less room than the others, so give no other node its limits: its data has {} bytes, and its limit is {}; {why}",
             status.data_bytes.unwrap_or(0),
             status.data_limit_bytes.unwrap_or(0)
         ),
-        Trouble::Twin(_)
-        | Trouble::MissingEntry(_)
-        | Trouble::MachineHangs
-        | Trouble::Isolated(_)
-        | Trouble::CertificateRefused(_)
-        | Trouble::WritesFail(_)
-        | Trouble::StatesDiffer(_)
-        | Trouble::SnapshotsFail(_)
-        | Trouble::DiskAlmostFull
-        | Trouble::CannotRestart(_)
-        | Trouble::Lagging(_) => trouble.to_string(),
+        HealthIssue::Twin(_)
+        | HealthIssue::MissingEntry(_)
+        | HealthIssue::MachineHangs
+        | HealthIssue::Isolated(_)
+        | HealthIssue::CertificateRefused(_)
+        | HealthIssue::WritesFail(_)
+        | HealthIssue::StatesDiffer(_)
+        | HealthIssue::SnapshotsFail(_)
+        | HealthIssue::DiskAlmostFull
+        | HealthIssue::CannotRestart(_)
+        | HealthIssue::Lagging(_) => trouble.to_string(),
     }
 }
 
@@ -128,10 +130,14 @@ fn why_new(status: &ServerStatus) -> String {
 /// Returns the reason why reads fail, after the state of the disk if that may be the cause. The likely cause follows: why
 /// writes fail, because a leader that cannot write may answer no reads; the members that this node cannot exchange messages
 /// with, because the leader is often among them; or how far the node is behind.
-pub(crate) fn why_no_read(failure: String, status: &ServerStatus, troubles: &[Trouble]) -> String {
+pub(crate) fn why_no_read(
+    failure: String,
+    status: &ServerStatus,
+    troubles: &[HealthIssue],
+) -> String {
     // A node with a stalled disk performs no read.
     let disk = troubles
-        .contains(&Trouble::DiskFull)
+        .contains(&HealthIssue::DiskFull)
         .then(|| why_full(status));
     let members = status.members.iter();
     let unreachable =

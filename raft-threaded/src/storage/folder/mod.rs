@@ -26,9 +26,9 @@ use crate::types::address::{is_one_place, parse_address};
 use crate::types::error::StartError;
 
 /// An initial member of a new cluster: its id, its data folder and its address.
-#[doc(alias("InitialMember", "peer"))]
+#[doc(alias("peer"))]
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seat {
+pub struct InitialMember {
     /// The node's id.
     pub node: NodeId,
     /// The node's data folder.
@@ -45,13 +45,13 @@ pub struct Seat {
 /// If two nodes have the same id, or the same address in any spelling, or if a folder is not empty: no folder was
 /// created. If creating a folder fails, repeat the same call: it continues with the folders that were already
 /// created.
-pub fn init(seats: &[Seat]) -> Result<ClusterId, StartError> {
+pub fn init(members: &[InitialMember]) -> Result<ClusterId, StartError> {
     // A custom transport may understand other addresses. A server over TCP warns about them when it starts.
-    let read = |seat: &Seat| Seat {
+    let read = |seat: &InitialMember| InitialMember {
         address: parse_address(&seat.address).unwrap_or_else(|_| seat.address.clone()),
         ..seat.clone()
     };
-    let seats: Vec<Seat> = seats.iter().map(read).collect();
+    let seats: Vec<InitialMember> = members.iter().map(read).collect();
     let seats = &seats[..];
     check_places(seats)?;
     let begun = match begun(seats) {
@@ -60,7 +60,7 @@ pub fn init(seats: &[Seat]) -> Result<ClusterId, StartError> {
     };
     // Check all folders before creating the first one.
     let missing = seats.iter().filter(|seat| !begun.made.contains(&seat.node));
-    let missing: Vec<&Seat> = missing.collect();
+    let missing: Vec<&InitialMember> = missing.collect();
     for seat in &missing {
         if seat.data.is_dir() {
             check_unused(&seat.data).map_err(|error| if_unused(seat, error))?;
@@ -77,7 +77,7 @@ pub fn init(seats: &[Seat]) -> Result<ClusterId, StartError> {
 }
 
 /// Returns a more precise error if the folder holds a store that never ran, which its owner may not know about.
-fn if_unused(seat: &Seat, error: StartError) -> StartError {
+fn if_unused(seat: &InitialMember, error: StartError) -> StartError {
     let mut found = open_to_read(&seat.data).ok();
     let unused = found.as_mut().map(Wal::peek_unused);
     if let Some(Ok(Some(_))) = unused {
@@ -96,7 +96,7 @@ struct Begun {
 }
 
 /// Creates the configuration of a cluster, with new ids.
-fn plan(seats: &[Seat]) -> Result<Begun, StartError> {
+fn plan(seats: &[InitialMember]) -> Result<Begun, StartError> {
     let mut configuration = Configuration::default();
     for seat in seats {
         let member = new_member(seat.node)?;
@@ -112,7 +112,7 @@ fn plan(seats: &[Seat]) -> Result<Begun, StartError> {
 
 /// Finds the folders that an interrupted call for the same nodes created. Returns `None` if all folders exist: that
 /// cluster is complete and must not be created again.
-fn begun(seats: &[Seat]) -> Option<Begun> {
+fn begun(seats: &[InitialMember]) -> Option<Begun> {
     let mut found: Option<Begun> = None;
     for seat in seats {
         let Ok(mut disk) = open_to_read(&seat.data) else {
@@ -145,7 +145,7 @@ fn begun(seats: &[Seat]) -> Option<Begun> {
 }
 
 /// Checks that all ids and addresses are distinct: with a shared address, one of the members could never be reached.
-fn check_places(seats: &[Seat]) -> Result<(), StartError> {
+fn check_places(seats: &[InitialMember]) -> Result<(), StartError> {
     for (place, second) in seats.iter().enumerate() {
         if seats[..place].iter().any(|first| first.node == second.node) {
             return Err(StartError::SameNode { node: second.node });
@@ -329,7 +329,7 @@ mod tests {
     #[test]
     fn init_normalizes_tcp_addresses_and_keeps_others() {
         let folder = tempfile::tempdir().expect("a temporary folder");
-        let seat = |node, address: &str| Seat {
+        let seat = |node, address: &str| InitialMember {
             node: NodeId(node),
             data: folder.path().join(format!("node-{node}")),
             address: address.to_string(),

@@ -17,7 +17,7 @@ use crate::storage::disk::file::FileDisk;
 use crate::storage::folder::{open, open_to_read, recovery, saved_recordings};
 use crate::types::address::parse_address;
 use crate::types::error::{ClientError, StartError};
-use crate::types::membership::{Alone, Force};
+use crate::types::membership::{Force, SoloOutcome};
 
 /// Reasons why a stopped node was not changed.
 #[derive(Debug, thiserror::Error)]
@@ -54,7 +54,7 @@ impl From<RestoreError> for StoppedError {
 }
 
 /// Makes a stopped node a single-node cluster with all entries in its log. `expect` is the cluster that the node must
-/// belong to, if given. Unless the node was the only voter, [`Alone::committed`] is only the last commit index that
+/// belong to, if given. Unless the node was the only voter, [`SoloOutcome::committed`] is only the last commit index that
 /// its log recorded.
 ///
 /// Choose the node as for [`Client::solo`](crate::Client::solo), or let [`salvage`](crate::salvage)
@@ -68,7 +68,7 @@ pub fn solo_stopped(
     data: &Path,
     expect: Option<ClusterId>,
     force: Force,
-) -> Result<Alone, StoppedError> {
+) -> Result<SoloOutcome, StoppedError> {
     solo_stopped_at(data, expect, force, None).map(|(alone, _)| alone)
 }
 
@@ -84,7 +84,7 @@ pub fn solo_stopped_at(
     expect: Option<ClusterId>,
     force: Force,
     address: Option<&str>,
-) -> Result<(Alone, Option<String>), StoppedError> {
+) -> Result<(SoloOutcome, Option<String>), StoppedError> {
     let parse = |text| parse_address(text).map_err(|error| ClientError::address(text, error));
     let address = address.map(parse).transpose()?;
     let previewed = preview(data)?;
@@ -120,7 +120,7 @@ pub fn solo_stopped_at(
     let addresses = &status.configuration.addresses;
     let address = addresses.get(&status.identity.member).cloned();
     stopped.wal.close()?;
-    let alone = Alone {
+    let alone = SoloOutcome {
         committed: if only_voter { last.0 } else { committed.0 },
         last: last.0,
     };

@@ -41,7 +41,7 @@ use self::peers::Peers;
 use self::rejections::{Rejected, refusal};
 use self::who_is::AskOverTcp;
 use super::handshake::{HOSTS, HelloError, Introduction, OPAQUE, peer_of};
-use super::{Contact, Inquiry, LARGEST_WAITING, RECEIVED_BYTES_MAX, Transport, TransportEvent};
+use super::{Contact, Inquiry, LARGEST_WAITING, PeerTransport, RECEIVED_BYTES_MAX, TransportEvent};
 use crate::base::log_limit::LogLimit;
 use crate::net::dns::{Found, Names};
 use crate::net::frame::{Encoder, small_frame};
@@ -169,7 +169,7 @@ impl Tcp {
     }
 }
 
-impl Transport for Tcp {
+impl PeerTransport for Tcp {
     fn owns(&self, token: Token) -> bool {
         token == self.listener_token || self.tokens.range.contains(&token.0)
     }

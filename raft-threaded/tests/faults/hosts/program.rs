@@ -15,7 +15,7 @@ use raft_core::groups::GroupsError;
 use raft_core::replica::{Applied, Described, RequestError, Simple, SimpleMachine};
 use raft_core::{ChangeRefusal, GroupId, NodeId, Rejection, RoleKind, Span};
 use raft_threaded::{
-    ClientError, ClientPort, Force, Host, HostError, HostOptions, Password, Retry, Trouble,
+    ClientError, ClientPort, Force, HealthIssue, Host, HostError, HostOptions, Password, Retry,
 };
 use serde::{Deserialize, Serialize};
 
@@ -260,7 +260,7 @@ fn status(host: &Appenders) -> Answer {
         troubled: status.troubled,
         full: host
             .groups()
-            .filter(|status| status.trouble == Some(Trouble::DiskFull))
+            .filter(|status| status.trouble == Some(HealthIssue::DiskFull))
             .count(),
         syncs: status.log_syncs,
         file_bytes: status.log_file_bytes,

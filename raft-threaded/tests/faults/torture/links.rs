@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use raft_core::NodeId;
-use raft_threaded::{Opening, Seat};
+use raft_threaded::{InitialMember, Opening};
 
 use crate::support::{Cluster, HEADER_BYTES, Node, PREFIX_BYTES, first_frame};
 
@@ -68,7 +68,7 @@ impl Links {
     pub(crate) fn unstarted_cluster(&self, count: u64) -> Cluster {
         let folder = tempfile::tempdir().unwrap();
         let nodes: Vec<Node> = (1..=count).map(|id| Node::new(folder.path(), id)).collect();
-        let seats = nodes.iter().map(|node| Seat {
+        let seats = nodes.iter().map(|node| InitialMember {
             node: NodeId(node.id),
             data: node.data.clone(),
             address: format!("127.0.0.1:{}", self.door(node.id, node.peer)),

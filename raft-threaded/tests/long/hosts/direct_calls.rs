@@ -6,7 +6,7 @@ use std::thread;
 
 use raft_core::replica::{Applied, Serde, StateMachine};
 use raft_core::{GroupId, Quota, Rejection, Span};
-use raft_threaded::{Force, Host, StopError, Trouble};
+use raft_threaded::{Force, HealthIssue, Host, StopError};
 
 use super::{ALL, Hosts, PATIENCE};
 use crate::support::eventually;
@@ -134,7 +134,7 @@ fn each_call_that_hangs_on_the_driving_thread_holds_only_its_own_group() {
     eventually("the reports", || {
         let reported = host
             .groups()
-            .filter(|status| status.trouble == Some(Trouble::MachineHangs));
+            .filter(|status| status.trouble == Some(HealthIssue::MachineHangs));
         reported
             .map(|status| status.group)
             .eq(hanging)

@@ -111,7 +111,7 @@ fn a_full_group_writes_again_after_a_restart(count: u64) {
     let client = running[0].client(GroupId(0)).unwrap();
     eventually("a full log", || {
         let _ = client.propose(Described((1, "x".repeat(2_000))));
-        let is_full = |status: GroupStatus| status.trouble == Some(Trouble::DiskFull);
+        let is_full = |status: GroupStatus| status.trouble == Some(HealthIssue::DiskFull);
         running
             .iter()
             .flat_map(Host::groups)
@@ -150,7 +150,7 @@ fn state_machines_that_hang_leave_log_and_threads_to_the_other_groups() {
         add_bulky(&running[1], group, HANG).unwrap();
     }
     eventually("the reports", || {
-        let hangs = |status: &GroupStatus| status.trouble == Some(Trouble::MachineHangs);
+        let hangs = |status: &GroupStatus| status.trouble == Some(HealthIssue::MachineHangs);
         (running[0].groups().filter(hangs).count() as u64 == HEALTHY).then_some(())
     });
     for group in 0..HEALTHY {
@@ -318,7 +318,7 @@ fn images_that_hang_while_they_are_written_lose_their_permits() {
             .each_ref()
             .map(|client| scope.spawn(|| client.snapshot()));
         eventually("the reports", || {
-            let hangs = |status: &GroupStatus| status.trouble == Some(Trouble::MachineHangs);
+            let hangs = |status: &GroupStatus| status.trouble == Some(HealthIssue::MachineHangs);
             (host.groups().filter(hangs).count() == 2).then_some(())
         });
         let healthy = soon(gate, || host.client(GroupId(2)).unwrap().snapshot());
@@ -373,7 +373,7 @@ fn a_restore_that_succeeds_has_made_a_replica_that_runs() {
     let gate = probe.gate.lock().unwrap();
     hosts.sum(1, 1);
     hosts.client(1, 1).submit(Described(HANG), drop).unwrap();
-    hosts.await_trouble(1, 1, &Trouble::MachineHangs);
+    hosts.await_trouble(1, 1, &HealthIssue::MachineHangs);
     let host = hosts.host(1);
     let restored = std::thread::scope(|scope| {
         scope.spawn(|| host.delete(GroupId(1), Force::Yes));

@@ -20,8 +20,8 @@ use raft_core::groups::GroupsError;
 use raft_core::replica::{Applied, Described, Filter, Outbox, Simple, SimpleMachine};
 use raft_core::{ClusterId, GroupId, NodeId, RoleKind, Span};
 use raft_threaded::{
-    Client, ClientError, Force, GroupStatus, Host, HostError, HostOptions, Joiner, Part, Seat,
-    Server, ServerOptions, Trouble, init, init_host,
+    Client, ClientError, Force, GroupStatus, HealthIssue, Host, HostError, HostOptions,
+    InitialMember, Joiner, MemberRole, Server, ServerOptions, init, init_host,
 };
 use tempfile::TempDir;
 
@@ -174,7 +174,7 @@ impl Hosts {
             .unwrap()
     }
 
-    fn await_trouble(&self, id: u64, group: u64, trouble: &Trouble) {
+    fn await_trouble(&self, id: u64, group: u64, trouble: &HealthIssue) {
         eventually(&trouble.to_string(), || {
             self.group(id, group)
                 .trouble
@@ -300,7 +300,7 @@ fn a_replica_moves_to_a_new_host_and_its_old_client_stops() {
     eventually("the removal", || {
         hosts.host(2).detach(group, NodeId(1)).ok()
     });
-    hosts.await_trouble(1, 0, &Trouble::Removed);
+    hosts.await_trouble(1, 0, &HealthIssue::Removed);
     eventually("the deletion", || {
         hosts.host(1).delete(group, Force::No).ok()
     });
@@ -321,7 +321,7 @@ fn a_replica_moves_to_a_new_host_and_its_old_client_stops() {
 fn a_lost_host_is_replaced_step_by_step() {
     // Only the leader knows it, and on a busy machine that may be either host.
     let await_lagging = |hosts: &Hosts| {
-        let lagging = Some(Trouble::Lagging(NodeId(3)));
+        let lagging = Some(HealthIssue::Lagging(NodeId(3)));
         eventually("a leader that misses host 3", || {
             [1, 2]
                 .into_iter()
@@ -375,7 +375,7 @@ fn state_machines_that_hang_stop_no_other_group() {
             .submit(Described(HANG), drop)
             .unwrap();
     }
-    (0..5).for_each(|group| hosts.await_trouble(1, group, &Trouble::MachineHangs));
+    (0..5).for_each(|group| hosts.await_trouble(1, group, &HealthIssue::MachineHangs));
     assert_eq!(hosts.add(1, 5, 1), 1);
     hosts.host(1).delete(GroupId(0), Force::Yes).unwrap();
     drop(gate);
@@ -408,7 +408,7 @@ fn a_panic_halts_one_replica_which_can_be_recorded_and_replaced() {
         hosts
             .group(1, 0)
             .trouble
-            .filter(|trouble| matches!(trouble, Trouble::Halted(_)))
+            .filter(|trouble| matches!(trouble, HealthIssue::Halted(_)))
     });
     assert!(trouble.to_string().contains("a planned panic"), "{trouble}");
     assert_eq!(hosts.host(1).status().unwrap().halted, 1);
@@ -517,7 +517,7 @@ fn mistakes_get_errors_with_their_causes() {
     options.data = hosts.folder.path().join("missing");
     assert!(start(options.clone()).contains("`init_host`"));
     let (node, data, address) = (NodeId(1), options.data.clone(), "127.0.0.1:1".to_string());
-    init(&[Seat {
+    init(&[InitialMember {
         node,
         data,
         address: address.clone(),
@@ -547,7 +547,7 @@ fn mistakes_get_errors_with_their_causes() {
     let joiner = Joiner {
         node: NodeId(2),
         address,
-        part: Part::Voter,
+        part: MemberRole::Voter,
     };
     let error = hosts.client(1, 0).attach(vec![joiner]).unwrap_err();
     assert!(error.to_string().contains("`Host::attach`"), "{error}");
@@ -581,7 +581,7 @@ fn a_damaged_snapshot_is_found_by_verify_and_halts_only_its_replica() {
         hosts
             .group(1, 1)
             .trouble
-            .filter(|trouble| matches!(trouble, Trouble::Halted(_)))
+            .filter(|trouble| matches!(trouble, HealthIssue::Halted(_)))
     });
     assert_eq!(hosts.sum(1, 0), 2);
 }

@@ -4,25 +4,25 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use raft_core::{GroupId, NodeId};
-use raft_threaded::{Force, Trouble};
+use raft_threaded::{Force, HealthIssue};
 
 use super::Hosts;
 use crate::support::eventually;
 
 /// Lets a snapshot of group 0 on host 1 fail, and returns its trouble.
-fn fail_snapshot(hosts: &Hosts) -> Trouble {
+fn fail_snapshot(hosts: &Hosts) -> HealthIssue {
     hosts.add(1, 0, 1);
     hosts.probes[&1].has_no_image.store(true, Ordering::SeqCst);
     hosts.client(1, 0).snapshot().unwrap_err();
     let trouble = hosts.group(1, 0).trouble.unwrap();
     let has_cause =
-        matches!(&trouble, Trouble::SnapshotsFail(cause) if cause.contains("no image today"));
+        matches!(&trouble, HealthIssue::SnapshotsFail(cause) if cause.contains("no image today"));
     assert!(has_cause, "{trouble}");
     trouble
 }
 
 /// Watches a replica for longer than a host keeps the state for its clients. `Host::groups` does not count as a use.
-fn expect_while_idle(hosts: &Hosts, troubles: &[Trouble]) {
+fn expect_while_idle(hosts: &Hosts, troubles: &[HealthIssue]) {
     #[expect(clippy::disallowed_methods, reason = "the check holds at any time")]
     let start = Instant::now();
     eventually("an idle replica", || {

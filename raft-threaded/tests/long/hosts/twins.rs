@@ -2,7 +2,7 @@
 
 use raft_core::groups::GroupsError;
 use raft_core::{GroupId, NodeId};
-use raft_threaded::{Force, HostError, Trouble};
+use raft_threaded::{Force, HealthIssue, HostError};
 
 use super::Hosts;
 use crate::support::eventually;
@@ -61,7 +61,7 @@ fn a_twin_that_was_created_while_a_host_was_down_is_trouble_until_it_is_deleted(
     hosts.host(1).create(GROUP, &[NodeId(1)]).unwrap();
     hosts.start(2);
     for (host, other) in [(1, 2), (2, 1)] {
-        let expected = Some(Trouble::Twin(NodeId(other)));
+        let expected = Some(HealthIssue::Twin(NodeId(other)));
         eventually("the trouble", || {
             (hosts.group(host, 0).trouble == expected).then_some(())
         });

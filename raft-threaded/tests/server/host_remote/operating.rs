@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::unbounded;
-use raft_core::groups::{GroupHosts, GroupInfo, Obstacle};
+use raft_core::groups::{GroupHosts, GroupInfo, ProcedureError};
 use raft_core::replica::{Described, Simple};
 use raft_core::{ClusterId, GroupId, NodeId};
 use raft_threaded::{
@@ -185,7 +185,7 @@ fn a_host_is_replaced_under_its_own_id() {
     };
     assert_eq!(
         report.unfinished,
-        [0, 1, 2].map(|group| (GroupId(group), Obstacle::Unfit(NodeId(3))))
+        [0, 1, 2].map(|group| (GroupId(group), ProcedureError::Unfit(NodeId(3))))
     );
 
     assert_eq!(
@@ -332,7 +332,7 @@ fn all_groups_are_restored_from_a_backup_that_was_interrupted() {
     assert_eq!(list(&admin)[2].stores, ids([1, 2, 3]), "a later move stays");
     admin.remove_group(GroupId(0)).unwrap();
     let unknown = remote.restore_all(&folder, |_, _| GroupHosts::of_voters(ids([1, 9])), |_| {});
-    assert_eq!(unknown, Err(Obstacle::UnknownHost(NodeId(9)).into()));
+    assert_eq!(unknown, Err(ProcedureError::UnknownHost(NodeId(9)).into()));
     assert_eq!(admin.group(GroupId(0)), Ok(None));
 }
 

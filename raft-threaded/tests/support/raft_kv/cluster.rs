@@ -3,7 +3,7 @@
 use std::thread;
 
 use raft_core::NodeId;
-use raft_threaded::Seat;
+use raft_threaded::InitialMember;
 use tempfile::TempDir;
 
 use super::eventually;
@@ -27,7 +27,7 @@ impl Cluster {
     pub fn within(parent: &std::path::Path, nodes: u64) -> Self {
         let folder = tempfile::tempdir_in(parent).unwrap();
         let nodes: Vec<Node> = (1..=nodes).map(|id| Node::new(folder.path(), id)).collect();
-        let seats: Vec<Seat> = nodes.iter().map(seat).collect();
+        let seats: Vec<InitialMember> = nodes.iter().map(seat).collect();
         raft_threaded::init(&seats).unwrap();
         Self { folder, nodes }
     }
@@ -133,8 +133,8 @@ impl Drop for Cluster {
     }
 }
 
-fn seat(node: &Node) -> Seat {
-    Seat {
+fn seat(node: &Node) -> InitialMember {
+    InitialMember {
         node: NodeId(node.id),
         data: node.data.clone(),
         address: format!("127.0.0.1:{}", node.peer),

@@ -1,6 +1,6 @@
 //! The cluster of a connection, and a server that has none.
 
-use raft_core::remote::{LinkId, Order, PortInput};
+use raft_core::remote::{AdminRequest, LinkId, PortInput};
 use raft_core::replica::{Applied, Output, Replica, Serde, StateMachine};
 use raft_core::{
     ClusterId, Configuration, GroupId, Identity, Index, Member, NodeId, Options, Outcome,
@@ -85,7 +85,7 @@ fn a_server_without_a_cluster_explains_why_it_has_no_members() {
     let mut driver = Driver::new(|_| {});
     driver.replicas.roster.is_current = false;
     let link = driver.connect();
-    driver.send(link, 1, &wire::order(&Order::Members));
+    driver.send(link, 1, &wire::order(&AdminRequest::Members));
     let answer = driver.read(link).remove(0);
     assert_eq!(answer.kind, wire::NOT_DONE);
     let why = String::from_utf8_lossy(&answer.fields);

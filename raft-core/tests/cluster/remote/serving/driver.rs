@@ -1,8 +1,8 @@
 //! Drives a port by its contract, and keeps its outputs for the tests.
 
 use raft_core::remote::{
-    Absence, Access, Backend, LinkId, Port, PortInput, PortOptions, PortOutput, Response, Roster,
-    Work,
+    Absence, Access, Backend, LinkId, MemberList, Port, PortInput, PortOptions, PortOutput,
+    Response, Work,
 };
 use raft_core::replica::{EventLog, Position, WatchRefusal};
 use raft_core::{Bytes, GroupId, NodeId, Span, Time};
@@ -23,7 +23,7 @@ pub(super) struct Driver {
 }
 
 pub(super) struct Replicas {
-    pub(super) roster: Roster,
+    pub(super) roster: MemberList,
 }
 
 impl Backend for Replicas {
@@ -31,7 +31,7 @@ impl Backend for Replicas {
         Access::Admin
     }
 
-    fn roster(&mut self, _: Option<GroupId>) -> Result<Option<Roster>, Absence> {
+    fn roster(&mut self, _: Option<GroupId>) -> Result<Option<MemberList>, Absence> {
         Ok(Some(self.roster.clone()))
     }
 
@@ -49,7 +49,7 @@ impl Driver {
     pub(super) fn new(change: impl FnOnce(&mut PortOptions)) -> Self {
         let mut options = PortOptions::new(NodeId(1));
         change(&mut options);
-        let mut roster = Roster::default();
+        let mut roster = MemberList::default();
         roster.is_current = true;
         Self {
             port: Port::new(options),

@@ -1,7 +1,7 @@
 //! Writes requests and reads answers in the format "client 1.4", independently of the library's own code.
 
 use bytes::{Buf, BufMut};
-use raft_core::remote::Order;
+use raft_core::remote::AdminRequest;
 use raft_core::replica::Position;
 use raft_core::{Bytes, NodeId, Span};
 use serde::Serialize;
@@ -79,7 +79,7 @@ pub(super) fn poll(after: Position, wait: Span, key_bytes: usize) -> Vec<u8> {
     [call(3, &(after, is_prefix, wait)), vec![0; key_bytes]].concat()
 }
 
-pub(super) fn order(order: &Order) -> Vec<u8> {
+pub(super) fn order(order: &AdminRequest) -> Vec<u8> {
     call(5, &(None::<NodeId>, order))
 }
 

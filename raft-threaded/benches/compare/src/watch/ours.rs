@@ -9,8 +9,8 @@ use std::process::Command;
 use raft_core::NodeId;
 use raft_core::replica::{Applied, Described, Filter, Outbox, Simple, SimpleMachine};
 use raft_threaded::{
-    AsyncRemoteClient, ClientPort, Password, RemoteAdmin, RemoteClient, RemoteOptions,
-    RemoteStatus, Seat, Server, ServerOptions, Watch,
+    AsyncRemoteClient, ClientPort, InitialMember, Password, RemoteAdmin, RemoteClient,
+    RemoteOptions, RemoteStatus, Server, ServerOptions, Watch,
 };
 
 use super::load::{Connect, Subscriber, Writer};
@@ -111,7 +111,7 @@ impl Cluster {
             peers: free_port(),
             clients: free_port(),
         });
-        let seats = (1..).zip(&nodes).map(|(id, node)| Seat {
+        let seats = (1..).zip(&nodes).map(|(id, node)| InitialMember {
             node: NodeId(id),
             data: node.data.clone(),
             address: local(node.peers).to_string(),

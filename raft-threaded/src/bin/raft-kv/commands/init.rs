@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use raft_core::NodeId;
 use raft_threaded::resp::Reply;
-use raft_threaded::{Seat, StartError};
+use raft_threaded::{InitialMember, StartError};
 
 use super::cluster::words;
 use crate::args::nodes::{NodeAddress, NodeAddresses, all};
@@ -75,12 +75,12 @@ fn create_with(target: &Target, nodes: &[NodeAddress]) -> Result<(), Failure> {
 }
 
 fn create_folders(dir: &Path, nodes: &[NodeAddress]) -> Result<(), Failure> {
-    let seat = |node: &NodeAddress| Seat {
+    let seat = |node: &NodeAddress| InitialMember {
         node: NodeId(node.id),
         data: dir.join(format!("node-{}", node.id)),
         address: node.address.clone(),
     };
-    let seats: Vec<Seat> = nodes.iter().map(seat).collect();
+    let seats: Vec<InitialMember> = nodes.iter().map(seat).collect();
     let cluster = raft_threaded::init(&seats).map_err(|error| {
         if matches!(error, StartError::SameAddress { .. }) {
             not_understood(error.to_string())

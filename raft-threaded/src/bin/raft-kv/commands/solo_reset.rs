@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use raft_core::ClusterId;
-use raft_threaded::{Alone, Force};
+use raft_threaded::{Force, SoloOutcome};
 
 use super::cluster::words;
 use crate::args::{self, paths};
@@ -83,7 +83,7 @@ const fn force(forced: bool) -> Force {
 
 pub(crate) fn solo(arguments: &Solo) -> Result<(), Failure> {
     let Some(data) = &arguments.target.data else {
-        let Alone { committed, last } = online_solo(arguments)?;
+        let SoloOutcome { committed, last } = online_solo(arguments)?;
         println!("the node is a cluster of its own now");
         if last > committed {
             let first = committed + 1;
@@ -94,7 +94,7 @@ pub(crate) fn solo(arguments: &Solo) -> Result<(), Failure> {
     let expect = arguments.expect;
     let force = force(arguments.force);
     let alone = raft_threaded::solo_stopped_at(data, expect, force, arguments.address.as_deref());
-    let (Alone { committed, last }, address) = alone.map_err(with_hint)?;
+    let (SoloOutcome { committed, last }, address) = alone.map_err(with_hint)?;
     println!("the node is a cluster of its own now");
     if last > committed {
         let first = committed + 1;
@@ -115,7 +115,7 @@ pub(crate) fn solo(arguments: &Solo) -> Result<(), Failure> {
     Ok(())
 }
 
-fn online_solo(arguments: &Solo) -> Result<Alone, Failure> {
+fn online_solo(arguments: &Solo) -> Result<SoloOutcome, Failure> {
     let expect = arguments.expect.iter();
     let expect = expect.flat_map(|expect| ["EXPECT".to_string(), expect.to_string()]);
     let mut words = words("RAFT.SOLO", expect);
@@ -123,7 +123,7 @@ fn online_solo(arguments: &Solo) -> Result<Alone, Failure> {
     let answer = arguments.target.to.order(&words)?;
     // In RESP2 a map is an array of alternating names and values.
     match number_at(&answer, 1).zip(number_at(&answer, 3)) {
-        Some((committed, last)) => Ok(Alone { committed, last }),
+        Some((committed, last)) => Ok(SoloOutcome { committed, last }),
         None => Err(format!("unexpected reply {answer:?}").into()),
     }
 }

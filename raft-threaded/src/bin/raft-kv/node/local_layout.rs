@@ -4,7 +4,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use raft_core::NodeId;
-use raft_threaded::Seat;
+use raft_threaded::InitialMember;
 use serde::{Deserialize, Serialize};
 
 use super::super::failure::{Failure, not_understood};
@@ -102,12 +102,12 @@ pub(super) fn wanted(arguments: &Arguments) -> Result<Layout, Failure> {
 
 /// Creates the data folders of a new cluster.
 pub(super) fn make(dir: &Path, layout: Layout) -> Result<(), Failure> {
-    let seat = |node: u16| Seat {
+    let seat = |node: u16| InitialMember {
         node: NodeId(node.into()),
         data: Layout::data(dir, node),
         address: format!("127.0.0.1:{}", layout.peer_port(node)),
     };
-    let seats: Vec<Seat> = (1..=layout.nodes).map(seat).collect();
+    let seats: Vec<InitialMember> = (1..=layout.nodes).map(seat).collect();
     // Node folders without a layout come from an interrupted first start, not from a complete cluster.
     if let Some(seat) = seats.iter().find(|seat| seat.data.exists()) {
         return Err(format!(

@@ -5,7 +5,7 @@
 use serde::Serialize;
 
 use crate::types::status::ServerStatus;
-use crate::types::trouble::Trouble;
+use crate::types::trouble::HealthIssue;
 
 /// [`ServerStatus`] cannot get another field, because programs may construct it.
 #[derive(Serialize)]
@@ -43,37 +43,37 @@ pub(super) fn status_json(
     })
 }
 
-fn listed(trouble: &Trouble, status: &ServerStatus) -> Listed {
+fn listed(trouble: &HealthIssue, status: &ServerStatus) -> Listed {
     let (kind, fails_check) = match trouble {
-        Trouble::Halted(_) => ("halted", true),
-        Trouble::WrongState => ("wrong_state", true),
-        Trouble::Twin(_) => ("twin", true),
-        Trouble::MachineHangs => ("machine_hangs", true),
-        Trouble::DiskFull => ("disk_full", true),
-        Trouble::DiskStalled => ("disk_stalled", true),
-        Trouble::Joining => ("joining", true),
-        Trouble::Removed => ("removed", true),
-        Trouble::Isolated(_) => ("isolated", true),
-        Trouble::CertificateRefused(_) => ("certificate_refused", true),
-        Trouble::NoLeader => ("no_leader", true),
-        Trouble::Recovering(_) => ("recovering", true),
-        Trouble::ReceivingSnapshot => ("receiving_snapshot", true),
-        Trouble::MissingEntry(_) => ("missing_entry", true),
-        Trouble::RefusesClients => ("refuses_clients", true),
-        Trouble::LessRoom(_) => ("less_room", true),
-        Trouble::WritesFail(_) => ("writes_fail", true),
-        Trouble::StatesDiffer(_) => ("states_differ", true),
-        Trouble::SnapshotsFail(_) => ("snapshots_fail", true),
-        Trouble::DiskAlmostFull => ("disk_almost_full", true),
-        Trouble::CannotRestart(_) => ("cannot_restart", true),
+        HealthIssue::Halted(_) => ("halted", true),
+        HealthIssue::WrongState => ("wrong_state", true),
+        HealthIssue::Twin(_) => ("twin", true),
+        HealthIssue::MachineHangs => ("machine_hangs", true),
+        HealthIssue::DiskFull => ("disk_full", true),
+        HealthIssue::DiskStalled => ("disk_stalled", true),
+        HealthIssue::Joining => ("joining", true),
+        HealthIssue::Removed => ("removed", true),
+        HealthIssue::Isolated(_) => ("isolated", true),
+        HealthIssue::CertificateRefused(_) => ("certificate_refused", true),
+        HealthIssue::NoLeader => ("no_leader", true),
+        HealthIssue::Recovering(_) => ("recovering", true),
+        HealthIssue::ReceivingSnapshot => ("receiving_snapshot", true),
+        HealthIssue::MissingEntry(_) => ("missing_entry", true),
+        HealthIssue::RefusesClients => ("refuses_clients", true),
+        HealthIssue::LessRoom(_) => ("less_room", true),
+        HealthIssue::WritesFail(_) => ("writes_fail", true),
+        HealthIssue::StatesDiffer(_) => ("states_differ", true),
+        HealthIssue::SnapshotsFail(_) => ("snapshots_fail", true),
+        HealthIssue::DiskAlmostFull => ("disk_almost_full", true),
+        HealthIssue::CannotRestart(_) => ("cannot_restart", true),
         // `check` asks each voter itself, and a learner counts only if the operator names it.
-        Trouble::Lagging(_) => ("lagging", false),
+        HealthIssue::Lagging(_) => ("lagging", false),
     };
-    let text = if let (Trouble::NoLeader, Some(why)) = (trouble, &status.no_leader) {
+    let text = if let (HealthIssue::NoLeader, Some(why)) = (trouble, &status.no_leader) {
         format!("{trouble}: {why}")
-    } else if let (Trouble::DiskFull, Some(limit)) = (trouble, &status.node.disk_limit) {
+    } else if let (HealthIssue::DiskFull, Some(limit)) = (trouble, &status.node.disk_limit) {
         format!("its disk is full: {limit}")
-    } else if let Trouble::Lagging(node) = trouble {
+    } else if let HealthIssue::Lagging(node) = trouble {
         // The usual text speaks of a host.
         format!("node {node} does not keep up")
     } else {
