@@ -23,8 +23,8 @@ use std::time::{Duration, Instant};
 
 use raft_core::{
     Action, Bytes, ClusterId, Configuration, Envelope, Event, GroupId, Identity, Input, Member,
-    Node, NodeId, Observation, Options, Outcome, Payload, RequestId, Restored, StorageId, Time,
-    codec,
+    Node, NodeId, Observation, Options, Outcome, Payload, RequestId, Restored, Span, StorageId,
+    Time, codec,
 };
 
 /// Largest payload of a UDP datagram over IPv4.
@@ -67,7 +67,7 @@ struct Runtime {
 
 impl Runtime {
     fn now(&self) -> Time {
-        Time(u64::try_from(self.begun.elapsed().as_nanos()).unwrap_or(u64::MAX))
+        Time(0) + Span::from(self.begun.elapsed())
     }
 
     fn run(mut self) {
@@ -105,7 +105,7 @@ impl Runtime {
         if patience.0 == 0 {
             return Input::Tick;
         }
-        let patience = Duration::from_nanos(patience.0);
+        let patience = Duration::from(patience);
         let set = self.socket.set_read_timeout(Some(patience));
         set.expect("the timeout is not zero");
         let mut datagram = [0; DATAGRAM_BYTES_MAX];

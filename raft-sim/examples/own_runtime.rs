@@ -16,7 +16,7 @@ use std::time::Instant;
 
 use raft_core::{
     Action, Boot, Bytes, Event, Index, Input, Node, Options, Outcome, Payload, Persist, RequestId,
-    Restored, Status, Time,
+    Restored, Span, Status, Time,
 };
 use raft_sim::conformance::{self, Capability, Out, Runtime};
 
@@ -211,7 +211,7 @@ impl Runtime for Driver {
 fn main() {
     #[expect(clippy::disallowed_methods, reason = "a runtime needs a clock")]
     let begun = Instant::now();
-    let clock = || Time(u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX));
+    let clock = || Time(0) + Span::from(begun.elapsed());
     conformance::check_clock(clock);
     conformance::check(0..50, |_| Driver::default());
     println!("50 runs without a mistake");

@@ -128,7 +128,7 @@ mod driver {
         }
 
         fn now(&self) -> Time {
-            Time(u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(u64::MAX))
+            Time(0) + Span::from(self.start.elapsed())
         }
 
         fn handle(&mut self, link: LinkId, event: Event) {

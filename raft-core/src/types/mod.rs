@@ -10,6 +10,7 @@ use core::fmt;
 use core::hash::{Hash, Hasher};
 use core::ops::{Add, Sub};
 use core::str::FromStr;
+use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -266,12 +267,20 @@ impl Time {
 }
 
 /// A duration, in the driver's unit. The adapters use nanoseconds.
+///
+/// The conversions from and to [`Duration`] also assume nanoseconds.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Span(pub u64);
 
 impl Span {
+    /// Returns a span of this many seconds, for drivers whose unit is the nanosecond.
+    #[must_use]
+    pub const fn from_secs(secs: u64) -> Self {
+        Self(secs.saturating_mul(1_000_000_000))
+    }
+
     /// Returns a span of this many milliseconds, for drivers whose unit is the nanosecond.
     ///
     /// ```
@@ -287,6 +296,22 @@ impl Span {
     #[must_use]
     pub const fn times(self, factor: u64) -> Self {
         Self(self.0.saturating_mul(factor))
+    }
+}
+
+impl From<Duration> for Span {
+    /// Converts a duration to nanoseconds. The result saturates at about 584 years.
+    #[inline]
+    fn from(duration: Duration) -> Self {
+        Self(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX))
+    }
+}
+
+impl From<Span> for Duration {
+    /// Converts a span of nanoseconds.
+    #[inline]
+    fn from(span: Span) -> Self {
+        Self::from_nanos(span.0)
     }
 }
 

@@ -1,5 +1,7 @@
 //! Valid ranges of `Options`, as documented for each field.
 
+use core::time::Duration;
+
 use raft_core::{Options, Span};
 
 const MIB: u64 = 1 << 20;
@@ -92,4 +94,19 @@ fn an_error_names_the_option_and_its_range() {
         ..Options::default()
     };
     assert_eq!(long.validate().unwrap_err().option, "election_timeout");
+}
+
+#[test]
+fn a_span_converts_from_and_to_a_duration_in_nanoseconds() {
+    assert_eq!(Span::from_secs(2), Span(2_000 * MS));
+    for nanos in [0, 1, 1_500 * MS, u64::MAX] {
+        assert_eq!(Span::from(Duration::from_nanos(nanos)), Span(nanos));
+        assert_eq!(Duration::from(Span(nanos)), Duration::from_nanos(nanos));
+    }
+}
+
+#[test]
+fn a_span_that_is_too_long_saturates() {
+    assert_eq!(Span::from(Duration::from_secs(1 << 40)), Span(u64::MAX));
+    assert_eq!(Span::from_secs(1 << 40), Span(u64::MAX));
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_core::{Bytes, Event, Input, MembershipChange, NodeId, Options, RequestId, Time};
+use raft_core::{Bytes, Event, Input, MembershipChange, NodeId, Options, RequestId, Span, Time};
 use redb::Database;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::block_in_place;
@@ -36,7 +36,7 @@ pub(crate) async fn serve(
     inbox: &mut mpsc::Receiver<Message>,
 ) -> Result<Driver> {
     let begun = Instant::now();
-    let now = || Time(u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX));
+    let now = || Time(0) + Span::from(begun.elapsed());
     // Small limits, so that this short run compacts its log.
     let options = Options {
         snapshot_log_bytes: 1_000,

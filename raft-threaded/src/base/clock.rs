@@ -48,7 +48,7 @@ pub(crate) fn since_1970() -> Duration {
 
 /// Returns a duration in the unit of this clock.
 pub(crate) fn span(duration: Duration) -> Span {
-    Span(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX))
+    Span::from(duration)
 }
 
 /// Returns the end of a period that begins now.
@@ -58,7 +58,7 @@ pub(crate) fn after(period: Duration) -> Time {
 
 /// Returns the time left until a deadline.
 pub(crate) fn until(due: Time) -> Duration {
-    Duration::from_nanos((due - now()).0)
+    Duration::from(due - now())
 }
 
 /// Blocks for a pause between attempts. Where there is an event to wait for, wait for that instead.

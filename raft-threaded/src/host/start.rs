@@ -170,7 +170,7 @@ where
             threads,
             log,
             pools_ended,
-            pools_timeout: Duration::from_nanos(options.node.request_timeout.0),
+            pools_timeout: Duration::from(options.node.request_timeout),
         });
         Ok(Self {
             handle,

@@ -269,7 +269,7 @@ where
                 return Err(self.failure.unwrap_or_else(|| silent().into()));
             }
             let event = match wake {
-                Some(at) => events.recv_timeout(Duration::from_nanos((at - now).0)).ok(),
+                Some(at) => events.recv_timeout(Duration::from(at - now)).ok(),
                 None => events.recv().ok(),
             };
             match event {
@@ -347,7 +347,7 @@ where
         let attempt = Arc::clone(&self.attempt);
         let sender = self.sender.clone();
         let work = move || {
-            let ended = attempt(address, Duration::from_nanos(left.0));
+            let ended = attempt(address, Duration::from(left));
             let _ = sender.send(Event::Ended(address, ended));
         };
         if let Err(error) = spawn("raft-connect", work) {

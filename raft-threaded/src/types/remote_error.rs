@@ -65,7 +65,7 @@ impl RemoteError {
         let pause = next
             .pause_or(failure, || last.to_string())
             .map_err(|error| Self::of(error, timeout))?;
-        Ok(Duration::from_nanos(pause.0))
+        Ok(Duration::from(pause))
     }
 
     pub(crate) fn of(error: TaskError, timeout: Duration) -> Self {

@@ -185,7 +185,7 @@ impl RemoteAdmin {
             let step = backup.advance(clock::now(), reply);
             match step.map_err(|error| RemoteError::of(error, self.0.timeout))? {
                 ControlFlow::Break(snapshot) => return Ok(snapshot),
-                ControlFlow::Continue(pause) => clock::sleep(Duration::from_nanos(pause.0)),
+                ControlFlow::Continue(pause) => clock::sleep(Duration::from(pause)),
             }
         }
     }

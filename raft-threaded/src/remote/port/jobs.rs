@@ -275,10 +275,7 @@ impl<S: SendMachine> Worker<S> {
         let mut file = NewFile::create(&name).map_err(cannot_store)?;
         let mut stored = 0;
         while stored < bytes {
-            let Ok(part) = self
-                .upload
-                .recv_timeout(Duration::from_nanos(ABANDONED_AFTER.0))
-            else {
+            let Ok(part) = self.upload.recv_timeout(Duration::from(ABANDONED_AFTER)) else {
                 return Err(other("the upload of the backup was interrupted"));
             };
             file.append(&part).map_err(cannot_store)?;

@@ -563,7 +563,7 @@ impl<S: SendMachine> Replicas<S> {
             drop(folder_job);
 
             // The program may remove the machine's files next. One that hangs must not prevent the deletion.
-            let timeout = Duration::from_nanos(setup.options.request_timeout.0);
+            let timeout = Duration::from(setup.options.request_timeout);
             let _ = machine_dropped.recv_timeout(timeout);
             setup.on_deleted.call(id.group);
 

@@ -102,7 +102,7 @@ impl<D> Standby<D> {
             let calls = parked.calls;
             let slow_from = clock::now() + self.interval;
             (parked, _) = (self.changed)
-                .wait_timeout_while(parked, Duration::from_nanos(self.interval.0), |parked| {
+                .wait_timeout_while(parked, Duration::from(self.interval), |parked| {
                     !parked.has_ended
                 })
                 .unwrap_or_else(PoisonError::into_inner);

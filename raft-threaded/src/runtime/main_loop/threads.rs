@@ -149,7 +149,7 @@ pub(crate) fn start(
         first: [replica, second],
         alive: all_gone,
         standby,
-        patience: Duration::from_nanos(limits.shutdown.0),
+        patience: Duration::from(limits.shutdown),
     };
     Ok((ended, threads))
 }

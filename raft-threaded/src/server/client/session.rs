@@ -96,7 +96,7 @@ impl<S: StateMachine> Session<S> {
                 serial = None;
             }
             match attempts.failed(failure, clock::now(), jitter()) {
-                Next::Again(pause) => sleep(Duration::from_nanos(pause.0)),
+                Next::Again(pause) => sleep(Duration::from(pause)),
                 Next::Unknown if error != ClientError::Stopped => break Err(UNKNOWN),
                 Next::Unknown | Next::NotDone | Next::Fail => break Err(error),
             }
@@ -123,7 +123,7 @@ impl<S: StateMachine> Session<S> {
                 Err(error) => error,
             };
             match attempts.failed(error.failure(), clock::now(), jitter()) {
-                Next::Again(pause) => sleep(Duration::from_nanos(pause.0)),
+                Next::Again(pause) => sleep(Duration::from(pause)),
                 Next::Fail | Next::NotDone | Next::Unknown => return Err(error),
             }
         }

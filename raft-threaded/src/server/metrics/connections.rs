@@ -69,7 +69,7 @@ impl Connections {
         let mut events = Events::with_capacity(CONNECTIONS_MAX);
         loop {
             let is_idle = self.open.is_empty() && !self.accept_failed;
-            let timeout = (!is_idle).then_some(Duration::from_nanos(TICK.0));
+            let timeout = (!is_idle).then_some(Duration::from(TICK));
             // After an interruption, the round only finds nothing to do.
             let _ = self.poll.poll(&mut events, timeout);
             responder.status = None;

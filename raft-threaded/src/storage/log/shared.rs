@@ -88,7 +88,7 @@ impl<D: Disk> SharedLog<D> {
         let review = self.wal.review(clock::now())?;
         log_review(&review);
         if let Some(pause) = review.retry_after {
-            return Ok(Duration::from_nanos(pause.0));
+            return Ok(Duration::from(pause));
         }
         if has_more? || self.wal.has_work() {
             return Ok(Duration::ZERO);

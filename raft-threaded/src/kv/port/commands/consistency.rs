@@ -7,7 +7,7 @@ use raft_core::replica::Stale;
 use crate::kv::resp::Reply;
 
 fn age(stale: &Stale<Reply>) -> Option<Duration> {
-    stale.age.map(|age| Duration::from_nanos(age.0))
+    stale.age.map(Duration::from)
 }
 
 /// Converts an age to milliseconds, rounded up.
