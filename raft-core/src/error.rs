@@ -1,12 +1,14 @@
 //! Errors, grouped by who has to act.
 
+use core::fmt;
+use core::time::Duration;
+
 use crate::entry::RunError;
 use crate::membership::versions::Versions;
 use crate::types::{EntryId, Index, Term};
 
 /// An option is out of its range. The author of the configuration has to correct it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("option {option} is {value}, expected {low} to {high}")]
 pub struct OptionsError {
     /// The field of `Options`.
     pub option: &'static str,
@@ -16,6 +18,56 @@ pub struct OptionsError {
     pub low: u64,
     /// The largest legal value.
     pub high: u64,
+}
+
+impl OptionsError {
+    /// Returns whether the option is a [`Span`](crate::Span).
+    fn is_span(&self) -> bool {
+        let suffixes = ["_timeout", "_interval", "_promise"];
+        suffixes.iter().any(|suffix| self.option.ends_with(suffix))
+    }
+
+    /// Returns the call that avoids this error, if the violated limit is from the election timeout.
+    fn remedy(&self) -> Option<&'static str> {
+        const OF_NODE: &str = "`set_election_timeout`";
+        const OF_HOST: &str = "`set_election_timeout` of `HostOptions` or `GroupsOptions`";
+        let is_too_long = self.value > self.high;
+        match self.option {
+            "request_timeout" | "disk_stall_timeout" | "catch_up_timeout" => Some(OF_NODE),
+            "heartbeat_interval" | "lease_promise" if is_too_long => Some(OF_NODE),
+            "call_timeout" => Some(OF_HOST),
+            "pulse_interval" if is_too_long => Some(OF_HOST),
+            _ => None,
+        }
+    }
+}
+
+impl fmt::Display for OptionsError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            option,
+            value,
+            low,
+            high,
+        } = *self;
+        if !self.is_span() {
+            return write!(f, "option {option} is {value}, expected {low} to {high}");
+        }
+        write!(f, "option {option} is {:?}, ", Duration::from_nanos(value))?;
+        if value < low {
+            write!(f, "expected at least {:?}", Duration::from_nanos(low))?;
+        } else {
+            write!(f, "expected at most {:?}", Duration::from_nanos(high))?;
+        }
+        f.write_str(" (if the clock counts nanoseconds)")?;
+        if let Some(call) = self.remedy() {
+            write!(
+                f,
+                "; {call} sets the election timeout together with the options that depend on it"
+            )?;
+        }
+        Ok(())
+    }
 }
 
 /// A node cannot start from the restored state. The operator has to act.

@@ -27,6 +27,16 @@ pub(crate) fn check_ranges(ranges: impl IntoIterator<Item = Range>) -> Result<()
     Ok(())
 }
 
+/// Returns an interval of heartbeats that is legal with this election timeout: the given one if
+/// possible, or else a fifth of the timeout, as in the defaults.
+pub(crate) fn fit_heartbeat(interval: Span, election_timeout: Span) -> Span {
+    if interval.0 <= election_timeout.0 / 2 {
+        interval
+    } else {
+        Span((election_timeout.0 / 5).max(1))
+    }
+}
+
 /// Options of a node. Fields that are missing in a file have their defaults.
 ///
 /// Use the same values on all nodes, unless a field says otherwise. They may differ while a rolling
@@ -54,6 +64,8 @@ pub struct Options {
     /// The shortest time without a message from the leader after which a follower campaigns. Each follower waits
     /// between one and two times as long, at random. A leader steps down after the same time without a response from a
     /// majority.
+    ///
+    /// Other options depend on it, so change it with [`Options::set_election_timeout`].
     ///
     /// In the driver's unit; default 250 ms; at least twice `heartbeat_interval`.
     pub election_timeout: Span,
@@ -246,6 +258,37 @@ impl Default for Options {
 }
 
 impl Options {
+    /// Sets `election_timeout`, and adjusts the options that would otherwise be out of range.
+    ///
+    /// - `request_timeout`, `disk_stall_timeout`, `catch_up_timeout` and `session_timeout` are
+    ///   raised to `timeout`.
+    /// - `lease_promise` is lowered to `timeout`.
+    /// - A `heartbeat_interval` above half of `timeout` becomes a fifth of it.
+    ///
+    /// Valid options stay valid with every legal timeout. A later call does not undo these
+    /// adjustments. An election can take several timeouts: raise `request_timeout` further if
+    /// requests should outlast one.
+    ///
+    /// ```
+    /// use raft_core::{Options, Span};
+    /// use std::time::Duration;
+    ///
+    /// let mut options = Options::default();
+    /// options.set_election_timeout(Duration::from_secs(5));
+    /// assert_eq!(options.disk_stall_timeout, Span::from_secs(5));
+    /// assert!(options.validate().is_ok());
+    /// ```
+    pub fn set_election_timeout(&mut self, timeout: impl Into<Span>) {
+        let timeout = timeout.into();
+        self.election_timeout = timeout;
+        self.heartbeat_interval = fit_heartbeat(self.heartbeat_interval, timeout);
+        self.lease_promise = self.lease_promise.min(timeout);
+        self.request_timeout = self.request_timeout.max(timeout);
+        self.disk_stall_timeout = self.disk_stall_timeout.max(timeout);
+        self.catch_up_timeout = self.catch_up_timeout.max(timeout);
+        self.session_timeout = self.session_timeout.max(timeout);
+    }
+
     /// Returns the time after which the work for a request is overdue. The request is still pending for as long, or longer.
     pub(crate) fn overdue_after(&self) -> Span {
         self.election_timeout.min(Span(self.request_timeout.0 / 2))
@@ -286,8 +329,9 @@ impl Options {
         // With a quarter of the range, a timeout can be doubled without an overflow.
         let longest = u64::MAX / 4;
         [
-            ("heartbeat_interval", heartbeat, 1, election / 2),
+            // First, because the other ranges depend on it.
             ("election_timeout", election, 2, longest),
+            ("heartbeat_interval", heartbeat, 1, election / 2),
             ("request_timeout", request, election, u64::MAX),
             ("lease_promise", self.lease_promise.0, 0, election),
             ("clock_drift_per_mille", drift.into(), 0, 500),

@@ -1,7 +1,7 @@
 //! Options of a host: their meaning, defaults and legal ranges.
 
 use crate::error::OptionsError;
-use crate::options::{Options, check_ranges};
+use crate::options::{Options, check_ranges, fit_heartbeat};
 use crate::types::Span;
 
 /// Options of a host with many groups. Each replica also has its own [`Options`].
@@ -88,6 +88,9 @@ pub(super) const REPLICAS_MAX: u64 = 1 << 18;
 /// a larger factor means that the two are in different units.
 const TIMEOUT_FACTOR_MAX: u64 = 500;
 
+/// The recommended minimum of `call_timeout`, in link timeouts.
+const CALL_LINK_TIMEOUTS: u64 = 16;
+
 impl Default for GroupsOptions {
     fn default() -> Self {
         Self {
@@ -109,6 +112,17 @@ impl Default for GroupsOptions {
 }
 
 impl GroupsOptions {
+    /// Adjusts the host to replicas with this [election timeout](Options::set_election_timeout).
+    ///
+    /// Sets `link_timeout` to `timeout`, and raises `call_timeout` to 16 times as long. A
+    /// `pulse_interval` above half of `timeout` becomes a fifth of it, like the heartbeat interval.
+    pub fn set_election_timeout(&mut self, timeout: impl Into<Span>) {
+        let timeout = timeout.into();
+        self.link_timeout = timeout;
+        self.pulse_interval = fit_heartbeat(self.pulse_interval, timeout);
+        self.call_timeout = self.call_timeout.max(timeout.times(CALL_LINK_TIMEOUTS));
+    }
+
     /// Checks every field against its legal range.
     ///
     /// # Errors

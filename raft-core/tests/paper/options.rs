@@ -2,6 +2,7 @@
 
 use core::time::Duration;
 
+use raft_core::groups::GroupsOptions;
 use raft_core::{Options, Span};
 
 const MIB: u64 = 1 << 20;
@@ -109,4 +110,94 @@ fn a_span_converts_from_and_to_a_duration_in_nanoseconds() {
 fn a_span_that_is_too_long_saturates() {
     assert_eq!(Span::from(Duration::from_secs(1 << 40)), Span(u64::MAX));
     assert_eq!(Span::from_secs(1 << 40), Span(u64::MAX));
+}
+
+#[test]
+fn options_stay_valid_with_every_legal_election_timeout() {
+    let around_powers = (2..62).flat_map(|bit| [(1 << bit) - 1, 1 << bit]);
+    for timeout in around_powers.chain([2, 100 * MS - 1, 100 * MS, u64::MAX / 4]) {
+        let mut node = Options {
+            lease_promise: Span(200 * MS),
+            ..Options::default()
+        };
+        node.set_election_timeout(Span(timeout));
+        assert_eq!(node.election_timeout, Span(timeout));
+        assert_eq!(node.validate(), Ok(()), "{timeout}");
+
+        let mut host = GroupsOptions::default();
+        host.set_election_timeout(Span(timeout));
+        assert_eq!(host.link_timeout, Span(timeout));
+        assert_eq!(host.pulse_interval, node.heartbeat_interval);
+        assert_eq!(
+            host.call_timeout,
+            Span(timeout).times(16).max(Span::from_secs(30))
+        );
+        assert_eq!(host.validate(), Ok(()), "{timeout}");
+    }
+}
+
+#[test]
+fn an_election_timeout_changes_only_the_options_that_would_be_out_of_range() {
+    for (election, heartbeat, stall) in [(5_000, 50, 5_000), (100, 50, 2_000), (95, 19, 2_000)] {
+        let mut options = Options::default();
+        options.set_election_timeout(Duration::from_millis(election));
+        let expected = Options {
+            election_timeout: Span::from_millis(election),
+            heartbeat_interval: Span::from_millis(heartbeat),
+            disk_stall_timeout: Span::from_millis(stall),
+            ..Options::default()
+        };
+        assert_eq!(options, expected);
+    }
+}
+
+#[test]
+fn an_illegal_election_timeout_is_not_blamed_on_another_option() {
+    for timeout in [0, 1, u64::MAX / 4 + 1, u64::MAX] {
+        let mut options = Options::default();
+        options.set_election_timeout(Span(timeout));
+        assert_eq!(options.validate().unwrap_err().option, "election_timeout");
+    }
+}
+
+/// Regression: an election timeout of 5 s failed with "disk_stall_timeout is 2000000000".
+#[test]
+fn an_error_shows_spans_with_a_unit_and_names_the_call_that_helps() {
+    let unit = "(if the clock counts nanoseconds)";
+    let remedy = "`set_election_timeout` sets the election timeout together with the options \
+                  that depend on it";
+    let check = |change: fn(&mut Options), expected: &str| {
+        let mut options = Options::default();
+        change(&mut options);
+        assert_eq!(options.validate().unwrap_err().to_string(), expected);
+    };
+    check(
+        |options| options.election_timeout = Span::from_secs(5),
+        &format!("option disk_stall_timeout is 2s, expected at least 5s {unit}; {remedy}"),
+    );
+    check(
+        |options| options.lease_promise = Span::from_secs(1),
+        &format!("option lease_promise is 1s, expected at most 250ms {unit}; {remedy}"),
+    );
+    check(
+        |options| options.heartbeat_interval = Span(0),
+        &format!("option heartbeat_interval is 0ns, expected at least 1ns {unit}"),
+    );
+    check(
+        |options| options.priority = 256,
+        "option priority is 256, expected 0 to 255",
+    );
+}
+
+#[test]
+fn an_error_of_a_host_names_the_call_for_hosts() {
+    for link_timeout in [Span::from_millis(60), Span::from_secs(60)] {
+        let mut options = GroupsOptions::default();
+        options.link_timeout = link_timeout;
+        let error = options.validate().unwrap_err().to_string();
+        assert!(
+            error.contains("of `HostOptions` or `GroupsOptions`"),
+            "{error}"
+        );
+    }
 }

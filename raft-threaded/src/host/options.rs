@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use raft_core::groups::GroupsOptions;
 use raft_core::wal::SharedWalOptions;
-use raft_core::{GroupId, NodeId, Options};
+use raft_core::{GroupId, NodeId, Options, Span};
 
 #[cfg(feature = "tls")]
 use crate::net::tls::TlsOptions;
@@ -72,6 +72,14 @@ impl HostOptions {
             event_bytes_max: 256 << 10,
             on_deleted: DeletionHook::default(),
         }
+    }
+
+    /// Sets the election timeout of all replicas, and adjusts the options that depend on it: see
+    /// [`Options::set_election_timeout`] and [`GroupsOptions::set_election_timeout`].
+    pub fn set_election_timeout(&mut self, timeout: impl Into<Span>) {
+        let timeout = timeout.into();
+        self.node.set_election_timeout(timeout);
+        self.groups.set_election_timeout(timeout);
     }
 
     /// Sets a function that removes the files of a group's state machine, if it has any. A procedure on any host can delete a replica

@@ -72,17 +72,11 @@ pub struct Network {
 /// Options of a server in a [`Network`].
 ///
 /// ```
-/// use raft_core::{Options, Span};
 /// use raft_threaded::NetworkOptions;
+/// use std::time::Duration;
 ///
-/// let defaults = NetworkOptions::default();
-/// let options = NetworkOptions {
-///     node: Options {
-///         election_timeout: Span::from_millis(500),
-///         ..defaults.node
-///     },
-///     ..defaults
-/// };
+/// let mut options = NetworkOptions::default();
+/// options.node.set_election_timeout(Duration::from_secs(5));
 /// assert!(options.node.validate().is_ok());
 /// ```
 #[derive(Clone, Copy, Debug)]

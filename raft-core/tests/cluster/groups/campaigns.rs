@@ -32,8 +32,7 @@ fn a_host_whose_ballots_stay_slow_campaigns_in_pairs_with_breaks_between_them() 
         program.replica.check_invariants = false;
         // Only host 1 campaigns during the test.
         if host == 2 {
-            program.replica.election_timeout = Span::from_millis(5_000);
-            program.replica.disk_stall_timeout = Span::from_millis(5_000);
+            program.replica.set_election_timeout(Span::from_secs(5));
         }
     });
     world.set_rule(|work| {

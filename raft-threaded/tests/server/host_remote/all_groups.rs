@@ -156,13 +156,7 @@ fn one_client_serves_other_groups_while_it_retries_a_group_without_a_leader() {
 #[test]
 fn one_client_serves_other_groups_while_a_host_holds_the_requests_of_one() {
     let mut hosts = Hosts::start_with(2, false, |options| {
-        let long = Span::from_millis(600_000);
-        options.node.request_timeout = long;
-        options.node.election_timeout = long;
-        options.node.disk_stall_timeout = long;
-        options.node.catch_up_timeout = long;
-        options.groups.link_timeout = long;
-        options.groups.call_timeout = long;
+        options.set_election_timeout(Span::from_secs(600));
     });
     hosts.options.patience = 10 * PATIENCE;
     hosts.options.nodes.truncate(1);

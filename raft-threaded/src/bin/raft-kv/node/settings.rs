@@ -347,28 +347,19 @@ impl Settings {
                 "--election-timeout-ms is {found} ms, expected {least} ms or more"
             )));
         }
-        let mut node = Options::default();
-        let set = |option: &mut Span, millis: Option<u64>| {
-            *option = millis.map_or(*option, Span::from_millis);
-        };
-        set(&mut node.heartbeat_interval, self.heartbeat_ms);
-        set(&mut node.election_timeout, self.election_timeout_ms);
-        set(&mut node.lease_promise, self.lease_ms);
+        let defaults = Options::default();
+        let span = |millis: Option<u64>, default| millis.map_or(default, Span::from_millis);
+        let mut node = defaults;
+        node.set_election_timeout(span(self.election_timeout_ms, defaults.election_timeout));
+        // These have flags with documented defaults, so a value that does not fit is an error.
+        node.heartbeat_interval = span(self.heartbeat_ms, defaults.heartbeat_interval);
+        node.lease_promise = span(self.lease_ms, defaults.lease_promise);
         if let Some(drift) = self.clock_drift_per_mille {
             node.clock_drift_per_mille = drift;
         }
         node.priority = self.priority.unwrap_or(node.priority);
         if let Some(mib) = self.snapshot_log_mib {
             node.snapshot_log_bytes = mib.saturating_mul(MIB);
-        }
-        // These timeouts cover a possible election, so they are at least as long as the election timeout.
-        for timeout in [
-            &mut node.request_timeout,
-            &mut node.disk_stall_timeout,
-            &mut node.catch_up_timeout,
-            &mut node.session_timeout,
-        ] {
-            *timeout = node.election_timeout.max(*timeout);
         }
         node.validate()
             .map_err(|error| not_understood(explain(&error)))?;
@@ -424,6 +415,9 @@ mod tests {
         let heartbeat =
             "--heartbeat-ms is 300 ms, expected 1 to 125 ms: at most half of --election-timeout-ms";
         check(|settings| settings.heartbeat_ms = Some(300), heartbeat);
+        let default =
+            "--heartbeat-ms is 50 ms, expected 1 to 30 ms: at most half of --election-timeout-ms";
+        check(|settings| settings.election_timeout_ms = Some(60), default);
         let timeout = "--election-timeout-ms is 1 ms, expected 2 ms or more";
         check(|settings| settings.election_timeout_ms = Some(1), timeout);
         let lease =
