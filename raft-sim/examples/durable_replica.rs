@@ -98,6 +98,10 @@ impl Server {
         let mut outputs = Vec::new();
         loop {
             self.replica.drain(&mut outputs);
+            // This driver turns on no optional feature, so it only has to log notifications.
+            while let Some(notification) = self.replica.poll_notification() {
+                eprintln!("{notification:?}");
+            }
             // The outputs of a round give the replica further inputs, so it has settled only after a round without any.
             if outputs.is_empty() {
                 return Ok(());

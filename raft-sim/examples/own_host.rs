@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use raft_core::groups::{Groups, GroupsInput, GroupsOutput, ReplicaId};
-use raft_core::replica::{Applied, Output, Replica, Serde, StateMachine};
+use raft_core::replica::{Applied, Notification, Output, Replica, Serde, StateMachine};
 use raft_core::wal::{SharedEvent, SharedTask, SharedWal, SharedWalOptions, SnapshotStore};
 use raft_core::{
     Action, Bytes, ClusterId, Configuration, Options, RequestId, Restored, StorageId, Time,
@@ -142,9 +142,10 @@ impl Driver {
                 }
             }
             GroupsOutput::Drained(id) => {
-                let replica = self.groups.replica_after_drain(id);
-                if let Some(notice) = replica.and_then(Replica::take_log_notice) {
-                    self.log.push(id, notice);
+                while let Some(notification) = self.groups.poll_notification(id) {
+                    if let Notification::LogNotice(notice) = notification {
+                        self.log.push(id, notice);
+                    }
                 }
             }
             GroupsOutput::CreateStore(identity) => {

@@ -116,8 +116,8 @@ pub enum GroupsOutput<S: StateMachine> {
     /// Run these calls of a replica that [defers](crate::replica::Replica::defer_calls) them, on any thread. Report
     /// [`GroupsInput::TaskDone`].
     Task(ReplicaId, Box<Task<S>>),
-    /// The end of the outputs of a replica in this drain. Its status and its events may have changed. With a shared log, pass on
-    /// [`Replica::take_log_notice`](crate::replica::Replica::take_log_notice).
+    /// The end of the outputs of a replica in this drain. Its status and its events may have changed.
+    /// Call [`Groups::poll_notification`], whose results include the notices for a shared log.
     Drained(ReplicaId),
     /// Durably create a store with this identity and an empty configuration, open it, and pass its replica to
     /// [`Groups::insert`]. Otherwise report [`GroupsInput::StoreRefused`] or [`GroupsInput::NoSpaceForStore`].

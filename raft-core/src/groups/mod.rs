@@ -44,7 +44,7 @@ use rand_core::SeedableRng;
 use crate::error::OptionsError;
 use crate::event::{Event, Input};
 use crate::message::{Body, Envelope};
-use crate::replica::{Replica, SnapshotDone, StateMachine};
+use crate::replica::{Notification, Replica, SnapshotDone, StateMachine};
 use crate::types::collections::{IdMap, VecMap};
 use crate::types::{GroupId, NodeId, RequestId, Time};
 
@@ -215,6 +215,15 @@ impl<S: StateMachine> Groups<S> {
     pub fn replica_after_drain(&mut self, id: ReplicaId) -> Option<&mut Replica<S>> {
         let place = self.slots.of_replica(id)?;
         Some(&mut self.slots[place].replica)
+    }
+
+    /// Returns the next notification of a replica, unless the replica was deleted or replaced. At
+    /// each [`GroupsOutput::Drained`], call it until it returns `None`.
+    ///
+    /// It never returns [`Notification::RunTask`] or [`Notification::HashState`]: the host
+    /// schedules that work, as [`GroupsOutput::Task`] and [`GroupsOutput::Snapshot`].
+    pub fn poll_notification(&mut self, id: ReplicaId) -> Option<Notification<S>> {
+        self.replica_after_drain(id)?.poll_report()
     }
 
     /// Returns the counters of this host.

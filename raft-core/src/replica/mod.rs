@@ -15,7 +15,7 @@
 //! | write and read its state as an image | [`Image`], [`ImageError`], [`Sink`], [`Source`], [`Verified`], [`write_part`], [`read_part`], [`read_exact`] |
 //! | let it act at a certain time | [`Deadlines`], [`DeadlineQueue`], [`Deadline`] |
 //! | keep its state in a durable store of its own | [`Durable`] |
-//! | drive it | [`Replica`], [`Output`], [`RequestError`]; [the guide](crate::guide::driving) |
+//! | drive it | [`Replica`], [`Output`], [`Notification`], [`RequestError`]; [the guide](crate::guide::driving) |
 //! | call it on another thread, and measure the calls | [`Task`], [`Done`], [`MachineFailure`], [`MachineCall`], [`MachineCalls`], [`MethodCalls`] |
 //! | repeat commands without a second effect | [`ClientSession`], [`SessionId`], [`Serial`], [`Sequence`], [`SESSION_WINDOW`], [`Sessions`] |
 //! | read without the leader | [`Stale`] |
@@ -102,6 +102,7 @@ mod directory;
 mod drain;
 mod events;
 mod machine;
+mod notification;
 mod output;
 mod requests;
 mod snapshots;
@@ -148,6 +149,7 @@ pub use self::machine::processors::{
 #[cfg(feature = "described")]
 pub use self::machine::simple::{Simple, SimpleMachine};
 pub use self::machine::{Applied, Durable, StateMachine};
+pub use self::notification::Notification;
 pub use self::output::{Output, ReadChunk, RequestError, SnapshotRefusal};
 use self::requests::arena::Arena;
 pub(crate) use self::requests::cancellation::{CancelToken, Cancellable};
@@ -192,7 +194,7 @@ pub use self::HealthIssue as Trouble;
 ///
 /// | task | methods |
 /// | --- | --- |
-/// | create it, pass inputs and get outputs | [`new`](Self::new), [`handle`](Self::handle), [`next_deadline`](Self::next_deadline), [`drain`](Self::drain), [`count_refused`](Self::count_refused) |
+/// | create it, pass inputs and get outputs | [`new`](Self::new), [`handle`](Self::handle), [`next_deadline`](Self::next_deadline), [`drain`](Self::drain), [`poll_notification`](Self::poll_notification), [`count_refused`](Self::count_refused) |
 /// | replicate a command | [`propose`](Self::propose), [`propose_in_term`](Self::propose_in_term) |
 /// | replicate it in a session | [`register`](Self::register), [`propose_in`](Self::propose_in), [`propose_bytes_in`](Self::propose_bytes_in), [`end_session`](Self::end_session), [`sessions`](Self::sessions) |
 /// | read | [`query`](Self::query), [`query_with`](Self::query_with), [`read_index`](Self::read_index), [`query_stale`](Self::query_stale), [`staleness`](Self::staleness), [`machine`](Self::machine), [`clock`](Self::clock) |
@@ -206,46 +208,44 @@ pub use self::HealthIssue as Trouble;
 /// | contain its panics, and measure its calls | [`contain_panics`](Self::contain_panics), [`time_calls`](Self::time_calls), [`machine_calls`](Self::machine_calls) |
 /// | compare states with other replicas | [`compare_states`](Self::compare_states), [`hashed`](Self::hashed), [`compared`](Self::compared), [`divergence`](Self::divergence), [`is_wrong`](Self::is_wrong), [`recall_verdict`](Self::recall_verdict) |
 /// | tell other members its address for clients | [`advertise`](Self::advertise) |
+/// | poll for one kind of [`Notification`] only | [`take_task`](Self::take_task), [`take_frozen`](Self::take_frozen), [`verdict`](Self::verdict), [`take_export`](Self::take_export), [`take_log_notice`](Self::take_log_notice), [`take_directory`](Self::take_directory), [`take_panic`](Self::take_panic), [`take_image_panic`](Self::take_image_panic), [`take_overdue_calls`](Self::take_overdue_calls), [`take_longest_call`](Self::take_longest_call) |
 /// | record its inputs for a replay | [`record`](Self::record), [`record_commands`](Self::record_commands), [`recording`](Self::recording), [`recording_since`](Self::recording_since) |
 ///
 /// Changes of members and transfers of leadership are [`Input`]s.
 ///
 /// # Results beside `Output`
 ///
-/// [`drain`](Self::drain) returns all that a plain driver needs. Each optional feature has a result that the driver polls
-/// after every drain:
-///
-/// | poll | if the driver uses | then | otherwise |
-/// | --- | --- | --- | --- |
-/// | [`has_calls`](Self::has_calls) | [`defer_calls`](Self::defer_calls) | run the [`Task`] of [`take_task`](Self::take_task), and call [`put_back`](Self::put_back) | nothing is applied |
-/// | [`take_frozen`](Self::take_frozen) | [`compare_states`](Self::compare_states) | hash the state, and call [`hashed`](Self::hashed) | this replica is not compared |
-/// | [`verdict`](Self::verdict) | [`compare_states`](Self::compare_states) | store it if it has changed | a restart forgets that the state is wrong |
-/// | [`take_export`](Self::take_export) | [`export`](Self::export) | write the backup | the frozen state stays in memory |
-/// | [`take_log_notice`](Self::take_log_notice) | a [`SharedWal`](crate::wal::SharedWal) | pass the task to the log | state machines that hang can fill the log |
-/// | [`take_directory`](Self::take_directory) | [`advertise`](Self::advertise) | tell clients the addresses | clients find no other members |
-/// | [`take_panic`](Self::take_panic) | [`contain_panics`](Self::contain_panics) | log it, for each [`RequestError::Panicked`] | the cause stays in memory |
-/// | [`take_image_panic`](Self::take_image_panic) | [`contain_panics`](Self::contain_panics) | log it | snapshots fail without a known cause |
-/// | [`take_overdue_calls`](Self::take_overdue_calls) | [`StateMachine::next_deadline`] | log it | a deadline that stays due goes unnoticed |
-/// | [`take_longest_call`](Self::take_longest_call) | [`time_calls`](Self::time_calls) | log it if it is long | slow calls go unnoticed |
+/// [`drain`](Self::drain) returns all that a plain driver needs. The results of optional features
+/// are [`Notification`]s. After each drain, call [`poll_notification`](Self::poll_notification)
+/// until it returns `None`:
 ///
 /// ```
-/// # use raft_core::replica::{Output, Replica, StateMachine};
+/// # use raft_core::replica::{Notification, Output, Replica, StateMachine};
 /// # use raft_core::Time;
 /// /// Runs after each batch of inputs, in a driver that defers calls and compares states.
-/// fn settle<S: StateMachine>(replica: &mut Replica<S>, outputs: &mut Vec<Output<S>>, now: fn() -> Time) {
-///     loop {
-///         replica.drain(outputs);
-///         if replica.has_calls() && let Some(task) = replica.take_task() {
-///             let done = task.run();
-///             replica.put_back(now(), done);
-///         } else if let Some(state) = replica.take_frozen() {
-///             let hash = state.hash();
-///             replica.hashed(now(), hash);
-///         } else {
-///             return;
+/// fn settle<S: StateMachine>(
+///     replica: &mut Replica<S>,
+///     outputs: &mut Vec<Output<S>>,
+///     now: fn() -> Time,
+/// ) {
+///     replica.drain(outputs);
+///     while let Some(notification) = replica.poll_notification() {
+///         match notification {
+///             Notification::RunTask(task) => {
+///                 let done = task.run();
+///                 replica.put_back(now(), done);
+///             }
+///             Notification::HashState(state) => {
+///                 let hash = state.hash();
+///                 replica.hashed(now(), hash);
+///             }
+///             Notification::VerdictChanged(verdict) => store_verdict(verdict),
+///             _ => {}
 ///         }
+///         replica.drain(outputs);
 ///     }
 /// }
+/// # fn store_verdict(_: Option<raft_core::Index>) {}
 /// # use raft_core::{ClusterId, Configuration, GroupId, Identity, Member, NodeId, Options, Restored, Span, StorageId};
 /// # use raft_core::replica::{Applied, Serde};
 /// # struct Idle;
@@ -280,6 +280,8 @@ pub struct Replica<S: StateMachine> {
     defers: bool,
     /// Whether the comparison has a verdict about this replica.
     is_wrong: bool,
+    /// The same, as the driver knows it from [`Notification::VerdictChanged`] or from its store.
+    is_reported_wrong: bool,
     /// Whether entries without space on the disk are applied all the same.
     applies_from_memory: bool,
     /// The state machine; `None` while a task has it.
@@ -405,6 +407,7 @@ impl<S: StateMachine> Replica<S> {
             canonical,
             comparison: None,
             is_wrong: false,
+            is_reported_wrong: false,
             applies_from_memory: false,
             machine_calls: Totals::default(),
             failures: Failures::default(),

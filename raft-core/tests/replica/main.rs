@@ -24,6 +24,7 @@ mod events;
 mod fetching;
 mod journal;
 mod machines;
+mod notifications;
 mod outages;
 mod recordings;
 mod reports;

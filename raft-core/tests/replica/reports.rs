@@ -10,8 +10,9 @@ use super::subject::{LEADS, Subject, append, command, id, replies};
 
 /// Panics in each query. A command sets a deadline, which it never handles.
 #[derive(Default)]
-struct Faulty {
+pub(super) struct Faulty {
     deadline: Option<Span>,
+    pub(super) panics_in_image: bool,
 }
 
 impl StateMachine for Faulty {
@@ -34,6 +35,7 @@ impl StateMachine for Faulty {
     }
 
     fn image(&self) -> Self::Image {
+        assert!(!self.panics_in_image, "no image");
         Serde(self.deadline)
     }
 

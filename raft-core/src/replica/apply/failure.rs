@@ -88,6 +88,12 @@ impl<S: StateMachine> Replica<S> {
         own.or_else(|| self.executor.as_mut()?.failures.requests.remove(&request))
     }
 
+    /// Returns a request that has failed with [`RequestError::Panicked`], and the cause.
+    pub(crate) fn take_any_panic(&mut self) -> Option<(RequestId, Box<MachineFailure>)> {
+        let own = self.failures.requests.pop_first();
+        own.or_else(|| self.executor.as_mut()?.failures.requests.pop_first())
+    }
+
     /// Returns the latest panic of [`StateMachine::image`], for which a snapshot or a comparison has failed.
     pub fn take_image_panic(&mut self) -> Option<Box<MachineFailure>> {
         self.executor.as_mut()?.failures.image.take()

@@ -254,7 +254,8 @@ impl<S: StateMachine> Done<S> {
 
 impl<S: StateMachine> Replica<S> {
     /// Leaves the calls of the state machine to the driver. After each [`Replica::drain`], it has to run
-    /// [`Replica::take_task`] if [`Replica::has_calls`].
+    /// [`Replica::take_task`] if [`Replica::has_calls`]. [`Replica::poll_notification`] combines
+    /// the two with the other polls.
     ///
     /// ```
     /// # use raft_core::replica::{Output, Replica, StateMachine};

@@ -305,7 +305,10 @@ impl<S: StateMachine> Replica<S> {
     ///
     /// A leader begins a comparison after each `interval`, or later if hashing takes long; 0 disables comparisons on this
     /// replica and ends the verdicts that it knows, until another one reports that its state is wrong. A leader also begins one soon
-    /// after a member answers whose state it has not seen since its own start. After each [`Replica::drain`], the driver has to call [`Replica::take_frozen`]:
+    /// after a member answers whose state it has not seen since its own start.
+    ///
+    /// After each [`Replica::drain`], the driver has to call [`Replica::poll_notification`] or
+    /// [`Replica::take_frozen`]:
     ///
     /// ```
     /// # use raft_core::replica::{Output, Replica, StateMachine};

@@ -26,6 +26,8 @@ impl<S: StateMachine> Replica<S> {
     /// Call it after [`Replica::compare_states`]. It has no effect without comparisons, or without other voters. This may be
     /// the last copy of the state, so `Input::Solo` is accepted until a comparison confirms the verdict.
     pub fn recall_verdict(&mut self, index: Index) {
+        // The driver has this verdict in its store, and has to learn if it no longer holds.
+        self.is_reported_wrong = true;
         let own = self.node.identity().member;
         let status = self.node.status();
         let voters = status.configuration.voters.iter().copied();

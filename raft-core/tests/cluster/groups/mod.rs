@@ -16,6 +16,7 @@ mod idle;
 mod links;
 mod membership;
 mod nodes;
+mod notifications;
 mod overlapping_procedures;
 mod packets;
 mod permits;
