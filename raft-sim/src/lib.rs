@@ -111,6 +111,10 @@ mod tools;
 mod workload;
 mod world;
 
+/// The version of `raft-core` whose types appear in this API.
+#[doc(no_inline)]
+pub use raft_core;
+
 #[doc(inline)]
 pub use self::analysis::sweep;
 #[doc(inline)]

@@ -5,8 +5,8 @@
 //! follows one write through both.
 //!
 //! ```
-//! use raft_core::NodeId;
-//! use raft_core::replica::{Applied, Described, Simple, SimpleMachine};
+//! use raft_threaded::raft_core::NodeId;
+//! use raft_threaded::raft_core::replica::{Applied, Described, Simple, SimpleMachine};
 //! use raft_threaded::{InitialMember, Server, ServerOptions, init};
 //! use std::time::Duration;
 //!
@@ -175,6 +175,10 @@ pub mod resp {
         read_reply, write_request,
     };
 }
+
+/// The version of `raft-core` whose types appear in this API.
+#[doc(no_inline)]
+pub use raft_core;
 
 #[doc(hidden)]
 pub use self::base::clock::stop_clock;
