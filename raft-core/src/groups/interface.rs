@@ -175,10 +175,10 @@ pub enum GroupsError {
         "host {0} did not confirm its store in time; check that host and its disk, and repeat the request"
     )]
     NoAnswer(NodeId),
-    /// The program on a host refused a new store, or its replica of the group has halted. Hosts of release 951e40cc also
+    /// The program on a host refused a new store, or its replica of the group has halted. Hosts of release 0.1.0 also
     /// answer so if their disk is full.
     #[error(
-        "the program on host {0} refused a store for the group, or its replica has halted; a host of release 951e40cc also refuses if its disk is full"
+        "the program on host {0} refused a store for the group, or its replica has halted; a host of release 0.1.0 also refuses if its disk is full"
     )]
     Refused(NodeId),
     /// A host has reached `replicas_max`.

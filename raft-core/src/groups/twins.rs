@@ -65,7 +65,7 @@ impl<S: StateMachine> Groups<S> {
     /// Returns a linked host whose replica of a group belongs to another cluster than the replica here. The two have the same
     /// id and different contents, so clients get answers of either. Delete one of the two groups.
     ///
-    /// It is known a few pulses after the link has come up. Hosts of release 951e40cc are not asked.
+    /// It is known a few pulses after the link has come up. Hosts of release 0.1.0 are not asked.
     #[must_use]
     pub fn twin(&self, group: GroupId) -> Option<NodeId> {
         let lowest = Twin {

@@ -46,7 +46,7 @@ const PACE: u64 = 4;
 const WELL_TIMEOUTS: u64 = 40;
 /// Election timeouts for which a report of an unhealthy follower counts. The follower repeats it in each of them.
 const REPORT_TIMEOUTS: u64 = 3;
-/// Reports of its priority after which a follower goes idle without a confirmation. Leaders of release 951e40cc send none, and
+/// Reports of its priority after which a follower goes idle without a confirmation. Leaders of release 0.1.0 send none, and
 /// thousands of groups must not keep their heartbeats throughout an upgrade.
 const REPORTS_MAX: u8 = 20;
 

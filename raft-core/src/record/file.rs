@@ -219,11 +219,12 @@ fn check_version(rest: &mut Bytes) -> Result<(), RecordingError> {
 
 /// Names the program that writes recordings with this version and format.
 ///
-/// Several releases have the version 0.1.0. The format tells them apart, and the reader needs the commit to build one.
+/// Several releases have the version 0.1.0. The format tells them apart, and
+/// `docs/compatibility.md` has their commits.
 fn release_name(version: &str, format: u16) -> String {
     match (version, format) {
-        ("0.1.0", 2) => alloc::format!("{version} (commit 9b253b3, format {format})"),
-        ("0.1.0", 5) => alloc::format!("{version} (commit 951e40cc, format {format})"),
+        ("0.1.0", 2) => alloc::format!("{version} (second release, format {format})"),
+        ("0.1.0", 5) => alloc::format!("{version} (third release, format {format})"),
         _ => alloc::format!("{version} (format {format})"),
     }
 }

@@ -336,12 +336,12 @@ fn with_version(file: &[u8], version: &str) -> Vec<u8> {
 
 /// Three releases have the version 0.1.0, so that number did not tell an operator which program to build.
 #[test]
-fn the_refusal_of_a_released_recording_names_the_commit_that_replays_it() {
-    for (format, commit) in [(2, "9b253b3"), (5, "951e40cc")] {
+fn the_refusal_of_a_released_recording_names_the_release_that_replays_it() {
+    for (format, release) in [(2, "second"), (5, "third")] {
         let mut file = with_version(small(), "0.1.0");
         file[MAGIC_BYTES] = format;
         let error = Recording::read(&file.into()).expect_err("another version wrote it");
-        let advice = format!("replay it with 0.1.0 (commit {commit}, format {format})");
+        let advice = format!("replay it with 0.1.0 ({release} release, format {format})");
         assert!(error.to_string().ends_with(&advice), "{error}");
     }
 }

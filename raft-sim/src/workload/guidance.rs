@@ -32,7 +32,8 @@ struct Reached {
 /// [situation](crate::Workload::sometimes). New situations come first.
 ///
 /// It writes the new input to the start of `buffer`, and returns its length. For some seeds, and while no situation has been reached, it
-/// returns `None` and changes nothing: call the fuzzer's own mutator then. `fuzz/README.md` has a whole target.
+/// returns `None` and changes nothing: call the fuzzer's own mutator then.
+/// `docs/fuzzing.md` has a whole target.
 pub fn mutate_input(buffer: &mut [u8], seed: u32) -> Option<usize> {
     let mut draw = Draw::new(seed.into(), 0);
     let mut input = SITUATIONS.with_borrow_mut(|situations| {

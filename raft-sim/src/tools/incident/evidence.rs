@@ -352,7 +352,7 @@ impl Evidence {
             Some(members) => {
                 2 * members.voters.iter().filter(is_down).count() >= members.voters.len()
             }
-            // Histories of release 951e40cc name the members only when they change. One node alone says nothing about the others.
+            // Histories of release 0.1.0 name the members only when they change. One node alone says nothing about the others.
             None => self.nodes.keys().filter(is_down).count() > 1,
         }
     }

@@ -17,7 +17,7 @@ use crate::remote::options::RemoteOptions;
 use crate::types::admin_error::AdminError;
 use crate::types::remote_error::RemoteError;
 
-/// A client of all groups of some hosts, with one thread and one connection to each host. A host that runs 951e40cc needs one
+/// A client of all groups of some hosts, with one thread and one connection to each host. A host that runs 0.1.0 needs one
 /// connection for each group.
 ///
 /// All calls but [`RemoteHosts::group`] need the [password for administration](crate::ClientPort::admin_password) in the options.

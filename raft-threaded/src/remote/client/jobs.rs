@@ -256,7 +256,7 @@ impl Upload<'_> {
     }
 }
 
-/// Replaces a refusal that names [`NO_GROUP`] by advice, and returns any other error as it is. Release 951e40cc refuses the connection
+/// Replaces a refusal that names [`NO_GROUP`] by advice, and returns any other error as it is. Release 0.1.0 refuses the connection
 /// for lack of that group, which the caller has never named. Its refusal has no code, so only the text shows this.
 fn explain(error: RemoteError) -> RemoteError {
     if let RemoteError::Refused(why) = &error

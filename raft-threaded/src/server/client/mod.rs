@@ -146,8 +146,8 @@ impl<S: StateMachine> Client<S> {
         self.requests.register().wait()
     }
 
-    /// Ends a session of [`Client::register`]. Until the members have [agreed](Client::agree_version) with the release
-    /// 951e40cc of the library or a later one, it has no effect, and the session expires.
+    /// Ends a session of [`Client::register`]. Until the members have [agreed](Client::agree_version) with the third
+    /// release of 0.1.0 or a later one, it has no effect, and the session expires.
     ///
     /// # Errors
     ///
