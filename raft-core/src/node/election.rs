@@ -449,7 +449,8 @@ impl Node {
             && self.covers_loss(envelope.session.term, last)
             && (self.is_up_to_date(last) || self.needs_drop_for(last))
             && !self.keeps_leader(Cause::Timeout);
-        // A pre-vote changes no term, vote or timer (S13).
+        // A pre-vote changes no term, vote or timer (S13). A request of an earlier term is refused
+        // instead of ignored, so that its sender learns the current term (S15).
         self.reply(envelope, Body::PreVoteReply { granted });
         if !granted {
             self.tell_outsider(envelope.from.member, envelope.session, last);

@@ -289,6 +289,8 @@ impl Node {
             self.halt(reason);
             return;
         }
+        // An append below the commit index succeeds, too. Its reply has the highest index that is
+        // verified against this leader, which may be below the commit index (S49).
         let end = entries
             .last()
             .map_or(previous.index, |entry| entry.id.index);

@@ -497,6 +497,7 @@ impl Node {
     }
 
     #[cold]
+    /// Appends the final configuration. No quota applies, or the change could not complete (S29).
     fn leave_joint(&mut self, asker: Option<Ticket>) {
         let new = self.configuration().left();
         self.append_configuration(new);
@@ -516,6 +517,8 @@ impl Node {
     }
 
     #[cold]
+    /// Promotes the new voters once they have caught up, or reverts the change if one does not.
+    /// Until then they are learners, for which no quorum waits (S36).
     fn drive_catch_up(&mut self, asker: Option<Ticket>, mut catch_up: CatchUp) -> bool {
         let now = self.now;
         let last = self.log.last().index;

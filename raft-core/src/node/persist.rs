@@ -46,6 +46,7 @@ impl Node {
     /// Acts on the marks and the hard state that have become durable.
     #[inline(always)]
     fn follow_completion(&mut self) {
+        // A snapshot counts once it is durable, even if a later one has arrived meanwhile (S63).
         while let Some(snapshot) = self.persistence.marked() {
             self.snapshots.get_or_insert_default().durable = Some(snapshot);
         }

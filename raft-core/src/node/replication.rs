@@ -140,7 +140,8 @@ impl Leader {
 }
 
 impl Node {
-    /// Appends an entry of this leadership.
+    /// Appends an entry of this leadership. The entry gets its term in the same step, so a deposed
+    /// leader cannot label a proposal with a later term (S55).
     #[inline(always)]
     pub(super) fn append_own(&mut self, payload: Payload) -> EntryId {
         let id = EntryId {
@@ -498,6 +499,9 @@ impl Node {
 
     /// Commits the entries that a majority has stored. The leader's own copy counts only as far as it is durable, and
     /// entries of earlier terms are not committed by counting copies (S44, Figure 8).
+    ///
+    /// So a single voter also waits for its disk (S7). Each drain calls this, because a leader
+    /// whose peers were all removed gets no reply that could trigger the commit (S33).
     #[inline(always)]
     pub(super) fn advance_commit(&mut self) {
         let Role::Leader(leader) = &self.role else {

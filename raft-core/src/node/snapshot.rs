@@ -368,7 +368,7 @@ impl Node {
     }
 
     /// Offers the latest snapshot to peers that need compacted entries, and repeats the offer with every heartbeat
-    /// until they have it.
+    /// until they have it. This includes outgoing voters, whose votes still count (S64).
     #[cold]
     pub(super) fn offer_snapshots(&mut self) {
         // The peers of an idle leader that need a snapshot are behind links that are down.

@@ -299,6 +299,7 @@ impl Node {
     #[inline(always)]
     fn check_numbers(&self, envelope: &Envelope) -> Result<(), Refusal> {
         let body = &envelope.body;
+        // Numbers from peers are checked before any arithmetic, which could overflow (S57).
         let last_round = matches!(
             body,
             Body::Heartbeat { round, .. } | Body::TimeoutNow { round, .. } if round.0 > NUMBER_MAX

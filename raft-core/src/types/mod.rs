@@ -190,6 +190,8 @@ impl ClusterId {
 }
 
 /// A member of a cluster: a node together with the store that holds its votes and acknowledgements.
+///
+/// A node that is added again with a new store is a new member (S35).
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]

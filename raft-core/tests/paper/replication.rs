@@ -131,12 +131,20 @@ fn a_leader_that_contradicts_a_committed_entry_halts_the_node() {
 
 // Rule S49.
 #[test]
-fn an_append_below_the_commit_index_succeeds() {
+fn an_append_below_the_commit_index_is_answered_with_the_index_verified_for_its_leader() {
+    let matched = |index| Body::AppendReply(AppendOutcome::Matched(Index(index)));
     let mut subject = Subject::new(3);
-    let body = append(id(0, 0), 2, log(&[(1, 1), (1, 2)]));
+    let body = append(id(0, 0), 3, log(&[(1, 1), (1, 2), (1, 3)]));
     subject.settle(Input::Receive(subject.envelope(2, 1, session(1), body)));
-    let got = subject.receive(2, 1, session(1), append(id(1, 1), 2, vec![]));
-    assert_eq!(conflict(&got), None);
+    let early = || append(id(1, 1), 2, log(&[(1, 2)]));
+
+    // This leader has already sent all three entries.
+    let got = subject.receive(2, 1, session(1), early());
+    assert_eq!(bodies(&got), [matched(3)]);
+
+    // The next leader has shown only two. etcd would answer with the commit index.
+    let got = subject.settle(Input::Receive(subject.envelope(3, 2, session(2), early())));
+    assert_eq!(bodies(&got), [matched(2)]);
 }
 
 /// The leader skips one conflicting term per round trip instead of one entry (§5.3).
