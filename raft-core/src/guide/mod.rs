@@ -26,10 +26,10 @@
 // A page in `docs/` defines its links as paths of files, which the HTML lacks. The first definition of a label counts, so the lines
 // before such a page replace them with paths of items.
 
-#[doc = include_str!("driving.md")]
+#[doc = include_str!("../../docs/driving.md")]
 pub mod driving {}
 
-#[doc = include_str!("storing.md")]
+#[doc = include_str!("../../docs/storing.md")]
 pub mod storing {}
 
 #[cfg_attr(
@@ -38,24 +38,24 @@ pub mod storing {}
 )]
 #[cfg_attr(not(feature = "processors"), doc = "[`Processors`]: crate#features")]
 #[doc = ""]
-#[doc = include_str!("state_machine.md")]
+#[doc = include_str!("../../docs/state-machine.md")]
 pub mod state_machine {}
 
 // Its example needs `raft-sim`, which runs it as a doc test.
 #[cfg(not(doctest))]
-#[doc = include_str!("testing.md")]
+#[doc = include_str!("../../../raft-sim/docs/testing.md")]
 pub mod testing {}
 
-#[doc = include_str!("membership.md")]
+#[doc = include_str!("../../docs/membership.md")]
 pub mod membership {}
 
-#[doc = include_str!("reads.md")]
+#[doc = include_str!("../../docs/reads.md")]
 pub mod reads {}
 
-#[doc = include_str!("watching.md")]
+#[doc = include_str!("../../docs/watching.md")]
 pub mod watching {}
 
-#[doc = include_str!("snapshots.md")]
+#[doc = include_str!("../../docs/snapshots.md")]
 pub mod snapshots {}
 
 // Only its example needs the feature. Other pages link to it in every build.
@@ -85,12 +85,12 @@ pub mod log_recovery {}
 #[doc = include_str!("../../docs/shared-log-format.md")]
 pub mod shared_log_format {}
 
-#[doc = include_str!("from_raft_rs.md")]
+#[doc = include_str!("../../docs/from-raft-rs.md")]
 pub mod from_raft_rs {}
 
 #[cfg(feature = "processors")]
-#[doc = include_str!("from_consensual.md")]
+#[doc = include_str!("../../docs/from-consensual.md")]
 pub mod from_consensual {}
 
-#[doc = include_str!("glossary.md")]
+#[doc = include_str!("../../docs/glossary.md")]
 pub mod glossary {}
