@@ -154,6 +154,7 @@ mod error;
 mod event;
 pub mod groups;
 #[cfg(any(doc, doctest))]
+#[rustfmt::skip]
 pub mod guide;
 mod log;
 mod membership;

@@ -150,8 +150,13 @@ pub use self::world::{Cluster, Network};
 #[doc(no_inline)]
 pub use self::{AdminCommand as Order, AdminCommandError as OrderError};
 
-#[doc = include_str!("../docs/testing.md")]
+#[cfg(any(doc, doctest))]
+#[rustfmt::skip]
+pub mod guide;
+
+/// The released paths of the guide without its pages, so that editing a page rebuilds nothing.
+#[cfg(not(any(doc, doctest)))]
 pub mod guide {
-    #[doc = include_str!("../docs/programs.md")]
+    /// See `docs/programs.md`.
     pub mod programs {}
 }

@@ -139,6 +139,7 @@ mod seeded;
 
 mod base;
 #[cfg(any(doc, doctest))]
+#[rustfmt::skip]
 pub mod guide;
 mod host;
 #[cfg(feature = "raft-kv")]

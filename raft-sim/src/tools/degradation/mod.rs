@@ -1,4 +1,7 @@
-#![doc = include_str!("../../../docs/degradation.md")]
+//! Checks what gray failures and overload cost.
+//!
+//! Start with [`Degradation`]. [The guide](crate::guide::degradation) has a sample, the cases and
+//! their results.
 
 mod case;
 mod clients;
