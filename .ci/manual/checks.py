@@ -99,7 +99,9 @@ def is_our_commit(word: str) -> bool:
 
 def uses_current_names(page: Page) -> Findings:
     code = [(line, span.content) for line, span in page.spans("code_inline")]
-    for number, text in [*code, *rust_lines(page)]:
+    # In comments, these names are ordinary words.
+    code += [(number, line.partition("//")[0]) for number, line in rust_lines(page)]
+    for number, text in code:
         for name in re.findall(r"\w+", NOT_RENAMED.sub(r"\1", text)):
             if name in RENAMED:
                 yield number, f"expected {RENAMED[name]}, found its old name {name}"
