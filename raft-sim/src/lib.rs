@@ -23,7 +23,7 @@
 //! also checks that reads are linearizable, that no command takes effect twice, and that
 //! a machine that has restored an image behaves like the original.
 //!
-//! The [`guide`] has a complete example, and shows how failures are reported.
+//! [`guide::testing`] has a complete example, and shows how failures are reported.
 //!
 //! # Manual control
 //!
