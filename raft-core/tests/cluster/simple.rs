@@ -11,13 +11,12 @@ const SECOND: Span = Span::from_millis(1_000);
 /// Needs as many calls of `elapsed` as its last command says. Its deadline follows the clock: the simulator would end a run
 /// with a constant one.
 #[derive(Debug, Default)]
-struct Backlog {
+struct Backlog<const COMPARES: bool> {
     calls: Cell<u64>,
     clock: Span,
-    compares: Cell<bool>,
 }
 
-impl SimpleMachine for Backlog {
+impl<const COMPARES: bool> SimpleMachine for Backlog<COMPARES> {
     type Command = u64;
     type Query = ();
     type Reply = ();
@@ -48,11 +47,11 @@ impl SimpleMachine for Backlog {
     }
 
     fn canonical_image(&self) -> Option<u32> {
-        self.compares.get().then_some(1)
+        COMPARES.then_some(1)
     }
 }
 
-fn cluster() -> (Cluster<Simple<Backlog>>, NodeId) {
+fn cluster<const COMPARES: bool>() -> (Cluster<Simple<Backlog<COMPARES>>>, NodeId) {
     let mut cluster = Cluster::with_options(3, Network::default(), Options::default());
     let leader = cluster.elect();
     (cluster, leader)
@@ -61,7 +60,7 @@ fn cluster() -> (Cluster<Simple<Backlog>>, NodeId) {
 /// An idle leader wrote entries as fast as it could.
 #[test]
 fn entries_are_limited_while_a_deadline_stays_due() {
-    let (mut cluster, leader) = cluster();
+    let (mut cluster, leader) = cluster::<false>();
     cluster.propose(leader, Described(u64::MAX));
     cluster.run_for(SECOND.times(5));
     let before = cluster.commit_index();
@@ -83,7 +82,7 @@ fn entries_are_limited_while_a_deadline_stays_due() {
 /// The deadline is due after nearly every batch, but not because of `elapsed`.
 #[test]
 fn commands_that_keep_asking_for_the_time_get_it_at_once() {
-    let (mut cluster, leader) = cluster();
+    let (mut cluster, leader) = cluster::<false>();
     for _ in 0..crate::sizes::sized(600, 3_000) {
         cluster.propose(leader, Described(1));
         cluster.run_for(Span::from_millis(1));
@@ -93,11 +92,8 @@ fn commands_that_keep_asking_for_the_time_get_it_at_once() {
     assert_eq!(cluster.machine(leader).0.calls.get(), 0, "slowed down");
 }
 
-fn finds_damage(compares: bool) -> bool {
-    let (mut cluster, leader) = cluster();
-    for node in [1, 2, 3].map(NodeId) {
-        cluster.machine(node).0.compares.set(compares);
-    }
+fn finds_damage<const COMPARES: bool>() -> bool {
+    let (mut cluster, leader) = cluster::<COMPARES>();
     cluster.compare_states(SECOND);
     cluster.propose(leader, Described(1));
     cluster.run_for(SECOND.times(3));
@@ -111,6 +107,6 @@ fn finds_damage(compares: bool) -> bool {
 
 #[test]
 fn different_states_are_found_if_the_machine_opts_in() {
-    assert!(finds_damage(true));
-    assert!(!finds_damage(false));
+    assert!(finds_damage::<true>());
+    assert!(!finds_damage::<false>());
 }
