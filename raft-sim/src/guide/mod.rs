@@ -15,6 +15,7 @@
 #[doc = include_str!("../../CHANGELOG.md")]
 pub mod changelog {}
 
+/// [compatibility]: ../../../raft_core/guide/compatibility/index.html
 /// [many-groups]: ../../../raft_core/guide/many_groups/index.html
 #[doc = ""]
 #[doc = include_str!("../../docs/degradation.md")]
@@ -84,6 +85,7 @@ pub mod simulator {}
 #[doc = include_str!("../../docs/testing.md")]
 pub mod testing {}
 
+/// [compatibility]: ../../../raft_core/guide/compatibility/index.html
 /// [crash_images]: crate::guide::files#raft-coretestsdiskwalcrash_imagesrs
 /// [degradation]: crate::guide::degradation
 /// [explorer]: crate::guide::explorer

@@ -57,6 +57,7 @@ pub mod benchmarks_hosts {}
 pub mod benchmarks_kv {}
 
 /// [back-up-and-restore]: crate::guide::operating_hosts#back-up-and-restore
+/// [one-write]: ../../../raft_core/guide/architecture/index.html#one-write
 /// [tokio_client]: crate::guide::examples::tokio_client
 /// [`AsyncClient`]: crate::guide::embedding#async-programs
 /// [`AsyncRemoteClient`]: crate::AsyncRemoteClient
@@ -89,6 +90,7 @@ pub mod clients {}
 
 /// [agree]: crate::guide::procedures#enable-new-features
 /// [clusters-on-several-machines]: crate::guide::raft_kv#clusters-on-several-machines
+/// [compatibility]: ../../../raft_core/guide/compatibility/index.html
 /// [limits]: crate::guide::scripts#limits
 /// [quota]: crate::guide::operations#room-for-data
 /// [scripts]: crate::guide::scripts
@@ -125,6 +127,7 @@ pub mod commands {}
 /// [`RemoteAdmin`]: crate::guide::remote_clients#administration
 /// [`RemoteClient`]: crate::guide::remote_clients
 /// [`Server`]: crate::Server
+/// [`set_election_timeout`]: raft_core::Options::set_election_timeout
 /// [`StateMachine`]: ../../../raft_core/guide/state_machine/index.html
 #[doc = ""]
 #[doc = include_str!("../../docs/embedding.md")]
@@ -139,9 +142,11 @@ pub mod failures {}
 /// [a-full-disk]: ../../../raft_core/guide/shared_log_format/index.html#a-full-disk
 /// [benchmarks-hosts]: crate::guide::benchmarks_hosts
 /// [errors-of-the-disk]: ../../../raft_core/guide/shared_log_format/index.html#errors-of-the-disk
+#[doc = concat!("[host-threads]: data:image/svg+xml;base64,", include_str!("host-threads.svg.base64"))]
 /// [hosts]: crate::guide::monitoring#hosts
 /// [idle-groups]: ../../../raft_core/guide/many_groups/index.html#idle-groups
 /// [incidents]: crate::guide::incidents
+/// [one-write]: ../../../raft_core/guide/architecture/index.html#one-write
 /// [operating-hosts]: crate::guide::operating_hosts
 /// [replace-a-host]: crate::guide::operating_hosts#replace-a-host
 /// [sharded_store]: crate::guide::examples::sharded_store
@@ -150,6 +155,7 @@ pub mod failures {}
 /// [troubles]: crate::guide::monitoring#troubles
 /// [wal-format-a-full-disk]: ../../../raft_core/guide/log_format/index.html#a-full-disk
 /// [`Client`]: crate::guide::embedding#clients
+/// [`HostOptions::set_election_timeout`]: crate::HostOptions::set_election_timeout
 /// [`Host`]: crate::Host
 /// [`RemoteClient`]: crate::guide::remote_clients
 /// [`RemoteHosts`]: crate::RemoteHosts
@@ -195,6 +201,7 @@ pub mod log_messages {}
 #[doc = include_str!("../../docs/monitoring.md")]
 pub mod monitoring {}
 
+/// [compatibility]: ../../../raft_core/guide/compatibility/index.html
 /// [disk-space]: crate::guide::hosts#disk-space
 /// [hosts]: crate::guide::hosts
 /// [the-cluster-of-hosts]: crate::guide::remote_clients#the-cluster-of-hosts
@@ -206,6 +213,7 @@ pub mod operating_hosts {}
 
 /// [administration]: crate::guide::embedding#administration
 /// [authority]: crate::guide::procedures#replace-the-authority
+/// [compatibility]: ../../../raft_core/guide/compatibility/index.html
 /// [delete]: crate::guide::procedures#delete-data-when-there-is-no-room
 /// [encrypt]: crate::guide::procedures#turn-on-encryption
 /// [full-disk]: crate::guide::procedures#free-a-full-disk
@@ -226,6 +234,7 @@ pub mod operating_hosts {}
 pub mod operations {}
 
 /// [change-the-password]: crate::guide::procedures#change-the-password
+/// [compatibility]: ../../../raft_core/guide/compatibility/index.html
 /// [move-a-node]: crate::guide::procedures#move-a-node
 /// [replace-the-authority]: crate::guide::procedures#replace-the-authority
 /// [room-for-data]: crate::guide::operations#room-for-data
@@ -240,6 +249,7 @@ pub mod options {}
 /// [backup]: crate::guide::backups#take-a-backup
 /// [certify]: crate::guide::files#raft-threadeddeploycertifysh
 /// [changing-options]: crate::guide::options
+/// [compatibility]: ../../../raft_core/guide/compatibility/index.html
 /// [different-data]: crate::guide::operations#different-data-on-the-nodes
 /// [disks]: crate::guide::operations#full-or-stalled-disks
 /// [encryption]: crate::guide::operations#encryption
@@ -276,7 +286,8 @@ pub mod procedures {}
 /// [salvage-damaged-logs]: crate::guide::procedures#salvage-damaged-logs
 /// [take-a-backup]: crate::guide::backups#take-a-backup
 /// [transactions]: crate::guide::commands#transactions
-/// [`KvClient`]: crate::guide::files#raft-threadedsrckvclientrs
+#[cfg_attr(not(feature = "raft-kv"), doc = "[`KvClient`]: crate")]
+/// [`KvClient`]: crate::kv::KvClient
 #[doc = ""]
 #[doc = include_str!("../../docs/raft-kv.md")]
 pub mod raft_kv {}
@@ -284,6 +295,7 @@ pub mod raft_kv {}
 /// [async-programs]: crate::guide::embedding#async-programs
 /// [calls-that-hang]: crate::guide::failures#calls-that-hang
 /// [client-handles]: crate::guide::choosing#client-handles
+/// [compatibility]: ../../../raft_core/guide/compatibility/index.html
 /// [encryption]: crate::guide::operations#encryption
 /// [hosts]: crate::guide::hosts
 /// [watching]: crate::guide::watching
@@ -301,6 +313,7 @@ pub mod remote_clients {}
 #[doc = include_str!("../../docs/scripts.md")]
 pub mod scripts {}
 
+/// [compatibility]: ../../../raft_core/guide/compatibility/index.html
 /// [rolling_upgrade]: crate::guide::examples::rolling_upgrade
 /// [testing]: ../../../raft_sim/guide/testing/index.html
 /// [upgrade-the-hosts]: crate::guide::operating_hosts#upgrade-the-hosts
@@ -413,11 +426,6 @@ pub mod examples {
 /// # `raft-threaded/deploy/raft-kv.service`
 /// ````text
 #[doc = include_str!("../../deploy/raft-kv.service")]
-/// ````
-///
-/// # `raft-threaded/src/kv/client.rs`
-/// ````rust
-#[doc = include_str!("../../src/kv/client.rs")]
 /// ````
 #[cfg(not(doctest))]
 pub mod files {}
