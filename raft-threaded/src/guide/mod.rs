@@ -13,13 +13,13 @@
 /// [hosts]: crate::guide::hosts
 /// [incidents]: crate::guide::incidents
 /// [monitoring]: crate::guide::monitoring
+/// [notes]: ../../../raft_core/guide/compatibility/index.html#servers-and-clients
 /// [operating-hosts]: crate::guide::operating_hosts
 /// [options]: crate::guide::options
 /// [procedures]: crate::guide::procedures
 /// [remote-clients]: crate::guide::remote_clients
 /// [room]: crate::guide::operations#room-for-data
 /// [scripts]: crate::guide::scripts
-/// [upgrade]: crate::guide::procedures#upgrade
 /// [upgrades]: crate::guide::upgrades
 /// [watching]: crate::guide::watching
 #[doc = ""]
