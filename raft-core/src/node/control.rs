@@ -66,7 +66,8 @@ impl Node {
     }
 
     fn forward_control(&mut self, leader: Member, ticket: Ticket, control: Control) {
-        let again = self.now + self.options.election_timeout;
+        // The leader's answer to a repetition renews the request, so it must come before the deadline.
+        let again = self.now + self.options.overdue_after();
         let sent = Sent {
             leader,
             term: self.hard_state.term,
@@ -81,7 +82,7 @@ impl Node {
     pub(super) fn repeat_controls(&mut self) {
         let leader = (self.leader_that_answers(), self.hard_state.term);
         let now = self.now;
-        let next = self.now + self.options.election_timeout;
+        let next = self.now + self.options.overdue_after();
         let Some(rare) = &mut self.rare else {
             return;
         };

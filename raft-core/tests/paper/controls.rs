@@ -129,3 +129,26 @@ fn a_former_leader_refuses_control_requests() {
     let said = bodies(&step_down(&mut subject));
     assert_eq!(said, [Body::ForwardControlReply { outcome }]);
 }
+
+/// Regression: with the shortest request timeout, a long membership change ended as unknown before
+/// the follower had asked for its progress.
+#[test]
+fn a_control_request_is_repeated_well_before_its_deadline() {
+    let timeout = Options::default().election_timeout;
+    let options = Options {
+        request_timeout: timeout,
+        ..Options::default()
+    };
+    let mut subject = Subject::with(3, options);
+    let first = subject.envelope(2, 1, session(1), append(id(0, 0), 0, vec![]));
+    subject.settle(Input::Receive(first));
+    let request = RequestId(1);
+    subject.step(Input::TransferLeadership { request, to: None });
+
+    subject.now = subject.now + raft_core::Span(timeout.0 / 2);
+    let said = bodies(&subject.step(Input::Tick));
+    assert!(
+        matches!(said[..], [Body::ForwardControl { .. }]),
+        "{said:?}"
+    );
+}

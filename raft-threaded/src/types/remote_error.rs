@@ -32,9 +32,9 @@ pub enum RemoteError {
     },
     /// The outcome is unknown: the command may have taken effect, and may still do so until a later command in the same
     /// session is answered.
-    #[error("the outcome is not known after {timeout:?}: {last}")]
+    #[error("the outcome is not known (timeout {timeout:?}): {last}")]
     Unknown {
-        /// The time limit that was exceeded.
+        /// The time limit. The request ends earlier if a repetition is refused.
         timeout: Duration,
         /// The most useful error of the last attempts.
         last: String,
