@@ -1,10 +1,11 @@
-//! A state machine that survives power loss: a complete driver for a replica with a log and snapshots.
+//! A state machine that survives power loss: a driver for a replica with a log and snapshots.
 //!
 //! `cargo run -p raft-sim --example durable_replica`
 //!
 //! The disk is the simulator's `MemoryDisk`, which loses unsynced data when the power fails. To use another disk,
 //! implement the dozen methods of `raft_core::wal::Disk`; `raft-threaded` implements them for files. This driver does
-//! one thing at a time; a production driver would write snapshots on a separate thread.
+//! one thing at a time; a production driver would write snapshots on a separate thread, and call
+//! `Wal::maintain` between writes.
 
 #![expect(
     clippy::wildcard_enum_match_arm,

@@ -2,7 +2,7 @@
 //!
 //! A [`Server`] is one node of a cluster and runs your state machine; [`init`] creates the data folders of a new
 //! cluster. A [`Host`] runs many groups in one process. [`guide::choosing`] compares them with the types of [`raft_core`], and
-//! follows one write through both.
+//! lists the client handles.
 //!
 //! ```
 //! use raft_threaded::raft_core::NodeId;

@@ -255,6 +255,7 @@ pub mod options {}
 /// [encryption]: crate::guide::operations#encryption
 /// [file-permissions]: crate::guide::operations#file-permissions
 /// [leader]: crate::guide::operations#choosing-the-leader
+/// [learners]: ../../../raft_core/guide/membership/index.html#learners
 /// [majority]: crate::guide::backups#continue-after-the-loss-of-a-majority
 /// [repair]: crate::guide::operations#repair
 /// [requirements]: crate::guide::operations#requirements

@@ -59,7 +59,7 @@ impl Rounds {
         eprintln!("round {round} of {}: {name} starts", plan.rounds);
         let mut running = Running::start(scene, system)?;
         for (place, case) in CASES.iter().enumerate() {
-            // etcd's clients do not pipeline requests.
+            // This benchmark sends etcd one request at a time on each connection.
             if system == System::Etcd && case.pipeline > 1 {
                 continue;
             }

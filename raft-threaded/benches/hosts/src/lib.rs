@@ -1,6 +1,6 @@
 //! Compares `Host` with tikv's `raft` and `raft-engine`, and with separate `Server`s.
 //!
-//! Read first: `../README.md`, which has the method and the results.
+//! Read first: `raft-threaded/docs/benchmarks-hosts.md`, which has the method and the results.
 //!
 //! The program starts itself for each node (`cluster`), and sends it orders (`orders`). A node runs one of the systems and
 //! its share of the load (`node`). `cases` measures the targets, and `table` judges and prints them.
