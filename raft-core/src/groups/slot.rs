@@ -108,6 +108,7 @@ impl<S: StateMachine> Slot<S> {
     #[inline(always)]
     pub(super) fn take_due_task(&mut self) -> Option<Task<S>> {
         if self.replica.has_calls() {
+            self.replica.keep_results();
             self.replica.take_task()
         } else {
             None

@@ -124,6 +124,7 @@ use self::apply::executor::Executor;
 pub use self::apply::export::Export;
 use self::apply::failure::Failures;
 pub use self::apply::frozen::{FrozenState, StateHash};
+use self::apply::kept_results::KeptResults;
 use self::apply::stopwatch::Totals;
 pub use self::apply::stopwatch::{MachineCall, MachineCalls, MethodCalls};
 use self::apply::task::{Answers, Calls};
@@ -342,6 +343,8 @@ pub struct Replica<S: StateMachine> {
     directory: Option<Box<Directory>>,
     /// The entry that was missing at the last heartbeat.
     gap: Option<Box<Gap>>,
+    /// Results of the state machine that a task of the host would have taken along.
+    kept_results: Option<Box<KeptResults<S>>>,
 }
 
 impl<S: StateMachine> Replica<S> {
@@ -416,6 +419,7 @@ impl<S: StateMachine> Replica<S> {
             reads: ReadIndexes::default(),
             directory: None,
             gap: None,
+            kept_results: None,
             allowance: u64::MAX,
         })
     }
@@ -497,9 +501,17 @@ impl<S: StateMachine> Replica<S> {
 
     /// Returns the longest call of the state machine since the last time. Calls in a row count as one.
     pub const fn take_longest_call(&mut self) -> Option<MachineCall> {
-        match &mut self.executor {
-            Some(executor) => executor.stopwatch.longest.take(),
+        let kept = match &mut self.kept_results {
+            Some(kept) => kept.longest_call.take(),
             None => None,
+        };
+        let Some(executor) = &mut self.executor else {
+            return kept;
+        };
+        match (kept, executor.stopwatch.longest.take()) {
+            (Some(earlier), Some(later)) if earlier.took.0 >= later.took.0 => kept,
+            (_, Some(later)) => Some(later),
+            (_, None) => kept,
         }
     }
 

@@ -2,6 +2,7 @@
 
 use core::sync::atomic::{AtomicU64, Ordering};
 
+use raft_core::groups::{Groups, GroupsOptions};
 use raft_core::replica::Notification::{self, *};
 use raft_core::replica::{Serde, StateMachine};
 use raft_core::wal::SharedTask::CanCompact;
@@ -150,4 +151,40 @@ fn a_measured_call_is_reported_and_a_further_drain_adds_none() {
     expect!(subject, [LongestCall(_)]);
     subject.act(|_, _| {});
     expect!(subject, []);
+}
+
+/// Regression: a host takes the next task before it reports `Drained`, and the task took these
+/// results along. A group that always had calls never returned its backup.
+#[test]
+fn a_host_returns_the_results_of_a_replica_whose_next_task_has_begun() {
+    let mut machine = Faulty::default();
+    machine.panics_in_image = true;
+    let mut subject = Subject::leader(Options::default(), machine);
+    subject.replica.contain_panics();
+    subject.replica.time_calls(|| Time(0));
+    subject.act(|replica, at| replica.propose(at, RequestId(1), &Serde(0)));
+    for _ in 0..200 {
+        subject.act(|_, _| {});
+    }
+    subject.replica.export();
+    subject.replica.defer_calls();
+    subject.act(|replica, at| replica.propose(at, RequestId(2), &Serde(0)));
+
+    let mut host = Groups::new(subject.now, member(1).node, GroupsOptions::default(), 0).unwrap();
+    let id = host.insert(subject.now, subject.replica).unwrap();
+    host.drain(&mut Vec::new());
+    assert!(host.replica(id).unwrap().is_calling());
+    let found = Vec::from_iter(core::iter::from_fn(|| host.poll_notification(id)).take(20));
+    assert!(
+        matches!(
+            found[..],
+            [
+                ImagePanicked(_),
+                Exported(_),
+                OverdueCalls(_),
+                LongestCall(_)
+            ]
+        ),
+        "{found:?}"
+    );
 }

@@ -86,7 +86,7 @@ impl<S: StateMachine> Replica<S> {
     ///
     /// [`SnapshotRefusal::Nothing`] if nothing is applied yet.
     pub fn take_export(&mut self) -> Option<Result<Export<S::Image>, SnapshotRefusal>> {
-        let Frozen { applied, image } = *self.executor.as_mut()?.exported.take()?;
+        let Frozen { applied, image } = *self.take_exported()?;
         let Some(image) = image else {
             return Some(Err(SnapshotRefusal::Failed));
         };
@@ -98,5 +98,14 @@ impl<S: StateMachine> Replica<S> {
         let meta = meta.filter(|_| applied >= self.durable.holds());
         let export = meta.map(|meta| Export { meta, image });
         Some(export.ok_or(SnapshotRefusal::Nothing))
+    }
+
+    /// Returns the image of the latest export.
+    pub(super) fn take_exported(&mut self) -> Option<Box<Frozen<S>>> {
+        let kept = self.take_kept(|kept| &mut kept.exported);
+        match &mut self.executor {
+            Some(executor) => executor.exported.take().or(kept),
+            None => kept,
+        }
     }
 }

@@ -96,7 +96,11 @@ impl<S: StateMachine> Replica<S> {
 
     /// Returns the latest panic of [`StateMachine::image`], for which a snapshot or a comparison has failed.
     pub fn take_image_panic(&mut self) -> Option<Box<MachineFailure>> {
-        self.executor.as_mut()?.failures.image.take()
+        let kept = self.take_kept(|kept| &mut kept.image_panic);
+        match &mut self.executor {
+            Some(executor) => executor.failures.image.take().or(kept),
+            None => kept,
+        }
     }
 
     /// Halts the node if the state machine has failed since the last call, and returns whether it has.

@@ -8,6 +8,7 @@ pub(crate) mod executor;
 pub(crate) mod export;
 pub(crate) mod failure;
 pub(crate) mod frozen;
+pub(crate) mod kept_results;
 pub(crate) mod origin;
 mod overdue;
 mod replicated_clock;

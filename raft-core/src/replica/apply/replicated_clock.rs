@@ -158,6 +158,14 @@ impl Elapsed {
         measuring.overdue = overdue.map(Box::new);
     }
 
+    /// Returns whether calls of `elapsed` are slowed down, because they leave the deadline due.
+    pub(super) fn is_stuck(&self) -> bool {
+        self.measuring
+            .as_ref()
+            .and_then(|measuring| measuring.overdue.as_deref())
+            .is_some_and(Overdue::is_stuck)
+    }
+
     pub(crate) fn take_overdue_calls(&mut self) -> Option<u64> {
         self.measuring.as_mut()?.overdue.as_mut()?.take_report()
     }
@@ -188,8 +196,14 @@ impl<S: StateMachine> Replica<S> {
     /// Returns the number of calls of [`StateMachine::elapsed`] that have left the [deadline](StateMachine::next_deadline) due,
     /// if this leader has slowed them down for that reason. Log it: it is returned once, and then about every ten minutes.
     pub fn take_overdue_calls(&mut self) -> Option<u64> {
-        let executor = self.executor.as_mut().filter(|_| self.uses_clock)?;
-        executor.elapsed.take_overdue_calls()
+        if !self.uses_clock {
+            return None;
+        }
+        let kept = self.take_kept(|kept| &mut kept.overdue_calls);
+        match &mut self.executor {
+            Some(executor) => executor.elapsed.take_overdue_calls().or(kept),
+            None => kept,
+        }
     }
 
     /// Replicates the time that has passed, if a session or the state machine needs it. While the state machine is
