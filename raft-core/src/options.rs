@@ -27,6 +27,13 @@ pub(crate) fn check_ranges(ranges: impl IntoIterator<Item = Range>) -> Result<()
     Ok(())
 }
 
+/// The longest election or session timeout. It can be doubled without an overflow.
+const TIMEOUT_MAX: Span = Span(u64::MAX / 4);
+
+/// The recommended minimum of `request_timeout`, in election timeouts. A lost read is repeated
+/// after up to two, and an election begins after as many.
+const REQUEST_ELECTION_TIMEOUTS: u64 = 4;
+
 /// Returns an interval of heartbeats that is legal with this election timeout: the given one if
 /// possible, or else a fifth of the timeout, as in the defaults.
 pub(crate) fn fit_heartbeat(interval: Span, election_timeout: Span) -> Span {
@@ -258,16 +265,16 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Sets `election_timeout`, and adjusts the options that would otherwise be out of range.
+    /// Sets `election_timeout`, and adjusts the options that depend on it.
     ///
-    /// - `request_timeout`, `disk_stall_timeout`, `catch_up_timeout` and `session_timeout` are
-    ///   raised to `timeout`.
+    /// - `request_timeout` and `session_timeout` are raised to four times `timeout`, so that a
+    ///   request outlasts a lost message.
+    /// - `disk_stall_timeout` and `catch_up_timeout` are raised to `timeout`.
     /// - `lease_promise` is lowered to `timeout`.
     /// - A `heartbeat_interval` above half of `timeout` becomes a fifth of it.
     ///
     /// Valid options stay valid with every legal timeout. A later call does not undo these
-    /// adjustments. An election can take several timeouts: raise `request_timeout` further if
-    /// requests should outlast one.
+    /// adjustments. `snapshot_bytes_per_timeout` stays as it is, so its rate per second changes.
     ///
     /// ```
     /// use raft_core::{Options, Span};
@@ -283,10 +290,11 @@ impl Options {
         self.election_timeout = timeout;
         self.heartbeat_interval = fit_heartbeat(self.heartbeat_interval, timeout);
         self.lease_promise = self.lease_promise.min(timeout);
-        self.request_timeout = self.request_timeout.max(timeout);
+        let request_timeout = timeout.times(REQUEST_ELECTION_TIMEOUTS).min(TIMEOUT_MAX);
+        self.request_timeout = self.request_timeout.max(request_timeout);
         self.disk_stall_timeout = self.disk_stall_timeout.max(timeout);
         self.catch_up_timeout = self.catch_up_timeout.max(timeout);
-        self.session_timeout = self.session_timeout.max(timeout);
+        self.session_timeout = self.session_timeout.max(request_timeout);
     }
 
     /// Returns the time after which the work for a request is overdue. The request is still pending for as long, or longer.
@@ -326,8 +334,7 @@ impl Options {
         let stall = self.disk_stall_timeout.0;
         let catch_up = self.catch_up_timeout.0;
         let drift = self.clock_drift_per_mille;
-        // With a quarter of the range, a timeout can be doubled without an overflow.
-        let longest = u64::MAX / 4;
+        let longest = TIMEOUT_MAX.0;
         [
             // First, because the other ranges depend on it.
             ("election_timeout", election, 2, longest),

@@ -137,14 +137,19 @@ fn options_stay_valid_with_every_legal_election_timeout() {
 }
 
 #[test]
-fn an_election_timeout_changes_only_the_options_that_would_be_out_of_range() {
-    for (election, heartbeat, stall) in [(5_000, 50, 5_000), (100, 50, 2_000), (95, 19, 2_000)] {
+fn an_election_timeout_changes_only_the_options_that_do_not_fit() {
+    for (election, heartbeat, stall, request) in [
+        (5_000, 50, 5_000, 20_000),
+        (100, 50, 2_000, 5_000),
+        (95, 19, 2_000, 5_000),
+    ] {
         let mut options = Options::default();
         options.set_election_timeout(Duration::from_millis(election));
         let expected = Options {
             election_timeout: Span::from_millis(election),
             heartbeat_interval: Span::from_millis(heartbeat),
             disk_stall_timeout: Span::from_millis(stall),
+            request_timeout: Span::from_millis(request),
             ..Options::default()
         };
         assert_eq!(options, expected);

@@ -34,4 +34,5 @@ mod sizes;
 mod snapshots;
 mod subject;
 mod tasks;
+mod timeouts;
 mod versions;

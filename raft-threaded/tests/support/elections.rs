@@ -16,13 +16,13 @@ pub const LONG_ELECTION_TIMEOUT: Span = Span::from_millis(2_000);
 
 pub fn network_options() -> NetworkOptions {
     let mut options = NetworkOptions::default();
-    options.node.set_election_timeout(LONG_ELECTION_TIMEOUT);
+    options.node.election_timeout = LONG_ELECTION_TIMEOUT;
     options
 }
 
 pub fn server_options(data: &Path, listen: SocketAddr) -> ServerOptions {
     let mut options = ServerOptions::new(data, listen);
-    options.node.set_election_timeout(LONG_ELECTION_TIMEOUT);
+    options.node.election_timeout = LONG_ELECTION_TIMEOUT;
     options
 }
 

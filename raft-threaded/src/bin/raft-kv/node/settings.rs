@@ -351,6 +351,9 @@ impl Settings {
         let span = |millis: Option<u64>, default| millis.map_or(default, Span::from_millis);
         let mut node = defaults;
         node.set_election_timeout(span(self.election_timeout_ms, defaults.election_timeout));
+        // Clients and shutdowns wait for this long, so the flag keeps its released effect.
+        node.request_timeout = defaults.request_timeout.max(node.election_timeout);
+        node.session_timeout = defaults.session_timeout.max(node.election_timeout);
         // These have flags with documented defaults, so a value that does not fit is an error.
         node.heartbeat_interval = span(self.heartbeat_ms, defaults.heartbeat_interval);
         node.lease_promise = span(self.lease_ms, defaults.lease_promise);
