@@ -61,7 +61,7 @@ impl Entry {
         self.payload_bytes().saturating_add(OVERHEAD_BYTES)
     }
 
-    /// Reads the first cache lines of a command: see `node/prefetch.rs`. The processor loads the rest by itself.
+    /// Reads the first cache lines of a command: see `node/hosting/prefetch.rs`. The processor loads the rest by itself.
     #[inline(always)]
     pub(crate) fn touch_command(&self) -> u64 {
         let Payload::Command(command) = &self.payload else {

@@ -117,7 +117,7 @@
 //! | `types` `entry` `message` `snapshot` | terms, indexes and ids; log entries; the messages between nodes; the metadata of snapshots |
 //! | `membership/` `quorum` | configurations and their changes, and the versions on which the members agree; majorities |
 //! | `event` `action` `options` `error` | inputs, outputs, tunables, errors |
-//! | `node/` `log/` | consensus, with one submodule for each section of the paper or each task; its data structures (`node/parts/`); the log in memory |
+//! | `node/` `log/` | consensus: Figure 2 in `step`, `election`, `replication` and `follower`, and a folder for each further concern; the log in memory |
 //! | `state/` | the contents of snapshots: images of state machines, and the sessions of clients |
 //! | `replica/` | the host of a `StateMachine`: requests, sessions, applying, snapshots, comparison of states, administration |
 //! | `groups/` | many replicas in one process: scheduling, pulses between hosts, budgets, creation and deletion |

@@ -278,7 +278,7 @@ impl Envelope {
         }
     }
 
-    /// Reads its cache lines: see `node/prefetch.rs`.
+    /// Reads its cache lines: see `node/hosting/prefetch.rs`.
     #[inline(always)]
     pub(crate) fn touch(&self) -> u64 {
         u64::from(matches!(self.body, Body::StaleTerm)) ^ self.from.group.0 ^ self.session.counter

@@ -4,34 +4,33 @@
 //!
 //! Invariant: an input reaches only the replica that it was meant for, and its cost does not depend on idle replicas.
 
-// Before an input, one of the `admit` methods queues its replica. A drain gives each queued replica a *turn*, which collects
-// its outputs: see `serve.rs`. A replica is known by its *place*, which is the index of its slot in the table of the host.
-// *Pulses* are the heartbeats between hosts (`link.rs`). The *budgets* limit the memory and the requests of all replicas
-// together (`budget.rs`). *Rare work* is all that a replica does beyond requests and replication, such as snapshots
-// (`replica/drain.rs`).
+// | folder | concern |
+// | --- | --- |
+// | `interface/` | public inputs, outputs and errors |
+// | `turns/` | scheduling and draining the replicas |
+// | `replicas/` | the table of replicas, with their stores, budgets and permits |
+// | `protocol/` | packets and pulses between hosts |
+// | `hosts/` | links, claims and addresses of the other hosts |
+// | `campaigns/` | limits on concurrent elections |
+// | `creation/` | new groups, and the uniqueness of their ids |
+// | `procedures/` | moving, draining and balancing groups |
+//
+// Before an input, one of the `admit` methods queues its replica. A drain gives each queued replica
+// a *turn*, which collects its outputs: see `turns/serve.rs`. A replica is known by the index of
+// its slot in the table of the host. *Pulses* are the heartbeats between hosts
+// (`protocol/link.rs`). The *budgets* limit the memory and the requests of all replicas together
+// (`replicas/budget.rs`). *Rare work* is all that a replica does beyond requests and replication,
+// such as snapshots (`replica/drain.rs`).
 
-mod addresses;
-mod batch;
-mod budget;
-mod calls;
-mod campaign_window;
 mod campaigns;
-mod claims;
-mod host_index;
+mod creation;
+mod hosts;
 mod interface;
-mod link;
-mod mailbox;
-mod membership;
 mod options;
-mod packet;
-mod permits;
 mod procedures;
-mod schedule;
-mod serve;
-mod slot;
-mod stores;
-mod survey;
-mod twins;
+mod protocol;
+mod replicas;
+mod turns;
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -48,25 +47,25 @@ use crate::replica::{Notification, Replica, SnapshotDone, StateMachine};
 use crate::types::collections::{IdMap, VecMap};
 use crate::types::{GroupId, NodeId, RequestId, Time};
 
-use self::batch::PREFETCHED_MAX;
-use self::budget::Usage;
-use self::calls::Calls;
-use self::campaigns::Campaigns;
-use self::host_index::HostIndex;
-pub use self::interface::{GroupsError, GroupsInput, GroupsOutput, GroupsStatus};
-use self::link::Link;
-use self::mailbox::Mailbox;
+use self::campaigns::admission::Campaigns;
+use self::creation::calls::Calls;
+use self::creation::twins::Twins;
+use self::hosts::host_index::HostIndex;
+pub use self::interface::host::{GroupsError, GroupsInput, GroupsOutput, GroupsStatus};
+pub use self::interface::procedures::{GroupHosts, GroupInfo, Procedure, ProcedureError, Report};
 pub use self::options::GroupsOptions;
-use self::packet::{Content, NoStore};
-pub use self::packet::{HostMessage, Packet};
-use self::permits::Permits;
 use self::procedures::Procedures;
-pub use self::procedures::interface::{GroupHosts, GroupInfo, Procedure, ProcedureError, Report};
-use self::schedule::Schedule;
-use self::serve::Scratch;
-use self::slot::{Place, Slots};
-use self::stores::{PendingStore, Ticket};
-use self::twins::Twins;
+use self::protocol::link::Link;
+use self::protocol::packet::{Content, NoStore};
+pub use self::protocol::packet::{HostMessage, Packet};
+use self::replicas::budget::Usage;
+use self::replicas::mailbox::Mailbox;
+use self::replicas::permits::Permits;
+use self::replicas::slot::{Place, Slots};
+use self::replicas::stores::{PendingStore, Ticket};
+use self::turns::batch::PREFETCHED_MAX;
+use self::turns::schedule::Schedule;
+use self::turns::serve::Scratch;
 pub use crate::types::ReplicaId;
 
 // The name before 0.1.2.

@@ -130,7 +130,7 @@ impl Log {
         index >= self.first && index <= self.last().index
     }
 
-    /// Reads its cache lines: see `node/prefetch.rs`.
+    /// Reads its cache lines: see `node/hosting/prefetch.rs`.
     #[inline(always)]
     pub(crate) fn touch(&self) -> u64 {
         self.terms.last().index.0 ^ self.runs.len() as u64 ^ self.durable.0

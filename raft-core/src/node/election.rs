@@ -19,8 +19,8 @@ use crate::quorum::Tally;
 use crate::types::{EntryId, Identity, Index, Member, Span, Term, Time};
 
 use super::follower::Follower;
-use super::leader_change::LeaderChangeReason;
 use super::replication::Leader;
+use super::reports::leader_change::LeaderChangeReason;
 use super::{Node, Role};
 
 /// Election timeouts that a node which is the last choice as a leader skips before it campaigns.

@@ -16,8 +16,8 @@ use crate::message::{AppendOutcome, Body, Envelope, Session};
 use crate::node::parts::spare_envelopes::SpareEnvelopes;
 use crate::types::{EntryId, Index, Member, Round, Span, Term, Time};
 
-use super::fitness::SentReport;
-use super::leader_change::LeaderChangeReason;
+use super::health::fitness::SentReport;
+use super::reports::leader_change::LeaderChangeReason;
 use super::{Node, Role};
 
 /// State that only a follower has.
@@ -136,7 +136,7 @@ impl Follower {
         self.owed.as_mut().map(|owed| &mut owed.spares)
     }
 
-    /// Reads its cache lines: see `node/prefetch.rs`.
+    /// Reads its cache lines: see `node/hosting/prefetch.rs`.
     #[inline(always)]
     pub(super) fn touch(&self) -> u64 {
         self.owed

@@ -1,49 +1,41 @@
 //! `Node`: one member of a consensus group, as a function from events to actions.
 //!
-//! Read first: Figure 2 of the paper, then `step`, which handles the events. Most submodules implement a section of the
-//! paper or a chapter of the dissertation.
+//! Read first: Figure 2 of the paper, then the four files that implement it.
+//!
+//! | file | rules of Figure 2 |
+//! | --- | --- |
+//! | `step.rs` | all servers: adopt a later term, reject a stale leader; the order of a drain |
+//! | `election.rs` | candidates, RequestVote, and changes of role |
+//! | `replication.rs` | leaders: heartbeats, sending AppendEntries, and the commit rule |
+//! | `follower.rs` | followers: receiving AppendEntries |
+//!
+//! The folders support and extend these rules.
+//!
+//! | folder | concern |
+//! | --- | --- |
+//! | `storage/` | persisting, applying and snapshots; full disks and rollbacks |
+//! | `requests/` | proposals, ReadIndex and leases; forwarding to the leader |
+//! | `membership/` | joining, joint consensus, and upgrades |
+//! | `health/` | leadership transfer, and the choice of a healthy leader |
+//! | `hosting/` | idle groups, and other support for hosts with many groups |
+//! | `reports/` | status, fencing tokens, and the reasons for changes of leader |
+//! | `state/` | the state as a whole: restoring, saving and checking it, and freeing its memory |
+//! | `parts/` | data structures that do not know `Node` |
 
-mod apply;
-mod boots;
-mod checkpoint;
-mod claims;
-mod control;
 mod election;
-mod fitness;
 mod follower;
-mod forecast;
-mod forwarding;
-mod full_disks;
-mod heartbeats;
-mod identity;
-mod invariants;
-mod leader_change;
-mod leadership;
-mod leases;
-mod lost_messages;
+mod health;
+mod hosting;
 mod membership;
-mod numbers;
-mod outgoing;
 pub(crate) mod parts;
-mod pending;
-mod persist;
-mod prefetch;
-mod proposals;
-mod quorum_check;
-mod rare;
-mod reads;
-mod reasons;
 mod replication;
+mod reports;
 mod requests;
-mod restored;
-mod rollback;
-mod snapshot;
-mod status;
+mod state;
 mod step;
+mod storage;
 #[cfg(test)]
 pub(crate) mod tests;
-mod transfer;
-mod upgrade;
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -66,22 +58,22 @@ use crate::node::parts::spare_envelopes::SpareEnvelopes;
 use crate::options::Options;
 use crate::types::{Boot, HardState, Identity, Index, Member, RequestId, Span, Time};
 
-use self::apply::ApplyLane;
-pub(crate) use self::claims::{Partner, SteadyClaims};
 use self::election::Campaign;
 pub(crate) use self::election::Candidacy;
 pub(crate) use self::follower::Acknowledgement;
 use self::follower::Follower;
-pub use self::leader_change::{LeaderChange, LeaderChangeReason, TransferCause};
-pub use self::leadership::Leadership;
-use self::numbers::Counted;
-pub use self::pending::PendingAction;
-use self::rare::Rare;
+pub(crate) use self::hosting::claims::{Partner, SteadyClaims};
 use self::replication::Leader;
-pub use self::restored::Restored;
-use self::snapshot::Snapshots;
-use self::status::Reports;
-pub use self::status::{Refused, Status};
+pub use self::reports::leader_change::{LeaderChange, LeaderChangeReason, TransferCause};
+pub use self::reports::leadership::Leadership;
+pub use self::reports::pending::PendingAction;
+use self::reports::status::Reports;
+pub use self::reports::status::{Refused, Status};
+use self::requests::numbers::Counted;
+use self::state::rare::Rare;
+pub use self::state::restored::Restored;
+use self::storage::apply::ApplyLane;
+use self::storage::snapshot::Snapshots;
 
 /// One member of a consensus group.
 ///

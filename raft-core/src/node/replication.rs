@@ -15,7 +15,6 @@ use crate::action::{Action, Refusal};
 use crate::entry::{Entry, Payload, check_run};
 use crate::message::{AppendOutcome, Body, DiskHealth, Envelope};
 use crate::node::parts::by_member::ByMember;
-
 use crate::node::parts::lease_promise::Rounds;
 use crate::node::parts::progress::{Progress, ProgressState};
 use crate::node::parts::read_queue::ReadQueue;
@@ -23,13 +22,13 @@ use crate::node::parts::spare_envelopes::SpareEnvelopes;
 use crate::quorum;
 use crate::types::{EntryId, Index, Member, Round, Span, Time};
 
-use super::fitness::Successor;
-use super::forwarding::HeldForwards;
-use super::lost_messages::LostProposals;
-use super::membership::{Change, Departures};
-use super::outgoing::Kind;
-use super::requests::Ticket;
-use super::transfer::{Leaving, Transfer};
+use super::health::fitness::Successor;
+use super::health::lost_messages::LostProposals;
+use super::health::transfer::{Leaving, Transfer};
+use super::membership::changes::{Change, Departures};
+use super::requests::forwarding::HeldForwards;
+use super::requests::outgoing::Kind;
+use super::requests::table::Ticket;
 use super::{LogReader, Node, Role};
 
 /// Each term without a commit divides the size of appends by 2 to the power of this.

@@ -57,7 +57,7 @@ impl<S: StateMachine> Replica<S> {
         self.may_have_rare_work
     }
 
-    /// Reads the cache lines of a short drain, as the first step in `node/prefetch.rs` does.
+    /// Reads the cache lines of a short drain, as the first step in `node/hosting/prefetch.rs` does.
     #[inline(always)]
     pub(crate) fn touch_fields(&self) -> u64 {
         let lengths = self.results.len()

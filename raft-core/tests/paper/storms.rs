@@ -1,5 +1,5 @@
 //! Random events for a node and the store from which it restarts. The node must not panic (P2) or violate the
-//! invariants in `node/invariants.rs`, which debug builds check at every step.
+//! invariants in `node/state/invariants.rs`, which debug builds check at every step.
 
 use std::collections::BTreeMap;
 

@@ -5,10 +5,9 @@
 //! Invariant: the pause doubles with each attempt, and returns to the interval only after a look that finds nothing to do.
 
 use crate::groups::Groups;
+use crate::groups::interface::procedures::Procedure;
 use crate::replica::StateMachine;
 use crate::types::{NodeId, Span, Time};
-
-use super::interface::Procedure;
 
 /// The most doublings of the pause. A host that loses its leaders again and again is given them that much less often.
 const DOUBLINGS_MAX: u32 = 5;

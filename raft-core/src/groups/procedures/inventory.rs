@@ -9,13 +9,13 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 
+use crate::groups::interface::procedures::{GroupHosts, GroupInfo, ProcedureError};
+use crate::groups::protocol::messages::{Claim, Leading, Order, Page, View};
 use crate::membership::configuration::Configuration;
 use crate::types::collections::{IdMap, VecMap};
 use crate::types::{ClusterId, GroupId, NodeId, Time};
 
 use super::context::Context;
-use super::interface::{GroupHosts, GroupInfo, ProcedureError};
-use super::messages::{Claim, Leading, Order, Page, View};
 
 /// Link timeouts for which an inventory waits for a page, and for a link that is new or has just gone down. That allows for a few
 /// lost messages, and for the restart of a host.

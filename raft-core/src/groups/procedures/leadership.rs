@@ -10,13 +10,13 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
+use crate::groups::interface::procedures::{ProcedureError, Report};
 use crate::quorum::Tally;
 use crate::types::collections::VecMap;
 use crate::types::{GroupId, Member, NodeId, Time};
 
 use super::balance::{self, Targets};
 use super::context::Context;
-use super::interface::{ProcedureError, Report};
 use super::inventory::{ALL_GROUPS, Collector, Inventory, Leader, Stores};
 use super::transfers::{Transfer, Transfers};
 

@@ -12,10 +12,8 @@
 mod automatic;
 mod balance;
 mod context;
-pub(super) mod interface;
 mod inventory;
 mod leadership;
-pub(super) mod messages;
 mod orders;
 mod placement;
 mod relocation;
@@ -33,14 +31,14 @@ use crate::types::{GroupId, NodeId, RequestId, Span, Time};
 
 use self::automatic::Automatic;
 use self::context::{Context, Message};
-use self::interface::{GroupHosts, Procedure, ProcedureError, Report};
 use self::inventory::{Collector, Inventory};
 use self::leadership::{Passes, Purpose};
-use self::messages::{Answer, Claim, Page};
 use self::placement::Goal;
 use self::relocation::Relocation;
 use self::relocations::{Relocations, exchanges};
-use super::packet::{NoStore, Packet};
+use super::interface::procedures::{GroupHosts, Procedure, ProcedureError, Report};
+use super::protocol::messages::{Answer, Claim, Page};
+use super::protocol::packet::{NoStore, Packet};
 use super::{Groups, GroupsOutput};
 
 /// The most procedures at one host. Each answer is offered to all of them.

@@ -11,10 +11,13 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use crate::action::{Rejection, RoleKind};
-use crate::groups::membership::{Asker, Next};
-use crate::groups::packet::Content;
-use crate::groups::slot::Place;
-use crate::groups::stores::Caller;
+use crate::groups::protocol::messages::{
+    Answer, Leading, Membership, Order, Page, StoreState, View,
+};
+use crate::groups::protocol::packet::Content;
+use crate::groups::replicas::membership::{Asker, Next};
+use crate::groups::replicas::slot::Place;
+use crate::groups::replicas::stores::Caller;
 use crate::groups::{Groups, GroupsOutput};
 use crate::membership::change::MembershipChange;
 use crate::membership::versions::Versions;
@@ -22,8 +25,6 @@ use crate::message::DiskHealth;
 use crate::node::Node;
 use crate::replica::{RequestError, StateMachine};
 use crate::types::{EntryId, GroupId, Member, NodeId, StorageId, Term};
-
-use super::messages::{Answer, Leading, Membership, Order, Page, StoreState, View};
 
 /// The most stores in one page.
 const PAGE_STORES_MAX: usize = 256;

@@ -14,15 +14,15 @@ use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use crate::groups::interface::procedures::{GroupHosts, ProcedureError};
+use crate::groups::protocol::messages::{Membership, StoreState, View};
 use crate::membership::change::{MemberChange, MembershipChange};
 use crate::membership::configuration::Configuration;
 use crate::membership::versions::Versions;
 use crate::quorum::Tally;
 use crate::types::{Member, NodeId};
 
-use super::interface::{GroupHosts, ProcedureError};
 use super::inventory::{Inventory, Leader, Stores, hosts_of};
-use super::messages::{Membership, StoreState, View};
 
 /// The wanted state of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,14 +11,14 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use crate::groups::packet::NoStore;
+use crate::groups::interface::procedures::ProcedureError;
+use crate::groups::protocol::messages::{Claim, Order, Page};
+use crate::groups::protocol::packet::NoStore;
 use crate::membership::change::ChangeRefusal;
 use crate::types::{EntryId, GroupId, NodeId, Span, Time};
 
 use super::context::Context;
-use super::interface::ProcedureError;
 use super::inventory::{Collector, Inventory, Stores};
-use super::messages::{Claim, Order, Page};
 use super::placement::{Goal, Step, Unwanted};
 
 /// The configurations after which it gives up. An undisturbed change has four, and each new attempt adds as many.

@@ -11,14 +11,14 @@ use alloc::vec::Vec;
 
 use rand_core::Rng;
 
+use crate::groups::interface::procedures::{ProcedureError, Report};
+use crate::groups::protocol::messages::Claim;
 use crate::membership::change::ChangeRefusal;
 use crate::types::collections::{IdMap, VecMap, sort_by_key};
 use crate::types::{GroupId, NodeId, Span, Time};
 
 use super::context::Context;
-use super::interface::{ProcedureError, Report};
 use super::inventory::{Inventory, Stores};
-use super::messages::Claim;
 use super::placement::Goal;
 use super::relocation::{Relocation, Silent};
 

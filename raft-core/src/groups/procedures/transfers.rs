@@ -5,12 +5,12 @@
 
 use alloc::vec::Vec;
 
+use crate::groups::protocol::messages::Order;
 use crate::types::collections::IdMap;
 use crate::types::{GroupId, NodeId, Time};
 
 use super::context::Context;
 use super::inventory::Leader;
-use super::messages::Order;
 
 /// The most open transfers. Commands wait during each, and it fails after an election timeout in the queues of a busy host.
 const WINDOW: usize = 64;

@@ -207,7 +207,7 @@ impl Persistence {
         (write.id == self.handed && is_plain && !self.has_news(last)).then_some(write.id)
     }
 
-    /// Reads its cache lines: see `node/prefetch.rs`.
+    /// Reads its cache lines: see `node/hosting/prefetch.rs`.
     #[inline(always)]
     pub(crate) fn touch(&self) -> u64 {
         self.under_way.as_ref().map_or(0, |under_way| {

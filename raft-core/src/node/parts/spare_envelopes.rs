@@ -27,7 +27,7 @@ impl SpareEnvelopes {
         }
     }
 
-    /// Reads their cache lines: see `node/prefetch.rs`.
+    /// Reads their cache lines: see `node/hosting/prefetch.rs`.
     #[inline(always)]
     pub(crate) fn touch(&self) -> u64 {
         self.0

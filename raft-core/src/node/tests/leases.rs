@@ -3,11 +3,11 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
-use super::super::tests::{first_of, from_node_2, heartbeat, identity, session_of};
 use super::*;
 use crate::action::{Action, Outcome, RoleKind};
 use crate::event::{Consistency, Event, Input};
 use crate::message::{AppendOutcome, Body, DiskHealth, Session};
+use crate::node::tests::{first_of, from_node_2, heartbeat, identity, session_of};
 use crate::options::Options;
 use crate::types::{RequestId, Term};
 

@@ -2,8 +2,8 @@
 
 use alloc::vec;
 
-use super::super::tests::session_of;
 use super::*;
+use crate::node::tests::session_of;
 
 fn unsent(number: u64, bytes: usize) -> Unsent {
     Unsent {

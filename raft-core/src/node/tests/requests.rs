@@ -2,8 +2,8 @@
 
 use alloc::vec::Vec;
 
-use super::super::tests::node;
 use super::*;
+use crate::node::tests::node;
 
 impl Ticket {
     pub(crate) const fn of(number: u64) -> Self {

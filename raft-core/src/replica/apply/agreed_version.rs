@@ -1,6 +1,6 @@
 //! The version of commands on which the members have agreed.
 //!
-//! Consensus makes the agreement, see `node::upgrade`. The replica keeps it beside the sessions and in snapshots,
+//! Consensus makes the agreement, see `node/membership/upgrade.rs`. The replica keeps it beside the sessions and in snapshots,
 //! reports it to the state machine, and refuses commands of later versions.
 //!
 //! Invariant: every replica adopts an agreement at the same entry, or halts before it.

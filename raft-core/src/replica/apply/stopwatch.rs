@@ -78,7 +78,7 @@ impl Totals {
         }
     }
 
-    /// Reads its cache lines: see `node/prefetch.rs`.
+    /// Reads its cache lines: see `node/hosting/prefetch.rs`.
     #[inline(always)]
     pub(crate) fn touch(&self) -> u64 {
         u64::from(self.timed.is_some()) ^ self.counts[METHODS.len() - 1]

@@ -86,7 +86,7 @@ impl<S: StateMachine> fmt::Debug for Answers<S> {
 }
 
 impl<S: StateMachine> Answers<S> {
-    /// Reads its cache lines: see `node/prefetch.rs`.
+    /// Reads its cache lines: see `node/hosting/prefetch.rs`.
     #[inline(always)]
     pub(crate) fn touch(&self) -> u64 {
         (self.waiting.answered.len() ^ self.outputs.len()) as u64

@@ -1,0 +1,7 @@
+//! A host's view of the other hosts: their links, claims and client addresses.
+//!
+//! Read first: `claims.rs`.
+
+mod addresses;
+mod claims;
+pub(super) mod host_index;

@@ -1,0 +1,319 @@
+//! The link to one other host: pulses tell whether it works in both directions, and replicate the claims of its replicas.
+//!
+//! Each pulse has a stamp, and echoes the last one received. A link is up while new echoes arrive. Whenever it goes down,
+//! this end forgets all claims and begins a new session, as a restarted host does. A link that is up is bound to one
+//! session of the other end, so that end goes down too, and both begin with empty sets.
+//!
+//! The host sends `next_pulse` once in each `pulse_interval`, and calls `reset` when `deadline` has passed (`hosts/claims.rs`). A
+//! claim replaces the heartbeats of an idle group.
+//!
+//! Invariant: once a pulse is echoed, the other end has applied its changes and all earlier ones of this session.
+
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use serde::{Deserialize, Serialize};
+
+use crate::groups::options::REPLICAS_MAX;
+use crate::types::{Boot, GroupId, Span, StorageId, Term, Time};
+
+/// The most changes in one pulse, which then has less than 60 kB.
+const CHANGES_MAX: usize = 900;
+/// More claims than a correct host makes: a leader has two peers on a host while one replaces the other.
+const CLAIMS_MAX: u64 = 2 * REPLICAS_MAX;
+
+/// The version of the messages between hosts.
+const VERSION: u64 = 2;
+/// The version from which hosts carry out the orders of procedures, and tell each other their client ports.
+const PROCEDURES_VERSION: u64 = 2;
+/// The last change of each pulse withdraws a claim on this store, with the version in place of a group. Pulses have no field
+/// for it, and hosts of version 0 find no such claim.
+const VERSION_STORE: StorageId = StorageId(u128::MAX);
+
+/// The receiver of a claim: its group and its store.
+pub(in crate::groups) type Receiver = (GroupId, StorageId);
+
+/// A new claim on a receiver, or with `None` the withdrawal of the present one.
+type ClaimChange = (Receiver, Option<Claim>);
+
+/// The statement that a store leads or follows the receiver in a term. The receiver's own role tells which.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::groups) struct Claim {
+    pub(in crate::groups) store: StorageId,
+    pub(in crate::groups) boot: Boot,
+    pub(in crate::groups) term: Term,
+}
+
+/// The identity of a pulse.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Stamp {
+    /// A random number, which the sender draws again whenever its link goes down.
+    session: u64,
+    /// The position of the pulse in its session, from 1 on.
+    number: u64,
+}
+
+/// The message that a host sends to each linked host at every `pulse_interval`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::groups) struct Pulse {
+    stamp: Stamp,
+    /// The stamp of the last pulse that the sender has accepted from the receiver.
+    echo: Option<Stamp>,
+    /// Whether the receiver is in the sender's list of hosts.
+    pub(in crate::groups) is_listed: bool,
+    /// New claims and withdrawn ones.
+    changes: Vec<ClaimChange>,
+}
+
+impl Pulse {
+    /// Returns the version of the sender, which its last change carries: see [`VERSION_STORE`]. Without that change, it is 0.
+    fn version(&self) -> u64 {
+        match self.changes.last() {
+            Some(((GroupId(version), VERSION_STORE), None)) => *version,
+            Some(_) | None => 0,
+        }
+    }
+}
+
+/// The kinds of messages that the other end of a link knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::groups) enum PeerVersion {
+    /// No pulse has arrived yet.
+    Unknown,
+    /// It has version 0, so it neither confirms calls nor names its clusters.
+    Older,
+    /// It has version 1 or a later one.
+    Current,
+}
+
+/// This host's end of the link to one other host.
+#[derive(Debug)]
+pub(in crate::groups) struct Link {
+    pub(in crate::groups) created: Time,
+    pub(in crate::groups) peer_version: PeerVersion,
+    /// The version in the other end's last pulse.
+    version_number: u64,
+    /// The address of the other end's client port.
+    pub(in crate::groups) address: Option<String>,
+    /// Whether the other end has confirmed the address of this host's client port.
+    pub(in crate::groups) knows_our_address: bool,
+    /// The stamp of the last pulse sent.
+    sent: Stamp,
+    /// The stamp to echo. While the link is up, its session does not change.
+    echo: Option<Stamp>,
+    /// The arrival of the newest echo.
+    pub(in crate::groups) heard: Time,
+    /// When the link is removed: never for a listed host. The link to any other one lasts while its peer lists this host.
+    pub(in crate::groups) ends: Time,
+    /// `None` while the link is down.
+    up: Option<Up>,
+}
+
+/// The state of a link that is up.
+#[derive(Debug, Default)]
+struct Up {
+    /// The number of the newest echo.
+    echoed: u64,
+    /// The claims of the other host's replicas on the replicas here.
+    received: BTreeMap<Receiver, Claim>,
+    /// The changes of this host's claims that are in no batch yet. Only the latest one for each receiver counts.
+    unsent: BTreeMap<Receiver, Option<Claim>>,
+    /// The changes that each pulse from the number `batch_since` on repeats, until one of them is echoed.
+    batch: Vec<ClaimChange>,
+    batch_since: u64,
+    /// The end of the last batch. The next one begins there, so that busy groups do not starve others.
+    cursor: Receiver,
+}
+
+impl Link {
+    /// Creates a link that is down.
+    pub(in crate::groups) const fn new(created: Time, session: u64, ends: Time) -> Self {
+        Self {
+            created,
+            peer_version: PeerVersion::Unknown,
+            version_number: 0,
+            address: None,
+            knows_our_address: false,
+            sent: Stamp { session, number: 0 },
+            echo: None,
+            heard: Time(0),
+            ends,
+            up: None,
+        }
+    }
+
+    /// Returns whether the other host is in the list of this one.
+    pub(in crate::groups) fn is_listed(&self) -> bool {
+        self.ends == Time::NEVER
+    }
+
+    pub(in crate::groups) const fn is_up(&self) -> bool {
+        self.up.is_some()
+    }
+
+    /// Returns whether the link is up, and the other host knows `AskClusters` and `Confirm`. One of version 0 creates a store
+    /// for any `Prepare`, so it cannot merely be asked about one.
+    pub(in crate::groups) fn can_answer(&self) -> bool {
+        self.is_up() && self.peer_version == PeerVersion::Current
+    }
+
+    /// Returns whether the other host carries out the orders of procedures, and exchanges the addresses of client ports.
+    pub(in crate::groups) const fn has_procedures(&self) -> bool {
+        self.version_number >= PROCEDURES_VERSION
+    }
+
+    /// Returns when the link goes down or ends, unless pulses arrive.
+    pub(in crate::groups) fn deadline(&self, timeout: Span) -> Time {
+        if self.is_up() {
+            self.ends.min(self.heard + timeout)
+        } else {
+            self.ends
+        }
+    }
+
+    /// Takes the link down: forgets the claims of both ends, and begins a new session.
+    pub(in crate::groups) fn reset(&mut self, session: u64) {
+        self.sent = Stamp { session, number: 0 };
+        self.up = None;
+        self.knows_our_address = false;
+    }
+
+    /// Returns the claim of the other host on a replica here. A link that is down has none.
+    pub(in crate::groups) fn claim_on(&self, receiver: Receiver) -> Option<Claim> {
+        self.up.as_ref()?.received.get(&receiver).copied()
+    }
+
+    /// Makes or withdraws a claim. Without effect while the link is down: all claims are made again when it comes up.
+    pub(in crate::groups) fn set_claim(&mut self, receiver: Receiver, claim: Option<Claim>) {
+        if let Some(up) = &mut self.up {
+            up.unsent.insert(receiver, claim);
+        }
+    }
+
+    /// Returns the next pulse to send. It carries changes of claims only while the link is up.
+    pub(in crate::groups) fn next_pulse(&mut self) -> Pulse {
+        self.sent.number += 1;
+        let mut changes = match &mut self.up {
+            Some(up) => up.changes_for_pulse(self.sent.number),
+            None => Vec::new(),
+        };
+        let version_marker = ((GroupId(VERSION), VERSION_STORE), None);
+        changes.push(version_marker);
+
+        Pulse {
+            stamp: self.sent,
+            echo: self.echo,
+            is_listed: self.is_listed(),
+            changes,
+        }
+    }
+
+    /// Handles a pulse, which may take the link up or down.
+    ///
+    /// Calls `next_session` if the link goes down, and `claim_changed` for each group that has another claim now.
+    pub(in crate::groups) fn receive(
+        &mut self,
+        now: Time,
+        pulse: &Pulse,
+        next_session: impl FnOnce() -> u64,
+        claim_changed: impl FnMut(GroupId),
+    ) {
+        let echoed = self.echoed_number(pulse);
+
+        // A link that is up accepts only the later pulses of one session of the other end.
+        if let Some(up) = &self.up
+            && let Some(last) = self.echo
+        {
+            let has_new_echo = echoed.is_some_and(|echoed| echoed > up.echoed);
+            if last.session != pulse.stamp.session && has_new_echo {
+                // The other end has begun a new session, and has forgotten all claims. So this end does the same. A late pulse
+                // of an earlier session has no new echo.
+                self.reset(next_session());
+                self.echo = Some(pulse.stamp);
+            }
+            let is_next = last.session == pulse.stamp.session && last.number < pulse.stamp.number;
+            if !is_next || echoed.is_none() {
+                return;
+            }
+        }
+
+        self.echo = Some(pulse.stamp);
+        self.version_number = pulse.version();
+        self.peer_version = match self.version_number {
+            0 => PeerVersion::Older,
+            _ => PeerVersion::Current,
+        };
+
+        // Only an echo shows that the link works in both directions. The first one takes it up.
+        let Some(echoed) = echoed else {
+            return;
+        };
+        let up = self.up.get_or_insert_default();
+        // A repeated echo does not keep the link up: the other end may no longer hear this one.
+        if echoed > up.echoed {
+            up.echoed = echoed;
+            self.heard = now;
+        }
+        // The echoed pulse carried the present batch, so the other end has applied it.
+        if echoed >= up.batch_since {
+            up.batch = Vec::new();
+        }
+        up.apply_changes(&pulse.changes, claim_changed);
+    }
+
+    /// Returns the number that a pulse echoes, if this end has sent that number in its present session.
+    fn echoed_number(&self, pulse: &Pulse) -> Option<u64> {
+        let echo = pulse.echo?;
+        let sent = self.sent;
+        let is_own = echo.session == sent.session && echo.number <= sent.number;
+        is_own.then_some(echo.number)
+    }
+}
+
+impl Up {
+    /// Applies the changes in a pulse to the received claims. Calls `claim_changed` for each group whose claim differs from the
+    /// stored one, so the repetition of a batch wakes no replica.
+    fn apply_changes(&mut self, changes: &[ClaimChange], mut claim_changed: impl FnMut(GroupId)) {
+        for &(receiver, claim) in changes {
+            let previous = self.received.remove(&receiver);
+            // The limit keeps a faulty host from filling the memory of this one.
+            let has_room = (self.received.len() as u64) < CLAIMS_MAX;
+            if let Some(claim) = claim
+                && has_room
+            {
+                self.received.insert(receiver, claim);
+            }
+
+            if previous != claim {
+                let (group, _store) = receiver;
+                claim_changed(group);
+            }
+        }
+    }
+
+    /// Returns the changes for the pulse with this number: the batch that has no echo yet, or else a new one.
+    fn changes_for_pulse(&mut self, number: u64) -> Vec<ClaimChange> {
+        if self.batch.is_empty() {
+            self.begin_batch(number);
+        }
+        self.batch.clone()
+    }
+
+    /// Moves up to [`CHANGES_MAX`] unsent changes into the batch, which the pulse with this number carries first.
+    fn begin_batch(&mut self, number: u64) {
+        // Begin at the cursor, and wrap around.
+        let from_cursor = self.unsent.range(self.cursor..);
+        let before_cursor = self.unsent.range(..self.cursor);
+        let chosen = from_cursor.chain(before_cursor).take(CHANGES_MAX);
+        self.batch = chosen
+            .map(|(receiver, claim)| (*receiver, *claim))
+            .collect();
+        self.batch_since = number;
+
+        for (receiver, _) in &self.batch {
+            self.unsent.remove(receiver);
+            self.cursor = *receiver;
+        }
+    }
+}

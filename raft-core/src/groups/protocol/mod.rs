@@ -1,0 +1,7 @@
+//! The protocol between hosts: packets, pulses, and the messages of procedures.
+//!
+//! Read first: `packet.rs`.
+
+pub(super) mod link;
+pub(super) mod messages;
+pub(super) mod packet;

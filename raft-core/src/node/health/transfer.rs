@@ -1,0 +1,294 @@
+//! Leadership transfer (dissertation §3.10): on request, to a node that is better suited, and by a leader that was
+//! removed (§4.2.2). `fitness` chooses the target.
+//!
+//! Invariant: during a transfer the leader appends nothing for callers, so that the target's log can become complete.
+//! Proposals wait until this leader resumes or the next one takes over. The leader sends `TimeoutNow` only once the
+//! target's log is complete, and the target campaigns only if its log is also durable (S41).
+
+use alloc::boxed::Box;
+
+use serde::{Deserialize, Serialize};
+
+use crate::action::{Rejection, TransferRefusal};
+use crate::entry::Payload;
+use crate::message::{Body, ControlOutcome, DiskHealth, Envelope, LeaderRound};
+use crate::node::reports::leader_change::{LeaderChangeReason, TransferCause};
+use crate::node::requests::table::Ticket;
+use crate::node::{Node, Role};
+use crate::types::{EntryId, Member, NodeId, Round, Time};
+
+/// A leadership transfer in progress.
+#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
+pub(in crate::node) struct Transfer {
+    to: Member,
+    /// The requester; `None` if the leader started the transfer itself.
+    pub(in crate::node) asker: Option<Ticket>,
+    /// When the transfer is aborted.
+    deadline: Time,
+    otherwise: Otherwise,
+    /// Whether `TimeoutNow` was sent.
+    pub(in crate::node) told: bool,
+    pub(in crate::node) cause: TransferCause,
+}
+
+/// Behavior of the leader if the target does not take over in time.
+#[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, Serialize, Deserialize)]
+enum Otherwise {
+    /// The leader continues to lead.
+    Lead,
+    /// The leader steps down anyway.
+    StepDown,
+}
+
+/// A leader that is not a voter in the committed configuration.
+#[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::node) struct Leaving {
+    /// Peers that reply to this round know that the configuration is committed.
+    known: Round,
+}
+
+impl Node {
+    pub(in crate::node) fn transfer_asked(&mut self, asker: Ticket, to: Option<NodeId>) {
+        let result = match to {
+            Some(node) => self.named_target(node),
+            None => self.fit_target().ok_or(TransferRefusal::NobodyElse),
+        };
+        let cause = TransferCause::Requested(self.asked_at(asker));
+        let begun =
+            result.and_then(|to| self.begin_transfer(to, Some(asker), Otherwise::Lead, cause));
+        if let Err(refusal) = begun {
+            self.finish_control(asker, ControlOutcome::TransferRefused(refusal));
+        }
+    }
+
+    /// Steps down, after a transfer if another node can take over.
+    pub(in crate::node) fn step_down_asked(&mut self, asker: Ticket) {
+        let cause = TransferCause::StepDown(self.asked_at(asker));
+        let Some(to) = self.best_target() else {
+            self.step_down(Some(asker), cause);
+            return;
+        };
+        if let Err(refusal) = self.begin_transfer(to, Some(asker), Otherwise::StepDown, cause) {
+            self.finish_control(asker, ControlOutcome::TransferRefused(refusal));
+        }
+    }
+
+    /// Ends this leadership without a successor.
+    fn step_down(&mut self, asker: Option<Ticket>, cause: TransferCause) {
+        self.finish_asked(asker, ControlOutcome::Transferred(self.hard_state.term));
+        self.drop_leader(LeaderChangeReason::Transferred(cause));
+    }
+
+    /// Starts a transfer without a request.
+    pub(super) fn begin_handover(&mut self, to: Member, cause: TransferCause) {
+        // If another transfer is already in progress, it continues.
+        let _ = self.begin_transfer(to, None, Otherwise::Lead, cause);
+    }
+
+    fn named_target(&self, node: NodeId) -> Result<Member, TransferRefusal> {
+        let configuration = self.configuration();
+        // Learners, and voters that the joint phase is about to remove, are no targets (S34).
+        let mut voters = configuration.voters.iter();
+        let to = voters.find(|member| member.node == node);
+        let to = *to.ok_or(TransferRefusal::NotAVoter(node))?;
+        if to == self.me() {
+            return Err(TransferRefusal::LeadsAlready(node));
+        }
+        self.check_disk_of(to)?;
+        Ok(to)
+    }
+
+    /// Refuses a target whose disk stalls or is full, because requests would wait until the deadline. If this leader's
+    /// own disk is unhealthy, such a target is accepted.
+    fn check_disk_of(&self, to: Member) -> Result<(), TransferRefusal> {
+        let disk = self.peer(to).map(|peer| peer.disk);
+        match disk.filter(|_| self.disk_health() == DiskHealth::Healthy) {
+            Some(DiskHealth::Full) => Err(TransferRefusal::DiskFull(to.node)),
+            Some(DiskHealth::Stalled) => Err(TransferRefusal::DiskStalls(to.node)),
+            Some(DiskHealth::Healthy) | None => Ok(()),
+        }
+    }
+
+    fn begin_transfer(
+        &mut self,
+        to: Member,
+        asker: Option<Ticket>,
+        otherwise: Otherwise,
+        cause: TransferCause,
+    ) -> Result<(), TransferRefusal> {
+        let deadline = self.now + self.options.election_timeout;
+        let Role::Leader(leader) = &mut self.role else {
+            return Err(TransferRefusal::NobodyElse);
+        };
+        if leader.transfer.is_some() {
+            return Err(TransferRefusal::InProgress);
+        }
+        leader.transfer = Some(Box::new(Transfer {
+            to,
+            asker,
+            deadline,
+            otherwise,
+            told: false,
+            cause,
+        }));
+        Ok(())
+    }
+
+    /// Returns whether this leader transfers leadership or is leaving, and accepts nothing new.
+    pub(in crate::node) const fn hands_over(&self) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.transfer.is_some() || leader.leaving.is_some())
+    }
+
+    /// Returns the rejection for new requests during a transfer.
+    pub(in crate::node) fn refused_for_transfer(&self) -> Option<Rejection> {
+        self.hands_over().then_some(Rejection::Transferring)
+    }
+
+    /// Sends `TimeoutNow` as soon as the target's log is complete.
+    pub(in crate::node) fn drive_transfer(&mut self) {
+        let last = self.log.last();
+        let Role::Leader(leader) = &mut self.role else {
+            return;
+        };
+        let Some(transfer) = &mut leader.transfer else {
+            return;
+        };
+        let target = leader.peers.get(transfer.to);
+        let ready = target.is_some_and(|peer| peer.match_index == last.index);
+        if ready && !transfer.told {
+            transfer.told = true;
+            self.tell_to_lead();
+        }
+    }
+
+    /// Sends `TimeoutNow` to the target. Every heartbeat repeats it, because the message may be lost.
+    pub(in crate::node) fn tell_to_lead(&mut self) {
+        let last = self.log.last();
+        let told = self.transfer().filter(|transfer| transfer.told);
+        // A wrong target ignores the message, unless it has forgotten its verdict.
+        let told = told.filter(|transfer| !self.wrong_peers().contains(&transfer.to));
+        let peer = told.and_then(|told| Some((told.to, self.peer(told.to)?)));
+        if let Some((to, peer)) = peer {
+            let session = peer.session;
+            let round = self.void_lease();
+            self.send(to, session, Body::TimeoutNow { last, round });
+        }
+    }
+
+    fn transfer(&self) -> Option<&Transfer> {
+        self.role.as_leader()?.transfer.as_deref()
+    }
+
+    #[inline]
+    pub(in crate::node) fn transfer_deadline(&self) -> Option<Time> {
+        self.transfer().map(|transfer| transfer.deadline)
+    }
+
+    pub(in crate::node) fn expire_transfer(&mut self) {
+        if self.transfer_deadline().is_some_and(|due| due <= self.now) {
+            self.abort_transfer(TransferRefusal::TimedOut);
+        }
+    }
+
+    /// Aborts the transfer if its target was removed or demoted (S34).
+    pub(in crate::node) fn check_transfer_target(&mut self) {
+        if let Some(transfer) = self.transfer()
+            && !self.configuration().voters.contains(&transfer.to)
+        {
+            self.abort_transfer(TransferRefusal::Removed);
+        }
+    }
+
+    #[cold]
+    fn abort_transfer(&mut self, why: fn(NodeId) -> TransferRefusal) {
+        let leader = self.role.as_leader_mut();
+        let Some(transfer) = leader.and_then(|leader| leader.transfer.take()) else {
+            return;
+        };
+        if transfer.otherwise == Otherwise::StepDown {
+            self.step_down(transfer.asker, transfer.cause);
+            return;
+        }
+        self.transfer_failed(transfer.to);
+        let refusal = why(transfer.to.node);
+        self.finish_asked(transfer.asker, ControlOutcome::TransferRefused(refusal));
+        if transfer.told {
+            // The target may still win the election. Only the commit of an entry appended after this point proves that
+            // it has not, so the lease waits for one (S42).
+            self.append_own(Payload::Noop);
+        }
+    }
+
+    /// Resolves a transfer when leadership has ended. Without a newer term, the leader has merely lost its majority.
+    pub(in crate::node) fn end_transfer(
+        &mut self,
+        transfer: Option<Box<Transfer>>,
+        has_newer_term: bool,
+    ) {
+        let Some(transfer) = transfer else {
+            return;
+        };
+        let outcome = if has_newer_term || transfer.otherwise == Otherwise::StepDown {
+            ControlOutcome::Transferred(self.hard_state.term)
+        } else {
+            ControlOutcome::Unknown
+        };
+        self.finish_asked(transfer.asker, outcome);
+    }
+
+    /// Handles `TimeoutNow`, which asks this node to campaign in the next term.
+    #[cold]
+    pub(in crate::node) fn on_timeout_now(
+        &mut self,
+        envelope: &Envelope,
+        last: EntryId,
+        round: Round,
+    ) {
+        let complete = self.log.last() == last && self.log.durable() == last.index;
+        // Otherwise ignore the message: the leader repeats it, or aborts the transfer (S41).
+        let is_fit = self.may_campaign() && !self.rare().is_wrong;
+        if complete && is_fit && envelope.term == self.hard_state.term {
+            self.campaign_for_leader(LeaderRound {
+                leader: envelope.from.member,
+                term: envelope.term,
+                round,
+            });
+        }
+    }
+
+    /// Starts a transfer if this leader is not a voter in the committed configuration. If no node takes over, it leads
+    /// until a majority of that configuration knows that the configuration is committed (S31).
+    pub(in crate::node) fn drive_leaving(&mut self) {
+        let Role::Leader(leader) = &self.role else {
+            return;
+        };
+        if leader.stays_voter {
+            return;
+        }
+        let committed = self.configurations.latest_index() <= self.commit_index
+            && self.commit_index >= leader.noop;
+        if !committed || self.configuration().is_joint() {
+            return;
+        }
+        let Some(&Leaving { known }) = leader.leaving.as_deref() else {
+            self.begin_leaving();
+            return;
+        };
+        let reached = self.of_majority(Round(0), |peer| peer.round);
+        if leader.transfer.is_none() && reached.is_some_and(|reached| reached >= known) {
+            self.drop_leader(LeaderChangeReason::Transferred(TransferCause::Removed));
+        }
+    }
+
+    #[cold]
+    fn begin_leaving(&mut self) {
+        let known = self.broadcast_heartbeat();
+        let target = self.best_target();
+        if let Role::Leader(leader) = &mut self.role {
+            leader.leaving = Some(Box::new(Leaving { known }));
+        }
+        if let Some(to) = target {
+            self.begin_handover(to, TransferCause::Removed);
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Reads one field in each cache line that the next turn of a node is likely to need. The results have no meaning.
+//!
+//! Each step follows only pointers that the step before has loaded. A host does one step for several nodes before the next, so
+//! that the processor waits for all of their lines at once.
+
+use crate::entry::Payload;
+use crate::node::{Node, Role};
+
+impl Node {
+    /// The first step: the node itself.
+    #[inline(always)]
+    pub(crate) fn touch_fields(&self) -> u64 {
+        self.now.0
+            ^ self.commit_index.0
+            ^ u64::from(self.persistence.is_writing())
+            ^ u64::from(self.role.as_leader().is_some())
+            ^ self.identity.group.0
+            ^ self.timeout.0
+            ^ self.hard_state.term.0
+            ^ self.log.touch()
+    }
+
+    /// The second step: its boxes and lists.
+    #[inline(always)]
+    pub(crate) fn touch_parts(&self) -> u64 {
+        let role = match &self.role {
+            Role::Leader(leader) => {
+                self.placed.len() as u64
+                    ^ leader.noop.0
+                    ^ u64::from(leader.reads.is_empty())
+                    ^ u64::from(leader.held.is_empty())
+            }
+            Role::Follower(follower) => follower.touch(),
+            Role::PreCandidate(_) | Role::Candidate(_) => 0,
+        };
+        let boot = self.boots.values().next().map_or(0, |boot| boot.0);
+        role ^ boot ^ self.persistence.touch() ^ self.log.touch_runs()
+    }
+
+    /// The third step: its peers, and the entry that is committed next.
+    #[inline(always)]
+    pub(crate) fn touch_peers(&self) -> u64 {
+        let mut sum = 0;
+        if let Role::Leader(leader) = &self.role {
+            for (member, peer) in leader.peers.iter() {
+                sum ^= member.node.0 ^ peer.last_contact.0 ^ peer.inflight.bytes();
+            }
+            sum ^= leader.spares.touch() ^ self.placed_deadline().unwrap_or_default().0;
+        }
+        if let Some(entry) = self.log.newest_entry() {
+            sum ^= entry.id.index.0 ^ u64::from(matches!(entry.payload, Payload::Noop));
+        }
+        sum
+    }
+
+    /// The last step: the appends in flight, and the beginning of the command in that entry.
+    #[inline(always)]
+    pub(crate) fn touch_command(&self) -> u64 {
+        let mut sum = 0;
+        if let Role::Leader(leader) = &self.role {
+            for peer in leader.peers.values() {
+                sum ^= peer.inflight.oldest().unwrap_or_default().0;
+            }
+        }
+        if let Some(entry) = self.log.newest_entry()
+            && entry.id.index > self.commit_index
+        {
+            sum ^= entry.touch_command();
+        }
+        sum
+    }
+
+    /// Returns whether the next input is probably a proposal.
+    #[inline(always)]
+    pub(crate) fn awaits_proposal(&self) -> bool {
+        self.leads().is_some() && self.commit_index == self.log.last().index
+    }
+}

@@ -1,0 +1,339 @@
+//! Cluster membership of a store: it joins a cluster, becomes a cluster of one, or is reset (P6).
+//!
+//! A node becomes a cluster of one only on request: `Init` creates a cluster with a blank store, and `Solo` separates a
+//! member from its cluster. An empty store alone is no reason, because it may replace a lost one.
+//!
+//! A store without a cluster (a blank store) has made no promises, so it may still join any cluster. It neither votes
+//! nor campaigns, and replies to one cluster at a time: the first whose leader sent it a message, until that leader
+//! falls silent.
+//!
+//! A node that becomes a cluster of one or is reset takes a new store id, because it breaks the promises made under the
+//! old one. From the moment of the request it refuses all messages of the old cluster, which are addressed to the old
+//! member.
+//!
+//! Invariant: no operation that began under one identity continues under the next. The new identity, its term, vote and
+//! configuration become durable in one write, or none of them does.
+
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use serde::{Deserialize, Serialize};
+
+use crate::action::{Action, HaltReason, IdentityRefusal, Outcome, Refusal, Rejection};
+use crate::entry::{Entry, Payload};
+use crate::membership::change::MEMBERS_MAX;
+use crate::membership::configuration::Configuration;
+use crate::message::{Body, Cause, Envelope};
+use crate::node::follower::Follower;
+use crate::node::parts::lease_promise::Promise;
+use crate::node::reports::leader_change::LeaderChangeReason;
+use crate::node::requests::outgoing::Kind;
+use crate::node::requests::table::{Standing, Ticket};
+use crate::node::{Node, Role};
+use crate::types::{
+    ClusterId, EntryId, HardState, Identity, Index, Member, RequestId, Span, StorageId, Term, Time,
+};
+
+/// Election timeouts of silence after which a blank store may listen to another cluster.
+const SILENCE_TIMEOUTS: u64 = 4;
+
+/// Leaves the 31 bits of a cluster's id that choose its first term.
+const FIRST_TERM_SHIFT: u32 = 97;
+
+/// The cluster that a blank store replies to.
+#[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::node) struct Joining {
+    cluster: ClusterId,
+    /// Time of the last message from its leader.
+    heard: Time,
+}
+
+/// A pending request to become a cluster of one.
+#[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
+pub(in crate::node) struct Solo {
+    pub(in crate::node) ticket: Ticket,
+    /// Last entry known to be committed at the time of the request.
+    committed: Index,
+    /// Entry with the configuration of this node alone.
+    made_by: EntryId,
+}
+
+/// A pending request to wipe the store.
+#[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
+pub(in crate::node) struct Emptying {
+    ticket: Ticket,
+    store: StorageId,
+}
+
+impl Node {
+    /// Returns whether the store belongs to no cluster.
+    pub(in crate::node) fn is_blank(&self) -> bool {
+        self.identity.cluster == ClusterId::NONE
+    }
+
+    /// Returns the cluster that this node communicates with.
+    pub(in crate::node) fn cluster(&self) -> ClusterId {
+        if !self.is_blank() {
+            return self.identity.cluster;
+        }
+        let joining = self.rare().joining.as_deref();
+        joining.map_or(ClusterId::NONE, |joining| joining.cluster)
+    }
+
+    /// Checks whether a blank store may listen to the cluster of the sender. The message is addressed to this store.
+    #[cold]
+    pub(in crate::node) fn check_cluster_to_join(
+        &mut self,
+        envelope: &Envelope,
+    ) -> Result<(), Refusal> {
+        let cluster = envelope.from.cluster;
+        let joining = self.rare().joining.as_deref();
+        let other = joining.filter(|joining| joining.cluster != cluster);
+        let heard = other.is_some_and(|joining| !self.is_silent(joining));
+        if cluster == ClusterId::NONE || heard {
+            return Err(Refusal::Foreign);
+        }
+        let replicates = matches!(
+            envelope.body,
+            Body::AppendEntries { .. } | Body::Heartbeat { .. } | Body::InstallSnapshot { .. }
+        );
+        if !replicates {
+            // A blank store has no vote, because no configuration makes it a voter (contrast S22).
+            let asks = matches!(
+                envelope.body,
+                Body::RequestPreVote { .. } | Body::RequestVote { .. }
+            );
+            let knows = joining.is_some() && !asks;
+            return knows.then_some(()).ok_or(Refusal::Foreign);
+        }
+        if joining.map(|known| known.cluster) != Some(cluster) {
+            self.begin_joining();
+        }
+        let heard = self.now;
+        self.rare_mut().joining = Some(Joining { cluster, heard }.into());
+        Ok(())
+    }
+
+    /// Returns whether the leader of the cluster that a blank store replies to has been silent for long.
+    fn is_silent(&self, joining: &Joining) -> bool {
+        let patience = self.options.election_timeout.times(SILENCE_TIMEOUTS);
+        self.now >= joining.heard + patience
+    }
+
+    /// Starts to listen to a cluster. Drops the parts of a snapshot that another cluster may have sent, a loss that it
+    /// reported, and the term, possibly from an earlier boot, because a later one than the new leader's would depose it.
+    fn begin_joining(&mut self) {
+        self.forget_receiving();
+        self.lose_leader(LeaderChangeReason::Left);
+        self.remember_told();
+        self.hard_state = HardState::default();
+        self.rare_mut().loss = None;
+        self.persistence.hard_state_changed();
+        let deadline = self.draw_election_deadline();
+        self.change_role(Role::Follower(Follower::new(deadline)));
+    }
+
+    pub(in crate::node) fn on_solo(
+        &mut self,
+        request: RequestId,
+        expect: ClusterId,
+        cluster: ClusterId,
+        store: StorageId,
+    ) {
+        let Some(ticket) = self.admit(request, Standing::Handed) else {
+            return;
+        };
+        let wrong = self.rare().is_wrong.then_some(Rejection::WrongState);
+        if let Some(rejection) = wrong.or(self.refuses_solo(expect).map(Rejection::Identity)) {
+            self.resolve(ticket, Outcome::Rejected(rejection));
+            return;
+        }
+        let address = self.address().cloned();
+        self.become_cluster_of_one(ticket, cluster, store, address);
+    }
+
+    pub(in crate::node) fn on_init(
+        &mut self,
+        request: RequestId,
+        cluster: ClusterId,
+        store: StorageId,
+        address: String,
+    ) {
+        let Some(ticket) = self.admit(request, Standing::Handed) else {
+            return;
+        };
+        if let Some(found) = self.occupied_by() {
+            let refusal = IdentityRefusal::Occupied { found };
+            let refused = Outcome::Rejected(Rejection::Identity(refusal));
+            self.resolve(ticket, refused);
+            return;
+        }
+        if let Some(rare) = &mut self.rare {
+            rare.joining = None;
+        }
+        self.become_cluster_of_one(ticket, cluster, store, Some(address));
+    }
+
+    /// Appends the first entry of a new cluster. Its term gets no leader: all voters write the same entry.
+    pub(in crate::node) fn on_bootstrap(&mut self, cluster: ClusterId, voters: Vec<Member>) {
+        let is_untouched = self.occupied_by().is_none() && self.hard_state.term == Term(0);
+        let is_valid = cluster != ClusterId::NONE && voters.len() <= MEMBERS_MAX;
+        if !is_untouched || !is_valid || !voters.contains(&self.me()) {
+            return;
+        }
+        // A session is named by its entry. With equal terms, a group would take the sessions of others for its own.
+        let term = Term(1 + (cluster.0 >> FIRST_TERM_SHIFT) as u64);
+        let index = Index(1);
+        self.become_follower(term, None);
+        self.identity.cluster = cluster;
+        self.persistence.identity_changed(self.identity);
+        self.append(Entry {
+            id: EntryId { term, index },
+            payload: Payload::Configuration(Arc::new(Configuration::of_voters(voters))),
+        });
+        // A campaign before the other voters have the entry would make them wait for a snapshot.
+        let deadline = self.draw_election_deadline();
+        self.change_role(Role::Follower(Follower::new(deadline)));
+    }
+
+    /// Returns the cluster that this store belongs to, or whose leader is adding it.
+    fn occupied_by(&self) -> Option<ClusterId> {
+        if !self.is_blank() {
+            return Some(self.identity.cluster);
+        }
+        let joining = self.rare().joining.as_deref();
+        let present = joining.filter(|joining| !self.is_silent(joining));
+        present.map(|joining| joining.cluster)
+    }
+
+    /// Creates a cluster with this node as its only voter. The log is kept.
+    fn become_cluster_of_one(
+        &mut self,
+        ticket: Ticket,
+        cluster: ClusterId,
+        store: StorageId,
+        address: Option<String>,
+    ) {
+        let Some(term) = self.next_term() else {
+            return;
+        };
+        self.lose_leader(LeaderChangeReason::Left);
+        self.become_follower(term, None);
+        // The new configuration would wait behind them.
+        self.drop_unstored_entries();
+        // Other nodes will not answer earlier requests, because they do not know this member.
+        self.leave(Kind::Proposals);
+        self.leave(Kind::Control);
+        self.ask_reads_again(term.next());
+        let member = Member {
+            node: self.me().node,
+            store,
+        };
+        self.identity = Identity {
+            cluster,
+            member,
+            ..self.identity
+        };
+        self.boots.clear();
+        if let Some(rare) = &mut self.rare {
+            rare.told_outside = None;
+            // Entries that the old cluster committed do not matter any more.
+            rare.loss = None;
+        }
+        self.forget_receiving();
+        // The promises were made to leaders of the old cluster.
+        self.promise = Promise::restored(self.now, Span(0));
+        let mut alone = Configuration::of_voters([member]);
+        alone
+            .addresses
+            .extend(address.map(|address| (member, address)));
+        let index = self.log.last().index.next();
+        let made_by = EntryId { term, index };
+        let committed = self.commit_index;
+        self.rare_mut().solo.push(Solo {
+            ticket,
+            committed,
+            made_by,
+        });
+        self.persistence.identity_changed(self.identity);
+        self.append(Entry {
+            id: made_by,
+            payload: Payload::Configuration(Arc::new(alone)),
+        });
+        assert!(
+            matches!(self.role, Role::Follower(_)),
+            "a node is a follower before it campaigns alone"
+        );
+        self.campaign_in_present_term(Cause::Timeout);
+    }
+
+    /// Returns the address of this node in the configuration. A salvaged store is not a member, and has the address of
+    /// the store that it replaces.
+    fn address(&self) -> Option<&String> {
+        let configuration = self.configuration();
+        let own = self.me();
+        let addresses = &configuration.addresses;
+        addresses
+            .get(&own)
+            .or_else(|| addresses.get(&configuration.member_of(own.node)?))
+    }
+
+    fn refuses_solo(&self, expect: ClusterId) -> Option<IdentityRefusal> {
+        let found = self.identity.cluster;
+        if self.is_blank() {
+            return Some(IdentityRefusal::NoCluster);
+        }
+        if found != expect {
+            return Some(IdentityRefusal::OtherCluster {
+                expected: expect,
+                found,
+            });
+        }
+        let restoring = self.restoring().is_some();
+        restoring.then_some(IdentityRefusal::Restoring)
+    }
+
+    /// Resolves requests to become a cluster of one, once the configuration of this node alone is committed.
+    pub(in crate::node) fn resolve_solo(&mut self) {
+        let commit = self.commit_index;
+        while let Some(rare) = &mut self.rare
+            && let Some(solo) = rare.solo.first().copied()
+            && solo.made_by.index <= commit
+        {
+            rare.solo.remove(0);
+            let outcome = Outcome::Alone {
+                committed: solo.committed,
+                last: solo.made_by.index.previous(),
+            };
+            self.resolve(solo.ticket, outcome);
+        }
+    }
+
+    pub(in crate::node) fn on_reset(&mut self, request: RequestId, store: StorageId) {
+        self.drop_leader(LeaderChangeReason::Left);
+        self.fail_requests();
+        // The request is always admitted, because no other one is pending.
+        let Some(ticket) = self.admit(request, Standing::Handed) else {
+            return;
+        };
+        self.outbox.retain(|action| {
+            !matches!(
+                action,
+                Action::Send(_) | Action::ReadLog(_) | Action::Apply { .. }
+            )
+        });
+        self.is_over = true;
+        self.rare_mut().emptying = Some(Emptying { ticket, store }.into());
+        self.outbox.push(Action::Wipe { store });
+    }
+
+    pub(in crate::node) fn on_wiped(&mut self, wiped: StorageId) {
+        if let Some(rare) = &mut self.rare
+            && let Some(emptying) = rare.emptying.take_if(|emptying| emptying.store == wiped)
+        {
+            self.resolve(emptying.ticket, Outcome::Emptied);
+            self.halt(HaltReason::Emptied);
+        }
+    }
+}

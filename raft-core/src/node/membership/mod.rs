@@ -1,0 +1,8 @@
+//! The members of a cluster: joining, joint consensus, and the versions on which they agree.
+//!
+//! Read first: `changes.rs`.
+
+pub(super) mod changes;
+pub(super) mod identity;
+mod quorum_check;
+pub(super) mod upgrade;

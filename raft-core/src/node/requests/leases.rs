@@ -1,0 +1,235 @@
+//! Leases (dissertation §6.4.1): reads that rely on promises of the followers; and the age of the applied state.
+//!
+//! A heartbeat asks for a promise of some length, and the reply states how much of it was given. For that long, by its
+//! own clock and from the arrival of the heartbeat, the follower neither votes nor campaigns, in any term. So a leader
+//! that holds promises from a majority of every set of voters (S27) knows that no other node was elected after it. By
+//! the leader's clock, a promise counts from the *start* of the round and is shortened by the bound on clock drift
+//! (S39). Rounds that were started for reads count like any other.
+//!
+//! Why a lease read is linearizable: an entry of the leader's term is committed, and with it everything that earlier
+//! leaders acknowledged (S37). No later leader was elected before the driver read its clock, which was after the
+//! request arrived. So no entry was acknowledged anywhere that the commit index does not cover.
+//!
+//! - *The leader itself* counts as a promise without end while it leads: a leader grants no votes, and one that steps
+//!   down to grant a vote answers no more lease reads. Its promises to an earlier leader bind it like any other node.
+//! - *Promises to earlier leaders* are replaced by those to a later one. The later leader was elected by a majority
+//!   whose members voted after their promises had ended or were released, and accept no messages of the earlier term
+//!   since. So the earlier lease is over. The latest end of all promises is kept anyway.
+//! - *Restarts* (S43). The length of the longest promise ever given is part of the hard state, and durable before a
+//!   reply reports it. A restarted voter does not know when it gave its last promise, nor to which leader, so it acts
+//!   as if it had given the longest one at its start. A restarted leader has no lease.
+//! - *A repeated vote* was given before the promise, or in the term of a leader that was already elected, so the reply
+//!   is repeated.
+//! - *Transfers* (S40, S42) must not wait for promises to end, so the leader releases them: it gives up its lease, asks
+//!   for no more promises, and names its latest round in `TimeoutNow`. The vote requests of the target carry that
+//!   round, and voters ignore a promise to that leader and term if it was requested in that round or an earlier one. If
+//!   the target does not take over, the leader asks for promises again once an entry that it appended after the release
+//!   is committed. Those promises belong to later rounds, and the lease counts no others. A vote request that was
+//!   delayed until then carries the earlier round, which does not cover them. A release is a fact about past rounds, so
+//!   it does not matter when the message arrives.
+//!
+//! Invariant: a promise is kept across changes of term, role and leader.
+
+use crate::message::{Cause, Envelope, LeaderRound};
+use crate::node::parts::lease_promise::worth;
+use crate::node::reports::leader_change::{LeaderChangeReason, TransferCause};
+use crate::node::{Node, Role};
+use crate::types::{Index, Member, Round, Span, Time};
+
+impl Node {
+    /// Gives the promise that a heartbeat asks for. Returns its length, or 0 until that is durable.
+    ///
+    /// No promise is longer than an election timeout, because it keeps the node from replacing a failed leader.
+    pub(in crate::node) fn promise(
+        &mut self,
+        heartbeat: &Envelope,
+        round: Round,
+        wanted: Span,
+    ) -> Span {
+        let length = wanted.min(self.options.election_timeout);
+        // A blank store has no vote to withhold, and may join another cluster.
+        if length == Span(0) || self.is_blank() {
+            return Span(0);
+        }
+        let asked = LeaderRound {
+            leader: heartbeat.from.member,
+            term: heartbeat.term,
+            round,
+        };
+        self.promise.give(self.now + length, asked);
+        if length > self.hard_state.promised {
+            self.hard_state.promised = length;
+            self.persistence.hard_state_changed();
+        }
+        // The promise is already binding, but the leader may rely on it only once it is durable.
+        if self.persistence.hard_state_is_durable() {
+            length
+        } else {
+            Span(0)
+        }
+    }
+
+    /// Returns whether a promise forbids this node to take part in an election with this cause.
+    pub(in crate::node) fn is_bound(&self, cause: Cause) -> bool {
+        self.promise.binds(self.now, cause)
+    }
+
+    /// Returns whether the current leader wants to be replaced.
+    pub(in crate::node) fn lets_go(&self, cause: Cause) -> bool {
+        let Cause::Transfer(back) = cause else {
+            return false;
+        };
+        // When a late request arrives, the leader may have resumed.
+        self.role.as_leader().is_none_or(|leader| {
+            (back.leader, back.term) == (self.me(), self.hard_state.term)
+                && leader.rounds.is_released(back.round, self.commit_index)
+        })
+    }
+
+    /// Returns the length of the promise that heartbeats ask for.
+    pub(in crate::node) fn wanted_promise(&self) -> Span {
+        match self.role.as_leader() {
+            Some(leader) if leader.rounds.may_ask(self.commit_index) => self.options.lease_promise,
+            Some(_) | None => Span(0),
+        }
+    }
+
+    /// Records a peer's reply to a round, and its promise.
+    pub(in crate::node) fn note_round(&mut self, member: Member, round: Round, promised: Span) {
+        let promised = promised.min(self.options.lease_promise);
+        let worth = worth(promised, self.options.clock_drift_per_mille);
+        if let Role::Leader(leader) = &mut self.role
+            && round <= leader.round
+            && let Some(begun) = leader.rounds.begun_at(round)
+            && let Some(peer) = leader.peers.get_mut(member)
+        {
+            peer.confirmed = peer.confirmed.max(Some(begun));
+            peer.promised_until = peer.promised_until.max(begun + worth);
+        }
+        self.note_confirmed();
+    }
+
+    /// Returns whether this leader holds a lease: no other node can have been elected yet.
+    pub(in crate::node) fn has_lease(&self) -> bool {
+        let until = self.lease_end();
+        until.is_some_and(|until| self.now < until)
+    }
+
+    /// Returns the end of this leader's lease, which may have passed. `None` if it has none.
+    pub(in crate::node) fn lease_end(&self) -> Option<Time> {
+        let leader = self.role.as_leader()?;
+        let ready = self.commit_index >= leader.noop && leader.rounds.may_ask(self.commit_index);
+        if self.options.lease_promise == Span(0) || !ready {
+            return None;
+        }
+        self.of_majority(Time(u64::MAX), |peer| peer.promised_until)
+    }
+
+    /// Gives up the lease and releases all promises. Returns the round to name in `TimeoutNow`. The lease resumes only
+    /// after the commit of an entry that is appended after this call (S40, S42).
+    pub(in crate::node) fn void_lease(&mut self) -> Round {
+        let last = self.log.last().index;
+        let Role::Leader(leader) = &mut self.role else {
+            unreachable!("only a leader releases promises");
+        };
+        leader.rounds.release(leader.round, last);
+        for peer in leader.peers.values_mut() {
+            peer.promised_until = Time(0);
+        }
+        leader.round
+    }
+
+    /// Campaigns immediately, without a pre-vote, because the leader transfers leadership and releases its promises
+    /// (dissertation §3.10). Returns false if another promise, the configuration or the disk prevents that.
+    pub(in crate::node) fn campaign_for_leader(&mut self, back: LeaderRound) -> bool {
+        let cause = Cause::Transfer(back);
+        let fit = self.persistence.hard_state_is_durable() && !self.disk_stalls();
+        if !fit || self.is_bound(cause) || !self.configuration().is_voter(self.me()) {
+            return false;
+        }
+        self.lose_leader(LeaderChangeReason::Transferred(TransferCause::Unknown));
+        self.start_election(cause);
+        true
+    }
+
+    /// Returns how long ago the applied state was known to be up to date, in the driver's time unit; `None` while that
+    /// is unknown.
+    ///
+    /// On the leader, this is the time since it started the latest round that a majority confirmed and whose commit
+    /// index is applied. On other nodes, it is the time since the arrival of a heartbeat whose read index is applied.
+    /// The delay of the heartbeat is not included, so the state may be older by that much. On a [host](crate::groups), busy groups get
+    /// these times from their appends.
+    #[must_use]
+    pub fn staleness(&self, at: Time) -> Option<Span> {
+        self.freshness.age(self.now.max(at))
+    }
+
+    /// Records the index that the applied state must reach to be up to date. Late heartbeats are ignored.
+    pub(in crate::node) fn note_read_index(&mut self, round: Round, index: Index) {
+        let now = self.now;
+        if let Role::Follower(follower) = &mut self.role
+            && follower.round < round
+        {
+            follower.round = round;
+            self.freshness.note(index, now, self.apply.applied);
+        }
+    }
+
+    /// Does the same for the commit index in an append with new entries, once in a heartbeat interval. With claims, such appends
+    /// replace the heartbeats.
+    #[inline(always)]
+    pub(in crate::node) fn note_commit_of_append(&mut self, commit: Index) {
+        let is_due = self.is_claimed
+            && self
+                .freshness
+                .age(self.now)
+                .is_none_or(|age| age >= self.options.heartbeat_interval);
+        // A new leader may not know which entries of earlier terms are committed.
+        if is_due
+            && self.freshness.awaits().is_none()
+            && self.log.term(commit) == Some(self.hard_state.term)
+        {
+            self.freshness.note(commit, self.now, self.apply.applied);
+        }
+    }
+
+    /// Updates the age of a leader's state from its commits. An entry that was appended after a round follows all
+    /// that were committed then.
+    pub(in crate::node) fn note_commits_since_round(&mut self) {
+        let Role::Leader(leader) = &mut self.role else {
+            return;
+        };
+        if !self.is_claimed {
+            return;
+        }
+        let (last, at) = leader.last_at_round;
+        let is_passed = self.commit_index > last;
+        if is_passed && last >= leader.noop {
+            self.freshness
+                .note(self.commit_index, at, self.apply.applied);
+        }
+        // A commit may take several rounds.
+        if is_passed || last == self.log.last().index {
+            leader.last_at_round = (self.log.last().index, self.now);
+        }
+    }
+
+    /// Updates the age of the applied state from the latest round that a majority has confirmed.
+    pub(in crate::node) fn note_confirmed(&mut self) {
+        let Role::Leader(leader) = &self.role else {
+            return;
+        };
+        if self.commit_index < leader.noop {
+            return;
+        }
+        let confirmed = self.of_majority(Some(self.now), |peer| peer.confirmed);
+        if let Some(Some(confirmed)) = confirmed {
+            let applied = self.apply.applied;
+            self.freshness.note(self.commit_index, confirmed, applied);
+        }
+    }
+}
+
+#[cfg(test)]
+#[path = "../tests/leases.rs"]
+mod tests;

@@ -1,0 +1,292 @@
+//! State that idle nodes do not have, in one box, so that a process can run many idle groups.
+
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use core::hash::{Hash, Hasher};
+
+use serde::{Deserialize, Serialize};
+
+use crate::action::HaltReason;
+use crate::node::membership::identity::{Emptying, Joining, Solo};
+use crate::node::membership::upgrade::Upgrade;
+use crate::node::parts::backoff::Backoff;
+use crate::node::parts::proposal_queue::ProposalQueue;
+use crate::node::reports::status::Told;
+use crate::node::requests::outgoing::Outgoing;
+use crate::node::requests::table::{Table, Vacancy};
+use crate::node::{LogRead, Node, Role, TransferCause};
+use crate::snapshot::SnapshotMeta;
+use crate::types::collections::VecMap;
+use crate::types::{EntryId, Index, Member, ReadTicket, Term, Time};
+
+/// Rarely used state, boxed to keep idle nodes small.
+#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
+pub(in crate::node) struct Rare {
+    /// The last reported term, role and leader, once they may have changed.
+    pub(in crate::node) told: Option<Told>,
+    /// Requests without an outcome, apart from proposals with a log position.
+    pub(in crate::node) table: Table,
+    /// Requests that wait for a leader, and messages to one that have no reply yet.
+    pub(in crate::node) outgoing: Outgoing,
+    pub(in crate::node) vacancy: Vacancy,
+    /// Pending reads of the log on disk, for a peer or for `Apply`.
+    pub(in crate::node) log_reads: VecMap<ReadTicket, LogRead>,
+    /// The pending read for `Apply`.
+    pub(in crate::node) reading: Option<ReadTicket>,
+    /// Snapshot to restore next, not passed to the state machine yet.
+    pub(in crate::node) restore: Option<Box<SnapshotMeta>>,
+    /// Snapshot that the state machine is restoring.
+    pub(in crate::node) restoring: Option<EntryId>,
+    /// Cluster that a blank store replies to.
+    pub(in crate::node) joining: Option<Box<Joining>>,
+    /// Pending requests to become a cluster of one.
+    pub(in crate::node) solo: Vec<Solo>,
+    /// The pending request to wipe the store.
+    pub(in crate::node) emptying: Option<Box<Emptying>>,
+    /// Latest configuration without this node that another node reported.
+    pub(in crate::node) told_outside: Option<Box<EntryId>>,
+    /// Committed entries that this node acknowledged and its disk has lost: see [`Node::loss`].
+    pub(in crate::node) loss: Option<EntryId>,
+    /// The pause in which this node asks nobody for leadership, because it had trouble that may happen again.
+    pub(in crate::node) unwell: Backoff,
+    /// The cause of the last transfer that this node started without a request, and the pause before the next such one.
+    pub(in crate::node) handed_over: (TransferCause, Backoff),
+    /// An entry that the state machine could have applied since this time, and has not.
+    pub(in crate::node) unapplied: Option<(Index, Time)>,
+    /// Whether the state machine is known to have a wrong state.
+    pub(in crate::node) is_wrong: bool,
+    /// Whether a call of the state machine does not return.
+    pub(in crate::node) machine_hangs: bool,
+    /// Whether the uncommitted entries of this node have used up its share of the host's memory.
+    pub(in crate::node) is_uncommitted_limited: bool,
+    /// The other members whose states are known to be wrong. They may have forgotten it.
+    pub(in crate::node) wrong_peers: Vec<Member>,
+    /// When to tell the other members again that the disk is full; `None` while it is not.
+    pub(in crate::node) tell_full_at: Option<Time>,
+    /// Whether entries that have no space on the disk are accepted and applied.
+    pub(in crate::node) applies_from_memory: bool,
+    /// Until when this node does not campaign, because the other voters could not store or receive its log in this term.
+    pub(in crate::node) abstains: (Time, Term),
+    /// Versions of commands, if the state machine has them.
+    pub(in crate::node) upgrade: Option<Box<Upgrade>>,
+    pub(in crate::node) halted: Option<HaltReason>,
+}
+
+impl Default for Rare {
+    fn default() -> Self {
+        Self::nothing()
+    }
+}
+
+impl Rare {
+    /// Returns the state of a node without the box.
+    const fn nothing() -> Self {
+        Self {
+            told: None,
+            table: Table::new(),
+            outgoing: Outgoing::new(),
+            vacancy: Vacancy::new(),
+            log_reads: VecMap::new(),
+            reading: None,
+            restore: None,
+            restoring: None,
+            joining: None,
+            solo: Vec::new(),
+            emptying: None,
+            told_outside: None,
+            loss: None,
+            tell_full_at: None,
+            applies_from_memory: false,
+            abstains: (Time(0), Term(0)),
+            unwell: Backoff::NONE,
+            handed_over: (TransferCause::Unknown, Backoff::NONE),
+            unapplied: None,
+            is_wrong: false,
+            machine_hangs: false,
+            is_uncommitted_limited: false,
+            wrong_peers: Vec::new(),
+            upgrade: None,
+            halted: None,
+        }
+    }
+
+    /// Returns whether a drain has to look at this state: to report a new role, to recover lost entries, to become a cluster of
+    /// one, or to forward requests.
+    pub(in crate::node) fn has_work(&self) -> bool {
+        self.told.is_some()
+            || self.loss.is_some()
+            || !self.solo.is_empty()
+            || self.outgoing.has_proposals()
+            || !self.outgoing.reads.is_empty()
+    }
+
+    /// Returns whether no field has an effect any more, so that the box can be dropped.
+    fn is_nothing(&self, now: Time) -> bool {
+        let Self {
+            told,
+            table,
+            // Each of its requests is open in `table`, or needs no outcome any more.
+            outgoing: _,
+            vacancy,
+            log_reads,
+            // That read is also in `log_reads`.
+            reading: _,
+            restore,
+            restoring,
+            joining,
+            solo,
+            emptying,
+            told_outside,
+            loss,
+            unwell,
+            handed_over: (_, hand_over_backoff),
+            unapplied,
+            is_wrong,
+            machine_hangs,
+            is_uncommitted_limited,
+            wrong_peers,
+            tell_full_at,
+            applies_from_memory,
+            abstains: (abstains_until, _),
+            upgrade,
+            halted,
+        } = self;
+        told.is_none()
+            && table.is_empty()
+            && vacancy.is_over(now)
+            && log_reads.is_empty()
+            && restore.is_none()
+            && restoring.is_none()
+            && joining.is_none()
+            && solo.is_empty()
+            && emptying.is_none()
+            && told_outside.is_none()
+            && loss.is_none()
+            && tell_full_at.is_none()
+            && !applies_from_memory
+            && *abstains_until <= now
+            && unwell.is_over(now)
+            && hand_over_backoff.is_over(now)
+            && unapplied.is_none()
+            && !is_wrong
+            && !machine_hangs
+            && !is_uncommitted_limited
+            && wrong_peers.is_empty()
+            && upgrade.is_none()
+            && halted.is_none()
+    }
+}
+
+/// Neither an empty box nor the reports for operators affect the behavior of a node, so they are not hashed.
+impl Hash for Node {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        let Self {
+            options,
+            identity,
+            boot,
+            now,
+            hard_state,
+            role,
+            attempt,
+            yielded,
+            timeout,
+            log,
+            configurations,
+            persistence,
+            promise,
+            freshness,
+            stall_said,
+            commit_index,
+            apply,
+            placed,
+            snapshots: _,
+            counted,
+            rare,
+            reports: _,
+            boots,
+            storage_full,
+            is_claimed,
+            is_throttled,
+            is_over,
+            is_known_voter: _,
+            outbox,
+        } = self;
+        (options, identity, boot, now, hard_state, role).hash(state);
+        (attempt, yielded, timeout, log, configurations, persistence).hash(state);
+        (promise, freshness, stall_said, commit_index, apply, counted).hash(state);
+        (
+            boots,
+            storage_full,
+            is_claimed,
+            is_throttled,
+            is_over,
+            outbox,
+        )
+            .hash(state);
+        let rare = rare.as_ref().filter(|rare| !rare.is_nothing(*now));
+        (self.snapshots(), placed, rare).hash(state);
+    }
+}
+
+impl Node {
+    /// Returns the rarely used state for reading; it is empty if there is no box.
+    #[inline]
+    pub(in crate::node) fn rare(&self) -> &Rare {
+        const NOTHING: &Rare = &Rare::nothing();
+        self.rare.as_deref().unwrap_or(NOTHING)
+    }
+
+    /// Returns the rarely used state for a change, which allocates its box.
+    #[inline]
+    pub(in crate::node) fn rare_mut(&mut self) -> &mut Rare {
+        self.rare.get_or_insert_default()
+    }
+
+    /// Frees all memory that an idle node does not need.
+    pub(in crate::node) fn release_memory(&mut self) {
+        self.log.release(self.commit_index);
+        self.free_boxes();
+        self.free_buffers();
+        // Another field may keep the box, while the buffers for requests are not needed.
+        if let Some(rare) = &mut self.rare
+            && rare.table.is_empty()
+        {
+            rare.table.give_back();
+            rare.outgoing.give_back();
+        }
+    }
+
+    /// Frees memory that is not needed any more. Heartbeats call this, because they are rare compared with events that
+    /// allocate.
+    pub(in crate::node) fn rest(&mut self) {
+        self.free_boxes();
+        // A host frees the buffers once the group is idle. Its busy groups would allocate them again at once.
+        if !self.is_claimed {
+            self.free_buffers();
+        }
+    }
+
+    /// Drops the rarely used state and the reports for operators, if they have no effect any more.
+    fn free_boxes(&mut self) {
+        let now = self.now;
+        // The next table would use the numbers of tickets again. A leader may still have some, even of closed requests.
+        let has_tickets = matches!(&self.role, Role::Leader(leader) if leader.has_tickets());
+        self.rare
+            .take_if(|rare| !has_tickets && rare.is_nothing(now));
+        self.reports.take_if(|reports| reports.is_over(now));
+    }
+
+    /// Frees the empty buffers of the log, the writes, the proposals and the role.
+    fn free_buffers(&mut self) {
+        self.log.give_back();
+        self.persistence.give_back();
+        if self.placed.len() == 0 {
+            self.placed = ProposalQueue::new();
+        }
+        match &mut self.role {
+            Role::Follower(follower) => follower.give_back(),
+            Role::PreCandidate(_) | Role::Candidate(_) => {}
+            Role::Leader(leader) => leader.give_back(),
+        }
+    }
+}

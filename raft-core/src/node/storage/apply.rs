@@ -1,0 +1,225 @@
+//! The state lane: delivery of committed entries to the state machine (§5.3).
+//!
+//! Invariant: delivered entries are committed, and durable on this node unless the driver gave `Input::ApplyFromMemory`. One
+//! `Apply` is pending at a time, so that a slow state machine does not build up a queue. A snapshot to restore replaces the
+//! entries in it, and nothing else is delivered until it is restored.
+
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use serde::{Deserialize, Serialize};
+
+use crate::action::{Action, HaltReason, ReadLog};
+use crate::entry::Entry;
+use crate::event::LogReadOutcome;
+use crate::node::{LogRead, LogReader, Node};
+use crate::types::{EntryId, Index, Member, ReadTicket};
+
+/// Progress of the state machine.
+#[derive(Clone, Copy, Debug, Default, Hash, Serialize, Deserialize)]
+pub(in crate::node) struct ApplyLane {
+    /// Last entry delivered to the state machine.
+    pub(in crate::node) handed: Index,
+    /// Last entry reported as applied.
+    pub(in crate::node) applied: Index,
+}
+
+impl Node {
+    /// Returns the size of the committed entries that are not applied yet.
+    pub(crate) fn unapplied_bytes(&self) -> u64 {
+        let sizes = self.log.sizes();
+        sizes.between(self.apply.applied, self.commit_index)
+    }
+
+    /// Returns the last entry that may be applied: it is committed, and durable on this node if there is space for it.
+    #[inline]
+    pub(in crate::node) fn applicable(&self) -> Index {
+        if self.storage_full && self.rare().applies_from_memory {
+            return self.commit_index;
+        }
+        self.commit_index.min(self.log.durable())
+    }
+
+    #[inline]
+    pub(in crate::node) fn on_applied(&mut self, index: Index) {
+        // During a restore, only its completion changes what is applied.
+        if self.rare().restoring.is_none() {
+            self.apply.applied = self.apply.applied.max(index.min(self.apply.handed));
+            self.freshness.advance(self.apply.applied);
+        }
+    }
+
+    pub(in crate::node) fn on_snapshot_restored(&mut self, id: EntryId) {
+        let rare = self.rare.as_mut();
+        let becomes = rare.and_then(|rare| rare.restoring.take_if(|restoring| *restoring == id));
+        if becomes.is_some() {
+            self.apply.applied = id.index;
+            self.freshness.advance(self.apply.applied);
+        }
+    }
+
+    /// Halts if the snapshot to restore cannot be read, because the state before it is gone.
+    pub(in crate::node) fn on_snapshot_damaged(&mut self, id: EntryId) {
+        if self.rare().restoring == Some(id) {
+            self.halt(HaltReason::SnapshotDamaged { id });
+        }
+    }
+
+    /// Halts because the snapshot to restore holds an image of other types.
+    pub(crate) fn halt_at_snapshot(&mut self, id: EntryId) {
+        self.halt(HaltReason::SnapshotUnknown { id });
+    }
+
+    /// Returns the snapshot that the state machine still has to restore; the latest if there are two.
+    pub(in crate::node) fn restoring(&self) -> Option<EntryId> {
+        let rare = self.rare.as_deref()?;
+        let next = rare.restore.as_ref().map(|next| next.id);
+        next.or(rare.restoring)
+    }
+
+    #[inline]
+    pub(in crate::node) fn begin_apply(&mut self) {
+        let ApplyLane { handed, applied } = self.apply;
+        if applied < handed {
+            return;
+        }
+        let to = self.applicable();
+        if let Some(rare) = &self.rare {
+            if rare.restore.is_some() && rare.restoring.is_none() {
+                self.begin_restore();
+                return;
+            }
+            if handed >= to || rare.restoring.is_some() || rare.reading.is_some() {
+                return;
+            }
+        } else if handed >= to {
+            return;
+        }
+        let from = handed.next();
+        if self.log.in_memory(from) {
+            let bytes_max = self.options.apply_bytes_max;
+            let (entries, _) = self.log.slice(from, to, bytes_max);
+            self.hand_out(entries);
+        } else {
+            let ticket = self.read_log(LogReader::Apply, from, to, self.options.apply_bytes_max);
+            self.rare_mut().reading = Some(ticket);
+        }
+    }
+
+    /// Delivers the snapshot to restore, once its mark is durable.
+    #[cold]
+    fn begin_restore(&mut self) {
+        let durable = self.log.durable();
+        let rare = self.rare.get_or_insert_default();
+        if let Some(snapshot) = rare.restore.take_if(|next| next.id.index <= durable) {
+            rare.restoring = Some(snapshot.id);
+            self.apply.handed = snapshot.id.index;
+            self.outbox.push(Action::RestoreSnapshot {
+                snapshot: *snapshot,
+            });
+        }
+    }
+
+    #[inline(always)]
+    fn hand_out(&mut self, entries: Arc<[Entry]>) {
+        if let Some(last) = entries.last() {
+            self.apply.handed = last.id.index;
+            self.outbox.push(Action::Apply { entries });
+        }
+    }
+
+    /// Requests entries that are not in memory.
+    #[cold]
+    pub(in crate::node) fn read_log(
+        &mut self,
+        reader: LogReader,
+        from: Index,
+        to: Index,
+        bytes_max: u64,
+    ) -> ReadTicket {
+        let counted = self.counted();
+        counted.ticket += 1;
+        let ticket = ReadTicket(counted.ticket);
+        let read = LogRead { reader, from };
+        self.rare_mut().log_reads.insert(ticket, read);
+        self.outbox.push(Action::ReadLog(ReadLog {
+            ticket,
+            from,
+            to,
+            bytes_max,
+        }));
+        ticket
+    }
+
+    pub(in crate::node) fn on_log_read(&mut self, ticket: ReadTicket, outcome: LogReadOutcome) {
+        // The read is obsolete if leadership has ended since.
+        let asked = self.rare.as_mut();
+        let Some(read) = asked.and_then(|rare| rare.log_reads.remove(&ticket)) else {
+            return;
+        };
+        let entries = match outcome {
+            LogReadOutcome::Entries(entries) => entries,
+            LogReadOutcome::Compacted => {
+                if let LogReader::Peer(peer) = read.reader {
+                    self.on_compacted_for(peer, ticket);
+                    return;
+                }
+                // The log is never compacted beyond what is applied.
+                Vec::new()
+            }
+            LogReadOutcome::Damaged => {
+                self.halt(HaltReason::LogDamaged { index: read.from });
+                return;
+            }
+        };
+        match read.reader {
+            LogReader::Apply => {
+                self.rare_mut().reading = None;
+                if !self.is_own_log(read.from, &entries) {
+                    self.halt(HaltReason::LogDamaged { index: read.from });
+                    return;
+                }
+                let to = self.applicable();
+                let committed = entries.into_iter().take_while(|entry| entry.id.index <= to);
+                self.hand_out(committed.collect());
+            }
+            LogReader::Peer(peer) => self.on_log_read_for(peer, ticket, read.from, entries),
+        }
+    }
+
+    fn on_log_read_for(
+        &mut self,
+        peer: Member,
+        ticket: ReadTicket,
+        from: Index,
+        entries: Vec<Entry>,
+    ) {
+        let base = self.log.base().index;
+        let progress = self.role.peer_mut(peer);
+        let Some(progress) = progress.filter(|progress| progress.reading == Some(ticket)) else {
+            return;
+        };
+        progress.reading = None;
+        if progress.next_index != from {
+            // Replies of the peer have changed its next index since. The log may be compacted beyond these entries, and
+            // then nothing is left to check them against.
+            return;
+        }
+        if from <= base {
+            progress.needs_snapshot();
+        } else if self.is_own_log(from, &entries) {
+            self.send_entries(peer, entries.into());
+        } else {
+            self.halt(HaltReason::LogDamaged { index: from });
+        }
+    }
+
+    /// Returns whether entries read back from the disk have the indexes and terms that this log has.
+    fn is_own_log(&self, from: Index, entries: &[Entry]) -> bool {
+        let is_own = |(entry, index): (&Entry, Index)| {
+            let term = self.log.term(index).unwrap_or_default();
+            entry.id == EntryId { term, index }
+        };
+        !entries.is_empty() && entries.iter().zip((from.0..).map(Index)).all(is_own)
+    }
+}
