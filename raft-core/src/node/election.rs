@@ -19,8 +19,9 @@ use crate::quorum::Tally;
 use crate::types::{EntryId, Identity, Index, Member, Span, Term, Time};
 
 use super::follower::Follower;
-use super::replication::Leader;
+use super::hosting::campaigns::Candidacy;
 use super::reports::leader_change::LeaderChangeReason;
+use super::state::leader::Leader;
 use super::{Node, Role};
 
 /// Election timeouts that a node which is the last choice as a leader skips before it campaigns.
@@ -37,23 +38,6 @@ pub(super) struct Campaign {
     is_transfer: bool,
     /// Whether its pre-vote has left out entries without space.
     omits_entries: bool,
-}
-
-/// The part of a node in the election of its group, for a host that limits campaigns.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Candidacy {
-    /// It knows no leader, and its election timer runs.
-    Leaderless,
-    /// It knows no leader, and its host has stopped its timer.
-    Suspended,
-    /// It waits for ballots.
-    Asks,
-    /// It waits for its disk before it asks for votes.
-    StoresVote,
-    /// It leads, but has not committed an entry yet.
-    Elected,
-    /// It follows a leader, has committed an entry as one, or has halted.
-    Decided,
 }
 
 /// Returns the random part of an election timeout. A pure function, so that no generator state has to be kept, compared
@@ -209,60 +193,6 @@ impl Node {
         {
             self.lose_leader(LeaderChangeReason::Campaign);
             self.start_pre_vote();
-        }
-    }
-
-    /// Returns whether a `Tick` at this time may start a campaign.
-    pub(crate) fn is_campaign_due(&self, at: Time) -> bool {
-        self.leads().is_none() && at >= self.role_deadline() && self.may_campaign()
-    }
-
-    /// Returns whether a message asks for a pre-vote for the same term as this node does, and this node is the better candidate.
-    /// The group decides between equal logs, so that no host wins all such elections.
-    pub(crate) fn outranks(&self, rival: &Envelope) -> bool {
-        let (Role::PreCandidate(campaign), Body::RequestPreVote { last }) =
-            (&self.role, &rival.body)
-        else {
-            return false;
-        };
-        let rank = |last, member: Member| (last, member.node.0 ^ self.identity.group.0);
-        campaign.session.term == rival.session.term
-            && rank(self.last_after_drop(), self.me()) > rank(*last, rival.from.member)
-    }
-
-    pub(crate) fn candidacy(&self) -> Candidacy {
-        match &self.role {
-            Role::Follower(follower) if follower.leader.is_some() || self.is_over => {
-                Candidacy::Decided
-            }
-            Role::Follower(follower) if follower.deadline == Time::NEVER => Candidacy::Suspended,
-            Role::Follower(_) => Candidacy::Leaderless,
-            Role::Candidate(_) if !self.persistence.hard_state_is_durable() => {
-                Candidacy::StoresVote
-            }
-            Role::PreCandidate(_) | Role::Candidate(_) => Candidacy::Asks,
-            Role::Leader(leader) if self.commit_index < leader.noop => Candidacy::Elected,
-            Role::Leader(_) => Candidacy::Decided,
-        }
-    }
-
-    /// Returns whether a reply belongs to the present campaign.
-    pub(crate) fn awaits_ballot(&self, reply: &Envelope) -> bool {
-        matches!(&self.role, Role::PreCandidate(campaign) | Role::Candidate(campaign) if campaign.session == reply.session)
-    }
-
-    /// Sets the timer of a follower without a leader. A vote that it grants, or a message from a leader, restarts it as usual.
-    pub(crate) fn set_election_timer(&mut self, due: Time) {
-        if let Role::Follower(follower) = &mut self.role
-            && follower.leader.is_none()
-        {
-            follower.deadline = due;
-        }
-    }
-
-    pub(super) fn on_postpone_campaign(&mut self) {
-        if self.is_campaign_due(self.now) {
-            self.on_election_timeout(false);
         }
     }
 
@@ -539,5 +469,39 @@ impl Node {
             campaign.ballots.get_or_insert(voter, granted);
             self.count_ballots();
         }
+    }
+
+    /// Shortens the election timeout if the failed `member` was the leader. Only the random part of the timeout
+    /// remains, which keeps the voters from campaigning together, and it starts after all promises have ended.
+    pub(super) fn on_leader_down(&mut self, member: Member) {
+        if !matches!(&self.role, Role::Follower(follower) if follower.leader == Some(member)) {
+            return;
+        }
+        self.end_forwards();
+        self.drop_leader(LeaderChangeReason::LeaderDown);
+        self.draw_election_deadline();
+        let chance = Span(self.timeout.0 - self.options.election_timeout.0);
+        let free = self.now.max(self.promise.end());
+        if let Role::Follower(follower) = &mut self.role {
+            follower.deadline = free + chance;
+        }
+    }
+
+    /// Returns whether a message asks for a pre-vote for the same term as this node does, and this node is the better candidate.
+    /// The group decides between equal logs, so that no host wins all such elections.
+    pub(crate) fn outranks(&self, rival: &Envelope) -> bool {
+        let (Role::PreCandidate(campaign), Body::RequestPreVote { last }) =
+            (&self.role, &rival.body)
+        else {
+            return false;
+        };
+        let rank = |last, member: Member| (last, member.node.0 ^ self.identity.group.0);
+        campaign.session.term == rival.session.term
+            && rank(self.last_after_drop(), self.me()) > rank(*last, rival.from.member)
+    }
+
+    /// Returns whether a reply belongs to the present campaign.
+    pub(crate) fn awaits_ballot(&self, reply: &Envelope) -> bool {
+        matches!(&self.role, Role::PreCandidate(campaign) | Role::Candidate(campaign) if campaign.session == reply.session)
     }
 }

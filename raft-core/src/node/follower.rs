@@ -17,7 +17,6 @@ use crate::node::parts::spare_envelopes::SpareEnvelopes;
 use crate::types::{EntryId, Index, Member, Round, Span, Term, Time};
 
 use super::health::fitness::SentReport;
-use super::reports::leader_change::LeaderChangeReason;
 use super::{Node, Role};
 
 /// State that only a follower has.
@@ -224,22 +223,6 @@ impl Node {
                 known,
                 claims,
             }));
-        }
-    }
-
-    /// Shortens the election timeout if the failed `member` was the leader. Only the random part of the timeout
-    /// remains, which keeps the voters from campaigning together, and it starts after all promises have ended.
-    pub(super) fn on_leader_down(&mut self, member: Member) {
-        if !matches!(&self.role, Role::Follower(follower) if follower.leader == Some(member)) {
-            return;
-        }
-        self.end_forwards();
-        self.drop_leader(LeaderChangeReason::LeaderDown);
-        self.draw_election_deadline();
-        let chance = Span(self.timeout.0 - self.options.election_timeout.0);
-        let free = self.now.max(self.promise.end());
-        if let Role::Follower(follower) = &mut self.role {
-            follower.deadline = free + chance;
         }
     }
 

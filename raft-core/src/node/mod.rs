@@ -19,7 +19,7 @@
 //! | `health/` | leadership transfer, and the choice of a healthy leader |
 //! | `hosting/` | idle groups, and other support for hosts with many groups |
 //! | `reports/` | status, fencing tokens, and the reasons for changes of leader |
-//! | `state/` | the state as a whole: restoring, saving and checking it, and freeing its memory |
+//! | `state/` | leader state and rarely used state; restoring, saving and checking a node |
 //! | `parts/` | data structures that do not know `Node` |
 
 mod election;
@@ -59,17 +59,17 @@ use crate::options::Options;
 use crate::types::{Boot, HardState, Identity, Index, Member, RequestId, Span, Time};
 
 use self::election::Campaign;
-pub(crate) use self::election::Candidacy;
 pub(crate) use self::follower::Acknowledgement;
 use self::follower::Follower;
+pub(crate) use self::hosting::campaigns::Candidacy;
 pub(crate) use self::hosting::claims::{Partner, SteadyClaims};
-use self::replication::Leader;
 pub use self::reports::leader_change::{LeaderChange, LeaderChangeReason, TransferCause};
 pub use self::reports::leadership::Leadership;
 pub use self::reports::pending::PendingAction;
 use self::reports::status::Reports;
 pub use self::reports::status::{Refused, Status};
 use self::requests::numbers::Counted;
+use self::state::leader::Leader;
 use self::state::rare::Rare;
 pub use self::state::restored::Restored;
 use self::storage::apply::ApplyLane;

@@ -6,29 +6,18 @@
 //! higher than this leader's. The leader counts its own entries only once they are durable (S4), and commits entries of
 //! earlier terms only together with one of its own (S44).
 
-use alloc::boxed::Box;
 use alloc::sync::Arc;
-
-use serde::{Deserialize, Serialize};
 
 use crate::action::{Action, Refusal};
 use crate::entry::{Entry, Payload, check_run};
 use crate::message::{AppendOutcome, Body, DiskHealth, Envelope};
 use crate::node::parts::by_member::ByMember;
-use crate::node::parts::lease_promise::Rounds;
 use crate::node::parts::progress::{Progress, ProgressState};
-use crate::node::parts::read_queue::ReadQueue;
-use crate::node::parts::spare_envelopes::SpareEnvelopes;
 use crate::quorum;
-use crate::types::{EntryId, Index, Member, Round, Span, Time};
+use crate::types::{EntryId, Index, Member, Round};
 
-use super::health::fitness::Successor;
-use super::health::lost_messages::LostProposals;
-use super::health::transfer::{Leaving, Transfer};
-use super::membership::changes::{Change, Departures};
-use super::requests::forwarding::HeldForwards;
 use super::requests::outgoing::Kind;
-use super::requests::table::Ticket;
+use super::state::leader::Leader;
 use super::{LogReader, Node, Role};
 
 /// Each term without a commit divides the size of appends by 2 to the power of this.
@@ -36,107 +25,6 @@ const FRUITLESS_SHIFT: u64 = 2;
 /// The number of such terms that reduces every limit to the minimum.
 const FRUITLESS_TERMS_MAX: u64 = 16;
 const REDUCED_BYTES_MIN: u64 = 16 << 10;
-
-/// State that only a leader has.
-#[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
-// The fields that each drain reads come first, up to `held`, so that they share few cache lines.
-#[repr(C)]
-pub(super) struct Leader {
-    pub(super) peers: ByMember<Progress>,
-    /// Whether this node is a voter in the latest configuration, and stays one after a joint phase.
-    pub(super) stays_voter: bool,
-    /// Whether all members are voters, outside of a joint phase.
-    pub(super) has_only_voters: bool,
-    /// Whether the disks of too many voters are full, apart from this leader's own.
-    pub(super) lacks_space: bool,
-    /// Never, while claims replace the heartbeats.
-    pub(super) heartbeat_due: Time,
-    /// First entry of this leadership. Until it is committed, the leader may not know which earlier entries are.
-    pub(super) noop: Index,
-    /// Bytes of uncommitted entries of this leadership (S56).
-    pub(super) uncommitted_bytes: u64,
-    /// The membership change or the agreement in progress.
-    pub(super) change: Option<Box<Change>>,
-    /// The leadership transfer in progress.
-    pub(super) transfer: Option<Box<Transfer>>,
-    /// Removed members that still have to learn of their removal.
-    pub(super) departures: Departures,
-    #[serde(skip)]
-    pub(super) spares: SpareEnvelopes,
-    pub(super) reads: ReadQueue<Ticket>,
-    /// Forwarded proposals that wait for the end of a leadership transfer.
-    pub(super) held: HeldForwards,
-    /// Latest round of heartbeats.
-    pub(super) round: Round,
-    /// The latest round at the time when the boot of a member last changed.
-    pub(super) round_of_new_boot: Round,
-    /// The time of the last regular heartbeats; never, if a link has changed since.
-    pub(super) heartbeat_sent: Time,
-    /// The last entry at the time of an earlier round with claims, until a later one is committed; index 0 if there was none.
-    pub(super) last_at_round: (Index, Time),
-
-    pub(super) elected: Time,
-    /// Start times of rounds, and whether heartbeats ask for promises.
-    pub(super) rounds: Rounds,
-    /// Commit indexes at the last two regular heartbeats, the older one first.
-    pub(super) settled: (Index, Index),
-    /// Members that are more or less suitable as the next leader than their progress shows.
-    pub(super) successors: ByMember<Successor>,
-    pub(super) obstacles: Option<Box<Obstacles>>,
-    /// Set once this leader is not a voter any more, until it steps down.
-    pub(super) leaving: Option<Box<Leaving>>,
-}
-
-/// Trouble for which a leader may give way, boxed because few ever have any.
-#[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
-pub(super) struct Obstacles {
-    /// Since when too few voters have had space for its first entry and those before it.
-    pub(super) stuck_since: Option<Time>,
-    /// Since when the appends to a majority have been lost.
-    pub(super) losing_since: Option<Time>,
-    pub(super) lost_proposals: ByMember<LostProposals>,
-}
-
-impl Leader {
-    pub(super) fn new(now: Time, heartbeat_interval: Span, noop: Index) -> Self {
-        Self {
-            stays_voter: true,
-            heartbeat_due: now + heartbeat_interval,
-            noop,
-            elected: now,
-            rounds: Rounds::new(),
-            ..Self::default()
-        }
-    }
-
-    /// Returns whether the membership changes, or proposals wait for the end of a transfer.
-    pub(super) fn has_changes(&self) -> bool {
-        self.change.is_some() || !self.stays_voter || !self.held.is_empty()
-    }
-
-    /// Returns whether this node and its peers are exactly the voters.
-    pub(super) const fn are_peers_the_voters(&self) -> bool {
-        self.has_only_voters && self.departures.is_empty()
-    }
-
-    pub(super) fn has_tickets(&self) -> bool {
-        !self.reads.is_empty() || self.change.is_some() || self.transfer.is_some()
-    }
-
-    /// Frees memory that no pending read, proposal or append needs.
-    pub(super) fn give_back(&mut self) {
-        self.spares = SpareEnvelopes::default();
-        if self.reads.is_empty() {
-            self.reads = ReadQueue::default();
-        }
-        if self.held.is_empty() {
-            self.held = HeldForwards::default();
-        }
-        for peer in self.peers.values_mut() {
-            peer.inflight.give_back();
-        }
-    }
-}
 
 impl Node {
     /// Appends an entry of this leadership. The entry gets its term in the same step, so a deposed

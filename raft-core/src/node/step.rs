@@ -14,7 +14,7 @@ use crate::message::{Body, Control, Envelope, Session};
 use crate::node::parts::spare_envelopes;
 use crate::types::{Identity, Member, Term};
 
-use super::replication::Leader;
+use super::state::leader::Leader;
 use super::{Node, Role};
 
 /// Largest accepted jump of the term. No correct node misses so many terms, and larger jumps could exhaust them.

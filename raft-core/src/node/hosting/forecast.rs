@@ -12,7 +12,7 @@ use crate::event::{Event, Input};
 use crate::message::{AppendOutcome, Body, Envelope};
 use crate::node::follower::Acknowledgement;
 use crate::node::parts::progress::Progress;
-use crate::node::replication::Leader;
+use crate::node::state::leader::Leader;
 use crate::node::{Node, Role};
 use crate::types::{Identity, Index, PersistId};
 

@@ -2,6 +2,7 @@
 //!
 //! Read first: `claims.rs`. `forecast.rs` and `prefetch.rs` are only optimisations.
 
+pub(super) mod campaigns;
 pub(super) mod claims;
 mod forecast;
 mod heartbeats;

@@ -4,5 +4,6 @@
 
 mod checkpoint;
 mod invariants;
+pub(super) mod leader;
 pub(super) mod rare;
 pub(super) mod restored;

@@ -3,7 +3,7 @@
 use alloc::vec;
 
 use super::*;
-use crate::node::replication::Leader;
+use crate::node::state::leader::Leader;
 use crate::types::Time;
 
 fn held() -> Held {

@@ -1,0 +1,122 @@
+//! The state that only a leader has. It is dropped when the leader steps down.
+//!
+//! Read first: Figure 2, "Volatile state on leaders", which is `Leader::peers`. Most other fields
+//! belong to extensions.
+
+use alloc::boxed::Box;
+
+use serde::{Deserialize, Serialize};
+
+use crate::node::health::fitness::Successor;
+use crate::node::health::lost_messages::LostProposals;
+use crate::node::health::transfer::{Leaving, Transfer};
+use crate::node::membership::changes::{Change, Departures};
+use crate::node::parts::by_member::ByMember;
+use crate::node::parts::lease_promise::Rounds;
+use crate::node::parts::progress::Progress;
+use crate::node::parts::read_queue::ReadQueue;
+use crate::node::parts::spare_envelopes::SpareEnvelopes;
+use crate::node::requests::forwarding::HeldForwards;
+use crate::node::requests::table::Ticket;
+use crate::types::{Index, Round, Span, Time};
+
+/// State that only a leader has.
+#[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
+// The fields that each drain reads come first, up to `held`, so that they share few cache lines.
+#[repr(C)]
+pub(in crate::node) struct Leader {
+    pub(in crate::node) peers: ByMember<Progress>,
+    /// Whether this node is a voter in the latest configuration, and stays one after a joint phase.
+    pub(in crate::node) stays_voter: bool,
+    /// Whether all members are voters, outside of a joint phase.
+    pub(in crate::node) has_only_voters: bool,
+    /// Whether the disks of too many voters are full, apart from this leader's own.
+    pub(in crate::node) lacks_space: bool,
+    /// Never, while claims replace the heartbeats.
+    pub(in crate::node) heartbeat_due: Time,
+    /// First entry of this leadership. Until it is committed, the leader may not know which earlier entries are.
+    pub(in crate::node) noop: Index,
+    /// Bytes of uncommitted entries of this leadership (S56).
+    pub(in crate::node) uncommitted_bytes: u64,
+    /// The membership change or the agreement in progress.
+    pub(in crate::node) change: Option<Box<Change>>,
+    /// The leadership transfer in progress.
+    pub(in crate::node) transfer: Option<Box<Transfer>>,
+    /// Removed members that still have to learn of their removal.
+    pub(in crate::node) departures: Departures,
+    #[serde(skip)]
+    pub(in crate::node) spares: SpareEnvelopes,
+    pub(in crate::node) reads: ReadQueue<Ticket>,
+    /// Forwarded proposals that wait for the end of a leadership transfer.
+    pub(in crate::node) held: HeldForwards,
+    /// Latest round of heartbeats.
+    pub(in crate::node) round: Round,
+    /// The latest round at the time when the boot of a member last changed.
+    pub(in crate::node) round_of_new_boot: Round,
+    /// The time of the last regular heartbeats; never, if a link has changed since.
+    pub(in crate::node) heartbeat_sent: Time,
+    /// The last entry at the time of an earlier round with claims, until a later one is committed; index 0 if there was none.
+    pub(in crate::node) last_at_round: (Index, Time),
+
+    pub(in crate::node) elected: Time,
+    /// Start times of rounds, and whether heartbeats ask for promises.
+    pub(in crate::node) rounds: Rounds,
+    /// Commit indexes at the last two regular heartbeats, the older one first.
+    pub(in crate::node) settled: (Index, Index),
+    /// Members that are more or less suitable as the next leader than their progress shows.
+    pub(in crate::node) successors: ByMember<Successor>,
+    pub(in crate::node) obstacles: Option<Box<Obstacles>>,
+    /// Set once this leader is not a voter any more, until it steps down.
+    pub(in crate::node) leaving: Option<Box<Leaving>>,
+}
+
+/// Trouble for which a leader may give way, boxed because few ever have any.
+#[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
+pub(in crate::node) struct Obstacles {
+    /// Since when too few voters have had space for its first entry and those before it.
+    pub(in crate::node) stuck_since: Option<Time>,
+    /// Since when the appends to a majority have been lost.
+    pub(in crate::node) losing_since: Option<Time>,
+    pub(in crate::node) lost_proposals: ByMember<LostProposals>,
+}
+
+impl Leader {
+    pub(in crate::node) fn new(now: Time, heartbeat_interval: Span, noop: Index) -> Self {
+        Self {
+            stays_voter: true,
+            heartbeat_due: now + heartbeat_interval,
+            noop,
+            elected: now,
+            rounds: Rounds::new(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns whether the membership changes, or proposals wait for the end of a transfer.
+    pub(in crate::node) fn has_changes(&self) -> bool {
+        self.change.is_some() || !self.stays_voter || !self.held.is_empty()
+    }
+
+    /// Returns whether this node and its peers are exactly the voters.
+    pub(in crate::node) const fn are_peers_the_voters(&self) -> bool {
+        self.has_only_voters && self.departures.is_empty()
+    }
+
+    pub(in crate::node) fn has_tickets(&self) -> bool {
+        !self.reads.is_empty() || self.change.is_some() || self.transfer.is_some()
+    }
+
+    /// Frees memory that no pending read, proposal or append needs.
+    pub(in crate::node) fn give_back(&mut self) {
+        self.spares = SpareEnvelopes::default();
+        if self.reads.is_empty() {
+            self.reads = ReadQueue::default();
+        }
+        if self.held.is_empty() {
+            self.held = HeldForwards::default();
+        }
+        for peer in self.peers.values_mut() {
+            peer.inflight.give_back();
+        }
+    }
+}
