@@ -63,7 +63,7 @@ impl Entry {
 
     /// Reads the first cache lines of a command: see `node/hosting/prefetch.rs`. The processor loads the rest by itself.
     #[inline(always)]
-    pub(crate) fn touch_command(&self) -> u64 {
+    pub(crate) fn prefetch_command(&self) -> u64 {
         let Payload::Command(command) = &self.payload else {
             return 0;
         };

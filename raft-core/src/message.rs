@@ -280,7 +280,7 @@ impl Envelope {
 
     /// Reads its cache lines: see `node/hosting/prefetch.rs`.
     #[inline(always)]
-    pub(crate) fn touch(&self) -> u64 {
+    pub(crate) fn prefetch(&self) -> u64 {
         u64::from(matches!(self.body, Body::StaleTerm)) ^ self.from.group.0 ^ self.session.counter
     }
 }
@@ -333,7 +333,7 @@ impl Body {
 
     /// Returns whether this message stays valid if its sender restarts: votes are durable before they are sent, parts of
     /// snapshots answer a numbered request, and states after an entry do not change.
-    pub(crate) const fn is_of_any_life(&self) -> bool {
+    pub(crate) const fn survives_restart(&self) -> bool {
         self.is_between_replicas()
             || self.is_about_membership()
             || matches!(
@@ -344,7 +344,7 @@ impl Body {
 
     /// Returns whether the receiver adopts the sender's term (§5.1). Vote requests are excluded: a pre-vote changes
     /// nothing (S13), and the term of a candidate is ignored while there is a leader (S19).
-    pub(crate) const fn is_of_its_term(&self) -> bool {
+    pub(crate) const fn updates_term(&self) -> bool {
         !self.is_between_replicas()
             && !self.is_about_membership()
             && !matches!(self, Self::RequestPreVote { .. } | Self::RequestVote { .. })

@@ -61,7 +61,7 @@ pub use self::protocol::packet::{HostMessage, Packet};
 use self::replicas::budget::Usage;
 use self::replicas::mailbox::Mailbox;
 use self::replicas::permits::Permits;
-use self::replicas::slot::{Place, Slots};
+use self::replicas::slot::{SlotIndex, Slots};
 use self::replicas::stores::{PendingStore, Ticket};
 use self::turns::batch::PREFETCHED_MAX;
 use self::turns::schedule::Schedule;
@@ -84,7 +84,7 @@ pub struct Groups<S: StateMachine> {
     random: ChaCha8Rng,
     /// The replicas, each with the state that the host keeps beside it.
     slots: Slots<S>,
-    /// For each place: the inputs that wait for the next turn of its replica.
+    /// For each slot: the inputs that wait for the next turn of its replica.
     mailboxes: Vec<Mailbox>,
     /// Whether the driver has ever called [`Groups::hold_back`].
     uses_mailboxes: bool,
@@ -105,7 +105,7 @@ pub struct Groups<S: StateMachine> {
     /// The usage of the shared budgets by all replicas. It may lack the latest changes of `last_admitted`.
     usage: Usage,
     /// The replica that got the latest input which can take from the budgets, until `usage` includes that input.
-    last_admitted: Option<Place>,
+    last_admitted: Option<SlotIndex>,
     /// The permits to take a snapshot.
     taking: Permits,
     /// The permits to receive a snapshot.
@@ -180,29 +180,31 @@ impl<S: StateMachine> Groups<S> {
     /// Returns the id of this host's replica of a group.
     #[must_use]
     pub fn id(&self, group: GroupId) -> Option<ReplicaId> {
-        let place = self.slots.of_group(group)?;
-        Some(self.slots[place].id)
+        let slot_index = self.slots.of_group(group)?;
+        Some(self.slots[slot_index].id)
     }
 
     /// Returns the ids of all replicas, in the order of their groups.
     pub fn ids(&self) -> impl Iterator<Item = ReplicaId> {
-        self.slots.places().map(|place| self.slots[place].id)
+        self.slots
+            .slot_indexes()
+            .map(|slot_index| self.slots[slot_index].id)
     }
 
     /// Returns a replica, unless it was deleted or replaced.
     #[must_use]
     #[inline]
     pub fn replica(&self, id: ReplicaId) -> Option<&Replica<S>> {
-        let place = self.slots.of_replica(id)?;
-        Some(&self.slots[place].replica)
+        let slot_index = self.slots.of_replica(id)?;
+        Some(&self.slots[slot_index].replica)
     }
 
     /// Returns a replica for requests, such as [`Replica::propose`]. A later [`Groups::drain`] returns the replies, so do
     /// not drain the replica itself.
     pub fn replica_mut(&mut self, id: ReplicaId) -> Option<&mut Replica<S>> {
-        let place = self.slots.of_replica(id)?;
-        self.admit_usual(place);
-        let replica = &mut self.slots[place].replica;
+        let slot_index = self.slots.of_replica(id)?;
+        self.admit_usual(slot_index);
+        let replica = &mut self.slots[slot_index].replica;
         // The caller may do anything with the replica, so its next drain must not skip any checks.
         replica.expect_rare_work();
         Some(replica)
@@ -212,8 +214,8 @@ impl<S: StateMachine> Groups<S> {
     /// a request, call [`Groups::replica_mut`] as well.
     #[inline(always)]
     pub fn replica_after_drain(&mut self, id: ReplicaId) -> Option<&mut Replica<S>> {
-        let place = self.slots.of_replica(id)?;
-        Some(&mut self.slots[place].replica)
+        let slot_index = self.slots.of_replica(id)?;
+        Some(&mut self.slots[slot_index].replica)
     }
 
     /// Returns the next notification of a replica, unless the replica was deleted or replaced. At
@@ -323,8 +325,9 @@ impl<S: StateMachine> Groups<S> {
         let steps_max = self.options.drain_replicas_max as usize;
         self.repeat_calls(steps_max);
         self.schedule.skip_served();
-        self.schedule
-            .expire(self.now, steps_max, |place| self.slots[place].due());
+        self.schedule.expire(self.now, steps_max, |slot_index| {
+            self.slots[slot_index].due()
+        });
 
         self.begin_outputs(outputs);
         self.serve_ready_replicas(steps_max);
@@ -342,16 +345,18 @@ impl<S: StateMachine> Groups<S> {
         for served in 0..turns {
             // Load the next batch of replicas into the cache together, if there are enough for one.
             if served % PREFETCHED_MAX == 0 && self.schedule.ready() >= PREFETCHED_MAX {
-                self.prefetch_places(self.schedule.upcoming());
+                self.prefetch_replicas(self.schedule.upcoming());
             }
 
-            let place = self.schedule.next_ready();
-            self.serve(place);
-            if let Some(task) = self.slots[place].take_due_task() {
-                self.outbox
-                    .push(GroupsOutput::Task(self.slots[place].id, Box::new(task)));
+            let slot_index = self.schedule.next_ready();
+            self.serve(slot_index);
+            if let Some(task) = self.slots[slot_index].take_due_task() {
+                self.outbox.push(GroupsOutput::Task(
+                    self.slots[slot_index].id,
+                    Box::new(task),
+                ));
             }
-            self.end_turn(place);
+            self.end_turn(slot_index);
         }
     }
 
@@ -372,32 +377,32 @@ impl<S: StateMachine> Groups<S> {
         core::mem::swap(outputs, &mut self.outbox);
     }
 
-    /// Returns the place of the replica that an input is meant for. If that replica is gone, counts the input as dropped.
+    /// Returns the slot of the replica that an input is meant for. If that replica is gone, counts the input as dropped.
     #[inline(always)]
-    fn place_for_input(&mut self, id: ReplicaId) -> Option<Place> {
-        let place = self.slots.of_replica(id);
-        if place.is_none() {
+    fn slot_for_input(&mut self, id: ReplicaId) -> Option<SlotIndex> {
+        let slot_index = self.slots.of_replica(id);
+        if slot_index.is_none() {
             self.dropped += 1;
         }
-        place
+        slot_index
     }
 
     /// Passes an input of the driver to its replica, and queues the replica for a turn.
     #[inline(never)]
     fn on_input(&mut self, id: ReplicaId, input: Input) {
-        let Some(place) = self.place_for_input(id) else {
+        let Some(slot_index) = self.slot_for_input(id) else {
             return;
         };
 
         // A completed write is frequent, and takes nothing from the budgets. A short turn is enough for it.
         if matches!(input, Input::Persisted { .. }) {
-            self.admit_without_budgets(place);
-            return self.slots[place].replica.handle_usual(self.now, input);
+            self.admit_without_budgets(slot_index);
+            return self.slots[slot_index].replica.handle_usual(self.now, input);
         }
 
-        self.admit(place);
+        self.admit(slot_index);
         let at = self.now;
-        let slot = &mut self.slots[place];
+        let slot = &mut self.slots[slot_index];
         // The disk counts as full until both the log and a needed snapshot have space. `backoff` knows of the snapshot, so it
         // decides which of the two inputs the replica gets. `StorageFull` does not say how many bytes the log needs.
         let input = if matches!(input, Input::StorageFull) {
@@ -412,33 +417,33 @@ impl<S: StateMachine> Groups<S> {
 
     /// Passes the result of a snapshot job to its replica. `backoff` delays it if it is a repeated failure.
     fn on_snapshot_done(&mut self, id: ReplicaId, done: SnapshotDone<S::Image>) {
-        let Some(place) = self.place_for_input(id) else {
+        let Some(slot_index) = self.slot_for_input(id) else {
             return;
         };
-        self.admit(place);
-        let slot = &mut self.slots[place];
+        self.admit(slot_index);
+        let slot = &mut self.slots[slot_index];
         slot.backoff.report(&mut slot.replica, self.now, done);
     }
 
     /// Passes a message to its replica. No message creates one, so a deleted replica cannot return.
     fn on_envelope(&mut self, envelope: Box<Envelope>) {
-        let place = self.slots.of_group(envelope.from.group);
+        let slot_index = self.slots.of_group(envelope.from.group);
         // The message may be meant for an earlier store of the group on this host, which was another member.
-        let is_addressee = |place: &Place| self.slots[*place].member() == envelope.to;
-        let Some(place) = place.filter(is_addressee) else {
+        let is_addressee = |slot_index: &SlotIndex| self.slots[*slot_index].member() == envelope.to;
+        let Some(slot_index) = slot_index.filter(is_addressee) else {
             self.dropped += 1;
             return;
         };
 
         // Appends and their replies need only a short turn. Of the two, only appends take from the budgets.
         if matches!(envelope.body, Body::AppendEntries { .. }) {
-            self.admit_usual(place);
+            self.admit_usual(slot_index);
         } else if matches!(envelope.body, Body::AppendReply(_)) {
-            self.admit_without_budgets(place);
+            self.admit_without_budgets(slot_index);
         } else {
-            return self.on_unusual_envelope(place, envelope);
+            return self.on_unusual_envelope(slot_index, envelope);
         }
-        self.slots[place]
+        self.slots[slot_index]
             .replica
             .handle_usual(self.now, Input::Receive(envelope));
     }
@@ -446,20 +451,20 @@ impl<S: StateMachine> Groups<S> {
     /// Handles a message that is neither an append nor a reply to one. The replica gets it at once, unless it is the offer of a
     /// snapshot that has to wait, or a request for a pre-vote that has crossed a better one of the replica.
     #[inline(never)]
-    fn on_unusual_envelope(&mut self, place: Place, envelope: Box<Envelope>) {
-        self.admit(place);
+    fn on_unusual_envelope(&mut self, slot_index: SlotIndex, envelope: Box<Envelope>) {
+        self.admit(slot_index);
 
         // The host limits campaigns, so it observes the messages of elections.
         if let Body::PreVoteReply { granted } | Body::VoteReply { granted } = envelope.body {
-            self.on_ballot(place, &envelope, granted);
+            self.on_ballot(slot_index, &envelope, granted);
         } else if let Body::RequestPreVote { last } = envelope.body {
-            self.on_rival(place, envelope.from.member.node, last);
+            self.on_rival(slot_index, envelope.from.member.node, last);
         }
 
         // The replica would begin to fetch the snapshot at once, so the offer waits for a permit.
-        let slot = &mut self.slots[place];
+        let slot = &mut self.slots[slot_index];
         let is_offer = matches!(envelope.body, Body::InstallSnapshot { .. });
-        if is_offer && !self.receiving.is_held(place) {
+        if is_offer && !self.receiving.is_held(slot_index) {
             return slot.keep_offer(envelope);
         }
 

@@ -132,12 +132,12 @@ impl Log {
 
     /// Reads its cache lines: see `node/hosting/prefetch.rs`.
     #[inline(always)]
-    pub(crate) fn touch(&self) -> u64 {
+    pub(crate) fn prefetch(&self) -> u64 {
         self.terms.last().index.0 ^ self.runs.len() as u64 ^ self.durable.0
     }
 
     #[inline(always)]
-    pub(crate) fn touch_runs(&self) -> u64 {
+    pub(crate) fn prefetch_runs(&self) -> u64 {
         self.runs.back().map_or(0, Run::bytes)
     }
 
@@ -200,11 +200,11 @@ impl Log {
     }
 
     /// Frees unused memory.
-    pub(crate) fn give_back(&mut self) {
+    pub(crate) fn shrink_to_fit(&mut self) {
         if self.open.is_empty() {
             self.open = Vec::new();
         }
-        self.sizes.give_back();
+        self.sizes.shrink_to_fit();
         if self.runs.capacity() > 2 * self.runs.len() {
             self.runs.shrink_to_fit();
         }

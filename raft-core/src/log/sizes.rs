@@ -187,7 +187,7 @@ impl LogSizes {
     }
 
     /// Frees unused memory.
-    pub(crate) fn give_back(&mut self) {
+    pub(crate) fn shrink_to_fit(&mut self) {
         if let Some(later) = &mut self.later
             && later.milestones.capacity() > 2 * later.milestones.len()
         {
@@ -337,7 +337,7 @@ mod tests {
     fn the_memory_of_compacted_sizes_is_freed() {
         let mut sizes = sizes_of(500, SPACING_MIN);
         sizes.compacted(Index(490));
-        sizes.give_back();
+        sizes.shrink_to_fit();
         assert!(
             sizes.later().milestones.capacity() <= 20,
             "{}",

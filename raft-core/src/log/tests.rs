@@ -63,7 +63,7 @@ properties! {
                     durable = base;
                     committed = base;
                 }
-                9 => log.give_back(),
+                9 => log.shrink_to_fit(),
                 _ => {
                     committed += u64::from(amount) % (last - committed + 1);
                     let held = log.tail_bytes();
@@ -185,11 +185,11 @@ fn a_log_releases_capacity_that_it_no_longer_needs() {
     let full = log.runs.capacity();
     for compacted in [3, 4] {
         log.compact(Index(compacted));
-        log.give_back();
+        log.shrink_to_fit();
         assert_eq!(log.runs.capacity(), full);
     }
     log.compact(Index(5));
-    log.give_back();
+    log.shrink_to_fit();
     assert_eq!(log.runs.capacity(), 3);
 }
 

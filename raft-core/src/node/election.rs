@@ -77,9 +77,9 @@ impl Node {
         );
         let is_transfer = matches!(&self.role, Role::Candidate(campaign) if campaign.is_transfer);
         if is_transfer && !matches!(role, Role::Leader(_)) {
-            self.note_trouble();
+            self.note_health_issue();
         }
-        self.remember_told();
+        self.remember_reported_role();
         self.is_claimed = false;
         core::mem::replace(&mut self.role, role)
     }
@@ -93,11 +93,11 @@ impl Node {
         );
         if let Role::Leader(leader) = &self.role {
             if leader.transfer.is_none() {
-                self.note_trouble();
+                self.note_health_issue();
             }
-            self.counted().led = Some(self.hard_state.term);
+            self.counters().led = Some(self.hard_state.term);
         }
-        self.remember_told();
+        self.remember_reported_role();
         self.end_claim(self.now);
         let newer = term > self.hard_state.term;
         if newer {
@@ -119,12 +119,12 @@ impl Node {
         follower.leader = leader;
         let former = self.change_role(Role::Follower(follower));
         if let Role::Leader(leader) = former {
-            if let Some(rare) = &mut self.rare {
-                rare.log_reads
+            if let Some(cold) = &mut self.cold {
+                cold.log_reads
                     .retain(|_, read| read.reader == super::LogReader::Apply);
             }
             self.end_reads(leader.reads);
-            self.give_back(leader.held);
+            self.return_held_forwards(leader.held);
             self.end_change(leader.change);
             self.end_transfer(leader.transfer, newer);
         }
@@ -146,7 +146,7 @@ impl Node {
     /// Returns whether this node must not help to replace the current leader, because of a promise or a recent message
     /// from the leader. A recent message does not count if the leader itself wants to be replaced (S19, S43).
     fn keeps_leader(&self, cause: Cause) -> bool {
-        self.is_bound(cause) || (self.has_live_leader() && !self.lets_go(cause))
+        self.is_bound(cause) || (self.has_live_leader() && !self.releases_lease(cause))
     }
 
     /// Returns whether this node leads or has recently received a message from the leader.
@@ -269,7 +269,7 @@ impl Node {
             !self.is_bound(cause),
             "a node keeps its promise not to campaign"
         );
-        self.remember_told();
+        self.remember_reported_role();
         if let Some(term) = self.next_term() {
             self.hard_state.term = term;
             self.campaign_in_present_term(cause);
@@ -350,14 +350,14 @@ impl Node {
         );
         self.change_role(Role::Leader(Box::new(leader)));
         self.end_vacancy();
-        if let Some(rare) = &mut self.rare {
-            rare.unapplied = None;
+        if let Some(cold) = &mut self.cold {
+            cold.unapplied = None;
         }
-        if let Some(counted) = &mut self.counted {
-            counted.led = None;
-            counted.proposals_seen.clear();
-            counted.controls_seen.clear();
-            counted.controls_answered.clear();
+        if let Some(counters) = &mut self.counters {
+            counters.led = None;
+            counters.proposals_seen.clear();
+            counters.controls_seen.clear();
+            counters.controls_answered.clear();
         }
         self.redirect_requests();
         self.refresh_peers();
@@ -383,7 +383,7 @@ impl Node {
         // instead of ignored, so that its sender learns the current term (S15).
         self.reply(envelope, Body::PreVoteReply { granted });
         if !granted {
-            self.tell_outsider(envelope.from.member, envelope.session, last);
+            self.notify_non_member(envelope.from.member, envelope.session, last);
         }
     }
 

@@ -32,15 +32,15 @@ pub(super) struct Follower {
     /// Latest heartbeat round received from the leader.
     pub(super) round: Round,
     /// The latest append that needs a reply. The box is reused, and freed by a heartbeat after the reply.
-    owed: Option<Box<Owed>>,
+    pending_ack: Option<Box<PendingAck>>,
     /// Last acknowledged index.
     acked: Index,
-    pub(super) aside: Option<Box<Aside>>,
+    pub(super) cold: Option<Box<FollowerColdState>>,
 }
 
 /// Rarely used state, boxed to keep followers small.
 #[derive(Clone, Debug, Hash, Default, Serialize, Deserialize)]
-pub(super) struct Aside {
+pub(super) struct FollowerColdState {
     /// Earliest time to ask the leader for leadership; `None` unless this node is known to have a higher priority.
     pub(super) ask_after: Option<Time>,
     /// Time of the last heartbeat, if this node has a higher priority; 0 if there was none.
@@ -51,7 +51,7 @@ pub(super) struct Aside {
     pub(super) reported: Option<SentReport>,
 }
 
-impl Aside {
+impl FollowerColdState {
     /// Returns whether no field has an effect any more, so that the box can be dropped.
     const fn is_empty(&self) -> bool {
         let Self {
@@ -68,7 +68,7 @@ impl Aside {
 
 /// An append that needs a reply: its leader and session.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
-struct Owed {
+struct PendingAck {
     leader: Member,
     session: Session,
     /// Whether the reply, or a part of it, is still pending.
@@ -103,13 +103,13 @@ impl Follower {
 
     /// Records that an append needs a reply.
     #[inline(always)]
-    pub(super) fn owe(&mut self, leader: Member, session: Session) {
-        if let Some(owed) = &mut self.owed {
-            owed.leader = leader;
-            owed.session = session;
-            owed.waits = true;
+    pub(super) fn schedule_ack(&mut self, leader: Member, session: Session) {
+        if let Some(pending_ack) = &mut self.pending_ack {
+            pending_ack.leader = leader;
+            pending_ack.session = session;
+            pending_ack.waits = true;
         } else {
-            self.owed = Some(Box::new(Owed {
+            self.pending_ack = Some(Box::new(PendingAck {
                 leader,
                 session,
                 waits: true,
@@ -121,37 +121,42 @@ impl Follower {
     /// Returns the acknowledgement that is due if the log is durable up to this index.
     #[inline(always)]
     pub(super) fn acknowledgement(&self, durable: Index) -> Option<Acknowledgement> {
-        let owed = self.owed.as_ref().filter(|owed| owed.waits)?;
+        let pending_ack = self
+            .pending_ack
+            .as_ref()
+            .filter(|pending_ack| pending_ack.waits)?;
         let matched = self.verified.min(durable);
         let is_due = matched == self.verified || matched > self.acked;
         is_due.then_some(Acknowledgement {
-            leader: owed.leader,
-            session: owed.session,
+            leader: pending_ack.leader,
+            session: pending_ack.session,
             matched,
         })
     }
 
     pub(super) fn spares(&mut self) -> Option<&mut SpareEnvelopes> {
-        self.owed.as_mut().map(|owed| &mut owed.spares)
+        self.pending_ack
+            .as_mut()
+            .map(|pending_ack| &mut pending_ack.spares)
     }
 
     /// Reads its cache lines: see `node/hosting/prefetch.rs`.
     #[inline(always)]
-    pub(super) fn touch(&self) -> u64 {
-        self.owed
-            .as_ref()
-            .map_or(0, |owed| owed.leader.node.0 ^ u64::from(owed.waits))
+    pub(super) fn prefetch(&self) -> u64 {
+        self.pending_ack.as_ref().map_or(0, |pending_ack| {
+            pending_ack.leader.node.0 ^ u64::from(pending_ack.waits)
+        })
     }
 
     /// Frees memory that no pending reply or offer needs.
-    pub(super) fn give_back(&mut self) {
-        self.owed.take_if(|owed| !owed.waits);
-        self.aside.take_if(|aside| aside.is_empty());
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.pending_ack.take_if(|pending_ack| !pending_ack.waits);
+        self.cold.take_if(|cold| cold.is_empty());
     }
 
     /// Records that the leader offers a snapshot up to `index`.
     pub(super) fn offered(&mut self, leader: Member, session: Session, index: Index) {
-        self.aside.get_or_insert_default().offer = Some(Offer {
+        self.cold.get_or_insert_default().offer = Some(Offer {
             leader,
             session,
             index,
@@ -162,11 +167,11 @@ impl Follower {
     /// offer, the log agrees with the leader's up to the end of the offer, and the leader gets an acknowledgement once
     /// these entries are durable.
     pub(super) fn has_offered(&mut self, index: Index) {
-        if let Some(aside) = &mut self.aside
-            && let Some(offer) = aside.offer.take_if(|offer| offer.index <= index)
+        if let Some(cold) = &mut self.cold
+            && let Some(offer) = cold.offer.take_if(|offer| offer.index <= index)
         {
             self.verified = self.verified.max(offer.index);
-            self.owe(offer.leader, offer.session);
+            self.schedule_ack(offer.leader, offer.session);
         }
     }
 
@@ -174,8 +179,8 @@ impl Follower {
     pub(super) fn truncated(&mut self, from: Index) {
         self.acked = self.acked.min(from.previous());
         self.verified = self.verified.min(from.previous());
-        if let Some(aside) = &mut self.aside {
-            aside.conflict = None;
+        if let Some(cold) = &mut self.cold {
+            cold.conflict = None;
         }
     }
 }
@@ -280,14 +285,14 @@ impl Node {
         let Role::Follower(follower) = &mut self.role else {
             return;
         };
-        let has_news = end > follower.verified;
+        let verifies_more = end > follower.verified;
         follower.verified = follower.verified.max(end);
         if !refused {
-            follower.owe(leader, envelope.session);
+            follower.schedule_ack(leader, envelope.session);
         }
         let verified = follower.verified;
         self.commit_to(commit.min(verified));
-        if has_news {
+        if verifies_more {
             self.note_commit_of_append(commit);
         }
     }
@@ -298,7 +303,7 @@ impl Node {
         if previous.index <= self.log.last().index
             && let Role::Follower(follower) = &mut self.role
         {
-            let known = &mut follower.aside.get_or_insert_default().conflict;
+            let known = &mut follower.cold.get_or_insert_default().conflict;
             *known = Some(known.map_or(previous.index, |known| known.min(previous.index)));
         }
         let hint = self.log.terms().best_match(EntryId {
@@ -346,7 +351,7 @@ impl Node {
     fn accept(&mut self, entries: &Arc<[Entry]>) -> Result<(), HaltReason> {
         let base = self.log.base().index;
         let mut new = entries.len();
-        for (place, entry) in entries.iter().enumerate() {
+        for (position, entry) in entries.iter().enumerate() {
             if entry.id.index < base {
                 continue;
             }
@@ -358,7 +363,7 @@ impl Node {
                 }
                 None => {}
             }
-            new = place;
+            new = position;
             break;
         }
         let configures = |entry: &Entry| matches!(entry.payload, Payload::Configuration(_));
@@ -390,7 +395,7 @@ impl Node {
         };
         let acknowledgement = follower.acknowledgement(durable)?;
         follower.acked = acknowledgement.matched;
-        follower.owed.as_mut()?.waits = acknowledgement.matched < follower.verified;
+        follower.pending_ack.as_mut()?.waits = acknowledgement.matched < follower.verified;
         Some(acknowledgement)
     }
 
@@ -437,7 +442,7 @@ impl Node {
         round: Round,
         promised: Span,
     ) {
-        self.rest();
+        self.on_idle();
         self.compare_with_acknowledged(commit);
         let durable = self.acknowledgeable();
         let Role::Follower(follower) = &self.role else {

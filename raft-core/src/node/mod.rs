@@ -68,9 +68,9 @@ pub use self::reports::leadership::Leadership;
 pub use self::reports::pending::PendingAction;
 use self::reports::status::Reports;
 pub use self::reports::status::{Refused, Status};
-use self::requests::numbers::Counted;
+use self::requests::numbers::ForwardCounters;
+use self::state::cold::ColdState;
 use self::state::leader::Leader;
-use self::state::rare::Rare;
 pub use self::state::restored::Restored;
 use self::storage::apply::ApplyLane;
 use self::storage::snapshot::Snapshots;
@@ -86,7 +86,7 @@ pub struct Node {
     options: Arc<Options>,
     now: Time,
     /// Whether the node has halted or its store is being wiped. Nothing else is done then.
-    is_over: bool,
+    is_stopped: bool,
     /// Whether the claim of the current term's leader is in force, even if this node is that leader.
     is_claimed: bool,
     /// Whether the host refuses further entries of this node.
@@ -95,17 +95,17 @@ pub struct Node {
     is_known_voter: bool,
     storage_full: bool,
     /// Whether the current disk stall was reported.
-    stall_said: bool,
+    is_stall_reported: bool,
     /// Election timeouts skipped in favor of other voters since the last message from a leader.
     yielded: u8,
-    rare: Option<Box<Rare>>,
+    cold: Option<Box<ColdState>>,
     snapshots: Option<Box<Snapshots>>,
     outbox: Vec<Action>,
     commit_index: Index,
     apply: ApplyLane,
     persistence: Persistence,
     /// Proposals of this node with a known log position, by that position, with their deadlines.
-    placed: ProposalQueue<(RequestId, Time)>,
+    appended: ProposalQueue<(RequestId, Time)>,
     role: Role,
     identity: Identity,
     boot: Boot,
@@ -122,7 +122,7 @@ pub struct Node {
     configurations: Configurations,
     /// Promises to leaders neither to vote nor to campaign, on which their leases rely.
     promise: Promise,
-    counted: Option<Box<Counted>>,
+    counters: Option<Box<ForwardCounters>>,
     /// Reports for operators; `None` if there are none.
     reports: Option<Box<Reports>>,
 }
@@ -219,25 +219,25 @@ impl Node {
             persistence: Persistence::new(last.index),
             promise: Promise::restored(at, restored.hard_state.promised),
             freshness: Freshness::default(),
-            stall_said: false,
+            is_stall_reported: false,
             commit_index,
             snapshots: snapshot.map(|id| Box::new(Snapshots::restored(id))),
             apply: ApplyLane::default(),
-            placed: ProposalQueue::new(),
-            counted: None,
-            rare: None,
+            appended: ProposalQueue::new(),
+            counters: None,
+            cold: None,
             reports: None,
             boots: ByMember::default(),
             storage_full: false,
             is_claimed: false,
             is_throttled: false,
-            is_over: false,
+            is_stopped: false,
             is_known_voter: false,
             outbox: Vec::new(),
         };
         if let Some(snapshot) = restored.snapshot {
             // The state machine starts empty and is restored from the snapshot.
-            node.rare.get_or_insert_default().restore = Some(snapshot.into());
+            node.cold.get_or_insert_default().restore = Some(snapshot.into());
         }
         node.restore_loss();
         let deadline = node.draw_election_deadline();
@@ -249,7 +249,7 @@ impl Node {
     #[must_use]
     #[inline]
     pub fn next_deadline(&self) -> Option<Time> {
-        if self.is_over {
+        if self.is_stopped {
             return None;
         }
         let mut next = self.role_deadline();
@@ -257,9 +257,9 @@ impl Node {
         let mut sooner = |deadline: Option<Time>| next = next.min(deadline.unwrap_or(next));
         sooner(self.transfer_deadline());
         sooner(self.stall_deadline());
-        sooner(self.placed_deadline());
-        if let Some(rare) = &self.rare {
-            sooner(rare.tell_full_at);
+        sooner(self.appended_deadline());
+        if let Some(cold) = &self.cold {
+            sooner(cold.report_full_at);
             sooner(self.requests_deadline());
             sooner(self.vacancy_deadline());
         }
@@ -275,7 +275,7 @@ impl Node {
         }
         self.expire_transfer();
         self.check_fitness();
-        self.tell_full_disk();
+        self.report_full_disk();
         self.expire_requests();
         self.repeat_controls();
         self.ask_overdue_reads();
@@ -285,13 +285,13 @@ impl Node {
     /// Halts the node. Every pending request gets its outcome first.
     #[cold]
     fn halt(&mut self, reason: HaltReason) {
-        if self.rare().halted.is_some() {
+        if self.cold().halted.is_some() {
             return;
         }
         self.drop_leader(LeaderChangeReason::Left);
         self.fail_requests();
-        self.is_over = true;
-        self.rare_mut().halted = Some(reason);
+        self.is_stopped = true;
+        self.cold_mut().halted = Some(reason);
         self.outbox.retain(|action| {
             matches!(
                 action,

@@ -80,11 +80,11 @@ impl Node {
             self.drop_leader(self.no_majority());
             return;
         }
-        if self.make_way_for_shorter_log() || self.make_way_for_better_links() {
+        if self.step_down_for_shorter_log() || self.step_down_for_better_links() {
             return;
         }
         let due = self.now + self.options.heartbeat_interval;
-        self.rest();
+        self.on_idle();
         self.note_confirmed();
         self.note_commits_since_round();
         let needed = self.heartbeat_needed();
@@ -93,7 +93,7 @@ impl Node {
                 leader.heartbeat_due = needed;
                 for peer in leader.peers.values_mut() {
                     if peer.is_settled() {
-                        peer.pace.rest();
+                        peer.pace.on_idle();
                     } else {
                         peer.pace.expire();
                     }
@@ -106,7 +106,7 @@ impl Node {
         }
         self.send_regular_heartbeats();
         self.ask_versions();
-        self.tell_to_lead();
+        self.send_timeout_now();
         if let Role::Leader(leader) = &mut self.role {
             leader.heartbeat_due = due;
             leader.heartbeat_sent = self.now;
@@ -224,9 +224,9 @@ impl Node {
             self.send_append(member, peer, entries, bytes);
         }
         let must_ask = peer.state == ProgressState::Probe && peer.reading.is_none();
-        let must_tell = peer.state == ProgressState::Replicate
+        let must_send_commit = peer.state == ProgressState::Replicate
             && peer.commit_sent < peer.commit_wanted.min(self.commit_index);
-        if must_ask || must_tell {
+        if must_ask || must_send_commit {
             self.send_append(member, peer, Arc::default(), 0);
         }
     }
@@ -374,12 +374,12 @@ impl Node {
         }
         self.forget_versions(member);
         if self.leader() == Some(member) {
-            if let Some(rare) = &mut self.rare {
-                rare.outgoing.look_soon(self.now);
+            if let Some(cold) = &mut self.cold {
+                cold.outgoing.look_soon(self.now);
             }
             // The leader may have received the proposals, and its reply may still arrive.
-            let patience = self.options.election_timeout;
-            self.shorten(Kind::Proposals, self.hard_state.term.next(), patience);
+            let timeout = self.options.election_timeout;
+            self.shorten(Kind::Proposals, self.hard_state.term.next(), timeout);
             self.leader_unreachable();
         }
     }
@@ -398,10 +398,10 @@ impl Node {
             return;
         }
         // With other voters, nothing new is committed before one of them has acknowledged an uncommitted entry.
-        let has_news = |peer: &Progress| peer.match_index > self.commit_index;
+        let is_past_commit = |peer: &Progress| peer.match_index > self.commit_index;
         if leader.are_peers_the_voters()
             && !leader.peers.is_empty()
-            && !leader.peers.values().any(has_news)
+            && !leader.peers.values().any(is_past_commit)
         {
             return;
         }
@@ -469,7 +469,7 @@ impl Node {
     }
 
     /// Notifies a peer as soon as `index` is committed, because one of its requests waits for that.
-    pub(super) fn tell_commit(&mut self, member: Member, index: Index) {
+    pub(super) fn notify_on_commit(&mut self, member: Member, index: Index) {
         if let Some(peer) = self.role.peer_mut(member) {
             peer.commit_wanted = peer.commit_wanted.max(index);
         }

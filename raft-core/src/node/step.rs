@@ -37,7 +37,7 @@ impl Node {
     /// each peer.
     #[inline(always)]
     pub fn handle(&mut self, event: Event) {
-        if self.is_over || self.options.check_invariants {
+        if self.is_stopped || self.options.check_invariants {
             return self.handle_with_checks(event);
         }
         // Promises rely on a clock that never runs backwards.
@@ -47,7 +47,7 @@ impl Node {
 
     #[cold]
     fn handle_with_checks(&mut self, Event { at, input }: Event) {
-        if self.is_over && self.ignores(&input) {
+        if self.is_stopped && self.ignores(&input) {
             return;
         }
         self.now = self.now.max(at);
@@ -58,9 +58,9 @@ impl Node {
     #[cold]
     fn ignores(&mut self, input: &Input) -> bool {
         let is_end = matches!(input, Input::Wiped { .. } | Input::StorageFailed);
-        let ignores = self.rare().halted.is_some() || !is_end;
+        let ignores = self.cold().halted.is_some() || !is_end;
         if let Some(request) = input.request().filter(|_| ignores) {
-            self.tell(request, Outcome::Rejected(Rejection::Halted));
+            self.report_outcome(request, Outcome::Rejected(Rejection::Halted));
         }
         ignores
     }
@@ -151,7 +151,7 @@ impl Node {
                 self.on_peer_unreachable(peer);
                 self.on_leader_down(peer);
             }
-            Input::CommitAwaited { peer } => self.tell_commit(peer, self.commit_index),
+            Input::CommitAwaited { peer } => self.notify_on_commit(peer, self.commit_index),
             Input::StorageFailed => self.halt(HaltReason::StorageFailed),
             Input::StorageFull => self.on_storage_full(),
             Input::StorageAvailable => self.on_storage_available(),
@@ -166,7 +166,7 @@ impl Node {
             Input::Throttle { is_throttled } => self.is_throttled = is_throttled,
             Input::ReleaseMemory => self.release_memory(),
             Input::PersistedAhead { store, boot, id } => self.on_persisted_ahead(store, boot, id),
-            Input::ApplyFromMemory => self.rare_mut().applies_from_memory = self.storage_full,
+            Input::ApplyFromMemory => self.cold_mut().applies_from_memory = self.storage_full,
         }
     }
 
@@ -179,7 +179,7 @@ impl Node {
         if !self.outbox.is_empty() {
             self.hand_over_pending(actions);
         }
-        if !self.is_over {
+        if !self.is_stopped {
             // Collect the actions in the driver's memory, which is reused. It may contain actions of other nodes, so
             // nothing in `work` may remove actions.
             core::mem::swap(actions, &mut self.outbox);
@@ -204,8 +204,8 @@ impl Node {
             }
         }
         self.resolve_decided();
-        if self.rare.as_ref().is_some_and(|rare| rare.has_work()) {
-            self.serve_rare();
+        if self.cold.as_ref().is_some_and(|cold| cold.has_work()) {
+            self.do_cold_work();
         }
         self.begin_compact();
         if self.leads().is_some() {
@@ -224,7 +224,11 @@ impl Node {
         if self.is_claimed {
             self.evict_unneeded();
         }
-        if self.rare.as_ref().is_some_and(|rare| rare.told.is_some()) {
+        if self
+            .cold
+            .as_ref()
+            .is_some_and(|cold| cold.reported_role.is_some())
+        {
             self.observe();
         }
     }
@@ -240,9 +244,9 @@ impl Node {
     }
 
     #[inline(never)]
-    fn serve_rare(&mut self) {
+    fn do_cold_work(&mut self) {
         self.resolve_solo();
-        if self.rare().loss.is_some() {
+        if self.cold().loss.is_some() {
             self.remember_loss();
         }
         self.note_vacancy();
@@ -258,7 +262,7 @@ impl Node {
             self.refuse(envelope.from.member, refusal);
             return;
         }
-        if envelope.term > self.hard_state.term && envelope.body.is_of_its_term() {
+        if envelope.term > self.hard_state.term && envelope.body.updates_term() {
             self.lose_leader(self.overtaken_by(envelope.from.member));
             self.become_follower(envelope.term, None);
         }
@@ -389,7 +393,7 @@ impl Node {
             }
             Body::TimeoutNow { last, round } => self.on_timeout_now(envelope, *last, *round),
             Body::AskMembership { last } => {
-                self.tell_outsider(envelope.from.member, envelope.session, *last);
+                self.notify_non_member(envelope.from.member, envelope.session, *last);
             }
             Body::NotAMember { configured } => {
                 self.on_not_a_member(envelope.from.member, *configured);

@@ -59,7 +59,7 @@ impl<S: StateMachine> Replica<S> {
 
     /// Reads the cache lines of a short drain, as the first step in `node/hosting/prefetch.rs` does.
     #[inline(always)]
-    pub(crate) fn touch_fields(&self) -> u64 {
+    pub(crate) fn prefetch_fields(&self) -> u64 {
         let lengths = self.results.len()
             ^ self.deadlines.len()
             ^ self.waiting.answered.len()
@@ -67,28 +67,28 @@ impl<S: StateMachine> Replica<S> {
         self.now.0
             ^ u64::from(self.calls.entries.is_some())
             ^ lengths as u64
-            ^ self.node.touch_fields()
-            ^ self.machine_calls.touch()
+            ^ self.node.prefetch_fields()
+            ^ self.machine_calls.prefetch()
             ^ u64::from(self.failures.contains)
             ^ u64::from(self.snapshots.is_overdue)
     }
 
     /// The second step, which includes the lines of a task.
     #[inline(always)]
-    pub(crate) fn touch_parts(&self) -> u64 {
-        let mut sum = self.node.touch_parts();
+    pub(crate) fn prefetch_parts(&self) -> u64 {
+        let mut sum = self.node.prefetch_parts();
         if let Some(executor) = &self.executor {
             sum ^= executor.applied.0
                 ^ u64::from(executor.failures.contains)
-                ^ executor.stopwatch.totals.touch()
+                ^ executor.stopwatch.totals.prefetch()
                 ^ u64::from(executor.sessions.is_empty());
         }
         if self.node.awaits_proposal() {
-            sum ^= self.arena.touch()
+            sum ^= self.arena.prefetch()
                 ^ (self.refused.len() ^ self.begun.len()) as u64
                 ^ u64::from(self.directory.is_some());
         } else if let Some(answers) = &self.spare_answers {
-            sum ^= answers.touch();
+            sum ^= answers.prefetch();
         }
         sum
     }

@@ -1,6 +1,6 @@
 //! A map from groups to boxed values, which usually finds one without a search.
 //!
-//! Invariant: a value keeps its place until it is removed.
+//! Invariant: a value keeps its slot until it is removed.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -9,33 +9,33 @@ use core::ops::{Index, IndexMut};
 use super::GroupId;
 
 /// The position of a value in the map. It is used again, so the removal of a value has to clear every reference to it.
-pub(crate) type Place = usize;
+pub(crate) type SlotIndex = usize;
 
-/// At most one value for each group. A value can be reached by its group, or more quickly by its place.
+/// At most one value for each group. A value can be reached by its group, or more quickly by its slot index.
 pub(crate) struct GroupMap<T> {
-    /// For each place: its value, unless the place is free.
+    /// For each slot: its value, unless the slot is free.
     values: Vec<Option<Occupant<T>>>,
-    /// The places that are free, and can be used again.
-    free: Vec<Place>,
-    /// The place of each group, in ascending order of the groups.
+    /// The slots that are free, and can be used again.
+    free: Vec<SlotIndex>,
+    /// The slot of each group, in ascending order of the groups.
     groups: Vec<Location>,
-    /// A likely place for the low bits of each group id. Its length is a power of two.
+    /// A likely slot for the low bits of each group id. Its length is a power of two.
     ///
     /// A hint may be wrong: groups can share their low bits, and a removal leaves the hint.
-    hints: Vec<Place>,
+    hints: Vec<SlotIndex>,
 }
 
-/// The value at a place, with its group, against which a hint is checked.
+/// The value in a slot, with its group, against which a hint is checked.
 struct Occupant<T> {
     group: GroupId,
     value: Box<T>,
 }
 
-/// The place of one group.
+/// The slot of one group.
 #[derive(Clone, Copy)]
 struct Location {
     group: GroupId,
-    place: Place,
+    slot_index: SlotIndex,
 }
 
 impl<T> Default for GroupMap<T> {
@@ -55,9 +55,9 @@ impl<T> GroupMap<T> {
         self.groups.len()
     }
 
-    /// Returns the place of a group's value. It tries the hint first, and searches only if that is wrong.
+    /// Returns the slot of a group's value. It tries the hint first, and searches only if that is wrong.
     #[inline]
-    pub(crate) fn of_group(&self, group: GroupId) -> Option<Place> {
+    pub(crate) fn of_group(&self, group: GroupId) -> Option<SlotIndex> {
         let hint = self.hints[self.hint_position(group)];
         if let Some(Some(occupant)) = self.values.get(hint)
             && occupant.group == group
@@ -66,35 +66,35 @@ impl<T> GroupMap<T> {
         }
 
         let position = self.search(group).ok()?;
-        Some(self.groups[position].place)
+        Some(self.groups[position].slot_index)
     }
 
     /// Returns the value of a group.
     #[inline]
     pub(crate) fn get(&self, group: GroupId) -> Option<&T> {
-        self.of_group(group).map(|place| &self[place])
+        self.of_group(group).map(|slot_index| &self[slot_index])
     }
 
     /// Returns the value of a group, to change it.
     #[inline]
     pub(crate) fn get_mut(&mut self, group: GroupId) -> Option<&mut T> {
-        self.of_group(group).map(|place| &mut self[place])
+        self.of_group(group).map(|slot_index| &mut self[slot_index])
     }
 
-    /// Returns the value at a place, which may be empty.
-    pub(crate) fn at_mut(&mut self, place: Place) -> Option<&mut T> {
-        let occupant = self.values.get_mut(place)?.as_mut()?;
+    /// Returns the value in a slot, which may be empty.
+    pub(crate) fn at_mut(&mut self, slot_index: SlotIndex) -> Option<&mut T> {
+        let occupant = self.values.get_mut(slot_index)?.as_mut()?;
         Some(&mut occupant.value)
     }
 
-    /// Returns all places, in the order of their groups.
-    pub(crate) fn places(&self) -> impl Iterator<Item = Place> + Clone {
-        self.groups.iter().map(|location| location.place)
+    /// Returns all slots, in the order of their groups.
+    pub(crate) fn slot_indexes(&self) -> impl Iterator<Item = SlotIndex> + Clone {
+        self.groups.iter().map(|location| location.slot_index)
     }
 
     /// Returns all values, in the order of their groups.
     pub(crate) fn values(&self) -> impl Iterator<Item = &T> + Clone {
-        self.places().map(|place| &self[place])
+        self.slot_indexes().map(|slot_index| &self[slot_index])
     }
 
     /// Returns the groups from this id on, in ascending order.
@@ -104,37 +104,39 @@ impl<T> GroupMap<T> {
         self.groups[first..].iter().map(|location| location.group)
     }
 
-    /// Adds the value of a group that has none, and returns its place.
-    pub(crate) fn insert(&mut self, group: GroupId, value: Box<T>) -> Place {
+    /// Adds the value of a group that has none, and returns its slot.
+    pub(crate) fn insert(&mut self, group: GroupId, value: Box<T>) -> SlotIndex {
         let Err(position) = self.search(group) else {
             unreachable!("a group has one value");
         };
-        let place = self.take_free_place();
-        self.groups.insert(position, Location { group, place });
-        self.values[place] = Some(Occupant { group, value });
+        let slot_index = self.take_free_slot();
+        self.groups.insert(position, Location { group, slot_index });
+        self.values[slot_index] = Some(Occupant { group, value });
 
         // There are at least as many hints as groups, so that consecutive ids share none.
         if self.groups.len() > self.hints.len() {
             self.double_hints();
         } else {
             let position = self.hint_position(group);
-            self.hints[position] = place;
+            self.hints[position] = slot_index;
         }
-        place
+        slot_index
     }
 
-    /// Removes the value of a group and returns it. Its place becomes free.
+    /// Removes the value of a group and returns it. Its slot becomes free.
     pub(crate) fn remove(&mut self, group: GroupId) -> Option<Box<T>> {
         let position = self.search(group).ok()?;
-        let place = self.groups.remove(position).place;
-        self.free.push(place);
-        self.values[place].take().map(|occupant| occupant.value)
+        let slot_index = self.groups.remove(position).slot_index;
+        self.free.push(slot_index);
+        self.values[slot_index]
+            .take()
+            .map(|occupant| occupant.value)
     }
 
-    /// Returns the place that became free last, or a new one at the end.
-    fn take_free_place(&mut self) -> Place {
-        if let Some(place) = self.free.pop() {
-            return place;
+    /// Returns the slot that became free last, or a new one at the end.
+    fn take_free_slot(&mut self) -> SlotIndex {
+        if let Some(slot_index) = self.free.pop() {
+            return slot_index;
         }
         self.values.push(None);
         self.values.len() - 1
@@ -143,9 +145,9 @@ impl<T> GroupMap<T> {
     /// Doubles the table of hints. One more bit of each id counts then, so all hints are written again.
     fn double_hints(&mut self) {
         self.hints.resize(2 * self.hints.len(), 0);
-        for &Location { group, place } in &self.groups {
+        for &Location { group, slot_index } in &self.groups {
             let position = self.hint_position(group);
-            self.hints[position] = place;
+            self.hints[position] = slot_index;
         }
     }
 
@@ -163,22 +165,22 @@ impl<T> GroupMap<T> {
     }
 }
 
-impl<T> Index<Place> for GroupMap<T> {
+impl<T> Index<SlotIndex> for GroupMap<T> {
     type Output = T;
 
     #[inline]
-    fn index(&self, place: Place) -> &T {
-        match &self.values[place] {
+    fn index(&self, slot_index: SlotIndex) -> &T {
+        match &self.values[slot_index] {
             Some(occupant) => &occupant.value,
             None => unreachable!("nothing refers to a removed value"),
         }
     }
 }
 
-impl<T> IndexMut<Place> for GroupMap<T> {
+impl<T> IndexMut<SlotIndex> for GroupMap<T> {
     #[inline]
-    fn index_mut(&mut self, place: Place) -> &mut T {
-        let value = self.at_mut(place);
+    fn index_mut(&mut self, slot_index: SlotIndex) -> &mut T {
+        let value = self.at_mut(slot_index);
         value.unwrap_or_else(|| unreachable!("nothing refers to a removed value"))
     }
 }

@@ -19,7 +19,7 @@ use crate::event::Input;
 use crate::groups::Groups;
 use crate::groups::protocol::link::Link;
 use crate::groups::protocol::packet::Content;
-use crate::groups::replicas::slot::Place;
+use crate::groups::replicas::slot::SlotIndex;
 use crate::message::Envelope;
 use crate::node::Candidacy;
 use crate::quorum::Tally;
@@ -54,7 +54,7 @@ enum Queue {
 pub(in crate::groups) struct Campaigns {
     window: CampaignWindow,
     /// For each [`Queue`]: the replicas that wait in it, by their numbers. The lowest number has waited longest.
-    waiting: [IdMap<u64, Place>; 3],
+    waiting: [IdMap<u64, SlotIndex>; 3],
     /// The number of the replica that has last begun to wait.
     last_number: u64,
     /// For each [`Queue`]: the number of permits that its replicas hold.
@@ -195,8 +195,8 @@ impl<S: StateMachine> Groups<S> {
     ///
     /// With a permit, the `Tick` starts its campaign. Otherwise the replica pauses or waits in a queue, and the `Tick` starts none.
     #[cold]
-    pub(in crate::groups) fn on_campaign_due(&mut self, place: Place) {
-        let slot = &self.slots[place];
+    pub(in crate::groups) fn on_campaign_due(&mut self, slot_index: SlotIndex) {
+        let slot = &self.slots[slot_index];
         let stage = slot.campaigner.stage;
         let has_new_permit = matches!(stage, Stage::Granted(_));
         // A candidate whose vote is not durable yet starts no new campaign at a timeout.
@@ -208,52 +208,52 @@ impl<S: StateMachine> Groups<S> {
         if let Stage::Open { queue, ballot } = stage
             && ballot == FirstBallot::Missing
         {
-            self.note_unanswered_campaign(place, queue);
+            self.note_unanswered_campaign(slot_index, queue);
         }
-        let slot = &mut self.slots[place];
+        let slot = &mut self.slots[slot_index];
         self.campaigns.leave(&mut slot.campaigner);
 
         // The queue of the replica depends on the links to its voters, so it has to hear of their changes.
         for voter in slot.replica.node().other_voters() {
-            self.by_host.insert(voter.node, place);
+            self.by_host.insert(voter.node, slot_index);
         }
 
-        let queue = self.queue_for(place);
+        let queue = self.queue_for(slot_index);
         let is_first_in_line = self.campaigns.waiting[queue as usize].is_empty();
         if queue == Queue::Failing && stage != Stage::Pausing {
             // A replica that keeps failing pauses once before each attempt.
-            self.pause_campaigns(place);
+            self.pause_campaigns(slot_index);
         } else if is_first_in_line && self.may_grant(queue) {
-            self.slots[place].campaigner.stage = self.campaigns.grant(queue);
+            self.slots[slot_index].campaigner.stage = self.campaigns.grant(queue);
         } else {
             // It needs no timer while it waits: `grant_campaigns` resumes it.
-            self.postpone_campaign(place, Time::NEVER);
+            self.postpone_campaign(slot_index, Time::NEVER);
             self.campaigns.last_number += 1;
-            self.enqueue_campaign(place, self.campaigns.last_number);
+            self.enqueue_campaign(slot_index, self.campaigns.last_number);
         }
     }
 
     /// Records that the campaign of a replica from `queue` has expired without any ballot.
-    fn note_unanswered_campaign(&mut self, place: Place, queue: Queue) {
-        let campaigner = &mut self.slots[place].campaigner;
+    fn note_unanswered_campaign(&mut self, slot_index: SlotIndex, queue: Queue) {
+        let campaigner = &mut self.slots[slot_index].campaigner;
         // Silence behind links that are down is no sign of overload.
         campaigner.misses_ballots = queue != Queue::Unlinked;
         // The size of the window matters only while replicas wait for it.
         if self.campaigns.waits_for_window(queue) {
             self.campaigns.window.unanswered(self.now, campaigner.begun);
-            self.ping_voter(place);
+            self.ping_voter(slot_index);
         }
     }
 
     /// Pings the host of one voter of a replica, to find out whether silent voters are overloaded or merely lack their stores.
     ///
     /// A question about no groups serves as the ping: unlike a pulse, it waits in the same queues as ballots.
-    fn ping_voter(&mut self, place: Place) {
+    fn ping_voter(&mut self, slot_index: SlotIndex) {
         // The host sends at most one ping in each link timeout, whatever the number of silent groups.
         if self.now < self.campaigns.ping_sent + self.options.link_timeout {
             return;
         }
-        let voters = self.slots[place].replica.node().other_voters();
+        let voters = self.slots[slot_index].replica.node().other_voters();
         let can_answer = |voter: &Member| self.links.get(&voter.node).is_some_and(Link::can_answer);
         let Some(voter) = voters.into_iter().find(can_answer) else {
             return;
@@ -280,10 +280,10 @@ impl<S: StateMachine> Groups<S> {
     pub(in crate::groups) fn grant_campaigns(&mut self) {
         for queue in [Queue::Fresh, Queue::Failing, Queue::Unlinked] {
             while self.may_grant(queue)
-                && let Some((_, place)) = self.campaigns.waiting[queue as usize].pop_first()
+                && let Some((_, slot_index)) = self.campaigns.waiting[queue as usize].pop_first()
             {
-                self.slots[place].campaigner.stage = self.campaigns.grant(queue);
-                self.resume_campaign(place, self.now);
+                self.slots[slot_index].campaigner.stage = self.campaigns.grant(queue);
+                self.resume_campaign(slot_index, self.now);
             }
         }
     }
@@ -292,11 +292,11 @@ impl<S: StateMachine> Groups<S> {
     #[cold]
     pub(in crate::groups) fn on_ballot(
         &mut self,
-        place: Place,
+        slot_index: SlotIndex,
         envelope: &Envelope,
         is_granted: bool,
     ) {
-        let slot = &mut self.slots[place];
+        let slot = &mut self.slots[slot_index];
         let campaigner = &mut slot.campaigner;
         let was_missed = core::mem::take(&mut campaigner.misses_ballots);
 
@@ -334,8 +334,13 @@ impl<S: StateMachine> Groups<S> {
     /// Handles the request for a pre-vote of a rival whose log ends with `last`. If the rival can win, a replica that waits for
     /// a permit leaves the election to it.
     #[cold]
-    pub(in crate::groups) fn on_rival(&mut self, place: Place, rival: NodeId, last: EntryId) {
-        let replica = &mut self.slots[place].replica;
+    pub(in crate::groups) fn on_rival(
+        &mut self,
+        slot_index: SlotIndex,
+        rival: NodeId,
+        last: EntryId,
+    ) {
+        let replica = &mut self.slots[slot_index].replica;
         let is_up_to_date = last >= replica.node().last_after_drop();
         let can_win = is_up_to_date && self.links.get(&rival).is_some_and(Link::is_up);
         let is_waiting = replica.node().candidacy() == Candidacy::Suspended;
@@ -348,8 +353,8 @@ impl<S: StateMachine> Groups<S> {
     /// Updates the stage of a replica after its drain. It leaves its queue or returns its permit once its node no longer is in
     /// the state that the stage stands for.
     #[cold]
-    pub(in crate::groups) fn follow_campaign(&mut self, place: Place) {
-        let slot = &mut self.slots[place];
+    pub(in crate::groups) fn follow_campaign(&mut self, slot_index: SlotIndex) {
+        let slot = &mut self.slots[slot_index];
         let node = slot.replica.node();
         let campaigner = &mut slot.campaigner;
         let candidacy = node.candidacy();
@@ -397,8 +402,8 @@ impl<S: StateMachine> Groups<S> {
     }
 
     /// Reconsiders a replica without a leader, because the link to one of its voters has come up (`is_up`) or gone down.
-    pub(in crate::groups) fn relink_campaign(&mut self, place: Place, is_up: bool) {
-        let campaigner = &mut self.slots[place].campaigner;
+    pub(in crate::groups) fn relink_campaign(&mut self, slot_index: SlotIndex, is_up: bool) {
+        let campaigner = &mut self.slots[slot_index].campaigner;
         // The missing link may have caused its failures, so it gets quick attempts again. One attempt still counts, which keeps
         // the campaigner active.
         if is_up {
@@ -410,12 +415,12 @@ impl<S: StateMachine> Groups<S> {
             // between hosts. Otherwise all would campaign in the same groups.
             Stage::Waiting { number, .. } => {
                 self.campaigns.leave(campaigner);
-                self.enqueue_campaign(place, number);
+                self.enqueue_campaign(slot_index, number);
             }
             // The pause ends early. Both hosts see the link come up at about the same time, so the delay is random.
             Stage::Pausing if is_up => {
                 let jitter = Span(self.random.next_u64() % self.options.link_timeout.0);
-                self.resume_campaign(place, self.now + jitter);
+                self.resume_campaign(slot_index, self.now + jitter);
             }
             Stage::Absent | Stage::Pausing | Stage::Granted(_) | Stage::Open { .. } => {}
         }
@@ -428,8 +433,8 @@ impl<S: StateMachine> Groups<S> {
     }
 
     /// Returns the queue in which a replica belongs now, according to its links and its failures.
-    fn queue_for(&self, place: Place) -> Queue {
-        let slot = &self.slots[place];
+    fn queue_for(&self, slot_index: SlotIndex) -> Queue {
+        let slot = &self.slots[slot_index];
         // Nothing is known of a host without a link, so it counts as reachable. That includes this host.
         let is_reachable = |voter: Member| self.links.get(&voter.node).is_none_or(Link::is_up);
         // This is the result of an election in which exactly the reachable voters grant their votes.
@@ -446,16 +451,16 @@ impl<S: StateMachine> Groups<S> {
     }
 
     /// Lets a replica wait in the queue in which it belongs. Lower numbers are served first.
-    fn enqueue_campaign(&mut self, place: Place, number: u64) {
-        let queue = self.queue_for(place);
-        self.campaigns.waiting[queue as usize].insert(number, place);
-        self.slots[place].campaigner.stage = Stage::Waiting { queue, number };
+    fn enqueue_campaign(&mut self, slot_index: SlotIndex, number: u64) {
+        let queue = self.queue_for(slot_index);
+        self.campaigns.waiting[queue as usize].insert(number, slot_index);
+        self.slots[slot_index].campaigner.stage = Stage::Waiting { queue, number };
     }
 
     /// Lets a replica that has used up its quick attempts pause. The first pause lasts one election timeout, and each further
     /// failure doubles it, up to [`PAUSE_TIMEOUTS_MAX`].
-    fn pause_campaigns(&mut self, place: Place) {
-        let slot = &mut self.slots[place];
+    fn pause_campaigns(&mut self, slot_index: SlotIndex) {
+        let slot = &mut self.slots[slot_index];
         slot.campaigner.stage = Stage::Pausing;
 
         let further_failures = u32::from(slot.campaigner.attempts - QUICK_ATTEMPTS);
@@ -463,20 +468,20 @@ impl<S: StateMachine> Groups<S> {
             .saturating_pow(further_failures)
             .min(PAUSE_TIMEOUTS_MAX);
         let election_timeout = slot.replica.node().options().election_timeout;
-        self.postpone_campaign(place, self.now + election_timeout.times(timeouts));
+        self.postpone_campaign(slot_index, self.now + election_timeout.times(timeouts));
     }
 
     /// Handles the election timeout of a replica without a campaign, and sets its timer to `until`. The replica gives up its
     /// leader, so that it votes for others while it waits.
-    fn postpone_campaign(&mut self, place: Place, until: Time) {
-        let slot = &mut self.slots[place];
+    fn postpone_campaign(&mut self, slot_index: SlotIndex, until: Time) {
+        let slot = &mut self.slots[slot_index];
         slot.give(self.now, Input::PostponeCampaign);
         slot.replica.set_election_timer(until);
     }
 
     /// Lets the election timer of a replica that pauses or has waited expire at `at`, and queues the replica for a turn.
-    fn resume_campaign(&mut self, place: Place, at: Time) {
-        let slot = &mut self.slots[place];
+    fn resume_campaign(&mut self, slot_index: SlotIndex, at: Time) {
+        let slot = &mut self.slots[slot_index];
         // A replica that has waited may have voted or heard of a leader since its last drain. It keeps its new timer then.
         if slot.campaigner.stage == Stage::Pausing
             || slot.replica.node().candidacy() == Candidacy::Suspended
@@ -484,6 +489,6 @@ impl<S: StateMachine> Groups<S> {
             slot.replica.set_election_timer(at);
             slot.deadline = slot.deadline.min(at);
         }
-        self.schedule.mark_ready(place);
+        self.schedule.mark_ready(slot_index);
     }
 }

@@ -20,7 +20,7 @@ use crate::types::{ClusterId, NodeId, Span, Time};
 
 /// Link timeouts for which a survey waits for a host. That allows for a few lost questions, and for the first connection after
 /// a start.
-const PATIENCE_TIMEOUTS: u64 = 8;
+const WAIT_TIMEOUTS: u64 = 8;
 
 /// The answers of the hosts about one group id.
 #[derive(Debug)]
@@ -50,8 +50,8 @@ enum Stage {
 }
 
 /// Returns how long a round waits for a host. That is at most half of `call_timeout`, because the rest of the call needs time, too.
-fn patience(options: &GroupsOptions) -> Span {
-    let usual = options.link_timeout.times(PATIENCE_TIMEOUTS);
+fn round_timeout(options: &GroupsOptions) -> Span {
+    let usual = options.link_timeout.times(WAIT_TIMEOUTS);
     usual.min(Span(options.call_timeout.0 / 2))
 }
 
@@ -103,13 +103,13 @@ impl Survey {
         links: &VecMap<NodeId, Link>,
         options: &GroupsOptions,
     ) -> Vec<NodeId> {
-        let patience = patience(options);
+        let round_timeout = round_timeout(options);
         let mut awaited = Vec::new();
         for (&host, link) in links {
             if !self.lacks_answer_of(host) {
                 continue;
             }
-            if options.requires_all_answers || self.may_still_answer(now, link, patience) {
+            if options.requires_all_answers || self.may_still_answer(now, link, round_timeout) {
                 awaited.push(host);
             }
         }
@@ -125,15 +125,15 @@ impl Survey {
         !is_given_up && !self.answered.contains(&host)
     }
 
-    /// Returns whether the host behind a link may answer before this round has waited for `patience`.
-    fn may_still_answer(&self, now: Time, link: &Link, patience: Span) -> bool {
+    /// Returns whether the host behind a link may answer before this round has waited for `round_timeout`.
+    fn may_still_answer(&self, now: Time, link: &Link, round_timeout: Span) -> bool {
         // A host of version 0 does not know the question.
         if link.peer_version == PeerVersion::Older {
             return false;
         }
         // A new link has had no time to come up. Programs often create their groups right after a start.
-        let is_new = now < link.created + patience;
-        (link.is_up() || is_new) && now < self.begun + patience
+        let is_new = now < link.created + round_timeout;
+        (link.is_up() || is_new) && now < self.begun + round_timeout
     }
 
     /// Returns whether the survey has ended so long ago that hosts which it left out may have returned since.

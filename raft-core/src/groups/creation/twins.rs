@@ -82,7 +82,7 @@ impl<S: StateMachine> Groups<S> {
     /// Returns the cluster of this host's store of a group, unless there is none or it is blank.
     pub(super) fn cluster_here(&self, group: GroupId) -> Option<ClusterId> {
         let identity = match self.slots.of_group(group) {
-            Some(place) => self.slots[place].replica.identity(),
+            Some(slot_index) => self.slots[slot_index].replica.identity(),
             None => *self.twins.unopened.get(&group)?,
         };
         (identity.cluster != ClusterId::NONE).then_some(identity.cluster)

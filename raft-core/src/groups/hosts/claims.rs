@@ -3,7 +3,7 @@
 //! Read first: `protocol/link.rs`. A *claim* states that a store leads or follows another one in a term, and replaces the heartbeats of an
 //! idle group. A *partner* of a replica is a member with which it exchanges claims: the leader, and for a leader also its peers.
 //!
-//! A replica is known by its *place* in the table of slots. To *queue* it is to have it drained soon, in its *turn*
+//! A replica is known by its index in the table of slots. To *queue* it is to have it drained soon, in its *turn*
 //! (`turns/serve.rs`). `Partner::claims` tells whether the replica makes its own claim, and `Partner::link` is the state that it was
 //! last given.
 //!
@@ -17,7 +17,7 @@ use rand_core::Rng;
 use crate::event::{Input, LinkState};
 use crate::groups::protocol::link::{Claim, Link, PeerVersion, Pulse};
 use crate::groups::protocol::packet::{Content, HostMessage};
-use crate::groups::replicas::slot::{Place, Slot};
+use crate::groups::replicas::slot::{Slot, SlotIndex};
 use crate::groups::{Groups, GroupsOutput};
 use crate::node::Partner;
 use crate::replica::StateMachine;
@@ -136,9 +136,9 @@ impl<S: StateMachine> Groups<S> {
         let previous_version = link.peer_version;
         let next_session = || self.random.next_u64();
         let claim_changed = |group| {
-            if let Some(place) = self.slots.of_group(group) {
-                self.slots[place].has_link_news = true;
-                self.schedule.mark_ready(place);
+            if let Some(slot_index) = self.slots.of_group(group) {
+                self.slots[slot_index].has_link_changes = true;
+                self.schedule.mark_ready(slot_index);
             }
         };
         link.receive(self.now, pulse, next_session, claim_changed);
@@ -166,10 +166,10 @@ impl<S: StateMachine> Groups<S> {
             return;
         }
 
-        // This also queues the followers, and removes the empty places from the index.
+        // This also queues the followers, and removes the empty slots from the index.
         self.take_down(host);
-        for place in self.by_host.places(host) {
-            let slot = &mut self.slots[place];
+        for slot_index in self.by_host.slot_indexes(host) {
+            let slot = &mut self.slots[slot_index];
             if let Some(leader) = slot.replica.node().leader()
                 && leader.node == host
             {
@@ -194,72 +194,72 @@ impl<S: StateMachine> Groups<S> {
         }
 
         // A replica that receives a snapshot checks in its turn whether the link to its source is down.
-        for place in self.receiving.holders() {
-            self.schedule.mark_ready(place);
+        for slot_index in self.receiving.holders() {
+            self.schedule.mark_ready(slot_index);
         }
 
-        // The index may name too many places. So it is emptied, and only the replicas that the link still concerns return to it.
-        for place in self.by_host.remove(host) {
-            let Some(slot) = self.slots.at_mut(place) else {
+        // The index may name too many slots. So it is emptied, and only the replicas that the link still concerns return to it.
+        for slot_index in self.by_host.remove(host) {
+            let Some(slot) = self.slots.at_mut(slot_index) else {
                 continue;
             };
             if slot.campaigner.is_active() {
-                self.by_host.insert(host, place);
-                self.relink_campaign(place, is_up);
+                self.by_host.insert(host, slot_index);
+                self.relink_campaign(slot_index, is_up);
             }
 
-            let slot = &mut self.slots[place];
+            let slot = &mut self.slots[slot_index];
             if slot.has_partner_or_leader_on(host) {
-                slot.has_link_news = true;
-                self.by_host.insert(host, place);
-                self.schedule.mark_ready(place);
+                slot.has_link_changes = true;
+                self.by_host.insert(host, slot_index);
+                self.schedule.mark_ready(slot_index);
 
                 // A link comes up without claims. One that is down ignores them.
                 let mut partners = slot.partners.clone();
                 partners.retain(|partner| partner.member.node == host);
-                self.make_claims(place, &partners);
+                self.make_claims(slot_index, &partners);
             }
         }
     }
 
     /// Tells a replica what has changed on the links, and the links what has changed in its claims. It is called at the end of
-    /// each full turn. With `has_link_news`, it is also called before the replica's next input or drain.
+    /// each full turn. With `has_link_changes`, it is also called before the replica's next input or drain.
     #[inline]
-    pub(in crate::groups) fn exchange_claims(&mut self, place: Place) {
-        let slot = &self.slots[place];
-        if slot.has_link_news || !slot.are_partners_unchanged() {
-            self.exchange_changed_claims(place);
+    pub(in crate::groups) fn exchange_claims(&mut self, slot_index: SlotIndex) {
+        let slot = &self.slots[slot_index];
+        if slot.has_link_changes || !slot.are_partners_unchanged() {
+            self.exchange_changed_claims(slot_index);
         }
     }
 
     /// The rare part of [`Groups::exchange_claims`].
     #[cold]
-    fn exchange_changed_claims(&mut self, place: Place) {
+    fn exchange_changed_claims(&mut self, slot_index: SlotIndex) {
         // The replica is told first, because its own claims depend on those of its partners.
-        self.tell_link_states(place);
-        self.update_own_claims(place);
+        self.report_link_states(slot_index);
+        self.update_own_claims(slot_index);
 
-        let slot = &mut self.slots[place];
-        slot.has_link_news = false;
+        let slot = &mut self.slots[slot_index];
+        slot.has_link_changes = false;
         slot.needs_full_turn = true;
     }
 
     /// Gives a replica an input for each partner whose link is in another state than the replica knows.
-    fn tell_link_states(&mut self, place: Place) {
-        let node = self.slots[place].replica.node();
+    fn report_link_states(&mut self, slot_index: SlotIndex) {
+        let node = self.slots[slot_index].replica.node();
         let own = node.identity();
         for partner in Vec::from_iter(node.partners()) {
-            self.by_host.insert(partner.member.node, place);
-            if let Some(input) = self.news_for(own, partner) {
-                self.slots[place].give(self.now, input);
-                self.schedule.mark_ready(place);
+            self.by_host.insert(partner.member.node, slot_index);
+            if let Some(input) = self.link_update_for(own, partner) {
+                self.slots[slot_index].give(self.now, input);
+                self.schedule.mark_ready(slot_index);
             }
         }
     }
 
     /// Stores the present partners of a replica, and passes the differences from its previous claims to the links.
-    fn update_own_claims(&mut self, place: Place) {
-        let slot = &mut self.slots[place];
+    fn update_own_claims(&mut self, slot_index: SlotIndex) {
+        let slot = &mut self.slots[slot_index];
         let mut new = Vec::from_iter(slot.replica.node().partners());
         let mut old = core::mem::replace(&mut slot.partners, new.clone());
 
@@ -268,13 +268,13 @@ impl<S: StateMachine> Groups<S> {
         old.retain(|partner| !has_same_claim(&slot.partners, partner));
 
         // A link keeps the latest change for each receiver. So a claim for a new term has to follow the withdrawal of the old one.
-        self.withdraw_claims(place, &old);
-        self.make_claims(place, &new);
+        self.withdraw_claims(slot_index, &old);
+        self.make_claims(slot_index, &new);
     }
 
     /// Passes the claims that a replica makes on these partners to their links.
-    fn make_claims(&mut self, place: Place, partners: &[Partner]) {
-        let slot = &self.slots[place];
+    fn make_claims(&mut self, slot_index: SlotIndex, partners: &[Partner]) {
+        let slot = &self.slots[slot_index];
         for partner in partners.iter().filter(|partner| partner.claims) {
             if let Some(link) = self.links.get_mut(&partner.member.node) {
                 let claim = Claim {
@@ -288,8 +288,12 @@ impl<S: StateMachine> Groups<S> {
     }
 
     /// Withdraws the claims that a replica has made on these partners.
-    pub(in crate::groups) fn withdraw_claims(&mut self, place: Place, partners: &[Partner]) {
-        let group = self.slots[place].id.group;
+    pub(in crate::groups) fn withdraw_claims(
+        &mut self,
+        slot_index: SlotIndex,
+        partners: &[Partner],
+    ) {
+        let group = self.slots[slot_index].id.group;
         for partner in partners.iter().filter(|partner| partner.claims) {
             if let Some(link) = self.links.get_mut(&partner.member.node) {
                 link.set_claim((group, partner.member.store), None);
@@ -298,7 +302,7 @@ impl<S: StateMachine> Groups<S> {
     }
 
     /// Returns the input for the replica `own` if its view of the link to a partner is out of date.
-    fn news_for(&self, own: Identity, partner: Partner) -> Option<Input> {
+    fn link_update_for(&self, own: Identity, partner: Partner) -> Option<Input> {
         let peer = partner.member;
         let link = self.links.get(&peer.node);
         let claim = link.and_then(|link| link.claim_on((own.group, own.member.store)));

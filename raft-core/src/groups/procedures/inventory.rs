@@ -19,7 +19,7 @@ use super::context::Context;
 
 /// Link timeouts for which an inventory waits for a page, and for a link that is new or has just gone down. That allows for a few
 /// lost messages, and for the restart of a host.
-const PATIENCE_TIMEOUTS: u64 = 8;
+const WAIT_TIMEOUTS: u64 = 8;
 /// Link timeouts for which a new procedure waits for a host that has long been silent. An operator may just have started it.
 const GRACE_TIMEOUTS: u64 = 4;
 
@@ -97,11 +97,11 @@ impl Cursor {
             // This host has no link to itself.
             None => context.now,
         };
-        // A host that was silent before the page was due has used up some of the patience, or all of it.
+        // A host that was silent before the page was due has used up some of the timeout, or all of it.
         let silent_since = self.since.min(alive_at);
-        let patience_ends = silent_since + context.link_timeouts(PATIENCE_TIMEOUTS);
+        let wait_ends = silent_since + context.link_timeouts(WAIT_TIMEOUTS);
         let grace_ends = context.begun + context.link_timeouts(GRACE_TIMEOUTS);
-        patience_ends.max(grace_ends)
+        wait_ends.max(grace_ends)
     }
 }
 

@@ -138,7 +138,7 @@ impl Passes {
                         continue;
                     }
 
-                    let verdict = self.purpose.judge(&inventory, report)?;
+                    let verdict = self.purpose.evaluate(&inventory, report)?;
                     self.count_progress(&verdict, report);
                     if self.is_last_pass(context.now, &verdict) {
                         report.unfinished = verdict.remaining;
@@ -232,7 +232,7 @@ impl Purpose {
     }
 
     /// Finds out from an inventory which work is left. A balancing also reports the silent hosts, whose leaders it cannot count.
-    fn judge(
+    fn evaluate(
         &mut self,
         inventory: &Inventory,
         report: &mut Report,
@@ -240,16 +240,16 @@ impl Purpose {
         match self {
             Self::Balance => {
                 report.silent.clone_from(&inventory.silent);
-                Ok(judge_balance(inventory))
+                Ok(evaluate_balance(inventory))
             }
-            Self::HandOver { .. } => Ok(judge_hand_over(inventory)),
-            Self::CheckStop { host, safe } => judge_stop(inventory, *host, safe),
+            Self::HandOver { .. } => Ok(evaluate_hand_over(inventory)),
+            Self::CheckStop { host, safe } => evaluate_stop(inventory, *host, safe),
         }
     }
 }
 
 /// Judges a balancing. The groups without a leader remain, and those whose leadership should move.
-fn judge_balance(inventory: &Inventory) -> Verdict {
+fn evaluate_balance(inventory: &Inventory) -> Verdict {
     let mut remaining = Vec::new();
     let mut leaders: VecMap<NodeId, usize> = VecMap::new();
     for (group, stores) in &inventory.groups {
@@ -281,7 +281,7 @@ fn judge_balance(inventory: &Inventory) -> Verdict {
 
 /// Judges a hand-over from an inventory of this host alone. Each group that it leads remains and gets a transfer, unless no other
 /// host has a voter.
-fn judge_hand_over(inventory: &Inventory) -> Verdict {
+fn evaluate_hand_over(inventory: &Inventory) -> Verdict {
     let mut verdict = Verdict::default();
     // The number of groups that each host is given in this pass.
     let mut given: VecMap<NodeId, usize> = VecMap::new();
@@ -317,7 +317,7 @@ fn judge_hand_over(inventory: &Inventory) -> Verdict {
 
 /// Judges whether `host` may stop. The groups that need it remain. Those that do not are added to `safe`, for the later passes.
 /// Fails if the host has not answered, because its groups are then unknown.
-fn judge_stop(
+fn evaluate_stop(
     inventory: &Inventory,
     host: NodeId,
     safe: &mut BTreeSet<GroupId>,

@@ -16,7 +16,7 @@ use crate::groups::protocol::messages::{
 };
 use crate::groups::protocol::packet::Content;
 use crate::groups::replicas::membership::{Asker, Next};
-use crate::groups::replicas::slot::Place;
+use crate::groups::replicas::slot::SlotIndex;
 use crate::groups::replicas::stores::Caller;
 use crate::groups::{Groups, GroupsOutput};
 use crate::membership::change::MembershipChange;
@@ -91,17 +91,17 @@ impl<S: StateMachine> Groups<S> {
         change: MembershipChange,
         newcomers: Vec<(Member, Versions)>,
     ) {
-        let Some(place) = self.place_of_leader(group, leader) else {
+        let Some(slot_index) = self.slot_of_leader(group, leader) else {
             self.answer_order(caller, Err(RequestError::Unknown));
             return;
         };
 
-        self.admit(place);
+        self.admit(slot_index);
         // Once the members have agreed on a version, the leader refuses a member whose versions it does not know.
         for (member, versions) in newcomers {
-            self.slots[place].replica.introduce(member, versions);
+            self.slots[slot_index].replica.introduce(member, versions);
         }
-        self.begin_control(place, Asker::Host(caller), Next::Change(change));
+        self.begin_control(slot_index, Asker::Host(caller), Next::Change(change));
     }
 
     /// Begins a transfer, if the store `leader` still leads the group in `term`. The caller gets an answer in any case.
@@ -113,10 +113,10 @@ impl<S: StateMachine> Groups<S> {
         term: Term,
         to: Option<NodeId>,
     ) {
-        if let Some(place) = self.place_of_leader(group, leader)
-            && self.slots[place].replica.status().term == term
+        if let Some(slot_index) = self.slot_of_leader(group, leader)
+            && self.slots[slot_index].replica.status().term == term
         {
-            self.begin_control(place, Asker::Host(caller), Next::Transfer(to));
+            self.begin_control(slot_index, Asker::Host(caller), Next::Transfer(to));
         } else {
             self.answer_order(caller, Err(RequestError::Unknown));
         }
@@ -131,12 +131,12 @@ impl<S: StateMachine> Groups<S> {
         }
     }
 
-    /// Returns the place of this host's replica of a group, if it has this store and leads.
-    fn place_of_leader(&self, group: GroupId, store: StorageId) -> Option<Place> {
-        let place = self.slots.of_group(group)?;
-        let status = self.slots[place].replica.status();
+    /// Returns the slot of this host's replica of a group, if it has this store and leads.
+    fn slot_of_leader(&self, group: GroupId, store: StorageId) -> Option<SlotIndex> {
+        let slot_index = self.slots.of_group(group)?;
+        let status = self.slots[slot_index].replica.status();
         let leads = status.role == RoleKind::Leader && status.identity.member.store == store;
-        leads.then_some(place)
+        leads.then_some(slot_index)
     }
 
     /// Describes the groups from `first` to `last` that this host has, as far as they fit into one page. The procedure asks

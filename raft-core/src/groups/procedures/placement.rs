@@ -263,19 +263,19 @@ fn check_space(
     }
 }
 
-/// Returns the host of a voter that runs and is sick, if the voters that run and are not sick are no majority.
+/// Returns the host of a voter that runs and is unhealthy, if the voters that run and are healthy are no majority.
 fn needed_voter(
     stores: &Stores,
     configuration: &Configuration,
-    is_sick: fn(&View) -> bool,
+    is_unhealthy: fn(&View) -> bool,
 ) -> Option<NodeId> {
-    let runs_sick = |host| stores.has_at(host, |view| view.is_running() && is_sick(view));
-    let runs_well = |host| stores.has_at(host, |view| view.is_running() && !is_sick(view));
+    let runs_unhealthy = |host| stores.has_at(host, |view| view.is_running() && is_unhealthy(view));
+    let runs_well = |host| stores.has_at(host, |view| view.is_running() && !is_unhealthy(view));
 
     let mut hosts = configuration.voters.iter().map(|voter| voter.node);
-    let sick = hosts.find(|host| runs_sick(*host))?;
+    let unhealthy = hosts.find(|host| runs_unhealthy(*host))?;
     let has_majority = configuration.tally(|voter| Some(runs_well(voter.node))) == Tally::Won;
-    (!has_majority).then_some(sick)
+    (!has_majority).then_some(unhealthy)
 }
 
 /// Checks that a group without a known leader can get one that this host reaches. Otherwise there is no use in waiting.

@@ -15,7 +15,7 @@ use super::inventory::Leader;
 /// The most open transfers. Commands wait during each, and it fails after an election timeout in the queues of a busy host.
 const WINDOW: usize = 64;
 /// Link timeouts after which the order or its answer counts as lost. The transfer itself has one.
-const PATIENCE_TIMEOUTS: u64 = 2;
+const WAIT_TIMEOUTS: u64 = 2;
 
 /// A planned transfer of the leadership of a group from one host to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,7 +79,7 @@ impl Transfers {
         let now = context.now;
         self.open.retain(|_, deadline| now < *deadline);
 
-        let deadline = now + context.link_timeouts(PATIENCE_TIMEOUTS);
+        let deadline = now + context.link_timeouts(WAIT_TIMEOUTS);
         while self.open.len() < WINDOW
             && let Some(unsent) = self.waiting.pop()
         {

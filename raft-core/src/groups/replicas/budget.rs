@@ -9,7 +9,7 @@ use crate::event::Input;
 use crate::groups::Groups;
 use crate::replica::{Replica, StateMachine};
 
-use super::slot::Place;
+use super::slot::SlotIndex;
 
 /// The use of the budgets by a single replica, or by all replicas together.
 #[derive(Clone, Copy, Debug, Default)]
@@ -65,8 +65,8 @@ fn allowance(budget: u64, total: u64, own: u64) -> u64 {
 impl<S: StateMachine> Groups<S> {
     /// Measures the usage of a replica, and updates the sum of the host. Each turn of the replica ends with this.
     #[inline]
-    pub(in crate::groups) fn account(&mut self, place: Place) {
-        let slot = &mut self.slots[place];
+    pub(in crate::groups) fn account(&mut self, slot_index: SlotIndex) {
+        let slot = &mut self.slots[slot_index];
         let usage = Usage::of(&slot.replica);
         self.usage.replace(slot.usage, usage);
         slot.usage = usage;
@@ -84,17 +84,17 @@ impl<S: StateMachine> Groups<S> {
     /// Tells a replica how many more requests it may accept, and whether it has to refuse entries. It is called before each
     /// input that can take from the budgets, and in each turn of a replica that refuses entries or commands.
     #[inline]
-    pub(in crate::groups) fn apply_budgets(&mut self, place: Place) {
+    pub(in crate::groups) fn apply_budgets(&mut self, slot_index: SlotIndex) {
         self.account_last_admitted();
         // The usage of this replica may be too high, because completed writes and calls are accounted for only in its turn.
         // That causes no refusal while less than half of each budget is in use, so it is measured again only above that.
         if self.usage.undurable_bytes >= self.options.undurable_bytes_max / 2
             || self.usage.requests >= u64::from(self.options.requests_max) / 2
         {
-            self.account(place);
+            self.account(slot_index);
         }
 
-        let slot = &mut self.slots[place];
+        let slot = &mut self.slots[slot_index];
         let total = self.usage;
         let own = slot.usage;
 

@@ -16,7 +16,7 @@ use crate::message::{AppendOutcome, Body, Envelope};
 use crate::replica::StateMachine;
 use crate::types::{Boot, Index, PersistId, ReplicaId, StorageId, Time};
 
-use super::slot::Place;
+use super::slot::SlotIndex;
 
 /// The size limit for a write whose completion may wait. Until the next turn, it still counts as undurable.
 const WRITE_BYTES_MAX: u64 = 16 << 10;
@@ -60,10 +60,10 @@ enum Write {
 impl Mailbox {
     /// Loads the mailbox and its acknowledgement into the cache. The result has no meaning: see `node/hosting/prefetch.rs`.
     #[inline(always)]
-    pub(in crate::groups) fn touch(&self) -> u64 {
+    pub(in crate::groups) fn prefetch(&self) -> u64 {
         self.acknowledgement
             .as_ref()
-            .map_or(0, |envelope| envelope.touch())
+            .map_or(0, |envelope| envelope.prefetch())
     }
 }
 
@@ -102,11 +102,11 @@ impl<S: StateMachine> Groups<S> {
         let Body::AppendReply(AppendOutcome::Matched(index)) = envelope.body else {
             return Some(envelope);
         };
-        let Some(place) = self.slots.of_group(envelope.from.group) else {
+        let Some(slot_index) = self.slots.of_group(envelope.from.group) else {
             return Some(envelope);
         };
 
-        let mailbox = &mut self.mailboxes[place];
+        let mailbox = &mut self.mailboxes[slot_index];
         if index >= mailbox.first_uncommitted || mailbox.acknowledgement.is_some() {
             return Some(envelope);
         }
@@ -123,10 +123,10 @@ impl<S: StateMachine> Groups<S> {
     /// whether it has kept the completion.
     #[inline]
     fn hold_completion(&mut self, replica: ReplicaId, completed: PersistId) -> bool {
-        let Some(place) = self.slots.of_group(replica.group) else {
+        let Some(slot_index) = self.slots.of_group(replica.group) else {
             return false;
         };
-        let mailbox = &mut self.mailboxes[place];
+        let mailbox = &mut self.mailboxes[slot_index];
         let Write::Pending { id, reply } = &mut mailbox.write else {
             return false;
         };
@@ -134,7 +134,7 @@ impl<S: StateMachine> Groups<S> {
         let is_awaited =
             *id == completed && replica.store == mailbox.store && replica.boot == mailbox.boot;
         // Everything that changes a replica queues it for a turn. The prepared reply of a queued replica may be out of date.
-        if !is_awaited || self.schedule.is_ready(place) {
+        if !is_awaited || self.schedule.is_ready(slot_index) {
             return false;
         }
 
@@ -150,7 +150,7 @@ impl<S: StateMachine> Groups<S> {
         // Load all replies into the cache together, before the driver encodes them one by one. `black_box` keeps the reads.
         let mut sum = 0;
         for reply in &self.prepared_replies {
-            sum ^= reply.touch();
+            sum ^= reply.prefetch();
         }
         core::hint::black_box(sum);
 
@@ -161,8 +161,8 @@ impl<S: StateMachine> Groups<S> {
 
     /// Notes which inputs may wait, at the end of a turn after which the host has no work for the replica.
     #[inline(always)]
-    pub(in crate::groups) fn open_mailbox(&mut self, place: Place) {
-        let slot = &mut self.slots[place];
+    pub(in crate::groups) fn open_mailbox(&mut self, slot_index: SlotIndex) {
+        let slot = &mut self.slots[slot_index];
         let node = slot.replica.recorded_node();
         // A recording has to show all messages, so a recorded node sends its replies itself. And without `idle_at`, no timer
         // guarantees the turn that delivers the inputs.
@@ -175,7 +175,7 @@ impl<S: StateMachine> Groups<S> {
 
         // The forecast names the inputs for which the node would do nothing, or only reply.
         let forecast = node.forecast();
-        let mailbox = &mut self.mailboxes[place];
+        let mailbox = &mut self.mailboxes[slot_index];
         mailbox.store = node.identity().member.store;
         mailbox.boot = slot.id.boot;
         mailbox.first_uncommitted = forecast.acknowledged.map_or(Index(0), Index::next);
@@ -194,9 +194,9 @@ impl<S: StateMachine> Groups<S> {
     /// Gives a replica the inputs that wait, and lets no others wait. It is called before any other input of the replica, and
     /// at the start of its turn.
     #[inline(never)]
-    pub(in crate::groups) fn close_mailbox(&mut self, place: Place) {
-        let slot = &mut self.slots[place];
-        let mailbox = &mut self.mailboxes[place];
+    pub(in crate::groups) fn close_mailbox(&mut self, slot_index: SlotIndex) {
+        let slot = &mut self.slots[slot_index];
+        let mailbox = &mut self.mailboxes[slot_index];
         slot.has_open_mailbox = false;
         mailbox.first_uncommitted = Index(0);
 

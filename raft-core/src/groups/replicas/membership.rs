@@ -21,7 +21,7 @@ use crate::replica::{Admin, AdminStep, Output, RequestError, StateMachine};
 use crate::types::collections::IdMap;
 use crate::types::{ClusterId, GroupId, Member, NodeId, RequestId, Time};
 
-use super::slot::Place;
+use super::slot::SlotIndex;
 use super::stores::Caller;
 
 /// The pending changes of membership that were requested at one replica.
@@ -113,16 +113,21 @@ impl<S: StateMachine> Groups<S> {
 
     /// Begins a change of one member for a request of the driver. The request fails if the replica is gone.
     fn begin_change(&mut self, request: RequestId, id: ReplicaId, change: MemberChange) {
-        let Some(place) = self.slots.of_replica(id) else {
+        let Some(slot_index) = self.slots.of_replica(id) else {
             return self.finish(request, Err(GroupsError::NoReplica(id.group)));
         };
         let change = MembershipChange::new([change]);
-        self.begin_control(place, Asker::Driver(request), Next::Change(change));
+        self.begin_control(slot_index, Asker::Driver(request), Next::Change(change));
     }
 
     /// Begins a change of membership or a transfer of leadership at a replica. `asker` gets the outcome.
-    pub(in crate::groups) fn begin_control(&mut self, place: Place, asker: Asker, next: Next) {
-        let slot = &mut self.slots[place];
+    pub(in crate::groups) fn begin_control(
+        &mut self,
+        slot_index: SlotIndex,
+        asker: Asker,
+        next: Next,
+    ) {
+        let slot = &mut self.slots[slot_index];
         slot.needs_full_turn = true;
         let changes = slot.changes.get_or_insert_with(|| {
             Box::new(Changes {
@@ -149,20 +154,20 @@ impl<S: StateMachine> Groups<S> {
                 changes.open.insert(inner_id, Change { asker, next: None });
                 let status = slot.replica.status();
                 let step = changes.admin.attach(self.now, &status, inner_id, change);
-                self.take_step(place, inner_id, step);
+                self.take_step(slot_index, inner_id, step);
             }
             // The replica gets a transfer in its next turn.
             Next::Transfer(_) => {
                 let next = Some(next);
                 changes.open.insert(inner_id, Change { asker, next });
-                self.schedule.mark_ready(place);
+                self.schedule.mark_ready(slot_index);
             }
         }
     }
 
     /// Carries out the step that `admin` has decided for a change: queues a request for the replica, or ends the change.
-    fn take_step(&mut self, place: Place, inner_id: RequestId, step: AdminStep) {
-        let slot = &mut self.slots[place];
+    fn take_step(&mut self, slot_index: SlotIndex, inner_id: RequestId, step: AdminStep) {
+        let slot = &mut self.slots[slot_index];
         let Some(changes) = &mut slot.changes else {
             return;
         };
@@ -174,7 +179,7 @@ impl<S: StateMachine> Groups<S> {
             // Members have no addresses to verify.
             AdminStep::Change(change) | AdminStep::Verify { change, .. } => {
                 open.next = Some(Next::Change(change));
-                self.schedule.mark_ready(place);
+                self.schedule.mark_ready(slot_index);
             }
             AdminStep::Answer(result) => {
                 let asker = open.asker;
@@ -184,13 +189,13 @@ impl<S: StateMachine> Groups<S> {
                     slot.changes = None;
                 }
                 let group = slot.id.group;
-                self.tell_asker(asker, group, result.map(drop));
+                self.notify_asker(asker, group, result.map(drop));
             }
         }
     }
 
     /// Passes the outcome of a change to the driver or to the host that has asked for it.
-    fn tell_asker(&mut self, asker: Asker, group: GroupId, result: Result<(), RequestError>) {
+    fn notify_asker(&mut self, asker: Asker, group: GroupId, result: Result<(), RequestError>) {
         let request = match asker {
             Asker::Driver(request) => request,
             Asker::Host(caller) => return self.answer_order(caller, result),
@@ -210,9 +215,9 @@ impl<S: StateMachine> Groups<S> {
     /// Gives a replica the requests that wait for it, and takes the steps that `admin` has due, until neither is left. It is called
     /// before the drain of the replica.
     #[inline]
-    pub(in crate::groups) fn continue_changes(&mut self, place: Place) {
+    pub(in crate::groups) fn continue_changes(&mut self, slot_index: SlotIndex) {
         loop {
-            let slot = &mut self.slots[place];
+            let slot = &mut self.slots[slot_index];
             // A step may have ended the last change.
             let Some(changes) = &mut slot.changes else {
                 return;
@@ -226,7 +231,7 @@ impl<S: StateMachine> Groups<S> {
             else {
                 return;
             };
-            self.take_step(place, inner_id, step);
+            self.take_step(slot_index, inner_id, step);
         }
     }
 
@@ -235,10 +240,10 @@ impl<S: StateMachine> Groups<S> {
     #[inline]
     pub(in crate::groups) fn consume_for_changes(
         &mut self,
-        place: Place,
+        slot_index: SlotIndex,
         output: &Output<S>,
     ) -> bool {
-        let slot = &mut self.slots[place];
+        let slot = &mut self.slots[slot_index];
         let Some(changes) = &mut slot.changes else {
             return false;
         };
@@ -279,20 +284,20 @@ impl<S: StateMachine> Groups<S> {
         // Only a failed addition gets no step: it waits for a leader, until `admin` is polled. Any other result is the answer.
         let status = slot.replica.status();
         if let Some(step) = changes.admin.finished(self.now, &status, request, result) {
-            self.take_step(place, request, step);
+            self.take_step(slot_index, request, step);
         }
         true
     }
 
     /// Ends the changes of a replica that is removed. Their outcome is unknown, because the group may still complete them.
-    pub(super) fn abandon_changes(&mut self, place: Place) {
-        let slot = &mut self.slots[place];
+    pub(super) fn abandon_changes(&mut self, slot_index: SlotIndex) {
+        let slot = &mut self.slots[slot_index];
         let group = slot.id.group;
         let Some(changes) = slot.changes.take() else {
             return;
         };
         for change in changes.open.into_values() {
-            self.tell_asker(change.asker, group, Err(RequestError::Unknown));
+            self.notify_asker(change.asker, group, Err(RequestError::Unknown));
         }
     }
 }

@@ -20,7 +20,7 @@ use crate::message::{Body, Envelope};
 use crate::replica::{SnapshotJob, StateMachine};
 use crate::types::{Member, NodeId, Time};
 
-use super::slot::{Place, Slot};
+use super::slot::{Slot, SlotIndex};
 
 /// The most holders for each permit, including those whose images pause. A pause may be the computation of a large image, so
 /// without a limit, a busy processor would cause more and more of them.
@@ -39,7 +39,7 @@ pub(in crate::groups) struct Permits {
 /// The wish of one replica for a permit.
 #[derive(Clone, Copy, Debug)]
 struct Request {
-    place: Place,
+    slot_index: SlotIndex,
     /// The host that the snapshot comes from. That is this host for a snapshot that is taken here.
     source: NodeId,
     pace: Pace,
@@ -80,19 +80,19 @@ impl Permits {
     }
 
     /// Returns whether a replica has a permit.
-    pub(in crate::groups) fn is_held(&self, place: Place) -> bool {
-        self.holders().any(|holder| holder == place)
+    pub(in crate::groups) fn is_held(&self, slot_index: SlotIndex) -> bool {
+        self.holders().any(|holder| holder == slot_index)
     }
 
     /// Returns the replicas that have a permit, including those whose images pause.
-    pub(in crate::groups) fn holders(&self) -> impl Iterator<Item = Place> {
-        self.held.iter().map(|request| request.place)
+    pub(in crate::groups) fn holders(&self) -> impl Iterator<Item = SlotIndex> {
+        self.held.iter().map(|request| request.slot_index)
     }
 
     /// Queues the request of a replica. Returns the replica that gets a permit now, if any does.
-    fn request(&mut self, place: Place, source: NodeId, pace: Pace) -> Option<Place> {
+    fn request(&mut self, slot_index: SlotIndex, source: NodeId, pace: Pace) -> Option<SlotIndex> {
         self.waiting.push_back(Request {
-            place,
+            slot_index,
             source,
             pace,
             is_paused: false,
@@ -101,18 +101,21 @@ impl Permits {
     }
 
     /// Ends the permit of a replica, or its wait for one. Returns the replica that gets a permit now, if any does.
-    fn release(&mut self, place: Place) -> Option<Place> {
-        if self.is_held(place) {
-            self.held.retain(|other| other.place != place);
+    fn release(&mut self, slot_index: SlotIndex) -> Option<SlotIndex> {
+        if self.is_held(slot_index) {
+            self.held.retain(|other| other.slot_index != slot_index);
         } else {
-            self.waiting.retain(|other| other.place != place);
+            self.waiting.retain(|other| other.slot_index != slot_index);
         }
         self.grant_next()
     }
 
     /// Records whether the image of a holder pauses. Returns the replica that gets a permit because a pause has begun.
-    fn set_paused(&mut self, place: Place, is_paused: bool) -> Option<Place> {
-        let holder = self.held.iter_mut().find(|held| held.place == place)?;
+    fn set_paused(&mut self, slot_index: SlotIndex, is_paused: bool) -> Option<SlotIndex> {
+        let holder = self
+            .held
+            .iter_mut()
+            .find(|held| held.slot_index == slot_index)?;
         let was_paused = core::mem::replace(&mut holder.is_paused, is_paused);
         if is_paused && !was_paused {
             self.grant_next()
@@ -122,7 +125,7 @@ impl Permits {
     }
 
     /// Gives a free permit to the next waiting replica, and returns that replica. Grants at most one.
-    fn grant_next(&mut self) -> Option<Place> {
+    fn grant_next(&mut self) -> Option<SlotIndex> {
         let holders_max = self.working_max.saturating_mul(HOLDERS_PER_PERMIT);
         if self.working().count() >= self.working_max || self.held.len() >= holders_max {
             return None;
@@ -131,7 +134,7 @@ impl Permits {
         let position = self.choose_next()?;
         let next = self.waiting.remove(position)?;
         self.held.push(next);
-        Some(next.place)
+        Some(next.slot_index)
     }
 
     /// Returns the position in `waiting` of the request that gets the next permit, or `None` if none may have it.
@@ -158,10 +161,10 @@ impl Permits {
     }
 
     /// Returns whether a replica has a permit that it requested while its state machine counted as quick.
-    fn is_held_as_quick(&self, place: Place) -> bool {
+    fn is_held_as_quick(&self, slot_index: SlotIndex) -> bool {
         self.held
             .iter()
-            .any(|held| held.place == place && held.pace == Pace::Quick)
+            .any(|held| held.slot_index == slot_index && held.pace == Pace::Quick)
     }
 }
 
@@ -212,23 +215,27 @@ impl<S: StateMachine> Groups<S> {
     /// Requests the permits that a replica has begun to need, and releases those that it no longer needs. It is called after
     /// each full turn (`turns/serve.rs`), and when the replica is removed.
     #[inline(always)]
-    pub(in crate::groups) fn update_permits(&mut self, place: Place, needs: SnapshotNeeds) {
-        let slot = &mut self.slots[place];
+    pub(in crate::groups) fn update_permits(
+        &mut self,
+        slot_index: SlotIndex,
+        needs: SnapshotNeeds,
+    ) {
+        let slot = &mut self.slots[slot_index];
         let wanted_to_take = core::mem::replace(&mut slot.wants_to_take, needs.takes);
         let wanted_to_receive =
             core::mem::replace(&mut slot.wants_to_receive, needs.source.is_some());
 
         if needs.takes && !wanted_to_take {
-            self.request_taking(place);
+            self.request_taking(slot_index);
         } else if !needs.takes && wanted_to_take {
-            self.release_taking(place);
+            self.release_taking(slot_index);
         }
 
         let granted = match needs.source {
             Some(source) if !wanted_to_receive => {
-                self.receiving.request(place, source.node, Pace::Quick)
+                self.receiving.request(slot_index, source.node, Pace::Quick)
             }
-            None if wanted_to_receive => self.receiving.release(place),
+            None if wanted_to_receive => self.receiving.release(slot_index),
             Some(_) | None => None,
         };
         // The new holder begins its fetch in its next turn.
@@ -240,68 +247,72 @@ impl<S: StateMachine> Groups<S> {
     /// Lets a state machine count as slow for a `request_timeout`, because one of its calls is. If its replica has a permit as a
     /// quick one, it returns the permit and waits again, among the slow ones.
     #[cold]
-    pub(in crate::groups) fn note_slow_call(&mut self, place: Place) {
-        let slot = &mut self.slots[place];
+    pub(in crate::groups) fn note_slow_call(&mut self, slot_index: SlotIndex) {
+        let slot = &mut self.slots[slot_index];
         slot.slow_until = self.now + slot.replica.node().options().request_timeout;
-        if self.taking.is_held_as_quick(place) {
-            self.release_taking(place);
-            self.request_taking(place);
+        if self.taking.is_held_as_quick(slot_index) {
+            self.release_taking(slot_index);
+            self.request_taking(slot_index);
         }
     }
 
     /// Queues a replica for the permit to take a snapshot. It may get one at once.
     #[cold]
-    fn request_taking(&mut self, place: Place) {
-        self.forbid_snapshot(place);
-        let is_slow = self.now < self.slots[place].slow_until;
+    fn request_taking(&mut self, slot_index: SlotIndex) {
+        self.forbid_snapshot(slot_index);
+        let is_slow = self.now < self.slots[slot_index].slow_until;
         let pace = if is_slow { Pace::Slow } else { Pace::Quick };
-        if let Some(granted) = self.taking.request(place, self.node, pace) {
+        if let Some(granted) = self.taking.request(slot_index, self.node, pace) {
             self.allow_snapshot(granted);
         }
     }
 
     /// Ends a replica's permit to take a snapshot, or its wait for one. The next replica may get the permit.
     #[cold]
-    fn release_taking(&mut self, place: Place) {
-        self.forbid_snapshot(place);
-        if let Some(granted) = self.taking.release(place) {
+    fn release_taking(&mut self, slot_index: SlotIndex) {
+        self.forbid_snapshot(slot_index);
+        if let Some(granted) = self.taking.release(slot_index) {
             self.allow_snapshot(granted);
         }
     }
 
     /// Records whether the image of a replica pauses. Another replica may take a snapshot meanwhile.
     #[cold]
-    pub(in crate::groups) fn follow_image(&mut self, place: Place) {
-        let is_paused = self.slots[place].replica.is_image_paused();
-        if let Some(granted) = self.taking.set_paused(place, is_paused) {
+    pub(in crate::groups) fn follow_image(&mut self, slot_index: SlotIndex) {
+        let is_paused = self.slots[slot_index].replica.is_image_paused();
+        if let Some(granted) = self.taking.set_paused(slot_index, is_paused) {
             self.allow_snapshot(granted);
         }
     }
 
     /// Keeps a replica from beginning a snapshot, and stops the timer of its permit.
-    fn forbid_snapshot(&mut self, place: Place) {
-        let slot = &mut self.slots[place];
+    fn forbid_snapshot(&mut self, slot_index: SlotIndex) {
+        let slot = &mut self.slots[slot_index];
         slot.replica.bar_snapshots(true);
         slot.permit_ends = Time::NEVER;
     }
 
     /// Lets a replica that has got a permit begin its snapshot in its next turn. Its state machine may hang, so it has only a
     /// `request_timeout` to produce the image.
-    fn allow_snapshot(&mut self, place: Place) {
-        let slot = &mut self.slots[place];
+    fn allow_snapshot(&mut self, slot_index: SlotIndex) {
+        let slot = &mut self.slots[slot_index];
         slot.replica.bar_snapshots(false);
         slot.permit_ends = self.now + slot.replica.node().options().request_timeout;
-        self.schedule.mark_ready(place);
+        self.schedule.mark_ready(slot_index);
     }
 
     /// Passes the job that writes an image to the driver. An image whose task has outlasted its permit waits for a new one.
     /// Each full turn of its replica then tries again.
     #[cold]
-    pub(in crate::groups) fn write_image(&mut self, place: Place, job: SnapshotJob<S::Image>) {
-        let slot = &mut self.slots[place];
+    pub(in crate::groups) fn write_image(
+        &mut self,
+        slot_index: SlotIndex,
+        job: SnapshotJob<S::Image>,
+    ) {
+        let slot = &mut self.slots[slot_index];
         // A replica that no longer takes its snapshot has halted. The driver gets its image at once: dropping it here would run
         // the program's code.
-        if self.taking.is_held(place) || !slot.replica.is_taking() {
+        if self.taking.is_held(slot_index) || !slot.replica.is_taking() {
             // The time limit was only for the state machine, which has produced the image.
             slot.permit_ends = Time::NEVER;
             self.outbox.push(GroupsOutput::Snapshot(slot.id, job));
@@ -315,12 +326,12 @@ impl<S: StateMachine> Groups<S> {
     ///
     /// If the link to its source is down and other replicas wait, it gives the source up instead, which frees the permit.
     #[cold]
-    pub(in crate::groups) fn use_receiving_permit(&mut self, place: Place) {
-        if !self.receiving.is_held(place) {
+    pub(in crate::groups) fn use_receiving_permit(&mut self, slot_index: SlotIndex) {
+        if !self.receiving.is_held(slot_index) {
             return;
         }
 
-        let slot = &mut self.slots[place];
+        let slot = &mut self.slots[slot_index];
         let source = slot.snapshot_source();
         let offer = slot.offer.take();
         // While nobody waits, the fetch may as well stay: its source may soon go on.

@@ -13,7 +13,7 @@ use crate::message::Envelope;
 use crate::node::{Partner, SteadyClaims};
 use crate::replica::{Replica, SnapshotBackoff, SnapshotJob, StateMachine, Task};
 use crate::types::group_map::GroupMap;
-pub(in crate::groups) use crate::types::group_map::Place;
+pub(in crate::groups) use crate::types::group_map::SlotIndex;
 use crate::types::{Member, Time};
 
 use super::budget::Usage;
@@ -30,7 +30,7 @@ pub(in crate::groups) struct Slot<S: StateMachine> {
     /// Whether inputs may wait in its [`mailbox`](super::mailbox).
     pub(in crate::groups) has_open_mailbox: bool,
     /// Whether a link or a partner's claim has changed since the last exchange of claims.
-    pub(in crate::groups) has_link_news: bool,
+    pub(in crate::groups) has_link_changes: bool,
     /// Whether it refuses entries, because it has used up its share of the budget for entries that are not durable.
     pub(in crate::groups) is_throttled: bool,
     /// Whether it refuses commands as a leader, because it has used up its share of the budget for uncommitted entries.
@@ -78,7 +78,7 @@ impl<S: StateMachine> Slot<S> {
             backoff: SnapshotBackoff::new(replica.node().options()),
             replica,
             partners: Vec::new(),
-            has_link_news: false,
+            has_link_changes: false,
             steady_claims: None,
             needs_full_turn: true,
             has_open_mailbox: false,
@@ -143,7 +143,7 @@ impl<S: StateMachine> Slot<S> {
             partners: _,
             slow_until: _,
             // These do.
-            has_link_news,
+            has_link_changes,
             is_throttled,
             is_uncommitted_limited,
             wants_to_take,
@@ -162,7 +162,7 @@ impl<S: StateMachine> Slot<S> {
             || *permit_ends != Time::NEVER
             || late_image.is_some()
             || offer.is_some();
-        *has_link_news
+        *has_link_changes
             || is_limited
             || uses_permit
             || backoff.next_deadline().is_some()
@@ -187,14 +187,14 @@ impl<S: StateMachine> Slot<S> {
     }
 }
 
-/// The slots of a host, by group or by place.
+/// The slots of a host, by group or by index.
 pub(in crate::groups) type Slots<S> = GroupMap<Slot<S>>;
 
 impl<S: StateMachine> Slots<S> {
-    /// Returns the place of exactly this replica. Another store or another boot of the same group does not count.
+    /// Returns the slot of exactly this replica. Another store or another boot of the same group does not count.
     #[inline]
-    pub(in crate::groups) fn of_replica(&self, id: ReplicaId) -> Option<Place> {
-        let place = self.of_group(id.group);
-        place.filter(|place| self[*place].id == id)
+    pub(in crate::groups) fn of_replica(&self, id: ReplicaId) -> Option<SlotIndex> {
+        let slot_index = self.of_group(id.group);
+        slot_index.filter(|slot_index| self[*slot_index].id == id)
     }
 }

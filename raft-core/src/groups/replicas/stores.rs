@@ -32,7 +32,7 @@ use crate::types::{
 use super::budget::Usage;
 use super::mailbox::Mailbox;
 use super::permits::SnapshotNeeds;
-use super::slot::{Place, Slot};
+use super::slot::{Slot, SlotIndex};
 
 /// A host that waits for a reply, and the number of its call.
 pub(in crate::groups) type Caller = (NodeId, u64);
@@ -79,14 +79,14 @@ impl<S: StateMachine> Groups<S> {
         };
         let caller = self.make_room_for(id)?;
 
-        let place = self.slots.insert(group, Box::new(Slot::new(id, replica)));
-        self.slots[place].caller = caller;
-        // A place that was used before has its mailbox already.
-        if place == self.mailboxes.len() {
+        let slot_index = self.slots.insert(group, Box::new(Slot::new(id, replica)));
+        self.slots[slot_index].caller = caller;
+        // A slot that was used before has its mailbox already.
+        if slot_index == self.mailboxes.len() {
             self.mailboxes.push(Mailbox::default());
         }
-        self.schedule.clear(place);
-        self.admit(place);
+        self.schedule.clear(slot_index);
+        self.admit(slot_index);
 
         // The group has a store with a replica now, so no ticket may create another one.
         self.tickets.remove(&group);
@@ -121,11 +121,11 @@ impl<S: StateMachine> Groups<S> {
     /// Prepares the insertion of a replica: removes a halted replica of its group, or ends the creation of its store. Returns
     /// the host that waits for that new store, if there is one. An error changes nothing.
     fn make_room_for(&mut self, id: ReplicaId) -> Result<Option<Caller>, GroupsError> {
-        if let Some(place) = self.slots.of_group(id.group) {
-            if !self.slots[place].replica.node().is_halted() {
+        if let Some(slot_index) = self.slots.of_group(id.group) {
+            if !self.slots[slot_index].replica.node().is_halted() {
                 return Err(GroupsError::Occupied(id.group));
             }
-            self.remove_replica(place);
+            self.remove_replica(slot_index);
             return Ok(None);
         }
 
@@ -149,10 +149,10 @@ impl<S: StateMachine> Groups<S> {
     /// Handles the request for this host's store of a group. If there is none, takes the first step to create one.
     pub(in crate::groups) fn on_prepare(&mut self, caller: Caller, group: GroupId) {
         // An existing replica answers at the end of a full turn: see `answer_caller`.
-        if let Some(place) = self.slots.of_group(group) {
-            self.slots[place].needs_full_turn = true;
-            self.set_caller(place, caller);
-            self.schedule.mark_ready(place);
+        if let Some(slot_index) = self.slots.of_group(group) {
+            self.slots[slot_index].needs_full_turn = true;
+            self.set_caller(slot_index, caller);
+            self.schedule.mark_ready(slot_index);
             return;
         }
 
@@ -254,34 +254,34 @@ impl<S: StateMachine> Groups<S> {
         group: GroupId,
         voters: Vec<Member>,
     ) {
-        let place = self.slots.of_group(group);
+        let slot_index = self.slots.of_group(group);
         // A late message may name an earlier store of the group on this host.
-        let is_voter = |place: &Place| voters.contains(&self.slots[*place].member());
-        let Some(place) = place.filter(is_voter) else {
+        let is_voter = |slot_index: &SlotIndex| voters.contains(&self.slots[*slot_index].member());
+        let Some(slot_index) = slot_index.filter(is_voter) else {
             self.dropped += 1;
             return;
         };
 
-        self.admit(place);
+        self.admit(slot_index);
         let cluster = cluster_of(group, &voters);
-        self.slots[place].give(self.now, Input::Bootstrap { cluster, voters });
-        self.set_caller(place, caller);
+        self.slots[slot_index].give(self.now, Input::Bootstrap { cluster, voters });
+        self.set_caller(slot_index, caller);
     }
 
     /// Lets a caller wait for the identity of a replica's store. A replica keeps only one, so an earlier caller gets its answer now if
     /// that is known. Otherwise it asks again after a link timeout.
-    fn set_caller(&mut self, place: Place, caller: Caller) {
-        if self.slots[place].caller != Some(caller) {
-            self.answer_caller(place);
+    fn set_caller(&mut self, slot_index: SlotIndex, caller: Caller) {
+        if self.slots[slot_index].caller != Some(caller) {
+            self.answer_caller(slot_index);
         }
-        self.slots[place].caller = Some(caller);
+        self.slots[slot_index].caller = Some(caller);
     }
 
     /// Replies to the host that waits for the identity of a replica's store, if there is one and the answer is known. It is
     /// called at the end of each full turn of the replica (`turns/serve.rs`).
     #[inline]
-    pub(in crate::groups) fn answer_caller(&mut self, place: Place) {
-        let slot = &mut self.slots[place];
+    pub(in crate::groups) fn answer_caller(&mut self, slot_index: SlotIndex) {
+        let slot = &mut self.slots[slot_index];
         if let Some(caller) = slot.caller
             && let Some(answer) = answer_about_store(&slot.replica)
         {
@@ -308,14 +308,14 @@ impl<S: StateMachine> Groups<S> {
     ///
     /// The request ends when the driver reports the deletion.
     pub(in crate::groups) fn on_delete(&mut self, request: RequestId, id: ReplicaId, force: bool) {
-        let Some(place) = self.slots.of_replica(id) else {
+        let Some(slot_index) = self.slots.of_replica(id) else {
             return self.finish(request, Err(GroupsError::NoReplica(id.group)));
         };
-        if !force && may_be_needed(&self.slots[place].replica) {
+        if !force && may_be_needed(&self.slots[slot_index].replica) {
             return self.finish(request, Err(GroupsError::StillAMember(id.group)));
         }
 
-        self.remove_replica(place);
+        self.remove_replica(slot_index);
         self.stores
             .insert(id.group, PendingStore::Deleting { id, request });
         self.outbox.push(GroupsOutput::DeleteStore(id));
@@ -342,8 +342,8 @@ impl<S: StateMachine> Groups<S> {
     }
 
     /// Removes a replica. Its requests get their outcomes, and its other outputs are dropped.
-    fn remove_replica(&mut self, place: Place) {
-        let slot = &mut self.slots[place];
+    fn remove_replica(&mut self, slot_index: SlotIndex) {
+        let slot = &mut self.slots[slot_index];
         let id = slot.id;
         let partners = core::mem::take(&mut slot.partners);
 
@@ -354,23 +354,23 @@ impl<S: StateMachine> Groups<S> {
         self.usage.replace(slot.usage, Usage::default());
         for output in outputs {
             // The outcomes of the changes that the host has requested are not for the driver.
-            if output.ends_request() && !self.consume_for_changes(place, &output) {
+            if output.ends_request() && !self.consume_for_changes(slot_index, &output) {
                 self.outbox.push(GroupsOutput::Replica(id, output));
             }
         }
-        self.abandon_changes(place);
+        self.abandon_changes(slot_index);
 
-        // Another replica will get this place, so nothing may refer to it any more. Only `by_host` may name too many places.
+        // Another replica will get this slot, so nothing may refer to it any more. Only `by_host` may name too many slots.
         self.forget_twins(id.group);
-        self.withdraw_claims(place, &partners);
-        self.update_permits(place, SnapshotNeeds::NONE);
-        self.campaigns.leave(&mut self.slots[place].campaigner);
-        if self.last_admitted == Some(place) {
+        self.withdraw_claims(slot_index, &partners);
+        self.update_permits(slot_index, SnapshotNeeds::NONE);
+        self.campaigns.leave(&mut self.slots[slot_index].campaigner);
+        if self.last_admitted == Some(slot_index) {
             self.last_admitted = None;
         }
-        self.schedule.clear(place);
+        self.schedule.clear(slot_index);
         self.slots.remove(id.group);
-        self.mailboxes[place] = Mailbox::default();
+        self.mailboxes[slot_index] = Mailbox::default();
     }
 }
 

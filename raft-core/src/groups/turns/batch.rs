@@ -7,7 +7,7 @@
 
 use alloc::vec::Vec;
 
-use crate::groups::replicas::slot::{Place, Slot};
+use crate::groups::replicas::slot::{Slot, SlotIndex};
 use crate::groups::{Groups, GroupsOutput};
 use crate::replica::{Done, StateMachine, Task};
 use crate::types::{GroupId, ReplicaId, Time};
@@ -19,10 +19,10 @@ impl<S: StateMachine> Groups<S> {
     /// Loads the replicas of the first 16 of these groups into the processor's cache, and changes nothing. Call it before you pass
     /// their inputs: the processor then waits for their memory only once.
     pub fn prefetch(&self, groups: &[GroupId]) {
-        let places = groups
+        let slot_indexes = groups
             .iter()
             .filter_map(|group| self.slots.of_group(*group));
-        self.prefetch_places(places);
+        self.prefetch_replicas(slot_indexes);
     }
 
     /// Appends the pending work of these groups to `outputs`. [`Groups::drain`] is still needed for all other work.
@@ -39,20 +39,20 @@ impl<S: StateMachine> Groups<S> {
     ) {
         self.begin_outputs(outputs);
         for group in groups {
-            let Some(place) = self.slots.of_group(*group) else {
+            let Some(slot_index) = self.slots.of_group(*group) else {
                 continue;
             };
             // This turn replaces the one for which the replica waits in the queue.
-            self.schedule.mark_served(place);
-            self.serve(place);
+            self.schedule.mark_served(slot_index);
+            self.serve(slot_index);
 
-            let slot = &mut self.slots[place];
+            let slot = &mut self.slots[slot_index];
             if let Some(task) = slot.take_due_task() {
                 tasks.push((slot.id, task));
                 // The next turn, which is usually the one after the task, also ends this one.
-                self.schedule.mark_ready(place);
+                self.schedule.mark_ready(slot_index);
             } else {
-                self.end_turn(place);
+                self.end_turn(slot_index);
             }
         }
         self.end_outputs(outputs);
@@ -62,7 +62,7 @@ impl<S: StateMachine> Groups<S> {
     #[inline]
     pub fn put_back(&mut self, at: Time, id: ReplicaId, done: Done<S>) {
         self.now = self.now.max(at);
-        let Some(place) = self.place_for_input(id) else {
+        let Some(slot_index) = self.slot_for_input(id) else {
             // The replica is gone, but the requests in its task still need their outcomes.
             for outcome in done.abandon() {
                 self.outbox.push(GroupsOutput::Replica(id, outcome));
@@ -70,26 +70,29 @@ impl<S: StateMachine> Groups<S> {
             return;
         };
 
-        if self.slots[place].replica.may_have_rare_work() {
+        if self.slots[slot_index].replica.may_have_rare_work() {
             // Commands may have waited for the state machine, and they take from the budgets.
-            self.admit_usual(place);
+            self.admit_usual(slot_index);
         } else {
-            self.admit_without_budgets(place);
+            self.admit_without_budgets(slot_index);
         }
-        self.slots[place].replica.put_back(self.now, done);
+        self.slots[slot_index].replica.put_back(self.now, done);
     }
 
-    /// Loads the replicas at the first [`PREFETCHED_MAX`] of these places, and their mailboxes, into the processor's cache.
+    /// Loads the replicas in the first [`PREFETCHED_MAX`] of these slots, and their mailboxes, into the processor's cache.
     ///
-    /// Safe code has no instruction for prefetching, so the `touch` methods read one field in each cache line. Their results have
+    /// Safe code has no instruction for prefetching, so the `prefetch` methods read one field in each cache line. Their results have
     /// no meaning.
     #[inline]
-    pub(in crate::groups) fn prefetch_places(&self, places: impl Iterator<Item = Place>) {
+    pub(in crate::groups) fn prefetch_replicas(
+        &self,
+        slot_indexes: impl Iterator<Item = SlotIndex>,
+    ) {
         let mut slots = [None; PREFETCHED_MAX];
         let mut sum = 0;
-        for (position, place) in places.take(PREFETCHED_MAX).enumerate() {
-            slots[position] = Some(&self.slots[place]);
-            sum ^= self.mailboxes[place].touch();
+        for (position, slot_index) in slot_indexes.take(PREFETCHED_MAX).enumerate() {
+            slots[position] = Some(&self.slots[slot_index]);
+            sum ^= self.mailboxes[slot_index].prefetch();
         }
         Self::prefetch_slots(&slots);
         // This keeps the compiler from removing the reads.
@@ -104,16 +107,16 @@ impl<S: StateMachine> Groups<S> {
     fn prefetch_slots(slots: &[Option<&Slot<S>>]) {
         let mut sum = 0;
         for slot in slots.iter().flatten() {
-            sum ^= slot.id.boot.0 ^ slot.usage.requests ^ slot.replica.touch_fields();
+            sum ^= slot.id.boot.0 ^ slot.usage.requests ^ slot.replica.prefetch_fields();
         }
         for slot in slots.iter().flatten() {
-            sum ^= slot.replica.touch_parts();
+            sum ^= slot.replica.prefetch_parts();
         }
         for slot in slots.iter().flatten() {
-            sum ^= slot.replica.node().touch_peers();
+            sum ^= slot.replica.node().prefetch_peers();
         }
         for slot in slots.iter().flatten() {
-            sum ^= slot.replica.node().touch_command();
+            sum ^= slot.replica.node().prefetch_command();
         }
         core::hint::black_box(sum);
     }

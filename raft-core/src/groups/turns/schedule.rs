@@ -5,21 +5,21 @@
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
-use crate::groups::replicas::slot::Place;
+use crate::groups::replicas::slot::SlotIndex;
 use crate::types::Time;
 
-/// The queue and the timers of a host. It knows each replica by its place in the table of slots.
+/// The queue and the timers of a host. It knows each replica by its index in the table of slots.
 #[derive(Debug, Default)]
 pub(in crate::groups) struct Schedule {
-    /// The places that are `Ready` or `Served`, in the order in which they became ready.
-    queue: VecDeque<Place>,
-    /// The number of places in the queue that are still ready.
+    /// The slots that are `Ready` or `Served`, in the order in which they became ready.
+    queue: VecDeque<SlotIndex>,
+    /// The number of slots in the queue that are still ready.
     ready: usize,
-    /// At most one timer for each place, the earliest first.
+    /// At most one timer for each slot, the earliest first.
     timers: BTreeSet<Timer>,
-    /// For each place: whether it is in the queue.
+    /// For each slot: whether it is in the queue.
     states: Vec<State>,
-    /// For each place: the expiry of its timer, or `Time::NEVER` if it has none.
+    /// For each slot: the expiry of its timer, or `Time::NEVER` if it has none.
     expiries: Vec<Time>,
 }
 
@@ -27,7 +27,7 @@ pub(in crate::groups) struct Schedule {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Timer {
     expiry: Time,
-    place: Place,
+    slot_index: SlotIndex,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,16 +42,16 @@ enum State {
 }
 
 impl Schedule {
-    /// Cancels the timer and the pending turn of a place. The tables grow if the place is a new one. It is called when a
+    /// Cancels the timer and the pending turn of a slot. The tables grow if the slot is a new one. It is called when a
     /// replica is inserted or removed.
-    pub(in crate::groups) fn clear(&mut self, place: Place) {
-        let length = self.states.len().max(place + 1);
+    pub(in crate::groups) fn clear(&mut self, slot_index: SlotIndex) {
+        let length = self.states.len().max(slot_index + 1);
         self.states.resize(length, State::Absent);
         self.expiries.resize(length, Time::NEVER);
 
-        let expiry = core::mem::replace(&mut self.expiries[place], Time::NEVER);
-        self.timers.remove(&Timer { expiry, place });
-        self.mark_served(place);
+        let expiry = core::mem::replace(&mut self.expiries[slot_index], Time::NEVER);
+        self.timers.remove(&Timer { expiry, slot_index });
+        self.mark_served(slot_index);
     }
 
     /// Returns the number of replicas that wait for a turn.
@@ -61,16 +61,16 @@ impl Schedule {
 
     /// Returns whether a replica waits for a turn.
     #[inline]
-    pub(in crate::groups) fn is_ready(&self, place: Place) -> bool {
-        self.states[place] == State::Ready
+    pub(in crate::groups) fn is_ready(&self, slot_index: SlotIndex) -> bool {
+        self.states[slot_index] == State::Ready
     }
 
     /// Queues a replica for a turn, unless it waits for one already.
     #[inline]
-    pub(in crate::groups) fn mark_ready(&mut self, place: Place) {
-        match core::mem::replace(&mut self.states[place], State::Ready) {
+    pub(in crate::groups) fn mark_ready(&mut self, slot_index: SlotIndex) {
+        match core::mem::replace(&mut self.states[slot_index], State::Ready) {
             State::Ready => return,
-            State::Absent => self.queue.push_back(place),
+            State::Absent => self.queue.push_back(slot_index),
             // Its earlier entry is still in the queue, and counts again.
             State::Served => {}
         }
@@ -79,40 +79,40 @@ impl Schedule {
 
     /// Cancels the turn for which a replica waits, if there is one. Its entry stays in the queue until it is skipped.
     #[inline]
-    pub(super) fn mark_served(&mut self, place: Place) {
-        if self.is_ready(place) {
-            self.states[place] = State::Served;
+    pub(super) fn mark_served(&mut self, slot_index: SlotIndex) {
+        if self.is_ready(slot_index) {
+            self.states[slot_index] = State::Served;
             self.ready -= 1;
         }
     }
 
-    /// Returns the places that are ready, in their order.
-    pub(in crate::groups) fn upcoming(&self) -> impl Iterator<Item = Place> {
+    /// Returns the slots that are ready, in their order.
+    pub(in crate::groups) fn upcoming(&self) -> impl Iterator<Item = SlotIndex> {
         self.queue
             .iter()
             .copied()
-            .filter(|place| self.is_ready(*place))
+            .filter(|slot_index| self.is_ready(*slot_index))
     }
 
-    /// Removes the ready replica that has waited longest from the queue, and returns its place. There has to be one.
+    /// Removes the ready replica that has waited longest from the queue, and returns its slot. There has to be one.
     #[inline]
-    pub(in crate::groups) fn next_ready(&mut self) -> Place {
+    pub(in crate::groups) fn next_ready(&mut self) -> SlotIndex {
         self.skip_served();
-        let Some(place) = self.queue.pop_front() else {
+        let Some(slot_index) = self.queue.pop_front() else {
             unreachable!("a drain serves only ready replicas");
         };
-        self.states[place] = State::Absent;
+        self.states[slot_index] = State::Absent;
         self.ready -= 1;
-        place
+        slot_index
     }
 
-    /// Removes the served places from the front of the queue, so that they do not gain an earlier turn.
+    /// Removes the served slots from the front of the queue, so that they do not gain an earlier turn.
     #[inline]
     pub(in crate::groups) fn skip_served(&mut self) {
-        while let Some(&place) = self.queue.front()
-            && self.states[place] == State::Served
+        while let Some(&slot_index) = self.queue.front()
+            && self.states[slot_index] == State::Served
         {
-            self.states[place] = State::Absent;
+            self.states[slot_index] = State::Absent;
             self.queue.pop_front();
         }
     }
@@ -121,9 +121,9 @@ impl Schedule {
     ///
     /// An earlier timer stays, because most deadlines are postponed many times before it expires.
     #[inline]
-    pub(super) fn set_deadline(&mut self, place: Place, deadline: Time) {
-        if deadline < self.expiries[place] {
-            self.move_timer(place, deadline);
+    pub(super) fn set_deadline(&mut self, slot_index: SlotIndex, deadline: Time) {
+        if deadline < self.expiries[slot_index] {
+            self.move_timer(slot_index, deadline);
         }
     }
 
@@ -140,37 +140,37 @@ impl Schedule {
         &mut self,
         now: Time,
         timers_max: usize,
-        deadline_of: impl Fn(Place) -> Time,
+        deadline_of: impl Fn(SlotIndex) -> Time,
     ) {
         for _ in 0..timers_max {
-            let Some(&Timer { expiry, place }) = self.timers.first() else {
+            let Some(&Timer { expiry, slot_index }) = self.timers.first() else {
                 return;
             };
             if expiry > now {
                 return;
             }
             self.timers.pop_first();
-            self.expiries[place] = Time::NEVER;
+            self.expiries[slot_index] = Time::NEVER;
 
-            let deadline = deadline_of(place);
+            let deadline = deadline_of(slot_index);
             if deadline > now {
                 // The deadline was postponed after the timer had been set.
-                self.set_deadline(place, deadline);
+                self.set_deadline(slot_index, deadline);
             } else {
-                self.mark_ready(place);
+                self.mark_ready(slot_index);
             }
         }
     }
 
-    /// Sets the timer of a place, and removes its previous one.
-    fn move_timer(&mut self, place: Place, expiry: Time) {
-        let previous = core::mem::replace(&mut self.expiries[place], expiry);
+    /// Sets the timer of a slot, and removes its previous one.
+    fn move_timer(&mut self, slot_index: SlotIndex, expiry: Time) {
+        let previous = core::mem::replace(&mut self.expiries[slot_index], expiry);
         if previous != Time::NEVER {
             self.timers.remove(&Timer {
                 expiry: previous,
-                place,
+                slot_index,
             });
         }
-        self.timers.insert(Timer { expiry, place });
+        self.timers.insert(Timer { expiry, slot_index });
     }
 }

@@ -18,7 +18,7 @@ use alloc::vec::Vec;
 use crate::action::{Action, Observation, Persist};
 use crate::event::Input;
 use crate::groups::replicas::permits::SnapshotNeeds;
-use crate::groups::replicas::slot::{Place, Slot};
+use crate::groups::replicas::slot::{Slot, SlotIndex};
 use crate::groups::{Groups, GroupsOutput, Packet, ReplicaId};
 use crate::message::Envelope;
 use crate::replica::{Output, PassOn, SnapshotJob, StateMachine};
@@ -42,57 +42,57 @@ impl<S: StateMachine> Default for Scratch<S> {
 
 impl<S: StateMachine> Groups<S> {
     /// Prepares a replica for any input, and queues it for a full turn.
-    pub(in crate::groups) fn admit(&mut self, place: Place) {
-        self.admit_usual(place);
-        self.slots[place].needs_full_turn = true;
+    pub(in crate::groups) fn admit(&mut self, slot_index: SlotIndex) {
+        self.admit_usual(slot_index);
+        self.slots[slot_index].needs_full_turn = true;
     }
 
     /// Prepares a replica for an append or a request, and queues it for its turn. Such an input gives the host no work, but may
     /// take from the budgets.
     #[inline]
-    pub(in crate::groups) fn admit_usual(&mut self, place: Place) {
-        self.admit_without_budgets(place);
-        self.apply_budgets(place);
-        self.last_admitted = Some(place);
+    pub(in crate::groups) fn admit_usual(&mut self, slot_index: SlotIndex) {
+        self.admit_without_budgets(slot_index);
+        self.apply_budgets(slot_index);
+        self.last_admitted = Some(slot_index);
     }
 
     /// Prepares a replica for an input that takes nothing from the budgets, and queues it for its turn. That turn accounts for the
     /// memory that the input frees.
     #[inline(always)]
-    pub(in crate::groups) fn admit_without_budgets(&mut self, place: Place) {
-        let slot = &mut self.slots[place];
+    pub(in crate::groups) fn admit_without_budgets(&mut self, slot_index: SlotIndex) {
+        let slot = &mut self.slots[slot_index];
         slot.idle_at = self.now + self.options.link_timeout;
-        let has_link_news = slot.has_link_news;
+        let has_link_changes = slot.has_link_changes;
 
         // Inputs that were held back and changes of links are older than this input, so the replica gets them first.
         if slot.has_open_mailbox {
-            self.close_mailbox(place);
+            self.close_mailbox(slot_index);
         }
-        if has_link_news {
-            self.exchange_claims(place);
+        if has_link_changes {
+            self.exchange_claims(slot_index);
         }
 
-        self.schedule.mark_ready(place);
+        self.schedule.mark_ready(slot_index);
     }
 
     /// Begins the turn of a replica: gives it the inputs that are due, drains it, and moves its outputs to the outbox.
     /// [`Groups::end_turn`] or another turn has to follow.
     // `benches/host-costs` of `raft-threaded` counts its calls.
     #[inline(never)]
-    pub(in crate::groups) fn serve(&mut self, place: Place) {
+    pub(in crate::groups) fn serve(&mut self, slot_index: SlotIndex) {
         // Inputs that were held back come before the timers.
-        if self.slots[place].has_open_mailbox {
-            self.close_mailbox(place);
+        if self.slots[slot_index].has_open_mailbox {
+            self.close_mailbox(slot_index);
         }
 
-        let slot = &self.slots[place];
+        let slot = &self.slots[slot_index];
         let is_due = slot.due() <= self.now;
-        if slot.needs_full_turn || slot.has_link_news || is_due || self.exceeds_tail_budget() {
-            self.begin_full_turn(place);
+        if slot.needs_full_turn || slot.has_link_changes || is_due || self.exceeds_tail_budget() {
+            self.begin_full_turn(slot_index);
         }
 
         // While the replica has no rare work, its messages and writes go directly to the outbox. All else goes to `scratch`.
-        let slot = &mut self.slots[place];
+        let slot = &mut self.slots[slot_index];
         let mut outbox = Outbox {
             outputs: &mut self.outbox,
             host: self.node,
@@ -107,7 +107,7 @@ impl<S: StateMachine> Groups<S> {
         // The drain may have found rare work, which turns a short turn into a full one.
         slot.needs_full_turn |= slot.replica.may_have_rare_work();
         if slot.needs_full_turn {
-            self.route_all(place);
+            self.route_all(slot_index);
         } else if !self.scratch.outputs.is_empty() {
             // Only the outcomes of requests are left.
             let outcomes = self.scratch.outputs.drain(..);
@@ -118,17 +118,17 @@ impl<S: StateMachine> Groups<S> {
 
     /// Ends the turn of a replica: updates its usage and its timer, and reports `Drained`.
     #[inline]
-    pub(in crate::groups) fn end_turn(&mut self, place: Place) {
+    pub(in crate::groups) fn end_turn(&mut self, slot_index: SlotIndex) {
         // This turn accounts for the replica's usage below.
-        if self.last_admitted == Some(place) {
+        if self.last_admitted == Some(slot_index) {
             self.last_admitted = None;
         }
 
         // Without a summary of the claims, or with another one than before, the claims may have changed.
-        let slot = &mut self.slots[place];
+        let slot = &mut self.slots[slot_index];
         let steady_claims = slot.replica.node().steady_claims();
         if slot.needs_full_turn || steady_claims.is_none() || steady_claims != slot.steady_claims {
-            self.end_full_turn(place);
+            self.end_full_turn(slot_index);
         } else {
             slot.deadline = slot.replica.usual_deadline().unwrap_or(Time::NEVER);
             if slot.replica.node().options().check_invariants {
@@ -136,13 +136,13 @@ impl<S: StateMachine> Groups<S> {
             }
         }
 
-        self.account(place);
-        let slot = &self.slots[place];
-        self.schedule.set_deadline(place, slot.due());
+        self.account(slot_index);
+        let slot = &self.slots[slot_index];
+        self.schedule.set_deadline(slot_index, slot.due());
         push_in_place(&mut self.outbox, || GroupsOutput::Drained(slot.id));
 
         if self.uses_mailboxes && slot.expects_short_turn() {
-            self.open_mailbox(place);
+            self.open_mailbox(slot_index);
         }
     }
 
@@ -154,43 +154,43 @@ impl<S: StateMachine> Groups<S> {
 
     /// Does the work of a full turn that comes before the drain of the replica.
     #[inline(never)]
-    fn begin_full_turn(&mut self, place: Place) {
-        let slot = &mut self.slots[place];
+    fn begin_full_turn(&mut self, slot_index: SlotIndex) {
+        let slot = &mut self.slots[slot_index];
         slot.needs_full_turn = true;
         slot.replica.expect_rare_work();
 
         // The budgets may have room again.
         if slot.is_throttled || slot.is_uncommitted_limited {
-            self.apply_budgets(place);
+            self.apply_budgets(slot_index);
         }
-        if self.slots[place].has_link_news {
-            self.exchange_claims(place);
+        if self.slots[slot_index].has_link_changes {
+            self.exchange_claims(slot_index);
         }
-        if self.slots[place].wants_to_receive {
-            self.use_receiving_permit(place);
+        if self.slots[slot_index].wants_to_receive {
+            self.use_receiving_permit(slot_index);
         }
-        self.release_memory_if_due(place);
-        self.run_timers(place);
-        self.continue_changes(place);
+        self.release_memory_if_due(slot_index);
+        self.run_timers(slot_index);
+        self.continue_changes(slot_index);
     }
 
     /// Frees the buffers of a replica that has become idle. An active one evicts entries if the host has too many in memory.
-    fn release_memory_if_due(&mut self, place: Place) {
-        if self.slots[place].idle_at <= self.now {
-            let slot = &mut self.slots[place];
+    fn release_memory_if_due(&mut self, slot_index: SlotIndex) {
+        if self.slots[slot_index].idle_at <= self.now {
+            let slot = &mut self.slots[slot_index];
             slot.idle_at = Time::NEVER;
             slot.replica.release_memory(self.now);
             // The shared buffers would otherwise keep the size of the largest drain.
             self.scratch = Scratch::default();
         } else if self.exceeds_tail_budget() {
-            self.slots[place].give(self.now, Input::ReleaseMemory);
+            self.slots[slot_index].give(self.now, Input::ReleaseMemory);
         }
     }
 
     /// Runs the timers of a replica and of its slot, if one of them has expired.
-    fn run_timers(&mut self, place: Place) {
+    fn run_timers(&mut self, slot_index: SlotIndex) {
         let now = self.now;
-        let slot = &mut self.slots[place];
+        let slot = &mut self.slots[slot_index];
         // `deadline` is from the last turn. An input may have postponed it since.
         if slot.deadline > now || slot.next_deadline() > now {
             return;
@@ -204,54 +204,54 @@ impl<S: StateMachine> Groups<S> {
 
         // The `Tick` would start a campaign, so the host first decides whether that has to wait.
         if slot.replica.node().is_campaign_due(now) {
-            self.on_campaign_due(place);
+            self.on_campaign_due(slot_index);
         }
 
-        let slot = &mut self.slots[place];
+        let slot = &mut self.slots[slot_index];
         slot.give(now, Input::Tick);
         slot.backoff.poll(&mut slot.replica, now);
     }
 
     /// Moves the outputs of a full turn from `scratch` to the outbox, followed by the snapshot jobs that are due.
     #[inline(never)]
-    fn route_all(&mut self, place: Place) {
+    fn route_all(&mut self, slot_index: SlotIndex) {
         let mut outputs = core::mem::take(&mut self.scratch.outputs);
-        let id = self.slots[place].id;
+        let id = self.slots[slot_index].id;
 
         // The outcomes of the changes that the host has requested are not for the driver.
-        if self.slots[place].changes.is_some() {
-            outputs.retain(|output| !self.consume_for_changes(place, output));
+        if self.slots[slot_index].changes.is_some() {
+            outputs.retain(|output| !self.consume_for_changes(slot_index, output));
         }
         for output in outputs.drain(..) {
-            self.route(place, id, output);
+            self.route(slot_index, id, output);
         }
         // The vector is empty now, and keeps its capacity for the next turn.
         self.scratch.outputs = outputs;
 
         // An image that waits for a permit may have one by now.
-        if let Some(job) = self.slots[place].late_image.take() {
-            self.write_image(place, *job);
+        if let Some(job) = self.slots[slot_index].late_image.take() {
+            self.write_image(slot_index, *job);
         }
         // A state waits to be hashed, for the comparison with those of the other members.
-        if let Some(state) = self.slots[place].replica.take_frozen() {
+        if let Some(state) = self.slots[slot_index].replica.take_frozen() {
             self.outbox
                 .push(GroupsOutput::Snapshot(id, SnapshotJob::Hash(state)));
         }
     }
 
     /// Passes one output of a replica to the driver: as a packet, as a snapshot job, or unchanged.
-    fn route(&mut self, place: Place, id: ReplicaId, output: Output<S>) {
+    fn route(&mut self, slot_index: SlotIndex, id: ReplicaId, output: Output<S>) {
         if let Output::Action(Action::Send(envelope)) = output {
             send(&mut self.outbox, self.node, envelope);
         } else if output.ends_request() || matches!(output, Output::Action(_)) {
             if let Output::Action(Action::Observed(observation)) = &output {
-                self.note_observation(place, id, observation);
+                self.note_observation(slot_index, id, observation);
             }
             self.outbox.push(GroupsOutput::Replica(id, output));
         } else if let Some(job) = output.into_snapshot_job() {
             // Only the job that writes an image needs the permit to take a snapshot.
             if matches!(job, SnapshotJob::Take(..)) {
-                self.write_image(place, job);
+                self.write_image(slot_index, job);
             } else {
                 self.outbox.push(GroupsOutput::Snapshot(id, job));
             }
@@ -259,7 +259,12 @@ impl<S: StateMachine> Groups<S> {
     }
 
     /// Updates the state of the host after a replica has observed a new configuration or a new leader.
-    fn note_observation(&mut self, place: Place, id: ReplicaId, observation: &Observation) {
+    fn note_observation(
+        &mut self,
+        slot_index: SlotIndex,
+        id: ReplicaId,
+        observation: &Observation,
+    ) {
         if let Observation::Configuration { .. } = observation {
             // The replica may have joined a cluster, and another host may have the same group id in another one.
             self.compare_cluster(id.group);
@@ -270,20 +275,20 @@ impl<S: StateMachine> Groups<S> {
         {
             // The replica has to hear of a failure of its leader's host. The exchange of claims usually enters it into the
             // index, but a group with leases exchanges none.
-            self.by_host.insert(leader.node, place);
+            self.by_host.insert(leader.node, slot_index);
         }
     }
 
     /// Does the work of a full turn that comes after the drain of the replica, and decides whether the next turn is a full one.
     #[inline(never)]
-    fn end_full_turn(&mut self, place: Place) {
-        self.exchange_claims(place);
-        self.answer_caller(place);
-        if self.slots[place].campaigner.is_active() {
-            self.follow_campaign(place);
+    fn end_full_turn(&mut self, slot_index: SlotIndex) {
+        self.exchange_claims(slot_index);
+        self.answer_caller(slot_index);
+        if self.slots[slot_index].campaigner.is_active() {
+            self.follow_campaign(slot_index);
         }
 
-        let slot = &mut self.slots[place];
+        let slot = &mut self.slots[slot_index];
         slot.deadline = slot.next_deadline();
         slot.steady_claims = slot.replica.node().steady_claims();
 
@@ -291,15 +296,15 @@ impl<S: StateMachine> Groups<S> {
             takes: slot.replica.is_taking(),
             source: slot.snapshot_source(),
         };
-        self.update_permits(place, needs);
+        self.update_permits(slot_index, needs);
         if needs.takes {
-            self.follow_image(place);
+            self.follow_image(slot_index);
         }
-        if self.slots[place].replica.is_in_slow_call() {
-            self.note_slow_call(place);
+        if self.slots[slot_index].replica.is_in_slow_call() {
+            self.note_slow_call(slot_index);
         }
 
-        let slot = &mut self.slots[place];
+        let slot = &mut self.slots[slot_index];
         slot.needs_full_turn = slot.has_host_work();
     }
 }

@@ -121,14 +121,14 @@ impl Follower {
         now: Time,
         interval: Span,
     ) -> bool {
-        let last = self.aside.as_mut().and_then(|aside| aside.reported.take());
+        let last = self.cold.as_mut().and_then(|cold| cold.reported.take());
         if own == assumed {
             // Nothing has to be repeated. But the leader may still rely on another report, which has to be withdrawn once.
             return last.is_some_and(|last| last.fitness != own);
         }
 
         let same = last.filter(|last| last.fitness == own);
-        let reported = &mut self.aside.get_or_insert_default().reported;
+        let reported = &mut self.cold.get_or_insert_default().reported;
         if same.is_some_and(|same| now < same.at + interval) {
             *reported = same;
             return false;
@@ -316,7 +316,7 @@ impl Node {
     /// have applied an election timeout ago.
     fn track_apply_lag(&mut self) -> bool {
         let applied = self.apply.applied;
-        if let Some((watched, since)) = self.rare().unapplied
+        if let Some((watched, since)) = self.cold().unapplied
             && applied < watched
         {
             return self.now < since + self.options.election_timeout;
@@ -326,27 +326,27 @@ impl Node {
         let applicable = self.applicable();
         let next = (applied < applicable).then_some((applicable, self.now));
         // A change allocates the box of the rarely used state, which an idle node should not have.
-        if next != self.rare().unapplied {
-            self.rare_mut().unapplied = next;
+        if next != self.cold().unapplied {
+            self.cold_mut().unapplied = next;
         }
         true
     }
 
     /// Records the result of a comparison of states. A leader with a wrong state tries to hand over at once.
     pub(in crate::node) fn on_state_judged(&mut self, is_wrong: bool) {
-        self.rare_mut().is_wrong = is_wrong;
+        self.cold_mut().is_wrong = is_wrong;
         self.check_fitness();
     }
 
     /// Records whether a call of the state machine does not return.
     pub(crate) fn note_machine_hangs(&mut self, hangs: bool) {
-        self.rare_mut().machine_hangs = hangs;
+        self.cold_mut().machine_hangs = hangs;
     }
 
     /// Returns whether the state machine is neither known to be wrong nor to hang.
     #[inline]
     pub(crate) fn is_machine_sound(&self) -> bool {
-        !self.rare().is_wrong && !self.rare().machine_hangs
+        !self.cold().is_wrong && !self.cold().machine_hangs
     }
 
     /// Returns whether the disk and the state machine of a peer are healthy, as far as this leader knows.
@@ -356,12 +356,12 @@ impl Node {
 
     /// Returns the peers that get no leadership from this node, and whose snapshots it does not offer.
     pub(crate) fn wrong_peers(&self) -> &[Member] {
-        &self.rare().wrong_peers
+        &self.cold().wrong_peers
     }
 
     /// Replaces the list of the peers whose states are known to be wrong.
     pub(crate) fn note_wrong_peers(&mut self, peers: Vec<Member>) {
-        self.rare_mut().wrong_peers = peers;
+        self.cold_mut().wrong_peers = peers;
     }
 
     /// Returns the least time between two requests for leadership, and between two transfers without a request.
@@ -372,15 +372,15 @@ impl Node {
     /// Raises an alert if the disk stalls. A leader that is unfit transfers leadership if that helps. It is called in any role:
     /// at each tick, when a write finds no space, and after a comparison of states.
     pub(in crate::node) fn check_fitness(&mut self) {
-        if self.disk_stalls() && !self.stall_said {
-            self.stall_said = true;
+        if self.disk_stalls() && !self.is_stall_reported {
+            self.is_stall_reported = true;
             self.outbox.push(Action::Alert(Alert::DiskStalled));
         }
 
         let disk = self.disk_health();
         let cause = match disk {
-            DiskHealth::Healthy if self.rare().is_wrong => TransferCause::WrongState,
-            DiskHealth::Healthy if self.rare().machine_hangs => TransferCause::MachineHangs,
+            DiskHealth::Healthy if self.cold().is_wrong => TransferCause::WrongState,
+            DiskHealth::Healthy if self.cold().machine_hangs => TransferCause::MachineHangs,
             DiskHealth::Healthy if self.misses_proposals() => TransferCause::LostMessages,
             DiskHealth::Healthy => return,
             DiskHealth::Stalled => TransferCause::HandOver(HandOverReason::DiskStalled),
@@ -397,7 +397,7 @@ impl Node {
             .filter(|rank| self.can_take_over(rank) && helps(rank));
         if let Some(best) = candidates.max() {
             // This keeps a node of a high priority from asking for the leadership again at once.
-            self.note_trouble();
+            self.note_health_issue();
             self.hand_over_to(best.member(), cause);
         }
     }
@@ -445,10 +445,10 @@ impl Node {
     /// Records that this node leads badly, cannot win an election, or does not hear its leader. It then asks nobody for
     /// leadership for a time.
     #[cold]
-    pub(in crate::node) fn note_trouble(&mut self) {
+    pub(in crate::node) fn note_health_issue(&mut self) {
         let now = self.now;
         let pause = self.options.election_timeout.times(WELL_TIMEOUTS);
-        self.rare_mut().unwell.fail(now, pause);
+        self.cold_mut().leadership_backoff.fail(now, pause);
     }
 
     /// Asks the leader for leadership, at intervals, if this node has a higher priority than the one in its `heartbeat`. It is
@@ -461,9 +461,9 @@ impl Node {
         let priority = self.options.priority;
         if priority <= leader_priority {
             if let Role::Follower(follower) = &mut self.role
-                && let Some(aside) = &mut follower.aside
+                && let Some(cold) = &mut follower.cold
             {
-                aside.ask_after = None;
+                cold.ask_after = None;
             }
             return;
         }
@@ -474,20 +474,20 @@ impl Node {
         let Role::Follower(follower) = &mut self.role else {
             return;
         };
-        let aside = follower.aside.get_or_insert_default();
+        let cold = follower.cold.get_or_insert_default();
 
         // A gap between two heartbeats may be a pause of this process, which would make it a bad leader.
-        let last_heard = core::mem::replace(&mut aside.heard, now);
+        let last_heard = core::mem::replace(&mut cold.heard, now);
         let has_gap = last_heard > Time(0) && now >= last_heard + self.options.election_timeout;
         if has_gap {
-            self.note_trouble();
+            self.note_health_issue();
             return;
         }
 
         // The first request also waits for a pause, so that a node that cannot lead does not take over again and again.
-        let ask_after = *aside.ask_after.get_or_insert(now + pause);
+        let ask_after = *cold.ask_after.get_or_insert(now + pause);
         if is_ready && now >= ask_after {
-            aside.ask_after = Some(now + pause);
+            cold.ask_after = Some(now + pause);
             self.reply(heartbeat, Body::RequestLeadership { priority });
         }
     }
@@ -499,7 +499,7 @@ impl Node {
         let age = self.freshness.age(self.now);
         let is_up_to_date = age.is_some_and(|age| age < self.options.election_timeout);
         self.configuration().voters.contains(&self.me())
-            && self.rare().unwell.allows(self.now)
+            && self.cold().leadership_backoff.allows(self.now)
             && self.is_machine_sound()
             && is_up_to_date
             && self.disk_health() == DiskHealth::Healthy
@@ -519,7 +519,7 @@ impl Node {
     fn hand_over_to(&mut self, to: Member, cause: TransferCause) {
         let now = self.now;
         let pause = self.hand_over_pause();
-        let (last_cause, backoff) = &mut self.rare_mut().handed_over;
+        let (last_cause, backoff) = &mut self.cold_mut().handed_over;
         if *last_cause != cause {
             // A new cause does not wait for the pause of another.
             *last_cause = cause;

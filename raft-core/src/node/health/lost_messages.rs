@@ -7,7 +7,7 @@
 //! - A leader sees from the replies to heartbeats that its appends were lost.
 //!
 //! Invariant: a leader gives way only if a majority of the voters has such losses with it. One member cannot tell whose link is
-//! at fault, so a sick one never deposes a healthy leader.
+//! at fault, so an unhealthy one never deposes a healthy leader.
 
 use alloc::vec::Vec;
 
@@ -37,11 +37,11 @@ pub(in crate::node) struct LostProposals {
 }
 
 impl LostProposals {
-    /// Counts a report, which keeps all of them valid for `lifetime`. The count starts again if the earlier ones have expired.
-    fn add_report(&mut self, now: Time, lifetime: Span) {
+    /// Counts a report, which keeps all of them valid for `ttl`. The count starts again if the earlier ones have expired.
+    fn add_report(&mut self, now: Time, ttl: Span) {
         let earlier = if now < self.until { self.reports } else { 0 };
         self.reports = earlier.saturating_add(1);
-        self.until = now + lifetime;
+        self.until = now + ttl;
     }
 
     /// Returns whether the member has reported enough recent losses to count as cut off.
@@ -54,21 +54,21 @@ impl Node {
     /// Looks for forwarded requests without an answer, if that is due. If there are any, and the latest proposals have no answer
     /// either, it sends the leader an empty message with the next number. The leader notices the gap if the proposals were lost.
     pub(in crate::node) fn check_forwarded(&mut self) {
-        let next_check = self.rare().outgoing.next_check();
+        let next_check = self.cold().outgoing.next_check();
         if next_check.is_none_or(|due| self.now < due) {
             return;
         }
 
         let now = self.now;
         let term = self.hard_state.term;
-        let patience = self.options.overdue_after();
-        let latest_number = self.counted().proposals;
-        let outgoing = &mut self.rare_mut().outgoing;
+        let timeout = self.options.overdue_after();
+        let latest_number = self.counters().proposals;
+        let outgoing = &mut self.cold_mut().outgoing;
         // The check also decides whether this node withholds its claim.
-        let is_overdue = outgoing.check(now, term, patience);
+        let is_overdue = outgoing.check(now, term, timeout);
 
         if is_overdue && let Some(leader) = outgoing.receiver_of_proposals(latest_number, term) {
-            self.counted().proposals += 1;
+            self.counters().proposals += 1;
             let session = self.session_of(latest_number + 1);
             let commands = Vec::new();
             self.send(leader, session, Body::ForwardProposals { commands });
@@ -81,20 +81,20 @@ impl Node {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        let by_member = &mut leader.obstacles.get_or_insert_default().lost_proposals;
+        let by_member = &mut leader.health_issues.get_or_insert_default().lost_proposals;
         let lost = by_member.get_or_insert(member, LostProposals::default());
-        let lifetime = self.options.request_timeout.times(REPORT_REQUEST_TIMEOUTS);
-        lost.add_report(self.now, lifetime);
+        let ttl = self.options.request_timeout.times(REPORT_REQUEST_TIMEOUTS);
+        lost.add_report(self.now, ttl);
     }
 
     /// Returns whether this node leads, and does not get the proposals of a majority of the voters.
     pub(in crate::node) fn misses_proposals(&self) -> bool {
         let leader = self.role.as_leader();
-        let Some(obstacles) = leader.and_then(|leader| leader.obstacles.as_ref()) else {
+        let Some(health_issues) = leader.and_then(|leader| leader.health_issues.as_ref()) else {
             return false;
         };
         let is_cut_off = |voter| {
-            let lost = obstacles.lost_proposals.get(voter);
+            let lost = health_issues.lost_proposals.get(voter);
             lost.is_some_and(|lost| lost.is_cut_off(self.now))
         };
         self.configuration().tally(|voter| Some(is_cut_off(voter))) == Tally::Won
@@ -102,22 +102,22 @@ impl Node {
 
     /// Steps down if appends keep getting lost, and the others can elect a leader. Returns whether it did. A transfer is not
     /// possible, because its target would need the entries.
-    pub(in crate::node) fn make_way_for_better_links(&mut self) -> bool {
+    pub(in crate::node) fn step_down_for_better_links(&mut self) -> bool {
         let is_stuck =
             self.are_appends_lost() && self.can_be_replaced_by(self.configuration(), |_| true);
         let Role::Leader(leader) = &mut self.role else {
             return false;
         };
         if !is_stuck {
-            if let Some(obstacles) = &mut leader.obstacles {
-                obstacles.losing_since = None;
+            if let Some(health_issues) = &mut leader.health_issues {
+                health_issues.losing_since = None;
             }
             return false;
         }
 
         // The appends are repeated meanwhile, and a short loss must not cost an election.
-        let obstacles = leader.obstacles.get_or_insert_default();
-        let since = *obstacles.losing_since.get_or_insert(self.now);
+        let health_issues = leader.health_issues.get_or_insert_default();
+        let since = *health_issues.losing_since.get_or_insert(self.now);
         if self.now < since + self.options.election_timeout.times(FRUITLESS_TIMEOUTS) {
             return false;
         }

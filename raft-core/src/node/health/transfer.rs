@@ -27,7 +27,7 @@ pub(in crate::node) struct Transfer {
     deadline: Time,
     otherwise: Otherwise,
     /// Whether `TimeoutNow` was sent.
-    pub(in crate::node) told: bool,
+    pub(in crate::node) notified: bool,
     pub(in crate::node) cause: TransferCause,
 }
 
@@ -128,7 +128,7 @@ impl Node {
             asker,
             deadline,
             otherwise,
-            told: false,
+            notified: false,
             cause,
         }));
         Ok(())
@@ -155,19 +155,19 @@ impl Node {
         };
         let target = leader.peers.get(transfer.to);
         let ready = target.is_some_and(|peer| peer.match_index == last.index);
-        if ready && !transfer.told {
-            transfer.told = true;
-            self.tell_to_lead();
+        if ready && !transfer.notified {
+            transfer.notified = true;
+            self.send_timeout_now();
         }
     }
 
     /// Sends `TimeoutNow` to the target. Every heartbeat repeats it, because the message may be lost.
-    pub(in crate::node) fn tell_to_lead(&mut self) {
+    pub(in crate::node) fn send_timeout_now(&mut self) {
         let last = self.log.last();
-        let told = self.transfer().filter(|transfer| transfer.told);
+        let notified = self.transfer().filter(|transfer| transfer.notified);
         // A wrong target ignores the message, unless it has forgotten its verdict.
-        let told = told.filter(|transfer| !self.wrong_peers().contains(&transfer.to));
-        let peer = told.and_then(|told| Some((told.to, self.peer(told.to)?)));
+        let notified = notified.filter(|transfer| !self.wrong_peers().contains(&transfer.to));
+        let peer = notified.and_then(|notified| Some((notified.to, self.peer(notified.to)?)));
         if let Some((to, peer)) = peer {
             let session = peer.session;
             let round = self.void_lease();
@@ -212,7 +212,7 @@ impl Node {
         self.transfer_failed(transfer.to);
         let refusal = why(transfer.to.node);
         self.finish_asked(transfer.asker, ControlOutcome::TransferRefused(refusal));
-        if transfer.told {
+        if transfer.notified {
             // The target may still win the election. Only the commit of an entry appended after this point proves that
             // it has not, so the lease waits for one (S42).
             self.append_own(Payload::Noop);
@@ -246,7 +246,7 @@ impl Node {
     ) {
         let complete = self.log.last() == last && self.log.durable() == last.index;
         // Otherwise ignore the message: the leader repeats it, or aborts the transfer (S41).
-        let is_fit = self.may_campaign() && !self.rare().is_wrong;
+        let is_fit = self.may_campaign() && !self.cold().is_wrong;
         if complete && is_fit && envelope.term == self.hard_state.term {
             self.campaign_for_leader(LeaderRound {
                 leader: envelope.from.member,

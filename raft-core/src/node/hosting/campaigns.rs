@@ -30,7 +30,7 @@ impl Node {
 
     pub(crate) fn candidacy(&self) -> Candidacy {
         match &self.role {
-            Role::Follower(follower) if follower.leader.is_some() || self.is_over => {
+            Role::Follower(follower) if follower.leader.is_some() || self.is_stopped => {
                 Candidacy::Decided
             }
             Role::Follower(follower) if follower.deadline == Time::NEVER => Candidacy::Suspended,

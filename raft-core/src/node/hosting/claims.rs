@@ -51,7 +51,7 @@ impl Node {
     #[inline]
     pub(crate) fn partners(&self) -> impl Iterator<Item = Partner> {
         let term = self.hard_state.term;
-        let takes_part = self.options.lease_promise == Span(0) && !self.is_over;
+        let takes_part = self.options.lease_promise == Span(0) && !self.is_stopped;
 
         let leader = self.leader().filter(|_| takes_part).map(|member| Partner {
             member,
@@ -116,10 +116,10 @@ impl Node {
     #[inline]
     fn needs_no_heartbeats(&self, follower: &Follower) -> bool {
         let is_voter = || self.configuration().voters.contains(&self.me());
-        let aside = follower.aside.as_deref();
+        let cold = follower.cold.as_deref();
         // A follower asks for leadership, and repeats a report of its fitness, only in reply to a heartbeat.
-        let wants_to_lead = aside.is_some_and(|aside| aside.ask_after.is_some() && is_voter());
-        let reported = aside.and_then(|aside| aside.reported);
+        let wants_to_lead = cold.is_some_and(|cold| cold.ask_after.is_some() && is_voter());
+        let reported = cold.and_then(|cold| cold.reported);
         // Only heartbeats find out that a state machine hangs.
         let may_hang = self.apply.applied < self.applicable()
             && self.now >= follower.contact + self.options.election_timeout;
@@ -130,10 +130,10 @@ impl Node {
             && !wants_to_lead
             && reported.is_none_or(|report| !report.needs_heartbeats())
             // Held requests wait for the next message of the leader.
-            && !self.rare().vacancy.holds_requests()
+            && !self.cold().vacancy.holds_requests()
             // The leader has to wake, and find out whether its messages arrive.
-            && !self.rare().outgoing.is_overdue()
-            // The leader learns of a sick disk or state machine from the replies.
+            && !self.cold().outgoing.is_overdue()
+            // The leader learns of an unhealthy disk or state machine from the replies.
             && self.is_fit()
     }
 

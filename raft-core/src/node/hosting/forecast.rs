@@ -61,9 +61,9 @@ impl Node {
     /// write ends a stall of the disk.
     #[inline(always)]
     fn may_have_other_work(&self) -> bool {
-        let has_rare_work = self.rare.as_ref().is_some_and(|rare| rare.has_work());
-        let has_disk_trouble = self.storage_full || self.stall_said;
-        self.is_over || has_disk_trouble || !self.is_known_voter || has_rare_work
+        let has_cold_work = self.cold.as_ref().is_some_and(|cold| cold.has_work());
+        let has_disk_trouble = self.storage_full || self.is_stall_reported;
+        self.is_stopped || has_disk_trouble || !self.is_known_voter || has_cold_work
     }
 
     /// Returns whether a leader has sent everything, and can commit nothing before a peer acknowledges an uncommitted entry.

@@ -13,8 +13,8 @@ use crate::types::{Member, Span, Time};
 
 use super::claims::UNANSWERED_MAX;
 
-/// Election timeouts between the heartbeats of a group that is idle apart from a sick member.
-const SICK_TIMEOUTS: u64 = 8;
+/// Election timeouts between the heartbeats of a group that is idle apart from an unhealthy member.
+const UNHEALTHY_TIMEOUTS: u64 = 8;
 
 impl Node {
     /// Returns whether this node leads, and a heartbeat would carry nothing that claims do not.
@@ -22,8 +22,8 @@ impl Node {
         self.heartbeat_needed() == Time::NEVER
     }
 
-    /// Returns from when this leader needs its next heartbeats: now, never while it is idle, or later if only a sick minority
-    /// needs them. Otherwise one sick host would keep thousands of groups busy on the healthy ones.
+    /// Returns from when this leader needs its next heartbeats: now, never while it is idle, or later if only an unhealthy minority
+    /// needs them. Otherwise one unhealthy host would keep thousands of groups busy on the healthy ones.
     pub(in crate::node) fn heartbeat_needed(&self) -> Time {
         let Some(leader) = self.role.as_leader().filter(|_| self.is_claimed) else {
             return self.now;
@@ -72,7 +72,7 @@ impl Node {
         if is_quiet {
             return None;
         }
-        let longest = self.options.election_timeout.times(SICK_TIMEOUTS);
+        let longest = self.options.election_timeout.times(UNHEALTHY_TIMEOUTS);
         if peer.unanswered >= UNANSWERED_MAX
             || peer.takes_nothing()
             || !self.is_healthy(member, peer)
@@ -116,7 +116,7 @@ impl Node {
             leader.has_changes() || leader.transfer.is_some() || leader.reads.needs_round()
         });
         // A prompt peer then still answers within each election timeout.
-        let patience = u8::try_from(timeout.0 / interval.0 * 2 / 3).unwrap_or(u8::MAX);
+        let rounds_min = u8::try_from(timeout.0 / interval.0 * 2 / 3).unwrap_or(u8::MAX);
         let last = self.log.last().index;
         let is_all_committed = self.commit_index == last;
         // The commit index at the last regular heartbeats.
@@ -124,12 +124,12 @@ impl Node {
             .role
             .as_leader()
             .map_or((last, last), |leader| leader.settled);
-        let is_news = settled < last;
+        let has_new_entries = settled < last;
         // After a single request, a group becomes idle as soon as it can.
         let is_streaming = settled.next() < last;
         self.send_heartbeats(|peer, round| {
             // The first entry has just restarted the peer's timer, and pulses are carrying the claims.
-            let awaits_claim = round.0 < patience.into() && peer.link == LinkState::Up;
+            let awaits_claim = round.0 < rounds_min.into() && peer.link == LinkState::Up;
             if needs_all || (!is_secure && !awaits_claim) {
                 peer.pace.expire();
             }
@@ -143,7 +143,7 @@ impl Node {
             };
             let is_busy =
                 is_streaming && now < peer.last_contact + recent && peer.is_in_good_order();
-            let need = if awaits_claim || (peer.is_settled() && !is_news) {
+            let need = if awaits_claim || (peer.is_settled() && !has_new_entries) {
                 Need::Check
             } else if is_busy {
                 Need::Busy
@@ -152,7 +152,7 @@ impl Node {
             } else {
                 Need::Check
             };
-            peer.pace.admits(round, need, patience)
+            peer.pace.admits(round, need, rounds_min)
         });
     }
 

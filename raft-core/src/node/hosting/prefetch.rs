@@ -9,7 +9,7 @@ use crate::node::{Node, Role};
 impl Node {
     /// The first step: the node itself.
     #[inline(always)]
-    pub(crate) fn touch_fields(&self) -> u64 {
+    pub(crate) fn prefetch_fields(&self) -> u64 {
         self.now.0
             ^ self.commit_index.0
             ^ u64::from(self.persistence.is_writing())
@@ -17,35 +17,35 @@ impl Node {
             ^ self.identity.group.0
             ^ self.timeout.0
             ^ self.hard_state.term.0
-            ^ self.log.touch()
+            ^ self.log.prefetch()
     }
 
     /// The second step: its boxes and lists.
     #[inline(always)]
-    pub(crate) fn touch_parts(&self) -> u64 {
+    pub(crate) fn prefetch_parts(&self) -> u64 {
         let role = match &self.role {
             Role::Leader(leader) => {
-                self.placed.len() as u64
+                self.appended.len() as u64
                     ^ leader.noop.0
                     ^ u64::from(leader.reads.is_empty())
                     ^ u64::from(leader.held.is_empty())
             }
-            Role::Follower(follower) => follower.touch(),
+            Role::Follower(follower) => follower.prefetch(),
             Role::PreCandidate(_) | Role::Candidate(_) => 0,
         };
         let boot = self.boots.values().next().map_or(0, |boot| boot.0);
-        role ^ boot ^ self.persistence.touch() ^ self.log.touch_runs()
+        role ^ boot ^ self.persistence.prefetch() ^ self.log.prefetch_runs()
     }
 
     /// The third step: its peers, and the entry that is committed next.
     #[inline(always)]
-    pub(crate) fn touch_peers(&self) -> u64 {
+    pub(crate) fn prefetch_peers(&self) -> u64 {
         let mut sum = 0;
         if let Role::Leader(leader) = &self.role {
             for (member, peer) in leader.peers.iter() {
                 sum ^= member.node.0 ^ peer.last_contact.0 ^ peer.inflight.bytes();
             }
-            sum ^= leader.spares.touch() ^ self.placed_deadline().unwrap_or_default().0;
+            sum ^= leader.spares.prefetch() ^ self.appended_deadline().unwrap_or_default().0;
         }
         if let Some(entry) = self.log.newest_entry() {
             sum ^= entry.id.index.0 ^ u64::from(matches!(entry.payload, Payload::Noop));
@@ -55,7 +55,7 @@ impl Node {
 
     /// The last step: the appends in flight, and the beginning of the command in that entry.
     #[inline(always)]
-    pub(crate) fn touch_command(&self) -> u64 {
+    pub(crate) fn prefetch_command(&self) -> u64 {
         let mut sum = 0;
         if let Role::Leader(leader) = &self.role {
             for peer in leader.peers.values() {
@@ -65,7 +65,7 @@ impl Node {
         if let Some(entry) = self.log.newest_entry()
             && entry.id.index > self.commit_index
         {
-            sum ^= entry.touch_command();
+            sum ^= entry.prefetch_command();
         }
         sum
     }

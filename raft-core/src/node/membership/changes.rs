@@ -2,7 +2,7 @@
 //!
 //! A configuration takes effect when its entry is appended, committed or not, until the entry is truncated (S25). A
 //! change appends several of them: the old one with the new voters as learners, the joint one, and the new one. If the
-//! new voters do not catch up, or `quorum_check` fails, the old one is appended again. At most one of them is uncommitted
+//! new voters do not catch up, or `voter_probe` fails, the old one is appended again. At most one of them is uncommitted
 //! at any time (S26). The leader ends a joint phase automatically, even if an earlier leader began it (S28).
 //!
 //! Invariant: every majority of a new configuration overlaps with every majority of the one before it. The two have the
@@ -28,12 +28,12 @@ use crate::node::{Node, Role};
 use crate::types::collections::VecMap;
 use crate::types::{EntryId, Index, Member, NodeId, Span, Time};
 
-use super::quorum_check::{Checked, QuorumCheck};
 use super::upgrade::Survey;
+use super::voter_probe::{ProbeOutcome, VoterProbe};
 
 /// Election timeouts for which a leader notifies a removed member, and for which that member waits for the leader's
 /// reply to its control requests.
-const FAREWELL_TIMEOUTS: u64 = 4;
+const LINGER_TIMEOUTS: u64 = 4;
 
 /// A removed member that the leader still notifies. It counts for no majority.
 #[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,7 +80,7 @@ pub(in crate::node) struct CatchUp {
     way: ChangeWay,
     rounds: VecMap<Member, CatchUpRound>,
     /// Begins once all of them have caught up.
-    check: Option<QuorumCheck>,
+    check: Option<VoterProbe>,
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash, Serialize, Deserialize)]
@@ -181,8 +181,8 @@ impl Node {
             self.leave(Kind::Proposals);
             let later = self.hard_state.term.next();
             self.ask_reads_again(later);
-            let patience = self.options.election_timeout.times(FAREWELL_TIMEOUTS);
-            self.shorten(Kind::Control, later, patience);
+            let timeout = self.options.election_timeout.times(LINGER_TIMEOUTS);
+            self.shorten(Kind::Control, later, timeout);
         }
         self.outbox
             .push(Action::Observed(Observation::Configuration {
@@ -220,7 +220,7 @@ impl Node {
         let configuration = self.configurations.latest().clone();
         let now = self.now;
         let term = self.hard_state.term;
-        let until = now + self.options.election_timeout.times(FAREWELL_TIMEOUTS);
+        let until = now + self.options.election_timeout.times(LINGER_TIMEOUTS);
         let next = self.log.last().index.next();
         let Role::Leader(leader) = &mut self.role else {
             return;
@@ -276,10 +276,10 @@ impl Node {
         }
         let peers = &mut leader.peers;
         leader.departures.retain(|member, departure| {
-            let told = peers.get(member).is_none_or(|peer| {
+            let notified = peers.get(member).is_none_or(|peer| {
                 peer.match_index >= departure.index && peer.commit_sent >= departure.index
             });
-            let stays = !told && now < departure.until;
+            let stays = !notified && now < departure.until;
             if !stays {
                 peers.remove(member);
             }
@@ -290,7 +290,7 @@ impl Node {
     /// Tells a node that asks for votes that it is not a member any more, if the configuration without it is committed.
     /// The node itself may not know that.
     #[cold]
-    pub(in crate::node) fn tell_outsider(
+    pub(in crate::node) fn notify_non_member(
         &mut self,
         outsider: Member,
         session: Session,
@@ -320,15 +320,15 @@ impl Node {
 
     /// Returns the latest configuration without this node that other nodes reported, unless its log has a later one.
     pub(in crate::node) fn removed_by(&self) -> Option<EntryId> {
-        self.rare()
-            .told_outside
+        self.cold()
+            .reported_removal
             .as_deref()
             .copied()
-            .filter(|told| self.is_news(*told))
+            .filter(|removal| self.is_ahead_of_log(*removal))
     }
 
     /// Returns whether this node's log has neither a later configuration than this committed one, nor its commit.
-    fn is_news(&self, committed: EntryId) -> bool {
+    fn is_ahead_of_log(&self, committed: EntryId) -> bool {
         let known = self.configurations.latest_id();
         committed > known || (committed == known && known.index > self.commit_index)
     }
@@ -338,8 +338,8 @@ impl Node {
     #[cold]
     pub(in crate::node) fn on_not_a_member(&mut self, from: Member, configured: EntryId) {
         // Other nodes may know of different changes. Reports of older ones are ignored.
-        if self.is_news(configured) && Some(configured) > self.removed_by() {
-            self.rare_mut().told_outside = Some(configured.into());
+        if self.is_ahead_of_log(configured) && Some(configured) > self.removed_by() {
+            self.cold_mut().reported_removal = Some(configured.into());
             self.outbox.push(Action::Alert(Alert::Removed {
                 by: from,
                 configured,
@@ -348,11 +348,11 @@ impl Node {
     }
 
     /// Returns how long a new voter that replies may make no progress before the change gives up on it.
-    fn change_patience(&self) -> Span {
+    fn progress_timeout(&self) -> Span {
         let rounds = self.options.catch_up_rounds as u64;
-        let patience = self.options.catch_up_timeout.times(rounds);
+        let timeout = self.options.catch_up_timeout.times(rounds);
         let part = self.options.time_to_fetch_part();
-        Span(patience.0.saturating_add(part.0))
+        Span(timeout.0.saturating_add(part.0))
     }
 
     /// Starts a requested change.
@@ -534,15 +534,15 @@ impl Node {
             }
         }
         let checked = if catch_up.rounds.values().all(|round| round.done) {
-            self.check_quorum(&mut catch_up.check, &catch_up.new)
+            self.probe_new_voters(&mut catch_up.check, &catch_up.new)
         } else {
             let late = self.given_up(&catch_up);
-            late.map_or(Checked::Pending, Checked::Failed)
+            late.map_or(ProbeOutcome::Pending, ProbeOutcome::Failed)
         };
         match checked {
-            Checked::Passed => self.change_voters(asker, catch_up),
-            Checked::Failed(node) => self.revert_change(asker, catch_up.old, node),
-            Checked::Pending => {
+            ProbeOutcome::Passed => self.change_voters(asker, catch_up),
+            ProbeOutcome::Failed(node) => self.revert_change(asker, catch_up.old, node),
+            ProbeOutcome::Pending => {
                 self.set_change(asker, Stage::CatchUp(catch_up));
                 return false;
             }
@@ -568,7 +568,7 @@ impl Node {
     fn given_up(&self, catch_up: &CatchUp) -> Option<NodeId> {
         let now = self.now;
         let options = &self.options;
-        let patience = self.change_patience();
+        let timeout = self.progress_timeout();
         let waiting = catch_up.rounds.iter().filter(|(_, round)| !round.done);
         let mut given_up = waiting.filter(|(member, round)| {
             // A member that fetches a snapshot replies, but its log makes no progress until the snapshot is complete.
@@ -578,7 +578,7 @@ impl Node {
             let full = round.full_since;
             full.is_some_and(|since| now >= since + options.catch_up_timeout)
                 || now >= alive + options.catch_up_timeout
-                || now >= round.advanced + patience
+                || now >= round.advanced + timeout
                 || round.number > options.catch_up_rounds + u32::from(round.filled)
         });
         given_up.next().map(|(member, _)| member.node)

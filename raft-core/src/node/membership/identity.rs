@@ -77,7 +77,7 @@ impl Node {
         if !self.is_blank() {
             return self.identity.cluster;
         }
-        let joining = self.rare().joining.as_deref();
+        let joining = self.cold().joining.as_deref();
         joining.map_or(ClusterId::NONE, |joining| joining.cluster)
     }
 
@@ -88,7 +88,7 @@ impl Node {
         envelope: &Envelope,
     ) -> Result<(), Refusal> {
         let cluster = envelope.from.cluster;
-        let joining = self.rare().joining.as_deref();
+        let joining = self.cold().joining.as_deref();
         let other = joining.filter(|joining| joining.cluster != cluster);
         let heard = other.is_some_and(|joining| !self.is_silent(joining));
         if cluster == ClusterId::NONE || heard {
@@ -111,14 +111,14 @@ impl Node {
             self.begin_joining();
         }
         let heard = self.now;
-        self.rare_mut().joining = Some(Joining { cluster, heard }.into());
+        self.cold_mut().joining = Some(Joining { cluster, heard }.into());
         Ok(())
     }
 
     /// Returns whether the leader of the cluster that a blank store replies to has been silent for long.
     fn is_silent(&self, joining: &Joining) -> bool {
-        let patience = self.options.election_timeout.times(SILENCE_TIMEOUTS);
-        self.now >= joining.heard + patience
+        let timeout = self.options.election_timeout.times(SILENCE_TIMEOUTS);
+        self.now >= joining.heard + timeout
     }
 
     /// Starts to listen to a cluster. Drops the parts of a snapshot that another cluster may have sent, a loss that it
@@ -126,9 +126,9 @@ impl Node {
     fn begin_joining(&mut self) {
         self.forget_receiving();
         self.lose_leader(LeaderChangeReason::Left);
-        self.remember_told();
+        self.remember_reported_role();
         self.hard_state = HardState::default();
-        self.rare_mut().loss = None;
+        self.cold_mut().loss = None;
         self.persistence.hard_state_changed();
         let deadline = self.draw_election_deadline();
         self.change_role(Role::Follower(Follower::new(deadline)));
@@ -144,7 +144,7 @@ impl Node {
         let Some(ticket) = self.admit(request, Standing::Handed) else {
             return;
         };
-        let wrong = self.rare().is_wrong.then_some(Rejection::WrongState);
+        let wrong = self.cold().is_wrong.then_some(Rejection::WrongState);
         if let Some(rejection) = wrong.or(self.refuses_solo(expect).map(Rejection::Identity)) {
             self.resolve(ticket, Outcome::Rejected(rejection));
             return;
@@ -169,8 +169,8 @@ impl Node {
             self.resolve(ticket, refused);
             return;
         }
-        if let Some(rare) = &mut self.rare {
-            rare.joining = None;
+        if let Some(cold) = &mut self.cold {
+            cold.joining = None;
         }
         self.become_cluster_of_one(ticket, cluster, store, Some(address));
     }
@@ -202,7 +202,7 @@ impl Node {
         if !self.is_blank() {
             return Some(self.identity.cluster);
         }
-        let joining = self.rare().joining.as_deref();
+        let joining = self.cold().joining.as_deref();
         let present = joining.filter(|joining| !self.is_silent(joining));
         present.map(|joining| joining.cluster)
     }
@@ -236,10 +236,10 @@ impl Node {
             ..self.identity
         };
         self.boots.clear();
-        if let Some(rare) = &mut self.rare {
-            rare.told_outside = None;
+        if let Some(cold) = &mut self.cold {
+            cold.reported_removal = None;
             // Entries that the old cluster committed do not matter any more.
-            rare.loss = None;
+            cold.loss = None;
         }
         self.forget_receiving();
         // The promises were made to leaders of the old cluster.
@@ -251,7 +251,7 @@ impl Node {
         let index = self.log.last().index.next();
         let made_by = EntryId { term, index };
         let committed = self.commit_index;
-        self.rare_mut().solo.push(Solo {
+        self.cold_mut().solo.push(Solo {
             ticket,
             committed,
             made_by,
@@ -297,11 +297,11 @@ impl Node {
     /// Resolves requests to become a cluster of one, once the configuration of this node alone is committed.
     pub(in crate::node) fn resolve_solo(&mut self) {
         let commit = self.commit_index;
-        while let Some(rare) = &mut self.rare
-            && let Some(solo) = rare.solo.first().copied()
+        while let Some(cold) = &mut self.cold
+            && let Some(solo) = cold.solo.first().copied()
             && solo.made_by.index <= commit
         {
-            rare.solo.remove(0);
+            cold.solo.remove(0);
             let outcome = Outcome::Alone {
                 committed: solo.committed,
                 last: solo.made_by.index.previous(),
@@ -323,14 +323,14 @@ impl Node {
                 Action::Send(_) | Action::ReadLog(_) | Action::Apply { .. }
             )
         });
-        self.is_over = true;
-        self.rare_mut().emptying = Some(Emptying { ticket, store }.into());
+        self.is_stopped = true;
+        self.cold_mut().emptying = Some(Emptying { ticket, store }.into());
         self.outbox.push(Action::Wipe { store });
     }
 
     pub(in crate::node) fn on_wiped(&mut self, wiped: StorageId) {
-        if let Some(rare) = &mut self.rare
-            && let Some(emptying) = rare.emptying.take_if(|emptying| emptying.store == wiped)
+        if let Some(cold) = &mut self.cold
+            && let Some(emptying) = cold.emptying.take_if(|emptying| emptying.store == wiped)
         {
             self.resolve(emptying.ticket, Outcome::Emptied);
             self.halt(HaltReason::Emptied);

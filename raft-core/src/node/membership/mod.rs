@@ -4,5 +4,5 @@
 
 pub(super) mod changes;
 pub(super) mod identity;
-mod quorum_check;
 pub(super) mod upgrade;
+mod voter_probe;

@@ -53,8 +53,8 @@ pub(in crate::node) struct Survey {
 impl Node {
     fn upgrade_mut(&mut self) -> &mut Upgrade {
         let known = self.known_versions();
-        let rare = self.rare.get_or_insert_default();
-        let upgrade = rare.upgrade.get_or_insert_default();
+        let cold = self.cold.get_or_insert_default();
+        let upgrade = cold.upgrade.get_or_insert_default();
         upgrade.known = known;
         upgrade
     }
@@ -82,8 +82,8 @@ impl Node {
 
     /// Records which versions a node knows that is to become a member.
     pub(crate) fn introduce(&mut self, member: Member, versions: Versions) {
-        let rare = self.rare.as_mut();
-        let Some(upgrade) = rare.and_then(|rare| rare.upgrade.as_mut()) else {
+        let cold = self.cold.as_mut();
+        let Some(upgrade) = cold.and_then(|cold| cold.upgrade.as_mut()) else {
             return;
         };
         let introduced = &mut upgrade.introduced;
@@ -96,8 +96,8 @@ impl Node {
 
     /// Requests an agreement on a version of the commands. Resolved exactly once, like a membership change.
     pub(crate) fn agree(&mut self, at: Time, request: RequestId, commands: u32) {
-        if self.is_over {
-            self.tell(request, Outcome::Rejected(Rejection::Halted));
+        if self.is_stopped {
+            self.report_outcome(request, Outcome::Rejected(Rejection::Halted));
             return;
         }
         self.now = self.now.max(at);
@@ -105,13 +105,13 @@ impl Node {
     }
 
     fn known_versions(&self) -> Versions {
-        let upgrade = self.rare().upgrade.as_deref();
+        let upgrade = self.cold().upgrade.as_deref();
         upgrade.map_or(Versions::of_program(0), |upgrade| upgrade.known)
     }
 
     /// Returns the versions that the members have agreed on.
     pub(super) fn agreed_versions(&self) -> Versions {
-        let upgrade = self.rare().upgrade.as_deref();
+        let upgrade = self.cold().upgrade.as_deref();
         upgrade.map_or(Versions::default(), |upgrade| upgrade.agreed)
     }
 
@@ -130,7 +130,7 @@ impl Node {
 
     /// Returns the request for a membership change, with the versions of the new members if the leader needs them.
     pub(in crate::node) fn change_request(&self, change: MembershipChange) -> Control {
-        let introduced = match &self.rare().upgrade {
+        let introduced = match &self.cold().upgrade {
             Some(upgrade) if upgrade.agreed != Versions::default() => &upgrade.introduced[..],
             Some(_) | None => &[],
         };
@@ -151,7 +151,7 @@ impl Node {
         new: &Configuration,
         newcomers: &[(Member, Versions)],
     ) -> Result<(), ChangeRefusal> {
-        if self.rare().upgrade.is_none() {
+        if self.cold().upgrade.is_none() {
             // The commands have no versions, and this node knows of no agreement.
             return Ok(());
         }

@@ -54,7 +54,7 @@ impl<V> ByMember<V> {
 
     /// Returns the position of the member, or the position at which to insert it.
     #[inline(never)]
-    fn place(&self, member: Member) -> Result<usize, usize> {
+    fn position(&self, member: Member) -> Result<usize, usize> {
         self.list.binary_search_by_key(&member, |(other, _)| *other)
     }
 
@@ -64,8 +64,8 @@ impl<V> ByMember<V> {
             let mut list = self.list.iter();
             return list.find_map(|(other, value)| (*other == member).then_some(value));
         }
-        let place = self.place(member).ok()?;
-        self.list.get(place).map(|(_, value)| value)
+        let position = self.position(member).ok()?;
+        self.list.get(position).map(|(_, value)| value)
     }
 
     #[inline(always)]
@@ -74,30 +74,30 @@ impl<V> ByMember<V> {
             let mut list = self.list.iter_mut();
             return list.find_map(|(other, value)| (*other == member).then_some(value));
         }
-        let place = self.place(member).ok()?;
-        self.list.get_mut(place).map(|(_, value)| value)
+        let position = self.position(member).ok()?;
+        self.list.get_mut(position).map(|(_, value)| value)
     }
 
     pub(crate) fn contains(&self, member: Member) -> bool {
-        self.place(member).is_ok()
+        self.position(member).is_ok()
     }
 
     /// Returns the value of the member, after inserting `value` if there is none.
     pub(crate) fn get_or_insert(&mut self, member: Member, value: V) -> &mut V {
-        let place = self.place(member).unwrap_or_else(|place| {
+        let position = self.position(member).unwrap_or_else(|position| {
             let mut list = self.take();
             list.reserve_exact(1);
-            list.insert(place, (member, value));
+            list.insert(position, (member, value));
             *self = Self::of(list);
-            place
+            position
         });
-        &mut self.list[place].1
+        &mut self.list[position].1
     }
 
     pub(crate) fn remove(&mut self, member: Member) -> Option<V> {
-        let place = self.place(member).ok()?;
+        let position = self.position(member).ok()?;
         let mut list = self.take();
-        let (_, value) = list.remove(place);
+        let (_, value) = list.remove(position);
         *self = Self::of(list);
         Some(value)
     }

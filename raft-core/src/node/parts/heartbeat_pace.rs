@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::types::Round;
 
 /// The most rounds between two heartbeats.
-const PATIENCE_MAX: u8 = 40;
+const ROUNDS_MAX: u8 = 40;
 
 /// The use of a heartbeat for a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,18 +36,18 @@ pub(crate) struct HeartbeatPace {
 }
 
 impl HeartbeatPace {
-    /// Returns whether to send this round to the peer. `patience` is the least number of rounds before
+    /// Returns whether to send this round to the peer. `rounds_min` is the least number of rounds before
     /// a check. A busy peer waits three times as long: it only reports its health.
-    pub(crate) fn admits(&mut self, round: Round, need: Need, patience: u8) -> bool {
+    pub(crate) fn admits(&mut self, round: Round, need: Need, rounds_min: u8) -> bool {
         self.age += 1;
-        let after = |late: u8| late.saturating_mul(3).max(patience).min(PATIENCE_MAX);
+        let after = |late: u8| late.saturating_mul(3).max(rounds_min).min(ROUNDS_MAX);
         let is_due = if self.waits {
             self.late += 1;
             self.age >= after(self.late_before)
         } else {
             match need {
                 Need::Last => true,
-                Need::Busy => self.age >= after(self.late.max(patience)),
+                Need::Busy => self.age >= after(self.late.max(rounds_min)),
                 Need::Check => self.age >= after(self.late),
             }
         };
@@ -65,11 +65,11 @@ impl HeartbeatPace {
 
     /// Lets the next round pass in any case.
     pub(crate) const fn expire(&mut self) {
-        self.age = PATIENCE_MAX;
+        self.age = ROUNDS_MAX;
     }
 
     /// Records that the peer needs no heartbeats for now.
-    pub(crate) const fn rest(&mut self) {
+    pub(crate) const fn on_idle(&mut self) {
         self.age = 0;
         self.late = self.late.saturating_sub(1);
     }

@@ -55,7 +55,7 @@ impl Inflight {
     }
 
     /// Releases the memory of an empty window.
-    pub(crate) fn give_back(&mut self) {
+    pub(crate) fn shrink_to_fit(&mut self) {
         if self.window.is_empty() {
             self.window = VecDeque::new();
         }
@@ -88,10 +88,10 @@ mod tests {
     fn acknowledged_appends_use_no_memory() {
         let mut inflight = Inflight::default();
         inflight.sent(Index(1), 100);
-        inflight.give_back();
+        inflight.shrink_to_fit();
         assert_eq!((inflight.appends(), inflight.bytes()), (1, 100));
         inflight.acknowledged(Index(1));
-        inflight.give_back();
+        inflight.shrink_to_fit();
         assert_eq!(inflight.window.capacity(), 0);
     }
 }

@@ -129,8 +129,8 @@ impl Rounds {
 
     /// Returns the start time of the round or a slightly earlier time, or `None` if the round is no longer remembered.
     pub(crate) fn begun_at(&self, round: Round) -> Option<Time> {
-        let place = self.begun.partition_point(|(first, _)| *first <= round);
-        Some(self.begun[place.checked_sub(1)?].1)
+        let position = self.begun.partition_point(|(first, _)| *first <= round);
+        Some(self.begun[position.checked_sub(1)?].1)
     }
 
     /// Releases the promises up to `round`. `last` is the last entry of the log.
@@ -177,8 +177,8 @@ mod tests {
             let drift = drift % 501;
             let worth = u128::from(worth(Span(promised), drift).0);
             // The time that the fast clock counts while the slow one counts `worth`, in thousandths.
-            let counted = worth * u128::from(1_000 + drift);
-            promised == 0 || counted <= u128::from(promised - 1) * 1_000
+            let counters = worth * u128::from(1_000 + drift);
+            promised == 0 || counters <= u128::from(promised - 1) * 1_000
         }
 
         /// The remembered time of a round is its start or earlier by less than one interval, and memory is bounded.
@@ -193,8 +193,8 @@ mod tests {
                 rounds.begin(Round(truth.len() as u64), now, window);
             }
             let part = window.0.div_ceil(PARTS as u64).max(1);
-            rounds.begun.len() <= PARTS + 2 && truth.iter().enumerate().all(|(place, at)| {
-                match rounds.begun_at(Round(place as u64 + 1)) {
+            rounds.begun.len() <= PARTS + 2 && truth.iter().enumerate().all(|(position, at)| {
+                match rounds.begun_at(Round(position as u64 + 1)) {
                     Some(begun) => begun <= *at && *at < begun + Span(part),
                     None => *at + window < now + Span(part),
                 }
@@ -208,8 +208,8 @@ mod tests {
         let promised = Span::from_millis(250);
         (0..=500).find(|drift| {
             let lease = u128::from(worth(promised, *drift).0);
-            let counted = lease * (1_000_000 + slewed) / (1_000_000 - slewed);
-            counted < u128::from(promised.0)
+            let counters = lease * (1_000_000 + slewed) / (1_000_000 - slewed);
+            counters < u128::from(promised.0)
         })
     }
 

@@ -148,7 +148,7 @@ impl Persistence {
     }
 
     /// Releases the memory for writes if none is pending.
-    pub(crate) fn give_back(&mut self) {
+    pub(crate) fn shrink_to_fit(&mut self) {
         self.under_way.take_if(|under_way| under_way.is_over());
     }
 
@@ -204,12 +204,12 @@ impl Persistence {
         let write = self.under_way.as_ref()?.pending.front()?;
         // Marks, identities and withheld messages all come with a hard state.
         let is_plain = !write.with_hard_state && write.store == store && write.last == last;
-        (write.id == self.handed && is_plain && !self.has_news(last)).then_some(write.id)
+        (write.id == self.handed && is_plain && !self.has_unwritten(last)).then_some(write.id)
     }
 
     /// Reads its cache lines: see `node/hosting/prefetch.rs`.
     #[inline(always)]
-    pub(crate) fn touch(&self) -> u64 {
+    pub(crate) fn prefetch(&self) -> u64 {
         self.under_way.as_ref().map_or(0, |under_way| {
             u64::from(under_way.pending.is_empty())
                 ^ (under_way.withheld.len() ^ under_way.marks.len()) as u64
@@ -295,7 +295,7 @@ impl Persistence {
 
     /// Returns whether there is anything to write for a log that ends at `last`.
     #[inline(always)]
-    pub(crate) fn has_news(&self, last: Index) -> bool {
+    pub(crate) fn has_unwritten(&self, last: Index) -> bool {
         // A new identity also changes the hard state.
         self.next <= last
             || self.is_hard_state_changed()
@@ -468,7 +468,7 @@ mod tests {
         lane.hard_state_changed();
         assert_eq!(lane.withhold(vote()), None);
         // Releasing memory does not drop pending changes.
-        lane.give_back();
+        lane.shrink_to_fit();
         let write = lane.begin(STORE, Index(0), Time(0));
         assert_eq!(lane.released(), None);
         lane.completed(write.id);

@@ -81,7 +81,7 @@ pub(crate) struct Progress {
     pub(crate) misses_appends: bool,
     pub(crate) link: LinkState,
     /// Whether the peer's answer to the latest regular heartbeats shows that it knows the whole log to be committed.
-    is_told: bool,
+    knows_commit: bool,
     /// The number of regular heartbeats since the last reply to one. Only a leader that makes claims counts them.
     pub(crate) unanswered: u8,
     /// The state of the peer's disk in its last answer to a heartbeat.
@@ -132,7 +132,7 @@ impl Progress {
             last_contact: now,
             claimed: Time(0),
             link: LinkState::Up,
-            is_told: false,
+            knows_commit: false,
             unanswered: 0,
             pace: HeartbeatPace::default(),
             boot: None,
@@ -341,10 +341,11 @@ impl Progress {
     }
 
     /// Records the commit index of a regular heartbeat, before [`Progress::ask`]. The one before it had `earlier`.
-    pub(crate) fn tell(&mut self, commit: Index, earlier: Index) {
+    pub(crate) fn note_heartbeat_commit(&mut self, commit: Index, earlier: Index) {
         // The answer to an earlier heartbeat is enough only if that said the same.
-        let is_proof = self.asked.is_none() || (self.is_told && commit == earlier);
-        self.is_told = self.link == LinkState::Claimed && self.match_index == commit && is_proof;
+        let is_proof = self.asked.is_none() || (self.knows_commit && commit == earlier);
+        self.knows_commit =
+            self.link == LinkState::Claimed && self.match_index == commit && is_proof;
     }
 
     /// Returns whether the peer's claim is in force, or was after this time.
@@ -355,16 +356,16 @@ impl Progress {
     /// Records a regular round with its commit index, whether or not the peer got it. The one before it had `earlier`.
     pub(crate) fn end_round(&mut self, round: Round, commit: Index, earlier: Index) {
         if self.pace.has_skipped() {
-            self.is_told &= commit == earlier;
+            self.knows_commit &= commit == earlier;
         } else {
-            self.tell(commit, earlier);
+            self.note_heartbeat_commit(commit, earlier);
             self.ask(round);
         }
     }
 
     /// Returns whether the peer needs no heartbeats while the commit index stays that of the last one.
     pub(crate) fn is_settled(&self) -> bool {
-        self.is_told
+        self.knows_commit
             && self.asked.is_none()
             && self.state == ProgressState::Replicate
             && self.disk == DiskHealth::Healthy
@@ -387,7 +388,7 @@ impl Progress {
         if core::mem::replace(&mut self.link, link) == LinkState::Claimed {
             self.claimed = heard;
         }
-        self.is_told = false;
+        self.knows_commit = false;
     }
 
     /// Returns the time of the last contact with the peer, by a message or by its claim.
@@ -445,7 +446,7 @@ impl Progress {
         self.next_index = next;
         self.inflight.reset();
         self.asked = None;
-        self.is_told = false;
+        self.knows_commit = false;
         self.offer = None;
     }
 

@@ -55,8 +55,8 @@ impl<R: Copy> ProposalQueue<R> {
         match queue.back() {
             // This is a late answer of an earlier leader.
             Some((last, _)) if *last > id => {
-                let place = queue.partition_point(|(other, _)| *other < id);
-                queue.insert(place, (id, request));
+                let position = queue.partition_point(|(other, _)| *other < id);
+                queue.insert(position, (id, request));
             }
             Some(_) | None => queue.push_back((id, request)),
         }
@@ -151,14 +151,14 @@ mod tests {
             let mut term = 1;
             let terms: Vec<u64> = log.iter().map(|rises| { term += u64::from(*rises); term }).collect();
             let mut queue = ProposalQueue::default();
-            for (place, (term, index)) in proposals.iter().enumerate() {
+            for (position, (term, index)) in proposals.iter().enumerate() {
                 let id = EntryId::of(u64::from(*term % 8) + 1, u64::from(*index % 32) + 1);
                 // A leader only appends, so all its later entries lie after this one.
                 let after = terms.get(id.index.0 as usize - 1..).unwrap_or_default();
                 if after.contains(&id.term.0) && after[0] != id.term.0 {
                     continue;
                 }
-                queue.push(id, place as u64);
+                queue.push(id, position as u64);
             }
             let mut commit = 0;
             let mut base = EntryId::ZERO;

@@ -29,11 +29,11 @@ impl SpareEnvelopes {
 
     /// Reads their cache lines: see `node/hosting/prefetch.rs`.
     #[inline(always)]
-    pub(crate) fn touch(&self) -> u64 {
+    pub(crate) fn prefetch(&self) -> u64 {
         self.0
             .iter()
             .flatten()
-            .fold(0, |sum, spare| sum ^ spare.touch())
+            .fold(0, |sum, spare| sum ^ spare.prefetch())
     }
 }
 

@@ -139,7 +139,10 @@ impl Node {
         let Role::Leader(leader) = &self.role else {
             return later;
         };
-        let transfer = leader.transfer.as_ref().filter(|transfer| transfer.told);
+        let transfer = leader
+            .transfer
+            .as_ref()
+            .filter(|transfer| transfer.notified);
         let transferred = transfer.map(|transfer| LeaderChangeReason::Transferred(transfer.cause));
         let delay = || self.delay().or_else(|| self.recent_delay());
         transferred.or_else(delay).unwrap_or(later)

@@ -77,7 +77,7 @@ impl<'a> Status<'a> {
     #[must_use]
     pub fn is_persisted(&self) -> bool {
         let writes = &self.node.0.persistence;
-        !writes.is_writing() && !writes.has_news(self.last.index)
+        !writes.is_writing() && !writes.has_unwritten(self.last.index)
     }
 
     /// Returns the terms of all entries in the log, durable or not.
@@ -101,16 +101,16 @@ impl<'a> Status<'a> {
     /// Returns the kinds of actions whose completion the node waits for. If a node makes no progress, look here first.
     pub fn pending_actions(&self) -> impl Iterator<Item = PendingAction> + use<> {
         let node = self.node.0;
-        let rare = node.rare();
+        let cold = node.cold();
         let snapshots = node.snapshots();
-        let restores = rare.restoring.is_some();
+        let restores = cold.restoring.is_some();
         let applies = !restores && node.apply.applied < node.apply.handed;
         let kinds = [
-            (PendingAction::Wipe, rare.emptying.is_some()),
+            (PendingAction::Wipe, cold.emptying.is_some()),
             (PendingAction::Persist, node.persistence.is_writing()),
             (PendingAction::RestoreSnapshot, restores),
             (PendingAction::Apply, applies),
-            (PendingAction::ReadLog, !rare.log_reads.is_empty()),
+            (PendingAction::ReadLog, !cold.log_reads.is_empty()),
             (PendingAction::TakeSnapshot, snapshots.is_taking()),
             (PendingAction::ReceiveSnapshot, snapshots.is_receiving()),
         ];

@@ -137,10 +137,10 @@ impl<'a> Status<'a> {
         let found = self.contacts();
         let found =
             found.filter_map(|(member, _, disk)| (disk == DiskHealth::Full).then_some(member));
-        let told = self.full_disks.iter();
+        let reported = self.full_disks.iter();
         let leads = self.role == RoleKind::Leader;
-        let told = told.filter(move |(_, until)| !leads && now < *until);
-        found.chain(told.map(|(member, _)| *member))
+        let reported = reported.filter(move |(_, until)| !leads && now < *until);
+        found.chain(reported.map(|(member, _)| *member))
     }
 
     fn progress(&self) -> impl Iterator<Item = (Member, &'a Progress)> + 'a {
@@ -263,7 +263,7 @@ impl Reports {
 
 /// The last reported term, role and leader.
 #[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
-pub(in crate::node) struct Told {
+pub(in crate::node) struct ReportedRole {
     term: Term,
     role: RoleKind,
     pub(in crate::node) leader: Option<Member>,
@@ -310,7 +310,7 @@ impl Node {
             recovering: self.loss().map(|loss| loss.index),
             awaits: self.freshness.awaits(),
             disk: self.disk_health(),
-            halted: self.rare().halted,
+            halted: self.cold().halted,
             leader_change: leader_change.map(Box::as_ref),
             leader_full: leader_full.is_some_and(|(at, last)| {
                 self.now < at + LEADER_FULL_KNOWN && self.log.last().index <= last
@@ -343,29 +343,33 @@ impl Node {
     }
 
     /// Keeps the reported term, role and leader before one of them changes.
-    pub(in crate::node) fn remember_told(&mut self) {
+    pub(in crate::node) fn remember_reported_role(&mut self) {
         let term = self.hard_state.term;
         let role = self.role_kind();
         let leader = self.leader();
-        let told = &mut self.rare.get_or_insert_default().told;
-        told.get_or_insert(Told { term, role, leader });
+        let reported_role = &mut self.cold.get_or_insert_default().reported_role;
+        reported_role.get_or_insert(ReportedRole { term, role, leader });
     }
 
     /// Reports what has changed since the last report.
     #[cold]
     pub(in crate::node) fn observe(&mut self) {
-        let Some(told) = self.rare.as_mut().and_then(|rare| rare.told.take()) else {
+        let Some(reported_role) = self
+            .cold
+            .as_mut()
+            .and_then(|cold| cold.reported_role.take())
+        else {
             return;
         };
         self.note_leader();
         let term = self.hard_state.term;
         let role = self.role_kind();
         let leader = self.leader();
-        if (term, role) != (told.term, told.role) {
+        if (term, role) != (reported_role.term, reported_role.role) {
             self.outbox
                 .push(Action::Observed(Observation::Role { term, role }));
         }
-        if leader != told.leader {
+        if leader != reported_role.leader {
             self.outbox
                 .push(Action::Observed(Observation::Leader { term, leader }));
         }
@@ -374,7 +378,7 @@ impl Node {
     /// Returns whether a message between replicas belongs to this cluster, is addressed to this node and comes from the
     /// current boot of its sender.
     pub(crate) fn admits(&mut self, envelope: &Envelope) -> bool {
-        if self.rare().halted.is_some() {
+        if self.cold().halted.is_some() {
             return false;
         }
         let checked = self.check_identity(envelope);
@@ -391,7 +395,7 @@ impl Node {
 
     /// Sends a message to another replica.
     pub(crate) fn say(&mut self, to: Member, session: Session, body: Body) {
-        if self.rare().halted.is_none() {
+        if self.cold().halted.is_none() {
             self.send(to, session, body);
         }
     }
@@ -422,13 +426,13 @@ impl Node {
     pub(crate) fn usage(&self) -> (u64, u64, u32) {
         let requests = self.own_requests();
         // After a halt, no entry waits for the disk.
-        let undurable = u64::from(!self.is_over) * self.log.undurable_bytes();
+        let undurable = u64::from(!self.is_stopped) * self.log.undurable_bytes();
         (self.log.tail_bytes(), undurable, requests)
     }
 
     #[inline]
     pub(crate) fn is_halted(&self) -> bool {
-        self.rare().halted.is_some()
+        self.cold().halted.is_some()
     }
 
     /// Returns the cluster and the store in whose name this node sends messages. A change invalidates all work that

@@ -34,7 +34,7 @@ impl Node {
             Some(leader) => self.forward_control(leader, ticket, control),
             None if control == self.to_lead() && self.may_campaign() => {
                 self.set_standing(ticket, Standing::Waiting);
-                self.rare_mut().outgoing.campaigns.push(ticket);
+                self.cold_mut().outgoing.campaigns.push(ticket);
                 self.on_campaign();
             }
             None => self.resolve(ticket, self.not_leader()),
@@ -51,10 +51,10 @@ impl Node {
     /// Continues the requests for this node to lead when a new leader is known. They are fulfilled if it is this node;
     /// otherwise the new leader is asked to transfer leadership.
     pub(super) fn follow_orders_to_lead(&mut self) {
-        let Some(rare) = &mut self.rare else {
+        let Some(cold) = &mut self.cold else {
             return;
         };
-        for ticket in core::mem::take(&mut rare.outgoing.campaigns) {
+        for ticket in core::mem::take(&mut cold.outgoing.campaigns) {
             if let Some(leader) = self.leader().filter(|leader| *leader != self.me()) {
                 self.set_standing(ticket, Standing::Handed);
                 self.forward_control(leader, ticket, self.to_lead());
@@ -83,10 +83,10 @@ impl Node {
         let leader = (self.leader_that_answers(), self.hard_state.term);
         let now = self.now;
         let next = self.now + self.options.overdue_after();
-        let Some(rare) = &mut self.rare else {
+        let Some(cold) = &mut self.cold else {
             return;
         };
-        for (leader, number, control) in rare.outgoing.repetitions(leader, now, next) {
+        for (leader, number, control) in cold.outgoing.repetitions(leader, now, next) {
             let session = self.session_of(number).marked(AGAIN);
             self.send(leader, session, Body::ForwardControl { control });
         }
@@ -100,7 +100,7 @@ impl Node {
             self.refuse(origin, Refusal::StaleSession);
             return;
         }
-        let seen = &mut self.counted().controls_seen;
+        let seen = &mut self.counters().controls_seen;
         if !seen.accept(origin, envelope.boot, session.counter) {
             self.answer_again(origin, session);
             return;
@@ -127,7 +127,7 @@ impl Node {
             self.send(origin, session, Body::ForwardControlReply { outcome });
             return;
         }
-        if let Some(&(asked, outcome)) = self.counted().controls_answered.get(origin)
+        if let Some(&(asked, outcome)) = self.counters().controls_answered.get(origin)
             && (asked.term, asked.counter) == (session.term, session.counter)
         {
             self.send(origin, session, Body::ForwardControlReply { outcome });
@@ -149,7 +149,9 @@ impl Node {
     /// Reports the outcome of a control request to its requester.
     pub(in crate::node) fn finish_control(&mut self, ticket: Ticket, outcome: ControlOutcome) {
         match self.close(ticket) {
-            Some(Asker::Here(request)) => self.tell(request, self.control_outcome(outcome)),
+            Some(Asker::Here(request)) => {
+                self.report_outcome(request, self.control_outcome(outcome))
+            }
             Some(Asker::There(exchange)) => {
                 let (member, session) = *exchange;
                 self.answer_control(member, session, outcome);
@@ -176,7 +178,7 @@ impl Node {
         session: Session,
         outcome: ControlOutcome,
     ) {
-        let answered = &mut self.counted().controls_answered;
+        let answered = &mut self.counters().controls_answered;
         *answered.get_or_insert(member, (session, outcome)) = (session, outcome);
         self.send(member, session, Body::ForwardControlReply { outcome });
     }
@@ -202,7 +204,7 @@ impl Node {
     ) {
         let from = envelope.from.member;
         let session = envelope.session;
-        let outgoing = &self.rare().outgoing;
+        let outgoing = &self.cold().outgoing;
         let asked = outgoing.asked(Kind::Control, from, session);
         let Some(ticket) = asked.and_then(|sent| sent.tickets.first().copied()) else {
             self.refuse(from, Refusal::StaleSession);
@@ -212,7 +214,7 @@ impl Node {
             self.renew(ticket);
             return;
         }
-        let outgoing = &mut self.rare.get_or_insert_default().outgoing;
+        let outgoing = &mut self.cold.get_or_insert_default().outgoing;
         outgoing.answered(Kind::Control, from, session, |_| true);
         self.resolve(ticket, self.control_outcome(outcome));
     }

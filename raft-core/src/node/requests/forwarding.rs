@@ -114,14 +114,14 @@ impl Node {
         if matches!(self.role, Role::Leader(_)) {
             return self.hard_state.term == term;
         }
-        let counted = self.counted.as_ref();
-        counted.is_some_and(|counted| counted.led == Some(term))
+        let counters = self.counters.as_ref();
+        counters.is_some_and(|counters| counters.led == Some(term))
     }
 
     /// Returns whether it is certain that no copy of this message with proposals has arrived before.
     pub(crate) fn is_new_forward(&self, envelope: &Envelope) -> bool {
-        self.counted.as_ref().is_none_or(|counted| {
-            let mut seen = counted.proposals_seen.clone();
+        self.counters.as_ref().is_none_or(|counters| {
+            let mut seen = counters.proposals_seen.clone();
             seen.accept(
                 envelope.from.member,
                 envelope.boot,
@@ -133,8 +133,8 @@ impl Node {
     /// Returns whether a proposal is queued for a leader.
     #[inline]
     pub(super) fn is_forward_waiting(&self) -> bool {
-        let rare = self.rare.as_deref();
-        rare.is_some_and(|rare| rare.outgoing.has_proposals())
+        let cold = self.cold.as_deref();
+        cold.is_some_and(|cold| cold.outgoing.has_proposals())
     }
 
     /// Sends the queued proposals to the leader, in as few messages as the limits allow.
@@ -182,7 +182,7 @@ impl Node {
     }
 
     fn next_outgoing(&mut self) -> Option<Unsent> {
-        self.rare.as_mut()?.outgoing.pop()
+        self.cold.as_mut()?.outgoing.pop()
     }
 
     /// Refuses the newest queued proposals, so that the queue takes no more memory than a leader's uncommitted entries
@@ -190,8 +190,8 @@ impl Node {
     fn refuse_beyond(&mut self) {
         let outcome = self.unserved();
         let bytes_max = self.options.uncommitted_bytes_max;
-        while let Some(rare) = &mut self.rare
-            && let Some(unsent) = rare.outgoing.pop_beyond(bytes_max)
+        while let Some(cold) = &mut self.cold
+            && let Some(unsent) = cold.outgoing.pop_beyond(bytes_max)
         {
             self.resolve(unsent.ticket, outcome);
         }
@@ -219,8 +219,8 @@ impl Node {
 
     fn forward(&mut self, leader: Member, tickets: Vec<Ticket>, commands: Vec<Bytes>) {
         let term = self.hard_state.term;
-        self.counted().handed_in = term;
-        let kept = self.rare().outgoing.kept_bytes() + bytes_of(&commands);
+        self.counters().handed_in = term;
+        let kept = self.cold().outgoing.kept_bytes() + bytes_of(&commands);
         let sent = Sent {
             leader,
             term,
@@ -248,7 +248,7 @@ impl Node {
             self.refuse(origin, Refusal::StaleSession);
             return;
         }
-        let seen = &mut self.counted().proposals_seen;
+        let seen = &mut self.counters().proposals_seen;
         let new = seen.accept(origin, envelope.boot, session.counter);
         if !new {
             return;
@@ -261,9 +261,9 @@ impl Node {
             return;
         }
         if let Role::Leader(leader) = &mut self.role
-            && let Some(obstacles) = &mut leader.obstacles
+            && let Some(health_issues) = &mut leader.health_issues
         {
-            obstacles.lost_proposals.remove(origin);
+            health_issues.lost_proposals.remove(origin);
         }
         // If a transfer has ended since the last drain, the messages that it held come first.
         self.take_held();
@@ -307,7 +307,7 @@ impl Node {
     }
 
     /// Returns held messages to their senders when leadership ends.
-    pub(in crate::node) fn give_back(&mut self, mut held: HeldForwards) {
+    pub(in crate::node) fn return_held_forwards(&mut self, mut held: HeldForwards) {
         while let Some(held) = held.pop() {
             self.answer_forwarded(held.origin, held.session, &held.commands);
         }
@@ -323,7 +323,7 @@ impl Node {
         match self.quota_for(command.len() as u64) {
             None => {
                 let id = self.append_own(Payload::Command(command.clone()));
-                self.tell_commit(origin, id.index);
+                self.notify_on_commit(origin, id.index);
                 ForwardOutcome::Appended(id.index)
             }
             Some(Rejection::StorageFull) => ForwardOutcome::StorageFull,
@@ -353,7 +353,7 @@ impl Node {
         // Leaders of earlier releases also answer a message without proposals.
         if outcomes.is_empty()
             && self
-                .rare()
+                .cold()
                 .outgoing
                 .asked(Kind::Proposals, envelope.from.member, envelope.session)
                 .is_none()
@@ -367,8 +367,8 @@ impl Node {
         let from = envelope.from.member;
         let session = envelope.session;
         // The order is kept only if no later proposal was sent to a newer leader.
-        let latest = sent.term >= self.counted().handed_in;
-        let takes_back = latest && self.rare().outgoing.takes_back(session.counter);
+        let latest = sent.term >= self.counters().handed_in;
+        let takes_back = latest && self.cold().outgoing.takes_back(session.counter);
         let mut commands = sent.commands.into_iter();
         let mut returned = Vec::new();
         for (ticket, outcome) in sent.tickets.into_iter().zip(outcomes) {
@@ -378,7 +378,7 @@ impl Node {
                     let term = sent.term;
                     let index = *index;
                     if let Some((request, deadline)) = self.take_proposal(ticket) {
-                        self.place(EntryId { term, index }, request, deadline);
+                        self.track_proposal(EntryId { term, index }, request, deadline);
                     }
                     continue;
                 }
@@ -403,7 +403,7 @@ impl Node {
             self.resolve(ticket, Outcome::Rejected(rejection));
         }
         if !returned.is_empty() {
-            self.rare_mut().outgoing.put_back(session.counter, returned);
+            self.cold_mut().outgoing.put_back(session.counter, returned);
             self.leader_resigned(from, sent.term);
         }
     }
@@ -415,9 +415,9 @@ impl Node {
     }
 
     /// Limits how long requests to leaders of terms before `before` wait for their replies.
-    pub(in crate::node) fn shorten(&mut self, kind: Kind, before: Term, patience: Span) {
-        let soon = self.now + patience;
-        for ticket in self.rare().outgoing.tickets(kind, before) {
+    pub(in crate::node) fn shorten(&mut self, kind: Kind, before: Term, timeout: Span) {
+        let soon = self.now + timeout;
+        for ticket in self.cold().outgoing.tickets(kind, before) {
             self.set_deadline(ticket, |deadline| deadline.min(soon));
         }
     }
@@ -425,10 +425,10 @@ impl Node {
     /// Ends the requests to leaders that do not know this node any more. Their outcome is unknown.
     pub(in crate::node) fn leave(&mut self, kind: Kind) {
         let all = Term(u64::MAX);
-        let Some(rare) = &mut self.rare else {
+        let Some(cold) = &mut self.cold else {
             return;
         };
-        for ticket in rare.outgoing.take(kind, all) {
+        for ticket in cold.outgoing.take(kind, all) {
             self.resolve(ticket, Outcome::Unknown);
         }
     }

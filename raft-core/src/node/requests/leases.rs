@@ -75,7 +75,7 @@ impl Node {
     }
 
     /// Returns whether the current leader wants to be replaced.
-    pub(in crate::node) fn lets_go(&self, cause: Cause) -> bool {
+    pub(in crate::node) fn releases_lease(&self, cause: Cause) -> bool {
         let Cause::Transfer(back) = cause else {
             return false;
         };

@@ -37,7 +37,7 @@ impl Session {
 /// Counters and windows for requests that this node forwarded, or received from others. Once allocated, they are kept,
 /// so that no number is used twice and no forwarded message is accepted twice.
 #[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
-pub(in crate::node) struct Counted {
+pub(in crate::node) struct ForwardCounters {
     /// Number of the last message with proposals.
     pub(in crate::node) proposals: u64,
     /// Number of the last message with reads.
@@ -57,7 +57,7 @@ pub(in crate::node) struct Counted {
     pub(in crate::node) controls_answered: ByMember<(Session, ControlOutcome)>,
 }
 
-impl Counted {
+impl ForwardCounters {
     fn new(boot: Boot) -> Self {
         let first = boot.first_number();
         Self {
@@ -79,25 +79,25 @@ impl Counted {
 }
 
 impl Node {
-    pub(in crate::node) fn counted(&mut self) -> &mut Counted {
+    pub(in crate::node) fn counters(&mut self) -> &mut ForwardCounters {
         let boot = self.boot;
-        self.counted
-            .get_or_insert_with(|| Box::new(Counted::new(boot)))
+        self.counters
+            .get_or_insert_with(|| Box::new(ForwardCounters::new(boot)))
     }
 
     /// Sends a message with the next number of its kind to a leader, and remembers it for the reply.
     pub(super) fn send_numbered(&mut self, kind: Kind, sent: Sent, body: Body) {
-        let counted = self.counted();
+        let counters = self.counters();
         let last = match kind {
-            Kind::Proposals => &mut counted.proposals,
-            Kind::Reads => &mut counted.reads,
-            Kind::Control => &mut counted.controls,
+            Kind::Proposals => &mut counters.proposals,
+            Kind::Reads => &mut counters.reads,
+            Kind::Control => &mut counters.controls,
         };
         *last += 1;
         let number = *last;
         self.send(sent.leader, self.session_of(number), body);
         let overdue = self.now + self.options.overdue_after();
-        let outgoing = &mut self.rare_mut().outgoing;
+        let outgoing = &mut self.cold_mut().outgoing;
         outgoing.watch(kind, number, overdue);
         outgoing.send(kind, number, sent);
     }
@@ -110,8 +110,8 @@ impl Node {
         fits: impl FnOnce(usize) -> bool,
     ) -> Option<Sent> {
         let from = reply.from.member;
-        let rare = self.rare.as_mut();
-        let sent = rare.and_then(|rare| rare.outgoing.answered(kind, from, reply.session, fits));
+        let cold = self.cold.as_mut();
+        let sent = cold.and_then(|cold| cold.outgoing.answered(kind, from, reply.session, fits));
         if sent.is_none() {
             self.refuse(from, Refusal::StaleSession);
         }
@@ -135,10 +135,10 @@ impl Node {
 
     /// Skips numbers, as if this node had forwarded so many messages of each kind.
     pub(crate) fn skip_numbers(&mut self, count: u64) {
-        let counted = self.counted();
+        let counters = self.counters();
         let count = count.min(SKIPPED_MAX);
-        counted.proposals += count;
-        counted.reads += count;
-        counted.controls += count;
+        counters.proposals += count;
+        counters.reads += count;
+        counters.controls += count;
     }
 }

@@ -117,7 +117,7 @@ impl Outgoing {
         }
     }
 
-    pub(in crate::node) fn give_back(&mut self) {
+    pub(in crate::node) fn shrink_to_fit(&mut self) {
         self.proposals.shrink_to_fit();
         self.reads.shrink_to_fit();
         // An empty map keeps its last node.

@@ -19,7 +19,7 @@ impl Node {
             return;
         }
         if let Some(rejection) = self.command_too_large(&command) {
-            self.tell(request, Outcome::Rejected(rejection));
+            self.report_outcome(request, Outcome::Rejected(rejection));
             return;
         }
         // Queue the proposal behind those that already wait. During a leadership transfer it waits, too, for the next
@@ -28,7 +28,7 @@ impl Node {
         if matches!(self.role, Role::Leader(_)) && !waits {
             self.append_proposal(request, command, self.request_deadline());
         } else if let Some(ticket) = self.admit(request, Standing::Waiting) {
-            self.rare_mut().outgoing.push(Unsent { ticket, command });
+            self.cold_mut().outgoing.push(Unsent { ticket, command });
         }
     }
 
@@ -45,12 +45,12 @@ impl Node {
         let expected = term;
         let found = self.hard_state.term;
         if let Some(rejection) = self.command_too_large(&command) {
-            self.tell(request, Outcome::Rejected(rejection));
+            self.report_outcome(request, Outcome::Rejected(rejection));
         } else if expected != found {
             let rejection = Rejection::OtherTerm { expected, found };
-            self.tell(request, Outcome::Rejected(rejection));
+            self.report_outcome(request, Outcome::Rejected(rejection));
         } else if self.leads().is_none() {
-            self.tell(request, self.not_leader());
+            self.report_outcome(request, self.not_leader());
         } else {
             // Earlier proposals come first.
             self.flush_forwards();
@@ -61,20 +61,20 @@ impl Node {
     /// Appends a proposal of this leader's own caller, or refuses it.
     pub(super) fn append_proposal(&mut self, request: RequestId, command: Bytes, deadline: Time) {
         if let Some(refused) = self.quota_for(command.len() as u64) {
-            self.tell(request, Outcome::Rejected(refused));
+            self.report_outcome(request, Outcome::Rejected(refused));
             return;
         }
-        if let Some(counted) = &mut self.counted {
-            // Without `counted`, this node has forwarded no proposals that an earlier leader could return.
-            counted.handed_in = self.hard_state.term;
+        if let Some(counters) = &mut self.counters {
+            // Without `counters`, this node has forwarded no proposals that an earlier leader could return.
+            counters.handed_in = self.hard_state.term;
         }
         let id = self.append_own(Payload::Command(command));
-        self.place(id, request, deadline);
+        self.track_proposal(id, request, deadline);
     }
 
     /// Appends a command without a request, if this node leads and its quotas allow that.
     pub(crate) fn append_unasked(&mut self, at: Time, command: Bytes) -> Option<EntryId> {
-        if self.rare().halted.is_some() || !matches!(self.role, Role::Leader(_)) {
+        if self.cold().halted.is_some() || !matches!(self.role, Role::Leader(_)) {
             return None;
         }
         self.now = self.now.max(at);
@@ -102,12 +102,12 @@ impl Node {
         let uncommitted = leader.uncommitted_bytes;
         let wanted = uncommitted.saturating_add(bytes + OVERHEAD_BYTES);
         let is_too_much =
-            wanted > self.options.uncommitted_bytes_max || self.rare().is_uncommitted_limited;
+            wanted > self.options.uncommitted_bytes_max || self.cold().is_uncommitted_limited;
         (uncommitted > 0 && is_too_much).then_some(Rejection::Busy(Quota::UncommittedBytes))
     }
 
     pub(crate) fn limit_uncommitted(&mut self, is_limited: bool) {
-        self.rare_mut().is_uncommitted_limited = is_limited;
+        self.cold_mut().is_uncommitted_limited = is_limited;
     }
 
     /// Returns the size of the entries that a leader cannot evict before they are committed.
@@ -133,7 +133,7 @@ impl Node {
     /// so a proposal of the current term stays undecided until its index is committed.
     #[inline(always)]
     fn is_first_decided(&self) -> bool {
-        self.first_placed().is_some_and(|first| {
+        self.first_appended().is_some_and(|first| {
             first.term != self.hard_state.term || first.index <= self.commit_index
         })
     }
@@ -146,7 +146,7 @@ impl Node {
         while self.is_first_decided()
             && let Some((request, outcome)) = self.next_decided(committed)
         {
-            self.tell(request, outcome);
+            self.report_outcome(request, outcome);
         }
     }
 
@@ -154,9 +154,9 @@ impl Node {
     /// other requests wait only briefly for replies that may still arrive.
     pub(in crate::node) fn redirect_requests(&mut self) {
         let term = self.hard_state.term;
-        let patience = self.options.election_timeout;
-        self.shorten(Kind::Proposals, term, patience);
-        self.shorten(Kind::Control, term, patience);
+        let timeout = self.options.election_timeout;
+        self.shorten(Kind::Proposals, term, timeout);
+        self.shorten(Kind::Control, term, timeout);
         self.ask_reads_again(term);
         self.follow_orders_to_lead();
     }

@@ -36,7 +36,7 @@ impl Node {
     /// Queues reads until they can be sent to a leader.
     fn ask_later(&mut self, tickets: impl IntoIterator<Item = Ticket>, consistency: Consistency) {
         let reads = tickets.into_iter().map(|ticket| (ticket, consistency));
-        self.rare_mut().outgoing.reads.extend(reads);
+        self.cold_mut().outgoing.reads.extend(reads);
     }
 
     fn may_answer_now(&self, consistency: Consistency) -> bool {
@@ -48,12 +48,12 @@ impl Node {
 
     /// Sends queued reads to the leader, in one message for each consistency.
     pub(in crate::node) fn flush_reads(&mut self) {
-        if self.rare().outgoing.reads.is_empty() {
+        if self.cold().outgoing.reads.is_empty() {
             return;
         }
         let leader = self.leader_for_reads();
         let waits = leader.is_none() && self.awaits_leader();
-        let reads = &mut self.rare.get_or_insert_default().outgoing.reads;
+        let reads = &mut self.cold.get_or_insert_default().outgoing.reads;
         if waits && !matches!(self.role, Role::Leader(_)) {
             // The next leader has no lease at first.
             for (_, consistency) in reads {
@@ -92,7 +92,7 @@ impl Node {
             control: None,
         };
         let look_at = self.now + self.options.election_timeout;
-        self.rare_mut().outgoing.look_at(look_at);
+        self.cold_mut().outgoing.look_at(look_at);
         self.send_numbered(Kind::Reads, sent, Body::ForwardRead { consistency });
     }
 
@@ -135,18 +135,18 @@ impl Node {
 
     fn answer_read(&mut self, ticket: Ticket, index: Index) {
         match self.close(ticket) {
-            Some(Asker::Here(request)) => self.tell(request, Outcome::ReadReady(index)),
+            Some(Asker::Here(request)) => self.report_outcome(request, Outcome::ReadReady(index)),
             Some(Asker::There(exchange)) => {
                 let (member, session) = *exchange;
-                self.tell_read_index(member, session, index);
+                self.send_read_index(member, session, index);
             }
             None => {}
         }
     }
 
-    fn tell_read_index(&mut self, member: Member, session: Session, index: Index) {
+    fn send_read_index(&mut self, member: Member, session: Session, index: Index) {
         // The member can answer the read once it has applied this index, so it must learn that the index is committed.
-        self.tell_commit(member, index);
+        self.notify_on_commit(member, index);
         let index = Some(index);
         self.send(member, session, Body::ForwardReadReply { index });
     }
@@ -164,7 +164,7 @@ impl Node {
         }
         let is_current = session.term == self.hard_state.term;
         if is_current && self.may_answer_now(consistency) {
-            self.tell_read_index(origin, session, self.commit_index);
+            self.send_read_index(origin, session, self.commit_index);
             return;
         }
         let leads = is_current && matches!(self.role, Role::Leader(_));
@@ -211,20 +211,20 @@ impl Node {
     /// Repeats the reads that have had no answer for an election timeout, in one message: the request or the reply may
     /// have been lost. The earlier messages stay valid, and the first reply counts.
     pub(in crate::node) fn ask_overdue_reads(&mut self) {
-        let look = self.rare().outgoing.next_look();
+        let look = self.cold().outgoing.next_look();
         if look.is_none_or(|at| self.now < at) {
             return;
         }
         if self.leader_for_reads().is_none() {
             // The next leader will be asked. Without a look, they would be refused earlier.
             let next = self.now + self.options.heartbeat_interval;
-            self.rare_mut().outgoing.postpone_look(next);
+            self.cold_mut().outgoing.postpone_look(next);
             return;
         }
         self.forget_closed();
         // While pulses arrive, the cause is more likely a slow host than a loss, and each repetition costs it a round of heartbeats.
         let doublings = if self.is_claimed {
-            self.rare()
+            self.cold()
                 .outgoing
                 .read_repetitions()
                 .min(DOUBLINGS_MAX - 1)
@@ -233,15 +233,15 @@ impl Node {
             0
         };
         let next = self.now + self.options.election_timeout.times(1 << doublings);
-        let overdue = self.rare_mut().outgoing.overdue_reads(next);
+        let overdue = self.cold_mut().outgoing.overdue_reads(next);
         self.ask_later(overdue, Consistency::Linearizable);
     }
 
     /// Repeats the reads that were sent to leaders of terms before `before`. They ask for no lease, because a new
     /// leader has none at first.
     pub(in crate::node) fn ask_reads_again(&mut self, before: Term) {
-        if let Some(rare) = &mut self.rare {
-            let asked = rare.outgoing.take(Kind::Reads, before);
+        if let Some(cold) = &mut self.cold {
+            let asked = cold.outgoing.take(Kind::Reads, before);
             self.ask_later(asked, Consistency::Linearizable);
         }
     }

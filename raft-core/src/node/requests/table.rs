@@ -118,7 +118,7 @@ impl Table {
     }
 
     /// Frees the memory of an empty table, which goes on with its numbers.
-    pub(in crate::node) fn give_back(&mut self) {
+    pub(in crate::node) fn shrink_to_fit(&mut self) {
         *self = Self {
             first: self.first,
             ascending: self.ascending,
@@ -157,12 +157,12 @@ impl Table {
         Ticket { name, number }
     }
 
-    fn place(&self, number: u64) -> Option<usize> {
+    fn position(&self, number: u64) -> Option<usize> {
         usize::try_from(number.checked_sub(self.first)?).ok()
     }
 
     fn slot(&self, number: u64) -> Option<&Option<Admitted>> {
-        self.admitted.get(self.place(number)?)
+        self.admitted.get(self.position(number)?)
     }
 
     fn get(&self, ticket: Ticket) -> Option<&Admitted> {
@@ -170,8 +170,8 @@ impl Table {
     }
 
     fn get_mut(&mut self, ticket: Ticket) -> Option<&mut Admitted> {
-        let place = self.place(ticket.number)?;
-        self.admitted.get_mut(place)?.as_mut()
+        let position = self.position(ticket.number)?;
+        self.admitted.get_mut(position)?.as_mut()
     }
 
     fn is_open(&self, ticket: Ticket) -> bool {
@@ -180,8 +180,8 @@ impl Table {
 
     /// Removes a request that has an outcome or a log position.
     fn close(&mut self, ticket: Ticket) -> Option<Admitted> {
-        let place = self.place(ticket.number)?;
-        let closed = self.admitted.get_mut(place)?.take()?;
+        let position = self.position(ticket.number)?;
+        let closed = self.admitted.get_mut(position)?.take()?;
         match closed.asker {
             Asker::Here(_) => self.own -= 1,
             Asker::There(_) => self.others -= 1,
@@ -286,19 +286,20 @@ impl Node {
     /// Returns how many requests of this node's own callers are pending.
     #[inline]
     pub(in crate::node) fn own_requests(&self) -> u32 {
-        u32::try_from(self.placed.len()).map_or(u32::MAX, |placed| placed + self.rare().table.own())
+        u32::try_from(self.appended.len())
+            .map_or(u32::MAX, |appended| appended + self.cold().table.own())
     }
 
     /// Returns when the first proposal with a log position expires. Their deadlines follow the order of these positions, except
     /// after late replies of earlier leaders. Those proposals expire slightly late.
     #[inline]
-    pub(in crate::node) fn placed_deadline(&self) -> Option<Time> {
-        self.placed.first().map(|(_, (_, deadline))| deadline)
+    pub(in crate::node) fn appended_deadline(&self) -> Option<Time> {
+        self.appended.first().map(|(_, (_, deadline))| deadline)
     }
 
     /// Reports the outcome of a request to its caller at this node.
     #[inline]
-    pub(in crate::node) fn tell(&mut self, request: RequestId, outcome: Outcome) {
+    pub(in crate::node) fn report_outcome(&mut self, request: RequestId, outcome: Outcome) {
         self.outbox.push(Action::Resolve { request, outcome });
     }
 
@@ -308,7 +309,7 @@ impl Node {
         let room = self.own_requests() < self.options.requests_max;
         if !room {
             let full = Rejection::Busy(Quota::Requests);
-            self.tell(request, Outcome::Rejected(full));
+            self.report_outcome(request, Outcome::Rejected(full));
         }
         room
     }
@@ -325,18 +326,23 @@ impl Node {
 
     fn issue_ticket(&mut self, asker: Asker, standing: Standing) -> Ticket {
         let deadline = self.request_deadline();
-        self.rare_mut().table.admit(asker, standing, deadline)
+        self.cold_mut().table.admit(asker, standing, deadline)
     }
 
     /// Records the log position of a proposal of this node's own caller.
     #[inline]
-    pub(in crate::node) fn place(&mut self, id: EntryId, request: RequestId, deadline: Time) {
-        self.placed.push(id, (request, deadline));
+    pub(in crate::node) fn track_proposal(
+        &mut self,
+        id: EntryId,
+        request: RequestId,
+        deadline: Time,
+    ) {
+        self.appended.push(id, (request, deadline));
     }
 
     /// Removes an admitted proposal from the table, and returns its request id and deadline.
     pub(super) fn take_proposal(&mut self, ticket: Ticket) -> Option<(RequestId, Time)> {
-        let admitted = self.rare.as_mut()?.table.close(ticket)?;
+        let admitted = self.cold.as_mut()?.table.close(ticket)?;
         match admitted.asker {
             Asker::Here(request) => Some((request, admitted.deadline)),
             Asker::There(_) => None,
@@ -345,21 +351,21 @@ impl Node {
 
     /// Returns the entry of the first proposal with a known log position.
     #[inline]
-    pub(super) fn first_placed(&self) -> Option<EntryId> {
-        self.placed.first().map(|(id, _)| id)
+    pub(super) fn first_appended(&self) -> Option<EntryId> {
+        self.appended.first().map(|(id, _)| id)
     }
 
     /// Returns the next proposal that the committed log decides, with its outcome.
     #[inline(always)]
     pub(super) fn next_decided(&mut self, committed: EntryId) -> Option<(RequestId, Outcome)> {
-        let placed = &mut self.placed;
-        if let Some(((request, _), id)) = placed.committed(committed) {
+        let appended = &mut self.appended;
+        if let Some(((request, _), id)) = appended.committed(committed) {
             return Some((request, Outcome::Committed(id)));
         }
         let log = &self.log;
         let base = self.log.base();
         let ((request, _), id, decided) =
-            placed.decided(committed, base, |index| log.term(index))?;
+            appended.decided(committed, base, |index| log.term(index))?;
         let outcome = match decided {
             Decided::Committed => Outcome::Committed(id),
             Decided::Superseded => Outcome::Superseded(id),
@@ -375,30 +381,30 @@ impl Node {
         session: Session,
         standing: Standing,
     ) -> Option<Ticket> {
-        let room = self.rare().table.others < self.options.requests_max;
+        let room = self.cold().table.others < self.options.requests_max;
         room.then(|| self.issue_ticket(Asker::There(Box::new((member, session))), standing))
     }
 
     /// Closes a request and returns its requester; `None` if the request has expired.
     pub(in crate::node) fn close(&mut self, ticket: Ticket) -> Option<Asker> {
         assert!(
-            ticket.number < self.rare().table.end(),
+            ticket.number < self.cold().table.end(),
             "no later request gets the number of a ticket"
         );
-        let closed = self.rare.as_mut()?.table.close(ticket)?;
+        let closed = self.cold.as_mut()?.table.close(ticket)?;
         Some(closed.asker)
     }
 
     /// Closes a request of this node's own caller with `outcome`.
     pub(in crate::node) fn resolve(&mut self, ticket: Ticket, outcome: Outcome) {
         if let Some(Asker::Here(request)) = self.close(ticket) {
-            self.tell(request, outcome);
+            self.report_outcome(request, outcome);
         }
     }
 
     /// Returns the node and session of a forwarded request; `None` for a request of this node's own caller.
     pub(super) fn asked_from(&self, ticket: Ticket) -> Option<(Member, Session)> {
-        match &self.rare().table.get(ticket)?.asker {
+        match &self.cold().table.get(ticket)?.asker {
             Asker::Here(_) => None,
             Asker::There(exchange) => Some(**exchange),
         }
@@ -412,7 +418,7 @@ impl Node {
 
     /// Returns whether this node, as the leader, is still working on a request of another node.
     pub(super) fn works_for(&self, member: Member, session: Session) -> bool {
-        let mut admitted = self.rare().table.admitted.iter().flatten();
+        let mut admitted = self.cold().table.admitted.iter().flatten();
         admitted.any(|request| {
             let Asker::There(exchange) = &request.asker else {
                 return false;
@@ -425,7 +431,7 @@ impl Node {
     }
 
     pub(super) fn set_standing(&mut self, ticket: Ticket, standing: Standing) {
-        let table = self.rare.as_mut().map(|rare| &mut rare.table);
+        let table = self.cold.as_mut().map(|cold| &mut cold.table);
         if let Some(admitted) = table.and_then(|table| table.get_mut(ticket)) {
             admitted.standing = standing;
         }
@@ -437,8 +443,8 @@ impl Node {
         ticket: Ticket,
         deadline: impl FnOnce(Time) -> Time,
     ) {
-        if let Some(rare) = &mut self.rare {
-            rare.table.set_deadline(ticket, deadline);
+        if let Some(cold) = &mut self.cold {
+            cold.table.set_deadline(ticket, deadline);
         }
     }
 
@@ -450,11 +456,11 @@ impl Node {
 
     /// Returns when the next request in the table expires or is repeated.
     pub(in crate::node) fn requests_deadline(&self) -> Option<Time> {
-        let rare = self.rare.as_deref()?;
-        let again = rare.outgoing.next_repetition();
-        let look = rare.outgoing.next_look();
-        let next = rare.table.next_deadline();
-        let check = rare.outgoing.next_check();
+        let cold = self.cold.as_deref()?;
+        let again = cold.outgoing.next_repetition();
+        let look = cold.outgoing.next_look();
+        let next = cold.table.next_deadline();
+        let check = cold.outgoing.next_check();
         next.into_iter().chain(again).chain(look).chain(check).min()
     }
 
@@ -462,15 +468,15 @@ impl Node {
     pub(in crate::node) fn expire_requests(&mut self) {
         let now = self.now;
         while self
-            .placed_deadline()
+            .appended_deadline()
             .is_some_and(|deadline| deadline <= now)
-            && let Some((request, _)) = self.placed.pop()
+            && let Some((request, _)) = self.appended.pop()
         {
-            self.tell(request, Outcome::Unknown);
+            self.report_outcome(request, Outcome::Unknown);
         }
         let mut expired = false;
-        while let Some(rare) = &mut self.rare
-            && let Some((asker, standing)) = rare.table.expired(now)
+        while let Some(cold) = &mut self.cold
+            && let Some((asker, standing)) = cold.table.expired(now)
         {
             expired = true;
             let outcome = match standing {
@@ -479,7 +485,7 @@ impl Node {
                 Standing::Read => Outcome::Rejected(Rejection::NoQuorum),
             };
             match asker {
-                Asker::Here(request) => self.tell(request, outcome),
+                Asker::Here(request) => self.report_outcome(request, outcome),
                 Asker::There(exchange) if standing == Standing::Handed => {
                     let (member, session) = *exchange;
                     self.answer_control(member, session, ControlOutcome::Unknown);
@@ -495,13 +501,13 @@ impl Node {
 
     /// Removes closed requests from the queues.
     pub(super) fn forget_closed(&mut self) {
-        let Some(rare) = &mut self.rare else {
+        let Some(cold) = &mut self.cold else {
             return;
         };
-        let table = &rare.table;
+        let table = &cold.table;
         let is_open = |ticket: &Ticket| table.is_open(*ticket);
-        rare.outgoing.retain(is_open);
-        rare.solo.retain(|solo| is_open(&solo.ticket));
+        cold.outgoing.retain(is_open);
+        cold.solo.retain(|solo| is_open(&solo.ticket));
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
@@ -516,20 +522,20 @@ impl Node {
 
     /// Ends all requests because the node halts. Each outcome holds regardless of what other nodes do.
     pub(in crate::node) fn fail_requests(&mut self) {
-        while let Some((request, _)) = self.placed.pop() {
-            self.tell(request, Outcome::Unknown);
+        while let Some((request, _)) = self.appended.pop() {
+            self.report_outcome(request, Outcome::Unknown);
         }
-        let Some(rare) = &mut self.rare else {
+        let Some(cold) = &mut self.cold else {
             return;
         };
-        let table = core::mem::take(&mut rare.table);
+        let table = core::mem::take(&mut cold.table);
         for admitted in table.admitted.into_iter().flatten() {
             let outcome = match admitted.standing {
                 Standing::Waiting | Standing::Read => Outcome::Rejected(Rejection::Halted),
                 Standing::Handed => Outcome::Unknown,
             };
             if let Asker::Here(request) = admitted.asker {
-                self.tell(request, outcome);
+                self.report_outcome(request, outcome);
             }
         }
         self.forget_closed();
@@ -537,22 +543,25 @@ impl Node {
 
     /// Returns whether requests should wait, because the leader was lost recently and a new one is expected.
     pub(super) fn awaits_leader(&self) -> bool {
-        self.now < self.rare().vacancy.until && self.configuration().contains(self.me())
+        self.now < self.cold().vacancy.until && self.configuration().contains(self.me())
     }
 
     pub(super) fn leader_for_proposals(&self) -> Option<Member> {
         let leader = self.leader_that_answers();
-        leader.filter(|_| !self.rare().vacancy.proposals_returned)
+        leader.filter(|_| !self.cold().vacancy.proposals_returned)
     }
 
     pub(super) fn leader_for_reads(&self) -> Option<Member> {
         let leader = self.leader_that_answers();
-        leader.filter(|_| !self.rare().vacancy.reads_returned)
+        leader.filter(|_| !self.cold().vacancy.reads_returned)
     }
 
     /// Starts the wait for a new leader if the leader was lost since the last drain.
     pub(in crate::node) fn note_vacancy(&mut self) {
-        let led = self.rare().told.is_some_and(|told| told.leader.is_some());
+        let led = self
+            .cold()
+            .reported_role
+            .is_some_and(|reported_role| reported_role.leader.is_some());
         if led && self.leader().is_none() {
             self.begin_vacancy();
         }
@@ -560,9 +569,9 @@ impl Node {
 
     /// Allows requests to the leader again after a message from it, even if it returned some before.
     pub(in crate::node) fn end_vacancy(&mut self) {
-        if let Some(rare) = &mut self.rare {
-            rare.vacancy.proposals_returned = false;
-            rare.vacancy.reads_returned = false;
+        if let Some(cold) = &mut self.cold {
+            cold.vacancy.proposals_returned = false;
+            cold.vacancy.reads_returned = false;
         }
     }
 
@@ -593,7 +602,7 @@ impl Node {
     }
 
     fn begin_vacancy(&mut self) -> &mut Vacancy {
-        let vacancy = &mut self.rare.get_or_insert_default().vacancy;
+        let vacancy = &mut self.cold.get_or_insert_default().vacancy;
         vacancy.until = self.now + self.options.election_timeout;
         vacancy
     }
@@ -601,12 +610,12 @@ impl Node {
     /// Returns when the requests that wait for a leader will be refused.
     pub(in crate::node) fn vacancy_deadline(&self) -> Option<Time> {
         let follows = !matches!(self.role, Role::Leader(_));
-        let rare = self.rare.as_deref()?;
-        let outgoing = &rare.outgoing;
+        let cold = self.cold.as_deref()?;
+        let outgoing = &cold.outgoing;
         let waits = outgoing.has_proposals() || !outgoing.reads.is_empty();
         // Requests that are still queued after this time wait for a drain, not for a leader.
-        let open = self.now < rare.vacancy.until;
-        (follows && waits && open).then_some(rare.vacancy.until)
+        let open = self.now < cold.vacancy.until;
+        (follows && waits && open).then_some(cold.vacancy.until)
     }
 }
 

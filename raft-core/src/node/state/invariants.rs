@@ -48,7 +48,7 @@ impl Node {
     ///
     /// Panics if this node broke a rule of Figure 2.
     pub(in crate::node) fn check_against(&self, before: &Checkpoint) {
-        if self.rare().halted.is_some() {
+        if self.cold().halted.is_some() {
             return;
         }
         let old = before.hard_state;

@@ -65,14 +65,14 @@ pub(in crate::node) struct Leader {
     pub(in crate::node) settled: (Index, Index),
     /// Members that are more or less suitable as the next leader than their progress shows.
     pub(in crate::node) successors: ByMember<Successor>,
-    pub(in crate::node) obstacles: Option<Box<Obstacles>>,
+    pub(in crate::node) health_issues: Option<Box<HealthIssues>>,
     /// Set once this leader is not a voter any more, until it steps down.
     pub(in crate::node) leaving: Option<Box<Leaving>>,
 }
 
 /// Trouble for which a leader may give way, boxed because few ever have any.
 #[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
-pub(in crate::node) struct Obstacles {
+pub(in crate::node) struct HealthIssues {
     /// Since when too few voters have had space for its first entry and those before it.
     pub(in crate::node) stuck_since: Option<Time>,
     /// Since when the appends to a majority have been lost.
@@ -107,7 +107,7 @@ impl Leader {
     }
 
     /// Frees memory that no pending read, proposal or append needs.
-    pub(in crate::node) fn give_back(&mut self) {
+    pub(in crate::node) fn shrink_to_fit(&mut self) {
         self.spares = SpareEnvelopes::default();
         if self.reads.is_empty() {
             self.reads = ReadQueue::default();
@@ -116,7 +116,7 @@ impl Leader {
             self.held = HeldForwards::default();
         }
         for peer in self.peers.values_mut() {
-            peer.inflight.give_back();
+            peer.inflight.shrink_to_fit();
         }
     }
 }

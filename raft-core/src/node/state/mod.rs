@@ -3,7 +3,7 @@
 //! Read first: `Node` in `node/mod.rs`.
 
 mod checkpoint;
+pub(super) mod cold;
 mod invariants;
 pub(super) mod leader;
-pub(super) mod rare;
 pub(super) mod restored;

@@ -34,7 +34,7 @@ impl Node {
     /// Returns the last entry that may be applied: it is committed, and durable on this node if there is space for it.
     #[inline]
     pub(in crate::node) fn applicable(&self) -> Index {
-        if self.storage_full && self.rare().applies_from_memory {
+        if self.storage_full && self.cold().applies_from_memory {
             return self.commit_index;
         }
         self.commit_index.min(self.log.durable())
@@ -43,15 +43,15 @@ impl Node {
     #[inline]
     pub(in crate::node) fn on_applied(&mut self, index: Index) {
         // During a restore, only its completion changes what is applied.
-        if self.rare().restoring.is_none() {
+        if self.cold().restoring.is_none() {
             self.apply.applied = self.apply.applied.max(index.min(self.apply.handed));
             self.freshness.advance(self.apply.applied);
         }
     }
 
     pub(in crate::node) fn on_snapshot_restored(&mut self, id: EntryId) {
-        let rare = self.rare.as_mut();
-        let becomes = rare.and_then(|rare| rare.restoring.take_if(|restoring| *restoring == id));
+        let cold = self.cold.as_mut();
+        let becomes = cold.and_then(|cold| cold.restoring.take_if(|restoring| *restoring == id));
         if becomes.is_some() {
             self.apply.applied = id.index;
             self.freshness.advance(self.apply.applied);
@@ -60,7 +60,7 @@ impl Node {
 
     /// Halts if the snapshot to restore cannot be read, because the state before it is gone.
     pub(in crate::node) fn on_snapshot_damaged(&mut self, id: EntryId) {
-        if self.rare().restoring == Some(id) {
+        if self.cold().restoring == Some(id) {
             self.halt(HaltReason::SnapshotDamaged { id });
         }
     }
@@ -72,9 +72,9 @@ impl Node {
 
     /// Returns the snapshot that the state machine still has to restore; the latest if there are two.
     pub(in crate::node) fn restoring(&self) -> Option<EntryId> {
-        let rare = self.rare.as_deref()?;
-        let next = rare.restore.as_ref().map(|next| next.id);
-        next.or(rare.restoring)
+        let cold = self.cold.as_deref()?;
+        let next = cold.restore.as_ref().map(|next| next.id);
+        next.or(cold.restoring)
     }
 
     #[inline]
@@ -84,12 +84,12 @@ impl Node {
             return;
         }
         let to = self.applicable();
-        if let Some(rare) = &self.rare {
-            if rare.restore.is_some() && rare.restoring.is_none() {
+        if let Some(cold) = &self.cold {
+            if cold.restore.is_some() && cold.restoring.is_none() {
                 self.begin_restore();
                 return;
             }
-            if handed >= to || rare.restoring.is_some() || rare.reading.is_some() {
+            if handed >= to || cold.restoring.is_some() || cold.reading.is_some() {
                 return;
             }
         } else if handed >= to {
@@ -102,7 +102,7 @@ impl Node {
             self.hand_out(entries);
         } else {
             let ticket = self.read_log(LogReader::Apply, from, to, self.options.apply_bytes_max);
-            self.rare_mut().reading = Some(ticket);
+            self.cold_mut().reading = Some(ticket);
         }
     }
 
@@ -110,9 +110,9 @@ impl Node {
     #[cold]
     fn begin_restore(&mut self) {
         let durable = self.log.durable();
-        let rare = self.rare.get_or_insert_default();
-        if let Some(snapshot) = rare.restore.take_if(|next| next.id.index <= durable) {
-            rare.restoring = Some(snapshot.id);
+        let cold = self.cold.get_or_insert_default();
+        if let Some(snapshot) = cold.restore.take_if(|next| next.id.index <= durable) {
+            cold.restoring = Some(snapshot.id);
             self.apply.handed = snapshot.id.index;
             self.outbox.push(Action::RestoreSnapshot {
                 snapshot: *snapshot,
@@ -137,11 +137,11 @@ impl Node {
         to: Index,
         bytes_max: u64,
     ) -> ReadTicket {
-        let counted = self.counted();
-        counted.ticket += 1;
-        let ticket = ReadTicket(counted.ticket);
+        let counters = self.counters();
+        counters.ticket += 1;
+        let ticket = ReadTicket(counters.ticket);
         let read = LogRead { reader, from };
-        self.rare_mut().log_reads.insert(ticket, read);
+        self.cold_mut().log_reads.insert(ticket, read);
         self.outbox.push(Action::ReadLog(ReadLog {
             ticket,
             from,
@@ -153,8 +153,8 @@ impl Node {
 
     pub(in crate::node) fn on_log_read(&mut self, ticket: ReadTicket, outcome: LogReadOutcome) {
         // The read is obsolete if leadership has ended since.
-        let asked = self.rare.as_mut();
-        let Some(read) = asked.and_then(|rare| rare.log_reads.remove(&ticket)) else {
+        let asked = self.cold.as_mut();
+        let Some(read) = asked.and_then(|cold| cold.log_reads.remove(&ticket)) else {
             return;
         };
         let entries = match outcome {
@@ -174,7 +174,7 @@ impl Node {
         };
         match read.reader {
             LogReader::Apply => {
-                self.rare_mut().reading = None;
+                self.cold_mut().reading = None;
                 if !self.is_own_log(read.from, &entries) {
                     self.halt(HaltReason::LogDamaged { index: read.from });
                     return;

@@ -22,11 +22,11 @@ impl Node {
             return Err(Refusal::Malformed);
         }
         if known.is_some_and(|known| envelope.boot < known) {
-            if envelope.body.is_of_any_life() {
+            if envelope.body.survives_restart() {
                 return Ok(());
             }
             if self.proves_rollback(envelope) {
-                self.counted().forget(from);
+                self.counters().forget(from);
             } else if !self.may_follow_rollback(envelope) {
                 return Err(Refusal::EarlierBoot);
             }

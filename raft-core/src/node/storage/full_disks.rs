@@ -34,20 +34,20 @@ impl Node {
     pub(in crate::node) fn on_storage_full(&mut self) {
         self.storage_full = true;
         self.make_room();
-        self.tell_full_disk();
+        self.report_full_disk();
         self.check_fitness();
     }
 
     /// Handles the report that the disk has space again, and tells the other members if they were told that it was full.
     pub(in crate::node) fn on_storage_available(&mut self) {
         self.storage_full = false;
-        let Some(rare) = &mut self.rare else {
+        let Some(cold) = &mut self.cold else {
             return;
         };
-        rare.applies_from_memory = false;
-        let has_told_full = rare.tell_full_at.take().is_some();
-        if has_told_full {
-            self.tell_disk(DiskHealth::Healthy);
+        cold.applies_from_memory = false;
+        let has_reported_full = cold.report_full_at.take().is_some();
+        if has_reported_full {
+            self.send_disk_report(DiskHealth::Healthy);
         }
     }
 
@@ -67,7 +67,7 @@ impl Node {
         }
         // Other entries wait in memory, so they are taken only if queries need them, and only up to a limit. Queries need the
         // commit of the leader's first entry, and a state machine that goes on without the disk.
-        (has_first_entry || self.rare().applies_from_memory) && !self.has_too_much_to_write()
+        (has_first_entry || self.cold().applies_from_memory) && !self.has_too_much_to_write()
     }
 
     /// Drops the entries that wait for space and are not known to be committed, as a restart would. This node has
@@ -127,21 +127,21 @@ impl Node {
 
     /// Steps down if too few voters have space for the entries before this leader's first one, and the others can elect a
     /// leader without them. Returns whether it did.
-    pub(in crate::node) fn make_way_for_shorter_log(&mut self) -> bool {
+    pub(in crate::node) fn step_down_for_shorter_log(&mut self) -> bool {
         let is_stuck = self.is_first_entry_stuck();
         let Role::Leader(leader) = &mut self.role else {
             return false;
         };
         if !is_stuck {
-            if let Some(obstacles) = &mut leader.obstacles {
-                obstacles.stuck_since = None;
+            if let Some(health_issues) = &mut leader.health_issues {
+                health_issues.stuck_since = None;
             }
             return false;
         }
 
         let noop = leader.noop;
-        let obstacles = leader.obstacles.get_or_insert_default();
-        let since = *obstacles.stuck_since.get_or_insert(self.now);
+        let health_issues = leader.health_issues.get_or_insert_default();
+        let since = *health_issues.stuck_since.get_or_insert(self.now);
         // The logs may still find space.
         if self.now < since + self.options.election_timeout {
             return false;
@@ -188,21 +188,21 @@ impl Node {
     /// Leaves the next elections to the other voters.
     pub(in crate::node) fn abstain(&mut self) {
         let pause = self.options.election_timeout.times(ABSTAINED_TIMEOUTS);
-        self.rare_mut().abstains = (self.now + pause, self.hard_state.term);
+        self.cold_mut().abstains = (self.now + pause, self.hard_state.term);
     }
 
     /// Returns whether this node has made way, and no later leader has committed its log or replaced the end of it.
     ///
     /// An entry of a later term is no such sign. Its leader may have the same log, and then the two would take turns for ever.
     pub(in crate::node) fn abstains(&self) -> bool {
-        let (until, term) = self.rare().abstains;
+        let (until, term) = self.cold().abstains;
         self.now < until && self.log.term(self.commit_index) <= Some(term)
     }
 
     /// Lets a node that has made way campaign again, because it has given up the end of its log for that of another node.
     pub(in crate::node) fn stop_abstaining(&mut self) {
-        if let Some(rare) = &mut self.rare {
-            rare.abstains = (Time(0), Term(0));
+        if let Some(cold) = &mut self.cold {
+            cold.abstains = (Time(0), Term(0));
         }
     }
 
@@ -221,17 +221,17 @@ impl Node {
     }
 
     /// Tells the other members that the disk of this node is full, once in each election timeout.
-    pub(in crate::node) fn tell_full_disk(&mut self) {
-        let is_due = self.rare().tell_full_at.is_none_or(|at| at <= self.now);
+    pub(in crate::node) fn report_full_disk(&mut self) {
+        let is_due = self.cold().report_full_at.is_none_or(|at| at <= self.now);
         if self.storage_full && is_due {
             let next = self.now + self.options.election_timeout;
-            self.rare_mut().tell_full_at = Some(next);
-            self.tell_disk(DiskHealth::Full);
+            self.cold_mut().report_full_at = Some(next);
+            self.send_disk_report(DiskHealth::Full);
         }
     }
 
     /// Sends the state of this node's disk to all other members but the leader. A node that is no member sends nothing.
-    fn tell_disk(&mut self, disk: DiskHealth) {
+    fn send_disk_report(&mut self, disk: DiskHealth) {
         let me = self.me();
         let leader = self.leader();
         let configuration = self.configuration().clone();
@@ -275,8 +275,8 @@ impl Node {
         // The report replaces the last one of its sender. Expired reports of others are dropped on this occasion.
         known.retain(|(member, until)| *member != from && now < *until);
         if is_full {
-            let patience = self.options.election_timeout.times(KNOWN_TIMEOUTS);
-            known.push((from, now + patience));
+            let timeout = self.options.election_timeout.times(KNOWN_TIMEOUTS);
+            known.push((from, now + timeout));
         }
         true
     }

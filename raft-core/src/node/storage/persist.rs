@@ -38,7 +38,7 @@ impl Node {
             return;
         }
         // The commit index marks a loss on the disk, and is not always written ahead.
-        if self.rare().loss.is_some() {
+        if self.cold().loss.is_some() {
             return;
         }
         if let Some(in_snapshot) = self.persistence.completed_ahead(id) {
@@ -54,7 +54,7 @@ impl Node {
         while let Some(snapshot) = self.persistence.marked() {
             self.snapshots.get_or_insert_default().durable = Some(snapshot);
         }
-        self.stall_said = self.stall_said && self.disk_stalls();
+        self.is_stall_reported = self.is_stall_reported && self.disk_stalls();
         if self.persistence.hard_state_is_durable() {
             self.count_own_vote();
         }
@@ -72,13 +72,13 @@ impl Node {
 
     #[inline]
     pub(in crate::node) fn begin_persist(&mut self) {
-        if self.persistence.has_news(self.log.last().index) {
-            self.persist_news();
+        if self.persistence.has_unwritten(self.log.last().index) {
+            self.persist_unwritten();
         }
     }
 
     #[inline(never)]
-    fn persist_news(&mut self) {
+    fn persist_unwritten(&mut self) {
         let last = self.log.last().index;
         let limit = self.options.inflight_persists_max;
         while (self.persistence.has_room(limit) || (self.storage_full && self.has_room_when_full()))
@@ -91,7 +91,7 @@ impl Node {
         let issued = self.persistence.last_issued();
         let has_first_entry = self.log.term(issued) != Some(self.log.last().term);
         let limit = self.options.inflight_persists_max;
-        let writes_ahead = self.rare().applies_from_memory;
+        let writes_ahead = self.cold().applies_from_memory;
         self.persistence
             .has_room_when_full(limit, writes_ahead, has_first_entry)
     }
@@ -189,7 +189,8 @@ impl Node {
     #[inline]
     pub(in crate::node) fn stall_deadline(&self) -> Option<Time> {
         let since = self.persistence.waits_since()?;
-        (!self.stall_said && !self.storage_full).then(|| since + self.options.disk_stall_timeout)
+        (!self.is_stall_reported && !self.storage_full)
+            .then(|| since + self.options.disk_stall_timeout)
     }
 
     #[inline]

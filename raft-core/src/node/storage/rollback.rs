@@ -62,7 +62,7 @@ impl Node {
     /// Returns the loss that is not repaired yet: the last lost index, and the term of the leader that reported it. That
     /// leader and all later ones have the entries, so every log has them whose last entry is at least this one.
     pub(in crate::node) fn loss(&self) -> Option<EntryId> {
-        self.rare().loss.filter(|loss| {
+        self.cold().loss.filter(|loss| {
             let index = self.log.durable();
             let term = self.log.term(index).unwrap_or_default();
             EntryId { term, index } < *loss && index.min(self.commit_index) < loss.index
@@ -84,7 +84,7 @@ impl Node {
         };
         let term = self.hard_state.term;
         let last = self.log.last();
-        let conflict = follower.aside.as_ref().and_then(|aside| aside.conflict);
+        let conflict = follower.cold.as_ref().and_then(|cold| cold.conflict);
         let lacks = conflict.unwrap_or(last.index.next());
         if committed < lacks {
             return;
@@ -111,14 +111,14 @@ impl Node {
             // The boot may have run before, and its leader ignores repeated numbers. Each accepted message appended an entry.
             self.skip_numbers(loss.index.0.saturating_add(MESSAGES_UNDER_WAY));
         }
-        self.rare_mut().loss = Some(loss);
+        self.cold_mut().loss = Some(loss);
     }
 
     /// Writes the mark of a loss as soon as the whole log is committed, and removes it after the repair.
     #[cold]
     pub(in crate::node) fn remember_loss(&mut self) {
         let Some(loss) = self.loss() else {
-            self.rare_mut().loss = None;
+            self.cold_mut().loss = None;
             // A report of a write that went ahead was ignored during the loss.
             let waits = self.storage_full && !self.persistence.hard_state_is_durable();
             if waits || self.hard_state.commit > self.commit_index {

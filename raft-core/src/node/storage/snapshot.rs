@@ -86,7 +86,7 @@ impl Snapshots {
 
 /// Position of a snapshot's last entry relative to the log.
 #[derive(Clone, Copy, Debug, Hash, PartialEq, Eq)]
-enum Place {
+enum LogPosition {
     /// Already committed (S58).
     Committed,
     /// In the log with all entries before it, but not known to be committed until now.
@@ -184,10 +184,10 @@ impl Node {
         if let Role::Follower(follower) = &mut self.role {
             follower.offered(envelope.from.member, envelope.session, id.index);
         }
-        match self.place_of(id) {
+        match self.log_position_of(id) {
             Err(reason) => self.halt(reason),
-            Ok(Place::Committed | Place::InLog) => self.skip_to(id.index),
-            Ok(Place::Beyond) => {
+            Ok(LogPosition::Committed | LogPosition::InLog) => self.skip_to(id.index),
+            Ok(LogPosition::Beyond) => {
                 let receiving = self.snapshots().receiving;
                 if receiving.is_some_and(|awaited| awaited.at_least.index >= id.index) {
                     return;
@@ -197,9 +197,9 @@ impl Node {
                 if self.take_failed() == Some(source.node) {
                     return;
                 }
-                let counted = self.counted();
-                counted.ticket += 1;
-                let ticket = SnapshotTicket(counted.ticket);
+                let counters = self.counters();
+                counters.ticket += 1;
+                let ticket = SnapshotTicket(counters.ticket);
                 self.snapshots.get_or_insert_default().receiving = Some(Receiving {
                     ticket,
                     at_least: id,
@@ -251,14 +251,14 @@ impl Node {
             return;
         }
         // The log may have grown during the transfer.
-        match self.place_of(snapshot.id) {
+        match self.log_position_of(snapshot.id) {
             Err(reason) => self.halt(reason),
-            Ok(Place::Committed) => {}
-            Ok(Place::InLog) => {
+            Ok(LogPosition::Committed) => {}
+            Ok(LogPosition::InLog) => {
                 self.enter_term_of(&snapshot);
                 self.skip_to(snapshot.id.index);
             }
-            Ok(Place::Beyond) => {
+            Ok(LogPosition::Beyond) => {
                 self.enter_term_of(&snapshot);
                 // A leader has every entry that was committed in earlier terms, and created those of its own (§5.4.3).
                 // So no correct cluster has a snapshot beyond its log.
@@ -271,13 +271,13 @@ impl Node {
 
     /// Returns the position of a snapshot's last entry relative to the log. A different committed entry at that index
     /// halts the node (S59).
-    fn place_of(&self, id: EntryId) -> Result<Place, HaltReason> {
+    fn log_position_of(&self, id: EntryId) -> Result<LogPosition, HaltReason> {
         let committed = id.index <= self.commit_index;
         match self.checked_term(id)? {
-            Some(_) | None if committed => Ok(Place::Committed),
+            Some(_) | None if committed => Ok(LogPosition::Committed),
             // The same entry implies the same log up to it (Log Matching).
-            Some(term) if term == id.term => Ok(Place::InLog),
-            Some(_) | None => Ok(Place::Beyond),
+            Some(term) if term == id.term => Ok(LogPosition::InLog),
+            Some(_) | None => Ok(LogPosition::Beyond),
         }
     }
 
@@ -322,10 +322,10 @@ impl Node {
             id.index > self.apply.handed,
             "the state machine never goes back"
         );
-        let rare = self.rare.get_or_insert_default();
-        rare.restore = Some(snapshot.clone().into());
-        if let Some(reading) = rare.reading.take() {
-            rare.log_reads.remove(&reading);
+        let cold = self.cold.get_or_insert_default();
+        cold.restore = Some(snapshot.clone().into());
+        if let Some(reading) = cold.reading.take() {
+            cold.log_reads.remove(&reading);
         }
         if let Role::Follower(follower) = &mut self.role {
             follower.truncated(committed.next());
@@ -342,8 +342,8 @@ impl Node {
             return;
         }
         self.identity.cluster = self.cluster();
-        if let Some(rare) = &mut self.rare {
-            rare.joining = None;
+        if let Some(cold) = &mut self.cold {
+            cold.joining = None;
         }
         self.persistence.identity_changed(self.identity);
     }
@@ -440,7 +440,7 @@ impl Node {
         // leader cannot serve its own.
         let others = holders.len() as u64;
         let source = (turn.is_multiple_of(2) && others > 0)
-            .then(|| holders.into_iter().nth(place(turn / 2, others)))
+            .then(|| holders.into_iter().nth(position(turn / 2, others)))
             .flatten()
             .filter(|source| !self.wrong_peers().contains(source))
             .unwrap_or(me);
@@ -450,12 +450,12 @@ impl Node {
     /// Returns the last entry that is not needed by the peers for which compaction waits; `None` if it waits for none.
     fn not_needed_by_peers(&self, is_urgent: bool) -> Option<Index> {
         let leader = self.role.as_leader()?;
-        let patience = self.options.election_timeout.times(SILENT_TIMEOUTS);
+        let timeout = self.options.election_timeout.times(SILENT_TIMEOUTS);
         let awaited = leader.peers.values().filter(|peer| {
             let is_storing =
-                peer.disk == DiskHealth::Healthy && self.now - peer.contact(self.now) <= patience;
+                peer.disk == DiskHealth::Healthy && self.now - peer.contact(self.now) <= timeout;
             // It may lack only the last entries of the former leader, and have no space for a snapshot.
-            let is_new = peer.awaits(leader.noop) && self.now - leader.elected <= patience;
+            let is_new = peer.awaits(leader.noop) && self.now - leader.elected <= timeout;
             is_new || (is_storing && !is_urgent)
         });
         let has = awaited.filter_map(|peer| match peer.state {
@@ -542,11 +542,11 @@ impl Node {
     pub(in crate::node) fn bytes_like_a_snapshot(&self, from: Index, to: Index) -> u64 {
         let overhead = (to.0 - from.0) * OVERHEAD_BYTES;
         // The sizes of a short log are unknown, so count at least the overhead.
-        let counted = self.log.sizes().between(from, to).max(overhead);
+        let counters = self.log.sizes().between(from, to).max(overhead);
         let entries = to.0 - from.0;
-        let payload = counted - overhead;
+        let payload = counters - overhead;
         let on_disk = u128::from(payload + entries * RECORD_BYTES).max(1);
-        let wanted = u128::from(self.snapshots().bytes) * u128::from(counted) / on_disk;
+        let wanted = u128::from(self.snapshots().bytes) * u128::from(counters) / on_disk;
         u64::try_from(wanted).unwrap_or(u64::MAX)
     }
 }
@@ -564,6 +564,6 @@ const fn turn_of(times: u64) -> u64 {
 }
 
 /// Returns the item, out of `count`, whose turn it is.
-fn place(turn: u64, count: u64) -> usize {
+fn position(turn: u64, count: u64) -> usize {
     usize::try_from(turn % count).unwrap_or(0)
 }

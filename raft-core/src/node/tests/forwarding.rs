@@ -18,9 +18,9 @@ fn held() -> Held {
 fn a_leader_frees_held_messages_only_after_answering_them() {
     let mut leader = Leader::new(Time(0), Span(1), Index(1));
     assert!(leader.held.push(held(), &Options::default()));
-    leader.give_back();
+    leader.shrink_to_fit();
     assert!(leader.held.pop().is_some());
-    leader.give_back();
+    leader.shrink_to_fit();
     assert_eq!(leader.held.messages.capacity(), 0);
 }
 

@@ -27,7 +27,7 @@ properties! {
         let mut now = Time(0);
         let mut last = 0;
         for (kind, chance) in steps {
-            let place = usize::from(chance) % list.len().max(1);
+            let position = usize::from(chance) % list.len().max(1);
             now = Time(now.0 + u64::from(chance % 4));
             match kind % 5 {
                 0 | 1 => {
@@ -37,14 +37,14 @@ properties! {
                     list.push((table.admit(asker, Standing::Handed, deadline), deadline));
                 }
                 2 if !list.is_empty() => {
-                    let (ticket, _) = list.remove(place);
+                    let (ticket, _) = list.remove(position);
                     assert_eq!(table.close(ticket).map(|closed| name(&closed.asker)), Some(ticket.name));
                     assert!(!table.is_open(ticket) && table.close(ticket).is_none());
                 }
                 3 if !list.is_empty() => {
                     let deadline = Time(now.0 + u64::from(chance % 50));
-                    list[place].1 = deadline;
-                    table.set_deadline(list[place].0, |_| deadline);
+                    list[position].1 = deadline;
+                    table.set_deadline(list[position].0, |_| deadline);
                 }
                 _ => {
                     while let Some((asker, _)) = table.expired(now) {
@@ -101,7 +101,7 @@ fn a_wait_for_a_leader_is_hashed_until_it_is_over() {
         (now, false, true, false),
         (now, false, false, true),
     ] {
-        node.rare.get_or_insert_default().vacancy = Vacancy {
+        node.cold.get_or_insert_default().vacancy = Vacancy {
             until,
             proposals_returned,
             reads_returned,

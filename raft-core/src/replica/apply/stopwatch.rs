@@ -80,7 +80,7 @@ impl Totals {
 
     /// Reads its cache lines: see `node/hosting/prefetch.rs`.
     #[inline(always)]
-    pub(crate) fn touch(&self) -> u64 {
+    pub(crate) fn prefetch(&self) -> u64 {
         u64::from(self.timed.is_some()) ^ self.counts[METHODS.len() - 1]
     }
 

@@ -88,7 +88,7 @@ impl<S: StateMachine> fmt::Debug for Answers<S> {
 impl<S: StateMachine> Answers<S> {
     /// Reads its cache lines: see `node/hosting/prefetch.rs`.
     #[inline(always)]
-    pub(crate) fn touch(&self) -> u64 {
+    pub(crate) fn prefetch(&self) -> u64 {
         (self.waiting.answered.len() ^ self.outputs.len()) as u64
     }
 }

@@ -60,7 +60,7 @@ impl Arena {
 
     /// Reads its cache lines: see `node/hosting/prefetch.rs`.
     #[inline(always)]
-    pub(crate) fn touch(&self) -> u64 {
+    pub(crate) fn prefetch(&self) -> u64 {
         u64::from(self.scratch.first().unwrap_or(&0) ^ self.scratch.last().unwrap_or(&0))
     }
 }

@@ -57,7 +57,7 @@ impl Held {
         self.own.len()
     }
 
-    pub(super) fn give_back(&mut self) {
+    pub(super) fn shrink_to_fit(&mut self) {
         self.own.shrink_to_fit();
         self.forwarded.shrink_to_fit();
     }

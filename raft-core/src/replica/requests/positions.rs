@@ -16,7 +16,7 @@ pub(crate) struct ReadIndexes {
 
 impl ReadIndexes {
     /// Frees the answers of the last drain, before the next one.
-    pub(super) fn give_back(&mut self) {
+    pub(super) fn shrink_to_fit(&mut self) {
         self.answers.drain(..core::mem::take(&mut self.drained));
         self.answers.shrink_to_fit();
     }

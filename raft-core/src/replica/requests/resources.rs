@@ -55,10 +55,10 @@ impl<S: StateMachine> Replica<S> {
         self.handle(Event { at, input });
         self.arena = Arena::default();
         self.spare_answers = None;
-        self.waiting.give_back();
-        self.held.give_back();
-        self.reads.give_back();
-        self.snapshots.give_back();
+        self.waiting.shrink_to_fit();
+        self.held.shrink_to_fit();
+        self.reads.shrink_to_fit();
+        self.snapshots.shrink_to_fit();
         shrink(&mut self.asked);
         shrink(&mut self.session_requests);
         self.deadlines.shrink_to_fit();

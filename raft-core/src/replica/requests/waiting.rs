@@ -59,7 +59,7 @@ impl<S: StateMachine> Waiting<S> {
         }
     }
 
-    pub(crate) fn give_back(&mut self) {
+    pub(crate) fn shrink_to_fit(&mut self) {
         self.committed.shrink_to_fit();
         self.answered.shrink_to_fit();
         super::resources::shrink(&mut self.queries);

@@ -85,7 +85,7 @@ impl Snapshots {
         }
     }
 
-    pub(super) fn give_back(&mut self) {
+    pub(super) fn shrink_to_fit(&mut self) {
         self.callers.shrink_to_fit();
         self.refused.shrink_to_fit();
     }

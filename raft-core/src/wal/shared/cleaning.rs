@@ -241,7 +241,7 @@ impl<D: Disk> SharedWal<D> {
             is_short_of_space: self.files.is_short_of_space(),
             current_segment: self.current_segment(),
         };
-        for key in Vec::from_iter(self.stores.places()) {
+        for key in Vec::from_iter(self.stores.slot_indexes()) {
             let store = &mut self.stores[key];
             store.is_asked = pressure.should_ask(store);
             if store.is_asked {

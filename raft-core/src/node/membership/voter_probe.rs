@@ -28,7 +28,7 @@ const WAIT_STALLS: u64 = 2;
 
 /// A check in progress.
 #[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
-pub(in crate::node) struct QuorumCheck {
+pub(in crate::node) struct VoterProbe {
     /// The index of the no-op entry that the voters have to store.
     probe: Index,
     /// When the check fails, if a needed voter still lacks the probe.
@@ -38,7 +38,7 @@ pub(in crate::node) struct QuorumCheck {
 }
 
 /// The state of a check.
-pub(in crate::node) enum Checked {
+pub(in crate::node) enum ProbeOutcome {
     /// The new voters can commit, so the change may go on.
     Passed,
     /// The result is not known yet. The caller renews the timeout of the request, and asks again at the next drain.
@@ -54,18 +54,18 @@ impl Node {
     /// `None` in the first.
     ///
     /// The request does not time out meanwhile. So only `until` limits a probe, and the number of probes has no limit.
-    pub(super) fn check_quorum(
+    pub(super) fn probe_new_voters(
         &mut self,
-        check: &mut Option<QuorumCheck>,
+        check: &mut Option<VoterProbe>,
         new: &Configuration,
-    ) -> Checked {
+    ) -> ProbeOutcome {
         if self.configuration().voters == new.voters {
             // Learners have no part in a majority.
-            return Checked::Passed;
+            return ProbeOutcome::Passed;
         }
         let Some(pending) = check else {
-            *check = Some(self.begin_quorum_check(new));
-            return Checked::Pending;
+            *check = Some(self.begin_voter_probe(new));
+            return ProbeOutcome::Pending;
         };
 
         let is_expired = self.now >= pending.until;
@@ -73,13 +73,13 @@ impl Node {
         let Some(missing) = self.missing_voter(new, has_probe) else {
             if is_expired {
                 // After a pause of this leader, the replies may be much older than their arrival. So it probes again.
-                *pending = self.begin_quorum_check(new);
-                return Checked::Pending;
+                *pending = self.begin_voter_probe(new);
+                return ProbeOutcome::Pending;
             }
-            return Checked::Passed;
+            return ProbeOutcome::Passed;
         };
         if is_expired {
-            return Checked::Failed(missing.node);
+            return ProbeOutcome::Failed(missing.node);
         }
 
         // A slow disk reports a stall while the probe waits for the sync before its own. Such a voter gets more time.
@@ -87,27 +87,27 @@ impl Node {
             let extended = (self.now + self.options.election_timeout).min(pending.latest);
             pending.until = pending.until.max(extended);
         }
-        Checked::Pending
+        ProbeOutcome::Pending
     }
 
     /// Appends a probe, and returns the check that waits for it.
-    fn begin_quorum_check(&mut self, new: &Configuration) -> QuorumCheck {
+    fn begin_voter_probe(&mut self, new: &Configuration) -> VoterProbe {
         let present = &self.configuration().voters;
         let adds_voters = new.voters.difference(present).next().is_some();
-        let patience = if adds_voters {
+        let timeout = if adds_voters {
             // A new voter has as much time for the probe as it may be silent while it catches up.
             self.options.catch_up_timeout
         } else {
             self.options.election_timeout.times(WAIT_TIMEOUTS)
         };
-        // `request_timeout` caps only the extension for slow disks. It does not shorten `patience`.
+        // `request_timeout` caps only the extension for slow disks. It does not shorten `timeout`.
         let stalls = self.options.disk_stall_timeout.times(WAIT_STALLS);
-        let patience_if_slow = stalls.min(self.options.request_timeout);
+        let timeout_if_slow = stalls.min(self.options.request_timeout);
 
-        QuorumCheck {
+        VoterProbe {
             probe: self.append_own(Payload::Noop).index,
-            until: self.now + patience,
-            latest: self.now + patience_if_slow,
+            until: self.now + timeout,
+            latest: self.now + timeout_if_slow,
         }
     }
 

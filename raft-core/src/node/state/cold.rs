@@ -11,7 +11,7 @@ use crate::node::membership::identity::{Emptying, Joining, Solo};
 use crate::node::membership::upgrade::Upgrade;
 use crate::node::parts::backoff::Backoff;
 use crate::node::parts::proposal_queue::ProposalQueue;
-use crate::node::reports::status::Told;
+use crate::node::reports::status::ReportedRole;
 use crate::node::requests::outgoing::Outgoing;
 use crate::node::requests::table::{Table, Vacancy};
 use crate::node::{LogRead, Node, Role, TransferCause};
@@ -21,9 +21,9 @@ use crate::types::{EntryId, Index, Member, ReadTicket, Term, Time};
 
 /// Rarely used state, boxed to keep idle nodes small.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
-pub(in crate::node) struct Rare {
+pub(in crate::node) struct ColdState {
     /// The last reported term, role and leader, once they may have changed.
-    pub(in crate::node) told: Option<Told>,
+    pub(in crate::node) reported_role: Option<ReportedRole>,
     /// Requests without an outcome, apart from proposals with a log position.
     pub(in crate::node) table: Table,
     /// Requests that wait for a leader, and messages to one that have no reply yet.
@@ -44,11 +44,11 @@ pub(in crate::node) struct Rare {
     /// The pending request to wipe the store.
     pub(in crate::node) emptying: Option<Box<Emptying>>,
     /// Latest configuration without this node that another node reported.
-    pub(in crate::node) told_outside: Option<Box<EntryId>>,
+    pub(in crate::node) reported_removal: Option<Box<EntryId>>,
     /// Committed entries that this node acknowledged and its disk has lost: see [`Node::loss`].
     pub(in crate::node) loss: Option<EntryId>,
     /// The pause in which this node asks nobody for leadership, because it had trouble that may happen again.
-    pub(in crate::node) unwell: Backoff,
+    pub(in crate::node) leadership_backoff: Backoff,
     /// The cause of the last transfer that this node started without a request, and the pause before the next such one.
     pub(in crate::node) handed_over: (TransferCause, Backoff),
     /// An entry that the state machine could have applied since this time, and has not.
@@ -62,7 +62,7 @@ pub(in crate::node) struct Rare {
     /// The other members whose states are known to be wrong. They may have forgotten it.
     pub(in crate::node) wrong_peers: Vec<Member>,
     /// When to tell the other members again that the disk is full; `None` while it is not.
-    pub(in crate::node) tell_full_at: Option<Time>,
+    pub(in crate::node) report_full_at: Option<Time>,
     /// Whether entries that have no space on the disk are accepted and applied.
     pub(in crate::node) applies_from_memory: bool,
     /// Until when this node does not campaign, because the other voters could not store or receive its log in this term.
@@ -72,17 +72,17 @@ pub(in crate::node) struct Rare {
     pub(in crate::node) halted: Option<HaltReason>,
 }
 
-impl Default for Rare {
+impl Default for ColdState {
     fn default() -> Self {
-        Self::nothing()
+        Self::empty()
     }
 }
 
-impl Rare {
+impl ColdState {
     /// Returns the state of a node without the box.
-    const fn nothing() -> Self {
+    const fn empty() -> Self {
         Self {
-            told: None,
+            reported_role: None,
             table: Table::new(),
             outgoing: Outgoing::new(),
             vacancy: Vacancy::new(),
@@ -93,12 +93,12 @@ impl Rare {
             joining: None,
             solo: Vec::new(),
             emptying: None,
-            told_outside: None,
+            reported_removal: None,
             loss: None,
-            tell_full_at: None,
+            report_full_at: None,
             applies_from_memory: false,
             abstains: (Time(0), Term(0)),
-            unwell: Backoff::NONE,
+            leadership_backoff: Backoff::NONE,
             handed_over: (TransferCause::Unknown, Backoff::NONE),
             unapplied: None,
             is_wrong: false,
@@ -113,7 +113,7 @@ impl Rare {
     /// Returns whether a drain has to look at this state: to report a new role, to recover lost entries, to become a cluster of
     /// one, or to forward requests.
     pub(in crate::node) fn has_work(&self) -> bool {
-        self.told.is_some()
+        self.reported_role.is_some()
             || self.loss.is_some()
             || !self.solo.is_empty()
             || self.outgoing.has_proposals()
@@ -121,9 +121,9 @@ impl Rare {
     }
 
     /// Returns whether no field has an effect any more, so that the box can be dropped.
-    fn is_nothing(&self, now: Time) -> bool {
+    fn is_empty(&self, now: Time) -> bool {
         let Self {
-            told,
+            reported_role,
             table,
             // Each of its requests is open in `table`, or needs no outcome any more.
             outgoing: _,
@@ -136,22 +136,22 @@ impl Rare {
             joining,
             solo,
             emptying,
-            told_outside,
+            reported_removal,
             loss,
-            unwell,
+            leadership_backoff,
             handed_over: (_, hand_over_backoff),
             unapplied,
             is_wrong,
             machine_hangs,
             is_uncommitted_limited,
             wrong_peers,
-            tell_full_at,
+            report_full_at,
             applies_from_memory,
             abstains: (abstains_until, _),
             upgrade,
             halted,
         } = self;
-        told.is_none()
+        reported_role.is_none()
             && table.is_empty()
             && vacancy.is_over(now)
             && log_reads.is_empty()
@@ -160,12 +160,12 @@ impl Rare {
             && joining.is_none()
             && solo.is_empty()
             && emptying.is_none()
-            && told_outside.is_none()
+            && reported_removal.is_none()
             && loss.is_none()
-            && tell_full_at.is_none()
+            && report_full_at.is_none()
             && !applies_from_memory
             && *abstains_until <= now
-            && unwell.is_over(now)
+            && leadership_backoff.is_over(now)
             && hand_over_backoff.is_over(now)
             && unapplied.is_none()
             && !is_wrong
@@ -195,51 +195,59 @@ impl Hash for Node {
             persistence,
             promise,
             freshness,
-            stall_said,
+            is_stall_reported,
             commit_index,
             apply,
-            placed,
+            appended,
             snapshots: _,
-            counted,
-            rare,
+            counters,
+            cold,
             reports: _,
             boots,
             storage_full,
             is_claimed,
             is_throttled,
-            is_over,
+            is_stopped,
             is_known_voter: _,
             outbox,
         } = self;
         (options, identity, boot, now, hard_state, role).hash(state);
         (attempt, yielded, timeout, log, configurations, persistence).hash(state);
-        (promise, freshness, stall_said, commit_index, apply, counted).hash(state);
+        (
+            promise,
+            freshness,
+            is_stall_reported,
+            commit_index,
+            apply,
+            counters,
+        )
+            .hash(state);
         (
             boots,
             storage_full,
             is_claimed,
             is_throttled,
-            is_over,
+            is_stopped,
             outbox,
         )
             .hash(state);
-        let rare = rare.as_ref().filter(|rare| !rare.is_nothing(*now));
-        (self.snapshots(), placed, rare).hash(state);
+        let cold = cold.as_ref().filter(|cold| !cold.is_empty(*now));
+        (self.snapshots(), appended, cold).hash(state);
     }
 }
 
 impl Node {
     /// Returns the rarely used state for reading; it is empty if there is no box.
     #[inline]
-    pub(in crate::node) fn rare(&self) -> &Rare {
-        const NOTHING: &Rare = &Rare::nothing();
-        self.rare.as_deref().unwrap_or(NOTHING)
+    pub(in crate::node) fn cold(&self) -> &ColdState {
+        const EMPTY: &ColdState = &ColdState::empty();
+        self.cold.as_deref().unwrap_or(EMPTY)
     }
 
     /// Returns the rarely used state for a change, which allocates its box.
     #[inline]
-    pub(in crate::node) fn rare_mut(&mut self) -> &mut Rare {
-        self.rare.get_or_insert_default()
+    pub(in crate::node) fn cold_mut(&mut self) -> &mut ColdState {
+        self.cold.get_or_insert_default()
     }
 
     /// Frees all memory that an idle node does not need.
@@ -248,17 +256,17 @@ impl Node {
         self.free_boxes();
         self.free_buffers();
         // Another field may keep the box, while the buffers for requests are not needed.
-        if let Some(rare) = &mut self.rare
-            && rare.table.is_empty()
+        if let Some(cold) = &mut self.cold
+            && cold.table.is_empty()
         {
-            rare.table.give_back();
-            rare.outgoing.give_back();
+            cold.table.shrink_to_fit();
+            cold.outgoing.shrink_to_fit();
         }
     }
 
     /// Frees memory that is not needed any more. Heartbeats call this, because they are rare compared with events that
     /// allocate.
-    pub(in crate::node) fn rest(&mut self) {
+    pub(in crate::node) fn on_idle(&mut self) {
         self.free_boxes();
         // A host frees the buffers once the group is idle. Its busy groups would allocate them again at once.
         if !self.is_claimed {
@@ -271,22 +279,21 @@ impl Node {
         let now = self.now;
         // The next table would use the numbers of tickets again. A leader may still have some, even of closed requests.
         let has_tickets = matches!(&self.role, Role::Leader(leader) if leader.has_tickets());
-        self.rare
-            .take_if(|rare| !has_tickets && rare.is_nothing(now));
+        self.cold.take_if(|cold| !has_tickets && cold.is_empty(now));
         self.reports.take_if(|reports| reports.is_over(now));
     }
 
     /// Frees the empty buffers of the log, the writes, the proposals and the role.
     fn free_buffers(&mut self) {
-        self.log.give_back();
-        self.persistence.give_back();
-        if self.placed.len() == 0 {
-            self.placed = ProposalQueue::new();
+        self.log.shrink_to_fit();
+        self.persistence.shrink_to_fit();
+        if self.appended.len() == 0 {
+            self.appended = ProposalQueue::new();
         }
         match &mut self.role {
-            Role::Follower(follower) => follower.give_back(),
+            Role::Follower(follower) => follower.shrink_to_fit(),
             Role::PreCandidate(_) | Role::Candidate(_) => {}
-            Role::Leader(leader) => leader.give_back(),
+            Role::Leader(leader) => leader.shrink_to_fit(),
         }
     }
 }
