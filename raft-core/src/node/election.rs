@@ -138,6 +138,8 @@ impl Node {
 
     /// Returns whether this leader received messages from less than a majority within the last election timeout.
     /// Another node may lead by then (dissertation §6.2).
+    ///
+    /// Other implementations call this rule CheckQuorum.
     pub(super) fn has_lost_majority(&self) -> bool {
         let heard = self.of_majority(self.now, |peer| peer.contact(self.now));
         heard.is_none_or(|heard| heard + self.options.election_timeout < self.now)
@@ -372,8 +374,10 @@ impl Node {
         self.persistence.hard_state_is_durable() || self.disk_health() == DiskHealth::Healthy
     }
 
+    /// Tells a node whether it could get this node's vote in the term of its session.
     #[cold]
     pub(super) fn on_request_pre_vote(&mut self, envelope: &Envelope, last: EntryId) {
+        // Predict the checks of `on_request_vote`, so that a node which cannot win raises no term.
         let granted = envelope.session.term > self.hard_state.term
             && self.can_store_vote()
             && self.covers_loss(envelope.session.term, last)
@@ -383,13 +387,17 @@ impl Node {
         // instead of ignored, so that its sender learns the current term (S15).
         self.reply(envelope, Body::PreVoteReply { granted });
         if !granted {
+            // A removed node that has missed its removal would otherwise campaign forever.
             self.notify_non_member(envelope.from.member, envelope.session, last);
         }
     }
 
+    /// Grants or refuses a vote: Figure 2, "RequestVote RPC, Receiver implementation".
     #[cold]
     pub(super) fn on_request_vote(&mut self, envelope: &Envelope, last: EntryId, cause: Cause) {
         let candidate = envelope.from.member;
+        // A transfer overrides the protection of a live leader, so it is valid only for the term
+        // right after that leader's.
         let follows = match cause {
             Cause::Timeout => true,
             Cause::Transfer(back) => back.term.0.checked_add(1) == Some(envelope.term.0),
@@ -399,12 +407,15 @@ impl Node {
             return;
         }
         if envelope.term > self.hard_state.term {
+            // While the leader is alive or relies on our lease promise, do not even adopt the term.
+            // A removed or partitioned node could otherwise depose it (dissertation §4.2.3).
             if self.keeps_leader(cause) {
                 return;
             }
             self.lose_leader(self.outvoted_by(candidate, cause));
             self.become_follower(envelope.term, None);
         }
+        // At most one vote per term, so that at most one candidate gets a majority (§5.2).
         let open = match self.hard_state.voted_for {
             None => self.role_may_vote() && !self.is_bound(cause),
             // The request was repeated, or the reply was lost (S9). A vote that holds the term of a loss is never repeated,
@@ -413,16 +424,22 @@ impl Node {
         };
         // The candidate may be in a configuration that has not arrived here, so membership is not checked (dissertation
         // §4.1).
+        // A stale term gets no vote (§5.1). If our disk has lost committed entries, the candidate
+        // must have those, too: the comparison with our log no longer protects them.
         let is_eligible =
             envelope.term == self.hard_state.term && open && self.covers_loss(envelope.term, last);
         // A candidate must keep the log with which it has asked for votes.
         let may_drop =
             self.hard_state.voted_for.is_none() && !matches!(self.role, Role::Candidate(_));
         if is_eligible && may_drop {
+            // Entries that a full disk could not store were never acknowledged, so they need not
+            // block the election.
             self.drop_entries_for(last);
         }
+        // The election restriction: the winner must have every committed entry (§5.4.1).
         let granted = is_eligible && self.is_up_to_date(last);
         if !granted {
+            // A refusal promises nothing, so it need not wait for the disk.
             self.reply(envelope, Body::VoteReply { granted });
             return;
         }
@@ -430,9 +447,12 @@ impl Node {
             self.hard_state.voted_for = Some(self.vote_for(candidate));
             self.persistence.hard_state_changed();
         }
+        // Give the candidate time to win. Only a granted vote restarts the timer, so that a
+        // candidate with a stale log cannot keep better ones from campaigning (S20).
         if let Role::Follower(follower) = &mut self.role {
             follower.deadline = self.now + self.timeout;
         }
+        // The vote must be durable first, or we could vote again in this term after a crash (S1).
         self.send_when_durable(candidate, envelope.session, Body::VoteReply { granted });
     }
 

@@ -231,6 +231,10 @@ impl Node {
         }
     }
 
+    /// Handles an append: Figure 2, "AppendEntries RPC, Receiver implementation".
+    ///
+    /// `is_from_leader` has already rejected a stale term (step 1) and restarted the election
+    /// timer. `flush_acknowledgement` reports success later, once the entries are durable.
     #[inline(always)]
     pub(super) fn on_append_entries(
         &mut self,
@@ -245,10 +249,13 @@ impl Node {
             self.reply(envelope, Body::AppendReply(AppendOutcome::Blank));
             return;
         }
+        // The log relies on consecutive indexes, and on terms that neither decrease nor exceed the
+        // leader's. Check that here, because input from a peer must not cause a panic.
         if check_run(previous, entries, envelope.term).is_err() || previous.term > envelope.term {
             self.refuse(leader, Refusal::Malformed);
             return;
         }
+        // Backpressure: entries that wait for a full or slow disk must not fill the memory.
         let full = match self.storage_full {
             true => !self.accepts_without_space(previous, entries),
             false => self.has_too_much_to_write(),
@@ -262,6 +269,7 @@ impl Node {
             entries = nothing;
             self.refuse(leader, Refusal::Undurable);
         }
+        // Step 2: if the preceding entry matches, so do all before it (Log Matching, §5.3).
         match self.agrees_at(previous) {
             Ok(true) => {}
             Ok(false) => {
@@ -269,10 +277,13 @@ impl Node {
                 return;
             }
             Err(reason) => {
+                // The leader contradicts a committed entry. Going on would spread the damage.
                 self.halt(reason);
                 return;
             }
         }
+        // Steps 3 and 4: remove conflicting entries, and append the new ones. Matching entries
+        // stay, because a late append must not remove entries that we have acknowledged since.
         if let Err(reason) = self.accept(entries) {
             self.halt(reason);
             return;
@@ -288,11 +299,15 @@ impl Node {
         let verifies_more = end > follower.verified;
         follower.verified = follower.verified.max(end);
         if !refused {
+            // The leader counts the reply towards a commit, so it has to wait for the disk (S4).
             follower.schedule_ack(leader, envelope.session);
         }
         let verified = follower.verified;
+        // Step 5: entries beyond `verified` may be left from another leader, so this leader's
+        // commit index does not apply to them (S45).
         self.commit_to(commit.min(verified));
         if verifies_more {
+            // Stale reads need the age of our state. A repeated append says nothing about that.
             self.note_commit_of_append(commit);
         }
     }
@@ -435,6 +450,7 @@ impl Node {
         (self.freshness.awaits()? > received).then(|| received.next())
     }
 
+    /// Learns the commit index, and tells the leader how much of its log is received and durable.
     pub(super) fn on_heartbeat(
         &mut self,
         envelope: &Envelope,
@@ -443,6 +459,8 @@ impl Node {
         promised: Span,
     ) {
         self.on_idle();
+        // A heartbeat commits only entries that we acknowledged. If any is missing, the disk lost
+        // it.
         self.compare_with_acknowledged(commit);
         let durable = self.acknowledgeable();
         let Role::Follower(follower) = &self.role else {

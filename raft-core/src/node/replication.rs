@@ -74,23 +74,36 @@ impl Node {
     }
 
     /// Sends the regular heartbeats, which are due, or steps down without a majority.
+    ///
+    /// Figure 2 asks only for the heartbeats, which keep followers from campaigning. On a host with
+    /// many groups, *claims* can do that instead: the hosts exchange one heartbeat for all groups.
     pub(super) fn on_leader_tick(&mut self) {
+        // If this tick is late, our own pause may cost us the leadership. Record that first, so
+        // that operators get the right reason.
         self.note_delay();
+        // CheckQuorum (dissertation §6.2): a partitioned leader cannot commit, so it steps down and
+        // lets its clients try another node.
         if self.has_lost_majority() {
             self.drop_leader(self.no_majority());
             return;
         }
+        // A majority may answer heartbeats and still store nothing, because its disks are full or
+        // our appends get lost. Our heartbeats would then prevent the election that could help.
         if self.step_down_for_shorter_log() || self.step_down_for_better_links() {
             return;
         }
         let due = self.now + self.options.heartbeat_interval;
+        // Free unused memory on the timer, to keep that work off the path of requests.
         self.on_idle();
+        // Confirmed rounds and new commits prove how recent our state is, which stale reads need.
         self.note_confirmed();
         self.note_commits_since_round();
+        // Without claims, heartbeats are always needed now. With them, an idle group sends none.
         let needed = self.heartbeat_needed();
         if let Role::Leader(leader) = &mut self.role {
             if needed > self.now {
                 leader.heartbeat_due = needed;
+                // A peer that still needs a heartbeat must not be skipped when the rounds resume.
                 for peer in leader.peers.values_mut() {
                     if peer.is_settled() {
                         peer.pace.on_idle();
@@ -100,21 +113,26 @@ impl Node {
                 }
                 return;
             }
+            // A peer that denies entries which it acknowledged has lost them, or its reply was
+            // late. Late replies cannot belong to a new session, so the next one decides.
             for peer in leader.peers.values_mut().filter(|peer| peer.is_in_doubt()) {
                 peer.begin_session();
             }
         }
         self.send_regular_heartbeats();
+        // The requests of an upgrade or a transfer in progress may have been lost, so repeat them.
         self.ask_versions();
         self.send_timeout_now();
         if let Role::Leader(leader) = &mut self.role {
             leader.heartbeat_due = due;
             leader.heartbeat_sent = self.now;
+            // The group may become idle only after a round has carried the latest commit index.
             let (_, committed_before) = leader.settled;
             leader.settled = (committed_before, self.commit_index);
             // Only regular heartbeats detect lost appends. There may be any number of rounds for reads.
             for peer in leader.peers.values_mut() {
                 peer.end_round(leader.round, self.commit_index, committed_before);
+                // A claim can outlast a replica that has stopped answering, so count its silence.
                 let counts = self.is_claimed && peer.pace.waits();
                 peer.unanswered = peer.unanswered.saturating_add(counts.into());
             }
@@ -446,6 +464,11 @@ impl Node {
     }
 
     /// Marks the entries up to `index` as committed.
+    ///
+    /// A leader calls it from `advance_commit`, and a follower from `on_append_entries` and
+    /// `on_heartbeat`. In `storage/`, `skip_to` calls it for a snapshot whose entries are in the
+    /// log, and `compare_with_acknowledged` after a rollback. The commit index is set in only two
+    /// other places: at the start (`Node::with`), and when a snapshot replaces the log (`install`).
     #[inline(always)]
     pub(super) fn commit_to(&mut self, index: Index) {
         if index <= self.commit_index {

@@ -254,6 +254,7 @@ impl Node {
         self.flush_reads();
     }
 
+    /// Handles a message: checks its origin, applies the rules on terms, and dispatches it.
     #[inline(always)]
     pub(super) fn on_receive(&mut self, envelope: &Envelope) {
         let checked = self.check_identity(envelope);
@@ -262,6 +263,8 @@ impl Node {
             self.refuse(envelope.from.member, refusal);
             return;
         }
+        // Figure 2, "All Servers": a later term makes this node a follower (§5.1). Requests for
+        // votes are exempt here, because they must not depose a live leader.
         if envelope.term > self.hard_state.term && envelope.body.updates_term() {
             self.lose_leader(self.overtaken_by(envelope.from.member));
             self.become_follower(envelope.term, None);

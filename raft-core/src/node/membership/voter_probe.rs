@@ -4,8 +4,8 @@
 //! other one can revert the change. So the leader first appends a no-op entry as a probe. A round of heartbeats would not be
 //! enough: a disk that hangs shows only when something is written.
 //!
-//! The check is a step of a change of membership (`changes.rs`). It is unrelated to the rule by which a leader without a
-//! majority steps down.
+//! The check is a step of a change of membership (`changes.rs`). It is unrelated to CheckQuorum,
+//! by which a leader without a majority steps down.
 //!
 //! Invariant: a member counts only if the probe is on its disk, and the leader still has contact with it.
 
