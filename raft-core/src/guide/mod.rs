@@ -233,6 +233,7 @@ pub mod rules {}
 #[doc = include_str!("../../docs/shared-log-format.md")]
 pub mod shared_log_format {}
 
+/// [learners]: crate::guide::membership#learners
 /// [snapshots]: crate::guide::driving#snapshots
 /// [`big_state.rs`]: ../../../raft_threaded/guide/examples/big_state/index.html
 /// [`Image`]: crate::replica::Image

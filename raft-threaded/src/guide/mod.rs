@@ -241,6 +241,7 @@ pub mod operations {}
 /// [timeouts]: crate::guide::embedding#timeouts
 /// [troubles]: crate::guide::monitoring#troubles
 /// [turn-on-encryption]: crate::guide::procedures#turn-on-encryption
+/// [`Options`]: raft_core::Options
 #[doc = ""]
 #[doc = include_str!("../../docs/options.md")]
 pub mod options {}
@@ -254,6 +255,7 @@ pub mod options {}
 /// [disks]: crate::guide::operations#full-or-stalled-disks
 /// [encryption]: crate::guide::operations#encryption
 /// [file-permissions]: crate::guide::operations#file-permissions
+/// [incidents]: crate::guide::incidents
 /// [leader]: crate::guide::operations#choosing-the-leader
 /// [learners]: ../../../raft_core/guide/membership/index.html#learners
 /// [majority]: crate::guide::backups#continue-after-the-loss-of-a-majority

@@ -60,43 +60,7 @@ use crate::types::membership::Force;
 ///
 /// Threads can share it. Dropping it shuts it down cleanly, like [`Host::shutdown`].
 ///
-/// # Example
-///
-/// One host with two groups. Each has its own `Counter`, the state machine from [the first page](crate).
-///
-/// ```
-/// use raft_core::replica::{Described, Simple};
-/// use raft_core::{ClusterId, GroupId, NodeId};
-/// use raft_threaded::{Host, HostOptions, init_host};
-/// use std::time::Duration;
-/// # use raft_core::replica::{Applied, SimpleMachine};
-/// # struct Counter(u64);
-/// # impl SimpleMachine for Counter {
-/// #     type Command = u64;
-/// #     type Query = ();
-/// #     type Reply = u64;
-/// #     type Image = u64;
-/// #     fn apply(&mut self, entry: Applied<u64>) -> u64 { self.0 += entry.command; self.0 }
-/// #     fn query(&self, (): &()) -> u64 { self.0 }
-/// #     fn image(&self) -> u64 { self.0 }
-/// #     fn restore(&mut self, image: u64) { self.0 = image; }
-/// # }
-/// # let folder = tempfile::tempdir()?;
-/// # let data = folder.path().join("host-1");
-///
-/// init_host(NodeId(1), ClusterId(42), &data)?;
-/// let options = HostOptions::new(data, "127.0.0.1:0".parse()?, []);
-/// let host = Host::start(options, |_group| Some(Simple(Counter(0))))?;
-///
-/// for group in [GroupId(1), GroupId(2)] {
-///     host.create(group, &[host.id()])?;
-///     let client = host.client(group)?;
-///     // There may be no leader yet: a session retries until its timeout.
-///     assert_eq!(client.session(Duration::from_secs(10)).propose(&Described(2))?, 2);
-/// }
-/// host.shutdown()?;
-/// # Ok::<(), Box<dyn std::error::Error>>(())
-/// ```
+/// The guide has [an example](crate::guide::hosts#start).
 pub struct Host<S: StateMachine> {
     pub(crate) handle: HostHandle<S>,
     pub(crate) ports: Ports,

@@ -131,41 +131,7 @@ impl ServerOptions {
 ///
 /// Dropping it shuts it down cleanly, like [`Server::shutdown`].
 ///
-/// # Example
-///
-/// A cluster of one node. `Counter` is the state machine from [the first page](crate).
-///
-/// ```
-/// use raft_core::NodeId;
-/// use raft_core::replica::{Described, Simple};
-/// use raft_threaded::{InitialMember, Server, ServerOptions, init};
-/// use std::time::Duration;
-/// # use raft_core::replica::{Applied, SimpleMachine};
-/// # struct Counter(u64);
-/// # impl SimpleMachine for Counter {
-/// #     type Command = u64;
-/// #     type Query = ();
-/// #     type Reply = u64;
-/// #     type Image = u64;
-/// #     fn apply(&mut self, entry: Applied<u64>) -> u64 { self.0 += entry.command; self.0 }
-/// #     fn query(&self, (): &()) -> u64 { self.0 }
-/// #     fn image(&self) -> u64 { self.0 }
-/// #     fn restore(&mut self, image: u64) { self.0 = image; }
-/// # }
-/// # let folder = tempfile::tempdir()?;
-/// # let data = folder.path().join("node-1");
-///
-/// init(&[InitialMember { node: NodeId(1), data: data.clone(), address: "127.0.0.1:0".into() }])?;
-/// let options = ServerOptions::new(data, "127.0.0.1:0".parse()?);
-/// let server = Server::start(options, Simple(Counter(0)))?;
-///
-/// let client = server.client();
-/// // There may be no leader yet: a session retries until its timeout.
-/// assert_eq!(client.session(Duration::from_secs(10)).propose(&Described(2))?, 2);
-/// assert_eq!(client.query(Described(()))?, 2);
-/// server.shutdown()?;
-/// # Ok::<(), Box<dyn std::error::Error>>(())
-/// ```
+/// [The first page](crate) has an example.
 pub struct Server<S: StateMachine> {
     identity: Identity,
     handle: ServerHandle<S>,
