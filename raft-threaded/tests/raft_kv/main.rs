@@ -37,6 +37,7 @@ mod programs;
 mod quota;
 mod reads;
 mod reasons;
+mod released;
 mod secrets;
 mod serve;
 #[path = "../sizes/mod.rs"]
