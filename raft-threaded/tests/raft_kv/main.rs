@@ -40,8 +40,6 @@ mod reasons;
 mod released;
 mod secrets;
 mod serve;
-#[path = "../sizes/mod.rs"]
-mod sizes;
 mod snapshots;
 mod solo;
 mod stopped;
@@ -49,3 +47,5 @@ mod stopped;
 mod support;
 mod tls;
 mod user_ids;
+
+use support::sizes;

@@ -23,9 +23,6 @@ mod remote_outages;
 mod replaced;
 mod restores;
 mod sessions;
-#[cfg(feature = "raft-kv")]
-#[path = "../sizes/mod.rs"]
-mod sizes;
 mod stores;
 mod submitted;
 #[path = "../support/mod.rs"]
@@ -34,3 +31,6 @@ mod transports;
 mod types;
 mod upgrades;
 mod watching;
+
+#[cfg(feature = "raft-kv")]
+use support::sizes;

@@ -9,7 +9,7 @@ use std::path::Path;
 use raft_core::Span;
 use raft_threaded::{NetworkOptions, Server, ServerOptions};
 
-use super::{SendMachine, eventually};
+use super::{SendMachine, eventually, short_segment_bytes};
 
 /// Longer than the pauses of a busy machine, and within the defaults of the other timeouts.
 pub const LONG_ELECTION_TIMEOUT: Span = Span::from_millis(2_000);
@@ -22,6 +22,9 @@ pub fn network_options() -> NetworkOptions {
 
 pub fn server_options(data: &Path, listen: SocketAddr) -> ServerOptions {
     let mut options = ServerOptions::new(data, listen);
+    if let Some(bytes) = short_segment_bytes() {
+        options.log.segment_bytes = bytes;
+    }
     options.node.election_timeout = LONG_ELECTION_TIMEOUT;
     options
 }

@@ -18,6 +18,8 @@ mod ports;
 #[cfg(feature = "raft-kv")]
 mod raft_kv;
 mod scarce;
+#[path = "../sizes/mod.rs"]
+pub(crate) mod sizes;
 
 use std::path::Path;
 use std::thread;
@@ -43,7 +45,18 @@ pub use self::scarce::{Scarce, lose_follower, scarce_cluster};
 const PATIENCE: Duration = Duration::from_secs(60);
 /// The bounds of the pause between two questions of [`eventually`].
 const PAUSE_MIN: Duration = Duration::from_millis(5);
-const PAUSE_MAX: Duration = Duration::from_millis(40);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+
+/// Returns the size of log segments in short tests, or `None` for the default. With the default,
+/// each start of a node writes or reads up to 64 MiB of zeros.
+fn short_segment_bytes() -> Option<u64> {
+    // The other programs have no short size, and run releases, which lack the flag.
+    if matches!(env!("CARGO_CRATE_NAME"), "raft_kv" | "server") {
+        sizes::sized(Some(2 << 20), None)
+    } else {
+        None
+    }
+}
 
 /// A state machine that a server can run.
 pub trait SendMachine:

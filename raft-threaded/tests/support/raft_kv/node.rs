@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::client::{Client, Value};
 use super::{RAFT_KV, eventually, free_port};
-use crate::support::LONG_ELECTION_TIMEOUT;
+use crate::support::{LONG_ELECTION_TIMEOUT, short_segment_bytes};
 
 /// One node, running or not.
 #[derive(Debug)]
@@ -19,6 +19,8 @@ pub struct Node {
     pub client: u16,
     /// `None` stands for the default of `raft-kv`. A flag takes precedence.
     pub election_timeout: Option<Span>,
+    /// `None` stands for the default of `raft-kv`.
+    pub segment_bytes: Option<u64>,
     /// Additional flags of `serve`.
     pub flags: Vec<String>,
     /// An environment variable for the process, and its value.
@@ -38,6 +40,7 @@ impl Node {
             peer: free_port(),
             client: free_port(),
             election_timeout: Some(LONG_ELECTION_TIMEOUT),
+            segment_bytes: short_segment_bytes(),
             flags: Vec::new(),
             variable: None,
             program: RAFT_KV.into(),
@@ -89,6 +92,10 @@ impl Node {
             .arg(format!("--peer-addr=127.0.0.1:{}", self.peer))
             .arg(format!("--client-addr=127.0.0.1:{}", self.client))
             .args(millis.map(|millis| format!("--election-timeout-ms={millis}")))
+            .args(
+                self.segment_bytes
+                    .map(|bytes| format!("--segment-bytes={bytes}")),
+            )
             .args(&self.flags)
             .envs(self.variable)
             .stdin(Stdio::piped())

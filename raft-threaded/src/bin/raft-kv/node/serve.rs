@@ -64,6 +64,9 @@ pub(crate) struct Arguments {
     /// Stop at the end of standard input, so that no node outlives the process that started it.
     #[arg(long, hide = true)]
     stop_with_stdin: bool,
+    /// The size of log segments, for tests: most of a start is spent on filling or reading them.
+    #[arg(long, hide = true)]
+    segment_bytes: Option<u64>,
 }
 
 pub(crate) fn run(arguments: Box<Arguments>) -> Result<(), Failure> {
@@ -91,6 +94,9 @@ pub(crate) fn run(arguments: Box<Arguments>) -> Result<(), Failure> {
     let mut server = ServerOptions::new(&data, peer_addr);
     server.node = node;
     server.tls = tls;
+    if let Some(bytes) = arguments.segment_bytes {
+        server.log.segment_bytes = bytes;
+    }
     let options = KvOptions {
         server,
         clients,
