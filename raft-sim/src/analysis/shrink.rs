@@ -9,6 +9,7 @@
 
 use std::collections::BTreeSet;
 
+use raft_core::collections::set_of;
 use raft_core::replica::StateMachine as _;
 use raft_core::{NodeId, Options, Span, Time};
 
@@ -222,12 +223,7 @@ impl Runner {
             };
             self.attempt(shrunk, plan, &mut left);
         }
-        let ops: BTreeSet<u64> = shrunk
-            .plan
-            .requests
-            .iter()
-            .map(|request| request.op)
-            .collect();
+        let ops = set_of(shrunk.plan.requests.iter().map(|request| request.op));
         shrunk.faults.clear();
         shrunk
             .requests
@@ -486,7 +482,7 @@ fn strip_times(lines: &[Line], keep: &BTreeSet<usize>) -> Vec<Line> {
 
 /// Removes nodes without steps, and renumbers the others from 1.
 fn renumbered(lines: &[Line], nodes: u64) -> Option<(u64, Vec<Line>)> {
-    let used: BTreeSet<NodeId> = lines.iter().map(|line| line.step.node()).collect();
+    let used = set_of(lines.iter().map(|line| line.step.node()));
     if used.is_empty() || used.len() as u64 == nodes {
         return None;
     }
@@ -506,7 +502,7 @@ impl Shrunk {
     #[must_use]
     pub fn ops(&self) -> BTreeSet<u64> {
         let steps = self.lines.iter().map(|line| &line.step);
-        steps.filter_map(Step::asks).collect()
+        set_of(steps.filter_map(Step::asks))
     }
 }
 

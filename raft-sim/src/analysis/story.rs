@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
+use raft_core::collections::IdMap;
 use raft_core::{NodeId, RoleKind, Time};
 
 use super::shrink::Shrunk;
@@ -146,7 +147,7 @@ pub(crate) fn title(violation: &Violation) -> String {
 /// Returns the events of a trace that the author of a state machine or a client cares about. `shows` selects the requests.
 pub(crate) fn lines(trace: &Trace, shows: impl Fn(u64) -> bool) -> Vec<(Time, String)> {
     let mut lines: Vec<(Time, String)> = Vec::new();
-    let mut queries = BTreeMap::new();
+    let mut queries = IdMap::new();
     let mut started = BTreeSet::new();
     let mut leader = None::<NodeId>;
     let mut is_time_last = false;

@@ -3,12 +3,12 @@
 //! Invariant: all clusters are at the client's time whenever the client runs.
 
 use std::cell::{RefCell, RefMut};
-use std::collections::BTreeMap;
 use std::fmt;
 use std::panic::resume_unwind;
 use std::rc::Rc;
 use std::thread::panicking;
 
+use raft_core::collections::{IdMap, sort_by_key};
 use raft_core::{Bytes, Span, Time};
 
 use super::connection::Connection;
@@ -51,9 +51,9 @@ struct State {
     /// A fuzzer's input, and the part of it that no mishap has used yet.
     input: Option<(Bytes, Draw)>,
     /// The random numbers of each task.
-    draws: BTreeMap<usize, Draw>,
+    draws: IdMap<usize, Draw>,
     /// The number of requests of each task.
-    requests: BTreeMap<usize, usize>,
+    requests: IdMap<usize, usize>,
     tasks: Tasks,
     coverage: Coverage,
     /// Whether the causes are given. Otherwise they are drawn, and collected.
@@ -115,7 +115,7 @@ impl Environment {
     pub fn draw<T>(&self, draw: impl FnOnce(&mut Draw) -> T) -> T {
         let state = &mut *self.0.borrow_mut();
         let task = state.tasks.running.unwrap_or(MAIN);
-        draw(state.draws.entry(task).or_insert_with(|| {
+        draw(state.draws.get_or_insert_with(task, || {
             let mut own = Draw::new(state.seed, (task as u64) << 52);
             // Mishaps take a fuzzer's input from its start, and tasks from its end.
             *own.input() = state
@@ -155,8 +155,8 @@ impl Environment {
             now: READY,
             time_max,
             input: input.map(|input| (input.clone(), Draw::of_input(input))),
-            draws: BTreeMap::new(),
-            requests: BTreeMap::new(),
+            draws: IdMap::new(),
+            requests: IdMap::new(),
             tasks: Tasks::default(),
             coverage: Coverage::default(),
             is_given: causes.is_some(),
@@ -226,7 +226,7 @@ impl Environment {
         let number = state.sent;
         state.sent += 1;
         let task = state.tasks.running.unwrap_or(MAIN);
-        let requests = state.requests.entry(task).or_default();
+        let requests = state.requests.get_or_default(task);
         let key = RequestKey {
             task,
             request: *requests,
@@ -353,7 +353,7 @@ impl Environment {
             let own = site.borrow().story().into_iter();
             lines.extend(own.map(|(at, line)| (at, format!("{prefix}{line}"))));
         }
-        lines.sort_by_key(|(at, _)| *at);
+        sort_by_key(&mut lines, |(at, _)| *at);
         let timed =
             |(at, line): (Time, String)| format!("{:>6} ms  {line}", (at - READY).0 / MILLI);
         joined(lines.into_iter().map(timed).collect(), STORY_LINES_MAX)

@@ -2,6 +2,7 @@
 //!
 //! Invariant: every wait ends. Faults stop after a while, and time, steps and ticks have limits.
 
+use raft_core::collections::sort_by_key;
 use raft_core::{
     Body, Configuration, Envelope, Input, Member, NodeId, Options, Span, StorageId, Term, Time,
 };
@@ -135,7 +136,7 @@ impl<R: Runtime> Cluster<R> {
     fn blame(&self) -> Option<String> {
         let running = |seat| Some((seat, Seat::status(seat)?));
         let mut running: Vec<_> = self.seats.iter().filter_map(running).collect();
-        running.sort_by_key(|(_, status)| {
+        sort_by_key(&mut running, |(_, status)| {
             (
                 status.pending_actions().next().ok_or(()),
                 status.last_applied,

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use raft_core::collections::IdMap;
 use raft_core::{
     Body, Bytes, Configuration, EntryId, Index, Payload, RequestId, SnapshotMeta, Status,
 };
@@ -27,7 +28,7 @@ pub(super) struct History {
     /// The number of requests so far.
     pub(super) requests: u64,
     /// The command of each request.
-    pub(super) proposed: BTreeMap<RequestId, Bytes>,
+    pub(super) proposed: IdMap<RequestId, Bytes>,
     /// The latest request that a node has acknowledged.
     pub(super) acknowledged: Option<RequestId>,
     pub(super) reads: Reads,

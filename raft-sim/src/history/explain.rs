@@ -5,6 +5,8 @@
 use std::fmt;
 use std::ptr;
 
+use raft_core::collections::sort_by_key;
+
 use super::model::{ModelKind, apply};
 use super::operation::{Call, Operation, Value};
 use super::shrink::Shrunk;
@@ -69,7 +71,7 @@ pub(super) fn counterexample(
     let mut items = shrunk.items;
     let start = shrunk.start;
     let refuted = shrunk.refuted;
-    items.sort_by_key(|item| (item.invoked, item.source));
+    sort_by_key(&mut items, |item| (item.invoked, item.source));
     let mut value = start.value.clone();
     for source in &refuted.order {
         let possible = apply(&operations[*source].call, &mut value);

@@ -5,6 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
 
+use raft_core::collections::{IdMap, map_of};
+
 use super::explain::{Counterexample, Shown, brief, named, verb};
 
 const LANE: usize = 64;
@@ -105,7 +107,7 @@ fn write_page(page: &mut String, found: &Counterexample) -> fmt::Result {
 struct Drawing<'a> {
     found: &'a Counterexample,
     /// The lane of each process.
-    lanes: BTreeMap<u64, usize>,
+    lanes: IdMap<u64, usize>,
     /// The position of each invocation and return. At equal times invocations come first.
     places: BTreeMap<(u64, Moment), usize>,
 }
@@ -128,7 +130,7 @@ impl<'a> Drawing<'a> {
         Self {
             found,
             lanes: processes.into_iter().zip(0..).collect(),
-            places: moments.into_iter().zip(0..).collect(),
+            places: map_of(moments.into_iter().zip(0..)),
         }
     }
 

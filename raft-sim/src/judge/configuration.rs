@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use raft_core::collections::map_of;
 use raft_core::{Configuration, EntryId, Index, Input, Member, NodeId, RoleKind, Status, Time};
 
 use super::Judge;
@@ -155,7 +156,7 @@ impl<S: Machine> Judge<S> {
 
     /// Returns the committed configurations that are not forgotten, by their indexes.
     pub(crate) fn committed_configurations(&self) -> BTreeMap<Index, &Configuration> {
-        self.state.configurations().collect()
+        map_of(self.state.configurations())
     }
 
     pub(crate) fn has_durable_entries(&self, node: NodeId) -> bool {

@@ -24,6 +24,7 @@ mod state;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use raft_core::collections::map_of;
 use raft_core::replica::Position;
 use raft_core::{
     Bytes, Consistency, DiskHealth, Index, Member, NodeId, Options, Payload, Persist, PersistId,
@@ -213,7 +214,7 @@ impl<S: Machine> Judge<S> {
         // Later terms of the other nodes do not concern this one, and it has everything committed in its terms.
         let commit = self.commit_index();
         self.leaders.clear();
-        self.commits = BTreeMap::from([(Term(0), commit)]);
+        self.commits = map_of([(Term(0), commit)]);
     }
 
     /// Stops checking a node that belongs to another cluster, until its store is emptied.

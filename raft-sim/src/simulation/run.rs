@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::replace;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use raft_core::collections::{IdMap, VecMap};
 use raft_core::replica::Command as _;
 use raft_core::wal::RecoveryError;
 use raft_core::{Alert, Bytes, GroupId, HaltReason, Member, NodeId, Span, Time};
@@ -83,13 +84,13 @@ pub(crate) struct Run<S: Machine + 'static> {
     pub(crate) cluster: Cluster<S>,
     pub(super) agenda: Agenda,
     /// The node of each fault that has started.
-    pub(super) places: BTreeMap<usize, NodeId>,
+    pub(super) places: IdMap<usize, NodeId>,
     /// Images of disks that will be restored, each with the member that it holds.
-    pub(super) images: BTreeMap<usize, (Member, MemoryDisk)>,
+    pub(super) images: IdMap<usize, (Member, MemoryDisk)>,
     /// Whether a disk has returned to a cluster that its node had left to run alone.
     pub(super) has_undone_solo: bool,
     /// Images of all disks at one moment of the run.
-    pub(super) earlier_images: BTreeMap<Member, MemoryDisk>,
+    pub(super) earlier_images: VecMap<Member, MemoryDisk>,
     /// Stores whose files were damaged while their nodes were stopped.
     pub(super) harmed: BTreeSet<NodeId>,
     /// Lost stores, which do not take part any more.
@@ -101,7 +102,7 @@ pub(crate) struct Run<S: Machine + 'static> {
     dooms: u64,
     /// The downtime of processes that will be killed between two actions, and the name under which the fault is
     /// counted.
-    pub(super) doomed: BTreeMap<NodeId, (Span, &'static str)>,
+    pub(super) doomed: VecMap<NodeId, (Span, &'static str)>,
     pub(super) last_op: u64,
     pub(super) aim: Aim,
     pub(super) clients: Clients,
@@ -138,17 +139,17 @@ impl<S: Machine + 'static> Run<S> {
             source,
             cluster,
             agenda: Agenda::default(),
-            places: BTreeMap::new(),
-            images: BTreeMap::new(),
+            places: IdMap::new(),
+            images: IdMap::new(),
             has_undone_solo: false,
-            earlier_images: BTreeMap::new(),
+            earlier_images: VecMap::new(),
             harmed: BTreeSet::new(),
             lost: BTreeSet::new(),
             damaged: BTreeMap::new(),
             hits: BTreeMap::new(),
             halts: 0,
             dooms: 0,
-            doomed: BTreeMap::new(),
+            doomed: VecMap::new(),
             last_op: plan
                 .requests
                 .iter()

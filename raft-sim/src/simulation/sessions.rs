@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use raft_core::collections::IdMap;
 use raft_core::replica::{ClientSession, Sequence, Serial};
 use raft_core::{NodeId, RequestId, Span};
 
@@ -29,7 +30,7 @@ pub(super) struct Clients {
     seed: u64,
     clients: Vec<Client>,
     /// Commands without a reply, by their first request number.
-    open: BTreeMap<OpId, Open>,
+    open: IdMap<OpId, Open>,
     /// The first request number of each sent request.
     sent: BTreeMap<OpId, OpId>,
     /// The same for all repetitions, also after their commands were closed.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 
 use raft_core::Bytes;
+use raft_core::collections::{IdMap, map_of};
 use raft_core::replica::{Command, StateMachine};
 
 use super::Request;
@@ -20,14 +21,14 @@ pub(crate) type RequestOf<S> = Request<<S as StateMachine>::Command, <S as State
 /// [`Workload::request_after`]: crate::Workload::request_after
 pub struct Answers<S: StateMachine> {
     /// All requests. Commands are encoded, because they cannot be cloned.
-    asked: BTreeMap<OpId, Request<Bytes, S::Query>>,
+    asked: IdMap<OpId, Request<Bytes, S::Query>>,
     replies: VecDeque<(OpId, S::Reply)>,
 }
 
 impl<S: StateMachine> Default for Answers<S> {
     fn default() -> Self {
         Self {
-            asked: BTreeMap::new(),
+            asked: IdMap::new(),
             replies: VecDeque::new(),
         }
     }
@@ -80,7 +81,7 @@ impl<S: Machine> Answers<S> {
                 Request::Query(query) => (*op, format!("{query:?}")),
             })
         });
-        requests.collect()
+        map_of(requests)
     }
 
     pub(crate) fn proposed(&mut self, op: OpId, encoded: &Bytes) {

@@ -3,8 +3,9 @@
 //! Invariant: no run reads what this module remembers, so an input alone determines its run.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::hint::black_box;
+
+use raft_core::collections::VecMap;
 
 use crate::base::draw::Draw;
 
@@ -18,13 +19,13 @@ const CHANGED_BYTES_MAX: usize = 24;
 thread_local! {
     /// The fuzzer's input that is running.
     static INPUT: RefCell<Option<Vec<u8>>> = const { RefCell::new(None) };
-    static SITUATIONS: RefCell<BTreeMap<&'static str, Reached>> = const { RefCell::new(BTreeMap::new()) };
+    static SITUATIONS: RefCell<VecMap<&'static str, Reached>> = const { RefCell::new(VecMap::new()) };
 }
 
 #[derive(Default)]
 struct Reached {
     /// The latest input of each of the shortest lengths.
-    inputs: BTreeMap<usize, Vec<u8>>,
+    inputs: VecMap<usize, Vec<u8>>,
     mutations: u64,
 }
 
@@ -89,7 +90,7 @@ pub(crate) fn guide(name: &'static str) {
         return;
     };
     SITUATIONS.with_borrow_mut(|situations| {
-        let inputs = &mut situations.entry(name).or_default().inputs;
+        let inputs = &mut situations.get_or_default(name).inputs;
         inputs.insert(input.len(), input);
         if inputs.len() > INPUTS_MAX {
             inputs.pop_last();

@@ -3,10 +3,11 @@
 //! Invariant: the same seed and the same calls give the same run, event by event.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::BinaryHeap;
 use std::fmt;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 
+use raft_core::collections::IdMap;
 use raft_core::groups::Packet;
 use raft_core::replica::{Replica, RequestError, SessionId, SnapshotRefusal};
 use raft_core::wal::RecoveryError;
@@ -64,13 +65,13 @@ pub struct Cluster<S: Machine> {
     pub(super) is_held: Option<Selection>,
     pub(super) held: Vec<Flight>,
     pub(crate) last_op: OpId,
-    pub(super) replies: BTreeMap<RequestId, Result<S::Reply, RequestError>>,
-    pub(super) ordered: BTreeMap<RequestId, Result<Outcome, RequestError>>,
+    pub(super) replies: IdMap<RequestId, Result<S::Reply, RequestError>>,
+    pub(super) ordered: IdMap<RequestId, Result<Outcome, RequestError>>,
     /// The results of procedures.
-    pub(crate) endings: BTreeMap<RequestId, Ending>,
-    pub(super) snapshots: BTreeMap<RequestId, Result<EntryId, SnapshotRefusal>>,
+    pub(crate) endings: IdMap<RequestId, Ending>,
+    pub(super) snapshots: IdMap<RequestId, Result<EntryId, SnapshotRefusal>>,
     /// Registered sessions, by the request that registered each.
-    pub(super) session_of: BTreeMap<RequestId, SessionId>,
+    pub(super) session_of: IdMap<RequestId, SessionId>,
     /// Whether replies are kept for the caller.
     pub(crate) keeps_replies: bool,
     /// Whether replies are passed to the simulated clients.
@@ -171,7 +172,7 @@ impl<S: Machine> Cluster<S> {
             shared_disks: disks.collect(),
             others: others.collect(),
             broken: None,
-            endings: BTreeMap::new(),
+            endings: IdMap::new(),
             rng: ChaCha8Rng::seed_from_u64(setup.options.seed),
             world: Box::new(World::new(setup)),
             network,
@@ -188,10 +189,10 @@ impl<S: Machine> Cluster<S> {
             is_held: None,
             held: Vec::new(),
             last_op: 0,
-            replies: BTreeMap::new(),
-            ordered: BTreeMap::new(),
-            snapshots: BTreeMap::new(),
-            session_of: BTreeMap::new(),
+            replies: IdMap::new(),
+            ordered: IdMap::new(),
+            snapshots: IdMap::new(),
+            session_of: IdMap::new(),
             keeps_replies: true,
             listens: false,
             heard: Vec::new(),

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use raft_core::collections::IdMap;
 use raft_core::replica::SessionId;
 use raft_core::wal::RecoveryError;
 use raft_core::{Envelope, Input, NodeId, Time};
@@ -107,7 +108,7 @@ pub(crate) struct Player<S: Machine> {
     clocks: Vec<Time>,
     harmed: BTreeSet<NodeId>,
     /// Registered sessions, by the id of the request that registered each.
-    sessions: BTreeMap<OpId, SessionId>,
+    sessions: IdMap<OpId, SessionId>,
 }
 
 impl<S: Machine> Player<S> {
@@ -120,7 +121,7 @@ impl<S: Machine> Player<S> {
             newest: BTreeMap::new(),
             clocks: vec![Time(1); nodes],
             harmed: BTreeSet::new(),
-            sessions: BTreeMap::new(),
+            sessions: IdMap::new(),
         }
     }
 

@@ -2,8 +2,7 @@
 //!
 //! Invariant: only an operator changes the program of a server, and each change is recorded with its time.
 
-use std::collections::BTreeMap;
-
+use raft_core::collections::VecMap;
 use raft_core::{NodeId, Payload, Persist, RequestId, Time, Versions};
 
 use super::state::World;
@@ -21,7 +20,7 @@ pub(crate) struct Program {
 }
 
 /// The agreements that leaders wrote to their logs: the time of the first one for each version.
-pub(super) type Agreements = BTreeMap<u32, Time>;
+pub(super) type Agreements = VecMap<u32, Time>;
 
 impl<S: Machine> World<S> {
     /// Stops a server, and installs a program that knows the commands up to a version.
@@ -81,7 +80,7 @@ impl<S: Machine> World<S> {
             if let Payload::Command(command) = &entry.payload
                 && let Some(versions) = Versions::of_command(command)
             {
-                self.agreements.entry(versions.commands).or_insert(self.now);
+                self.agreements.get_or_insert(versions.commands, self.now);
             }
         }
     }

@@ -5,8 +5,9 @@
 //! Invariant: the log syncs its writes before it takes new tasks. A start finds every store whose creation was reported,
 //! unless its deletion has begun, and none whose deletion was reported.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use raft_core::collections::IdMap;
 use raft_core::groups::{GroupsInput, ReplicaId};
 use raft_core::wal::{
     DiskError, RecoveryError, SharedEvent, SharedTask, SharedWal, SharedWalOptions,
@@ -360,7 +361,7 @@ impl<S: Machine> Cluster<S> {
             });
         }
 
-        let mut stores: BTreeMap<GroupId, Restored> = stores
+        let mut stores: IdMap<GroupId, Restored> = stores
             .into_iter()
             .map(|store| (store.identity.group, store))
             .collect();

@@ -23,6 +23,12 @@ impl Id for u64 {
     }
 }
 
+impl Id for usize {
+    fn number(self) -> u128 {
+        self as u128
+    }
+}
+
 impl Id for u128 {
     fn number(self) -> u128 {
         self
@@ -300,12 +306,18 @@ impl<K: Id, V> Index<&K> for IdMap<K, V> {
     }
 }
 
+impl<K: Id, V> Extend<(K, V)> for IdMap<K, V> {
+    fn extend<I: IntoIterator<Item = (K, V)>>(&mut self, entries: I) {
+        for (key, value) in entries {
+            self.insert(key, value);
+        }
+    }
+}
+
 impl<K: Id, V> FromIterator<(K, V)> for IdMap<K, V> {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
         let mut map = Self::new();
-        for (key, value) in entries {
-            map.insert(key, value);
-        }
+        map.extend(entries);
         map
     }
 }

@@ -88,6 +88,7 @@ properties! {
     fn a_vec_map_behaves_like_a_btree_map(steps: Vec<(u8, u8)>) -> bool {
         let (mut map, mut oracle) = compared!(VecMap, steps);
         assert!(map.iter_mut().eq(&mut oracle));
+        assert_eq!(map.pop_last(), oracle.pop_last());
         assert_eq!(hashed(&map), hashed(&oracle));
         let bytes = encode_to_vec(&map, standard()).unwrap();
         assert_eq!(bytes, encode_to_vec(&oracle, standard()).unwrap());
@@ -102,6 +103,14 @@ properties! {
         map.append(&mut other);
         oracle.insert(first, 2);
         assert!(other.is_empty());
+        map.into_iter().eq(oracle)
+    }
+
+    fn extending_an_id_map_replaces_values(old: Vec<(usize, u8)>, new: Vec<(usize, u8)>) -> bool {
+        let mut map = IdMap::from_iter(old.clone());
+        let mut oracle = BTreeMap::from_iter(old);
+        map.extend(new.clone());
+        oracle.extend(new);
         map.into_iter().eq(oracle)
     }
 

@@ -70,6 +70,10 @@ impl<K, V> VecMap<K, V> {
         (!self.is_empty()).then(|| self.entries.remove(0))
     }
 
+    pub fn pop_last(&mut self) -> Option<(K, V)> {
+        self.entries.pop()
+    }
+
     pub fn retain(&mut self, mut keep: impl FnMut(&K, &mut V) -> bool) {
         self.entries.retain_mut(|(key, value)| keep(key, value));
     }

@@ -6,11 +6,12 @@
 
 mod operations;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use raft_core::collections::set_of;
 use raft_core::wal::DiskError;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
@@ -303,7 +304,7 @@ impl MemoryDisk {
         } else {
             contents.names = contents.durable_names.clone();
         }
-        let named: BTreeSet<u64> = contents.names.values().copied().collect();
+        let named = set_of(contents.names.values().copied());
         let files = contents.files.keys().copied();
         contents.unlinked = files.filter(|id| !named.contains(id)).collect();
         let size = contents.block_bytes();

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::task::Waker;
 
+use raft_core::collections::IdMap;
 use raft_core::remote::{
     Backup, Client, ClientInput, ClientOptions, ClientOutput, LinkError, LinkId, Reply, Subscriber,
     TaskError,
@@ -25,7 +26,7 @@ const SLOW_RATE: u64 = 100_000;
 pub(super) struct ClientProcess {
     pub(super) client: Client,
     /// The call of each request.
-    calls: BTreeMap<RequestId, usize>,
+    calls: IdMap<RequestId, usize>,
     /// The rate of its links, in bytes per second.
     rate: u64,
     pub(super) slow_until: Time,
@@ -73,7 +74,7 @@ impl RemoteSite {
         }
         self.clients.push(ClientProcess {
             client: Client::new(options, self.settings.number()).expect("the options are valid"),
-            calls: BTreeMap::new(),
+            calls: IdMap::new(),
             rate: self.settings.pick(&[10_000_000, 1_000_000_000]),
             slow_until: Time(0),
             padding_bytes: 0,

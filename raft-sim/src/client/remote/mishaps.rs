@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use raft_core::collections::VecMap;
 use raft_core::remote::PortInput;
 use raft_core::{GroupId, NodeId, Span, Time};
 
@@ -34,7 +35,7 @@ pub(super) struct Mishaps {
     pub(super) allows_replacement: bool,
     /// The calls whose disturbances are to come.
     pub(super) due: BTreeSet<(Time, usize)>,
-    calm_until: BTreeMap<Class, Time>,
+    calm_until: VecMap<Class, Time>,
     /// The time by which all have ended.
     pub(super) quiet_at: Time,
     /// The end of the last fault of each node, or stall of links to it.
@@ -132,7 +133,7 @@ impl Mishaps {
     }
 
     fn reserve(&mut self, class: Class, at: Time, lasts: Span) -> bool {
-        let calm_until = self.calm_until.entry(class).or_default();
+        let calm_until = self.calm_until.get_or_default(class);
         if at < *calm_until {
             return false;
         }

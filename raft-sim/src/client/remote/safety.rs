@@ -37,7 +37,7 @@ impl RemoteSite {
             .calls
             .get_mut(&number)
             .expect("calls are never removed");
-        call.floor = self.histories.entry(call.group).or_default().acknowledged;
+        call.floor = self.histories.get_or_default(call.group).acknowledged;
         let request = match &call.kind {
             Kind::Command(command) => ErasedCommand::decode(command).ok().map(Request::Command),
             Kind::Query(Read::Linearizable | Read::WithPosition, query) => {
@@ -62,7 +62,7 @@ impl RemoteSite {
         for group in self.run.cluster.groups() {
             let key = self.key(group);
             let commit = self.world(key).judge.commit_index();
-            let commits = &mut self.histories.entry(key).or_default().commits;
+            let commits = &mut self.histories.get_or_default(key).commits;
             if commits.last().is_some_and(|(_, known)| *known == commit) {
                 continue;
             }
@@ -98,7 +98,7 @@ impl RemoteSite {
         if let Ok(witnessed) = &answer
             && !matches!(call.kind, Kind::Query(Read::Stale, _))
         {
-            let history = self.histories.entry(call.group).or_default();
+            let history = self.histories.get_or_default(call.group);
             history.acknowledged = history.acknowledged.max(witnessed.at);
         }
         self.run

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use raft_core::collections::{IdMap, set_of};
 use raft_core::{ClusterId, GroupId, Index, Span, Time};
 
 use super::call::{Call, QueryCodec, Value};
@@ -45,7 +46,7 @@ pub(super) struct RemoteSite {
     /// Calls that send their next request at a time.
     pub(super) paused: BTreeSet<(Time, usize)>,
     pub(super) mishaps: Mishaps,
-    pub(super) histories: BTreeMap<Option<GroupId>, History>,
+    pub(super) histories: IdMap<Option<GroupId>, History>,
     /// Whether a task was woken since time began to pass.
     pub(super) has_woken: bool,
     /// When to look at the calls without a result again.
@@ -81,7 +82,7 @@ impl RemoteSite {
             open: BTreeSet::new(),
             paused: BTreeSet::new(),
             mishaps: Mishaps::default(),
-            histories: BTreeMap::new(),
+            histories: IdMap::new(),
             has_woken: false,
             progress_due: Time(0),
             settings,
@@ -152,9 +153,7 @@ impl RemoteSite {
             .cluster
             .worlds()
             .filter_map(|world| world.trace.as_ref());
-        traces
-            .flat_map(|trace| story::lines(trace, |_| false))
-            .collect()
+        set_of(traces.flat_map(|trace| story::lines(trace, |_| false)))
     }
 
     /// Does all that clients, ports and links can do now.

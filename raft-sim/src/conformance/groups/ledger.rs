@@ -2,8 +2,7 @@
 //!
 //! Invariant: a history belongs to a cluster, so a new group with the id of a deleted one begins with none.
 
-use std::collections::BTreeMap;
-
+use raft_core::collections::{IdMap, VecMap};
 use raft_core::groups::{GroupsError, Packet};
 use raft_core::{Bytes, ClusterId, GroupId, Identity, RequestId};
 
@@ -13,22 +12,22 @@ use crate::conformance::reads;
 
 #[derive(Default)]
 pub(super) struct Ledger {
-    pub(super) histories: BTreeMap<ClusterId, History>,
+    pub(super) histories: VecMap<ClusterId, History>,
     /// The number of requests so far.
     requests: u64,
     /// The replica that got each command and read.
-    asked: BTreeMap<RequestId, Identity>,
+    asked: IdMap<RequestId, Identity>,
     /// The results of the requests to hosts.
-    pub(super) done: BTreeMap<RequestId, Result<(), GroupsError>>,
+    pub(super) done: IdMap<RequestId, Result<(), GroupsError>>,
     /// The latest command that each group has acknowledged.
-    pub(super) acknowledged: BTreeMap<GroupId, RequestId>,
+    pub(super) acknowledged: VecMap<GroupId, RequestId>,
     /// The latest read that each group has answered.
-    pub(super) answered: BTreeMap<GroupId, RequestId>,
+    pub(super) answered: VecMap<GroupId, RequestId>,
 }
 
 impl Ledger {
     pub(super) fn history(&mut self, identity: Identity) -> &mut History {
-        self.histories.entry(identity.cluster).or_default()
+        self.histories.get_or_default(identity.cluster)
     }
 
     pub(super) const fn new_request(&mut self) -> RequestId {
@@ -71,7 +70,7 @@ impl Ledger {
                 .ok_or_else(|| reads::unknown(request))?;
             let checked = self.history(replica).answered(request, found);
             checked.map_err(|text| in_group(replica.group, &text))?;
-            let latest = self.answered.entry(replica.group).or_insert(request);
+            let latest = self.answered.get_or_insert(replica.group, request);
             *latest = request.max(*latest);
         }
         self.done.extend(out.done.iter().copied());
@@ -80,7 +79,7 @@ impl Ledger {
             if let Some(&replica) = self.asked.get(&request)
                 && self.history(replica).proposed.contains_key(&request)
             {
-                let latest = self.acknowledged.entry(replica.group).or_insert(request);
+                let latest = self.acknowledged.get_or_insert(replica.group, request);
                 *latest = request.max(*latest);
                 commands.push(request);
             }

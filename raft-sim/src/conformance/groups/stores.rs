@@ -3,8 +3,9 @@
 //! Invariant: a store exists from the insertion of its replica until its deletion begins, and is gone once that is reported.
 //! A loss of power in between leaves all of it or nothing.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use raft_core::collections::VecMap;
 use raft_core::groups::ReplicaId;
 use raft_core::{Bytes, ClusterId, EntryId, GroupId, HardState, Index, Status, StorageId};
 
@@ -17,7 +18,7 @@ pub(super) const DELETE: &str = "`DeleteStore` has to remove the whole store in 
 
 #[derive(Default)]
 pub(super) struct Stores {
-    known: BTreeMap<GroupId, Store>,
+    known: VecMap<GroupId, Store>,
     deleted: BTreeSet<StorageId>,
 }
 
@@ -124,8 +125,7 @@ impl Stores {
         let is_new = !self.has(group);
         let store = self
             .known
-            .entry(group)
-            .or_insert_with(|| Store::blank(status));
+            .get_or_insert_with(group, || Store::blank(status));
         if status.is_hard_state_durable() {
             store.durable = (status.identity, status.hard_state());
         }

@@ -2,8 +2,7 @@
 //!
 //! Invariant: no group gets a request while it has to wake or to fall silent, because requests hide missing wake-ups.
 
-use std::collections::BTreeMap;
-
+use raft_core::collections::IdMap;
 use raft_core::{Body, GroupId, Index, Member, NodeId, RoleKind, Span};
 
 use super::Electorate;
@@ -278,7 +277,7 @@ impl<S: Machine + 'static> Run<S> {
 
         let hosts = self.hosts_but(failed);
         // The groups that have not been silent yet, with their activity at the last look.
-        let mut noisy: BTreeMap<GroupId, Option<Activity>> =
+        let mut noisy: IdMap<GroupId, Option<Activity>> =
             self.cluster.groups().map(|group| (group, None)).collect();
         for _ in 0..SILENCE_WINDOWS {
             noisy.retain(|group, before| {

@@ -1,7 +1,6 @@
 //! Checks the procedures that move leaders or only look, on settled groups (G7).
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use raft_core::collections::{IdMap, set_of};
 use raft_core::groups::Procedure;
 use raft_core::{GroupId, NodeId};
 
@@ -12,7 +11,7 @@ use crate::workload::machine::Machine;
 
 impl<S: Machine + 'static> Run<S> {
     /// Returns the host that leads each group that has a leader.
-    fn leaders_of_groups(&mut self) -> BTreeMap<GroupId, NodeId> {
+    fn leaders_of_groups(&mut self) -> IdMap<GroupId, NodeId> {
         let groups = self.cluster.groups();
         let leaders = groups
             .filter_map(|group| Some((group, self.in_group(group, |run| run.cluster.leader())?)));
@@ -88,7 +87,7 @@ impl<S: Machine + 'static> Run<S> {
         let running = self.stop_some_host(draw);
         let host = draw.pick(&running);
         let report = self.call(draw.pick(&running), &Procedure::CheckStop(host));
-        let named: BTreeSet<GroupId> = report.unfinished.iter().map(|(group, _)| *group).collect();
+        let named = set_of(report.unfinished.iter().map(|(group, _)| *group));
         for (group, Committed { configuration, .. }) in self.configurations() {
             let voters = hosts_of(&configuration).voters;
             let left = voters

@@ -4,8 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use raft_core::collections::{IdMap, map_of, set_of, sort};
 use raft_core::groups::{GroupHosts, Procedure, ProcedureError, Report};
-use raft_core::{Configuration, GroupId, Index, Member, Members, NodeId, RequestId, Span};
+use raft_core::{Configuration, GroupId, Index, Members, NodeId, RequestId, Span};
 
 use crate::base::draw::Draw;
 use crate::judge::Invariant;
@@ -132,9 +133,7 @@ impl<S: Machine + 'static> Run<S> {
     /// Moves every group to random hosts with at least `voters_min` voters, and checks that it gets exactly those.
     fn set_hosts(&mut self, draw: &mut Draw, voters_min: u64) {
         let groups = self.cluster.groups();
-        let wanted: BTreeMap<_, _> = groups
-            .map(|group| (group, self.plan.draw_hosts(draw, voters_min)))
-            .collect();
+        let wanted = map_of(groups.map(|group| (group, self.plan.draw_hosts(draw, voters_min))));
         let before = self.configurations();
         self.repeat(
             draw,
@@ -226,7 +225,7 @@ impl<S: Machine + 'static> Run<S> {
         let Some(group) = self.cluster.groups().last().filter(|group| group.0 > 0) else {
             return;
         };
-        let removal = Procedure::Remove(BTreeSet::from([group]));
+        let removal = Procedure::Remove(set_of([group]));
         self.repeat(draw, &removal, &Limits::default());
 
         self.in_group(group, |run| {
@@ -316,8 +315,8 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     /// Returns the latest committed configuration of each group that has one.
-    pub(super) fn configurations(&self) -> BTreeMap<GroupId, Committed> {
-        let mut all = BTreeMap::new();
+    pub(super) fn configurations(&self) -> IdMap<GroupId, Committed> {
+        let mut all = IdMap::new();
         for world in self.cluster.worlds() {
             if let Some((index, latest)) = world.judge.committed_configurations().pop_last() {
                 let configuration = latest.clone();
@@ -337,7 +336,7 @@ impl<S: Machine + 'static> Run<S> {
     /// group with its configurations before and after the procedure.
     fn check_moves(
         &mut self,
-        before: &BTreeMap<GroupId, Committed>,
+        before: &IdMap<GroupId, Committed>,
         is_wanted: impl Fn(GroupId, &Configuration, &Configuration) -> bool,
     ) {
         for (group, committed) in self.configurations() {
@@ -351,8 +350,7 @@ impl<S: Machine + 'static> Run<S> {
                 // Exactly the members have stores.
                 let world = &run.cluster.world;
                 let hosts = world.nodes().filter(|node| world.has_store(*node));
-                let stores: BTreeSet<Member> =
-                    hosts.map(|node| world.server(node).member).collect();
+                let stores = set_of(hosts.map(|node| world.server(node).member));
                 let text = format!("a procedure has left {after} with the stores {stores:?}");
                 run.require_true(stores.iter().eq(after.members().iter()), &text);
 
@@ -400,8 +398,8 @@ pub(super) fn hosts_of(configuration: &Configuration) -> GroupHosts {
 /// Whether a configuration has exactly the wanted voters and learners, in any order.
 fn same_hosts(configuration: &Configuration, wanted: &GroupHosts) -> bool {
     let mut sorted = wanted.clone();
-    sorted.voters.sort_unstable();
-    sorted.learners.sort_unstable();
+    sort(&mut sorted.voters);
+    sort(&mut sorted.learners);
     hosts_of(configuration) == sorted
 }
 

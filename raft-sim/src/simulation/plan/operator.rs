@@ -3,6 +3,7 @@
 //! Invariant: no plan can make a correct cluster lose its majority permanently. Conditions that depend on the run
 //! are checked when the command is sent.
 
+use raft_core::collections::sort_by_key;
 use raft_core::{NodeId, Span, Time};
 
 use super::fault::{Fault, FaultKind, few, pattern};
@@ -70,7 +71,7 @@ impl Plan {
     /// Sorts the commands among the other faults, and removes those after the faulty part.
     pub(in crate::simulation) fn end_orders(&mut self) {
         self.faults.retain(|fault| fault.at.0 < self.time.0);
-        self.faults.sort_by_key(|fault| fault.at);
+        sort_by_key(&mut self.faults, |fault| fault.at);
     }
 
     /// In some runs, draws different election priorities, and a short timeout for stalled disks.

@@ -1,7 +1,8 @@
 //! Draws the procedures that an operator runs on hosts while faults happen.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use raft_core::collections::{map_of, set_of, sort};
 use raft_core::groups::{GroupHosts, Procedure};
 use raft_core::{GroupId, NodeId, Span, Time};
 
@@ -32,7 +33,7 @@ impl Plan {
         let host = self.draw_host(draw);
         match draw.below(12) {
             // The sessions of clients would go on in the successor of group 0.
-            0 if group != GroupId(0) => Procedure::Remove(BTreeSet::from([group])),
+            0 if group != GroupId(0) => Procedure::Remove(set_of([group])),
             1 => Procedure::Drain {
                 from: host,
                 to: self.draw_hosts(draw, 1).iter().collect(),
@@ -50,7 +51,7 @@ impl Plan {
                 // Calls for the same few groups meet more often.
                 let crowded = GroupId(draw.below(groups.min(2)));
                 let wanted = [group, crowded].map(|group| (group, self.draw_hosts(draw, 1)));
-                Procedure::SetHosts(BTreeMap::from(wanted))
+                Procedure::SetHosts(map_of(wanted))
             }
         }
     }
@@ -65,7 +66,7 @@ impl Plan {
         let learners = draw.pick(&[0, 0, 0, 1]);
         // Sorting by random keys shuffles the hosts.
         let mut order = Vec::from_iter((1..=self.nodes).map(|host| (draw.number(), NodeId(host))));
-        order.sort_unstable();
+        sort(&mut order);
         let mut shuffled = order.into_iter().map(|(_, host)| host);
         let mut take = |count| (0..count).filter_map(|_| shuffled.next()).collect();
         let mut hosts = GroupHosts::default();

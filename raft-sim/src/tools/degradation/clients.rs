@@ -1,8 +1,9 @@
 //! Clients that send requests at fixed times, whatever became of the earlier ones, and the record of their successes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
+use raft_core::collections::IdMap;
 use raft_core::{GroupId, NodeId, Span, Time};
 
 use crate::workload::Request;
@@ -49,7 +50,7 @@ pub(super) struct Clients {
     pub(super) next: Option<Time>,
     asked: Vec<Asked>,
     attempts: u64,
-    open: BTreeMap<OpId, Attempt>,
+    open: IdMap<OpId, Attempt>,
     retries: BTreeSet<(Time, Attempt)>,
 }
 
@@ -71,7 +72,7 @@ impl Clients {
             next: None,
             asked: Vec::new(),
             attempts: 0,
-            open: BTreeMap::new(),
+            open: IdMap::new(),
             retries: BTreeSet::new(),
         }
     }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Range;
 
+use raft_core::collections::sort;
 use raft_core::{DiskHealth, GroupId, NodeId, Span, Time};
 
 use super::case::{Role, Shape, Sickness};
@@ -350,7 +351,7 @@ fn compare<S: Machine>(
         ));
     }
     let mut successes = Vec::from_iter(requests.iter().filter_map(|asked| asked.succeeded));
-    successes.sort_unstable();
+    sort(&mut successes);
     if successes
         .windows(2)
         .any(|pair| pair[1] - pair[0] > sick.timeouts(1))

@@ -3,10 +3,10 @@
 //! A step of the cluster is a step of one node. A cluster has many states, but each of its nodes has few, so
 //! most steps are known already. The real `Node` computes each new one.
 
-use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher as _};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use raft_core::collections::set_of;
 use raft_core::{Index, Members, Payload, RoleKind, Time};
 
 use super::host::{Cause, Host, Parcel, Said};
@@ -209,7 +209,7 @@ impl Catalogue {
     pub(super) fn names_aside(&self, ids: impl Iterator<Item = usize>) -> (u64, u64) {
         let shelves = self.shelves();
         let prints = ids.filter_map(|id| shelves.locals.things[id].prints.iter().min().copied());
-        let prints: BTreeSet<u64> = prints.collect();
+        let prints = set_of(prints);
         let all = prints.iter().fold(19, |all, print| mix(all, *print));
         (prints.len() as u64, all)
     }

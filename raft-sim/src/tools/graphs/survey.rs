@@ -1,10 +1,10 @@
 //! Summary of the results of many graphs.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 use std::fmt;
 
 use raft_core::Span;
+use raft_core::collections::{set_of, sort, sort_by_key};
 
 use super::course::{Course, Outcome, timeouts};
 use super::digraph::Digraph;
@@ -129,7 +129,7 @@ impl Survey {
         let commits = reports.iter().flat_map(|report| report.commits()).count();
         let steady = courses.clone().filter(|(_, outcome)| outcome.is_steady());
         let mut waits: Vec<Span> = steady.filter_map(|(_, outcome)| outcome.settled).collect();
-        waits.sort_unstable();
+        sort(&mut waits);
         let wait = |span: Option<&Span>| span.map_or("–".to_string(), |span| timeouts(*span));
         let counts = [reports.len(), courses.count(), commits, waits.len()];
         let mut cells: Vec<String> = counts.map(|count| count.to_string()).into();
@@ -147,11 +147,7 @@ impl Survey {
             "median wait",
             "longest wait",
         ];
-        let classes: BTreeSet<Class> = self
-            .reports
-            .iter()
-            .map(|report| Class::of(report.graph))
-            .collect();
+        let classes = set_of(self.reports.iter().map(|report| Class::of(report.graph)));
         let rows = classes.into_iter().map(|class| {
             let mut row = vec![class.name(self.nodes)];
             row.extend(self.tally(|graph| Class::of(graph) == class));
@@ -172,11 +168,7 @@ impl Survey {
             "runs",
             "steady",
         ];
-        let counts: BTreeSet<u32> = self
-            .reports
-            .iter()
-            .map(|report| report.graph.links())
-            .collect();
+        let counts = set_of(self.reports.iter().map(|report| report.graph.links()));
         let rows = counts.into_iter().map(|links| {
             let of = |graph: &Digraph| graph.links() == links;
             let demanded = self.tally(|graph| of(&graph) && graph.has_mutual_majority());
@@ -193,7 +185,9 @@ impl Survey {
     fn slowest(&self) -> Vec<&(Course, Outcome)> {
         let demanded = self.of(Digraph::has_mutual_majority);
         let mut courses: Vec<_> = demanded.flat_map(|report| &report.courses).collect();
-        courses.sort_by_key(|(course, outcome)| (Reverse(outcome.settled), *course));
+        sort_by_key(&mut courses, |(course, outcome)| {
+            (Reverse(outcome.settled), *course)
+        });
         courses
     }
 

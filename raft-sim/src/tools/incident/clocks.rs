@@ -3,8 +3,7 @@
 //! A message arrives after it was sent. So each message from one node to another bounds the difference of their clocks on
 //! one side, and each reply on the other side. The fastest messages give the narrowest bounds.
 
-use std::collections::BTreeMap;
-
+use raft_core::collections::IdMap;
 use raft_core::record::Recording;
 use raft_core::{NodeId, Time};
 
@@ -45,14 +44,14 @@ struct Difference {
 }
 
 /// Messages by their key: the time, or `None` if there were several.
-type Once = BTreeMap<u64, Option<Time>>;
+type Once = IdMap<u64, Option<Time>>;
 
 /// Returns the times of the messages to or from a peer. A message that was repeated has none, because it is not known which
 /// departure belongs to which arrival.
 fn once(messages: &[Message], peer: NodeId) -> Once {
     let mut all = Once::new();
     for message in messages.iter().filter(|message| message.peer == peer) {
-        let at = all.entry(message.key).or_insert(Some(message.at));
+        let at = all.get_or_insert_with(message.key, || Some(message.at));
         if *at != Some(message.at) {
             *at = None;
         }
@@ -76,7 +75,7 @@ pub(super) fn calendar_offset(recording: &Recording) -> i128 {
 pub(super) fn align(replays: &[Replayed], calendars: &[i128]) -> Vec<Shift> {
     // The best candidate found so far for each replay.
     let mut best: Vec<Option<Candidate>> = vec![None; replays.len()];
-    let mut shifts = BTreeMap::new();
+    let mut shifts = IdMap::new();
     let mut open: Vec<usize> = (0..replays.len()).collect();
     while let Some(&first) = open.first() {
         let reached = open.iter().filter_map(|&place| Some((place, best[place]?)));

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use raft_core::collections::{VecMap, set_of, sort_by_key};
 use raft_core::record::{Kind, Note};
 use raft_core::{NodeId, Span, Time};
 
@@ -15,7 +16,7 @@ use super::members::Members;
 const TOLERANCE: Span = Span::from_millis(2_000);
 
 /// The notes of each node.
-pub(super) type Notes = BTreeMap<NodeId, NodeNotes>;
+pub(super) type Notes = VecMap<NodeId, NodeNotes>;
 
 /// The notes of one node, from its histories, or else from the replays of its recordings.
 #[derive(Debug, Default)]
@@ -28,7 +29,7 @@ pub(super) struct NodeNotes {
 }
 
 /// The files of each node.
-pub(super) type Covered = BTreeMap<NodeId, Files>;
+pub(super) type Covered = VecMap<NodeId, Files>;
 
 /// The periods that the files of one node cover.
 #[derive(Debug, Default)]
@@ -79,7 +80,7 @@ pub(super) struct Downtime {
 /// The states of all nodes over time.
 #[derive(Debug)]
 pub(super) struct Evidence {
-    nodes: BTreeMap<NodeId, Course>,
+    nodes: VecMap<NodeId, Course>,
     /// The configurations, each with the time at which a node first noted it.
     configurations: Vec<(Time, Members)>,
     /// The times at which a state can change, in order. The last one is the end of the files.
@@ -140,7 +141,7 @@ impl Course {
                 changes.push((note.at, state));
             }
         }
-        changes.sort_by_key(|(at, _)| *at);
+        sort_by_key(&mut changes, |(at, _)| *at);
         Self {
             files,
             lost,
@@ -217,15 +218,15 @@ impl Evidence {
     pub(super) fn new(notes: &Notes, covered: Covered) -> Self {
         let periods = covered.values().flat_map(|files| &files.periods);
         let end = periods.map(|period| period.end).max();
-        let mut nodes = BTreeMap::new();
+        let mut nodes = VecMap::new();
         for (node, files) in covered {
             nodes.insert(node, Course::new(node, &notes[&node].notes, files));
         }
         let moments = nodes.values().flat_map(Course::moments);
-        let moments: BTreeSet<Time> = moments.filter(|at| Some(*at) <= end).collect();
+        let moments = set_of(moments.filter(|at| Some(*at) <= end));
 
         let mut all: Vec<&Note> = notes.values().flat_map(|own| &own.notes).collect();
-        all.sort_by_key(|note| note.at);
+        sort_by_key(&mut all, |note| note.at);
         // A node that was away notes an old configuration again.
         let mut seen = BTreeSet::new();
         all.retain(|note| note.kind == Kind::Members && seen.insert(&note.text));
@@ -287,7 +288,7 @@ impl Evidence {
     pub(super) fn gaps(&self) -> Vec<Gap> {
         let mut gaps: Vec<Gap> = Vec::new();
         // The place of each node's latest gap.
-        let mut places = BTreeMap::<NodeId, usize>::new();
+        let mut places = VecMap::<NodeId, usize>::new();
         for (&start, &end) in self.moments.iter().zip(self.moments.iter().skip(1)) {
             for node in self.members(start) {
                 let Some(lack) = self.lack(node, start) else {

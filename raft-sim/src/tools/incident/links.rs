@@ -3,8 +3,7 @@
 //! A message that its receiver did not record was lost, if the receiver was recorded at that time. After a short failure of a
 //! link, TCP sends the messages again, so they arrive late.
 
-use std::collections::BTreeMap;
-
+use raft_core::collections::{IdMap, VecMap, sort_by_key};
 use raft_core::{NodeId, Span};
 
 use super::clocks::Shift;
@@ -70,11 +69,11 @@ pub(super) fn messages(nodes: &[Replayed], shifts: &[Shift]) -> Vec<Passed> {
     for (from, sender) in nodes.iter().enumerate() {
         // The arrivals of this sender's messages by their key. Each list has the latest first, so that equal messages are matched
         // in order from its end.
-        let mut arrived = BTreeMap::<u64, Vec<(usize, &Message)>>::new();
+        let mut arrived = IdMap::<u64, Vec<(usize, &Message)>>::new();
         for (to, receiver) in nodes.iter().enumerate() {
             let received = receiver.received.iter().rev();
             for message in received.filter(|message| message.peer == sender.node) {
-                arrived.entry(message.key).or_default().push((to, message));
+                arrived.get_or_default(message.key).push((to, message));
             }
         }
 
@@ -106,7 +105,7 @@ pub(super) fn messages(nodes: &[Replayed], shifts: &[Shift]) -> Vec<Passed> {
             });
         }
     }
-    all.sort_by_key(|message| message.sent);
+    sort_by_key(&mut all, |message| message.sent);
     all
 }
 
@@ -122,10 +121,10 @@ fn is_recorded(nodes: &[Replayed], shifts: &[Shift], node: NodeId, at: i128) -> 
 
 /// Returns the times in which links delivered nothing, in order.
 pub(super) fn bad_links(messages: &[Passed]) -> Vec<BadLink> {
-    let mut links = BTreeMap::<(NodeId, NodeId), Vec<&Passed>>::new();
+    let mut links = VecMap::<(NodeId, NodeId), Vec<&Passed>>::new();
     for message in messages {
         let link = (message.from, message.to);
-        links.entry(link).or_default().push(message);
+        links.get_or_default(link).push(message);
     }
 
     // A run is a sequence of messages that were all held or all in time, without a long pause.
@@ -153,7 +152,7 @@ pub(super) fn bad_links(messages: &[Passed]) -> Vec<BadLink> {
             });
         }
     }
-    all.sort_by_key(|link| link.since);
+    sort_by_key(&mut all, |link| link.since);
     all
 }
 

@@ -30,8 +30,9 @@ mod replayed;
 mod schedule;
 mod summary;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use raft_core::collections::{IdMap, set_of, sort_by_key};
 use raft_core::record::{Archive, Calendar, History, Kind, Recording};
 use raft_core::{ClusterId, NodeId, Term, Time};
 
@@ -92,14 +93,14 @@ impl Collected {
             Calendar(last)
         ));
         if !history.notes.is_empty() {
-            let files = self.covered.entry(node).or_default();
+            let files = self.covered.get_or_default(node);
             files.periods.push(first..last);
             files.are_histories = true;
         }
 
         // Copies of one history overlap. Their last notes only say when they were made, and have counted for `last`.
-        let known = self.notes.entry(node).or_default();
-        let seen: BTreeSet<String> = known.notes.iter().map(ToString::to_string).collect();
+        let known = self.notes.get_or_default(node);
+        let seen = set_of(known.notes.iter().map(ToString::to_string));
         let mut new = history.notes;
         new.retain(|note| {
             !matches!(note.kind, Kind::Running | Kind::Down) && !seen.contains(&note.to_string())
@@ -117,7 +118,7 @@ impl Collected {
     /// Adds the notes of a replay, on the common time line. The replays of one node have to come in order.
     fn add_replay(&mut self, replay: &Replayed, shift: Shift) {
         let common = |at: Time| summary::moment(shift.common(at)).0;
-        let known = self.notes.entry(replay.node).or_default();
+        let known = self.notes.get_or_default(replay.node);
         if !replay.notes.is_empty() {
             known.replay_starts.push(known.notes.len());
         }
@@ -128,7 +129,7 @@ impl Collected {
         known.end = common(replay.last);
 
         if replay.has_events() {
-            let files = self.covered.entry(replay.node).or_default();
+            let files = self.covered.get_or_default(replay.node);
             files
                 .periods
                 .push(common(replay.first)..common(replay.last));
@@ -141,13 +142,13 @@ impl Collected {
 /// They are replayed in the order in which they were saved, so that an event in two recordings counts for the earlier one.
 fn replay_all(names: &[String], recordings: &[Recording]) -> Vec<Replayed> {
     let mut order: Vec<usize> = (0..recordings.len()).collect();
-    order.sort_by_key(|place| recordings[*place].occasion().at);
+    sort_by_key(&mut order, |place| recordings[*place].occasion().at);
     let mut replays = Vec::new();
     for place in &order {
         replays.push(Replayed::new(&names[*place], &recordings[*place], &replays));
     }
 
-    let by_place: BTreeMap<usize, Replayed> = order.into_iter().zip(replays).collect();
+    let by_place: IdMap<usize, Replayed> = order.into_iter().zip(replays).collect();
     by_place.into_values().collect()
 }
 
@@ -176,7 +177,7 @@ impl Incident {
         // A history tells more than a replay, so only nodes without one get the notes of their replays.
         let mut replays: Vec<_> = nodes.iter().zip(&shifts).collect();
         replays.retain(|(replay, _)| !collected.notes.contains_key(&replay.node));
-        replays.sort_by_key(|(replay, _)| (replay.boot, replay.last));
+        sort_by_key(&mut replays, |(replay, _)| (replay.boot, replay.last));
         for (replay, shift) in replays {
             collected.add_replay(replay, *shift);
         }

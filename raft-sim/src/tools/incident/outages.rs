@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use raft_core::collections::sort_by_key;
 use raft_core::record::{Kind, Note};
 use raft_core::{NodeId, Span, Time};
 
@@ -46,7 +47,7 @@ pub(super) fn outages(notes: &Notes, evidence: &Evidence) -> Vec<Outage> {
         periods.extend(periods_of(*node, &own.notes, own.end));
     }
     periods.extend(evidence.downtimes().into_iter().map(Period::of_downtime));
-    periods.sort_by_key(|period| period.outage.since);
+    sort_by_key(&mut periods, |period| period.outage.since);
 
     let mut joined: Vec<Period> = Vec::new();
     for period in periods {

@@ -7,6 +7,7 @@
 
 use std::ops::Range;
 
+use raft_core::collections::{sort, sort_by_key};
 use raft_core::record::Kind;
 use raft_core::{NodeId, RoleKind, Term, Time};
 use serde_json::{Value, json};
@@ -67,7 +68,7 @@ impl Incident {
             };
             drawn(message.at, &what)
         }));
-        events.sort_by_key(|(at, _)| *at);
+        sort_by_key(&mut events, |(at, _)| *at);
         for (at, event) in &mut events {
             event["t"] = json!(time(*at));
         }
@@ -89,7 +90,7 @@ impl Incident {
 
     /// Returns the messages that are drawn: those within [`AROUND`] of one of the moments, the nearest first.
     fn messages_near(&self, mut moments: Vec<i128>) -> Vec<&Passed> {
-        moments.sort_unstable();
+        sort(&mut moments);
         let distance = |message: &&Passed| {
             // The nearest moment is the last one before the message, or the first one after it.
             let next = moments.partition_point(|moment| *moment < message.at);

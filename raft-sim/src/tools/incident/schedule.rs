@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 
+use raft_core::collections::VecMap;
 use raft_core::record::{Call, Recording};
 use raft_core::{
     Action, Body, Boot, Bytes, EntryId, Envelope, Input, Member, NodeId, Options, PersistId, Time,
@@ -310,14 +311,14 @@ impl Incident {
             op
         };
 
-        let mut lanes = BTreeMap::<NodeId, BTreeMap<Boot, Lane>>::new();
+        let mut lanes = VecMap::<NodeId, BTreeMap<Boot, Lane>>::new();
         for (place, recording) in self.recordings.iter().enumerate() {
             let node = &self.nodes[place];
             let shift = self.shifts[place];
             let begin = shift.common(node.first);
             let lane = events(recording, shift, begin, &mut number);
             // Of two recordings of one process, the longer one has everything.
-            let processes = lanes.entry(node.node).or_default();
+            let processes = lanes.get_or_default(node.node);
             let known = processes.entry(node.boot).or_default();
             if known.len() < lane.len() {
                 *known = lane;
@@ -339,16 +340,16 @@ impl Incident {
     }
 
     /// Returns the voters with their priorities, and the options of a node, if the recordings have everything.
-    fn beginning(&self) -> Result<(BTreeMap<NodeId, u32>, Options), ScheduleRefusal> {
-        let mut priorities = BTreeMap::new();
+    fn beginning(&self) -> Result<(VecMap<NodeId, u32>, Options), ScheduleRefusal> {
+        let mut priorities = VecMap::new();
         let mut members = BTreeSet::new();
-        let mut boots = BTreeMap::<NodeId, BTreeSet<Boot>>::new();
+        let mut boots = VecMap::<NodeId, BTreeSet<Boot>>::new();
         let mut options = Options::default();
         for recording in &self.recordings {
             let replay = recording.replay();
             let status = replay.node().status();
             let node = status.identity.member.node;
-            boots.entry(node).or_default().insert(status.boot);
+            boots.get_or_default(node).insert(status.boot);
             // Only the first start shows how the node began.
             if status.boot > Boot(1) {
                 continue;

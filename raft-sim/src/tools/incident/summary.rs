@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use raft_core::collections::sort_by_key;
 use raft_core::record::{Calendar, Kind, Note};
 use raft_core::{LeaderChangeReason, NodeId, Span, Time};
 
@@ -87,7 +88,7 @@ impl Incident {
         let all = self.notes.iter();
         let all = all.flat_map(|(node, own)| own.notes.iter().map(|note| (*node, note)));
         let mut notes: Vec<_> = all.filter(|(_, note)| kinds(note.kind)).collect();
-        notes.sort_by_key(|(_, note)| note.at);
+        sort_by_key(&mut notes, |(_, note)| note.at);
         notes
     }
 
@@ -185,7 +186,7 @@ impl Incident {
             let text = format!("link: {count} further periods with lost or late messages");
             events.push((moment(link.since).0, text));
         }
-        events.sort_by_key(|(at, _)| *at);
+        sort_by_key(&mut events, |(at, _)| *at);
         events
     }
 
