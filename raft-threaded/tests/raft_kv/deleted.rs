@@ -201,6 +201,7 @@ fn a_slow_backup_loses_its_snapshot_if_the_disk_needs_the_space() {
     };
     let mut cluster = Cluster::within(&mounted, 1);
     cluster.nodes[0].flags.push("--quota-mib=0".to_string());
+    cluster.nodes[0].segment_bytes = None;
     cluster.start_all();
     // Two segments of 32 MiB and two snapshots fit, but not three.
     let id = begin_backup(&cluster, 22);

@@ -175,7 +175,9 @@ fn duplicate_node_ids_are_refused() {
 #[test]
 fn a_node_stops_when_its_data_folder_is_deleted() {
     for is_idle in [false, true] {
-        let mut cluster = Cluster::started(1);
+        let mut cluster = Cluster::new(1);
+        cluster.nodes[0].segment_bytes = None;
+        cluster.start_all();
         set(&cluster, 0, "kept");
         let node = &mut cluster.nodes[0];
         let mut client = Client::connect(node.client).unwrap();
