@@ -405,7 +405,9 @@ fn large_events_for_many_subscribers_share_the_memory_of_the_port() {
             .unwrap()
             .client_memory_bytes
             .unwrap();
-        assert!(used < (4 << 20) + 2 * EVENT_BYTES as u64, "{used} bytes");
+        // One batch for each client may exceed the limit, however many subscribers it has.
+        let excess_max = (clients.len() * EVENT_BYTES) as u64;
+        assert!(used < (4 << 20) + excess_max, "{used} bytes");
         waiting.is_empty().then_some(())
     });
 }
