@@ -12,8 +12,5 @@ mod processors;
 #[cfg(test)]
 mod remote;
 mod sessions;
-#[cfg(feature = "described")]
-mod simple;
 #[path = "../sizes/mod.rs"]
 mod sizes;
-mod versions;

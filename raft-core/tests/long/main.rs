@@ -9,5 +9,8 @@ mod journals;
 mod operators;
 mod recordings;
 mod reserve;
+#[cfg(feature = "described")]
+mod simple;
 mod snapshots;
+mod versions;
 mod wal_changes;

@@ -13,4 +13,5 @@ mod options;
 mod slow_machine;
 #[path = "../support/mod.rs"]
 mod support;
+mod types;
 mod upgrades;

@@ -28,7 +28,6 @@ mod submitted;
 #[path = "../support/mod.rs"]
 mod support;
 mod transports;
-mod types;
 mod upgrades;
 mod watching;
 

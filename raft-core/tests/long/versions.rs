@@ -1,4 +1,6 @@
 //! Upgrades to programs with new commands, one node at a time.
+//!
+//! `replica/versions.rs` has the short tests.
 
 use raft_core::replica::{Applied, RequestError, Serde, StateMachine};
 use raft_core::{

@@ -1,4 +1,6 @@
 //! Deadlines and comparisons of states with a `SimpleMachine`.
+//!
+//! `replica/reports.rs` and `replica/comparisons.rs` have the short tests.
 
 use std::cell::Cell;
 
@@ -83,7 +85,7 @@ fn entries_are_limited_while_a_deadline_stays_due() {
 #[test]
 fn commands_that_keep_asking_for_the_time_get_it_at_once() {
     let (mut cluster, leader) = cluster::<false>();
-    for _ in 0..crate::sizes::sized(600, 3_000) {
+    for _ in 0..3_000 {
         cluster.propose(leader, Described(1));
         cluster.run_for(Span::from_millis(1));
     }

@@ -1,4 +1,6 @@
 //! States and commands of serde types: images that cannot be read back, programs with other types, and migrations.
+//!
+//! `server/upgrades.rs` and the core's `replica/encodings.rs` have the short tests.
 
 use std::marker::PhantomData;
 use std::path::Path;
