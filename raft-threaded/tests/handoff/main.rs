@@ -11,7 +11,7 @@ mod inbox;
 #[path = "../../src/base/sync.rs"]
 mod sync;
 
-use std::thread::spawn;
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use mio::{Events, Poll, Registry};
@@ -21,6 +21,11 @@ fn in_many_orders(test: impl Fn()) {
     for _ in 0..100 {
         test();
     }
+}
+
+fn spawn<T: Send + 'static>(send: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    let sender = thread::Builder::new().name("sender".to_string());
+    sender.spawn(send).unwrap()
 }
 
 struct Poller(Poll);
