@@ -200,14 +200,13 @@ impl TestEnvironment for Folders {
 /// # Errors
 ///
 /// If ports or folders are not available.
-pub fn main() -> Result<(), Box<dyn Error>> {
+pub fn check(free_port: impl Fn() -> io::Result<u16>) -> Result<(), Box<dyn Error>> {
     let folder = tempfile::tempdir()?;
     let members = [1, 2, 3, 4].map(|node| -> io::Result<InitialMember> {
-        let free = TcpListener::bind(("127.0.0.1", 0))?.local_addr()?;
         Ok(InitialMember {
             node: NodeId(node),
             data: folder.path().join(node.to_string()),
-            address: free.to_string(),
+            address: format!("127.0.0.1:{}", free_port()?),
         })
     });
     let members = members.into_iter().collect::<io::Result<Vec<_>>>()?;
@@ -216,4 +215,8 @@ pub fn main() -> Result<(), Box<dyn Error>> {
     conformance::check(&mut Folders { members });
     println!("the servers communicate over HTTP");
     Ok(())
+}
+
+fn main() -> Result<(), Box<dyn Error>> {
+    check(|| Ok(TcpListener::bind(("127.0.0.1", 0))?.local_addr()?.port()))
 }

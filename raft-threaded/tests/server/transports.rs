@@ -3,7 +3,7 @@
 #![cfg(feature = "raft-kv")]
 
 #[path = "../../examples/http.rs"]
-#[expect(unreachable_pub, reason = "it is a program of its own")]
+#[expect(dead_code, unreachable_pub, reason = "it is a program of its own")]
 mod http;
 
 use crate::support::{Authority, free_port, server_options};
@@ -76,5 +76,5 @@ fn encrypted_tcp_passes_the_conformance_check() {
 
 #[test]
 fn the_http_example_passes_the_conformance_check() {
-    http::main().unwrap();
+    http::check(|| Ok(free_port())).unwrap();
 }
