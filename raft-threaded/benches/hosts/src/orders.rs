@@ -111,6 +111,8 @@ pub(crate) struct Load {
     pub(crate) active: usize,
     /// The number of commands after which each client ends.
     pub(crate) commands_each: Option<u64>,
+    /// Whether a client draws the group of each command from those that its node leads.
+    pub(crate) is_random: bool,
 }
 
 /// The result of a node's share of a load.

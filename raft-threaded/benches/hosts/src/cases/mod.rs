@@ -23,6 +23,8 @@ pub(crate) enum Case {
     Idle,
     /// 1,000 active groups, beside one group and beside raft with raft-engine.
     Active,
+    /// 1,000 groups, from which the clients draw one for each command.
+    Random,
     /// 64 groups, beside 64 clusters of servers.
     Servers,
     /// 48 active groups among 10,000, beside 48 alone.
@@ -48,6 +50,7 @@ impl Bench {
         match case {
             Case::Idle => self.idle(),
             Case::Active => self.active(),
+            Case::Random => self.random(),
             Case::Servers => self.servers(),
             Case::Sparse => self.sparse(),
             Case::Hang => self.hang(),
@@ -111,6 +114,19 @@ impl Bench {
             rates("their commands/s; one group", &many, &one).target(AtLeast(200)),
             rates("the same; `raft` with `raft-engine`", &many, &tikv).target(AtLeast(1_500)),
             rates("the same; those with heartbeats every 2 s", &many, &slow),
+        ])
+    }
+
+    fn random(&self) -> Result<Vec<Row>> {
+        let [random] = self.loads([Setup {
+            is_random: true,
+            ..Setup::all_active(Kind::Host, 1_000)
+        }])?;
+        let rate = each(&random, |usage| usage.command_rate);
+        let time = each(&random, Usage::cpu_time_per_command);
+        Ok(vec![
+            Row::new("1,000 random groups: commands/s", write_rate, rate),
+            Row::new("their CPU time per command, ns", write_count, time),
         ])
     }
 

@@ -29,6 +29,8 @@ pub(super) struct Setup {
     pub(super) active: usize,
     /// Whether the state machine of the last group hangs on all nodes. That group must not be active.
     pub(super) last_hangs: bool,
+    /// Whether the clients draw the group of each command.
+    pub(super) is_random: bool,
 }
 
 /// The work of all nodes together during a measurement.
@@ -80,11 +82,17 @@ impl Setup {
             groups,
             active: groups,
             last_hangs: false,
+            is_random: false,
         }
     }
 }
 
 impl Usage {
+    /// In thousandths of a microsecond.
+    pub(super) fn cpu_time_per_command(&self) -> u64 {
+        thousandths(self.processor_rate, self.command_rate)
+    }
+
     /// In thousandths.
     pub(super) fn writes_per_sync(&self) -> u64 {
         thousandths(self.counters.writes, self.counters.syncs)
@@ -108,7 +116,7 @@ impl Bench {
         if setup.last_hangs {
             hang(&mut cluster, setup.groups - 1)?;
         }
-        cluster.tell(&endless_load(setup.active))?;
+        cluster.tell(&endless_load(setup.active, setup.is_random))?;
         clock::sleep(self.warm_up);
         let usage = self.observe(&mut cluster)?;
         let outcome = cluster.finish_load()?;
@@ -136,7 +144,7 @@ impl Bench {
         let empty = idle_heap(&mut cluster)?;
         cluster.elect()?;
         let created = idle_heap(&mut cluster)?;
-        cluster.tell(&endless_load(groups))?;
+        cluster.tell(&endless_load(groups, false))?;
         clock::sleep(self.duration);
         let outcome = cluster.finish_load()?;
         if let Some(error) = &outcome.first_error {
@@ -192,6 +200,7 @@ impl Bench {
         cluster.tell(&Order::Load(Load {
             active: groups,
             commands_each: Some((LOG_COMMAND_BYTES / COMMAND_BYTES / CLIENTS) as u64),
+            is_random: false,
         }))?;
         let outcome = cluster.finish_load()?;
         if let Some(error) = outcome.first_error {
@@ -286,10 +295,11 @@ fn hang(cluster: &mut Cluster, group: usize) -> Result<()> {
     })
 }
 
-fn endless_load(active: usize) -> Order {
+fn endless_load(active: usize, is_random: bool) -> Order {
     Order::Load(Load {
         active,
         commands_each: None,
+        is_random,
     })
 }
 

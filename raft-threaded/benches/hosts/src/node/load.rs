@@ -165,11 +165,21 @@ impl Caller {
             generator.running.fetch_sub(1, Release);
             return;
         }
-        self.target += generator.clients;
-        if self.target >= generator.targets.len() {
-            self.target = self.first_target;
-        }
+        self.target = self.next_target();
         self.send();
+    }
+
+    fn next_target(&self) -> usize {
+        let targets = self.generator.targets.len();
+        if self.generator.load.is_random {
+            return (self.random >> 32) as usize % targets;
+        }
+        let next = self.target + self.generator.clients;
+        if next < targets {
+            next
+        } else {
+            self.first_target
+        }
     }
 
     /// Returns random bytes, which no system can compress.
