@@ -6,7 +6,7 @@
 //! Invariant: one vote per term, durable before the reply is sent (S1). A candidate requests votes, and counts its own,
 //! only once its vote for itself is durable (S2).
 
-use alloc::boxed::Box;
+use alloc::vec::Vec;
 
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
@@ -18,10 +18,8 @@ use crate::node::parts::by_member::ByMember;
 use crate::quorum::Tally;
 use crate::types::{EntryId, Identity, Index, Member, Span, Term, Time};
 
-use super::follower::Follower;
 use super::hosting::campaigns::Candidacy;
 use super::reports::leader_change::LeaderChangeReason;
-use super::state::leader::Leader;
 use super::{Node, Role};
 
 /// Election timeouts that a node which is the last choice as a leader skips before it campaigns.
@@ -35,7 +33,7 @@ pub(super) struct Campaign {
     session: Session,
     ballots: ByMember<bool>,
     /// Whether a leader gave up its leadership for it.
-    is_transfer: bool,
+    pub(super) is_transfer: bool,
     /// Whether its pre-vote has left out entries without space.
     omits_entries: bool,
 }
@@ -66,85 +64,6 @@ impl Node {
         self.now + self.timeout
     }
 
-    /// Replaces the role and returns the previous one.
-    pub(super) fn change_role(&mut self, role: Role) -> Role {
-        assert!(
-            !matches!(
-                (&self.role, &role),
-                (Role::Leader(_), Role::PreCandidate(_) | Role::Candidate(_))
-            ),
-            "a leader steps down before it campaigns"
-        );
-        let is_transfer = matches!(&self.role, Role::Candidate(campaign) if campaign.is_transfer);
-        if is_transfer && !matches!(role, Role::Leader(_)) {
-            self.note_health_issue();
-        }
-        self.remember_reported_role();
-        self.is_claimed = false;
-        core::mem::replace(&mut self.role, role)
-    }
-
-    /// Becomes a follower in `term`, which is the current term or a later one.
-    #[cold]
-    pub(super) fn become_follower(&mut self, term: Term, leader: Option<Member>) {
-        assert!(
-            term >= self.hard_state.term,
-            "the current term never decreases"
-        );
-        if let Role::Leader(leader) = &self.role {
-            if leader.transfer.is_none() {
-                self.note_health_issue();
-            }
-            self.counters().led = Some(self.hard_state.term);
-        }
-        self.remember_reported_role();
-        self.end_claim(self.now);
-        let newer = term > self.hard_state.term;
-        if newer {
-            // The vote belongs to the old term; this node has not voted in the new one (S8).
-            self.hard_state.term = term;
-            self.hard_state.voted_for = None;
-            self.persistence.forget_withheld();
-            self.persistence.hard_state_changed();
-        }
-        // A follower's timer keeps running: only a message from its leader or a vote that it grants restarts it (S20).
-        let mut follower = match &self.role {
-            // State learned from the leader stays valid within its term.
-            Role::Follower(follower) if !newer => follower.clone(),
-            Role::Follower(follower) => Follower::new(follower.deadline),
-            Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) => {
-                Follower::new(self.draw_election_deadline())
-            }
-        };
-        follower.leader = leader;
-        let former = self.change_role(Role::Follower(follower));
-        if let Role::Leader(leader) = former {
-            if let Some(cold) = &mut self.cold {
-                cold.log_reads
-                    .retain(|_, read| read.reader == super::LogReader::Apply);
-            }
-            self.end_reads(leader.reads);
-            self.return_held_forwards(leader.held);
-            self.end_change(leader.change);
-            self.end_transfer(leader.transfer, newer);
-        }
-    }
-
-    /// Becomes a follower without a leader in the current term.
-    pub(super) fn drop_leader(&mut self, reason: LeaderChangeReason) {
-        self.lose_leader(reason);
-        self.become_follower(self.hard_state.term, None);
-    }
-
-    /// Returns whether this leader received messages from less than a majority within the last election timeout.
-    /// Another node may lead by then (dissertation §6.2).
-    ///
-    /// Other implementations call this rule CheckQuorum.
-    pub(super) fn has_lost_majority(&self) -> bool {
-        let heard = self.of_majority(self.now, |peer| peer.contact(self.now));
-        heard.is_none_or(|heard| heard + self.options.election_timeout < self.now)
-    }
-
     /// Returns whether this node must not help to replace the current leader, because of a promise or a recent message
     /// from the leader. A recent message does not count if the leader itself wants to be replaced (S19, S43).
     fn keeps_leader(&self, cause: Cause) -> bool {
@@ -153,7 +72,7 @@ impl Node {
 
     /// Returns whether this node leads or has recently received a message from the leader.
     fn has_live_leader(&self) -> bool {
-        match &self.role {
+        match &*self.role {
             // A leader that has lost its majority steps down automatically.
             Role::Leader(_) => true,
             Role::Follower(follower) => {
@@ -167,11 +86,7 @@ impl Node {
     /// Returns whether this node may campaign: it is a voter in the committed configuration or in a later one of its
     /// log (S30), it has no snapshot to restore (S23), and its disk has every entry that it acknowledged.
     pub(super) fn may_campaign(&self) -> bool {
-        let me = self.me();
-        let mut possible = self.configurations.since(self.commit_index);
-        self.restoring().is_none()
-            && self.loss().is_none()
-            && possible.any(|configuration| configuration.is_voter(me))
+        self.restoring().is_none() && self.loss().is_none() && self.log.may_be_voter(self.me())
     }
 
     /// Returns whether this node leaves the election to the other voters. A node of priority 0, or one with a full disk
@@ -188,7 +103,7 @@ impl Node {
     }
 
     pub(super) fn on_campaign(&mut self) {
-        if !matches!(self.role, Role::Leader(_))
+        if !self.role.is_leader()
             && self.may_campaign()
             && !self.is_bound(Cause::Timeout)
             && !self.disk_stalls()
@@ -202,7 +117,7 @@ impl Node {
         if self.candidacy() == Candidacy::StoresVote {
             // The vote is still being written. The requests for votes leave once it is durable.
             let deadline = self.draw_election_deadline();
-            if let Role::Candidate(campaign) = &mut self.role {
+            if let Some(campaign) = self.role.campaign_mut() {
                 campaign.deadline = deadline;
             }
             return;
@@ -219,14 +134,8 @@ impl Node {
             return;
         }
         self.ask_membership();
-        let deadline = self.draw_election_deadline();
-        let mut follower = Follower::new(deadline);
-        if let Role::Follower(former) = &self.role {
-            follower = former.clone();
-            follower.deadline = deadline;
-            follower.leader = None;
-        }
-        self.change_role(Role::Follower(follower));
+        // State learned from the leader stays valid within its term.
+        self.await_leader(self.role.as_follower().cloned().unwrap_or_default());
     }
 
     /// Returns a new attempt to become the leader of `term`, with a new timeout and without ballots.
@@ -251,13 +160,12 @@ impl Node {
         let Some(term) = self.next_term() else {
             return;
         };
-        // This clears the known leader and the earlier ballots (S16).
         let mut campaign = self.new_campaign(term, Cause::Timeout);
         let session = campaign.session;
-        if self.configuration().is_voter(self.me()) {
+        if self.log.configuration().is_voter(self.me()) {
             campaign.ballots.get_or_insert(self.me(), true);
         }
-        self.change_role(Role::PreCandidate(campaign));
+        self.become_pre_candidate(campaign);
         let last = self.last_after_drop();
         for voter in self.other_voters() {
             self.send(voter, session, Body::RequestPreVote { last });
@@ -273,20 +181,20 @@ impl Node {
         );
         self.remember_reported_role();
         if let Some(term) = self.next_term() {
-            self.hard_state.term = term;
+            self.hard_state.enter_term(term, &mut self.persistence);
             self.campaign_in_present_term(cause);
         }
     }
 
     /// Becomes a candidate in the current term, in which this node has not voted.
     pub(super) fn campaign_in_present_term(&mut self, cause: Cause) {
-        let own = self.configuration().is_voter(self.me());
-        self.hard_state.voted_for = own.then_some(self.me());
-        self.persistence.forget_withheld();
-        self.persistence.hard_state_changed();
+        // A node whose removal is not committed yet may campaign, but has no vote (S30).
+        if self.log.configuration().is_voter(self.me()) {
+            self.hard_state.vote(self.me(), &mut self.persistence);
+        }
         let campaign = self.new_campaign(self.hard_state.term, cause);
         let session = campaign.session;
-        self.change_role(Role::Candidate(campaign));
+        self.become_candidate(campaign);
         let last = self.log.last();
         for voter in self.other_voters() {
             self.send_when_durable(voter, session, Body::RequestVote { last, cause });
@@ -303,20 +211,17 @@ impl Node {
         Some(term)
     }
 
-    pub(crate) fn other_voters(&self) -> alloc::vec::Vec<Member> {
-        let configuration = self.configuration();
-        let mut voters = configuration.voters.clone();
-        voters.extend(&configuration.outgoing);
-        voters.remove(&self.me());
-        voters.into_iter().collect()
+    pub(crate) fn other_voters(&self) -> Vec<Member> {
+        self.log.voters_except(self.me())
     }
 
     /// Counts this node's vote for itself once it is durable.
     #[inline(always)]
     pub(super) fn count_own_vote(&mut self) {
         let me = self.me();
-        if let Role::Candidate(campaign) = &mut self.role
+        if matches!(*self.role, Role::Candidate(_))
             && self.hard_state.voted_for == Some(me)
+            && let Some(campaign) = self.role.campaign_mut()
         {
             *campaign.ballots.get_or_insert(me, true) = true;
             self.count_ballots();
@@ -324,13 +229,14 @@ impl Node {
     }
 
     fn count_ballots(&mut self) {
-        let (Role::PreCandidate(campaign) | Role::Candidate(campaign)) = &self.role else {
+        let (Role::PreCandidate(campaign) | Role::Candidate(campaign)) = &*self.role else {
             return;
         };
         let tally = self
+            .log
             .configuration()
             .tally(|member| campaign.ballots.get(member).copied());
-        match (tally, &self.role) {
+        match (tally, &*self.role) {
             (Tally::Won, Role::PreCandidate(_)) => {
                 if campaign.omits_entries {
                     self.drop_unstored_entries();
@@ -341,31 +247,6 @@ impl Node {
             // If the election is lost or open, the next attempt starts when the timer expires.
             (Tally::Won | Tally::Lost | Tally::Open, _) => {}
         }
-    }
-
-    #[cold]
-    fn become_leader(&mut self) {
-        let leader = Leader::new(
-            self.now,
-            self.options.heartbeat_interval,
-            self.log.last().index.next(),
-        );
-        self.change_role(Role::Leader(Box::new(leader)));
-        self.end_vacancy();
-        if let Some(cold) = &mut self.cold {
-            cold.unapplied = None;
-        }
-        if let Some(counters) = &mut self.counters {
-            counters.led = None;
-            counters.proposals_seen.clear();
-            counters.controls_seen.clear();
-            counters.controls_answered.clear();
-        }
-        self.redirect_requests();
-        self.refresh_peers();
-        // Entries of earlier terms are not committed by counting copies, so append one of this term immediately (S44).
-        self.append_own(crate::entry::Payload::Noop);
-        self.inherit_change();
     }
 
     /// Returns whether a vote would become durable soon, as far as this node knows. While an earlier vote or term waits
@@ -381,7 +262,7 @@ impl Node {
         let granted = envelope.session.term > self.hard_state.term
             && self.can_store_vote()
             && self.covers_loss(envelope.session.term, last)
-            && (self.is_up_to_date(last) || self.needs_drop_for(last))
+            && (self.log.is_up_to_date(last) || self.needs_drop_for(last))
             && !self.keeps_leader(Cause::Timeout);
         // A pre-vote changes no term, vote or timer (S13). A request of an earlier term is refused
         // instead of ignored, so that its sender learns the current term (S15).
@@ -430,26 +311,26 @@ impl Node {
             envelope.term == self.hard_state.term && open && self.covers_loss(envelope.term, last);
         // A candidate must keep the log with which it has asked for votes.
         let may_drop =
-            self.hard_state.voted_for.is_none() && !matches!(self.role, Role::Candidate(_));
+            self.hard_state.voted_for.is_none() && !matches!(*self.role, Role::Candidate(_));
         if is_eligible && may_drop {
             // Entries that a full disk could not store were never acknowledged, so they need not
             // block the election.
             self.drop_entries_for(last);
         }
         // The election restriction: the winner must have every committed entry (§5.4.1).
-        let granted = is_eligible && self.is_up_to_date(last);
+        let granted = is_eligible && self.log.is_up_to_date(last);
         if !granted {
             // A refusal promises nothing, so it need not wait for the disk.
             self.reply(envelope, Body::VoteReply { granted });
             return;
         }
         if self.hard_state.voted_for.is_none() {
-            self.hard_state.voted_for = Some(self.vote_for(candidate));
-            self.persistence.hard_state_changed();
+            let vote = self.vote_for(candidate);
+            self.hard_state.vote(vote, &mut self.persistence);
         }
         // Give the candidate time to win. Only a granted vote restarts the timer, so that a
         // candidate with a stale log cannot keep better ones from campaigning (S20).
-        if let Role::Follower(follower) = &mut self.role {
+        if let Some(follower) = self.role.as_follower_mut() {
             follower.deadline = self.now + self.timeout;
         }
         // The vote must be durable first, or we could vote again in this term after a crash (S1).
@@ -459,16 +340,11 @@ impl Node {
     /// Returns whether the role allows a new vote in the current term: not for its leader, nor for a follower that
     /// knows it.
     fn role_may_vote(&self) -> bool {
-        match &self.role {
+        match &*self.role {
             Role::Follower(follower) => follower.leader.is_none(),
             Role::PreCandidate(_) | Role::Candidate(_) => true,
             Role::Leader(_) => false,
         }
-    }
-
-    /// Returns whether the candidate's log is at least as up-to-date as this node's (§5.4.1, S10).
-    fn is_up_to_date(&self, last: EntryId) -> bool {
-        last >= self.log.last()
     }
 
     /// Counts a ballot. Late replies, which belong to an earlier campaign, are ignored (S17).
@@ -476,12 +352,15 @@ impl Node {
     pub(super) fn on_ballot(&mut self, envelope: &Envelope, granted: bool) {
         let voter = envelope.from.member;
         // Ignore nodes without a vote, so that forged ballots take no memory.
-        if !self.configuration().is_voter(voter) {
+        if !self.log.configuration().is_voter(voter) {
             return;
         }
-        let ((Role::PreCandidate(campaign), Body::PreVoteReply { .. })
-        | (Role::Candidate(campaign), Body::VoteReply { .. })) = (&mut self.role, &envelope.body)
-        else {
+        let fits_role = matches!(
+            (&*self.role, &envelope.body),
+            (Role::PreCandidate(_), Body::PreVoteReply { .. })
+                | (Role::Candidate(_), Body::VoteReply { .. })
+        );
+        let Some(campaign) = self.role.campaign_mut().filter(|_| fits_role) else {
             return;
         };
         if campaign.session == envelope.session {
@@ -494,7 +373,7 @@ impl Node {
     /// Shortens the election timeout if the failed `member` was the leader. Only the random part of the timeout
     /// remains, which keeps the voters from campaigning together, and it starts after all promises have ended.
     pub(super) fn on_leader_down(&mut self, member: Member) {
-        if !matches!(&self.role, Role::Follower(follower) if follower.leader == Some(member)) {
+        if !matches!(&*self.role, Role::Follower(follower) if follower.leader == Some(member)) {
             return;
         }
         self.end_forwards();
@@ -502,7 +381,7 @@ impl Node {
         self.draw_election_deadline();
         let chance = Span(self.timeout.0 - self.options.election_timeout.0);
         let free = self.now.max(self.promise.end());
-        if let Role::Follower(follower) = &mut self.role {
+        if let Some(follower) = self.role.as_follower_mut() {
             follower.deadline = free + chance;
         }
     }
@@ -511,7 +390,7 @@ impl Node {
     /// The group decides between equal logs, so that no host wins all such elections.
     pub(crate) fn outranks(&self, rival: &Envelope) -> bool {
         let (Role::PreCandidate(campaign), Body::RequestPreVote { last }) =
-            (&self.role, &rival.body)
+            (&*self.role, &rival.body)
         else {
             return false;
         };
@@ -522,6 +401,6 @@ impl Node {
 
     /// Returns whether a reply belongs to the present campaign.
     pub(crate) fn awaits_ballot(&self, reply: &Envelope) -> bool {
-        matches!(&self.role, Role::PreCandidate(campaign) | Role::Candidate(campaign) if campaign.session == reply.session)
+        matches!(&*self.role, Role::PreCandidate(campaign) | Role::Candidate(campaign) if campaign.session == reply.session)
     }
 }

@@ -11,10 +11,10 @@ use alloc::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::action::{Action, Alert, HaltReason, Refusal};
-use crate::entry::{Entry, Payload, check_run};
+use crate::entry::{Entry, check_run};
 use crate::message::{AppendOutcome, Body, Envelope, Session};
 use crate::node::parts::spare_envelopes::SpareEnvelopes;
-use crate::types::{EntryId, Index, Member, Round, Span, Term, Time};
+use crate::types::{EntryId, Index, Member, Round, Span, Time};
 
 use super::health::fitness::SentReport;
 use super::{Node, Role};
@@ -192,7 +192,7 @@ impl Node {
     #[inline(always)]
     pub(super) fn hear_leader(&mut self, envelope: &Envelope) -> bool {
         let leader = envelope.from.member;
-        if !matches!(&self.role, Role::Follower(follower) if follower.leader == Some(leader)) {
+        if !matches!(&*self.role, Role::Follower(follower) if follower.leader == Some(leader)) {
             if let Some(known) = self.leader() {
                 self.refuse_second_leader(known, leader);
                 return false;
@@ -201,7 +201,7 @@ impl Node {
         }
         self.end_vacancy();
         self.yielded = 0;
-        if let Role::Follower(follower) = &mut self.role {
+        if let Some(follower) = self.role.as_follower_mut() {
             follower.contact = self.now;
             follower.deadline = self.now + self.timeout;
         }
@@ -270,7 +270,7 @@ impl Node {
             self.refuse(leader, Refusal::Undurable);
         }
         // Step 2: if the preceding entry matches, so do all before it (Log Matching, §5.3).
-        match self.agrees_at(previous) {
+        match self.log.agrees_at(previous) {
             Ok(true) => {}
             Ok(false) => {
                 self.reject_append(envelope, previous);
@@ -293,7 +293,7 @@ impl Node {
         let end = entries
             .last()
             .map_or(previous.index, |entry| entry.id.index);
-        let Role::Follower(follower) = &mut self.role else {
+        let Some(follower) = self.role.as_follower_mut() else {
             return;
         };
         let verifies_more = end > follower.verified;
@@ -316,7 +316,7 @@ impl Node {
     #[cold]
     fn reject_append(&mut self, envelope: &Envelope, previous: EntryId) {
         if previous.index <= self.log.last().index
-            && let Role::Follower(follower) = &mut self.role
+            && let Some(follower) = self.role.as_follower_mut()
         {
             let known = &mut follower.cold.get_or_insert_default().conflict;
             *known = Some(known.map_or(previous.index, |known| known.min(previous.index)));
@@ -332,35 +332,6 @@ impl Node {
         self.reply(envelope, Body::AppendReply(conflict));
     }
 
-    /// Returns whether the log contains the entry that precedes an append.
-    #[inline(always)]
-    fn agrees_at(&self, previous: EntryId) -> Result<bool, HaltReason> {
-        if previous.index < self.log.base().index {
-            // A compacted entry was committed in the term of this leader or an earlier one, so the leader has it, too
-            // (§5.4.3).
-            return Ok(true);
-        }
-        match self.log.term(previous.index) {
-            Some(term) if term == previous.term => Ok(true),
-            Some(_) | None => self.checked_term(previous).map(|_| false),
-        }
-    }
-
-    /// Returns the term that this log has at the index of another node's entry. A committed entry must not differ.
-    #[inline]
-    pub(super) fn checked_term(&self, found: EntryId) -> Result<Option<Term>, HaltReason> {
-        match self.log.term(found.index) {
-            Some(committed) if committed != found.term && found.index <= self.commit_index => {
-                Err(HaltReason::CommittedConflict {
-                    index: found.index,
-                    committed,
-                    found: found.term,
-                })
-            }
-            term => Ok(term),
-        }
-    }
-
     /// Appends the new entries, and truncates the log only where an entry differs (S47).
     #[inline(always)]
     fn accept(&mut self, entries: &Arc<[Entry]>) -> Result<(), HaltReason> {
@@ -370,7 +341,7 @@ impl Node {
             if entry.id.index < base {
                 continue;
             }
-            match self.checked_term(entry.id)? {
+            match self.log.checked_term(entry.id)? {
                 Some(term) if term == entry.id.term => continue,
                 Some(_) => {
                     self.truncate(entry.id.index);
@@ -381,14 +352,7 @@ impl Node {
             new = position;
             break;
         }
-        let configures = |entry: &Entry| matches!(entry.payload, Payload::Configuration(_));
-        if new == 0 && !entries.iter().any(configures) {
-            self.log.append_run(entries.clone());
-            return Ok(());
-        }
-        for entry in &entries[new..] {
-            self.append(entry.clone());
-        }
+        self.append_received(entries, new);
         Ok(())
     }
 
@@ -405,7 +369,7 @@ impl Node {
     #[inline(always)]
     pub(crate) fn take_acknowledgement(&mut self) -> Option<Acknowledgement> {
         let durable = self.acknowledgeable();
-        let Role::Follower(follower) = &mut self.role else {
+        let Some(follower) = self.role.as_follower_mut() else {
             return None;
         };
         let acknowledgement = follower.acknowledgement(durable)?;
@@ -443,10 +407,10 @@ impl Node {
 
     /// Returns the next entry that this follower needs, if heartbeats show that its leader has it.
     pub(crate) fn first_missing(&self) -> Option<Index> {
-        let Role::Follower(follower) = &self.role else {
+        let Some(follower) = self.role.as_follower() else {
             return None;
         };
-        let received = follower.verified.max(self.commit_index);
+        let received = follower.verified.max(self.log.commit_index);
         (self.freshness.awaits()? > received).then(|| received.next())
     }
 
@@ -461,9 +425,9 @@ impl Node {
         self.on_idle();
         // A heartbeat commits only entries that we acknowledged. If any is missing, the disk lost
         // it.
-        self.compare_with_acknowledged(commit);
+        self.check_for_loss(commit);
         let durable = self.acknowledgeable();
-        let Role::Follower(follower) = &self.role else {
+        let Some(follower) = self.role.as_follower() else {
             return;
         };
         let received = follower.verified;

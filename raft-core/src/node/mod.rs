@@ -47,16 +47,17 @@ use serde::{Deserialize, Serialize};
 use crate::action::{Action, HaltReason, Outcome, Rejection, RoleKind};
 use crate::error::RestoreError;
 use crate::log::Log;
-use crate::membership::configuration::{Configuration, Configurations};
 use crate::node::parts::by_member::ByMember;
 use crate::node::parts::freshness::Freshness;
+use crate::node::parts::lazy_box::LazyBox;
+use crate::node::parts::leader_view::LeaderView;
 use crate::node::parts::lease_promise::Promise;
 use crate::node::parts::pending_writes::Persistence;
 use crate::node::parts::progress::Progress;
 use crate::node::parts::proposal_queue::ProposalQueue;
-use crate::node::parts::spare_envelopes::SpareEnvelopes;
+use crate::node::parts::raft_log::RaftLog;
 use crate::options::Options;
-use crate::types::{Boot, HardState, Identity, Index, Member, RequestId, Span, Time};
+use crate::types::{Boot, Identity, Index, Member, RequestId, Span, Time};
 
 use self::election::Campaign;
 pub(crate) use self::follower::Acknowledgement;
@@ -70,8 +71,11 @@ use self::reports::status::Reports;
 pub use self::reports::status::{Refused, Status};
 use self::requests::numbers::ForwardCounters;
 use self::state::cold::ColdState;
+use self::state::hard_state::CurrentHardState;
 use self::state::leader::Leader;
+use self::state::log::CurrentLog;
 pub use self::state::restored::Restored;
+use self::state::role::CurrentRole;
 use self::storage::apply::ApplyLane;
 use self::storage::snapshot::Snapshots;
 
@@ -98,28 +102,26 @@ pub struct Node {
     is_stall_reported: bool,
     /// Election timeouts skipped in favor of other voters since the last message from a leader.
     yielded: u8,
-    cold: Option<Box<ColdState>>,
+    cold: LazyBox<ColdState>,
     snapshots: Option<Box<Snapshots>>,
     outbox: Vec<Action>,
-    commit_index: Index,
     apply: ApplyLane,
     persistence: Persistence,
     /// Proposals of this node with a known log position, by that position, with their deadlines.
     appended: ProposalQueue<(RequestId, Time)>,
-    role: Role,
+    role: CurrentRole,
     identity: Identity,
     boot: Boot,
     /// Latest boot number seen of each member. Other nodes are not recorded, so that memory stays bounded.
     boots: ByMember<Boot>,
     /// The jittered election timeout in use.
     timeout: Span,
-    hard_state: HardState,
+    hard_state: CurrentHardState,
     /// Bounds on the age of the applied state.
     freshness: Freshness,
-    log: Log,
+    log: CurrentLog,
     /// Number of the latest election timer; each number gives a different jitter.
     attempt: u64,
-    configurations: Configurations,
     /// Promises to leaders neither to vote nor to campaign, on which their leases rely.
     promise: Promise,
     counters: Option<Box<ForwardCounters>>,
@@ -138,34 +140,39 @@ enum Role {
 }
 
 impl Role {
+    const fn kind(&self) -> RoleKind {
+        match self {
+            Self::Follower(_) => RoleKind::Follower,
+            Self::PreCandidate(_) => RoleKind::PreCandidate,
+            Self::Candidate(_) => RoleKind::Candidate,
+            Self::Leader(_) => RoleKind::Leader,
+        }
+    }
+
+    #[inline]
+    const fn is_leader(&self) -> bool {
+        matches!(self, Self::Leader(_))
+    }
+
+    #[inline]
+    const fn as_follower(&self) -> Option<&Follower> {
+        match self {
+            Self::Follower(follower) => Some(follower),
+            Self::PreCandidate(_) | Self::Candidate(_) | Self::Leader(_) => None,
+        }
+    }
+
+    /// Returns a leader's view of a peer.
+    fn peer(&self, member: Member) -> Option<&Progress> {
+        self.as_leader()?.peers.get(member)
+    }
+
+    #[inline]
     const fn as_leader(&self) -> Option<&Leader> {
         match self {
             Self::Leader(leader) => Some(leader),
             Self::Follower(_) | Self::PreCandidate(_) | Self::Candidate(_) => None,
         }
-    }
-
-    const fn as_leader_mut(&mut self) -> Option<&mut Leader> {
-        match self {
-            Self::Leader(leader) => Some(leader),
-            Self::Follower(_) | Self::PreCandidate(_) | Self::Candidate(_) => None,
-        }
-    }
-
-    /// Returns the spare envelopes of a leader, or of a follower that gets appends.
-    #[inline(always)]
-    fn spares(&mut self) -> Option<&mut SpareEnvelopes> {
-        match self {
-            Self::Leader(leader) => Some(&mut leader.spares),
-            Self::Follower(follower) => follower.spares(),
-            Self::PreCandidate(_) | Self::Candidate(_) => None,
-        }
-    }
-
-    /// Returns a leader's view of a peer.
-    #[inline]
-    fn peer_mut(&mut self, member: Member) -> Option<&mut Progress> {
-        self.as_leader_mut()?.peers.get_mut(member)
     }
 }
 
@@ -204,28 +211,27 @@ impl Node {
         // Only a hint: the commit index need not be durable (S11).
         let commit_index = restored.hard_state.commit.clamp(begins, last.index);
         let snapshot = restored.snapshot.as_ref().map(|snapshot| snapshot.id);
+        let entries = Log::new(restored.terms, restored.tail);
         let mut node = Self {
             timeout: options.election_timeout,
             options,
             identity: restored.identity,
             boot: restored.boot,
             now: at,
-            hard_state: restored.hard_state,
-            role: Role::Follower(Follower::new(at)),
+            hard_state: CurrentHardState::restored(restored.hard_state),
+            role: CurrentRole::at_start(at),
             attempt: restored.boot.first_number(),
             yielded: 0,
-            log: Log::new(restored.terms, restored.tail),
-            configurations,
+            log: CurrentLog::restored(entries, commit_index, configurations),
             persistence: Persistence::new(last.index),
             promise: Promise::restored(at, restored.hard_state.promised),
             freshness: Freshness::default(),
             is_stall_reported: false,
-            commit_index,
             snapshots: snapshot.map(|id| Box::new(Snapshots::restored(id))),
             apply: ApplyLane::default(),
             appended: ProposalQueue::new(),
             counters: None,
-            cold: None,
+            cold: LazyBox::new(),
             reports: None,
             boots: ByMember::default(),
             storage_full: false,
@@ -237,11 +243,10 @@ impl Node {
         };
         if let Some(snapshot) = restored.snapshot {
             // The state machine starts empty and is restored from the snapshot.
-            node.cold.get_or_insert_default().restore = Some(snapshot.into());
+            node.cold.make_mut().restore = Some(snapshot.into());
         }
         node.restore_loss();
-        let deadline = node.draw_election_deadline();
-        node.role = Role::Follower(Follower::new(deadline));
+        node.role = CurrentRole::at_start(node.draw_election_deadline());
         Ok(node)
     }
 
@@ -258,7 +263,7 @@ impl Node {
         sooner(self.transfer_deadline());
         sooner(self.stall_deadline());
         sooner(self.appended_deadline());
-        if let Some(cold) = &self.cold {
+        if let Some(cold) = self.cold.existing() {
             sooner(cold.report_full_at);
             sooner(self.requests_deadline());
             sooner(self.vacancy_deadline());
@@ -285,13 +290,13 @@ impl Node {
     /// Halts the node. Every pending request gets its outcome first.
     #[cold]
     fn halt(&mut self, reason: HaltReason) {
-        if self.cold().halted.is_some() {
+        if self.cold.halted.is_some() {
             return;
         }
         self.drop_leader(LeaderChangeReason::Left);
         self.fail_requests();
         self.is_stopped = true;
-        self.cold_mut().halted = Some(reason);
+        self.cold.make_mut().halted = Some(reason);
         self.outbox.retain(|action| {
             matches!(
                 action,
@@ -309,27 +314,35 @@ impl Node {
         self.identity.member
     }
 
-    fn configuration(&self) -> &Arc<Configuration> {
-        self.configurations.latest()
-    }
-
     /// Returns the leader of the current term if it is known; it may be this node.
     #[inline]
     pub(crate) fn leader(&self) -> Option<Member> {
-        match &self.role {
+        match &*self.role {
             Role::Follower(follower) => follower.leader,
             Role::Leader(_) => Some(self.me()),
             Role::PreCandidate(_) | Role::Candidate(_) => None,
         }
     }
 
-    fn role_kind(&self) -> RoleKind {
-        match self.role {
-            Role::Follower(_) => RoleKind::Follower,
-            Role::PreCandidate(_) => RoleKind::PreCandidate,
-            Role::Candidate(_) => RoleKind::Candidate,
-            Role::Leader(_) => RoleKind::Leader,
-        }
+    /// Returns the facts of a leader; `None` in another role.
+    #[inline(always)]
+    fn leader_view(&self) -> Option<LeaderView<'_>> {
+        let leader = self.role.as_leader()?;
+        Some(LeaderView {
+            me: self.me(),
+            now: self.now,
+            options: &self.options,
+            log: &self.log,
+            peers: &leader.peers,
+            noop: leader.noop,
+            heartbeat_commits: leader.heartbeat_commits,
+        })
+    }
+
+    /// Returns the log, for the replica and the host.
+    #[inline]
+    pub(crate) fn log(&self) -> &RaftLog {
+        &self.log
     }
 
     fn not_leader(&self) -> Outcome {

@@ -12,13 +12,14 @@ use crate::action::{Action, Refusal};
 use crate::entry::{Entry, Payload, check_run};
 use crate::message::{AppendOutcome, Body, DiskHealth, Envelope};
 use crate::node::parts::by_member::ByMember;
+use crate::node::parts::leader_view::HeartbeatCommits;
 use crate::node::parts::progress::{Progress, ProgressState};
 use crate::quorum;
 use crate::types::{EntryId, Index, Member, Round};
 
 use super::requests::outgoing::Kind;
 use super::state::leader::Leader;
-use super::{LogReader, Node, Role};
+use super::{LogReader, Node};
 
 /// Each term without a commit divides the size of appends by 2 to the power of this.
 const FRUITLESS_SHIFT: u64 = 2;
@@ -38,39 +39,11 @@ impl Node {
         let entry = Entry { id, payload };
         let bytes = entry.quota_bytes();
         self.append(entry);
-        let Role::Leader(leader) = &mut self.role else {
+        let Some(leader) = self.role.as_leader_mut() else {
             unreachable!("only a leader appends entries of its own");
         };
         leader.uncommitted_bytes += bytes;
         id
-    }
-
-    #[inline(always)]
-    pub(super) fn append(&mut self, entry: Entry) {
-        let configuration = match &entry.payload {
-            Payload::Configuration(configuration) => Some(configuration.clone()),
-            Payload::Noop | Payload::Command(_) => None,
-        };
-        let id = entry.id;
-        self.log.append(entry);
-        if let Some(configuration) = configuration {
-            self.configurations.append(id, configuration);
-            self.configuration_changed();
-        }
-    }
-
-    #[cold]
-    pub(super) fn truncate(&mut self, from: Index) {
-        assert!(
-            from > self.commit_index,
-            "committed entries are never truncated"
-        );
-        self.log.truncate(from);
-        self.persistence.truncated(from);
-        self.configurations_truncated(from);
-        if let Role::Follower(follower) = &mut self.role {
-            follower.truncated(from);
-        }
     }
 
     /// Sends the regular heartbeats, which are due, or steps down without a majority.
@@ -83,7 +56,10 @@ impl Node {
         self.note_delay();
         // CheckQuorum (dissertation §6.2): a partitioned leader cannot commit, so it steps down and
         // lets its clients try another node.
-        if self.has_lost_majority() {
+        if self
+            .leader_view()
+            .is_some_and(|view| view.has_lost_majority())
+        {
             self.drop_leader(self.no_majority());
             return;
         }
@@ -100,7 +76,7 @@ impl Node {
         self.note_commits_since_round();
         // Without claims, heartbeats are always needed now. With them, an idle group sends none.
         let needed = self.heartbeat_needed();
-        if let Role::Leader(leader) = &mut self.role {
+        if let Some(leader) = self.role.as_leader_mut() {
             if needed > self.now {
                 leader.heartbeat_due = needed;
                 // A peer that still needs a heartbeat must not be skipped when the rounds resume.
@@ -123,15 +99,18 @@ impl Node {
         // The requests of an upgrade or a transfer in progress may have been lost, so repeat them.
         self.ask_versions();
         self.send_timeout_now();
-        if let Role::Leader(leader) = &mut self.role {
+        if let Some(leader) = self.role.as_leader_mut() {
             leader.heartbeat_due = due;
             leader.heartbeat_sent = self.now;
             // The group may become idle only after a round has carried the latest commit index.
-            let (_, committed_before) = leader.settled;
-            leader.settled = (committed_before, self.commit_index);
+            let committed_before = leader.heartbeat_commits.latest;
+            leader.heartbeat_commits = HeartbeatCommits {
+                previous: committed_before,
+                latest: self.log.commit_index,
+            };
             // Only regular heartbeats detect lost appends. There may be any number of rounds for reads.
             for peer in leader.peers.values_mut() {
-                peer.end_round(leader.round, self.commit_index, committed_before);
+                peer.end_round(leader.round, self.log.commit_index, committed_before);
                 // A claim can outlast a replica that has stopped answering, so count its silence.
                 let counts = self.is_claimed && peer.pace.waits();
                 peer.unanswered = peer.unanswered.saturating_add(counts.into());
@@ -148,9 +127,9 @@ impl Node {
         &mut self,
         is_sent: impl Fn(&mut Progress, Round) -> bool,
     ) -> Round {
-        let commit = self.commit_index;
+        let commit = self.log.commit_index;
         let promise = self.wanted_promise();
-        let Role::Leader(leader) = &mut self.role else {
+        let Some(leader) = self.role.as_leader_mut() else {
             unreachable!("only a leader sends heartbeats");
         };
         leader.round = leader.round.next();
@@ -182,18 +161,18 @@ impl Node {
 
     #[inline(always)]
     fn restore_peers(&mut self, peers: ByMember<Progress>) {
-        if let Role::Leader(leader) = &mut self.role {
+        if let Some(leader) = self.role.as_leader_mut() {
             leader.peers = peers;
         }
     }
 
     #[inline(always)]
     pub(super) fn replicate(&mut self) {
-        let Role::Leader(leader) = &self.role else {
+        let Some(leader) = self.role.as_leader() else {
             return;
         };
         let last = self.log.last().index;
-        let commit = self.commit_index;
+        let commit = self.log.commit_index;
         if !leader.peers.values().all(|peer| peer.has_all(last, commit)) {
             self.replicate_to_all();
         }
@@ -201,7 +180,7 @@ impl Node {
 
     #[inline(never)]
     fn replicate_to_all(&mut self) {
-        let Role::Leader(leader) = &mut self.role else {
+        let Some(leader) = self.role.as_leader_mut() else {
             return;
         };
         let mut peers = core::mem::take(&mut leader.peers);
@@ -243,7 +222,7 @@ impl Node {
         }
         let must_ask = peer.state == ProgressState::Probe && peer.reading.is_none();
         let must_send_commit = peer.state == ProgressState::Replicate
-            && peer.commit_sent < peer.commit_wanted.min(self.commit_index);
+            && peer.commit_sent < peer.commit_wanted.min(self.log.commit_index);
         if must_ask || must_send_commit {
             self.send_append(member, peer, Arc::default(), 0);
         }
@@ -267,7 +246,7 @@ impl Node {
         if !self.is_new_leader() {
             return usual;
         }
-        let committed = self.log.term(self.commit_index).unwrap_or_default();
+        let committed = self.log.term(self.log.commit_index).unwrap_or_default();
         let fruitless = (self.hard_state.term.0 - committed.0).saturating_sub(1);
         let reduced = usual >> (fruitless.min(FRUITLESS_TERMS_MAX) * FRUITLESS_SHIFT);
         reduced.max(usual.min(REDUCED_BYTES_MIN))
@@ -278,12 +257,12 @@ impl Node {
     fn is_new_leader(&self) -> bool {
         self.role
             .as_leader()
-            .is_some_and(|leader| self.commit_index < leader.noop)
+            .is_some_and(|leader| self.log.commit_index < leader.noop)
     }
 
     /// Sends entries that were read back from the disk.
     pub(super) fn send_entries(&mut self, member: Member, entries: Arc<[Entry]>) {
-        let Role::Leader(leader) = &mut self.role else {
+        let Some(leader) = self.role.as_leader_mut() else {
             return;
         };
         let mut peers = core::mem::take(&mut leader.peers);
@@ -310,7 +289,7 @@ impl Node {
             check_run(previous, &entries, self.hard_state.term).is_ok(),
             "an append carries a contiguous run of the leader's log"
         );
-        let commit = self.commit_index;
+        let commit = self.log.commit_index;
         let last = entries.last().map_or(index, |entry| entry.id.index);
         peer.sent(last, bytes, commit);
         let body = Body::AppendEntries {
@@ -363,7 +342,7 @@ impl Node {
     ) {
         let member = envelope.from.member;
         let last = self.log.last().index;
-        let Role::Leader(leader) = &mut self.role else {
+        let Some(leader) = self.role.as_leader_mut() else {
             return;
         };
         if round > leader.round || received > last || matched > received {
@@ -392,7 +371,7 @@ impl Node {
         }
         self.forget_versions(member);
         if self.leader() == Some(member) {
-            if let Some(cold) = &mut self.cold {
+            if let Some(cold) = self.cold.existing_mut() {
                 cold.outgoing.look_soon(self.now);
             }
             // The leader may have received the proposals, and its reply may still arrive.
@@ -409,14 +388,14 @@ impl Node {
     /// whose peers were all removed gets no reply that could trigger the commit (S33).
     #[inline(always)]
     pub(super) fn advance_commit(&mut self) {
-        let Role::Leader(leader) = &self.role else {
+        let Some(leader) = self.role.as_leader() else {
             return;
         };
-        if self.commit_index == self.log.last().index {
+        if self.log.commit_index == self.log.last().index {
             return;
         }
         // With other voters, nothing new is committed before one of them has acknowledged an uncommitted entry.
-        let is_past_commit = |peer: &Progress| peer.match_index > self.commit_index;
+        let is_past_commit = |peer: &Progress| peer.match_index > self.log.commit_index;
         if leader.are_peers_the_voters()
             && !leader.peers.is_empty()
             && !leader.peers.values().any(is_past_commit)
@@ -425,7 +404,7 @@ impl Node {
         }
         let reached = self.stored_by_majority(leader);
         if let Some(index) = reached
-            && index > self.commit_index
+            && index > self.log.commit_index
             && self.log.term(index) == Some(self.hard_state.term)
         {
             self.commit_to(index);
@@ -437,58 +416,14 @@ impl Node {
     pub(super) fn stored_by_majority(&self, leader: &Leader) -> Option<Index> {
         let own = self.log.durable();
         if !leader.are_peers_the_voters() {
-            return self.of_majority(own, |peer| peer.match_index);
+            return self
+                .leader_view()
+                .and_then(|view| view.of_majority(own, |peer| peer.match_index));
         }
         // This saves reading the configuration, which is three cache lines away.
         let mut peers = leader.peers.values();
         let voters = 0..peers.len() + 1;
         quorum::reached(voters.map(|_| peers.next().map_or(own, |peer| peer.match_index)))
-    }
-
-    /// Returns the highest value that a majority of every set of voters has reached. `own` is the value of this leader.
-    #[inline(always)]
-    pub(super) fn of_majority<T: Copy + Ord + Default>(
-        &self,
-        own: T,
-        of: impl Fn(&Progress) -> T,
-    ) -> Option<T> {
-        let me = self.me();
-        let leader = self.role.as_leader()?;
-        self.configuration().reached(|member| {
-            if member == me {
-                own
-            } else {
-                leader.peers.get(member).map_or(T::default(), &of)
-            }
-        })
-    }
-
-    /// Marks the entries up to `index` as committed.
-    ///
-    /// A leader calls it from `advance_commit`, and a follower from `on_append_entries` and
-    /// `on_heartbeat`. In `storage/`, `skip_to` calls it for a snapshot whose entries are in the
-    /// log, and `compare_with_acknowledged` after a rollback. The commit index is set in only two
-    /// other places: at the start (`Node::with`), and when a snapshot replaces the log (`install`).
-    #[inline(always)]
-    pub(super) fn commit_to(&mut self, index: Index) {
-        if index <= self.commit_index {
-            return;
-        }
-        assert!(
-            index <= self.log.last().index,
-            "committed entries are in the log"
-        );
-        if let Role::Leader(leader) = &mut self.role {
-            if index == self.log.last().index {
-                leader.uncommitted_bytes = 0;
-            } else {
-                let own = self.commit_index.max(leader.noop).next();
-                let bytes = self.log.bytes(own, index);
-                // No-ops do not count towards the quota, but `bytes` may include some.
-                leader.uncommitted_bytes = leader.uncommitted_bytes.saturating_sub(bytes);
-            }
-        }
-        self.commit_index = index;
     }
 
     /// Notifies a peer as soon as `index` is committed, because one of its requests waits for that.

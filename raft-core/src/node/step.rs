@@ -14,8 +14,8 @@ use crate::message::{Body, Control, Envelope, Session};
 use crate::node::parts::spare_envelopes;
 use crate::types::{Identity, Member, Term};
 
+use super::Node;
 use super::state::leader::Leader;
-use super::{Node, Role};
 
 /// Largest accepted jump of the term. No correct node misses so many terms, and larger jumps could exhaust them.
 const TERMS_MISSED_MAX: u64 = 1 << 32;
@@ -58,7 +58,7 @@ impl Node {
     #[cold]
     fn ignores(&mut self, input: &Input) -> bool {
         let is_end = matches!(input, Input::Wiped { .. } | Input::StorageFailed);
-        let ignores = self.cold().halted.is_some() || !is_end;
+        let ignores = self.cold.halted.is_some() || !is_end;
         if let Some(request) = input.request().filter(|_| ignores) {
             self.report_outcome(request, Outcome::Rejected(Rejection::Halted));
         }
@@ -151,7 +151,7 @@ impl Node {
                 self.on_peer_unreachable(peer);
                 self.on_leader_down(peer);
             }
-            Input::CommitAwaited { peer } => self.notify_on_commit(peer, self.commit_index),
+            Input::CommitAwaited { peer } => self.notify_on_commit(peer, self.log.commit_index),
             Input::StorageFailed => self.halt(HaltReason::StorageFailed),
             Input::StorageFull => self.on_storage_full(),
             Input::StorageAvailable => self.on_storage_available(),
@@ -166,7 +166,7 @@ impl Node {
             Input::Throttle { is_throttled } => self.is_throttled = is_throttled,
             Input::ReleaseMemory => self.release_memory(),
             Input::PersistedAhead { store, boot, id } => self.on_persisted_ahead(store, boot, id),
-            Input::ApplyFromMemory => self.cold_mut().applies_from_memory = self.storage_full,
+            Input::ApplyFromMemory => self.cold.make_mut().applies_from_memory = self.storage_full,
         }
     }
 
@@ -197,18 +197,18 @@ impl Node {
     #[inline(never)]
     fn work(&mut self) {
         self.release_withheld();
-        if self.leads().is_some() {
+        if self.role.is_leader() {
             self.advance_commit();
             if self.role.as_leader().is_some_and(Leader::has_changes) {
                 self.drive_changes();
             }
         }
         self.resolve_decided();
-        if self.cold.as_ref().is_some_and(|cold| cold.has_work()) {
+        if self.cold.existing().is_some_and(|cold| cold.has_work()) {
             self.do_cold_work();
         }
         self.begin_compact();
-        if self.leads().is_some() {
+        if self.role.is_leader() {
             self.confirm_reads();
             self.replicate();
             self.drive_transfer();
@@ -219,14 +219,13 @@ impl Node {
         self.remember_removal();
         self.begin_persist();
         self.begin_apply();
-        self.log
-            .evict(self.commit_index, self.options.tail_bytes_max);
+        self.log.evict(self.options.tail_bytes_max);
         if self.is_claimed {
             self.evict_unneeded();
         }
         if self
             .cold
-            .as_ref()
+            .existing()
             .is_some_and(|cold| cold.reported_role.is_some())
         {
             self.observe();
@@ -246,7 +245,7 @@ impl Node {
     #[inline(never)]
     fn do_cold_work(&mut self) {
         self.resolve_solo();
-        if self.cold().loss.is_some() {
+        if self.cold.loss.is_some() {
             self.remember_loss();
         }
         self.note_vacancy();
@@ -333,7 +332,7 @@ impl Node {
     }
 
     /// Returns whether a term is further ahead than that of any correct node. A new store has missed all terms.
-    pub(super) const fn leaps_to(&self, term: Term) -> bool {
+    pub(super) fn leaps_to(&self, term: Term) -> bool {
         let own = self.hard_state.term.0;
         term.0.saturating_sub(own) > TERMS_MISSED_MAX && (own > 0 || term.0 > NUMBER_MAX)
     }
@@ -436,7 +435,7 @@ impl Node {
     #[inline(always)]
     fn is_from_follower(&mut self, envelope: &Envelope) -> bool {
         let from = envelope.from.member;
-        let Role::Leader(leader) = &mut self.role else {
+        let Some(leader) = self.role.as_leader_mut() else {
             self.take_disk_report(envelope);
             return false;
         };

@@ -30,11 +30,11 @@ use serde::{Deserialize, Serialize};
 use crate::action::{Action, Alert, HandOverReason, Observation};
 use crate::event::LinkState;
 use crate::message::{Body, DiskHealth, Envelope};
+use crate::node::Node;
 use crate::node::follower::Follower;
 use crate::node::parts::backoff::Backoff;
 use crate::node::parts::progress::{Progress, ProgressState};
 use crate::node::reports::leader_change::TransferCause;
-use crate::node::{Node, Role};
 use crate::quorum::Tally;
 use crate::types::{Boot, EntryId, Index, Member, Span, Time};
 
@@ -184,7 +184,7 @@ impl Node {
 
     /// Returns whether a voter is fit, is caught up, and gets new entries as they are appended.
     fn keeps_pace(&self, rank: &Rank) -> bool {
-        let peer = self.peer(rank.member());
+        let peer = self.role.peer(rank.member());
         rank.is_fit
             && rank.is_caught_up
             && peer.is_some_and(|peer| peer.state == ProgressState::Replicate)
@@ -192,14 +192,14 @@ impl Node {
 
     /// Returns the last committed entry if it is of the current term. Only then does a leader know what is committed (S26).
     pub(crate) fn committed_in_own_term(&self) -> Option<EntryId> {
-        let index = self.commit_index;
+        let index = self.log.commit_index;
         let term = self.log.term(index)?;
         (term == self.hard_state.term).then_some(EntryId { term, index })
     }
 
     /// Returns the ranks of the other voters, apart from those that are silent or have a wrong state. Only a leader has any.
     fn ranks(&self) -> impl Iterator<Item = Rank> {
-        let voters = self.configuration().voters.iter();
+        let voters = self.log.configuration().voters.iter();
         let voters = voters.filter(|member| !self.wrong_peers().contains(member));
         voters.filter_map(|member| self.rank(*member))
     }
@@ -207,14 +207,14 @@ impl Node {
     /// Returns the rank of a peer; `None` if it is silent.
     fn rank(&self, member: Member) -> Option<Rank> {
         let leader = self.role.as_leader()?;
-        let peer = self.peer(member).filter(|peer| self.is_live(peer))?;
+        let peer = self.role.peer(member).filter(|peer| self.is_live(peer))?;
         let successor = leader.successors.get(member).unwrap_or(&Successor::UNKNOWN);
         let fitness = self.fitness_of(member, peer);
         // A peer that has less than it once acknowledged has lost entries.
         let has_log =
             peer.state != ProgressState::Snapshot && peer.match_index == peer.acknowledged_ever();
         // A busy peer always lacks the latest commits, so it is compared with the heartbeat before the last.
-        let (committed_earlier, _) = leader.settled;
+        let committed_earlier = leader.heartbeat_commits.previous;
         Some(Rank {
             is_fit: has_log && peer.disk == DiskHealth::Healthy && fitness.is_healthy,
             is_rested: successor.backoff.allows(self.now),
@@ -246,7 +246,7 @@ impl Node {
     /// Returns this leader's record of a member as its successor, and creates it if needed. Other nodes get none, so that their
     /// messages take no memory.
     fn successor(&mut self, member: Member) -> Option<&mut Successor> {
-        let is_member = self.configuration().contains(member);
+        let is_member = self.log.configuration().contains(member);
         let leader = self.role.as_leader_mut()?;
         is_member.then(|| leader.successors.get_or_insert(member, Successor::UNKNOWN))
     }
@@ -294,7 +294,7 @@ impl Node {
         let is_healthy = keeps_up && self.is_machine_sound();
         // A node of a higher priority asks for leadership anyway, so it only has to stand out from those of priority 0.
         let priority = self.options.priority.min(assumed_priority.max(1));
-        let Role::Follower(follower) = &mut self.role else {
+        let Some(follower) = self.role.as_follower_mut() else {
             return;
         };
 
@@ -316,7 +316,7 @@ impl Node {
     /// have applied an election timeout ago.
     fn track_apply_lag(&mut self) -> bool {
         let applied = self.apply.applied;
-        if let Some((watched, since)) = self.cold().unapplied
+        if let Some((watched, since)) = self.cold.unapplied
             && applied < watched
         {
             return self.now < since + self.options.election_timeout;
@@ -326,27 +326,27 @@ impl Node {
         let applicable = self.applicable();
         let next = (applied < applicable).then_some((applicable, self.now));
         // A change allocates the box of the rarely used state, which an idle node should not have.
-        if next != self.cold().unapplied {
-            self.cold_mut().unapplied = next;
+        if next != self.cold.unapplied {
+            self.cold.make_mut().unapplied = next;
         }
         true
     }
 
     /// Records the result of a comparison of states. A leader with a wrong state tries to hand over at once.
     pub(in crate::node) fn on_state_judged(&mut self, is_wrong: bool) {
-        self.cold_mut().is_wrong = is_wrong;
+        self.cold.make_mut().is_wrong = is_wrong;
         self.check_fitness();
     }
 
     /// Records whether a call of the state machine does not return.
     pub(crate) fn note_machine_hangs(&mut self, hangs: bool) {
-        self.cold_mut().machine_hangs = hangs;
+        self.cold.make_mut().machine_hangs = hangs;
     }
 
     /// Returns whether the state machine is neither known to be wrong nor to hang.
     #[inline]
     pub(crate) fn is_machine_sound(&self) -> bool {
-        !self.cold().is_wrong && !self.cold().machine_hangs
+        !self.cold.is_wrong && !self.cold.machine_hangs
     }
 
     /// Returns whether the disk and the state machine of a peer are healthy, as far as this leader knows.
@@ -356,12 +356,12 @@ impl Node {
 
     /// Returns the peers that get no leadership from this node, and whose snapshots it does not offer.
     pub(crate) fn wrong_peers(&self) -> &[Member] {
-        &self.cold().wrong_peers
+        &self.cold.wrong_peers
     }
 
     /// Replaces the list of the peers whose states are known to be wrong.
     pub(crate) fn note_wrong_peers(&mut self, peers: Vec<Member>) {
-        self.cold_mut().wrong_peers = peers;
+        self.cold.make_mut().wrong_peers = peers;
     }
 
     /// Returns the least time between two requests for leadership, and between two transfers without a request.
@@ -379,8 +379,8 @@ impl Node {
 
         let disk = self.disk_health();
         let cause = match disk {
-            DiskHealth::Healthy if self.cold().is_wrong => TransferCause::WrongState,
-            DiskHealth::Healthy if self.cold().machine_hangs => TransferCause::MachineHangs,
+            DiskHealth::Healthy if self.cold.is_wrong => TransferCause::WrongState,
+            DiskHealth::Healthy if self.cold.machine_hangs => TransferCause::MachineHangs,
             DiskHealth::Healthy if self.misses_proposals() => TransferCause::LostMessages,
             DiskHealth::Healthy => return,
             DiskHealth::Stalled => TransferCause::HandOver(HandOverReason::DiskStalled),
@@ -408,19 +408,18 @@ impl Node {
         // node's disk lacks.
         let written = self.log.durable().next().min(self.log.last().index);
         let is_able = |member: Member| {
-            self.peer(member).is_some_and(|peer| {
+            self.role.peer(member).is_some_and(|peer| {
                 self.is_live(peer)
                     && peer.disk == DiskHealth::Healthy
                     && peer.match_index >= written
             })
         };
         is_able(successor)
-            && self.configuration().tally(|member| Some(is_able(member))) == Tally::Won
-    }
-
-    /// Returns the progress of another member, if this node leads.
-    pub(in crate::node) fn peer(&self, member: Member) -> Option<&Progress> {
-        self.role.as_leader()?.peers.get(member)
+            && self
+                .log
+                .configuration()
+                .tally(|member| Some(is_able(member)))
+                == Tally::Won
     }
 
     /// Returns whether the peer has answered recently, or its claim is in force.
@@ -438,7 +437,7 @@ impl Node {
     fn can_take_over(&self, rank: &Rank) -> bool {
         self.keeps_pace(rank)
             && rank.is_rested
-            && !self.configuration().is_joint()
+            && !self.log.configuration().is_joint()
             && self.committed_in_own_term().is_some()
     }
 
@@ -448,7 +447,7 @@ impl Node {
     pub(in crate::node) fn note_health_issue(&mut self) {
         let now = self.now;
         let pause = self.options.election_timeout.times(WELL_TIMEOUTS);
-        self.cold_mut().leadership_backoff.fail(now, pause);
+        self.cold.make_mut().leadership_backoff.fail(now, pause);
     }
 
     /// Asks the leader for leadership, at intervals, if this node has a higher priority than the one in its `heartbeat`. It is
@@ -460,7 +459,7 @@ impl Node {
     ) {
         let priority = self.options.priority;
         if priority <= leader_priority {
-            if let Role::Follower(follower) = &mut self.role
+            if let Some(follower) = self.role.as_follower_mut()
                 && let Some(cold) = &mut follower.cold
             {
                 cold.ask_after = None;
@@ -471,7 +470,7 @@ impl Node {
         let now = self.now;
         let pause = self.hand_over_pause();
         let is_ready = self.is_ready_to_lead();
-        let Role::Follower(follower) = &mut self.role else {
+        let Some(follower) = self.role.as_follower_mut() else {
             return;
         };
         let cold = follower.cold.get_or_insert_default();
@@ -498,8 +497,8 @@ impl Node {
         // The age is the staleness of the state: see `Replica::staleness`.
         let age = self.freshness.age(self.now);
         let is_up_to_date = age.is_some_and(|age| age < self.options.election_timeout);
-        self.configuration().voters.contains(&self.me())
-            && self.cold().leadership_backoff.allows(self.now)
+        self.log.configuration().voters.contains(&self.me())
+            && self.cold.leadership_backoff.allows(self.now)
             && self.is_machine_sound()
             && is_up_to_date
             && self.disk_health() == DiskHealth::Healthy
@@ -519,7 +518,7 @@ impl Node {
     fn hand_over_to(&mut self, to: Member, cause: TransferCause) {
         let now = self.now;
         let pause = self.hand_over_pause();
-        let (last_cause, backoff) = &mut self.cold_mut().handed_over;
+        let (last_cause, backoff) = &mut self.cold.make_mut().handed_over;
         if *last_cause != cause {
             // A new cause does not wait for the pause of another.
             *last_cause = cause;

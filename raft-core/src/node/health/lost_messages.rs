@@ -14,8 +14,8 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::message::Body;
+use crate::node::Node;
 use crate::node::reports::leader_change::{LeaderChangeReason, TransferCause};
-use crate::node::{Node, Role};
 use crate::quorum::Tally;
 use crate::types::{Member, Span, Time};
 
@@ -54,7 +54,7 @@ impl Node {
     /// Looks for forwarded requests without an answer, if that is due. If there are any, and the latest proposals have no answer
     /// either, it sends the leader an empty message with the next number. The leader notices the gap if the proposals were lost.
     pub(in crate::node) fn check_forwarded(&mut self) {
-        let next_check = self.cold().outgoing.next_check();
+        let next_check = self.cold.outgoing.next_check();
         if next_check.is_none_or(|due| self.now < due) {
             return;
         }
@@ -63,7 +63,7 @@ impl Node {
         let term = self.hard_state.term;
         let timeout = self.options.overdue_after();
         let latest_number = self.counters().proposals;
-        let outgoing = &mut self.cold_mut().outgoing;
+        let outgoing = &mut self.cold.make_mut().outgoing;
         // The check also decides whether this node withholds its claim.
         let is_overdue = outgoing.check(now, term, timeout);
 
@@ -78,7 +78,7 @@ impl Node {
     /// Records that the last proposals of a member did not arrive at this leader.
     #[cold]
     pub(in crate::node) fn note_lost_proposals(&mut self, member: Member) {
-        let Role::Leader(leader) = &mut self.role else {
+        let Some(leader) = self.role.as_leader_mut() else {
             return;
         };
         let by_member = &mut leader.health_issues.get_or_insert_default().lost_proposals;
@@ -97,15 +97,18 @@ impl Node {
             let lost = health_issues.lost_proposals.get(voter);
             lost.is_some_and(|lost| lost.is_cut_off(self.now))
         };
-        self.configuration().tally(|voter| Some(is_cut_off(voter))) == Tally::Won
+        self.log
+            .configuration()
+            .tally(|voter| Some(is_cut_off(voter)))
+            == Tally::Won
     }
 
     /// Steps down if appends keep getting lost, and the others can elect a leader. Returns whether it did. A transfer is not
     /// possible, because its target would need the entries.
     pub(in crate::node) fn step_down_for_better_links(&mut self) -> bool {
         let is_stuck =
-            self.are_appends_lost() && self.can_be_replaced_by(self.configuration(), |_| true);
-        let Role::Leader(leader) = &mut self.role else {
+            self.are_appends_lost() && self.can_be_replaced_by(self.log.configuration(), |_| true);
+        let Some(leader) = self.role.as_leader_mut() else {
             return false;
         };
         if !is_stuck {
@@ -130,8 +133,12 @@ impl Node {
 
     /// Returns whether entries wait for their commit, while a majority of the voters gets heartbeats and misses appends.
     fn are_appends_lost(&self) -> bool {
-        let misses = |voter| self.peer(voter).is_some_and(|peer| peer.misses_appends);
-        self.commit_index < self.log.last().index
-            && self.configuration().tally(|voter| Some(misses(voter))) == Tally::Won
+        let misses = |voter| {
+            self.role
+                .peer(voter)
+                .is_some_and(|peer| peer.misses_appends)
+        };
+        self.log.commit_index < self.log.last().index
+            && self.log.configuration().tally(|voter| Some(misses(voter))) == Tally::Won
     }
 }

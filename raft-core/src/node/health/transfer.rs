@@ -86,7 +86,7 @@ impl Node {
     }
 
     fn named_target(&self, node: NodeId) -> Result<Member, TransferRefusal> {
-        let configuration = self.configuration();
+        let configuration = self.log.configuration();
         // Learners, and voters that the joint phase is about to remove, are no targets (S34).
         let mut voters = configuration.voters.iter();
         let to = voters.find(|member| member.node == node);
@@ -101,7 +101,7 @@ impl Node {
     /// Refuses a target whose disk stalls or is full, because requests would wait until the deadline. If this leader's
     /// own disk is unhealthy, such a target is accepted.
     fn check_disk_of(&self, to: Member) -> Result<(), TransferRefusal> {
-        let disk = self.peer(to).map(|peer| peer.disk);
+        let disk = self.role.peer(to).map(|peer| peer.disk);
         match disk.filter(|_| self.disk_health() == DiskHealth::Healthy) {
             Some(DiskHealth::Full) => Err(TransferRefusal::DiskFull(to.node)),
             Some(DiskHealth::Stalled) => Err(TransferRefusal::DiskStalls(to.node)),
@@ -117,7 +117,7 @@ impl Node {
         cause: TransferCause,
     ) -> Result<(), TransferRefusal> {
         let deadline = self.now + self.options.election_timeout;
-        let Role::Leader(leader) = &mut self.role else {
+        let Some(leader) = self.role.as_leader_mut() else {
             return Err(TransferRefusal::NobodyElse);
         };
         if leader.transfer.is_some() {
@@ -135,8 +135,8 @@ impl Node {
     }
 
     /// Returns whether this leader transfers leadership or is leaving, and accepts nothing new.
-    pub(in crate::node) const fn hands_over(&self) -> bool {
-        matches!(&self.role, Role::Leader(leader) if leader.transfer.is_some() || leader.leaving.is_some())
+    pub(in crate::node) fn hands_over(&self) -> bool {
+        matches!(&*self.role, Role::Leader(leader) if leader.transfer.is_some() || leader.leaving.is_some())
     }
 
     /// Returns the rejection for new requests during a transfer.
@@ -147,7 +147,7 @@ impl Node {
     /// Sends `TimeoutNow` as soon as the target's log is complete.
     pub(in crate::node) fn drive_transfer(&mut self) {
         let last = self.log.last();
-        let Role::Leader(leader) = &mut self.role else {
+        let Some(leader) = self.role.as_leader_mut() else {
             return;
         };
         let Some(transfer) = &mut leader.transfer else {
@@ -167,7 +167,7 @@ impl Node {
         let notified = self.transfer().filter(|transfer| transfer.notified);
         // A wrong target ignores the message, unless it has forgotten its verdict.
         let notified = notified.filter(|transfer| !self.wrong_peers().contains(&transfer.to));
-        let peer = notified.and_then(|notified| Some((notified.to, self.peer(notified.to)?)));
+        let peer = notified.and_then(|notified| Some((notified.to, self.role.peer(notified.to)?)));
         if let Some((to, peer)) = peer {
             let session = peer.session;
             let round = self.void_lease();
@@ -193,7 +193,7 @@ impl Node {
     /// Aborts the transfer if its target was removed or demoted (S34).
     pub(in crate::node) fn check_transfer_target(&mut self) {
         if let Some(transfer) = self.transfer()
-            && !self.configuration().voters.contains(&transfer.to)
+            && !self.log.configuration().voters.contains(&transfer.to)
         {
             self.abort_transfer(TransferRefusal::Removed);
         }
@@ -246,7 +246,7 @@ impl Node {
     ) {
         let complete = self.log.last() == last && self.log.durable() == last.index;
         // Otherwise ignore the message: the leader repeats it, or aborts the transfer (S41).
-        let is_fit = self.may_campaign() && !self.cold().is_wrong;
+        let is_fit = self.may_campaign() && !self.cold.is_wrong;
         if complete && is_fit && envelope.term == self.hard_state.term {
             self.campaign_for_leader(LeaderRound {
                 leader: envelope.from.member,
@@ -259,22 +259,24 @@ impl Node {
     /// Starts a transfer if this leader is not a voter in the committed configuration. If no node takes over, it leads
     /// until a majority of that configuration knows that the configuration is committed (S31).
     pub(in crate::node) fn drive_leaving(&mut self) {
-        let Role::Leader(leader) = &self.role else {
+        let Some(leader) = self.role.as_leader() else {
             return;
         };
         if leader.stays_voter {
             return;
         }
-        let committed = self.configurations.latest_index() <= self.commit_index
-            && self.commit_index >= leader.noop;
-        if !committed || self.configuration().is_joint() {
+        let committed = self.log.configurations.latest_index() <= self.log.commit_index
+            && self.log.commit_index >= leader.noop;
+        if !committed || self.log.configuration().is_joint() {
             return;
         }
         let Some(&Leaving { known }) = leader.leaving.as_deref() else {
             self.begin_leaving();
             return;
         };
-        let reached = self.of_majority(Round(0), |peer| peer.round);
+        let reached = self
+            .leader_view()
+            .and_then(|view| view.of_majority(Round(0), |peer| peer.round));
         if leader.transfer.is_none() && reached.is_some_and(|reached| reached >= known) {
             self.drop_leader(LeaderChangeReason::Transferred(TransferCause::Removed));
         }
@@ -284,7 +286,7 @@ impl Node {
     fn begin_leaving(&mut self) {
         let known = self.broadcast_heartbeat();
         let target = self.best_target();
-        if let Role::Leader(leader) = &mut self.role {
+        if let Some(leader) = self.role.as_leader_mut() {
             leader.leaving = Some(Box::new(Leaving { known }));
         }
         if let Some(to) = target {

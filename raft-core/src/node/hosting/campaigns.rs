@@ -25,11 +25,11 @@ pub(crate) enum Candidacy {
 impl Node {
     /// Returns whether a `Tick` at this time may start a campaign.
     pub(crate) fn is_campaign_due(&self, at: Time) -> bool {
-        self.leads().is_none() && at >= self.role_deadline() && self.may_campaign()
+        !self.role.is_leader() && at >= self.role_deadline() && self.may_campaign()
     }
 
     pub(crate) fn candidacy(&self) -> Candidacy {
-        match &self.role {
+        match &*self.role {
             Role::Follower(follower) if follower.leader.is_some() || self.is_stopped => {
                 Candidacy::Decided
             }
@@ -39,14 +39,14 @@ impl Node {
                 Candidacy::StoresVote
             }
             Role::PreCandidate(_) | Role::Candidate(_) => Candidacy::Asks,
-            Role::Leader(leader) if self.commit_index < leader.noop => Candidacy::Elected,
+            Role::Leader(leader) if self.log.commit_index < leader.noop => Candidacy::Elected,
             Role::Leader(_) => Candidacy::Decided,
         }
     }
 
     /// Sets the timer of a follower without a leader. A vote that it grants, or a message from a leader, restarts it as usual.
     pub(crate) fn set_election_timer(&mut self, due: Time) {
-        if let Role::Follower(follower) = &mut self.role
+        if let Some(follower) = self.role.as_follower_mut()
             && follower.leader.is_none()
         {
             follower.deadline = due;

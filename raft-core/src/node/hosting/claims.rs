@@ -62,7 +62,7 @@ impl Node {
             } else {
                 LinkState::Up
             },
-            claims: match &self.role {
+            claims: match &*self.role {
                 Role::Follower(follower) => self.needs_no_heartbeats(follower),
                 Role::Leader(_) | Role::PreCandidate(_) | Role::Candidate(_) => false,
             },
@@ -89,7 +89,7 @@ impl Node {
     pub(crate) fn steady_claims(&self) -> Option<SteadyClaims> {
         let mut boots = 0_u64;
         let mut links = 0_u64;
-        match &self.role {
+        match &*self.role {
             // A follower has no peers, so its summary is always the same.
             Role::Follower(follower) if self.needs_no_heartbeats(follower) => {}
             Role::Leader(leader) if self.is_claimed && leader.departures.is_empty() => {
@@ -115,7 +115,7 @@ impl Node {
     /// exactly then.
     #[inline]
     fn needs_no_heartbeats(&self, follower: &Follower) -> bool {
-        let is_voter = || self.configuration().voters.contains(&self.me());
+        let is_voter = || self.log.configuration().voters.contains(&self.me());
         let cold = follower.cold.as_deref();
         // A follower asks for leadership, and repeats a report of its fitness, only in reply to a heartbeat.
         let wants_to_lead = cold.is_some_and(|cold| cold.ask_after.is_some() && is_voter());
@@ -130,9 +130,9 @@ impl Node {
             && !wants_to_lead
             && reported.is_none_or(|report| !report.needs_heartbeats())
             // Held requests wait for the next message of the leader.
-            && !self.cold().vacancy.holds_requests()
+            && !self.cold.vacancy.holds_requests()
             // The leader has to wake, and find out whether its messages arrive.
-            && !self.cold().outgoing.is_overdue()
+            && !self.cold.outgoing.is_overdue()
             // The leader learns of an unhealthy disk or state machine from the replies.
             && self.is_fit()
     }
@@ -166,7 +166,7 @@ impl Node {
         }
 
         // A change of a link ends any pause between heartbeats.
-        if let Role::Leader(leader) = &mut self.role {
+        if let Some(leader) = self.role.as_leader_mut() {
             leader.heartbeat_sent = Time::NEVER;
         }
         self.wake_unless_idle(now);
@@ -175,15 +175,15 @@ impl Node {
     /// Ends the claim of the leader, which was in force until `heard`. The election timeout runs from then.
     pub(in crate::node) fn end_claim(&mut self, heard: Time) {
         let was_claimed = core::mem::take(&mut self.is_claimed);
-        if was_claimed && let Role::Follower(follower) = &mut self.role {
+        if was_claimed && let Some(follower) = self.role.as_follower_mut() {
             follower.contact = follower.contact.max(heard);
             follower.deadline = follower.deadline.max(heard + self.timeout);
         }
     }
 
     /// Returns when the timer of the role expires: that for the next heartbeat, or for the next election.
-    pub(in crate::node) const fn role_deadline(&self) -> Time {
-        match &self.role {
+    pub(in crate::node) fn role_deadline(&self) -> Time {
+        match &*self.role {
             // The leader's claim stands for its heartbeats.
             Role::Follower(_) if self.is_claimed => Time::NEVER,
             Role::Follower(follower) => follower.deadline,
@@ -195,17 +195,20 @@ impl Node {
     /// Returns whether claims stand for the heartbeats by which this node would know that its state is up to date. The replica
     /// does not count as cut off meanwhile.
     pub(crate) fn is_kept_current(&self) -> bool {
-        let has_majority = self.leads().is_none() || self.has_claims_of_a_majority();
+        let has_majority = !self.role.is_leader() || self.has_claims_of_a_majority();
         self.is_claimed && has_majority && self.freshness.awaits().is_none()
     }
 
     /// Returns whether this leader and the peers that claim to follow it are a majority.
     fn has_claims_of_a_majority(&self) -> bool {
-        let has_claim = |member| match self.peer(member) {
+        let has_claim = |member| match self.role.peer(member) {
             Some(peer) => peer.link == LinkState::Claimed,
             None => member == self.me(),
         };
-        self.configuration().tally(|voter| Some(has_claim(voter))) == Tally::Won
+        self.log
+            .configuration()
+            .tally(|voter| Some(has_claim(voter)))
+            == Tally::Won
     }
 
     /// Evicts from memory the entries that are applied and that every peer has. It is called at each drain while `is_claimed`.
@@ -217,11 +220,11 @@ impl Node {
         if !self.log.in_memory(unneeded) {
             return;
         }
-        if let Role::Leader(leader) = &self.role {
+        if let Some(leader) = self.role.as_leader() {
             for peer in leader.peers.values() {
                 unneeded = unneeded.min(peer.match_index);
             }
         }
-        self.log.leave_memory(unneeded.next());
+        self.log.evict_before(unneeded.next());
     }
 }

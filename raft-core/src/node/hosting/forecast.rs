@@ -40,8 +40,8 @@ impl Node {
         let write = self
             .persistence
             .only_write(self.me().store, last)
-            .filter(|_| self.commit_index <= self.log.durable());
-        match &self.role {
+            .filter(|_| self.log.commit_index <= self.log.durable());
+        match &*self.role {
             Role::Follower(follower) => Forecast {
                 write,
                 reply: write.and_then(|_| follower.acknowledgement(last)),
@@ -51,7 +51,7 @@ impl Node {
             Role::Leader(leader) if self.waits_only_for_peers(leader) => Forecast {
                 write,
                 reply: None,
-                acknowledged: Some(self.commit_index),
+                acknowledged: Some(self.log.commit_index),
             },
             Role::Leader(_) | Role::PreCandidate(_) | Role::Candidate(_) => Forecast::default(),
         }
@@ -61,7 +61,7 @@ impl Node {
     /// write ends a stall of the disk.
     #[inline(always)]
     fn may_have_other_work(&self) -> bool {
-        let has_cold_work = self.cold.as_ref().is_some_and(|cold| cold.has_work());
+        let has_cold_work = self.cold.existing().is_some_and(|cold| cold.has_work());
         let has_disk_trouble = self.storage_full || self.is_stall_reported;
         self.is_stopped || has_disk_trouble || !self.is_known_voter || has_cold_work
     }
@@ -70,7 +70,7 @@ impl Node {
     #[inline(always)]
     fn waits_only_for_peers(&self, leader: &Leader) -> bool {
         let last = self.log.last().index;
-        let commit = self.commit_index;
+        let commit = self.log.commit_index;
         // Changes and transfers go on with acknowledgements that commit nothing.
         let is_changing =
             leader.change.is_some() || leader.transfer.is_some() || !leader.are_peers_the_voters();
@@ -119,7 +119,7 @@ impl Node {
         found.retain(|action| !matches!(action, Action::CompactLog(_)));
         assert_eq!(found, expected, "a node acts as it has forecast");
         assert_eq!(
-            copy.commit_index, self.commit_index,
+            copy.log.commit_index, self.log.commit_index,
             "no forecast input commits an entry"
         );
         true
@@ -134,7 +134,7 @@ impl Node {
             id,
         });
         let mut inputs = Vec::from_iter(written);
-        let (Some(index), Role::Leader(leader)) = (forecast.acknowledged, &self.role) else {
+        let (Some(index), Role::Leader(leader)) = (forecast.acknowledged, &*self.role) else {
             return inputs;
         };
 

@@ -29,7 +29,7 @@ impl Node {
             return self.now;
         };
         let last = self.log.last().index;
-        let (_, committed_at_heartbeat) = leader.settled;
+        let committed_at_heartbeat = leader.heartbeat_commits.latest;
         let is_done = self.applicable() == last && committed_at_heartbeat == last;
         let is_at_rest = is_done
             && !leader.has_tickets()
@@ -53,11 +53,12 @@ impl Node {
     }
 
     fn has_settled_majority(&self) -> bool {
-        let is_settled = |member| match self.peer(member) {
+        let is_settled = |member| match self.role.peer(member) {
             Some(peer) => peer.link == LinkState::Claimed && peer.is_settled(),
             None => member == self.me(),
         };
-        self.configuration()
+        self.log
+            .configuration()
             .tally(|member| Some(is_settled(member)))
             == Tally::Won
     }
@@ -106,11 +107,11 @@ impl Node {
         let recently = Time(now.0.saturating_sub(timeout.0));
         // The few paced heartbeats may have been lost by chance, so all are sent once a needed peer has its timer again.
         let has_claimed = |member| {
-            Some(self.peer(member).is_none_or(|peer| {
+            Some(self.role.peer(member).is_none_or(|peer| {
                 peer.has_claimed_since(recently) && peer.unanswered < UNANSWERED_MAX
             }))
         };
-        let is_secure = self.configuration().tally(has_claimed) == Tally::Won;
+        let is_secure = self.log.configuration().tally(has_claimed) == Tally::Won;
         // Changes and transfers need to know who has answered recently, and new reads wait for this very round.
         let needs_all = self.role.as_leader().is_some_and(|leader| {
             leader.has_changes() || leader.transfer.is_some() || leader.reads.needs_round()
@@ -118,12 +119,12 @@ impl Node {
         // A prompt peer then still answers within each election timeout.
         let rounds_min = u8::try_from(timeout.0 / interval.0 * 2 / 3).unwrap_or(u8::MAX);
         let last = self.log.last().index;
-        let is_all_committed = self.commit_index == last;
+        let is_all_committed = self.log.commit_index == last;
         // The commit index at the last regular heartbeats.
-        let (_, settled) = self
+        let settled = self
             .role
             .as_leader()
-            .map_or((last, last), |leader| leader.settled);
+            .map_or(last, |leader| leader.heartbeat_commits.latest);
         let has_new_entries = settled < last;
         // After a single request, a group becomes idle as soon as it can.
         let is_streaming = settled.next() < last;
@@ -160,9 +161,9 @@ impl Node {
     #[inline]
     pub(in crate::node) fn wake_unless_idle(&mut self, due: Time) {
         let regular = self.now + self.options.heartbeat_interval;
-        if matches!(&self.role, Role::Leader(leader) if leader.heartbeat_due > regular) {
+        if matches!(&*self.role, Role::Leader(leader) if leader.heartbeat_due > regular) {
             let needed = self.heartbeat_needed().max(due);
-            if let Role::Leader(leader) = &mut self.role {
+            if let Some(leader) = self.role.as_leader_mut() {
                 leader.heartbeat_due = leader.heartbeat_due.min(needed);
             }
         }

@@ -11,7 +11,7 @@ impl Node {
     #[inline(always)]
     pub(crate) fn prefetch_fields(&self) -> u64 {
         self.now.0
-            ^ self.commit_index.0
+            ^ self.log.commit_index.0
             ^ u64::from(self.persistence.is_writing())
             ^ u64::from(self.role.as_leader().is_some())
             ^ self.identity.group.0
@@ -23,7 +23,7 @@ impl Node {
     /// The second step: its boxes and lists.
     #[inline(always)]
     pub(crate) fn prefetch_parts(&self) -> u64 {
-        let role = match &self.role {
+        let role = match &*self.role {
             Role::Leader(leader) => {
                 self.appended.len() as u64
                     ^ leader.noop.0
@@ -41,7 +41,7 @@ impl Node {
     #[inline(always)]
     pub(crate) fn prefetch_peers(&self) -> u64 {
         let mut sum = 0;
-        if let Role::Leader(leader) = &self.role {
+        if let Some(leader) = self.role.as_leader() {
             for (member, peer) in leader.peers.iter() {
                 sum ^= member.node.0 ^ peer.last_contact.0 ^ peer.inflight.bytes();
             }
@@ -57,13 +57,13 @@ impl Node {
     #[inline(always)]
     pub(crate) fn prefetch_command(&self) -> u64 {
         let mut sum = 0;
-        if let Role::Leader(leader) = &self.role {
+        if let Some(leader) = self.role.as_leader() {
             for peer in leader.peers.values() {
                 sum ^= peer.inflight.oldest().unwrap_or_default().0;
             }
         }
         if let Some(entry) = self.log.newest_entry()
-            && entry.id.index > self.commit_index
+            && entry.id.index > self.log.commit_index
         {
             sum ^= entry.prefetch_command();
         }
@@ -73,6 +73,6 @@ impl Node {
     /// Returns whether the next input is probably a proposal.
     #[inline(always)]
     pub(crate) fn awaits_proposal(&self) -> bool {
-        self.leads().is_some() && self.commit_index == self.log.last().index
+        self.role.is_leader() && self.log.commit_index == self.log.last().index
     }
 }

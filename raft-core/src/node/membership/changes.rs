@@ -136,13 +136,6 @@ impl CatchUpRound {
 }
 
 impl Node {
-    /// Reverts the configurations from `from` on, whose entries were truncated.
-    pub(in crate::node) fn configurations_truncated(&mut self, from: Index) {
-        if self.configurations.truncate(from) {
-            self.configuration_changed();
-        }
-    }
-
     /// Returns the node whose caller requested the change that this leader is carrying out.
     pub(in crate::node) fn change_requested_at(&self) -> Option<NodeId> {
         let change = self.role.as_leader()?.change.as_ref()?;
@@ -152,30 +145,30 @@ impl Node {
     /// Returns the configuration to which the change in progress leads. While new voters catch up, only the leader knows
     /// it.
     pub(in crate::node) fn change_leads_to(&self) -> Option<&Configuration> {
-        if let Role::Leader(leader) = &self.role
+        if let Some(leader) = self.role.as_leader()
             && let Some(change) = &leader.change
             && let Stage::CatchUp(catch_up) = &change.stage
         {
             return Some(&catch_up.new);
         }
-        let latest = self.configuration();
+        let latest = self.log.configuration();
         let is_pending =
-            latest.is_joint() || self.configurations.latest_index() > self.commit_index;
+            latest.is_joint() || self.log.configurations.latest_index() > self.log.commit_index;
         is_pending.then_some(latest)
     }
 
     /// Puts the latest configuration into effect.
     pub(in crate::node) fn configuration_changed(&mut self) {
         self.is_known_voter = false;
-        let configuration = self.configuration().clone();
-        let role = &self.role;
+        let configuration = self.log.configuration().clone();
+        let role = &*self.role;
         self.boots.retain(|member, _| {
             let leaving = matches!(role, Role::Leader(leader) if leader.peers.contains(member));
             leaving || configuration.contains(member)
         });
         self.refresh_peers();
         self.check_transfer_target();
-        if matches!(self.role, Role::Follower(_)) && !configuration.contains(self.me()) {
+        if matches!(*self.role, Role::Follower(_)) && !configuration.contains(self.me()) {
             // Leaders reply only to members, so these requests end without waiting for their deadlines. Control
             // requests may still get a reply, because one of them may have made this very change.
             self.leave(Kind::Proposals);
@@ -186,7 +179,7 @@ impl Node {
         }
         self.outbox
             .push(Action::Observed(Observation::Configuration {
-                id: self.configurations.latest_id(),
+                id: self.log.configurations.latest_id(),
                 configuration,
             }));
     }
@@ -198,9 +191,9 @@ impl Node {
         if self.is_known_voter {
             return;
         }
-        self.is_known_voter = self.configuration().is_voter(self.me());
-        let removed_at = self.configurations.latest_index();
-        let is_known = self.hard_state.commit >= removed_at || self.commit_index < removed_at;
+        self.is_known_voter = self.log.configuration().is_voter(self.me());
+        let removed_at = self.log.configurations.latest_index();
+        let is_known = self.hard_state.commit >= removed_at || self.log.commit_index < removed_at;
         if !is_known && !self.is_known_voter {
             self.persistence.hard_state_changed();
         }
@@ -209,20 +202,20 @@ impl Node {
     /// Returns the leader, if this node is still a member. Leaders reply to members only.
     pub(in crate::node) fn leader_that_answers(&self) -> Option<Member> {
         let leader = self.leader();
-        leader.filter(|_| self.configuration().contains(self.me()))
+        leader.filter(|_| self.log.configuration().contains(self.me()))
     }
 
     /// Updates the leader's view of its peers: the other members of the latest configuration and, for a limited time,
     /// the members that it removed.
     pub(in crate::node) fn refresh_peers(&mut self) {
         let me = self.me();
-        let added = self.configurations.latest_index();
-        let configuration = self.configurations.latest().clone();
+        let added = self.log.configurations.latest_index();
+        let configuration = self.log.configurations.latest().clone();
         let now = self.now;
         let term = self.hard_state.term;
         let until = now + self.options.election_timeout.times(LINGER_TIMEOUTS);
         let next = self.log.last().index.next();
-        let Role::Leader(leader) = &mut self.role else {
+        let Some(leader) = self.role.as_leader_mut() else {
             return;
         };
         leader.stays_voter = configuration.voters.contains(&me);
@@ -268,7 +261,7 @@ impl Node {
     /// Drops removed members that know of their removal, or whose time is over.
     pub(in crate::node) fn forget_departed(&mut self) {
         let now = self.now;
-        let Role::Leader(leader) = &mut self.role else {
+        let Some(leader) = self.role.as_leader_mut() else {
             return;
         };
         if leader.departures.is_empty() {
@@ -296,10 +289,10 @@ impl Node {
         session: Session,
         last: EntryId,
     ) {
-        let configured = self.configurations.latest_id();
-        let committed = configured.index <= self.commit_index;
+        let configured = self.log.configurations.latest_id();
+        let committed = configured.index <= self.log.commit_index;
         // An outsider may have the entry that removes it, and not know that this is committed.
-        if committed && last <= self.log.last() && !self.configuration().contains(outsider) {
+        if committed && last <= self.log.last() && !self.log.configuration().contains(outsider) {
             self.send(outsider, session, Body::NotAMember { configured });
         }
     }
@@ -308,7 +301,7 @@ impl Node {
     /// so it would not learn of its removal otherwise.
     pub(in crate::node) fn ask_membership(&mut self) {
         let me = self.me();
-        let configuration = self.configuration();
+        let configuration = self.log.configuration();
         if configuration.is_voter(me) || !configuration.contains(me) {
             return;
         }
@@ -320,7 +313,7 @@ impl Node {
 
     /// Returns the latest configuration without this node that other nodes reported, unless its log has a later one.
     pub(in crate::node) fn removed_by(&self) -> Option<EntryId> {
-        self.cold()
+        self.cold
             .reported_removal
             .as_deref()
             .copied()
@@ -329,8 +322,8 @@ impl Node {
 
     /// Returns whether this node's log has neither a later configuration than this committed one, nor its commit.
     fn is_ahead_of_log(&self, committed: EntryId) -> bool {
-        let known = self.configurations.latest_id();
-        committed > known || (committed == known && known.index > self.commit_index)
+        let known = self.log.configurations.latest_id();
+        committed > known || (committed == known && known.index > self.log.commit_index)
     }
 
     /// Handles a report that this node is not a member any more. It only raises an alert, because the node's own log
@@ -339,7 +332,7 @@ impl Node {
     pub(in crate::node) fn on_not_a_member(&mut self, from: Member, configured: EntryId) {
         // Other nodes may know of different changes. Reports of older ones are ignored.
         if self.is_ahead_of_log(configured) && Some(configured) > self.removed_by() {
-            self.cold_mut().reported_removal = Some(configured.into());
+            self.cold.make_mut().reported_removal = Some(configured.into());
             self.outbox.push(Action::Alert(Alert::Removed {
                 by: from,
                 configured,
@@ -372,7 +365,7 @@ impl Node {
     /// Checks that no other change is in progress, and that this leader knows what is committed.
     pub(super) fn check_change(&self) -> Result<(), ControlOutcome> {
         let refused = ControlOutcome::ChangeRefused;
-        let Role::Leader(leader) = &self.role else {
+        let Some(leader) = self.role.as_leader() else {
             return Err(ControlOutcome::NotLeader);
         };
         if leader.transfer.is_some() || leader.leaving.is_some() {
@@ -380,11 +373,11 @@ impl Node {
         }
         // Until an entry of its own term is committed, the leader cannot rule out another change (S26). For a node that
         // has just become a cluster of one, this is its configuration.
-        if self.log.term(self.commit_index) != Some(self.hard_state.term) {
+        if self.log.term(self.log.commit_index) != Some(self.hard_state.term) {
             return Err(refused(ChangeRefusal::TooEarly));
         }
-        let uncommitted = self.configurations.latest_index() > self.commit_index;
-        let busy = leader.change.is_some() || uncommitted || self.configuration().is_joint();
+        let uncommitted = self.log.configurations.latest_index() > self.log.commit_index;
+        let busy = leader.change.is_some() || uncommitted || self.log.configuration().is_joint();
         if busy {
             return Err(refused(ChangeRefusal::InProgress));
         }
@@ -399,8 +392,8 @@ impl Node {
     ) -> Result<Option<Configuration>, ControlOutcome> {
         self.check_change()?;
         let refused = ControlOutcome::ChangeRefused;
-        let latest = self.configurations.latest_id();
-        let old = self.configuration();
+        let latest = self.log.configurations.latest_id();
+        let old = self.log.configuration();
         if change.expect.is_some_and(|expected| expected != latest) {
             return Err(refused(ChangeRefusal::Stale { found: latest }));
         }
@@ -415,7 +408,7 @@ impl Node {
     }
 
     fn start_change(&mut self, asker: Ticket, new: Configuration, way: ChangeWay) {
-        let old = self.configuration().clone();
+        let old = self.log.configuration().clone();
         let mut with_learners = (*old).clone();
         let joiners: Vec<Member> = new.voters.difference(&old.voters).copied().collect();
         for joiner in &joiners {
@@ -448,15 +441,15 @@ impl Node {
 
     /// Advances the change in progress, if possible, and returns whether it did.
     pub(in crate::node) fn drive_change(&mut self) -> bool {
-        let Role::Leader(leader) = &mut self.role else {
+        let Some(leader) = self.role.as_leader_mut() else {
             return false;
         };
         // Nothing is appended during a leadership transfer.
         if leader.change.is_none() || leader.transfer.is_some() {
             return false;
         }
-        let latest = self.configurations.latest_index();
-        let committed = self.commit_index;
+        let latest = self.log.configurations.latest_index();
+        let committed = self.log.commit_index;
         // Only one configuration may be uncommitted, and none is appended before the commit index is known.
         if latest > committed || committed < leader.noop {
             return false;
@@ -488,7 +481,7 @@ impl Node {
 
     /// Continues the change in this stage.
     pub(super) fn keep_change(&mut self, asker: Option<Ticket>, stage: Stage) {
-        if let Role::Leader(leader) = &mut self.role {
+        if let Some(leader) = self.role.as_leader_mut() {
             leader.change = Some(Box::new(Change { asker, stage }));
         }
     }
@@ -496,7 +489,7 @@ impl Node {
     /// Takes over a joint phase that an earlier leader began. It ends once this leader knows that it is committed
     /// (S28).
     pub(in crate::node) fn inherit_change(&mut self) {
-        if self.configuration().is_joint() {
+        if self.log.configuration().is_joint() {
             self.set_change(None, Stage::Joint);
         }
     }
@@ -504,7 +497,7 @@ impl Node {
     #[cold]
     /// Appends the final configuration. No quota applies, or the change could not complete (S29).
     fn leave_joint(&mut self, asker: Option<Ticket>) {
-        let new = self.configuration().left();
+        let new = self.log.configuration().left();
         self.append_configuration(new);
         self.set_change(asker, Stage::Last);
     }
@@ -512,7 +505,7 @@ impl Node {
     /// Removes the members that a failed change has added. Reports the failure once that is committed.
     #[cold]
     fn revert_change(&mut self, asker: Option<Ticket>, old: Arc<Configuration>, node: NodeId) {
-        if *self.configuration() == old {
+        if *self.log.configuration() == old {
             let refusal = ChangeRefusal::NotCaughtUp(node);
             self.finish_asked(asker, ControlOutcome::ChangeRefused(refusal));
         } else {
@@ -529,7 +522,7 @@ impl Node {
         let last = self.log.last().index;
         let short = self.options.election_timeout;
         for (member, round) in &mut catch_up.rounds {
-            if let Some(peer) = self.peer(*member) {
+            if let Some(peer) = self.role.peer(*member) {
                 round.observe(now, peer, last, short);
             }
         }
@@ -553,7 +546,7 @@ impl Node {
     /// Appends the new configuration, or the joint one that leads to it.
     fn change_voters(&mut self, asker: Option<Ticket>, catch_up: CatchUp) {
         let CatchUp { new, way, .. } = catch_up;
-        let present = self.configuration().clone();
+        let present = self.log.configuration().clone();
         let single = way == ChangeWay::Single || present.voters == new.voters;
         if single {
             self.append_configuration(new);
@@ -572,7 +565,7 @@ impl Node {
         let waiting = catch_up.rounds.iter().filter(|(_, round)| !round.done);
         let mut given_up = waiting.filter(|(member, round)| {
             // A member that fetches a snapshot replies, but its log makes no progress until the snapshot is complete.
-            let heard = self.peer(**member).map(|peer| peer.last_contact);
+            let heard = self.role.peer(**member).map(|peer| peer.last_contact);
             let alive = heard.unwrap_or_default().max(round.advanced);
             // It asks for the same parts of a snapshot again and again, which looks like progress.
             let full = round.full_since;
@@ -585,7 +578,7 @@ impl Node {
     }
 
     fn change_done(&mut self, asker: Option<Ticket>) {
-        let id = self.configurations.latest_id();
+        let id = self.log.configurations.latest_id();
         self.finish_asked(asker, ControlOutcome::Changed(id));
     }
 

@@ -32,7 +32,7 @@ use crate::node::requests::outgoing::Kind;
 use crate::node::requests::table::{Standing, Ticket};
 use crate::node::{Node, Role};
 use crate::types::{
-    ClusterId, EntryId, HardState, Identity, Index, Member, RequestId, Span, StorageId, Term, Time,
+    ClusterId, EntryId, Identity, Index, Member, RequestId, Span, StorageId, Term, Time,
 };
 
 /// Election timeouts of silence after which a blank store may listen to another cluster.
@@ -77,7 +77,7 @@ impl Node {
         if !self.is_blank() {
             return self.identity.cluster;
         }
-        let joining = self.cold().joining.as_deref();
+        let joining = self.cold.joining.as_deref();
         joining.map_or(ClusterId::NONE, |joining| joining.cluster)
     }
 
@@ -88,7 +88,7 @@ impl Node {
         envelope: &Envelope,
     ) -> Result<(), Refusal> {
         let cluster = envelope.from.cluster;
-        let joining = self.cold().joining.as_deref();
+        let joining = self.cold.joining.as_deref();
         let other = joining.filter(|joining| joining.cluster != cluster);
         let heard = other.is_some_and(|joining| !self.is_silent(joining));
         if cluster == ClusterId::NONE || heard {
@@ -111,7 +111,7 @@ impl Node {
             self.begin_joining();
         }
         let heard = self.now;
-        self.cold_mut().joining = Some(Joining { cluster, heard }.into());
+        self.cold.make_mut().joining = Some(Joining { cluster, heard }.into());
         Ok(())
     }
 
@@ -127,11 +127,9 @@ impl Node {
         self.forget_receiving();
         self.lose_leader(LeaderChangeReason::Left);
         self.remember_reported_role();
-        self.hard_state = HardState::default();
-        self.cold_mut().loss = None;
-        self.persistence.hard_state_changed();
-        let deadline = self.draw_election_deadline();
-        self.change_role(Role::Follower(Follower::new(deadline)));
+        self.hard_state.reset(&mut self.persistence);
+        self.cold.make_mut().loss = None;
+        self.await_leader(Follower::default());
     }
 
     pub(in crate::node) fn on_solo(
@@ -144,7 +142,7 @@ impl Node {
         let Some(ticket) = self.admit(request, Standing::Handed) else {
             return;
         };
-        let wrong = self.cold().is_wrong.then_some(Rejection::WrongState);
+        let wrong = self.cold.is_wrong.then_some(Rejection::WrongState);
         if let Some(rejection) = wrong.or(self.refuses_solo(expect).map(Rejection::Identity)) {
             self.resolve(ticket, Outcome::Rejected(rejection));
             return;
@@ -169,7 +167,7 @@ impl Node {
             self.resolve(ticket, refused);
             return;
         }
-        if let Some(cold) = &mut self.cold {
+        if let Some(cold) = self.cold.existing_mut() {
             cold.joining = None;
         }
         self.become_cluster_of_one(ticket, cluster, store, Some(address));
@@ -193,8 +191,7 @@ impl Node {
             payload: Payload::Configuration(Arc::new(Configuration::of_voters(voters))),
         });
         // A campaign before the other voters have the entry would make them wait for a snapshot.
-        let deadline = self.draw_election_deadline();
-        self.change_role(Role::Follower(Follower::new(deadline)));
+        self.await_leader(Follower::default());
     }
 
     /// Returns the cluster that this store belongs to, or whose leader is adding it.
@@ -202,7 +199,7 @@ impl Node {
         if !self.is_blank() {
             return Some(self.identity.cluster);
         }
-        let joining = self.cold().joining.as_deref();
+        let joining = self.cold.joining.as_deref();
         let present = joining.filter(|joining| !self.is_silent(joining));
         present.map(|joining| joining.cluster)
     }
@@ -236,7 +233,7 @@ impl Node {
             ..self.identity
         };
         self.boots.clear();
-        if let Some(cold) = &mut self.cold {
+        if let Some(cold) = self.cold.existing_mut() {
             cold.reported_removal = None;
             // Entries that the old cluster committed do not matter any more.
             cold.loss = None;
@@ -250,8 +247,8 @@ impl Node {
             .extend(address.map(|address| (member, address)));
         let index = self.log.last().index.next();
         let made_by = EntryId { term, index };
-        let committed = self.commit_index;
-        self.cold_mut().solo.push(Solo {
+        let committed = self.log.commit_index;
+        self.cold.make_mut().solo.push(Solo {
             ticket,
             committed,
             made_by,
@@ -262,7 +259,7 @@ impl Node {
             payload: Payload::Configuration(Arc::new(alone)),
         });
         assert!(
-            matches!(self.role, Role::Follower(_)),
+            matches!(*self.role, Role::Follower(_)),
             "a node is a follower before it campaigns alone"
         );
         self.campaign_in_present_term(Cause::Timeout);
@@ -271,7 +268,7 @@ impl Node {
     /// Returns the address of this node in the configuration. A salvaged store is not a member, and has the address of
     /// the store that it replaces.
     fn address(&self) -> Option<&String> {
-        let configuration = self.configuration();
+        let configuration = self.log.configuration();
         let own = self.me();
         let addresses = &configuration.addresses;
         addresses
@@ -296,8 +293,8 @@ impl Node {
 
     /// Resolves requests to become a cluster of one, once the configuration of this node alone is committed.
     pub(in crate::node) fn resolve_solo(&mut self) {
-        let commit = self.commit_index;
-        while let Some(cold) = &mut self.cold
+        let commit = self.log.commit_index;
+        while let Some(cold) = self.cold.existing_mut()
             && let Some(solo) = cold.solo.first().copied()
             && solo.made_by.index <= commit
         {
@@ -324,12 +321,12 @@ impl Node {
             )
         });
         self.is_stopped = true;
-        self.cold_mut().emptying = Some(Emptying { ticket, store }.into());
+        self.cold.make_mut().emptying = Some(Emptying { ticket, store }.into());
         self.outbox.push(Action::Wipe { store });
     }
 
     pub(in crate::node) fn on_wiped(&mut self, wiped: StorageId) {
-        if let Some(cold) = &mut self.cold
+        if let Some(cold) = self.cold.existing_mut()
             && let Some(emptying) = cold.emptying.take_if(|emptying| emptying.store == wiped)
         {
             self.resolve(emptying.ticket, Outcome::Emptied);

@@ -53,7 +53,7 @@ pub(in crate::node) struct Survey {
 impl Node {
     fn upgrade_mut(&mut self) -> &mut Upgrade {
         let known = self.known_versions();
-        let cold = self.cold.get_or_insert_default();
+        let cold = self.cold.make_mut();
         let upgrade = cold.upgrade.get_or_insert_default();
         upgrade.known = known;
         upgrade
@@ -82,7 +82,7 @@ impl Node {
 
     /// Records which versions a node knows that is to become a member.
     pub(crate) fn introduce(&mut self, member: Member, versions: Versions) {
-        let cold = self.cold.as_mut();
+        let cold = self.cold.existing_mut();
         let Some(upgrade) = cold.and_then(|cold| cold.upgrade.as_mut()) else {
             return;
         };
@@ -105,13 +105,13 @@ impl Node {
     }
 
     fn known_versions(&self) -> Versions {
-        let upgrade = self.cold().upgrade.as_deref();
+        let upgrade = self.cold.upgrade.as_deref();
         upgrade.map_or(Versions::of_program(0), |upgrade| upgrade.known)
     }
 
     /// Returns the versions that the members have agreed on.
     pub(super) fn agreed_versions(&self) -> Versions {
-        let upgrade = self.cold().upgrade.as_deref();
+        let upgrade = self.cold.upgrade.as_deref();
         upgrade.map_or(Versions::default(), |upgrade| upgrade.agreed)
     }
 
@@ -130,7 +130,7 @@ impl Node {
 
     /// Returns the request for a membership change, with the versions of the new members if the leader needs them.
     pub(in crate::node) fn change_request(&self, change: MembershipChange) -> Control {
-        let introduced = match &self.cold().upgrade {
+        let introduced = match &self.cold.upgrade {
             Some(upgrade) if upgrade.agreed != Versions::default() => &upgrade.introduced[..],
             Some(_) | None => &[],
         };
@@ -151,7 +151,7 @@ impl Node {
         new: &Configuration,
         newcomers: &[(Member, Versions)],
     ) -> Result<(), ChangeRefusal> {
-        if self.cold().upgrade.is_none() {
+        if self.cold.upgrade.is_none() {
             // The commands have no versions, and this node knows of no agreement.
             return Ok(());
         }
@@ -177,7 +177,7 @@ impl Node {
 
     /// Returns whether this leader has applied all entries of earlier leaders, which may contain an agreement.
     fn has_applied_inherited(&self) -> bool {
-        matches!(&self.role, Role::Leader(leader) if self.apply.applied >= leader.noop)
+        matches!(&*self.role, Role::Leader(leader) if self.apply.applied >= leader.noop)
     }
 
     /// Starts to ask all members which versions they know.
@@ -187,7 +187,7 @@ impl Node {
             refused.get_or_insert(ControlOutcome::ChangeRefused(ChangeRefusal::TooEarly));
         }
         // Removed members still receive entries until they know of their removal, and were not asked.
-        if matches!(&self.role, Role::Leader(leader) if !leader.departures.is_empty()) {
+        if matches!(&*self.role, Role::Leader(leader) if !leader.departures.is_empty()) {
             refused.get_or_insert(ControlOutcome::ChangeRefused(ChangeRefusal::InProgress));
         }
         if let Some(outcome) = refused {
@@ -217,7 +217,7 @@ impl Node {
 
     /// Returns the outcome if there is nothing to agree on any more.
     fn agreed_before(&self) -> ControlOutcome {
-        let index = self.commit_index;
+        let index = self.log.commit_index;
         let term = self.log.term(index).unwrap_or_default();
         ControlOutcome::Changed(EntryId { term, index })
     }
@@ -236,7 +236,7 @@ impl Node {
         if self.survey_mut().is_none() {
             return;
         }
-        let Role::Leader(leader) = &self.role else {
+        let Some(leader) = self.role.as_leader() else {
             return;
         };
         let peers = leader.peers.iter();
@@ -276,7 +276,7 @@ impl Node {
         let mut records = self.known_versions().records;
         let mut lacking = Vec::new();
         let mut silent = false;
-        for member in self.configuration().members() {
+        for member in self.log.configuration().members() {
             let known = self.version_of(member, &survey);
             silent |= known.is_none();
             match known.filter(|known| known.cover(wanted)) {
@@ -315,7 +315,7 @@ impl Node {
             return Some(self.known_versions());
         }
         let (boot, versions) = survey.answers.get(&member)?;
-        let present = self.peer(member)?.boot;
+        let present = self.role.peer(member)?.boot;
         (present == Some(*boot)).then_some(*versions)
     }
 
@@ -327,7 +327,7 @@ impl Node {
         id: EntryId,
         versions: Versions,
     ) -> bool {
-        if id.index > self.commit_index {
+        if id.index > self.log.commit_index {
             self.keep_change(asker, Stage::Agreement(id, versions));
             return false;
         }

@@ -59,7 +59,7 @@ impl Node {
         check: &mut Option<VoterProbe>,
         new: &Configuration,
     ) -> ProbeOutcome {
-        if self.configuration().voters == new.voters {
+        if self.log.configuration().voters == new.voters {
             // Learners have no part in a majority.
             return ProbeOutcome::Passed;
         }
@@ -92,7 +92,7 @@ impl Node {
 
     /// Appends a probe, and returns the check that waits for it.
     fn begin_voter_probe(&mut self, new: &Configuration) -> VoterProbe {
-        let present = &self.configuration().voters;
+        let present = &self.log.configuration().voters;
         let adds_voters = new.voters.difference(present).next().is_some();
         let timeout = if adds_voters {
             // A new voter has as much time for the probe as it may be silent while it catches up.
@@ -124,7 +124,7 @@ impl Node {
         new: &Configuration,
         can_store: impl Fn(Index, DiskHealth) -> bool,
     ) -> Option<Member> {
-        let is_able = |member: Member| match self.peer(member) {
+        let is_able = |member: Member| match self.role.peer(member) {
             Some(peer) => {
                 let is_reached = self.has_answered(peer) && peer.state == ProgressState::Replicate;
                 is_reached && can_store(peer.match_index, peer.disk)
@@ -132,7 +132,7 @@ impl Node {
             None => member == self.me() && can_store(self.log.durable(), self.disk_health()),
         };
 
-        let mut promoted = new.voters.difference(&self.configuration().voters);
+        let mut promoted = new.voters.difference(&self.log.configuration().voters);
         if let Some(member) = promoted.find(|member| !is_able(**member)) {
             return Some(*member);
         }

@@ -136,7 +136,7 @@ impl Node {
     /// Returns why a message of `from`, which is in a later term, ends the leadership that this node knows.
     pub(in crate::node) fn overtaken_by(&self, from: Member) -> LeaderChangeReason {
         let later = LeaderChangeReason::LaterTerm(Some(from.node));
-        let Role::Leader(leader) = &self.role else {
+        let Some(leader) = self.role.as_leader() else {
             return later;
         };
         let transfer = leader
@@ -168,7 +168,7 @@ impl Node {
         candidate: Member,
         cause: Cause,
     ) -> LeaderChangeReason {
-        match (&self.role, cause) {
+        match (&*self.role, cause) {
             (Role::Leader(_), _) | (_, Cause::Timeout) => self.overtaken_by(candidate),
             (_, Cause::Transfer(_)) => LeaderChangeReason::Transferred(TransferCause::Unknown),
         }
@@ -176,7 +176,7 @@ impl Node {
 
     /// Returns why the election timeout of this follower has expired.
     pub(in crate::node) fn silence(&self) -> LeaderChangeReason {
-        let contact = match &self.role {
+        let contact = match &*self.role {
             Role::Follower(follower) => follower.contact,
             Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) => self.now,
         };
@@ -186,7 +186,7 @@ impl Node {
 
     /// Returns why this leader has lost its majority.
     pub(in crate::node) fn no_majority(&self) -> LeaderChangeReason {
-        let Role::Leader(leader) = &self.role else {
+        let Some(leader) = self.role.as_leader() else {
             return LeaderChangeReason::Left;
         };
         let silent = |member: &Member| {
@@ -195,7 +195,7 @@ impl Node {
                 peer.contact(self.now) + self.options.election_timeout < self.now
             })
         };
-        let missing = self.other_voters().into_iter().filter(silent);
+        let missing = self.log.voters_except(self.me()).into_iter().filter(silent);
         let missing = missing.map(|member| member.node).collect();
         self.delay()
             .unwrap_or(LeaderChangeReason::NoMajority { missing })
@@ -203,7 +203,7 @@ impl Node {
 
     /// Returns by how much the driver is late, if that alone can cause an election.
     fn delay(&self) -> Option<LeaderChangeReason> {
-        let (due, early) = match &self.role {
+        let (due, early) = match &*self.role {
             Role::Follower(follower) => (follower.deadline, Span(0)),
             Role::PreCandidate(_) | Role::Candidate(_) => return None,
             // Followers wait for an election timeout after the last heartbeat, not after the next one.

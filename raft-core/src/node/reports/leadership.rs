@@ -50,7 +50,7 @@ impl Node {
         let leads = until.is_some_and(|until| at < until);
         Leadership {
             term: self.hard_state.term,
-            role: self.role_kind(),
+            role: self.role.kind(),
             leader: self.leader(),
             token: leads.then_some(self.hard_state.term),
         }
@@ -62,8 +62,8 @@ impl Node {
     pub fn leads_until(&self) -> Option<Time> {
         let leader = self.role.as_leader()?;
         if self.apply.applied < leader.noop
-            || self.cold().is_wrong
-            || !leader.rounds.may_ask(self.commit_index)
+            || self.cold.is_wrong
+            || !leader.rounds.may_ask(self.log.commit_index)
         {
             None
         } else if self.options.lease_promise == Span(0) {

@@ -64,7 +64,7 @@ impl<'a> Status<'a> {
     /// Returns the current term, vote and promise, durable or not, with the commit index of the latest write.
     #[must_use]
     pub const fn hard_state(&self) -> HardState {
-        self.node.0.hard_state
+        self.node.0.hard_state.get()
     }
 
     /// Returns whether the current identity, term, vote and promise were reported as durable.
@@ -89,7 +89,7 @@ impl<'a> Status<'a> {
     /// Returns the configuration at the start of the log, and those in the log.
     #[must_use]
     pub const fn configurations(&self) -> &'a Configurations {
-        &self.node.0.configurations
+        &self.node.0.log.get().configurations
     }
 
     /// Returns whether the node waits for the completion of an action of this kind.
@@ -101,7 +101,7 @@ impl<'a> Status<'a> {
     /// Returns the kinds of actions whose completion the node waits for. If a node makes no progress, look here first.
     pub fn pending_actions(&self) -> impl Iterator<Item = PendingAction> + use<> {
         let node = self.node.0;
-        let cold = node.cold();
+        let cold = &*node.cold;
         let snapshots = node.snapshots();
         let restores = cold.restoring.is_some();
         let applies = !restores && node.apply.applied < node.apply.handed;

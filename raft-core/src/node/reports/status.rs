@@ -125,9 +125,7 @@ impl<'a> Status<'a> {
 
     /// Returns whether this node is a voter in the committed configuration, or in a later one of its log.
     pub(crate) fn may_be_voter(&self) -> bool {
-        let own = self.identity.member;
-        let mut possible = self.configurations.since(self.commit_index);
-        possible.any(|configuration| configuration.is_voter(own))
+        self.node.0.log.may_be_voter(self.identity.member)
     }
 
     /// Returns the other members whose disk is full, as far as this node knows. A leader knows it of all that answer it;
@@ -292,17 +290,17 @@ impl Node {
             identity: self.identity,
             boot: self.boot,
             term: self.hard_state.term,
-            role: self.role_kind(),
+            role: self.role.kind(),
             leader: self.leader(),
-            commit_index: self.commit_index,
+            commit_index: self.log.commit_index,
             last_applied: self.apply.applied,
             restoring: self.restoring(),
             snapshot: self.snapshots().durable,
             first: self.log.base().index.next(),
             last: self.log.last(),
             durable: self.log.durable(),
-            configuration: self.configuration(),
-            configured: self.configurations.latest_id(),
+            configuration: self.log.configuration(),
+            configured: self.log.configurations.latest_id(),
             removed: self.removed_by(),
             refused: refused.unwrap_or(const { &Refused::none() }),
             pending_requests: self.own_requests(),
@@ -310,7 +308,7 @@ impl Node {
             recovering: self.loss().map(|loss| loss.index),
             awaits: self.freshness.awaits(),
             disk: self.disk_health(),
-            halted: self.cold().halted,
+            halted: self.cold.halted,
             leader_change: leader_change.map(Box::as_ref),
             leader_full: leader_full.is_some_and(|(at, last)| {
                 self.now < at + LEADER_FULL_KNOWN && self.log.last().index <= last
@@ -318,9 +316,9 @@ impl Node {
             change_requested_at: self.change_requested_at(),
             change_to: self.change_leads_to(),
             now: self.now,
-            configurations: &self.configurations,
+            configurations: &self.log.configurations,
             full_disks: reports.map_or(&[], |reports| &reports.full_disks),
-            role_state: &self.role,
+            role_state: &*self.role,
             node: Whole(self),
         }
     }
@@ -345,9 +343,9 @@ impl Node {
     /// Keeps the reported term, role and leader before one of them changes.
     pub(in crate::node) fn remember_reported_role(&mut self) {
         let term = self.hard_state.term;
-        let role = self.role_kind();
+        let role = self.role.kind();
         let leader = self.leader();
-        let reported_role = &mut self.cold.get_or_insert_default().reported_role;
+        let reported_role = &mut self.cold.make_mut().reported_role;
         reported_role.get_or_insert(ReportedRole { term, role, leader });
     }
 
@@ -356,14 +354,14 @@ impl Node {
     pub(in crate::node) fn observe(&mut self) {
         let Some(reported_role) = self
             .cold
-            .as_mut()
+            .existing_mut()
             .and_then(|cold| cold.reported_role.take())
         else {
             return;
         };
         self.note_leader();
         let term = self.hard_state.term;
-        let role = self.role_kind();
+        let role = self.role.kind();
         let leader = self.leader();
         if (term, role) != (reported_role.term, reported_role.role) {
             self.outbox
@@ -378,7 +376,7 @@ impl Node {
     /// Returns whether a message between replicas belongs to this cluster, is addressed to this node and comes from the
     /// current boot of its sender.
     pub(crate) fn admits(&mut self, envelope: &Envelope) -> bool {
-        if self.cold().halted.is_some() {
+        if self.cold.halted.is_some() {
             return false;
         }
         let checked = self.check_identity(envelope);
@@ -395,7 +393,7 @@ impl Node {
 
     /// Sends a message to another replica.
     pub(crate) fn say(&mut self, to: Member, session: Session, body: Body) {
-        if self.cold().halted.is_none() {
+        if self.cold.halted.is_none() {
             self.send(to, session, body);
         }
     }
@@ -432,7 +430,7 @@ impl Node {
 
     #[inline]
     pub(crate) fn is_halted(&self) -> bool {
-        self.cold().halted.is_some()
+        self.cold.halted.is_some()
     }
 
     /// Returns the cluster and the store in whose name this node sends messages. A change invalidates all work that
@@ -463,10 +461,5 @@ impl Node {
         self.role
             .as_leader()
             .is_some_and(|leader| leader.stays_voter)
-    }
-
-    /// Returns the last index known to be committed.
-    pub(crate) const fn commit_index(&self) -> Index {
-        self.commit_index
     }
 }

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 
 use crate::action::{Outcome, Quota, Refusal, Rejection};
 use crate::message::{Body, Control, ControlOutcome, Envelope, Session};
-use crate::node::{Node, Role};
+use crate::node::Node;
 use crate::types::{Member, RequestId};
 
 use super::outgoing::{Kind, Sent};
@@ -26,7 +26,7 @@ impl Node {
         let Some(ticket) = self.admit(request, Standing::Handed) else {
             return;
         };
-        if matches!(self.role, Role::Leader(_)) {
+        if self.role.is_leader() {
             self.take_control(ticket, control);
             return;
         }
@@ -34,7 +34,7 @@ impl Node {
             Some(leader) => self.forward_control(leader, ticket, control),
             None if control == self.to_lead() && self.may_campaign() => {
                 self.set_standing(ticket, Standing::Waiting);
-                self.cold_mut().outgoing.campaigns.push(ticket);
+                self.cold.make_mut().outgoing.campaigns.push(ticket);
                 self.on_campaign();
             }
             None => self.resolve(ticket, self.not_leader()),
@@ -51,7 +51,7 @@ impl Node {
     /// Continues the requests for this node to lead when a new leader is known. They are fulfilled if it is this node;
     /// otherwise the new leader is asked to transfer leadership.
     pub(super) fn follow_orders_to_lead(&mut self) {
-        let Some(cold) = &mut self.cold else {
+        let Some(cold) = self.cold.existing_mut() else {
             return;
         };
         for ticket in core::mem::take(&mut cold.outgoing.campaigns) {
@@ -83,7 +83,7 @@ impl Node {
         let leader = (self.leader_that_answers(), self.hard_state.term);
         let now = self.now;
         let next = self.now + self.options.overdue_after();
-        let Some(cold) = &mut self.cold else {
+        let Some(cold) = self.cold.existing_mut() else {
             return;
         };
         for (leader, number, control) in cold.outgoing.repetitions(leader, now, next) {
@@ -96,7 +96,7 @@ impl Node {
         let origin = envelope.from.member;
         let session = envelope.session;
         let led = self.has_led(session.term);
-        if !led || !self.configuration().contains(origin) {
+        if !led || !self.log.configuration().contains(origin) {
             self.refuse(origin, Refusal::StaleSession);
             return;
         }
@@ -204,7 +204,7 @@ impl Node {
     ) {
         let from = envelope.from.member;
         let session = envelope.session;
-        let outgoing = &self.cold().outgoing;
+        let outgoing = &self.cold.outgoing;
         let asked = outgoing.asked(Kind::Control, from, session);
         let Some(ticket) = asked.and_then(|sent| sent.tickets.first().copied()) else {
             self.refuse(from, Refusal::StaleSession);
@@ -214,7 +214,7 @@ impl Node {
             self.renew(ticket);
             return;
         }
-        let outgoing = &mut self.cold.get_or_insert_default().outgoing;
+        let outgoing = &mut self.cold.make_mut().outgoing;
         outgoing.answered(Kind::Control, from, session, |_| true);
         self.resolve(ticket, self.control_outcome(outcome));
     }

@@ -111,7 +111,7 @@ impl HeldForwards {
 impl Node {
     /// Returns whether this node leads `term`, or led it last in this boot.
     pub(super) fn has_led(&self, term: Term) -> bool {
-        if matches!(self.role, Role::Leader(_)) {
+        if self.role.is_leader() {
             return self.hard_state.term == term;
         }
         let counters = self.counters.as_ref();
@@ -133,7 +133,7 @@ impl Node {
     /// Returns whether a proposal is queued for a leader.
     #[inline]
     pub(super) fn is_forward_waiting(&self) -> bool {
-        let cold = self.cold.as_deref();
+        let cold = self.cold.existing();
         cold.is_some_and(|cold| cold.outgoing.has_proposals())
     }
 
@@ -146,7 +146,7 @@ impl Node {
     }
 
     fn flush_waiting(&mut self) {
-        match &self.role {
+        match &*self.role {
             Role::Leader(_) if self.hands_over() => self.refuse_beyond(),
             Role::Leader(_) => {
                 while let Some(unsent) = self.next_outgoing() {
@@ -182,7 +182,7 @@ impl Node {
     }
 
     fn next_outgoing(&mut self) -> Option<Unsent> {
-        self.cold.as_mut()?.outgoing.pop()
+        self.cold.existing_mut()?.outgoing.pop()
     }
 
     /// Refuses the newest queued proposals, so that the queue takes no more memory than a leader's uncommitted entries
@@ -190,7 +190,7 @@ impl Node {
     fn refuse_beyond(&mut self) {
         let outcome = self.unserved();
         let bytes_max = self.options.uncommitted_bytes_max;
-        while let Some(cold) = &mut self.cold
+        while let Some(cold) = self.cold.existing_mut()
             && let Some(unsent) = cold.outgoing.pop_beyond(bytes_max)
         {
             self.resolve(unsent.ticket, outcome);
@@ -220,7 +220,7 @@ impl Node {
     fn forward(&mut self, leader: Member, tickets: Vec<Ticket>, commands: Vec<Bytes>) {
         let term = self.hard_state.term;
         self.counters().handed_in = term;
-        let kept = self.cold().outgoing.kept_bytes() + bytes_of(&commands);
+        let kept = self.cold.outgoing.kept_bytes() + bytes_of(&commands);
         let sent = Sent {
             leader,
             term,
@@ -243,7 +243,7 @@ impl Node {
         let origin = envelope.from.member;
         let session = envelope.session;
         let led = self.has_led(session.term);
-        if !led || !self.configuration().contains(origin) {
+        if !led || !self.log.configuration().contains(origin) {
             // The message may have been accepted before a restart. Any reply could be wrong, so none is sent.
             self.refuse(origin, Refusal::StaleSession);
             return;
@@ -260,7 +260,7 @@ impl Node {
             }
             return;
         }
-        if let Role::Leader(leader) = &mut self.role
+        if let Some(leader) = self.role.as_leader_mut()
             && let Some(health_issues) = &mut leader.health_issues
         {
             health_issues.lost_proposals.remove(origin);
@@ -268,7 +268,7 @@ impl Node {
         // If a transfer has ended since the last drain, the messages that it held come first.
         self.take_held();
         let hands_over = self.hands_over();
-        if let Role::Leader(leader) = &mut self.role
+        if let Some(leader) = self.role.as_leader_mut()
             && self.hard_state.term == session.term
             && hands_over
         {
@@ -296,7 +296,7 @@ impl Node {
     /// Accepts the messages held during a transfer, if this leader continues to lead.
     #[inline(always)]
     pub(in crate::node) fn take_held(&mut self) {
-        while let Role::Leader(leader) = &mut self.role
+        while let Some(leader) = self.role.as_leader_mut()
             && !leader.held.is_empty()
             && leader.transfer.is_none()
             && leader.leaving.is_none()
@@ -353,7 +353,7 @@ impl Node {
         // Leaders of earlier releases also answer a message without proposals.
         if outcomes.is_empty()
             && self
-                .cold()
+                .cold
                 .outgoing
                 .asked(Kind::Proposals, envelope.from.member, envelope.session)
                 .is_none()
@@ -368,7 +368,7 @@ impl Node {
         let session = envelope.session;
         // The order is kept only if no later proposal was sent to a newer leader.
         let latest = sent.term >= self.counters().handed_in;
-        let takes_back = latest && self.cold().outgoing.takes_back(session.counter);
+        let takes_back = latest && self.cold.outgoing.takes_back(session.counter);
         let mut commands = sent.commands.into_iter();
         let mut returned = Vec::new();
         for (ticket, outcome) in sent.tickets.into_iter().zip(outcomes) {
@@ -403,7 +403,10 @@ impl Node {
             self.resolve(ticket, Outcome::Rejected(rejection));
         }
         if !returned.is_empty() {
-            self.cold_mut().outgoing.put_back(session.counter, returned);
+            self.cold
+                .make_mut()
+                .outgoing
+                .put_back(session.counter, returned);
             self.leader_resigned(from, sent.term);
         }
     }
@@ -417,7 +420,7 @@ impl Node {
     /// Limits how long requests to leaders of terms before `before` wait for their replies.
     pub(in crate::node) fn shorten(&mut self, kind: Kind, before: Term, timeout: Span) {
         let soon = self.now + timeout;
-        for ticket in self.cold().outgoing.tickets(kind, before) {
+        for ticket in self.cold.outgoing.tickets(kind, before) {
             self.set_deadline(ticket, |deadline| deadline.min(soon));
         }
     }
@@ -425,7 +428,7 @@ impl Node {
     /// Ends the requests to leaders that do not know this node any more. Their outcome is unknown.
     pub(in crate::node) fn leave(&mut self, kind: Kind) {
         let all = Term(u64::MAX);
-        let Some(cold) = &mut self.cold else {
+        let Some(cold) = self.cold.existing_mut() else {
             return;
         };
         for ticket in cold.outgoing.take(kind, all) {

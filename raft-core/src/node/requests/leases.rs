@@ -31,9 +31,9 @@
 //! Invariant: a promise is kept across changes of term, role and leader.
 
 use crate::message::{Cause, Envelope, LeaderRound};
+use crate::node::Node;
 use crate::node::parts::lease_promise::worth;
 use crate::node::reports::leader_change::{LeaderChangeReason, TransferCause};
-use crate::node::{Node, Role};
 use crate::types::{Index, Member, Round, Span, Time};
 
 impl Node {
@@ -57,10 +57,7 @@ impl Node {
             round,
         };
         self.promise.give(self.now + length, asked);
-        if length > self.hard_state.promised {
-            self.hard_state.promised = length;
-            self.persistence.hard_state_changed();
-        }
+        self.hard_state.note_promise(length, &mut self.persistence);
         // The promise is already binding, but the leader may rely on it only once it is durable.
         if self.persistence.hard_state_is_durable() {
             length
@@ -82,14 +79,16 @@ impl Node {
         // When a late request arrives, the leader may have resumed.
         self.role.as_leader().is_none_or(|leader| {
             (back.leader, back.term) == (self.me(), self.hard_state.term)
-                && leader.rounds.is_released(back.round, self.commit_index)
+                && leader.rounds.is_released(back.round, self.log.commit_index)
         })
     }
 
     /// Returns the length of the promise that heartbeats ask for.
     pub(in crate::node) fn wanted_promise(&self) -> Span {
         match self.role.as_leader() {
-            Some(leader) if leader.rounds.may_ask(self.commit_index) => self.options.lease_promise,
+            Some(leader) if leader.rounds.may_ask(self.log.commit_index) => {
+                self.options.lease_promise
+            }
             Some(_) | None => Span(0),
         }
     }
@@ -98,7 +97,7 @@ impl Node {
     pub(in crate::node) fn note_round(&mut self, member: Member, round: Round, promised: Span) {
         let promised = promised.min(self.options.lease_promise);
         let worth = worth(promised, self.options.clock_drift_per_mille);
-        if let Role::Leader(leader) = &mut self.role
+        if let Some(leader) = self.role.as_leader_mut()
             && round <= leader.round
             && let Some(begun) = leader.rounds.begun_at(round)
             && let Some(peer) = leader.peers.get_mut(member)
@@ -118,18 +117,20 @@ impl Node {
     /// Returns the end of this leader's lease, which may have passed. `None` if it has none.
     pub(in crate::node) fn lease_end(&self) -> Option<Time> {
         let leader = self.role.as_leader()?;
-        let ready = self.commit_index >= leader.noop && leader.rounds.may_ask(self.commit_index);
+        let ready =
+            self.log.commit_index >= leader.noop && leader.rounds.may_ask(self.log.commit_index);
         if self.options.lease_promise == Span(0) || !ready {
             return None;
         }
-        self.of_majority(Time(u64::MAX), |peer| peer.promised_until)
+        self.leader_view()
+            .and_then(|view| view.of_majority(Time(u64::MAX), |peer| peer.promised_until))
     }
 
     /// Gives up the lease and releases all promises. Returns the round to name in `TimeoutNow`. The lease resumes only
     /// after the commit of an entry that is appended after this call (S40, S42).
     pub(in crate::node) fn void_lease(&mut self) -> Round {
         let last = self.log.last().index;
-        let Role::Leader(leader) = &mut self.role else {
+        let Some(leader) = self.role.as_leader_mut() else {
             unreachable!("only a leader releases promises");
         };
         leader.rounds.release(leader.round, last);
@@ -144,7 +145,7 @@ impl Node {
     pub(in crate::node) fn campaign_for_leader(&mut self, back: LeaderRound) -> bool {
         let cause = Cause::Transfer(back);
         let fit = self.persistence.hard_state_is_durable() && !self.disk_stalls();
-        if !fit || self.is_bound(cause) || !self.configuration().is_voter(self.me()) {
+        if !fit || self.is_bound(cause) || !self.log.configuration().is_voter(self.me()) {
             return false;
         }
         self.lose_leader(LeaderChangeReason::Transferred(TransferCause::Unknown));
@@ -167,7 +168,7 @@ impl Node {
     /// Records the index that the applied state must reach to be up to date. Late heartbeats are ignored.
     pub(in crate::node) fn note_read_index(&mut self, round: Round, index: Index) {
         let now = self.now;
-        if let Role::Follower(follower) = &mut self.role
+        if let Some(follower) = self.role.as_follower_mut()
             && follower.round < round
         {
             follower.round = round;
@@ -196,17 +197,17 @@ impl Node {
     /// Updates the age of a leader's state from its commits. An entry that was appended after a round follows all
     /// that were committed then.
     pub(in crate::node) fn note_commits_since_round(&mut self) {
-        let Role::Leader(leader) = &mut self.role else {
+        let Some(leader) = self.role.as_leader_mut() else {
             return;
         };
         if !self.is_claimed {
             return;
         }
         let (last, at) = leader.last_at_round;
-        let is_passed = self.commit_index > last;
+        let is_passed = self.log.commit_index > last;
         if is_passed && last >= leader.noop {
             self.freshness
-                .note(self.commit_index, at, self.apply.applied);
+                .note(self.log.commit_index, at, self.apply.applied);
         }
         // A commit may take several rounds.
         if is_passed || last == self.log.last().index {
@@ -216,16 +217,19 @@ impl Node {
 
     /// Updates the age of the applied state from the latest round that a majority has confirmed.
     pub(in crate::node) fn note_confirmed(&mut self) {
-        let Role::Leader(leader) = &self.role else {
+        let Some(leader) = self.role.as_leader() else {
             return;
         };
-        if self.commit_index < leader.noop {
+        if self.log.commit_index < leader.noop {
             return;
         }
-        let confirmed = self.of_majority(Some(self.now), |peer| peer.confirmed);
+        let confirmed = self
+            .leader_view()
+            .and_then(|view| view.of_majority(Some(self.now), |peer| peer.confirmed));
         if let Some(Some(confirmed)) = confirmed {
             let applied = self.apply.applied;
-            self.freshness.note(self.commit_index, confirmed, applied);
+            self.freshness
+                .note(self.log.commit_index, confirmed, applied);
         }
     }
 }

@@ -97,7 +97,7 @@ impl Node {
         let number = *last;
         self.send(sent.leader, self.session_of(number), body);
         let overdue = self.now + self.options.overdue_after();
-        let outgoing = &mut self.cold_mut().outgoing;
+        let outgoing = &mut self.cold.make_mut().outgoing;
         outgoing.watch(kind, number, overdue);
         outgoing.send(kind, number, sent);
     }
@@ -110,7 +110,7 @@ impl Node {
         fits: impl FnOnce(usize) -> bool,
     ) -> Option<Sent> {
         let from = reply.from.member;
-        let cold = self.cold.as_mut();
+        let cold = self.cold.existing_mut();
         let sent = cold.and_then(|cold| cold.outgoing.answered(kind, from, reply.session, fits));
         if sent.is_none() {
             self.refuse(from, Refusal::StaleSession);
@@ -119,7 +119,7 @@ impl Node {
     }
 
     /// Returns the session of this node's message with this number, in the current term.
-    pub(in crate::node) const fn session_of(&self, number: u64) -> Session {
+    pub(in crate::node) fn session_of(&self, number: u64) -> Session {
         let used = number.saturating_sub(self.boot.first_number());
         Session {
             term: self.hard_state.term,

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::action::{Outcome, Quota, Rejection};
 use crate::entry::{OVERHEAD_BYTES, Payload};
-use crate::node::{Node, Role};
+use crate::node::Node;
 use crate::types::{EntryId, RequestId, Term, Time};
 
 use super::outgoing::{Kind, Unsent};
@@ -25,10 +25,13 @@ impl Node {
         // Queue the proposal behind those that already wait. During a leadership transfer it waits, too, for the next
         // leader. But a leader without disk space refuses it immediately, because the next leader may have space.
         let waits = self.is_forward_waiting() || (self.hands_over() && !self.storage_full);
-        if matches!(self.role, Role::Leader(_)) && !waits {
+        if self.role.is_leader() && !waits {
             self.append_proposal(request, command, self.request_deadline());
         } else if let Some(ticket) = self.admit(request, Standing::Waiting) {
-            self.cold_mut().outgoing.push(Unsent { ticket, command });
+            self.cold
+                .make_mut()
+                .outgoing
+                .push(Unsent { ticket, command });
         }
     }
 
@@ -49,7 +52,7 @@ impl Node {
         } else if expected != found {
             let rejection = Rejection::OtherTerm { expected, found };
             self.report_outcome(request, Outcome::Rejected(rejection));
-        } else if self.leads().is_none() {
+        } else if !self.role.is_leader() {
             self.report_outcome(request, self.not_leader());
         } else {
             // Earlier proposals come first.
@@ -74,7 +77,7 @@ impl Node {
 
     /// Appends a command without a request, if this node leads and its quotas allow that.
     pub(crate) fn append_unasked(&mut self, at: Time, command: Bytes) -> Option<EntryId> {
-        if self.cold().halted.is_some() || !matches!(self.role, Role::Leader(_)) {
+        if self.cold.halted.is_some() || !self.role.is_leader() {
             return None;
         }
         self.now = self.now.max(at);
@@ -102,12 +105,12 @@ impl Node {
         let uncommitted = leader.uncommitted_bytes;
         let wanted = uncommitted.saturating_add(bytes + OVERHEAD_BYTES);
         let is_too_much =
-            wanted > self.options.uncommitted_bytes_max || self.cold().is_uncommitted_limited;
+            wanted > self.options.uncommitted_bytes_max || self.cold.is_uncommitted_limited;
         (uncommitted > 0 && is_too_much).then_some(Rejection::Busy(Quota::UncommittedBytes))
     }
 
     pub(crate) fn limit_uncommitted(&mut self, is_limited: bool) {
-        self.cold_mut().is_uncommitted_limited = is_limited;
+        self.cold.make_mut().is_uncommitted_limited = is_limited;
     }
 
     /// Returns the size of the entries that a leader cannot evict before they are committed.
@@ -115,7 +118,7 @@ impl Node {
     pub(crate) fn uncommitted_bytes(&self) -> u64 {
         match self.role.as_leader() {
             // The entries of earlier terms are not counted one by one.
-            Some(leader) if self.commit_index < leader.noop => self.log.tail_bytes(),
+            Some(leader) if self.log.commit_index < leader.noop => self.log.tail_bytes(),
             Some(leader) => leader.uncommitted_bytes,
             None => 0,
         }
@@ -134,13 +137,13 @@ impl Node {
     #[inline(always)]
     fn is_first_decided(&self) -> bool {
         self.first_appended().is_some_and(|first| {
-            first.term != self.hard_state.term || first.index <= self.commit_index
+            first.term != self.hard_state.term || first.index <= self.log.commit_index
         })
     }
 
     #[inline(always)]
     fn resolve_first(&mut self) {
-        let Some(committed) = self.log.id(self.commit_index) else {
+        let Some(committed) = self.log.id(self.log.commit_index) else {
             return;
         };
         while self.is_first_decided()

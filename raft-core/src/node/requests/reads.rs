@@ -8,8 +8,8 @@ use alloc::vec::Vec;
 use crate::action::{Outcome, Refusal};
 use crate::event::Consistency;
 use crate::message::{Body, Envelope, Session};
+use crate::node::Node;
 use crate::node::parts::read_queue::ReadQueue;
-use crate::node::{Node, Role};
 use crate::types::{Index, Member, RequestId, Term};
 
 use super::outgoing::{Kind, Sent};
@@ -24,7 +24,7 @@ impl Node {
             return;
         };
         if self.may_answer_now(consistency) {
-            self.answer_read(ticket, self.commit_index);
+            self.answer_read(ticket, self.log.commit_index);
             return;
         }
         match self.role.as_leader_mut() {
@@ -36,7 +36,7 @@ impl Node {
     /// Queues reads until they can be sent to a leader.
     fn ask_later(&mut self, tickets: impl IntoIterator<Item = Ticket>, consistency: Consistency) {
         let reads = tickets.into_iter().map(|ticket| (ticket, consistency));
-        self.cold_mut().outgoing.reads.extend(reads);
+        self.cold.make_mut().outgoing.reads.extend(reads);
     }
 
     fn may_answer_now(&self, consistency: Consistency) -> bool {
@@ -48,13 +48,13 @@ impl Node {
 
     /// Sends queued reads to the leader, in one message for each consistency.
     pub(in crate::node) fn flush_reads(&mut self) {
-        if self.cold().outgoing.reads.is_empty() {
+        if self.cold.outgoing.reads.is_empty() {
             return;
         }
         let leader = self.leader_for_reads();
         let waits = leader.is_none() && self.awaits_leader();
-        let reads = &mut self.cold.get_or_insert_default().outgoing.reads;
-        if waits && !matches!(self.role, Role::Leader(_)) {
+        let reads = &mut self.cold.make_mut().outgoing.reads;
+        if waits && !self.role.is_leader() {
             // The next leader has no lease at first.
             for (_, consistency) in reads {
                 *consistency = Consistency::Linearizable;
@@ -62,7 +62,7 @@ impl Node {
             return;
         }
         let reads = core::mem::take(reads);
-        if let Role::Leader(leader) = &mut self.role {
+        if let Some(leader) = self.role.as_leader_mut() {
             for (ticket, _) in reads {
                 leader.reads.push(ticket);
             }
@@ -92,7 +92,7 @@ impl Node {
             control: None,
         };
         let look_at = self.now + self.options.election_timeout;
-        self.cold_mut().outgoing.look_at(look_at);
+        self.cold.make_mut().outgoing.look_at(look_at);
         self.send_numbered(Kind::Reads, sent, Body::ForwardRead { consistency });
     }
 
@@ -110,21 +110,23 @@ impl Node {
 
     #[inline(never)]
     fn confirm_waiting_reads(&mut self) {
-        let Role::Leader(leader) = &self.role else {
+        let Some(leader) = self.role.as_leader() else {
             return;
         };
         if leader.reads.needs_round() {
             self.broadcast_heartbeat();
         }
-        let Role::Leader(leader) = &self.role else {
+        let Some(leader) = self.role.as_leader() else {
             return;
         };
-        let committed = self.commit_index;
-        let confirmed = self.of_majority(leader.round, |peer| peer.round);
+        let committed = self.log.commit_index;
+        let confirmed = self
+            .leader_view()
+            .and_then(|view| view.of_majority(leader.round, |peer| peer.round));
         let Some(confirmed) = confirmed else {
             return;
         };
-        while let Role::Leader(leader) = &mut self.role
+        while let Some(leader) = self.role.as_leader_mut()
             && let Some((index, tickets)) = leader.reads.confirmed(confirmed, committed)
         {
             for ticket in tickets {
@@ -158,19 +160,19 @@ impl Node {
     ) {
         let origin = envelope.from.member;
         let session = envelope.session;
-        if !self.configuration().contains(origin) {
+        if !self.log.configuration().contains(origin) {
             self.refuse(origin, Refusal::StaleSession);
             return;
         }
         let is_current = session.term == self.hard_state.term;
         if is_current && self.may_answer_now(consistency) {
-            self.send_read_index(origin, session, self.commit_index);
+            self.send_read_index(origin, session, self.log.commit_index);
             return;
         }
-        let leads = is_current && matches!(self.role, Role::Leader(_));
+        let leads = is_current && self.role.is_leader();
         let admitted = leads.then(|| self.admit_from(origin, session, Standing::Read));
         if let Some(ticket) = admitted.flatten()
-            && let Role::Leader(leader) = &mut self.role
+            && let Some(leader) = self.role.as_leader_mut()
         {
             leader.reads.push(ticket);
         } else {
@@ -211,36 +213,32 @@ impl Node {
     /// Repeats the reads that have had no answer for an election timeout, in one message: the request or the reply may
     /// have been lost. The earlier messages stay valid, and the first reply counts.
     pub(in crate::node) fn ask_overdue_reads(&mut self) {
-        let look = self.cold().outgoing.next_look();
+        let look = self.cold.outgoing.next_look();
         if look.is_none_or(|at| self.now < at) {
             return;
         }
         if self.leader_for_reads().is_none() {
             // The next leader will be asked. Without a look, they would be refused earlier.
             let next = self.now + self.options.heartbeat_interval;
-            self.cold_mut().outgoing.postpone_look(next);
+            self.cold.make_mut().outgoing.postpone_look(next);
             return;
         }
         self.forget_closed();
         // While pulses arrive, the cause is more likely a slow host than a loss, and each repetition costs it a round of heartbeats.
         let doublings = if self.is_claimed {
-            self.cold()
-                .outgoing
-                .read_repetitions()
-                .min(DOUBLINGS_MAX - 1)
-                + 1
+            self.cold.outgoing.read_repetitions().min(DOUBLINGS_MAX - 1) + 1
         } else {
             0
         };
         let next = self.now + self.options.election_timeout.times(1 << doublings);
-        let overdue = self.cold_mut().outgoing.overdue_reads(next);
+        let overdue = self.cold.make_mut().outgoing.overdue_reads(next);
         self.ask_later(overdue, Consistency::Linearizable);
     }
 
     /// Repeats the reads that were sent to leaders of terms before `before`. They ask for no lease, because a new
     /// leader has none at first.
     pub(in crate::node) fn ask_reads_again(&mut self, before: Term) {
-        if let Some(cold) = &mut self.cold {
+        if let Some(cold) = self.cold.existing_mut() {
             let asked = cold.outgoing.take(Kind::Reads, before);
             self.ask_later(asked, Consistency::Linearizable);
         }

@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::action::{Action, Outcome, Quota, Rejection};
 use crate::message::{ControlOutcome, Session};
+use crate::node::Node;
 use crate::node::parts::proposal_queue::Decided;
-use crate::node::{Node, Role};
 use crate::types::{EntryId, Member, NodeId, RequestId, Term, Time};
 
 /// Handle of an admitted request until it has an outcome.
@@ -287,7 +287,7 @@ impl Node {
     #[inline]
     pub(in crate::node) fn own_requests(&self) -> u32 {
         u32::try_from(self.appended.len())
-            .map_or(u32::MAX, |appended| appended + self.cold().table.own())
+            .map_or(u32::MAX, |appended| appended + self.cold.table.own())
     }
 
     /// Returns when the first proposal with a log position expires. Their deadlines follow the order of these positions, except
@@ -326,7 +326,7 @@ impl Node {
 
     fn issue_ticket(&mut self, asker: Asker, standing: Standing) -> Ticket {
         let deadline = self.request_deadline();
-        self.cold_mut().table.admit(asker, standing, deadline)
+        self.cold.make_mut().table.admit(asker, standing, deadline)
     }
 
     /// Records the log position of a proposal of this node's own caller.
@@ -342,7 +342,7 @@ impl Node {
 
     /// Removes an admitted proposal from the table, and returns its request id and deadline.
     pub(super) fn take_proposal(&mut self, ticket: Ticket) -> Option<(RequestId, Time)> {
-        let admitted = self.cold.as_mut()?.table.close(ticket)?;
+        let admitted = self.cold.existing_mut()?.table.close(ticket)?;
         match admitted.asker {
             Asker::Here(request) => Some((request, admitted.deadline)),
             Asker::There(_) => None,
@@ -381,17 +381,17 @@ impl Node {
         session: Session,
         standing: Standing,
     ) -> Option<Ticket> {
-        let room = self.cold().table.others < self.options.requests_max;
+        let room = self.cold.table.others < self.options.requests_max;
         room.then(|| self.issue_ticket(Asker::There(Box::new((member, session))), standing))
     }
 
     /// Closes a request and returns its requester; `None` if the request has expired.
     pub(in crate::node) fn close(&mut self, ticket: Ticket) -> Option<Asker> {
         assert!(
-            ticket.number < self.cold().table.end(),
+            ticket.number < self.cold.table.end(),
             "no later request gets the number of a ticket"
         );
-        let closed = self.cold.as_mut()?.table.close(ticket)?;
+        let closed = self.cold.existing_mut()?.table.close(ticket)?;
         Some(closed.asker)
     }
 
@@ -404,7 +404,7 @@ impl Node {
 
     /// Returns the node and session of a forwarded request; `None` for a request of this node's own caller.
     pub(super) fn asked_from(&self, ticket: Ticket) -> Option<(Member, Session)> {
-        match &self.cold().table.get(ticket)?.asker {
+        match &self.cold.table.get(ticket)?.asker {
             Asker::Here(_) => None,
             Asker::There(exchange) => Some(**exchange),
         }
@@ -418,7 +418,7 @@ impl Node {
 
     /// Returns whether this node, as the leader, is still working on a request of another node.
     pub(super) fn works_for(&self, member: Member, session: Session) -> bool {
-        let mut admitted = self.cold().table.admitted.iter().flatten();
+        let mut admitted = self.cold.table.admitted.iter().flatten();
         admitted.any(|request| {
             let Asker::There(exchange) = &request.asker else {
                 return false;
@@ -431,7 +431,7 @@ impl Node {
     }
 
     pub(super) fn set_standing(&mut self, ticket: Ticket, standing: Standing) {
-        let table = self.cold.as_mut().map(|cold| &mut cold.table);
+        let table = self.cold.existing_mut().map(|cold| &mut cold.table);
         if let Some(admitted) = table.and_then(|table| table.get_mut(ticket)) {
             admitted.standing = standing;
         }
@@ -443,7 +443,7 @@ impl Node {
         ticket: Ticket,
         deadline: impl FnOnce(Time) -> Time,
     ) {
-        if let Some(cold) = &mut self.cold {
+        if let Some(cold) = self.cold.existing_mut() {
             cold.table.set_deadline(ticket, deadline);
         }
     }
@@ -456,7 +456,7 @@ impl Node {
 
     /// Returns when the next request in the table expires or is repeated.
     pub(in crate::node) fn requests_deadline(&self) -> Option<Time> {
-        let cold = self.cold.as_deref()?;
+        let cold = self.cold.existing()?;
         let again = cold.outgoing.next_repetition();
         let look = cold.outgoing.next_look();
         let next = cold.table.next_deadline();
@@ -475,7 +475,7 @@ impl Node {
             self.report_outcome(request, Outcome::Unknown);
         }
         let mut expired = false;
-        while let Some(cold) = &mut self.cold
+        while let Some(cold) = self.cold.existing_mut()
             && let Some((asker, standing)) = cold.table.expired(now)
         {
             expired = true;
@@ -501,14 +501,14 @@ impl Node {
 
     /// Removes closed requests from the queues.
     pub(super) fn forget_closed(&mut self) {
-        let Some(cold) = &mut self.cold else {
+        let Some(cold) = self.cold.existing_mut() else {
             return;
         };
         let table = &cold.table;
         let is_open = |ticket: &Ticket| table.is_open(*ticket);
         cold.outgoing.retain(is_open);
         cold.solo.retain(|solo| is_open(&solo.ticket));
-        let Role::Leader(leader) = &mut self.role else {
+        let Some(leader) = self.role.as_leader_mut() else {
             return;
         };
         leader.reads.retain(is_open);
@@ -525,7 +525,7 @@ impl Node {
         while let Some((request, _)) = self.appended.pop() {
             self.report_outcome(request, Outcome::Unknown);
         }
-        let Some(cold) = &mut self.cold else {
+        let Some(cold) = self.cold.existing_mut() else {
             return;
         };
         let table = core::mem::take(&mut cold.table);
@@ -543,23 +543,23 @@ impl Node {
 
     /// Returns whether requests should wait, because the leader was lost recently and a new one is expected.
     pub(super) fn awaits_leader(&self) -> bool {
-        self.now < self.cold().vacancy.until && self.configuration().contains(self.me())
+        self.now < self.cold.vacancy.until && self.log.configuration().contains(self.me())
     }
 
     pub(super) fn leader_for_proposals(&self) -> Option<Member> {
         let leader = self.leader_that_answers();
-        leader.filter(|_| !self.cold().vacancy.proposals_returned)
+        leader.filter(|_| !self.cold.vacancy.proposals_returned)
     }
 
     pub(super) fn leader_for_reads(&self) -> Option<Member> {
         let leader = self.leader_that_answers();
-        leader.filter(|_| !self.cold().vacancy.reads_returned)
+        leader.filter(|_| !self.cold.vacancy.reads_returned)
     }
 
     /// Starts the wait for a new leader if the leader was lost since the last drain.
     pub(in crate::node) fn note_vacancy(&mut self) {
         let led = self
-            .cold()
+            .cold
             .reported_role
             .is_some_and(|reported_role| reported_role.leader.is_some());
         if led && self.leader().is_none() {
@@ -569,7 +569,7 @@ impl Node {
 
     /// Allows requests to the leader again after a message from it, even if it returned some before.
     pub(in crate::node) fn end_vacancy(&mut self) {
-        if let Some(cold) = &mut self.cold {
+        if let Some(cold) = self.cold.existing_mut() {
             cold.vacancy.proposals_returned = false;
             cold.vacancy.reads_returned = false;
         }
@@ -602,15 +602,15 @@ impl Node {
     }
 
     fn begin_vacancy(&mut self) -> &mut Vacancy {
-        let vacancy = &mut self.cold.get_or_insert_default().vacancy;
+        let vacancy = &mut self.cold.make_mut().vacancy;
         vacancy.until = self.now + self.options.election_timeout;
         vacancy
     }
 
     /// Returns when the requests that wait for a leader will be refused.
     pub(in crate::node) fn vacancy_deadline(&self) -> Option<Time> {
-        let follows = !matches!(self.role, Role::Leader(_));
-        let cold = self.cold.as_deref()?;
+        let follows = !self.role.is_leader();
+        let cold = self.cold.existing()?;
         let outgoing = &cold.outgoing;
         let waits = outgoing.has_proposals() || !outgoing.reads.is_empty();
         // Requests that are still queued after this time wait for a drain, not for a leader.

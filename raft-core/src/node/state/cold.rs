@@ -10,6 +10,7 @@ use crate::action::HaltReason;
 use crate::node::membership::identity::{Emptying, Joining, Solo};
 use crate::node::membership::upgrade::Upgrade;
 use crate::node::parts::backoff::Backoff;
+use crate::node::parts::lazy_box::Initial;
 use crate::node::parts::proposal_queue::ProposalQueue;
 use crate::node::reports::status::ReportedRole;
 use crate::node::requests::outgoing::Outgoing;
@@ -72,10 +73,8 @@ pub(in crate::node) struct ColdState {
     pub(in crate::node) halted: Option<HaltReason>,
 }
 
-impl Default for ColdState {
-    fn default() -> Self {
-        Self::empty()
-    }
+impl Initial for ColdState {
+    const INITIAL: &'static Self = &Self::empty();
 }
 
 impl ColdState {
@@ -191,12 +190,10 @@ impl Hash for Node {
             yielded,
             timeout,
             log,
-            configurations,
             persistence,
             promise,
             freshness,
             is_stall_reported,
-            commit_index,
             apply,
             appended,
             snapshots: _,
@@ -212,16 +209,8 @@ impl Hash for Node {
             outbox,
         } = self;
         (options, identity, boot, now, hard_state, role).hash(state);
-        (attempt, yielded, timeout, log, configurations, persistence).hash(state);
-        (
-            promise,
-            freshness,
-            is_stall_reported,
-            commit_index,
-            apply,
-            counters,
-        )
-            .hash(state);
+        (attempt, yielded, timeout, log, persistence).hash(state);
+        (promise, freshness, is_stall_reported, apply, counters).hash(state);
         (
             boots,
             storage_full,
@@ -231,32 +220,19 @@ impl Hash for Node {
             outbox,
         )
             .hash(state);
-        let cold = cold.as_ref().filter(|cold| !cold.is_empty(*now));
+        let cold = cold.existing().filter(|cold| !cold.is_empty(*now));
         (self.snapshots(), appended, cold).hash(state);
     }
 }
 
 impl Node {
-    /// Returns the rarely used state for reading; it is empty if there is no box.
-    #[inline]
-    pub(in crate::node) fn cold(&self) -> &ColdState {
-        const EMPTY: &ColdState = &ColdState::empty();
-        self.cold.as_deref().unwrap_or(EMPTY)
-    }
-
-    /// Returns the rarely used state for a change, which allocates its box.
-    #[inline]
-    pub(in crate::node) fn cold_mut(&mut self) -> &mut ColdState {
-        self.cold.get_or_insert_default()
-    }
-
     /// Frees all memory that an idle node does not need.
     pub(in crate::node) fn release_memory(&mut self) {
-        self.log.release(self.commit_index);
+        self.log.release();
         self.free_boxes();
         self.free_buffers();
         // Another field may keep the box, while the buffers for requests are not needed.
-        if let Some(cold) = &mut self.cold
+        if let Some(cold) = self.cold.existing_mut()
             && cold.table.is_empty()
         {
             cold.table.shrink_to_fit();
@@ -278,8 +254,8 @@ impl Node {
     fn free_boxes(&mut self) {
         let now = self.now;
         // The next table would use the numbers of tickets again. A leader may still have some, even of closed requests.
-        let has_tickets = matches!(&self.role, Role::Leader(leader) if leader.has_tickets());
-        self.cold.take_if(|cold| !has_tickets && cold.is_empty(now));
+        let has_tickets = matches!(&*self.role, Role::Leader(leader) if leader.has_tickets());
+        self.cold.free_if(|cold| !has_tickets && cold.is_empty(now));
         self.reports.take_if(|reports| reports.is_over(now));
     }
 
@@ -290,10 +266,11 @@ impl Node {
         if self.appended.len() == 0 {
             self.appended = ProposalQueue::new();
         }
-        match &mut self.role {
-            Role::Follower(follower) => follower.shrink_to_fit(),
-            Role::PreCandidate(_) | Role::Candidate(_) => {}
-            Role::Leader(leader) => leader.shrink_to_fit(),
+        if let Some(follower) = self.role.as_follower_mut() {
+            follower.shrink_to_fit();
+        }
+        if let Some(leader) = self.role.as_leader_mut() {
+            leader.shrink_to_fit();
         }
     }
 }

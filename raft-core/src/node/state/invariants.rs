@@ -35,8 +35,8 @@ impl Node {
 
     pub(in crate::node) fn checkpoint(&self) -> Checkpoint {
         Checkpoint {
-            hard_state: self.hard_state,
-            commit_index: self.commit_index,
+            hard_state: *self.hard_state,
+            commit_index: self.log.commit_index,
             base: self.log.base().index,
             handed: self.apply.handed,
             led_to: self.leads().map(|_| self.log.last().index),
@@ -48,11 +48,11 @@ impl Node {
     ///
     /// Panics if this node broke a rule of Figure 2.
     pub(in crate::node) fn check_against(&self, before: &Checkpoint) {
-        if self.cold().halted.is_some() {
+        if self.cold.halted.is_some() {
             return;
         }
         let old = before.hard_state;
-        let new = self.hard_state;
+        let new = *self.hard_state;
         if self.is_blank() {
             // A blank store takes the term of the cluster that it joins, which may be lower.
             return;
@@ -67,11 +67,11 @@ impl Node {
             "the longest promise never decreases"
         );
         assert!(
-            self.commit_index >= before.commit_index,
+            self.log.commit_index >= before.commit_index,
             "the commit index never decreases"
         );
         assert!(
-            self.commit_index <= self.log.last().index,
+            self.log.commit_index <= self.log.last().index,
             "committed entries are in the log"
         );
         assert!(
@@ -87,11 +87,11 @@ impl Node {
             "a node that has lost its leader knows why"
         );
         assert!(
-            !self.is_known_voter || self.configuration().is_voter(self.me()),
+            !self.is_known_voter || self.log.configuration().is_voter(self.me()),
             "a node that is known to be a voter is one"
         );
         self.check_snapshots(before);
-        if let (Role::Leader(leader), Some(last)) = (&self.role, before.led_to) {
+        if let (Role::Leader(leader), Some(last)) = (&*self.role, before.led_to) {
             assert!(
                 new.term > old.term || self.log.last().index >= last,
                 "a leader only appends to its log"
@@ -104,13 +104,15 @@ impl Node {
                 "no peer has more of the leader's log than the leader"
             );
             assert!(
-                leader.stays_voter == self.configuration().voters.contains(&self.me()),
+                leader.stays_voter == self.log.configuration().voters.contains(&self.me()),
                 "a leader knows whether it is a voter"
             );
             let durable = self.log.durable();
             assert!(
                 self.stored_by_majority(leader)
-                    == self.of_majority(durable, |peer| peer.match_index),
+                    == self
+                        .leader_view()
+                        .and_then(|view| view.of_majority(durable, |peer| peer.match_index)),
                 "a leader counts only the copies of voters"
             );
         }
@@ -121,7 +123,7 @@ impl Node {
         assert!(base >= before.base, "the start of the log never moves back");
         let snapshot = self.snapshots().latest.map_or(Index(0), |id| id.index);
         assert!(
-            base <= snapshot && snapshot <= self.commit_index,
+            base <= snapshot && snapshot <= self.log.commit_index,
             "a snapshot of committed entries covers the compacted ones"
         );
         let durable = self.snapshots().durable.map_or(Index(0), |id| id.index);

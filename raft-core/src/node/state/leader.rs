@@ -12,8 +12,10 @@ use crate::node::health::lost_messages::LostProposals;
 use crate::node::health::transfer::{Leaving, Transfer};
 use crate::node::membership::changes::{Change, Departures};
 use crate::node::parts::by_member::ByMember;
+use crate::node::parts::leader_view::HeartbeatCommits;
 use crate::node::parts::lease_promise::Rounds;
 use crate::node::parts::progress::Progress;
+use crate::node::parts::raft_log::RaftLog;
 use crate::node::parts::read_queue::ReadQueue;
 use crate::node::parts::spare_envelopes::SpareEnvelopes;
 use crate::node::requests::forwarding::HeldForwards;
@@ -61,8 +63,7 @@ pub(in crate::node) struct Leader {
     pub(in crate::node) elected: Time,
     /// Start times of rounds, and whether heartbeats ask for promises.
     pub(in crate::node) rounds: Rounds,
-    /// Commit indexes at the last two regular heartbeats, the older one first.
-    pub(in crate::node) settled: (Index, Index),
+    pub(in crate::node) heartbeat_commits: HeartbeatCommits,
     /// Members that are more or less suitable as the next leader than their progress shows.
     pub(in crate::node) successors: ByMember<Successor>,
     pub(in crate::node) health_issues: Option<Box<HealthIssues>>,
@@ -100,6 +101,19 @@ impl Leader {
     /// Returns whether this node and its peers are exactly the voters.
     pub(in crate::node) const fn are_peers_the_voters(&self) -> bool {
         self.has_only_voters && self.departures.is_empty()
+    }
+
+    /// Takes the entries up to `index`, which are about to be committed, out of the quota for
+    /// uncommitted bytes.
+    #[inline(always)]
+    pub(in crate::node) fn release_quota(&mut self, log: &RaftLog, index: Index) {
+        if index == log.last().index {
+            self.uncommitted_bytes = 0;
+        } else {
+            let own = log.commit_index.max(self.noop).next();
+            // No-ops do not count towards the quota, but `bytes` may include some.
+            self.uncommitted_bytes = self.uncommitted_bytes.saturating_sub(log.bytes(own, index));
+        }
     }
 
     pub(in crate::node) fn has_tickets(&self) -> bool {

@@ -28,29 +28,29 @@ impl Node {
     /// Returns the size of the committed entries that are not applied yet.
     pub(crate) fn unapplied_bytes(&self) -> u64 {
         let sizes = self.log.sizes();
-        sizes.between(self.apply.applied, self.commit_index)
+        sizes.between(self.apply.applied, self.log.commit_index)
     }
 
     /// Returns the last entry that may be applied: it is committed, and durable on this node if there is space for it.
     #[inline]
     pub(in crate::node) fn applicable(&self) -> Index {
-        if self.storage_full && self.cold().applies_from_memory {
-            return self.commit_index;
+        if self.storage_full && self.cold.applies_from_memory {
+            return self.log.commit_index;
         }
-        self.commit_index.min(self.log.durable())
+        self.log.commit_index.min(self.log.durable())
     }
 
     #[inline]
     pub(in crate::node) fn on_applied(&mut self, index: Index) {
         // During a restore, only its completion changes what is applied.
-        if self.cold().restoring.is_none() {
+        if self.cold.restoring.is_none() {
             self.apply.applied = self.apply.applied.max(index.min(self.apply.handed));
             self.freshness.advance(self.apply.applied);
         }
     }
 
     pub(in crate::node) fn on_snapshot_restored(&mut self, id: EntryId) {
-        let cold = self.cold.as_mut();
+        let cold = self.cold.existing_mut();
         let becomes = cold.and_then(|cold| cold.restoring.take_if(|restoring| *restoring == id));
         if becomes.is_some() {
             self.apply.applied = id.index;
@@ -60,7 +60,7 @@ impl Node {
 
     /// Halts if the snapshot to restore cannot be read, because the state before it is gone.
     pub(in crate::node) fn on_snapshot_damaged(&mut self, id: EntryId) {
-        if self.cold().restoring == Some(id) {
+        if self.cold.restoring == Some(id) {
             self.halt(HaltReason::SnapshotDamaged { id });
         }
     }
@@ -72,7 +72,7 @@ impl Node {
 
     /// Returns the snapshot that the state machine still has to restore; the latest if there are two.
     pub(in crate::node) fn restoring(&self) -> Option<EntryId> {
-        let cold = self.cold.as_deref()?;
+        let cold = self.cold.existing()?;
         let next = cold.restore.as_ref().map(|next| next.id);
         next.or(cold.restoring)
     }
@@ -84,7 +84,7 @@ impl Node {
             return;
         }
         let to = self.applicable();
-        if let Some(cold) = &self.cold {
+        if let Some(cold) = self.cold.existing() {
             if cold.restore.is_some() && cold.restoring.is_none() {
                 self.begin_restore();
                 return;
@@ -102,7 +102,7 @@ impl Node {
             self.hand_out(entries);
         } else {
             let ticket = self.read_log(LogReader::Apply, from, to, self.options.apply_bytes_max);
-            self.cold_mut().reading = Some(ticket);
+            self.cold.make_mut().reading = Some(ticket);
         }
     }
 
@@ -110,7 +110,7 @@ impl Node {
     #[cold]
     fn begin_restore(&mut self) {
         let durable = self.log.durable();
-        let cold = self.cold.get_or_insert_default();
+        let cold = self.cold.make_mut();
         if let Some(snapshot) = cold.restore.take_if(|next| next.id.index <= durable) {
             cold.restoring = Some(snapshot.id);
             self.apply.handed = snapshot.id.index;
@@ -141,7 +141,7 @@ impl Node {
         counters.ticket += 1;
         let ticket = ReadTicket(counters.ticket);
         let read = LogRead { reader, from };
-        self.cold_mut().log_reads.insert(ticket, read);
+        self.cold.make_mut().log_reads.insert(ticket, read);
         self.outbox.push(Action::ReadLog(ReadLog {
             ticket,
             from,
@@ -153,7 +153,7 @@ impl Node {
 
     pub(in crate::node) fn on_log_read(&mut self, ticket: ReadTicket, outcome: LogReadOutcome) {
         // The read is obsolete if leadership has ended since.
-        let asked = self.cold.as_mut();
+        let asked = self.cold.existing_mut();
         let Some(read) = asked.and_then(|cold| cold.log_reads.remove(&ticket)) else {
             return;
         };
@@ -174,8 +174,8 @@ impl Node {
         };
         match read.reader {
             LogReader::Apply => {
-                self.cold_mut().reading = None;
-                if !self.is_own_log(read.from, &entries) {
+                self.cold.make_mut().reading = None;
+                if !self.log.has_run(read.from, &entries) {
                     self.halt(HaltReason::LogDamaged { index: read.from });
                     return;
                 }
@@ -207,19 +207,10 @@ impl Node {
         }
         if from <= base {
             progress.needs_snapshot();
-        } else if self.is_own_log(from, &entries) {
+        } else if self.log.has_run(from, &entries) {
             self.send_entries(peer, entries.into());
         } else {
             self.halt(HaltReason::LogDamaged { index: from });
         }
-    }
-
-    /// Returns whether entries read back from the disk have the indexes and terms that this log has.
-    fn is_own_log(&self, from: Index, entries: &[Entry]) -> bool {
-        let is_own = |(entry, index): (&Entry, Index)| {
-            let term = self.log.term(index).unwrap_or_default();
-            entry.id == EntryId { term, index }
-        };
-        !entries.is_empty() && entries.iter().zip((from.0..).map(Index)).all(is_own)
     }
 }

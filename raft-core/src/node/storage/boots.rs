@@ -32,9 +32,9 @@ impl Node {
             }
         }
         // Record the boots of members only: any node may ask for a vote (S21), but memory is bounded.
-        if self.configuration().contains(from) {
+        if self.log.configuration().contains(from) {
             *self.boots.get_or_insert(from, Boot(0)) = envelope.boot;
-            if let Role::Leader(leader) = &mut self.role {
+            if let Some(leader) = self.role.as_leader_mut() {
                 leader.round_of_new_boot = leader.round;
             }
         }
@@ -46,7 +46,7 @@ impl Node {
     /// has to follow the peer's last answer, so that a copy of a store does not displace the original while that runs.
     fn proves_rollback(&self, envelope: &Envelope) -> bool {
         let (Body::HeartbeatReply { round, .. }, Role::Leader(leader)) =
-            (&envelope.body, &self.role)
+            (&envelope.body, &*self.role)
         else {
             return false;
         };

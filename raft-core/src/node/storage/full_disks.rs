@@ -16,9 +16,9 @@ use crate::action::{Action, HandOverReason};
 use crate::entry::Entry;
 use crate::membership::configuration::Configuration;
 use crate::message::{Body, DiskHealth, Envelope, Session};
+use crate::node::Node;
 use crate::node::parts::progress::Progress;
 use crate::node::reports::leader_change::{LeaderChangeReason, TransferCause};
-use crate::node::{Node, Role};
 use crate::quorum::Tally;
 use crate::types::{EntryId, Index, Round, Span, Term, Time};
 
@@ -41,7 +41,7 @@ impl Node {
     /// Handles the report that the disk has space again, and tells the other members if they were told that it was full.
     pub(in crate::node) fn on_storage_available(&mut self) {
         self.storage_full = false;
-        let Some(cold) = &mut self.cold else {
+        let Some(cold) = self.cold.existing_mut() else {
             return;
         };
         cold.applies_from_memory = false;
@@ -67,7 +67,7 @@ impl Node {
         }
         // Other entries wait in memory, so they are taken only if queries need them, and only up to a limit. Queries need the
         // commit of the leader's first entry, and a state machine that goes on without the disk.
-        (has_first_entry || self.cold().applies_from_memory) && !self.has_too_much_to_write()
+        (has_first_entry || self.cold.applies_from_memory) && !self.has_too_much_to_write()
     }
 
     /// Drops the entries that wait for space and are not known to be committed, as a restart would. This node has
@@ -121,15 +121,18 @@ impl Node {
     /// Returns the last entry that may not be dropped: it is durable, committed, or has the latest configuration.
     fn last_kept(&self) -> Index {
         // The configuration of a new cluster exists nowhere else.
-        let configured = self.configurations.latest_index();
-        self.log.durable().max(self.commit_index).max(configured)
+        let configured = self.log.configurations.latest_index();
+        self.log
+            .durable()
+            .max(self.log.commit_index)
+            .max(configured)
     }
 
     /// Steps down if too few voters have space for the entries before this leader's first one, and the others can elect a
     /// leader without them. Returns whether it did.
     pub(in crate::node) fn step_down_for_shorter_log(&mut self) -> bool {
         let is_stuck = self.is_first_entry_stuck();
-        let Role::Leader(leader) = &mut self.role else {
+        let Some(leader) = self.role.as_leader_mut() else {
             return false;
         };
         if !is_stuck {
@@ -150,13 +153,13 @@ impl Node {
         // A voter that has stored the whole log elects no shorter one.
         let lacks_log = |peer: &Progress| peer.match_index < noop;
         // The others elect it under the latest configuration in their logs.
-        let mut shorter_last = self.commit_index;
+        let mut shorter_last = self.log.commit_index;
         for peer in leader.peers.values() {
             if lacks_log(peer) {
                 shorter_last = shorter_last.max(peer.match_index);
             }
         }
-        let (_, configuration) = self.configurations.at(shorter_last);
+        let (_, configuration) = self.log.configurations.at(shorter_last);
         let can_be_replaced = self.can_be_replaced_by(configuration, lacks_log);
 
         // Its next term may succeed without the entries that it has not stored itself.
@@ -181,27 +184,27 @@ impl Node {
         condition: impl Fn(&Progress) -> bool,
     ) -> bool {
         let counts = |peer| self.has_answered(peer) && condition(peer);
-        let vote = |voter| Some(self.peer(voter).is_some_and(counts));
+        let vote = |voter| Some(self.role.peer(voter).is_some_and(counts));
         configuration.tally(vote) == Tally::Won
     }
 
     /// Leaves the next elections to the other voters.
     pub(in crate::node) fn abstain(&mut self) {
         let pause = self.options.election_timeout.times(ABSTAINED_TIMEOUTS);
-        self.cold_mut().abstains = (self.now + pause, self.hard_state.term);
+        self.cold.make_mut().abstains = (self.now + pause, self.hard_state.term);
     }
 
     /// Returns whether this node has made way, and no later leader has committed its log or replaced the end of it.
     ///
     /// An entry of a later term is no such sign. Its leader may have the same log, and then the two would take turns for ever.
     pub(in crate::node) fn abstains(&self) -> bool {
-        let (until, term) = self.cold().abstains;
-        self.now < until && self.log.term(self.commit_index) <= Some(term)
+        let (until, term) = self.cold.abstains;
+        self.now < until && self.log.term(self.log.commit_index) <= Some(term)
     }
 
     /// Lets a node that has made way campaign again, because it has given up the end of its log for that of another node.
     pub(in crate::node) fn stop_abstaining(&mut self) {
-        if let Some(cold) = &mut self.cold {
+        if let Some(cold) = self.cold.existing_mut() {
             cold.abstains = (Time(0), Term(0));
         }
     }
@@ -209,23 +212,26 @@ impl Node {
     /// Returns whether full disks keep this leader from committing its first entry.
     fn is_first_entry_stuck(&self) -> bool {
         let leader = self.role.as_leader();
-        let Some(leader) = leader.filter(|leader| self.commit_index < leader.noop) else {
+        let Some(leader) = leader.filter(|leader| self.log.commit_index < leader.noop) else {
             return false;
         };
         // A voter with a full disk counts only if it has stored that entry already.
-        let can_store = |member| match self.peer(member) {
+        let can_store = |member| match self.role.peer(member) {
             Some(peer) => peer.disk != DiskHealth::Full || peer.match_index >= leader.noop,
             None => !self.storage_full || self.log.durable() >= leader.noop,
         };
-        self.configuration().tally(|member| Some(can_store(member))) != Tally::Won
+        self.log
+            .configuration()
+            .tally(|member| Some(can_store(member)))
+            != Tally::Won
     }
 
     /// Tells the other members that the disk of this node is full, once in each election timeout.
     pub(in crate::node) fn report_full_disk(&mut self) {
-        let is_due = self.cold().report_full_at.is_none_or(|at| at <= self.now);
+        let is_due = self.cold.report_full_at.is_none_or(|at| at <= self.now);
         if self.storage_full && is_due {
             let next = self.now + self.options.election_timeout;
-            self.cold_mut().report_full_at = Some(next);
+            self.cold.make_mut().report_full_at = Some(next);
             self.send_disk_report(DiskHealth::Full);
         }
     }
@@ -234,7 +240,7 @@ impl Node {
     fn send_disk_report(&mut self, disk: DiskHealth) {
         let me = self.me();
         let leader = self.leader();
-        let configuration = self.configuration().clone();
+        let configuration = self.log.configuration().clone();
         if !configuration.contains(me) {
             return;
         }
@@ -270,7 +276,7 @@ impl Node {
         }
 
         let now = self.now;
-        let is_full = disk == DiskHealth::Full && self.configuration().contains(from);
+        let is_full = disk == DiskHealth::Full && self.log.configuration().contains(from);
         let known = &mut self.reports.get_or_insert_default().full_disks;
         // The report replaces the last one of its sender. Expired reports of others are dropped on this occasion.
         known.retain(|(member, until)| *member != from && now < *until);
@@ -284,15 +290,18 @@ impl Node {
     /// Updates whether too few voters have space for entries, apart from this leader's own disk.
     #[cold]
     pub(in crate::node) fn count_full_disks(&mut self) {
-        let Role::Leader(leader) = &self.role else {
+        let Some(leader) = self.role.as_leader() else {
             return;
         };
         let is_full = |member| {
             let peer = leader.peers.get(member);
             peer.is_some_and(|peer| peer.disk == DiskHealth::Full)
         };
-        let tally = self.configuration().tally(|member| Some(!is_full(member)));
-        if let Role::Leader(leader) = &mut self.role {
+        let tally = self
+            .log
+            .configuration()
+            .tally(|member| Some(!is_full(member)));
+        if let Some(leader) = self.role.as_leader_mut() {
             leader.lacks_space = tally != Tally::Won;
         }
     }

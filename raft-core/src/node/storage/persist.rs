@@ -38,7 +38,7 @@ impl Node {
             return;
         }
         // The commit index marks a loss on the disk, and is not always written ahead.
-        if self.cold().loss.is_some() {
+        if self.cold.loss.is_some() {
             return;
         }
         if let Some(in_snapshot) = self.persistence.completed_ahead(id) {
@@ -91,7 +91,7 @@ impl Node {
         let issued = self.persistence.last_issued();
         let has_first_entry = self.log.term(issued) != Some(self.log.last().term);
         let limit = self.options.inflight_persists_max;
-        let writes_ahead = self.cold().applies_from_memory;
+        let writes_ahead = self.cold.applies_from_memory;
         self.persistence
             .has_room_when_full(limit, writes_ahead, has_first_entry)
     }
@@ -106,8 +106,8 @@ impl Node {
         let to = entries.last().map_or(last, |entry| entry.id.index);
         let write = self.persistence.begin(self.me().store, to, self.now);
         let hard_state = write.with_hard_state.then(|| {
-            self.hard_state.commit = self.commit_to_write(to);
-            Box::new(self.hard_state)
+            self.hard_state.set_stored_commit(self.commit_to_write(to));
+            Box::new(*self.hard_state)
         });
         self.outbox.push(Action::Persist(Persist {
             id: write.id,
@@ -127,7 +127,7 @@ impl Node {
         let Some(id) = self.persistence.begin_last() else {
             return;
         };
-        let mut hard_state = self.hard_state;
+        let mut hard_state = *self.hard_state;
         // Earlier writes may still be under way, so more entries than the durable ones will be on the disk.
         hard_state.commit = self.commit_to_write(self.persistence.last_issued());
         self.outbox.push(Action::Persist(Persist {

@@ -16,7 +16,7 @@
 //! because it may have been the only other node with a copy.
 
 use crate::action::{Action, Alert};
-use crate::node::{Node, Role};
+use crate::node::Node;
 use crate::types::{EntryId, Index, Member, StorageId, Term};
 
 /// A bound on the forwarded messages whose entries were not committed when the disk went back.
@@ -62,10 +62,10 @@ impl Node {
     /// Returns the loss that is not repaired yet: the last lost index, and the term of the leader that reported it. That
     /// leader and all later ones have the entries, so every log has them whose last entry is at least this one.
     pub(in crate::node) fn loss(&self) -> Option<EntryId> {
-        self.cold().loss.filter(|loss| {
+        self.cold.loss.filter(|loss| {
             let index = self.log.durable();
             let term = self.log.term(index).unwrap_or_default();
-            EntryId { term, index } < *loss && index.min(self.commit_index) < loss.index
+            EntryId { term, index } < *loss && index.min(self.log.commit_index) < loss.index
         })
     }
 
@@ -78,8 +78,8 @@ impl Node {
 
     /// Compares the log with `committed`: the leader reports that the entries up to there are committed and were
     /// acknowledged by this node.
-    pub(in crate::node) fn compare_with_acknowledged(&mut self, committed: Index) {
-        let Role::Follower(follower) = &self.role else {
+    pub(in crate::node) fn check_for_loss(&mut self, committed: Index) {
+        let Some(follower) = self.role.as_follower() else {
             return;
         };
         let term = self.hard_state.term;
@@ -111,31 +111,31 @@ impl Node {
             // The boot may have run before, and its leader ignores repeated numbers. Each accepted message appended an entry.
             self.skip_numbers(loss.index.0.saturating_add(MESSAGES_UNDER_WAY));
         }
-        self.cold_mut().loss = Some(loss);
+        self.cold.make_mut().loss = Some(loss);
     }
 
     /// Writes the mark of a loss as soon as the whole log is committed, and removes it after the repair.
     #[cold]
     pub(in crate::node) fn remember_loss(&mut self) {
         let Some(loss) = self.loss() else {
-            self.cold_mut().loss = None;
+            self.cold.make_mut().loss = None;
             // A report of a write that went ahead was ignored during the loss.
             let waits = self.storage_full && !self.persistence.hard_state_is_durable();
-            if waits || self.hard_state.commit > self.commit_index {
+            if waits || self.hard_state.commit > self.log.commit_index {
                 self.persistence.hard_state_changed();
             }
             return;
         };
         if self.hard_state.term > loss.term && self.hard_state.voted_for.is_none() {
             // The term must not be stored without a vote. Nobody counts this one, because the node does not campaign.
-            self.hard_state.voted_for = Some(self.vote_for(self.me()));
-            self.persistence.hard_state_changed();
+            let vote = self.vote_for(self.me());
+            self.hard_state.vote(vote, &mut self.persistence);
         }
         // The mark calls every entry on the disk committed.
         let is_committed =
-            self.commit_index == self.log.last().index && !self.persistence.has_dropped();
+            self.log.commit_index == self.log.last().index && !self.persistence.has_dropped();
         if is_committed && self.hard_state.commit < loss.index {
-            self.hard_state.commit = loss.index;
+            self.hard_state.set_stored_commit(loss.index);
             self.persistence.hard_state_changed();
         }
     }
@@ -143,7 +143,10 @@ impl Node {
     /// Returns the commit index for a write after which the log on disk ends at `last`. Only a mark lies above that.
     pub(super) fn commit_to_write(&self, last: Index) -> Index {
         let mark = self.loss().map(|_| self.hard_state.commit);
-        self.commit_index.min(last).max(mark.unwrap_or_default())
+        self.log
+            .commit_index
+            .min(last)
+            .max(mark.unwrap_or_default())
     }
 
     /// Handles a report that a peer lacks the entry `lacks`; its log may agree just before `next`. In the current

@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::action::{Action, Alert, CompactLog, HaltReason, Refusal};
 use crate::entry::OVERHEAD_BYTES;
-use crate::membership::configuration::Configurations;
 use crate::message::{Body, DiskHealth, Envelope};
 use crate::node::parts::progress::{Offer, ProgressState};
 use crate::node::reports::leader_change::LeaderChangeReason;
@@ -123,11 +122,11 @@ impl Node {
 
     /// Does the same even if the latest snapshot has this state already.
     pub(crate) fn describe_state(&self, applied: Index) -> Option<SnapshotMeta> {
-        if applied == Index(0) || applied > self.commit_index {
+        if applied == Index(0) || applied > self.log.commit_index {
             return None;
         }
         let id = self.log.id(applied)?;
-        let (configured, configuration) = self.configurations.at(applied);
+        let (configured, configuration) = self.log.configurations.at(applied);
         Some(SnapshotMeta {
             id,
             term: self.hard_state.term,
@@ -181,7 +180,7 @@ impl Node {
             self.refuse(envelope.from.member, Refusal::Malformed);
             return;
         }
-        if let Role::Follower(follower) = &mut self.role {
+        if let Some(follower) = self.role.as_follower_mut() {
             follower.offered(envelope.from.member, envelope.session, id.index);
         }
         match self.log_position_of(id) {
@@ -262,7 +261,7 @@ impl Node {
                 self.enter_term_of(&snapshot);
                 // A leader has every entry that was committed in earlier terms, and created those of its own (§5.4.3).
                 // So no correct cluster has a snapshot beyond its log.
-                if !matches!(self.role, Role::Leader(_)) {
+                if !self.role.is_leader() {
                     self.install(snapshot);
                 }
             }
@@ -272,8 +271,8 @@ impl Node {
     /// Returns the position of a snapshot's last entry relative to the log. A different committed entry at that index
     /// halts the node (S59).
     fn log_position_of(&self, id: EntryId) -> Result<LogPosition, HaltReason> {
-        let committed = id.index <= self.commit_index;
-        match self.checked_term(id)? {
+        let committed = id.index <= self.log.commit_index;
+        match self.log.checked_term(id)? {
             Some(_) | None if committed => Ok(LogPosition::Committed),
             // The same entry implies the same log up to it (Log Matching).
             Some(term) if term == id.term => Ok(LogPosition::InLog),
@@ -284,7 +283,7 @@ impl Node {
     /// Marks the entries up to `index`, which the log already has, as committed. Nothing is fetched or installed (S58).
     fn skip_to(&mut self, index: Index) {
         self.commit_to(index);
-        if let Role::Follower(follower) = &mut self.role {
+        if let Some(follower) = self.role.as_follower_mut() {
             follower.has_offered(index);
         }
     }
@@ -302,37 +301,34 @@ impl Node {
     /// Replaces the whole log with the snapshot. Entries that were not committed may differ from those of the cluster,
     /// so they are discarded, too.
     fn install(&mut self, snapshot: SnapshotMeta) {
-        if !matches!(self.role, Role::Follower(_)) {
+        if !matches!(*self.role, Role::Follower(_)) {
             // A node does not campaign while its state machine is incomplete (S23).
             self.become_follower(self.hard_state.term, None);
         }
         // Only the old log shows the outcome of these proposals.
         self.resolve_decided();
         let id = snapshot.id;
-        let committed = self.commit_index;
-        self.log.install(id, committed);
+        let committed = self.log.commit_index;
+        self.log.install(&snapshot);
         self.persistence
             .snapshot_installed(snapshot.clone(), committed);
         let snapshots = self.snapshots.get_or_insert_default();
         snapshots.latest = Some(id);
         snapshots.overdue = None;
         self.join();
-        self.commit_index = id.index;
         assert!(
             id.index > self.apply.handed,
             "the state machine never goes back"
         );
-        let cold = self.cold.get_or_insert_default();
-        cold.restore = Some(snapshot.clone().into());
+        let cold = self.cold.make_mut();
+        cold.restore = Some(snapshot.into());
         if let Some(reading) = cold.reading.take() {
             cold.log_reads.remove(&reading);
         }
-        if let Role::Follower(follower) = &mut self.role {
+        if let Some(follower) = self.role.as_follower_mut() {
             follower.truncated(committed.next());
             follower.has_offered(id.index);
         }
-        // The snapshot replaces all configurations (S60).
-        self.configurations = Configurations::new(snapshot.configured, snapshot.configuration);
         self.configuration_changed();
     }
 
@@ -342,7 +338,7 @@ impl Node {
             return;
         }
         self.identity.cluster = self.cluster();
-        if let Some(cold) = &mut self.cold {
+        if let Some(cold) = self.cold.existing_mut() {
             cold.joining = None;
         }
         self.persistence.identity_changed(self.identity);
@@ -351,7 +347,7 @@ impl Node {
     /// Handles the reply of a peer with a blank store, which cannot append entries.
     pub(in crate::node) fn on_blank(&mut self, member: Member) {
         // A peer with acknowledged entries is probed only if it may have lost them.
-        if let Some(peer) = self.peer(member)
+        if let Some(peer) = self.role.peer(member)
             && peer.state == ProgressState::Paused
             && peer.match_index > Index(0)
         {
@@ -426,7 +422,7 @@ impl Node {
         let holders = self.holders(member, id.index);
         let me = self.me();
         let now = self.now;
-        let Role::Leader(leader) = &mut self.role else {
+        let Some(leader) = self.role.as_leader_mut() else {
             return;
         };
 
@@ -492,7 +488,7 @@ impl Node {
         let Some(id) = self.log.id(base) else {
             return;
         };
-        let (configured, configuration) = self.configurations.at(base);
+        let (configured, configuration) = self.log.configurations.at(base);
         let compact = CompactLog {
             base: id,
             configured,
@@ -502,7 +498,6 @@ impl Node {
             snapshots.scarce_since.take_if(|since| *since <= base);
         }
         self.log.compact(base);
-        self.configurations.compact(base);
         self.outbox.push(Action::CompactLog(compact));
     }
 

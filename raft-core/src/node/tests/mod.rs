@@ -101,10 +101,9 @@ pub(super) fn node(base: u64) -> Node {
 #[test]
 #[should_panic(expected = "the commit index never decreases")]
 fn a_decreasing_commit_index_panics() {
-    let mut node = node(0);
-    let before = node.checkpoint();
-    node.commit_index = Index(6);
-    node.check_against(&before);
+    let mut ahead = node(0);
+    ahead.commit_to(Index(8));
+    node(0).check_against(&ahead.checkpoint());
 }
 
 #[test]
@@ -135,7 +134,7 @@ fn foreign_messages_and_messages_to_a_halted_node_are_refused() {
 /// The replica uses this to see that the log is ahead of a snapshot that is being fetched (S58).
 #[test]
 fn the_replica_can_read_the_commit_index() {
-    assert_eq!(node(0).commit_index(), Index(7));
+    assert_eq!(node(0).log().commit_index, Index(7));
 }
 
 /// The replica ends transfers of snapshots that began under another identity (P6).

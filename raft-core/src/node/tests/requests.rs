@@ -101,7 +101,7 @@ fn a_wait_for_a_leader_is_hashed_until_it_is_over() {
         (now, false, true, false),
         (now, false, false, true),
     ] {
-        node.cold.get_or_insert_default().vacancy = Vacancy {
+        node.cold.make_mut().vacancy = Vacancy {
             until,
             proposals_returned,
             reads_returned,

@@ -358,7 +358,7 @@ impl<S: StateMachine> Replica<S> {
         };
         let now = self.now;
         outputs.extend(core::iter::from_fn(|| fetch.write()));
-        let committed = self.node.commit_index();
+        let committed = self.node.log().commit_index;
         if fetch.id().is_some_and(|id| id.index <= committed) {
             // The node has committed all entries of the snapshot from the log (S58).
             self.fail_fetch();
