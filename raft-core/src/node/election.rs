@@ -19,7 +19,7 @@ use crate::quorum::Tally;
 use crate::types::{EntryId, Identity, Index, Member, Span, Term, Time};
 
 use super::hosting::campaigns::Candidacy;
-use super::reports::leader_change::LeaderChangeReason;
+use super::reports::leader_change::{LeaderChangeReason, LeaderLoss};
 use super::{Node, Role};
 
 /// Election timeouts that a node which is the last choice as a leader skips before it campaigns.
@@ -122,7 +122,7 @@ impl Node {
             }
             return;
         }
-        self.lose_leader(self.silence());
+        self.lose_leader(self.reason_for(LeaderLoss::ElectionTimeout));
         if self.has_too_much_to_write() {
             // They would keep out the entries of the next leader.
             self.drop_unstored_entries();
@@ -293,7 +293,7 @@ impl Node {
             if self.keeps_leader(cause) {
                 return;
             }
-            self.lose_leader(self.outvoted_by(candidate, cause));
+            self.lose_leader(self.reason_for(LeaderLoss::VoteRequest(candidate, cause)));
             self.become_follower(envelope.term, None);
         }
         // At most one vote per term, so that at most one candidate gets a majority (§5.2).

@@ -221,7 +221,11 @@ impl Node {
 
     #[cold]
     fn refuse_second_leader(&mut self, known: Member, claims: Member) {
-        if self.refused().count(Refusal::SecondLeader) == 1 {
+        if self
+            .diagnostics
+            .make_mut()
+            .count_refusal(Refusal::SecondLeader)
+        {
             let term = self.hard_state.term;
             self.outbox.push(Action::Alert(Alert::TwoLeaders {
                 term,

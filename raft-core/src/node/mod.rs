@@ -64,11 +64,13 @@ pub(crate) use self::follower::Acknowledgement;
 use self::follower::Follower;
 pub(crate) use self::hosting::campaigns::Candidacy;
 pub(crate) use self::hosting::claims::{Partner, SteadyClaims};
+pub(crate) use self::hosting::replica::Notice;
+use self::reports::diagnostics::Diagnostics;
 pub use self::reports::leader_change::{LeaderChange, LeaderChangeReason, TransferCause};
 pub use self::reports::leadership::Leadership;
 pub use self::reports::pending::PendingAction;
-use self::reports::status::Reports;
-pub use self::reports::status::{Refused, Status};
+pub use self::reports::refused::Refused;
+pub use self::reports::status::Status;
 use self::requests::numbers::ForwardCounters;
 use self::state::cold::ColdState;
 use self::state::hard_state::CurrentHardState;
@@ -125,8 +127,7 @@ pub struct Node {
     /// Promises to leaders neither to vote nor to campaign, on which their leases rely.
     promise: Promise,
     counters: Option<Box<ForwardCounters>>,
-    /// Reports for operators; `None` if there are none.
-    reports: Option<Box<Reports>>,
+    diagnostics: LazyBox<Diagnostics>,
 }
 
 /// Role of a node in its term, with the state that only this role has.
@@ -232,7 +233,7 @@ impl Node {
             appended: ProposalQueue::new(),
             counters: None,
             cold: LazyBox::new(),
-            reports: None,
+            diagnostics: LazyBox::new(),
             boots: ByMember::default(),
             storage_full: false,
             is_claimed: false,

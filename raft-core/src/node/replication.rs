@@ -17,6 +17,7 @@ use crate::node::parts::progress::{Progress, ProgressState};
 use crate::quorum;
 use crate::types::{EntryId, Index, Member, Round};
 
+use super::reports::leader_change::LeaderLoss;
 use super::requests::outgoing::Kind;
 use super::state::leader::Leader;
 use super::{LogReader, Node};
@@ -60,7 +61,7 @@ impl Node {
             .leader_view()
             .is_some_and(|view| view.has_lost_majority())
         {
-            self.drop_leader(self.no_majority());
+            self.drop_leader(self.reason_for(LeaderLoss::NoMajority));
             return;
         }
         // A majority may answer heartbeats and still store nothing, because its disks are full or

@@ -15,6 +15,7 @@ use crate::node::parts::spare_envelopes;
 use crate::types::{Identity, Member, Term};
 
 use super::Node;
+use super::reports::leader_change::LeaderLoss;
 use super::state::leader::Leader;
 
 /// Largest accepted jump of the term. No correct node misses so many terms, and larger jumps could exhaust them.
@@ -265,7 +266,7 @@ impl Node {
         // Figure 2, "All Servers": a later term makes this node a follower (§5.1). Requests for
         // votes are exempt here, because they must not depose a live leader.
         if envelope.term > self.hard_state.term && envelope.body.updates_term() {
-            self.lose_leader(self.overtaken_by(envelope.from.member));
+            self.lose_leader(self.reason_for(LeaderLoss::LaterTerm(envelope.from.member)));
             self.become_follower(envelope.term, None);
         }
         let is_heard = if envelope.body.is_from_leader() {
@@ -455,7 +456,7 @@ impl Node {
     /// Counts a message that gets no reply, and raises one alert for each cause.
     #[cold]
     pub(super) fn refuse(&mut self, from: Member, refusal: Refusal) {
-        if self.refused().count(refusal) == 1 {
+        if self.diagnostics.make_mut().count_refusal(refusal) {
             self.outbox
                 .push(Action::Alert(Alert::Refused { from, refusal }));
         }

@@ -70,7 +70,7 @@ use crate::codec::outline;
 use crate::event::Event;
 use crate::membership::versions::Versions;
 use crate::message::{Body, Envelope, Session};
-use crate::node::{Acknowledgement, Node};
+use crate::node::{Acknowledgement, Node, Notice};
 use crate::types::{EntryId, Member, RequestId, Time};
 
 /// A node whose calls can be recorded. It dereferences to [`Node`] for reading.
@@ -200,12 +200,12 @@ impl RecordedNode {
 
     pub(crate) fn refuse_malformed(&mut self, from: Member) {
         self.put(|_, out| Other::Refuse(Some(from), Refusal::Malformed).put(out));
-        self.node.refuse_malformed(from);
+        self.node.notify(Notice::Malformed(from));
     }
 
     pub(crate) fn count_refused(&mut self, refusal: Refusal) {
         self.put(|_, out| Other::Refuse(None, refusal).put(out));
-        self.node.count_refused(refusal);
+        self.node.notify(Notice::Refused(refusal));
     }
 
     pub(crate) fn say(&mut self, to: Member, session: Session, body: Body) {
@@ -215,32 +215,32 @@ impl RecordedNode {
 
     pub(crate) fn note_fetching(&mut self, member: Member) {
         self.put(|_, out| Other::Fetching(member).put(out));
-        self.node.note_fetching(member);
+        self.node.notify(Notice::Fetching(member));
     }
 
     pub(crate) fn note_wrong_peers(&mut self, peers: Vec<Member>) {
         self.put(|_, out| Other::WrongPeers(peers.clone()).put(out));
-        self.node.note_wrong_peers(peers);
+        self.node.notify(Notice::WrongPeers(peers));
     }
 
     pub(crate) fn note_snapshot_bytes(&mut self, bytes: u64) {
         self.put(|_, out| Other::SnapshotBytes(bytes).put(out));
-        self.node.note_snapshot_bytes(bytes);
+        self.node.notify(Notice::SnapshotBytes(bytes));
     }
 
     pub(crate) fn note_machine_hangs(&mut self, hangs: bool) {
         self.put(|_, out| Other::MachineHangs(hangs).put(out));
-        self.node.note_machine_hangs(hangs);
+        self.node.notify(Notice::MachineHangs(hangs));
     }
 
     pub(crate) fn set_election_timer(&mut self, due: Time) {
         self.put(|_, out| Other::ElectionTimer(due).put(out));
-        self.node.set_election_timer(due);
+        self.node.notify(Notice::ElectionTimer(due));
     }
 
     pub(crate) fn limit_uncommitted(&mut self, is_limited: bool) {
         self.put(|_, out| Other::UncommittedLimited(is_limited).put(out));
-        self.node.limit_uncommitted(is_limited);
+        self.node.notify(Notice::UncommittedLimited(is_limited));
     }
 
     pub(crate) fn make_room(&mut self) {
@@ -255,12 +255,12 @@ impl RecordedNode {
 
     pub(crate) fn halt_as_outdated(&mut self, agreed: Versions) {
         self.put(|_, out| Other::Outdated(agreed).put(out));
-        self.node.halt_as_outdated(agreed);
+        self.node.notify(Notice::Outdated(agreed));
     }
 
     pub(crate) fn halt_at_snapshot(&mut self, id: EntryId) {
         self.put(|_, out| Other::SnapshotUnknown(id).put(out));
-        self.node.halt_at_snapshot(id);
+        self.node.notify(Notice::SnapshotUnknown(id));
     }
 
     pub(crate) fn introduce(&mut self, member: Member, versions: Versions) {

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use crate::action::Action;
-use crate::node::Node;
+use crate::node::{Node, Notice};
 
 use super::call::{Call, Context};
 use super::digest;
@@ -82,20 +82,22 @@ impl<'a> Replay<'a> {
                 self.node.admits(&envelope);
             }
             Call::Refuse { from, refusal } => match from {
-                Some(from) => self.node.refuse_malformed(from),
-                None => self.node.count_refused(refusal),
+                Some(from) => self.node.notify(Notice::Malformed(from)),
+                None => self.node.notify(Notice::Refused(refusal)),
             },
             Call::Say { to, session, body } => self.node.say(to, session, body),
-            Call::Fetching(member) => self.node.note_fetching(member),
-            Call::SnapshotBytes(bytes) => self.node.note_snapshot_bytes(bytes),
+            Call::Fetching(member) => self.node.notify(Notice::Fetching(member)),
+            Call::SnapshotBytes(bytes) => self.node.notify(Notice::SnapshotBytes(bytes)),
             Call::MakeRoom => self.node.make_room(),
             Call::Agreed(versions) => self.node.note_agreement(versions),
-            Call::Outdated(versions) => self.node.halt_as_outdated(versions),
-            Call::SnapshotUnknown(id) => self.node.halt_at_snapshot(id),
-            Call::WrongPeers(peers) => self.node.note_wrong_peers(peers),
-            Call::UncommittedLimited(is_limited) => self.node.limit_uncommitted(is_limited),
-            Call::ElectionTimer(due) => self.node.set_election_timer(due),
-            Call::MachineHangs(hangs) => self.node.note_machine_hangs(hangs),
+            Call::Outdated(versions) => self.node.notify(Notice::Outdated(versions)),
+            Call::SnapshotUnknown(id) => self.node.notify(Notice::SnapshotUnknown(id)),
+            Call::WrongPeers(peers) => self.node.notify(Notice::WrongPeers(peers)),
+            Call::UncommittedLimited(is_limited) => {
+                self.node.notify(Notice::UncommittedLimited(is_limited))
+            }
+            Call::ElectionTimer(due) => self.node.notify(Notice::ElectionTimer(due)),
+            Call::MachineHangs(hangs) => self.node.notify(Notice::MachineHangs(hangs)),
             Call::Introduce(member, versions) => self.node.introduce(member, versions),
             Call::Agree {
                 at,

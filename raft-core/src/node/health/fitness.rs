@@ -22,7 +22,6 @@
 //! A node whose disk stalls does not campaign. A node whose disk is full leaves a few elections to the others and then
 //! does, because votes and reads need almost no space, and a cluster needs a leader even if every disk is full.
 
-use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use serde::{Deserialize, Serialize};
@@ -338,11 +337,6 @@ impl Node {
         self.check_fitness();
     }
 
-    /// Records whether a call of the state machine does not return.
-    pub(crate) fn note_machine_hangs(&mut self, hangs: bool) {
-        self.cold.make_mut().machine_hangs = hangs;
-    }
-
     /// Returns whether the state machine is neither known to be wrong nor to hang.
     #[inline]
     pub(crate) fn is_machine_sound(&self) -> bool {
@@ -357,11 +351,6 @@ impl Node {
     /// Returns the peers that get no leadership from this node, and whose snapshots it does not offer.
     pub(crate) fn wrong_peers(&self) -> &[Member] {
         &self.cold.wrong_peers
-    }
-
-    /// Replaces the list of the peers whose states are known to be wrong.
-    pub(crate) fn note_wrong_peers(&mut self, peers: Vec<Member>) {
-        self.cold.make_mut().wrong_peers = peers;
     }
 
     /// Returns the least time between two requests for leadership, and between two transfers without a request.

@@ -27,8 +27,15 @@ pub(in crate::node) struct Transfer {
     deadline: Time,
     otherwise: Otherwise,
     /// Whether `TimeoutNow` was sent.
-    pub(in crate::node) notified: bool,
-    pub(in crate::node) cause: TransferCause,
+    notified: bool,
+    cause: TransferCause,
+}
+
+impl Transfer {
+    /// Returns the cause once the target was told to campaign.
+    pub(in crate::node) fn cause_if_notified(&self) -> Option<TransferCause> {
+        self.notified.then_some(self.cause)
+    }
 }
 
 /// Behavior of the leader if the target does not take over in time.

@@ -44,15 +44,6 @@ impl Node {
         }
     }
 
-    /// Sets the timer of a follower without a leader. A vote that it grants, or a message from a leader, restarts it as usual.
-    pub(crate) fn set_election_timer(&mut self, due: Time) {
-        if let Some(follower) = self.role.as_follower_mut()
-            && follower.leader.is_none()
-        {
-            follower.deadline = due;
-        }
-    }
-
     pub(in crate::node) fn on_postpone_campaign(&mut self) {
         if self.is_campaign_due(self.now) {
             self.on_election_timeout(false);

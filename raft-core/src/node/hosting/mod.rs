@@ -7,3 +7,4 @@ pub(super) mod claims;
 mod forecast;
 mod heartbeats;
 mod prefetch;
+pub(super) mod replica;

@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use crate::action::{HaltReason, Outcome, Rejection};
+use crate::action::{Outcome, Rejection};
 use crate::entry::Payload;
 use crate::membership::change::{ChangeRefusal, Laggards, MEMBERS_MAX, MembershipChange};
 use crate::membership::configuration::Configuration;
@@ -74,12 +74,6 @@ impl Node {
         };
     }
 
-    /// Halts because the members have agreed on versions that this program does not know.
-    pub(crate) fn halt_as_outdated(&mut self, agreed: Versions) {
-        let known = self.known_versions();
-        self.halt(HaltReason::ProgramOutdated { agreed, known });
-    }
-
     /// Records which versions a node knows that is to become a member.
     pub(crate) fn introduce(&mut self, member: Member, versions: Versions) {
         let cold = self.cold.existing_mut();
@@ -104,7 +98,7 @@ impl Node {
         self.checked(|node| node.on_control(request, Control::AgreeVersion { commands }));
     }
 
-    fn known_versions(&self) -> Versions {
+    pub(in crate::node) fn known_versions(&self) -> Versions {
         let upgrade = self.cold.upgrade.as_deref();
         upgrade.map_or(Versions::of_program(0), |upgrade| upgrade.known)
     }

@@ -1,7 +1,6 @@
 //! Reasons for changes of leader, so that operators can find the cause on the old leader and on the new one.
 //!
-//! Invariant: a node that has lost its leader knows why. Of several reasons the first one counts: the others follow
-//! from it. Nothing here affects consensus.
+//! Invariant: a node that has lost its leader knows why. Nothing here affects consensus.
 
 use alloc::boxed::Box;
 use core::hash::{Hash, Hasher};
@@ -10,11 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::action::HandOverReason;
 use crate::message::Cause;
+use crate::node::parts::leader_view::LeaderView;
 use crate::node::{Node, Role};
+use crate::options::Options;
 use crate::types::{Member, NodeId, Span, Term, Time};
-
-/// Election timeouts for which a delay of a leader can explain that another node has taken over.
-const DELAY_TIMEOUTS: u64 = 4;
 
 /// A change of leader as one node has seen it. The first leader since the start of the node is no change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,126 +88,94 @@ impl Hash for TransferCause {
     fn hash<H: Hasher>(&self, _state: &mut H) {}
 }
 
+/// An event that costs a node its leader, and whose reason depends on the node's state.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::node) enum LeaderLoss {
+    /// A message of this member has a later term.
+    LaterTerm(Member),
+    /// This member requests a vote in a later term.
+    VoteRequest(Member, Cause),
+    ElectionTimeout,
+    NoMajority,
+}
+
+impl Role {
+    /// Returns by how much the driver is late, if that alone can cause an election.
+    fn delay(&self, now: Time, options: &Options) -> Option<Span> {
+        let (due, early) = match self {
+            Self::Follower(follower) => (follower.deadline, Span(0)),
+            Self::PreCandidate(_) | Self::Candidate(_) => return None,
+            // Followers wait for an election timeout after the last heartbeat, not after the next.
+            Self::Leader(leader) => (leader.heartbeat_due, options.heartbeat_interval),
+        };
+        let is_long = now + early >= due + options.election_timeout;
+        is_long.then(|| now - due)
+    }
+}
+
 impl Node {
     /// Records that the leader is about to be lost. Without effect if none is known.
     #[cold]
     pub(in crate::node) fn lose_leader(&mut self, reason: LeaderChangeReason) {
-        let Some(leader) = self.leader() else {
-            return;
-        };
-        let at = self.now;
-        let from = leader.node;
-        let term = self.hard_state.term;
-        let reports = self.reports.get_or_insert_default();
-        reports.leader_lost.get_or_insert_with(|| {
-            Box::new(LeaderChange {
-                at,
-                from,
+        if let Some(leader) = self.leader() {
+            self.diagnostics.make_mut().note_leader_lost(LeaderChange {
+                at: self.now,
+                from: leader.node,
                 to: None,
-                term,
+                term: self.hard_state.term,
                 reason,
-            })
-        });
+            });
+        }
     }
 
-    pub(in crate::node) fn knows_why_leader_is_lost(&self) -> bool {
-        let reports = self.reports.as_ref();
-        reports.is_some_and(|reports| reports.leader_lost.is_some())
+    /// Records that this leader's timer is late. Messages that have arrived in the meantime may be
+    /// read later, among them those of the next leader.
+    pub(in crate::node) fn note_delay(&mut self) {
+        if let Some(late) = self.role.delay(self.now, &self.options) {
+            let diagnostics = self.diagnostics.make_mut();
+            diagnostics.note_delay(late, self.now, self.options.election_timeout);
+        }
     }
 
-    /// Completes the record once a leader is known. A leader that was only out of reach is no change.
-    pub(super) fn note_leader(&mut self) {
-        if let Some(leader) = self.leader()
-            && let Some(reports) = &mut self.reports
-            && let Some(mut lost) = reports.leader_lost.take()
-        {
-            let to = leader.node;
-            let term = self.hard_state.term;
-            if (lost.from, lost.term) != (to, term) {
-                lost.to = Some(to);
-                lost.term = term;
-                reports.leader_change = Some(lost);
+    /// Returns the reason for an event. A pause of this node explains most of them best.
+    #[cold]
+    pub(in crate::node) fn reason_for(&self, loss: LeaderLoss) -> LeaderChangeReason {
+        let delay = self.role.delay(self.now, &self.options);
+        let delay = delay.map(LeaderChangeReason::Delayed);
+        match loss {
+            LeaderLoss::VoteRequest(_, Cause::Transfer(_)) if !self.role.is_leader() => {
+                LeaderChangeReason::Transferred(TransferCause::Unknown)
+            }
+            LeaderLoss::LaterTerm(from) | LeaderLoss::VoteRequest(from, _) => {
+                let later = LeaderChangeReason::LaterTerm(Some(from.node));
+                let Some(leader) = self.role.as_leader() else {
+                    return later;
+                };
+                let transfer = leader.transfer.as_ref();
+                let cause = transfer.and_then(|transfer| transfer.cause_if_notified());
+                let transferred = cause.map(LeaderChangeReason::Transferred);
+                let recent_delay = self.diagnostics.recent_delay(self.now);
+                transferred.or(delay).or(recent_delay).unwrap_or(later)
+            }
+            LeaderLoss::ElectionTimeout => {
+                let follower = self.role.as_follower();
+                let contact = follower.map_or(self.now, |follower| follower.contact);
+                delay.unwrap_or(LeaderChangeReason::Silence(self.now - contact))
+            }
+            LeaderLoss::NoMajority => {
+                let missing = self.leader_view().map(silent_voters).unwrap_or_default();
+                delay.unwrap_or(LeaderChangeReason::NoMajority { missing })
             }
         }
     }
+}
 
-    /// Returns why a message of `from`, which is in a later term, ends the leadership that this node knows.
-    pub(in crate::node) fn overtaken_by(&self, from: Member) -> LeaderChangeReason {
-        let later = LeaderChangeReason::LaterTerm(Some(from.node));
-        let Some(leader) = self.role.as_leader() else {
-            return later;
-        };
-        let transfer = leader
-            .transfer
-            .as_ref()
-            .filter(|transfer| transfer.notified);
-        let transferred = transfer.map(|transfer| LeaderChangeReason::Transferred(transfer.cause));
-        let delay = || self.delay().or_else(|| self.recent_delay());
-        transferred.or_else(delay).unwrap_or(later)
-    }
-
-    /// Records that this leader's timer is late. Messages that have arrived in the meantime may be read later, among
-    /// them those of the next leader.
-    pub(in crate::node) fn note_delay(&mut self) {
-        if let Some(delay) = self.delay() {
-            let until = self.now + self.options.election_timeout.times(DELAY_TIMEOUTS);
-            self.reports.get_or_insert_default().delayed = Some(Box::new((until, delay)));
-        }
-    }
-
-    fn recent_delay(&self) -> Option<LeaderChangeReason> {
-        let (until, delay) = self.reports.as_ref()?.delayed.as_deref()?;
-        (self.now < *until).then(|| delay.clone())
-    }
-
-    /// The same for the request of a candidate.
-    pub(in crate::node) fn outvoted_by(
-        &self,
-        candidate: Member,
-        cause: Cause,
-    ) -> LeaderChangeReason {
-        match (&*self.role, cause) {
-            (Role::Leader(_), _) | (_, Cause::Timeout) => self.overtaken_by(candidate),
-            (_, Cause::Transfer(_)) => LeaderChangeReason::Transferred(TransferCause::Unknown),
-        }
-    }
-
-    /// Returns why the election timeout of this follower has expired.
-    pub(in crate::node) fn silence(&self) -> LeaderChangeReason {
-        let contact = match &*self.role {
-            Role::Follower(follower) => follower.contact,
-            Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) => self.now,
-        };
-        let silence = LeaderChangeReason::Silence(self.now - contact);
-        self.delay().unwrap_or(silence)
-    }
-
-    /// Returns why this leader has lost its majority.
-    pub(in crate::node) fn no_majority(&self) -> LeaderChangeReason {
-        let Some(leader) = self.role.as_leader() else {
-            return LeaderChangeReason::Left;
-        };
-        let silent = |member: &Member| {
-            let peer = leader.peers.get(*member);
-            peer.is_none_or(|peer| {
-                peer.contact(self.now) + self.options.election_timeout < self.now
-            })
-        };
-        let missing = self.log.voters_except(self.me()).into_iter().filter(silent);
-        let missing = missing.map(|member| member.node).collect();
-        self.delay()
-            .unwrap_or(LeaderChangeReason::NoMajority { missing })
-    }
-
-    /// Returns by how much the driver is late, if that alone can cause an election.
-    fn delay(&self) -> Option<LeaderChangeReason> {
-        let (due, early) = match &*self.role {
-            Role::Follower(follower) => (follower.deadline, Span(0)),
-            Role::PreCandidate(_) | Role::Candidate(_) => return None,
-            // Followers wait for an election timeout after the last heartbeat, not after the next one.
-            Role::Leader(leader) => (leader.heartbeat_due, self.options.heartbeat_interval),
-        };
-        let is_long = self.now + early >= due + self.options.election_timeout;
-        is_long.then(|| LeaderChangeReason::Delayed(self.now - due))
-    }
+/// Returns the voters that a leader has not heard for longer than an election timeout.
+fn silent_voters(view: LeaderView<'_>) -> Box<[NodeId]> {
+    let is_silent = |member: &Member| {
+        view.peer(*member)
+            .is_none_or(|peer| peer.contact(view.now) + view.options.election_timeout < view.now)
+    };
+    let voters = view.log.voters_except(view.me).into_iter();
+    voters.filter(is_silent).map(|member| member.node).collect()
 }

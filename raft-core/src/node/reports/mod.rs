@@ -2,8 +2,10 @@
 //!
 //! Read first: `status.rs`.
 
+pub(super) mod diagnostics;
 pub(super) mod leader_change;
 pub(super) mod leadership;
 pub(super) mod pending;
 mod reasons;
+pub(super) mod refused;
 pub(super) mod status;

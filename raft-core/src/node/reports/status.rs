@@ -1,24 +1,21 @@
-//! The node as seen from outside: its status, reports of changes to the driver, and functions for the replica.
+//! The node as seen from outside: its status, and reports of changes to the driver.
 //!
 //! Invariant: every change of term, role and leader is reported to the driver once.
 
-use alloc::boxed::Box;
-use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
 use serde::{Deserialize, Serialize};
 
-use crate::action::{Action, Observation, Refusal, RoleKind};
+use crate::action::{Action, Observation, RoleKind};
 use crate::membership::configuration::{Configuration, Configurations};
-use crate::message::{Body, DiskHealth, Envelope, Session};
+use crate::message::DiskHealth;
 use crate::node::parts::progress::{Progress, ProgressState};
-use crate::node::{HaltReason, LeaderChange, LeaderChangeReason, Node, Role};
+use crate::node::{HaltReason, LeaderChange, Node, Role};
 use crate::options::Options;
-use crate::types::{
-    Boot, ClusterId, EntryId, Identity, Index, Member, NodeId, Span, StorageId, Term, Time,
-};
+use crate::types::{Boot, EntryId, Identity, Index, Member, NodeId, Term, Time};
 
 use super::pending::Whole;
+use super::refused::Refused;
 
 /// Status of a node at one moment.
 #[derive(Clone, Copy, Debug, Hash)]
@@ -147,118 +144,6 @@ impl<'a> Status<'a> {
     }
 }
 
-/// Counters of the messages of peers that were dropped, one for each [`Refusal`].
-#[doc(alias("DroppedMessages"))]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Refused {
-    /// Messages of another cluster or group.
-    pub foreign: u64,
-    /// Messages to another member.
-    pub misaddressed: u64,
-    /// Messages from an earlier boot of the sender.
-    pub earlier_boot: u64,
-    /// Replies in a session that has ended. Some are normal after a change of leader.
-    pub stale_session: u64,
-    /// Messages that no correct peer sends.
-    pub malformed: u64,
-    /// Messages from a second leader of one term.
-    pub second_leader: u64,
-    /// Appends that arrived while too many bytes waited for the disk, or while it was full.
-    pub undurable: u64,
-    /// Completions of the log lane from another boot of this node.
-    pub stale_completions: u64,
-}
-
-/// Not part of a node's hash, because only alerts depend on it.
-impl Hash for Refused {
-    fn hash<H: Hasher>(&self, _state: &mut H) {}
-}
-
-impl Refused {
-    /// Returns how many messages were refused for a reason that needs attention.
-    ///
-    /// The others are part of normal operation: messages of earlier boots and sessions arrive after a restart, a pause
-    /// or a change of leader, and appends that the disk cannot take show in `Status::disk`.
-    #[must_use]
-    pub const fn unexpected(&self) -> u64 {
-        self.foreign + self.misaddressed + self.malformed + self.second_leader
-    }
-
-    pub(super) const fn none() -> Self {
-        Self {
-            foreign: 0,
-            misaddressed: 0,
-            earlier_boot: 0,
-            stale_session: 0,
-            malformed: 0,
-            second_leader: 0,
-            undurable: 0,
-            stale_completions: 0,
-        }
-    }
-
-    /// Counts one refusal, and returns how many of its kind there were.
-    pub(in crate::node) fn count(&mut self, refusal: Refusal) -> u64 {
-        let counter = match refusal {
-            Refusal::Foreign => &mut self.foreign,
-            Refusal::Misaddressed => &mut self.misaddressed,
-            Refusal::EarlierBoot => &mut self.earlier_boot,
-            Refusal::StaleSession => &mut self.stale_session,
-            Refusal::Malformed => &mut self.malformed,
-            Refusal::SecondLeader => &mut self.second_leader,
-            Refusal::Undurable => &mut self.undurable,
-        };
-        *counter += 1;
-        *counter
-    }
-}
-
-/// How long the refusal of a proposal shows that the leader's disk is full. Clients usually try again within this time.
-const LEADER_FULL_KNOWN: Span = Span::from_millis(10_000);
-
-/// Reports for operators, in one box, because idle nodes have none.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(in crate::node) struct Reports {
-    refused: Option<Box<Refused>>,
-    /// The last change of leader, once the new leader is known.
-    pub(in crate::node) leader_change: Option<Box<LeaderChange>>,
-    /// The change in progress, while no new leader is known.
-    pub(in crate::node) leader_lost: Option<Box<LeaderChange>>,
-    /// When the leader last refused a proposal because its disk is full, and the last entry of this log at that time.
-    leader_full: Option<(Time, Index)>,
-    /// The last delay of this leader, and until when it can be the reason for the next change.
-    pub(in crate::node) delayed: Option<Box<(Time, LeaderChangeReason)>>,
-    /// Members that told that their disk is full, and until when that is known.
-    pub(in crate::node) full_disks: Vec<(Member, Time)>,
-}
-
-impl Reports {
-    /// Forgets old delays and full disks, and returns whether all of it can be dropped.
-    pub(in crate::node) fn is_over(&mut self, now: Time) -> bool {
-        let Self {
-            refused,
-            leader_change,
-            leader_lost,
-            leader_full,
-            delayed,
-            full_disks,
-        } = self;
-        delayed.take_if(|delayed| {
-            let (until, _) = **delayed;
-            until <= now
-        });
-        leader_full.take_if(|(at, _)| *at + LEADER_FULL_KNOWN <= now);
-        full_disks.retain(|(_, until)| now < *until);
-
-        refused.is_none()
-            && leader_change.is_none()
-            && leader_lost.is_none()
-            && leader_full.is_none()
-            && delayed.is_none()
-            && full_disks.is_empty()
-    }
-}
-
 /// The last reported term, role and leader.
 #[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
 pub(in crate::node) struct ReportedRole {
@@ -277,15 +162,6 @@ impl Node {
     /// Returns the current status.
     #[must_use]
     pub fn status(&self) -> Status<'_> {
-        let reports = self.reports.as_deref();
-        let refused = reports.and_then(|reports| reports.refused.as_deref());
-        let leader_change = reports.and_then(|reports| {
-            reports
-                .leader_lost
-                .as_ref()
-                .or(reports.leader_change.as_ref())
-        });
-        let leader_full = reports.and_then(|reports| reports.leader_full);
         Status {
             identity: self.identity,
             boot: self.boot,
@@ -302,42 +178,25 @@ impl Node {
             configuration: self.log.configuration(),
             configured: self.log.configurations.latest_id(),
             removed: self.removed_by(),
-            refused: refused.unwrap_or(const { &Refused::none() }),
+            refused: self.diagnostics.refused(),
             pending_requests: self.own_requests(),
             tail_bytes: self.log.tail_bytes(),
             recovering: self.loss().map(|loss| loss.index),
             awaits: self.freshness.awaits(),
             disk: self.disk_health(),
             halted: self.cold.halted,
-            leader_change: leader_change.map(Box::as_ref),
-            leader_full: leader_full.is_some_and(|(at, last)| {
-                self.now < at + LEADER_FULL_KNOWN && self.log.last().index <= last
-            }),
+            leader_change: self.diagnostics.leader_change(),
+            leader_full: self
+                .diagnostics
+                .is_leader_full(self.now, self.log.last().index),
             change_requested_at: self.change_requested_at(),
             change_to: self.change_leads_to(),
             now: self.now,
             configurations: &self.log.configurations,
-            full_disks: reports.map_or(&[], |reports| &reports.full_disks),
+            full_disks: self.diagnostics.full_disks(),
             role_state: &*self.role,
             node: Whole(self),
         }
-    }
-
-    /// Returns the counts of refused messages, to add to them.
-    pub(in crate::node) fn refused(&mut self) -> &mut Refused {
-        let reports = self.reports.get_or_insert_default();
-        reports.refused.get_or_insert_default()
-    }
-
-    /// Records that the leader refused a proposal because its disk is full.
-    pub(in crate::node) fn note_leader_full(&mut self) {
-        let found = (self.now, self.log.last().index);
-        self.reports.get_or_insert_default().leader_full = Some(found);
-    }
-
-    /// Counts a message that the driver refused.
-    pub(crate) fn count_refused(&mut self, refusal: Refusal) {
-        self.refused().count(refusal);
     }
 
     /// Keeps the reported term, role and leader before one of them changes.
@@ -359,10 +218,14 @@ impl Node {
         else {
             return;
         };
-        self.note_leader();
         let term = self.hard_state.term;
         let role = self.role.kind();
         let leader = self.leader();
+        if let Some(leader) = leader
+            && let Some(diagnostics) = self.diagnostics.existing_mut()
+        {
+            diagnostics.note_leader(leader.node, term);
+        }
         if (term, role) != (reported_role.term, reported_role.role) {
             self.outbox
                 .push(Action::Observed(Observation::Role { term, role }));
@@ -373,73 +236,6 @@ impl Node {
         }
     }
 
-    /// Returns whether a message between replicas belongs to this cluster, is addressed to this node and comes from the
-    /// current boot of its sender.
-    pub(crate) fn admits(&mut self, envelope: &Envelope) -> bool {
-        if self.cold.halted.is_some() {
-            return false;
-        }
-        let checked = self.check_identity(envelope);
-        if let Err(refusal) = checked {
-            self.refuse(envelope.from.member, refusal);
-        }
-        checked.is_ok()
-    }
-
-    /// Counts a message of another replica that no correct replica sends.
-    pub(crate) fn refuse_malformed(&mut self, from: Member) {
-        self.refuse(from, Refusal::Malformed);
-    }
-
-    /// Sends a message to another replica.
-    pub(crate) fn say(&mut self, to: Member, session: Session, body: Body) {
-        if self.cold.halted.is_none() {
-            self.send(to, session, body);
-        }
-    }
-
-    /// Records that a peer asked for a new part of a snapshot, which is progress.
-    pub(crate) fn note_fetching(&mut self, member: Member) {
-        if let Some(peer) = self.role.peer_mut(member)
-            && let Some(offer) = &mut peer.offer
-        {
-            offer.fetched = self.now;
-        }
-    }
-
-    /// Records the size of a snapshot file.
-    pub(crate) fn note_snapshot_bytes(&mut self, bytes: u64) {
-        if bytes != self.snapshots().bytes {
-            self.snapshots.get_or_insert_default().bytes = bytes;
-        }
-    }
-
-    /// Returns the identity of this node. A driver asks for it after every drain, and a whole status would take longer.
-    pub(crate) const fn identity(&self) -> Identity {
-        self.identity
-    }
-
-    /// Returns the bytes of entries in memory, those of them that are not durable, and the requests of own callers.
-    #[inline]
-    pub(crate) fn usage(&self) -> (u64, u64, u32) {
-        let requests = self.own_requests();
-        // After a halt, no entry waits for the disk.
-        let undurable = u64::from(!self.is_stopped) * self.log.undurable_bytes();
-        (self.log.tail_bytes(), undurable, requests)
-    }
-
-    #[inline]
-    pub(crate) fn is_halted(&self) -> bool {
-        self.cold.halted.is_some()
-    }
-
-    /// Returns the cluster and the store in whose name this node sends messages. A change invalidates all work that
-    /// began before it.
-    #[inline]
-    pub(crate) fn speaks_as(&self) -> (ClusterId, StorageId) {
-        (self.cluster(), self.identity.member.store)
-    }
-
     /// Returns the latest snapshot that this node took or installed, whether or not its mark is durable.
     pub(crate) fn latest_snapshot(&self) -> Option<EntryId> {
         self.snapshots().latest
@@ -448,18 +244,5 @@ impl Node {
     /// Returns the latest snapshot whose mark is durable.
     pub(crate) fn durable_snapshot(&self) -> Option<EntryId> {
         self.snapshots().durable
-    }
-
-    /// Returns the term that this node leads, if any.
-    #[inline]
-    pub(crate) fn leads(&self) -> Option<Term> {
-        self.role.as_leader().map(|_| self.hard_state.term)
-    }
-
-    #[inline]
-    pub(crate) fn leads_as_voter(&self) -> bool {
-        self.role
-            .as_leader()
-            .is_some_and(|leader| leader.stays_voter)
     }
 }

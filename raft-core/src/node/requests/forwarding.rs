@@ -394,7 +394,9 @@ impl Node {
                 }
                 ForwardOutcome::Busy => Rejection::Busy(Quota::Leader),
                 ForwardOutcome::StorageFull => {
-                    self.note_leader_full();
+                    self.diagnostics
+                        .make_mut()
+                        .note_leader_full(self.now, self.log.last().index);
                     Rejection::StorageFull
                 }
                 ForwardOutcome::Transferring => Rejection::Transferring,

@@ -109,10 +109,6 @@ impl Node {
         (uncommitted > 0 && is_too_much).then_some(Rejection::Busy(Quota::UncommittedBytes))
     }
 
-    pub(crate) fn limit_uncommitted(&mut self, is_limited: bool) {
-        self.cold.make_mut().is_uncommitted_limited = is_limited;
-    }
-
     /// Returns the size of the entries that a leader cannot evict before they are committed.
     #[inline]
     pub(crate) fn uncommitted_bytes(&self) -> u64 {

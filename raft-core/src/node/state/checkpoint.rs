@@ -29,7 +29,7 @@ struct Saved {
     snapshots: Option<Box<Snapshots>>,
     counters: Option<Box<ForwardCounters>>,
     cold: LazyBox<ColdState>,
-    reports: Option<Box<Reports>>,
+    diagnostics: LazyBox<Diagnostics>,
     boots: ByMember<Boot>,
     storage_full: bool,
     is_claimed: bool,

@@ -199,7 +199,7 @@ impl Hash for Node {
             snapshots: _,
             counters,
             cold,
-            reports: _,
+            diagnostics: _,
             boots,
             storage_full,
             is_claimed,
@@ -256,7 +256,8 @@ impl Node {
         // The next table would use the numbers of tickets again. A leader may still have some, even of closed requests.
         let has_tickets = matches!(&*self.role, Role::Leader(leader) if leader.has_tickets());
         self.cold.free_if(|cold| !has_tickets && cold.is_empty(now));
-        self.reports.take_if(|reports| reports.is_over(now));
+        self.diagnostics
+            .free_if(|diagnostics| diagnostics.expire(now));
     }
 
     /// Frees the empty buffers of the log, the writes, the proposals and the role.

@@ -83,7 +83,9 @@ impl Node {
             "applied entries are committed and durable on this node"
         );
         assert!(
-            self.leader().is_some() || !before.has_leader || self.knows_why_leader_is_lost(),
+            self.leader().is_some()
+                || !before.has_leader
+                || self.diagnostics.knows_why_leader_is_lost(),
             "a node that has lost its leader knows why"
         );
         assert!(

@@ -25,12 +25,6 @@ pub(in crate::node) struct ApplyLane {
 }
 
 impl Node {
-    /// Returns the size of the committed entries that are not applied yet.
-    pub(crate) fn unapplied_bytes(&self) -> u64 {
-        let sizes = self.log.sizes();
-        sizes.between(self.apply.applied, self.log.commit_index)
-    }
-
     /// Returns the last entry that may be applied: it is committed, and durable on this node if there is space for it.
     #[inline]
     pub(in crate::node) fn applicable(&self) -> Index {
@@ -63,11 +57,6 @@ impl Node {
         if self.cold.restoring == Some(id) {
             self.halt(HaltReason::SnapshotDamaged { id });
         }
-    }
-
-    /// Halts because the snapshot to restore holds an image of other types.
-    pub(crate) fn halt_at_snapshot(&mut self, id: EntryId) {
-        self.halt(HaltReason::SnapshotUnknown { id });
     }
 
     /// Returns the snapshot that the state machine still has to restore; the latest if there are two.

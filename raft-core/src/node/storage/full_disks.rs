@@ -22,9 +22,6 @@ use crate::node::reports::leader_change::{LeaderChangeReason, TransferCause};
 use crate::quorum::Tally;
 use crate::types::{EntryId, Index, Round, Span, Term, Time};
 
-/// Election timeouts for which a full disk is known after its node has told of it. The node does so in each of them.
-const KNOWN_TIMEOUTS: u64 = 4;
-
 /// Election timeouts for which a leader does not campaign after it has made way. Nodes with full disks need up to eight for an election,
 /// and the next leader may fail in the same way.
 const ABSTAINED_TIMEOUTS: u64 = 24;
@@ -275,15 +272,13 @@ impl Node {
             return false;
         }
 
-        let now = self.now;
         let is_full = disk == DiskHealth::Full && self.log.configuration().contains(from);
-        let known = &mut self.reports.get_or_insert_default().full_disks;
-        // The report replaces the last one of its sender. Expired reports of others are dropped on this occasion.
-        known.retain(|(member, until)| *member != from && now < *until);
-        if is_full {
-            let timeout = self.options.election_timeout.times(KNOWN_TIMEOUTS);
-            known.push((from, now + timeout));
-        }
+        self.diagnostics.make_mut().note_disk(
+            from,
+            is_full,
+            self.now,
+            self.options.election_timeout,
+        );
         true
     }
 

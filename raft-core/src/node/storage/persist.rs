@@ -17,7 +17,7 @@ impl Node {
         // A write that began before the store changed its identity still counts.
         let own = store == self.me().store || self.persistence.is_pending(store, id);
         if !own || boot != self.boot {
-            self.refused().stale_completions += 1;
+            self.diagnostics.make_mut().count_stale_completion();
             return;
         }
         if let Some(durable) = self.persistence.completed(id) {
@@ -34,7 +34,7 @@ impl Node {
         id: PersistId,
     ) {
         if !self.persistence.is_pending(store, id) || boot != self.boot {
-            self.refused().stale_completions += 1;
+            self.diagnostics.make_mut().count_stale_completion();
             return;
         }
         // The commit index marks a loss on the disk, and is not always written ahead.

@@ -122,7 +122,7 @@ fn foreign_messages_and_messages_to_a_halted_node_are_refused() {
     foreign.from.cluster = ClusterId(2);
     assert!(node.admits(&own));
     assert!(!node.admits(&foreign));
-    node.refuse_malformed(own.from.member);
+    node.notify(Notice::Malformed(own.from.member));
     let refused = node.status().refused;
     assert_eq!((refused.foreign, refused.malformed), (1, 1));
     let input = Input::StorageFailed;
@@ -166,7 +166,7 @@ fn the_kept_log_takes_as_much_disk_space_as_a_snapshot() {
         });
         entries.for_each(|entry| node.append(entry));
         let payload = payload as u64;
-        node.note_snapshot_bytes(100 * (16 + payload));
+        node.notify(Notice::SnapshotBytes(100 * (16 + payload)));
         let wanted = node.bytes_like_a_snapshot(Index(8), Index(20));
         let expected = 100 * (64 + payload);
         assert_eq!(wanted, expected, "{payload} bytes in each entry");

@@ -1,0 +1,140 @@
+//! The calls of the replica that drives a node, and of its host, apart from the public inputs.
+//!
+//! Read first: `record/mod.rs`, through which all changes pass, so that they can be recorded.
+
+use alloc::vec::Vec;
+
+use crate::action::{HaltReason, Refusal};
+use crate::membership::versions::Versions;
+use crate::message::{Body, Envelope, Session};
+use crate::node::Node;
+use crate::types::{ClusterId, EntryId, Identity, Member, StorageId, Term, Time};
+
+/// A fact that only the replica or its host knows.
+#[derive(Debug)]
+pub(crate) enum Notice {
+    /// Another replica sent a message that no correct replica sends.
+    Malformed(Member),
+    /// The driver refused a message.
+    Refused(Refusal),
+    /// A peer asked for a new part of a snapshot, which is progress.
+    Fetching(Member),
+    /// A snapshot file has this size.
+    SnapshotBytes(u64),
+    /// The snapshot to restore holds an image of other types.
+    SnapshotUnknown(EntryId),
+    /// The members have agreed on versions that this program does not know.
+    Outdated(Versions),
+    /// The states of these peers are known to be wrong.
+    WrongPeers(Vec<Member>),
+    /// Whether a call of the state machine does not return.
+    MachineHangs(bool),
+    /// Whether the uncommitted entries have used up this node's share of the host's memory.
+    UncommittedLimited(bool),
+    /// The host sets the timer of a follower without a leader. A vote that it grants, or a message
+    /// from a leader, restarts it as usual.
+    ElectionTimer(Time),
+}
+
+impl Node {
+    pub(crate) fn notify(&mut self, notice: Notice) {
+        match notice {
+            Notice::Malformed(from) => self.refuse(from, Refusal::Malformed),
+            Notice::Refused(refusal) => _ = self.diagnostics.make_mut().count_refusal(refusal),
+            Notice::Fetching(member) => {
+                if let Some(peer) = self.role.peer_mut(member)
+                    && let Some(offer) = &mut peer.offer
+                {
+                    offer.fetched = self.now;
+                }
+            }
+            Notice::SnapshotBytes(bytes) => {
+                if bytes != self.snapshots().bytes {
+                    self.snapshots.get_or_insert_default().bytes = bytes;
+                }
+            }
+            Notice::SnapshotUnknown(id) => self.halt(HaltReason::SnapshotUnknown { id }),
+            Notice::Outdated(agreed) => {
+                let known = self.known_versions();
+                self.halt(HaltReason::ProgramOutdated { agreed, known });
+            }
+            Notice::WrongPeers(peers) => self.cold.make_mut().wrong_peers = peers,
+            Notice::MachineHangs(hangs) => self.cold.make_mut().machine_hangs = hangs,
+            Notice::UncommittedLimited(is_limited) => {
+                self.cold.make_mut().is_uncommitted_limited = is_limited;
+            }
+            Notice::ElectionTimer(due) => {
+                if let Some(follower) = self.role.as_follower_mut()
+                    && follower.leader.is_none()
+                {
+                    follower.deadline = due;
+                }
+            }
+        }
+    }
+
+    /// Returns whether a message between replicas belongs to this cluster, is addressed to this node and comes from the
+    /// current boot of its sender.
+    pub(crate) fn admits(&mut self, envelope: &Envelope) -> bool {
+        if self.cold.halted.is_some() {
+            return false;
+        }
+        let checked = self.check_identity(envelope);
+        if let Err(refusal) = checked {
+            self.refuse(envelope.from.member, refusal);
+        }
+        checked.is_ok()
+    }
+
+    /// Sends a message to another replica.
+    pub(crate) fn say(&mut self, to: Member, session: Session, body: Body) {
+        if self.cold.halted.is_none() {
+            self.send(to, session, body);
+        }
+    }
+
+    /// Returns the identity of this node. A driver asks for it after every drain, and a whole status would take longer.
+    pub(crate) const fn identity(&self) -> Identity {
+        self.identity
+    }
+
+    /// Returns the bytes of entries in memory, those of them that are not durable, and the requests of own callers.
+    #[inline]
+    pub(crate) fn usage(&self) -> (u64, u64, u32) {
+        let requests = self.own_requests();
+        // After a halt, no entry waits for the disk.
+        let undurable = u64::from(!self.is_stopped) * self.log.undurable_bytes();
+        (self.log.tail_bytes(), undurable, requests)
+    }
+
+    #[inline]
+    pub(crate) fn is_halted(&self) -> bool {
+        self.cold.halted.is_some()
+    }
+
+    /// Returns the cluster and the store in whose name this node sends messages. A change invalidates all work that
+    /// began before it.
+    #[inline]
+    pub(crate) fn speaks_as(&self) -> (ClusterId, StorageId) {
+        (self.cluster(), self.identity.member.store)
+    }
+
+    /// Returns the term that this node leads, if any.
+    #[inline]
+    pub(crate) fn leads(&self) -> Option<Term> {
+        self.role.as_leader().map(|_| self.hard_state.term)
+    }
+
+    #[inline]
+    pub(crate) fn leads_as_voter(&self) -> bool {
+        self.role
+            .as_leader()
+            .is_some_and(|leader| leader.stays_voter)
+    }
+
+    /// Returns the size of the committed entries that are not applied yet.
+    pub(crate) fn unapplied_bytes(&self) -> u64 {
+        let sizes = self.log.sizes();
+        sizes.between(self.apply.applied, self.log.commit_index)
+    }
+}
