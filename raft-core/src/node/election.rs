@@ -86,7 +86,9 @@ impl Node {
     /// Returns whether this node may campaign: it is a voter in the committed configuration or in a later one of its
     /// log (S30), it has no snapshot to restore (S23), and its disk has every entry that it acknowledged.
     pub(super) fn may_campaign(&self) -> bool {
-        self.restoring().is_none() && self.loss().is_none() && self.log.may_be_voter(self.me())
+        self.restoring().is_none()
+            && self.cold.rollback.loss(&self.log).is_none()
+            && self.log.may_be_voter(self.me())
     }
 
     /// Returns whether this node leaves the election to the other voters. A node of priority 0, or one with a full disk
@@ -261,7 +263,10 @@ impl Node {
         // Predict the checks of `on_request_vote`, so that a node which cannot win raises no term.
         let granted = envelope.session.term > self.hard_state.term
             && self.can_store_vote()
-            && self.covers_loss(envelope.session.term, last)
+            && self
+                .cold
+                .rollback
+                .allows_vote(&self.log, envelope.session.term, last)
             && (self.log.is_up_to_date(last) || self.needs_drop_for(last))
             && !self.keeps_leader(Cause::Timeout);
         // A pre-vote changes no term, vote or timer (S13). A request of an earlier term is refused
@@ -307,8 +312,12 @@ impl Node {
         // §4.1).
         // A stale term gets no vote (§5.1). If our disk has lost committed entries, the candidate
         // must have those, too: the comparison with our log no longer protects them.
-        let is_eligible =
-            envelope.term == self.hard_state.term && open && self.covers_loss(envelope.term, last);
+        let is_eligible = envelope.term == self.hard_state.term
+            && open
+            && self
+                .cold
+                .rollback
+                .allows_vote(&self.log, envelope.term, last);
         // A candidate must keep the log with which it has asked for votes.
         let may_drop =
             self.hard_state.voted_for.is_none() && !matches!(*self.role, Role::Candidate(_));
@@ -325,7 +334,7 @@ impl Node {
             return;
         }
         if self.hard_state.voted_for.is_none() {
-            let vote = self.vote_for(candidate);
+            let vote = self.cold.rollback.vote_for(&self.log, candidate);
             self.hard_state.vote(vote, &mut self.persistence);
         }
         // Give the candidate time to win. Only a granted vote restarts the timer, so that a

@@ -47,7 +47,7 @@ pub(super) struct FollowerColdState {
     pub(super) heard: Time,
     offer: Option<Offer>,
     /// The first entry that is known to differ from the leader's, until it is replaced.
-    pub(super) conflict: Option<Index>,
+    conflict: Option<Index>,
     pub(super) reported: Option<SentReport>,
 }
 
@@ -132,6 +132,11 @@ impl Follower {
             session: pending_ack.session,
             matched,
         })
+    }
+
+    /// Returns the first entry that is known to differ from the leader's.
+    pub(super) fn first_conflict(&self) -> Option<Index> {
+        self.cold.as_ref()?.conflict
     }
 
     pub(super) fn spares(&mut self) -> Option<&mut SpareEnvelopes> {

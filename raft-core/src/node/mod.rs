@@ -79,7 +79,7 @@ use self::state::log::CurrentLog;
 pub use self::state::restored::Restored;
 use self::state::role::CurrentRole;
 use self::storage::apply::ApplyLane;
-use self::storage::snapshot::Snapshots;
+use self::storage::snapshot_state::Snapshots;
 
 /// One member of a consensus group.
 ///
@@ -105,7 +105,7 @@ pub struct Node {
     /// Election timeouts skipped in favor of other voters since the last message from a leader.
     yielded: u8,
     cold: LazyBox<ColdState>,
-    snapshots: Option<Box<Snapshots>>,
+    snapshots: LazyBox<Snapshots>,
     outbox: Vec<Action>,
     apply: ApplyLane,
     persistence: Persistence,
@@ -211,7 +211,6 @@ impl Node {
         let (begins, configurations) = restored.check()?;
         // Only a hint: the commit index need not be durable (S11).
         let commit_index = restored.hard_state.commit.clamp(begins, last.index);
-        let snapshot = restored.snapshot.as_ref().map(|snapshot| snapshot.id);
         let entries = Log::new(restored.terms, restored.tail);
         let mut node = Self {
             timeout: options.election_timeout,
@@ -228,7 +227,7 @@ impl Node {
             promise: Promise::restored(at, restored.hard_state.promised),
             freshness: Freshness::default(),
             is_stall_reported: false,
-            snapshots: snapshot.map(|id| Box::new(Snapshots::restored(id))),
+            snapshots: LazyBox::new(),
             apply: ApplyLane::default(),
             appended: ProposalQueue::new(),
             counters: None,
@@ -243,6 +242,8 @@ impl Node {
             outbox: Vec::new(),
         };
         if let Some(snapshot) = restored.snapshot {
+            node.snapshots.make_mut().note_latest(snapshot.id);
+            node.snapshots.make_mut().note_durable(snapshot.id);
             // The state machine starts empty and is restored from the snapshot.
             node.cold.make_mut().restore = Some(snapshot.into());
         }
@@ -336,6 +337,7 @@ impl Node {
             log: &self.log,
             peers: &leader.peers,
             noop: leader.noop,
+            elected: leader.elected,
             heartbeat_commits: leader.heartbeat_commits,
         })
     }

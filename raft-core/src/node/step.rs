@@ -127,7 +127,7 @@ impl Node {
             Input::SnapshotReceived { ticket, snapshot } => {
                 self.on_snapshot_received(ticket, snapshot);
             }
-            Input::SnapshotFailed { ticket } => self.on_snapshot_failed(ticket),
+            Input::SnapshotFailed { ticket } => self.snapshots.make_mut().fail_fetch(ticket),
             Input::SnapshotRestored { id } => self.on_snapshot_restored(id),
             Input::SnapshotDamaged { id } => self.on_snapshot_damaged(id),
             Input::CommandUnknown { index } => self.halt(HaltReason::CommandUnknown { index }),
@@ -246,8 +246,8 @@ impl Node {
     #[inline(never)]
     fn do_cold_work(&mut self) {
         self.resolve_solo();
-        if self.cold.loss.is_some() {
-            self.remember_loss();
+        if self.cold.rollback.is_recovering() {
+            self.drive_recovery();
         }
         self.note_vacancy();
         self.flush_forwards();

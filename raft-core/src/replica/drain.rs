@@ -158,7 +158,7 @@ impl<S: StateMachine> Replica<S> {
     pub(super) fn rare_deadline(&self) -> Time {
         let mut next = Time::NEVER;
         let mut sooner = |deadline: Option<Time>| next = next.min(deadline.unwrap_or(next));
-        let durable = self.node.durable_snapshot();
+        let durable = self.node.snapshots().durable();
         sooner(
             self.transfer
                 .next_deadline(self.now, durable, &self.options),
@@ -202,7 +202,7 @@ impl<S: StateMachine> Replica<S> {
             && self.transfer.is_at_rest(self.now, &self.node)
             && self.snapshots.is_at_rest(
                 self.options.snapshot_log_bytes,
-                self.node.durable_snapshot(),
+                self.node.snapshots().durable(),
             )
     }
 

@@ -175,7 +175,8 @@ impl<S: StateMachine> Slot<S> {
     /// unless the last fetch from it has failed.
     pub(in crate::groups) fn keep_offer(&mut self, offer: Box<Envelope>) {
         let leader = offer.from.member;
-        let has_leader_failed = self.replica.node().failed_source() == Some(leader.node);
+        let has_leader_failed =
+            self.replica.node().snapshots().failed_source() == Some(leader.node);
         let is_preferred = |offer: &Envelope| {
             let names_leader = source_of(offer) == Some(leader);
             if has_leader_failed {

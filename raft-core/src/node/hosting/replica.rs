@@ -49,9 +49,10 @@ impl Node {
                 }
             }
             Notice::SnapshotBytes(bytes) => {
-                if bytes != self.snapshots().bytes {
-                    self.snapshots.get_or_insert_default().bytes = bytes;
-                }
+                self.snapshots
+                    .make_mut()
+                    .compaction
+                    .set_snapshot_bytes(bytes);
             }
             Notice::SnapshotUnknown(id) => self.halt(HaltReason::SnapshotUnknown { id }),
             Notice::Outdated(agreed) => {

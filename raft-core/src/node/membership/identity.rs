@@ -124,11 +124,11 @@ impl Node {
     /// Starts to listen to a cluster. Drops the parts of a snapshot that another cluster may have sent, a loss that it
     /// reported, and the term, possibly from an earlier boot, because a later one than the new leader's would depose it.
     fn begin_joining(&mut self) {
-        self.forget_receiving();
+        self.snapshots.make_mut().forget_fetch();
         self.lose_leader(LeaderChangeReason::Left);
         self.remember_reported_role();
         self.hard_state.reset(&mut self.persistence);
-        self.cold.make_mut().loss = None;
+        self.cold.make_mut().rollback.forget();
         self.await_leader(Follower::default());
     }
 
@@ -236,9 +236,9 @@ impl Node {
         if let Some(cold) = self.cold.existing_mut() {
             cold.reported_removal = None;
             // Entries that the old cluster committed do not matter any more.
-            cold.loss = None;
+            cold.rollback.forget();
         }
-        self.forget_receiving();
+        self.snapshots.make_mut().forget_fetch();
         // The promises were made to leaders of the old cluster.
         self.promise = Promise::restored(self.now, Span(0));
         let mut alone = Configuration::of_voters([member]);

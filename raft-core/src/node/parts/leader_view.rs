@@ -30,6 +30,7 @@ pub(crate) struct LeaderView<'a> {
     pub(crate) peers: &'a ByMember<Progress>,
     /// The first entry of this leadership.
     pub(crate) noop: Index,
+    pub(crate) elected: Time,
     pub(crate) heartbeat_commits: HeartbeatCommits,
 }
 

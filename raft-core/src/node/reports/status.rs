@@ -171,7 +171,7 @@ impl Node {
             commit_index: self.log.commit_index,
             last_applied: self.apply.applied,
             restoring: self.restoring(),
-            snapshot: self.snapshots().durable,
+            snapshot: self.snapshots.durable(),
             first: self.log.base().index.next(),
             last: self.log.last(),
             durable: self.log.durable(),
@@ -181,7 +181,7 @@ impl Node {
             refused: self.diagnostics.refused(),
             pending_requests: self.own_requests(),
             tail_bytes: self.log.tail_bytes(),
-            recovering: self.loss().map(|loss| loss.index),
+            recovering: self.cold.rollback.loss(&self.log).map(|loss| loss.index),
             awaits: self.freshness.awaits(),
             disk: self.disk_health(),
             halted: self.cold.halted,
@@ -234,15 +234,5 @@ impl Node {
             self.outbox
                 .push(Action::Observed(Observation::Leader { term, leader }));
         }
-    }
-
-    /// Returns the latest snapshot that this node took or installed, whether or not its mark is durable.
-    pub(crate) fn latest_snapshot(&self) -> Option<EntryId> {
-        self.snapshots().latest
-    }
-
-    /// Returns the latest snapshot whose mark is durable.
-    pub(crate) fn durable_snapshot(&self) -> Option<EntryId> {
-        self.snapshots().durable
     }
 }

@@ -69,6 +69,12 @@ impl ForwardCounters {
         }
     }
 
+    /// Returns the number for a read of the log or a fetch of a snapshot.
+    pub(in crate::node) const fn next_ticket(&mut self) -> u64 {
+        self.ticket += 1;
+        self.ticket
+    }
+
     /// Forgets the messages of a member whose disk went back in time, because it will use their boots and numbers again.
     #[cold]
     pub(in crate::node) fn forget(&mut self, member: Member) {

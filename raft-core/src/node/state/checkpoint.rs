@@ -26,7 +26,7 @@ struct Saved {
     is_stall_reported: bool,
     apply: ApplyLane,
     appended: ProposalQueue<(RequestId, Time)>,
-    snapshots: Option<Box<Snapshots>>,
+    snapshots: LazyBox<Snapshots>,
     counters: Option<Box<ForwardCounters>>,
     cold: LazyBox<ColdState>,
     diagnostics: LazyBox<Diagnostics>,

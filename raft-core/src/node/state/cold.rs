@@ -15,6 +15,7 @@ use crate::node::parts::proposal_queue::ProposalQueue;
 use crate::node::reports::status::ReportedRole;
 use crate::node::requests::outgoing::Outgoing;
 use crate::node::requests::table::{Table, Vacancy};
+use crate::node::storage::rollback::Rollback;
 use crate::node::{LogRead, Node, Role, TransferCause};
 use crate::snapshot::SnapshotMeta;
 use crate::types::collections::VecMap;
@@ -46,8 +47,7 @@ pub(in crate::node) struct ColdState {
     pub(in crate::node) emptying: Option<Box<Emptying>>,
     /// Latest configuration without this node that another node reported.
     pub(in crate::node) reported_removal: Option<Box<EntryId>>,
-    /// Committed entries that this node acknowledged and its disk has lost: see [`Node::loss`].
-    pub(in crate::node) loss: Option<EntryId>,
+    pub(in crate::node) rollback: Rollback,
     /// The pause in which this node asks nobody for leadership, because it had trouble that may happen again.
     pub(in crate::node) leadership_backoff: Backoff,
     /// The cause of the last transfer that this node started without a request, and the pause before the next such one.
@@ -93,7 +93,7 @@ impl ColdState {
             solo: Vec::new(),
             emptying: None,
             reported_removal: None,
-            loss: None,
+            rollback: Rollback::NONE,
             report_full_at: None,
             applies_from_memory: false,
             abstains: (Time(0), Term(0)),
@@ -113,7 +113,7 @@ impl ColdState {
     /// one, or to forward requests.
     pub(in crate::node) fn has_work(&self) -> bool {
         self.reported_role.is_some()
-            || self.loss.is_some()
+            || self.rollback.is_recovering()
             || !self.solo.is_empty()
             || self.outgoing.has_proposals()
             || !self.outgoing.reads.is_empty()
@@ -136,7 +136,7 @@ impl ColdState {
             solo,
             emptying,
             reported_removal,
-            loss,
+            rollback,
             leadership_backoff,
             handed_over: (_, hand_over_backoff),
             unapplied,
@@ -160,7 +160,7 @@ impl ColdState {
             && solo.is_empty()
             && emptying.is_none()
             && reported_removal.is_none()
-            && loss.is_none()
+            && !rollback.is_recovering()
             && report_full_at.is_none()
             && !applies_from_memory
             && *abstains_until <= now

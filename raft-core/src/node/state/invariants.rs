@@ -123,12 +123,12 @@ impl Node {
     fn check_snapshots(&self, before: &Checkpoint) {
         let base = self.log.base().index;
         assert!(base >= before.base, "the start of the log never moves back");
-        let snapshot = self.snapshots().latest.map_or(Index(0), |id| id.index);
+        let snapshot = self.snapshots.latest().map_or(Index(0), |id| id.index);
         assert!(
             base <= snapshot && snapshot <= self.log.commit_index,
             "a snapshot of committed entries covers the compacted ones"
         );
-        let durable = self.snapshots().durable.map_or(Index(0), |id| id.index);
+        let durable = self.snapshots.durable().map_or(Index(0), |id| id.index);
         assert!(
             durable <= snapshot && (self.log.durable() < base || durable >= base),
             "entries that are not in the durable log are in a durable snapshot"

@@ -20,6 +20,7 @@ use crate::node::parts::read_queue::ReadQueue;
 use crate::node::parts::spare_envelopes::SpareEnvelopes;
 use crate::node::requests::forwarding::HeldForwards;
 use crate::node::requests::table::Ticket;
+use crate::node::storage::boots::BootWatch;
 use crate::types::{Index, Round, Span, Time};
 
 /// State that only a leader has.
@@ -53,8 +54,7 @@ pub(in crate::node) struct Leader {
     pub(in crate::node) held: HeldForwards,
     /// Latest round of heartbeats.
     pub(in crate::node) round: Round,
-    /// The latest round at the time when the boot of a member last changed.
-    pub(in crate::node) round_of_new_boot: Round,
+    pub(in crate::node) boot_watch: BootWatch,
     /// The time of the last regular heartbeats; never, if a link has changed since.
     pub(in crate::node) heartbeat_sent: Time,
     /// The last entry at the time of an earlier round with claims, until a later one is committed; index 0 if there was none.

@@ -126,9 +126,7 @@ impl Node {
         to: Index,
         bytes_max: u64,
     ) -> ReadTicket {
-        let counters = self.counters();
-        counters.ticket += 1;
-        let ticket = ReadTicket(counters.ticket);
+        let ticket = ReadTicket(self.counters().next_ticket());
         let read = LogRead { reader, from };
         self.cold.make_mut().log_reads.insert(ticket, read);
         self.outbox.push(Action::ReadLog(ReadLog {
@@ -149,8 +147,11 @@ impl Node {
         let entries = match outcome {
             LogReadOutcome::Entries(entries) => entries,
             LogReadOutcome::Compacted => {
-                if let LogReader::Peer(peer) = read.reader {
-                    self.on_compacted_for(peer, ticket);
+                if let LogReader::Peer(member) = read.reader {
+                    let peer = self.role.peer_mut(member);
+                    if let Some(peer) = peer.filter(|peer| peer.reading == Some(ticket)) {
+                        peer.needs_snapshot();
+                    }
                     return;
                 }
                 // The log is never compacted beyond what is applied.

@@ -2,10 +2,21 @@
 //! data.
 //!
 //! Read first: `persist.rs` and `apply.rs`, the two lanes of the driver.
+//!
+//! | decides | carries out |
+//! | --- | --- |
+//! | `snapshot_state.rs`, `offers.rs`, `compaction.rs` | `snapshot.rs` |
+//! | `full_disks.rs` | `space.rs` |
+//! | `rollback.rs`, `loss_mark.rs`, `boots.rs` | `recovery.rs` |
 
 pub(super) mod apply;
-mod boots;
-mod full_disks;
+pub(super) mod boots;
+mod compaction;
+pub(super) mod full_disks;
+mod loss_mark;
+mod offers;
 mod persist;
-mod rollback;
-pub(super) mod snapshot;
+mod recovery;
+pub(super) mod rollback;
+mod snapshot;
+pub(super) mod snapshot_state;

@@ -38,7 +38,7 @@ impl Node {
             return;
         }
         // The commit index marks a loss on the disk, and is not always written ahead.
-        if self.cold.loss.is_some() {
+        if self.cold.rollback.is_recovering() {
             return;
         }
         if let Some(in_snapshot) = self.persistence.completed_ahead(id) {
@@ -52,7 +52,7 @@ impl Node {
     fn follow_completion(&mut self) {
         // A snapshot counts once it is durable, even if a later one has arrived meanwhile (S63).
         while let Some(snapshot) = self.persistence.marked() {
-            self.snapshots.get_or_insert_default().durable = Some(snapshot);
+            self.snapshots.make_mut().note_durable(snapshot);
         }
         self.is_stall_reported = self.is_stall_reported && self.disk_stalls();
         if self.persistence.hard_state_is_durable() {
@@ -139,6 +139,13 @@ impl Node {
             identity: None,
             entries: Arc::default(),
         }));
+    }
+
+    /// Returns the commit index for a write after which the log on disk ends at `last`.
+    fn commit_to_write(&self, last: Index) -> Index {
+        self.cold
+            .rollback
+            .commit_to_write(&self.log, self.hard_state.commit, last)
     }
 
     /// Returns the entries of one write. They share the memory of an append that has the same entries.

@@ -1,177 +1,175 @@
-//! Recovery from a disk that lost data which it had reported as durable, because a virtual machine or backup was restored,
-//! or because it lied about a sync.
+//! Recovery from a disk that lost data which it had reported as durable, because a virtual machine
+//! or backup was restored, or because it lied about a sync.
 //!
-//! A leader sends each peer no commit index above what that peer acknowledged, so a peer whose log lacks that entry has
-//! lost it. The leader knows of the loss when a reply in a new session lacks entries that were acknowledged before that
-//! session began, because such a reply cannot be a late one.
+//! A leader sends each peer no commit index above what that peer acknowledged, so a peer whose log
+//! lacks that entry has lost it. The leader knows of the loss when a reply in a new session lacks
+//! entries that were acknowledged before that session began, because such a reply cannot be a late
+//! one. Until its mark is on the disk (`loss_mark.rs`), a restart forgets the loss.
 //!
-//! A commit index above the last entry marks the loss on the disk. Every version then takes the whole log for committed,
-//! so the mark is written only once that is true. Until then, a restart forgets the loss.
-//!
-//! The term of the loss has to outlast a restart, too: a later term may have had no leader, so no log would reach it. The
-//! fields of `HardState` are fixed for all drivers. So the vote of each later term names the right node, but has
-//! the loss instead of that node's store. Every version takes this for a vote, and gives no second one in that term.
-//!
-//! Invariant: a node that knows of a loss does not campaign, and votes only for candidates that have the lost entries,
-//! because it may have been the only other node with a copy.
+//! Invariant: a node that knows of a loss does not campaign, and votes only for candidates that have
+//! the lost entries, because it may have been the only other node with a copy.
 
-use crate::action::{Action, Alert};
-use crate::node::Node;
-use crate::types::{EntryId, Index, Member, StorageId, Term};
+use serde::{Deserialize, Serialize};
 
-/// A bound on the forwarded messages whose entries were not committed when the disk went back.
-const MESSAGES_UNDER_WAY: u64 = 1 << 16;
+use crate::action::Alert;
+use crate::node::parts::progress::Progress;
+use crate::node::parts::raft_log::RaftLog;
+use crate::types::{EntryId, HardState, Index, Member, Term};
 
-/// Marks the store in a vote that stands for a loss. The ids of real stores are random.
-const LOSS_IN_VOTE: u64 = u64::from_le_bytes(*b"lossterm");
+use super::loss_mark::LossMark;
 
-/// Returns the store in a vote that stands for a loss. The upper half has its index, and the lower half its term.
-fn store_of_loss(loss: EntryId) -> StorageId {
-    StorageId(u128::from(LOSS_IN_VOTE ^ loss.index.0) << 64 | u128::from(loss.term.0))
+/// A node's knowledge of the committed entries that it acknowledged and its disk has lost.
+#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
+pub(in crate::node) struct Rollback {
+    /// The entry of the [`LossMark`]. It stays until the drain after the repair.
+    loss: Option<EntryId>,
 }
 
-/// Returns the term in a vote that stands for the loss up to `index`. The vote may also be left from an earlier loss.
-fn term_of_loss(vote: Member, index: Index) -> Option<Term> {
-    let term = Term(0);
-    let rest = vote.store.0 ^ store_of_loss(EntryId { term, index }).0;
-    u64::try_from(rest).ok().map(Term)
+/// A loss that a heartbeat has shown.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ShownLoss {
+    pub(super) loss: EntryId,
+    /// The first entry that the log lacks.
+    pub(super) lacks: Index,
 }
 
-impl Node {
-    /// Records the loss that is marked on the disk at a start, if there is one.
-    pub(in crate::node) fn restore_loss(&mut self) {
-        let last = self.log.last();
-        let index = self.hard_state.commit;
-        if index > last.index {
-            let vote = self.hard_state.voted_for;
-            let stored = vote.and_then(|vote| term_of_loss(vote, index));
-            let term = stored.unwrap_or(self.hard_state.term);
-            self.note_loss(EntryId { term, index });
-        }
+/// The next step of a recovery.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Recovery {
+    /// The lost entries are durable again, so the mark has to leave the disk.
+    Repaired,
+    /// Entries are still missing. The disk has to get these values.
+    Pending {
+        vote: Option<Member>,
+        commit: Option<Index>,
+    },
+}
+
+impl Rollback {
+    pub(in crate::node) const NONE: Self = Self { loss: None };
+
+    /// Returns the loss that is marked on the disk at a start, if there is one.
+    pub(super) fn marked(hard_state: &HardState, log: &RaftLog) -> Option<EntryId> {
+        let LossMark(loss) = LossMark::decode(hard_state, log.last().index)?;
+        Some(loss)
     }
 
-    /// Returns the value of `voted_for` that stands for a vote in the current term.
-    pub(in crate::node) fn vote_for(&self, candidate: Member) -> Member {
-        let Some(loss) = self.loss() else {
-            return candidate;
-        };
-        let store = store_of_loss(loss);
-        Member { store, ..candidate }
+    /// Returns whether a recovery has begun, and [`Rollback::next_step`] has not ended it.
+    #[inline]
+    pub(in crate::node) const fn is_recovering(&self) -> bool {
+        self.loss.is_some()
     }
 
-    /// Returns the loss that is not repaired yet: the last lost index, and the term of the leader that reported it. That
-    /// leader and all later ones have the entries, so every log has them whose last entry is at least this one.
-    pub(in crate::node) fn loss(&self) -> Option<EntryId> {
-        self.cold.loss.filter(|loss| {
-            let index = self.log.durable();
-            let term = self.log.term(index).unwrap_or_default();
-            EntryId { term, index } < *loss && index.min(self.log.commit_index) < loss.index
+    /// Returns the last lost entry, unless it is repaired.
+    pub(in crate::node) fn loss(&self, log: &RaftLog) -> Option<EntryId> {
+        self.loss.filter(|loss| {
+            let durable = log.id_or_term_zero(log.durable());
+            durable < *loss && durable.index.min(log.commit_index) < loss.index
         })
     }
 
-    /// Returns whether a candidate in `term` whose log ends with `last` has all entries that this node lost. The node may
-    /// also have lost its vote in the term of the loss.
-    pub(in crate::node) fn covers_loss(&self, term: Term, last: EntryId) -> bool {
-        let loss = self.loss();
+    /// Returns whether a candidate in `term` whose log ends with `last` has all lost entries. This
+    /// node may also have lost its vote in the term of the loss.
+    pub(in crate::node) fn allows_vote(&self, log: &RaftLog, term: Term, last: EntryId) -> bool {
+        let loss = self.loss(log);
         loss.is_none_or(|loss| term > loss.term && last >= loss)
     }
 
-    /// Compares the log with `committed`: the leader reports that the entries up to there are committed and were
-    /// acknowledged by this node.
-    pub(in crate::node) fn check_for_loss(&mut self, committed: Index) {
-        let Some(follower) = self.role.as_follower() else {
-            return;
-        };
-        let term = self.hard_state.term;
-        let last = self.log.last();
-        let conflict = follower.cold.as_ref().and_then(|cold| cold.conflict);
-        let lacks = conflict.unwrap_or(last.index.next());
-        if committed < lacks {
-            return;
-        }
-        let known = self.loss();
-        if known.is_none() {
-            self.outbox.push(Action::Alert(Alert::Forgot {
-                peer: self.identity.member,
-                acknowledged: committed,
-                lacks,
-            }));
-        }
-        let index = known.map_or(committed, |known| known.index.max(committed));
-        self.note_loss(EntryId { term, index });
-        if last.term == term {
-            // This leader created the last entry, so the log is a prefix of the leader's (§5.3).
-            self.commit_to(last.index);
-        }
+    /// Returns the value of `voted_for` that stands for a vote in the current term.
+    pub(in crate::node) fn vote_for(&self, log: &RaftLog, candidate: Member) -> Member {
+        let mark = self.loss(log).map(LossMark);
+        mark.map_or(candidate, |mark| mark.vote_for(candidate))
     }
 
-    /// Records a loss that a leader has reported, or that is marked on the disk.
-    fn note_loss(&mut self, loss: EntryId) {
-        if self.loss().is_none() {
-            // The boot may have run before, and its leader ignores repeated numbers. Each accepted message appended an entry.
-            self.skip_numbers(loss.index.0.saturating_add(MESSAGES_UNDER_WAY));
-        }
-        self.cold.make_mut().loss = Some(loss);
+    /// Returns the commit index for a write after which the log on disk ends at `last`. Only a mark
+    /// lies above that; `stored` is the value of the write before.
+    pub(super) fn commit_to_write(&self, log: &RaftLog, stored: Index, last: Index) -> Index {
+        let mark = self.loss(log).map(|_| stored);
+        log.commit_index.min(last).max(mark.unwrap_or_default())
     }
 
-    /// Writes the mark of a loss as soon as the whole log is committed, and removes it after the repair.
-    #[cold]
-    pub(in crate::node) fn remember_loss(&mut self) {
-        let Some(loss) = self.loss() else {
-            self.cold.make_mut().loss = None;
-            // A report of a write that went ahead was ignored during the loss.
-            let waits = self.storage_full && !self.persistence.hard_state_is_durable();
-            if waits || self.hard_state.commit > self.log.commit_index {
-                self.persistence.hard_state_changed();
-            }
-            return;
-        };
-        if self.hard_state.term > loss.term && self.hard_state.voted_for.is_none() {
-            // The term must not be stored without a vote. Nobody counts this one, because the node does not campaign.
-            let vote = self.vote_for(self.me());
-            self.hard_state.vote(vote, &mut self.persistence);
+    /// Compares the log with a heartbeat, by which the entries up to `acknowledged` are committed
+    /// and were acknowledged by this node. `conflict` is the first entry that is known to differ.
+    pub(super) fn compare(
+        &self,
+        log: &RaftLog,
+        acknowledged: EntryId,
+        conflict: Option<Index>,
+    ) -> Option<ShownLoss> {
+        let lacks = conflict.unwrap_or(log.last().index.next());
+        if acknowledged.index < lacks {
+            return None;
         }
+        let known = self.loss(log).map_or(Index(0), |known| known.index);
+        let loss = EntryId {
+            index: known.max(acknowledged.index),
+            ..acknowledged
+        };
+        Some(ShownLoss { loss, lacks })
+    }
+
+    pub(super) const fn record(&mut self, loss: EntryId) {
+        self.loss = Some(loss);
+    }
+
+    /// Forgets the loss, because its entries belong to a cluster that this node has left.
+    pub(in crate::node) const fn forget(&mut self) {
+        self.loss = None;
+    }
+
+    /// Returns the next step of the recovery of the node `me`. `has_dropped` tells whether the disk
+    /// may have entries that the log does not.
+    pub(super) fn next_step(
+        &mut self,
+        log: &RaftLog,
+        hard_state: &HardState,
+        me: Member,
+        has_dropped: bool,
+    ) -> Recovery {
+        let Some(loss) = self.loss(log) else {
+            self.loss = None;
+            return Recovery::Repaired;
+        };
+        let mark = LossMark(loss);
+        // A later term must not be stored without a vote. Nobody counts this one, because the node
+        // does not campaign.
+        let needs_vote = hard_state.term > loss.term && hard_state.voted_for.is_none();
         // The mark calls every entry on the disk committed.
-        let is_committed =
-            self.log.commit_index == self.log.last().index && !self.persistence.has_dropped();
-        if is_committed && self.hard_state.commit < loss.index {
-            self.hard_state.set_stored_commit(loss.index);
-            self.persistence.hard_state_changed();
+        let may_mark = log.is_all_committed() && !has_dropped;
+        Recovery::Pending {
+            vote: needs_vote.then(|| mark.vote_for(me)),
+            commit: (may_mark && hard_state.commit < mark.commit()).then_some(mark.commit()),
         }
     }
+}
 
-    /// Returns the commit index for a write after which the log on disk ends at `last`. Only a mark lies above that.
-    pub(super) fn commit_to_write(&self, last: Index) -> Index {
-        let mark = self.loss().map(|_| self.hard_state.commit);
-        self.log
-            .commit_index
-            .min(last)
-            .max(mark.unwrap_or_default())
+/// Takes a report that a peer lacks the entry `lacks`; its log may agree just before `next`. Returns
+/// an alert if that proves a loss.
+///
+/// In the current session, the report proves the loss of entries that were acknowledged before the
+/// session began. For entries acknowledged since, it may be a late reply, so only a new session can
+/// prove the loss.
+pub(super) fn peer_lacks(
+    member: Member,
+    peer: &mut Progress,
+    lacks: Index,
+    next: Index,
+) -> Option<Alert> {
+    let acknowledged = peer.match_index;
+    let is_lost = lacks > Index(0) && peer.has_lost(lacks);
+    let is_suspect = lacks <= acknowledged && peer.next_index == lacks.next();
+    peer.forgot |= is_lost || is_suspect;
+    if !is_lost {
+        // A suspicion raises no alert, because an operator would replace a healthy disk.
+        peer.rejected(lacks, next);
+        return None;
     }
-
-    /// Handles a report that a peer lacks the entry `lacks`; its log may agree just before `next`. In the current
-    /// session, the report proves the loss of entries that were acknowledged before the session began. For entries
-    /// acknowledged since, it may be a late reply, so only a new session can prove the loss.
-    pub(in crate::node) fn peer_lacks(&mut self, member: Member, lacks: Index, next: Index) {
-        let Some(peer) = self.role.peer_mut(member) else {
-            return;
-        };
-        let acknowledged = peer.match_index;
-        let is_lost = lacks > Index(0) && peer.has_lost(lacks);
-        let is_suspect = lacks <= acknowledged && peer.next_index == lacks.next();
-        peer.forgot |= is_lost || is_suspect;
-        if !is_lost {
-            // A suspicion raises no alert, because an operator would replace a healthy disk.
-            peer.rejected(lacks, next);
-            return;
-        }
-        // This ends the proof, so the same loss raises no second alert.
-        peer.lost(next);
-        self.outbox.push(Action::Alert(Alert::Forgot {
-            peer: member,
-            acknowledged,
-            // The peer's log usually ends just before `next`.
-            lacks: lacks.min(next),
-        }));
-    }
+    // This ends the proof, so the same loss raises no second alert.
+    peer.lost(next);
+    Some(Alert::Forgot {
+        peer: member,
+        acknowledged,
+        // The peer's log usually ends just before `next`.
+        lacks: lacks.min(next),
+    })
 }

@@ -167,7 +167,10 @@ fn the_kept_log_takes_as_much_disk_space_as_a_snapshot() {
         entries.for_each(|entry| node.append(entry));
         let payload = payload as u64;
         node.notify(Notice::SnapshotBytes(100 * (16 + payload)));
-        let wanted = node.bytes_like_a_snapshot(Index(8), Index(20));
+        let wanted =
+            node.snapshots
+                .compaction
+                .bytes_like_a_snapshot(&node.log, Index(8), Index(20));
         let expected = 100 * (64 + payload);
         assert_eq!(wanted, expected, "{payload} bytes in each entry");
     }

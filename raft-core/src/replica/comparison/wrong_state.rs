@@ -52,7 +52,7 @@ impl<S: StateMachine> Replica<S> {
         self.forget_events();
         if is_wrong {
             self.snapshots.discard();
-        } else if let Some(id) = self.node.latest_snapshot()
+        } else if let Some(id) = self.node.snapshots().latest()
             && self.snapshots.restoring.is_none()
         {
             // It may have been taken while the state was wrong, before that was known.

@@ -133,7 +133,7 @@ impl<S: StateMachine> Replica<S> {
                 self.snapshots.lacked_space = matches!(error, SnapshotError::Full { .. });
                 // Otherwise a slow or dead peer would keep the disk full, and even deletions would fail.
                 if self.snapshots.lacked_space
-                    && self.transfer.give_way(at, self.node.latest_snapshot())
+                    && self.transfer.give_way(at, self.node.snapshots().latest())
                 {
                     let removed_at = at + self.options.election_timeout;
                     self.snapshots.retry = self.snapshots.retry.min(Some(removed_at));

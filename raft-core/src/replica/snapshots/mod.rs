@@ -201,7 +201,7 @@ impl<S: StateMachine> Replica<S> {
             SnapshotRefusal::WrongState
         } else if snapshots.callers.len() >= self.options.requests_max as usize {
             SnapshotRefusal::Busy
-        } else if self.applied == Index(0) && self.node.latest_snapshot().is_none() {
+        } else if self.applied == Index(0) && self.node.snapshots().latest().is_none() {
             SnapshotRefusal::Nothing
         } else {
             return snapshots.callers.push_back((self.applied, request));
@@ -335,7 +335,7 @@ impl<S: StateMachine> Replica<S> {
     /// [`Replica::chunk_read`] does the same for a part that could not be read.
     pub fn snapshot_damaged(&mut self, at: Time, id: EntryId) {
         self.now = self.now.max(at);
-        if self.node.latest_snapshot() != Some(id) || self.node.is_halted() {
+        if self.node.snapshots().latest() != Some(id) || self.node.is_halted() {
             return;
         }
         self.snapshots.damaged = Some(id);
@@ -376,7 +376,7 @@ impl<S: StateMachine> Replica<S> {
     /// Handles a snapshot on the disk, whether or not the node will use it.
     pub(super) fn stored(&mut self, id: EntryId) {
         let snapshots = &mut self.snapshots;
-        if self.node.latest_snapshot() == Some(id) && !snapshots.unmarked.contains(&id) {
+        if self.node.snapshots().latest() == Some(id) && !snapshots.unmarked.contains(&id) {
             snapshots.unmarked.push(id);
         }
         snapshots.has_failed = false;
@@ -477,7 +477,7 @@ impl<S: StateMachine> Replica<S> {
         }
         let Some(snapshot) = self.node.snapshot_meta(self.applied) else {
             // Nothing was applied since the latest snapshot.
-            let latest = self.node.latest_snapshot();
+            let latest = self.node.snapshots().latest();
             self.snapshots.wanted = latest.is_some_and(|id| self.is_damaged(id));
             return;
         };
@@ -506,7 +506,7 @@ impl<S: StateMachine> Replica<S> {
             let result = Err(refusal);
             outputs.push(Output::Snapshot { request, result });
         }
-        let durable = self.node.durable_snapshot();
+        let durable = self.node.snapshots().durable();
         if let Some(durable) = durable {
             // The mark of this snapshot is durable, and so are all earlier ones.
             snapshots.unmarked.retain(|id| id.index > durable.index);

@@ -171,7 +171,7 @@ impl<S: StateMachine> Replica<S> {
 
     fn serve(&mut self, asked: Asked, session: Session, offset: u64) {
         self.end_foreign_transfers();
-        let latest = self.node.durable_snapshot();
+        let latest = self.node.snapshots().durable();
         let damaged = asked.id.or(latest).filter(|id| self.is_damaged(*id));
         if let Some(id) = damaged {
             // Another node may have it, and this one will soon have another one.
