@@ -22,9 +22,6 @@ use super::hosting::campaigns::Candidacy;
 use super::reports::leader_change::{LeaderChangeReason, LeaderLoss};
 use super::{Node, Role};
 
-/// Election timeouts that a node which is the last choice as a leader skips before it campaigns.
-const YIELDED_MAX: u8 = 3;
-
 /// One attempt to become leader.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
 pub(super) struct Campaign {
@@ -91,19 +88,6 @@ impl Node {
             && self.log.may_be_voter(self.me())
     }
 
-    /// Returns whether this node leaves the election to the other voters. A node of priority 0, or one with a full disk
-    /// or a wrong or hanging state machine, does so a few times. Then it campaigns, because it may be the only one with every committed entry.
-    fn yields(&mut self) -> bool {
-        if self.abstains() {
-            return true;
-        }
-        let is_last_choice =
-            self.options.priority == 0 || self.storage_full || !self.is_machine_sound();
-        let yields = is_last_choice && self.yielded < YIELDED_MAX;
-        self.yielded += u8::from(yields);
-        yields
-    }
-
     pub(super) fn on_campaign(&mut self) {
         if !self.role.is_leader()
             && self.may_campaign()
@@ -127,11 +111,11 @@ impl Node {
         self.lose_leader(self.reason_for(LeaderLoss::ElectionTimeout));
         if self.has_too_much_to_write() {
             // They would keep out the entries of the next leader.
-            self.drop_unstored_entries();
+            self.drop_entries_after(self.unstored_entries().last_after_drop());
         }
         // While the disk stalls, a new term would only be one more write to wait for.
         let fit = is_allowed && self.persistence.hard_state_is_durable() && !self.disk_stalls();
-        if fit && !self.is_bound(Cause::Timeout) && self.may_campaign() && !self.yields() {
+        if fit && !self.is_bound(Cause::Timeout) && self.may_campaign() && !self.skips_election() {
             self.start_pre_vote();
             return;
         }
@@ -153,7 +137,7 @@ impl Node {
             session,
             ballots: ByMember::default(),
             is_transfer: cause != Cause::Timeout,
-            omits_entries: self.last_after_drop() < self.log.last(),
+            omits_entries: self.unstored_entries().last_after_drop() < self.log.last(),
         }
     }
 
@@ -168,7 +152,7 @@ impl Node {
             campaign.ballots.get_or_insert(self.me(), true);
         }
         self.become_pre_candidate(campaign);
-        let last = self.last_after_drop();
+        let last = self.unstored_entries().last_after_drop();
         for voter in self.other_voters() {
             self.send(voter, session, Body::RequestPreVote { last });
         }
@@ -241,7 +225,7 @@ impl Node {
         match (tally, &*self.role) {
             (Tally::Won, Role::PreCandidate(_)) => {
                 if campaign.omits_entries {
-                    self.drop_unstored_entries();
+                    self.drop_entries_after(self.unstored_entries().last_after_drop());
                 }
                 self.start_election(Cause::Timeout);
             }
@@ -267,7 +251,8 @@ impl Node {
                 .cold
                 .rollback
                 .allows_vote(&self.log, envelope.session.term, last)
-            && (self.log.is_up_to_date(last) || self.needs_drop_for(last))
+            && (self.log.is_up_to_date(last)
+                || self.unstored_entries().kept_for_vote(last).is_some())
             && !self.keeps_leader(Cause::Timeout);
         // A pre-vote changes no term, vote or timer (S13). A request of an earlier term is refused
         // instead of ignored, so that its sender learns the current term (S15).
@@ -321,10 +306,14 @@ impl Node {
         // A candidate must keep the log with which it has asked for votes.
         let may_drop =
             self.hard_state.voted_for.is_none() && !matches!(*self.role, Role::Candidate(_));
-        if is_eligible && may_drop {
+        if is_eligible
+            && may_drop
+            && let Some(kept) = self.unstored_entries().kept_for_vote(last)
+        {
             // Entries that a full disk could not store were never acknowledged, so they need not
             // block the election.
-            self.drop_entries_for(last);
+            self.drop_entries_after(kept);
+            self.stop_abstaining();
         }
         // The election restriction: the winner must have every committed entry (§5.4.1).
         let granted = is_eligible && self.log.is_up_to_date(last);
@@ -405,7 +394,8 @@ impl Node {
         };
         let rank = |last, member: Member| (last, member.node.0 ^ self.identity.group.0);
         campaign.session.term == rival.session.term
-            && rank(self.last_after_drop(), self.me()) > rank(*last, rival.from.member)
+            && rank(self.unstored_entries().last_after_drop(), self.me())
+                > rank(*last, rival.from.member)
     }
 
     /// Returns whether a reply belongs to the present campaign.

@@ -13,10 +13,12 @@ use serde::{Deserialize, Serialize};
 use crate::action::{Action, Alert, HaltReason, Refusal};
 use crate::entry::{Entry, check_run};
 use crate::message::{AppendOutcome, Body, Envelope, Session};
+use crate::node::parts::lazy_box::{Initial, LazyBox};
 use crate::node::parts::spare_envelopes::SpareEnvelopes;
 use crate::types::{EntryId, Index, Member, Round, Span, Time};
 
-use super::health::fitness::SentReport;
+use super::health::fitness::FitnessReports;
+use super::health::own_health::SkippedElections;
 use super::{Node, Role};
 
 /// State that only a follower has.
@@ -35,34 +37,35 @@ pub(super) struct Follower {
     pending_ack: Option<Box<PendingAck>>,
     /// Last acknowledged index.
     acked: Index,
-    pub(super) cold: Option<Box<FollowerColdState>>,
+    pub(super) cold: LazyBox<FollowerColdState>,
 }
 
 /// Rarely used state, boxed to keep followers small.
-#[derive(Clone, Debug, Hash, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
 pub(super) struct FollowerColdState {
-    /// Earliest time to ask the leader for leadership; `None` unless this node is known to have a higher priority.
-    pub(super) ask_after: Option<Time>,
-    /// Time of the last heartbeat, if this node has a higher priority; 0 if there was none.
-    pub(super) heard: Time,
     offer: Option<Offer>,
     /// The first entry that is known to differ from the leader's, until it is replaced.
     conflict: Option<Index>,
-    pub(super) reported: Option<SentReport>,
+    pub(super) fitness: FitnessReports,
+}
+
+impl Initial for FollowerColdState {
+    const INITIAL: &'static Self = &Self {
+        offer: None,
+        conflict: None,
+        fitness: FitnessReports::NONE,
+    };
 }
 
 impl FollowerColdState {
     /// Returns whether no field has an effect any more, so that the box can be dropped.
-    const fn is_empty(&self) -> bool {
+    const fn is_unused(&self) -> bool {
         let Self {
-            ask_after,
-            // It only matters while this node wants to ask for leadership.
-            heard: _,
             offer,
             conflict,
-            reported,
+            fitness,
         } = self;
-        ask_after.is_none() && offer.is_none() && conflict.is_none() && reported.is_none()
+        offer.is_none() && conflict.is_none() && fitness.is_unused()
     }
 }
 
@@ -136,7 +139,7 @@ impl Follower {
 
     /// Returns the first entry that is known to differ from the leader's.
     pub(super) fn first_conflict(&self) -> Option<Index> {
-        self.cold.as_ref()?.conflict
+        self.cold.conflict
     }
 
     pub(super) fn spares(&mut self) -> Option<&mut SpareEnvelopes> {
@@ -156,12 +159,12 @@ impl Follower {
     /// Frees memory that no pending reply or offer needs.
     pub(super) fn shrink_to_fit(&mut self) {
         self.pending_ack.take_if(|pending_ack| !pending_ack.waits);
-        self.cold.take_if(|cold| cold.is_empty());
+        self.cold.free_if(|cold| cold.is_unused());
     }
 
     /// Records that the leader offers a snapshot up to `index`.
     pub(super) fn offered(&mut self, leader: Member, session: Session, index: Index) {
-        self.cold.get_or_insert_default().offer = Some(Offer {
+        self.cold.make_mut().offer = Some(Offer {
             leader,
             session,
             index,
@@ -172,7 +175,7 @@ impl Follower {
     /// offer, the log agrees with the leader's up to the end of the offer, and the leader gets an acknowledgement once
     /// these entries are durable.
     pub(super) fn has_offered(&mut self, index: Index) {
-        if let Some(cold) = &mut self.cold
+        if let Some(cold) = self.cold.existing_mut()
             && let Some(offer) = cold.offer.take_if(|offer| offer.index <= index)
         {
             self.verified = self.verified.max(offer.index);
@@ -184,7 +187,7 @@ impl Follower {
     pub(super) fn truncated(&mut self, from: Index) {
         self.acked = self.acked.min(from.previous());
         self.verified = self.verified.min(from.previous());
-        if let Some(cold) = &mut self.cold {
+        if let Some(cold) = self.cold.existing_mut() {
             cold.conflict = None;
         }
     }
@@ -205,7 +208,7 @@ impl Node {
             self.follow(envelope);
         }
         self.end_vacancy();
-        self.yielded = 0;
+        self.skipped_elections = SkippedElections::default();
         if let Some(follower) = self.role.as_follower_mut() {
             follower.contact = self.now;
             follower.deadline = self.now + self.timeout;
@@ -265,13 +268,9 @@ impl Node {
             return;
         }
         // Backpressure: entries that wait for a full or slow disk must not fill the memory.
-        let full = match self.storage_full {
-            true => !self.accepts_without_space(previous, entries),
-            false => self.has_too_much_to_write(),
-        };
-        // Treat the entries as lost, so that the next heartbeat reply tells the leader. The check of the preceding
-        // entry still runs.
-        let refused = full && !entries.is_empty();
+        // Refused entries count as lost, so that the next heartbeat reply tells the leader. The
+        // check of the preceding entry still runs.
+        let refused = !entries.is_empty() && !self.has_room_for_entries(previous, entries);
         let nothing = refused.then(Arc::default);
         let mut entries = entries;
         if let Some(nothing) = &nothing {
@@ -327,7 +326,7 @@ impl Node {
         if previous.index <= self.log.last().index
             && let Some(follower) = self.role.as_follower_mut()
         {
-            let known = &mut follower.cold.get_or_insert_default().conflict;
+            let known = &mut follower.cold.make_mut().conflict;
             *known = Some(known.map_or(previous.index, |known| known.min(previous.index)));
         }
         let hint = self.log.terms().best_match(EntryId {

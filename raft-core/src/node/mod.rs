@@ -62,6 +62,8 @@ use crate::types::{Boot, Identity, Index, Member, RequestId, Span, Time};
 use self::election::Campaign;
 pub(crate) use self::follower::Acknowledgement;
 use self::follower::Follower;
+use self::health::own_health::SkippedElections;
+pub(crate) use self::health::successors::Ranking;
 pub(crate) use self::hosting::campaigns::Candidacy;
 pub(crate) use self::hosting::claims::{Partner, SteadyClaims};
 pub(crate) use self::hosting::replica::Notice;
@@ -102,8 +104,7 @@ pub struct Node {
     storage_full: bool,
     /// Whether the current disk stall was reported.
     is_stall_reported: bool,
-    /// Election timeouts skipped in favor of other voters since the last message from a leader.
-    yielded: u8,
+    skipped_elections: SkippedElections,
     cold: LazyBox<ColdState>,
     snapshots: LazyBox<Snapshots>,
     outbox: Vec<Action>,
@@ -221,7 +222,7 @@ impl Node {
             hard_state: CurrentHardState::restored(restored.hard_state),
             role: CurrentRole::at_start(at),
             attempt: restored.boot.first_number(),
-            yielded: 0,
+            skipped_elections: SkippedElections::default(),
             log: CurrentLog::restored(entries, commit_index, configurations),
             persistence: Persistence::new(last.index),
             promise: Promise::restored(at, restored.hard_state.promised),
@@ -262,11 +263,11 @@ impl Node {
         let mut next = self.role_deadline();
         // Each of these is set only while something is pending.
         let mut sooner = |deadline: Option<Time>| next = next.min(deadline.unwrap_or(next));
-        sooner(self.transfer_deadline());
+        sooner(self.role.transfer_deadline());
         sooner(self.stall_deadline());
         sooner(self.appended_deadline());
         if let Some(cold) = self.cold.existing() {
-            sooner(cold.report_full_at);
+            sooner(cold.full_disk.next_report());
             sooner(self.requests_deadline());
             sooner(self.vacancy_deadline());
         }
@@ -332,6 +333,7 @@ impl Node {
         let leader = self.role.as_leader()?;
         Some(LeaderView {
             me: self.me(),
+            term: self.hard_state.term,
             now: self.now,
             options: &self.options,
             log: &self.log,

@@ -66,7 +66,7 @@ impl Node {
         }
         // A majority may answer heartbeats and still store nothing, because its disks are full or
         // our appends get lost. Our heartbeats would then prevent the election that could help.
-        if self.step_down_for_shorter_log() || self.step_down_for_better_links() {
+        if self.step_down_if_stuck() {
             return;
         }
         let due = self.now + self.options.heartbeat_interval;

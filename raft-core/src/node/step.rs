@@ -11,6 +11,7 @@ use alloc::vec::Vec;
 use crate::action::{Action, Alert, HaltReason, Outcome, Refusal, Rejection};
 use crate::event::{Event, Input};
 use crate::message::{Body, Control, Envelope, Session};
+use crate::node::parts::reserved::DiskReport;
 use crate::node::parts::spare_envelopes;
 use crate::types::{Identity, Member, Term};
 
@@ -167,7 +168,11 @@ impl Node {
             Input::Throttle { is_throttled } => self.is_throttled = is_throttled,
             Input::ReleaseMemory => self.release_memory(),
             Input::PersistedAhead { store, boot, id } => self.on_persisted_ahead(store, boot, id),
-            Input::ApplyFromMemory => self.cold.make_mut().applies_from_memory = self.storage_full,
+            Input::ApplyFromMemory => self
+                .cold
+                .make_mut()
+                .full_disk
+                .apply_from_memory(self.storage_full),
         }
     }
 
@@ -268,6 +273,10 @@ impl Node {
         if envelope.term > self.hard_state.term && envelope.body.updates_term() {
             self.lose_leader(self.reason_for(LeaderLoss::LaterTerm(envelope.from.member)));
             self.become_follower(envelope.term, None);
+        }
+        if let Some(report) = DiskReport::decode(envelope) {
+            self.on_disk_report(envelope.from.member, report);
+            return;
         }
         let is_heard = if envelope.body.is_from_leader() {
             self.is_from_leader(envelope)
@@ -437,16 +446,13 @@ impl Node {
     fn is_from_follower(&mut self, envelope: &Envelope) -> bool {
         let from = envelope.from.member;
         let Some(leader) = self.role.as_leader_mut() else {
-            self.take_disk_report(envelope);
             return false;
         };
         let peer = leader.peers.get_mut(from);
         let Some(peer) = peer.filter(|peer| {
             peer.session == envelope.session && envelope.term == self.hard_state.term
         }) else {
-            if !self.take_disk_report(envelope) {
-                self.refuse(from, Refusal::StaleSession);
-            }
+            self.refuse(from, Refusal::StaleSession);
             return false;
         };
         peer.heard_at(self.now, envelope.boot);

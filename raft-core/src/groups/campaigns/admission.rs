@@ -341,7 +341,7 @@ impl<S: StateMachine> Groups<S> {
         last: EntryId,
     ) {
         let replica = &mut self.slots[slot_index].replica;
-        let is_up_to_date = last >= replica.node().last_after_drop();
+        let is_up_to_date = last >= replica.node().unstored_entries().last_after_drop();
         let can_win = is_up_to_date && self.links.get(&rival).is_some_and(Link::is_up);
         let is_waiting = replica.node().candidacy() == Candidacy::Suspended;
         // With a running timer, the replica leaves its queue after its turn. It tries again if the rival has not won by the timeout.

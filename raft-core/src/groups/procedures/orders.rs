@@ -22,7 +22,7 @@ use crate::groups::{Groups, GroupsOutput};
 use crate::membership::change::MembershipChange;
 use crate::membership::versions::Versions;
 use crate::message::DiskHealth;
-use crate::node::Node;
+use crate::node::{Node, Ranking};
 use crate::replica::{RequestError, StateMachine};
 use crate::types::{EntryId, GroupId, Member, NodeId, StorageId, Term};
 
@@ -199,7 +199,7 @@ impl<S: StateMachine> Groups<S> {
         // An idle replica notices a full disk only when a write fails, so the report of the driver counts, too.
         let is_disk_full = status.disk == DiskHealth::Full || self.procedures.is_disk_full;
         let is_healthy =
-            status.disk == DiskHealth::Healthy && !is_disk_full && node.is_machine_sound();
+            status.disk == DiskHealth::Healthy && !is_disk_full && node.health().is_machine_sound();
         // A replica that has halted neither leads nor follows, whatever its last role was.
         let leader = status.leader.filter(|_| is_running);
         let leads = is_running && status.role == RoleKind::Leader;
@@ -218,7 +218,7 @@ impl<S: StateMachine> Groups<S> {
             priority: node.options().priority,
             // A host that is about to stop takes no leadership.
             is_fit: is_running && has_its_state && is_healthy && !self.is_leaving(),
-            is_machine_sound: node.is_machine_sound(),
+            is_machine_sound: node.health().is_machine_sound(),
             is_disk_full,
         }
     }
@@ -246,16 +246,22 @@ fn leading(node: &Node) -> Leading {
     // A leader that has removed itself hands over first. Its deletion would cost the group an election timeout.
     let stays = configuration.voters.contains(&status.identity.member);
 
-    let members = match node.committed_in_own_term() {
-        // A leader knows what is committed only after the first commit of its term.
-        None => Membership::Changing,
-        Some(_) if !is_final || !stays => Membership::Changing,
-        Some(_) if status.change_to.is_some() => Membership::CatchingUp,
-        Some(committed) => Membership::Settled(committed),
+    let committed = node.log().committed();
+    // A leader knows what is committed only after the first commit of its term.
+    let members = if committed.term != status.term || !is_final || !stays {
+        Membership::Changing
+    } else if status.change_to.is_some() {
+        Membership::CatchingUp
+    } else {
+        Membership::Settled(committed)
     };
     Leading {
         term: status.term,
         members,
-        successors: node.successors().collect(),
+        successors: node
+            .ranking()
+            .into_iter()
+            .flat_map(Ranking::healthy)
+            .collect(),
     }
 }

@@ -1,7 +1,17 @@
 //! Keeping a healthy node in the lead: gray failures, priorities and leadership transfer.
 //!
-//! Read first: `transfer.rs`, then `fitness.rs`, which decides when to transfer and to which node.
+//! Read first: `transfer.rs`, then `handover.rs`, which carries out the decisions of these files.
+//!
+//! | file | decides |
+//! | --- | --- |
+//! | `own_health.rs` | whether this node is fit to lead, and how long it holds back after trouble |
+//! | `fitness.rs` | when a follower reports its fitness, and when it asks for leadership |
+//! | `successors.rs` | which voter a leader hands over to |
+//! | `obstacles.rs` | when a leader that is heard, but cannot commit, gives way |
 
 pub(super) mod fitness;
-pub(super) mod lost_messages;
+mod handover;
+pub(super) mod obstacles;
+pub(super) mod own_health;
+pub(super) mod successors;
 pub(super) mod transfer;

@@ -1,5 +1,5 @@
 //! Leadership transfer (dissertation §3.10): on request, to a node that is better suited, and by a leader that was
-//! removed (§4.2.2). `fitness` chooses the target.
+//! removed (§4.2.2). `successors.rs` chooses the target.
 //!
 //! Invariant: during a transfer the leader appends nothing for callers, so that the target's log can become complete.
 //! Proposals wait until this leader resumes or the next one takes over. The leader sends `TimeoutNow` only once the
@@ -9,13 +9,16 @@ use alloc::boxed::Box;
 
 use serde::{Deserialize, Serialize};
 
-use crate::action::{Rejection, TransferRefusal};
+use crate::action::TransferRefusal;
 use crate::entry::Payload;
 use crate::message::{Body, ControlOutcome, DiskHealth, Envelope, LeaderRound};
+use crate::node::parts::leader_view::LeaderView;
 use crate::node::reports::leader_change::{LeaderChangeReason, TransferCause};
 use crate::node::requests::table::Ticket;
 use crate::node::{Node, Role};
 use crate::types::{EntryId, Member, NodeId, Round, Time};
+
+use super::successors::Ranking;
 
 /// A leadership transfer in progress.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
@@ -40,7 +43,7 @@ impl Transfer {
 
 /// Behavior of the leader if the target does not take over in time.
 #[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, Serialize, Deserialize)]
-enum Otherwise {
+pub(super) enum Otherwise {
     /// The leader continues to lead.
     Lead,
     /// The leader steps down anyway.
@@ -54,29 +57,43 @@ pub(in crate::node) struct Leaving {
     known: Round,
 }
 
+impl Role {
+    /// Returns whether a leader transfers leadership or is leaving, and accepts nothing new.
+    pub(in crate::node) const fn hands_over(&self) -> bool {
+        matches!(self, Self::Leader(leader) if leader.transfer.is_some() || leader.leaving.is_some())
+    }
+
+    #[inline]
+    pub(in crate::node) fn transfer_deadline(&self) -> Option<Time> {
+        self.transfer().map(|transfer| transfer.deadline)
+    }
+
+    fn transfer(&self) -> Option<&Transfer> {
+        self.as_leader()?.transfer.as_deref()
+    }
+}
+
 impl Node {
     pub(in crate::node) fn transfer_asked(&mut self, asker: Ticket, to: Option<NodeId>) {
-        let result = match to {
-            Some(node) => self.named_target(node),
-            None => self.fit_target().ok_or(TransferRefusal::NobodyElse),
+        let target = if let (Some(node), Some(view)) = (to, self.leader_view()) {
+            named_target(view, node, self.disk_health())
+        } else {
+            let best = self.ranking().and_then(Ranking::best_if_fit);
+            best.ok_or(TransferRefusal::NobodyElse)
         };
         let cause = TransferCause::Requested(self.asked_at(asker));
-        let begun =
-            result.and_then(|to| self.begin_transfer(to, Some(asker), Otherwise::Lead, cause));
-        if let Err(refusal) = begun {
-            self.finish_control(asker, ControlOutcome::TransferRefused(refusal));
+        match target {
+            Ok(to) => self.begin_transfer(to, Some(asker), Otherwise::Lead, cause),
+            Err(refusal) => self.finish_control(asker, ControlOutcome::TransferRefused(refusal)),
         }
     }
 
     /// Steps down, after a transfer if another node can take over.
     pub(in crate::node) fn step_down_asked(&mut self, asker: Ticket) {
         let cause = TransferCause::StepDown(self.asked_at(asker));
-        let Some(to) = self.best_target() else {
-            self.step_down(Some(asker), cause);
-            return;
-        };
-        if let Err(refusal) = self.begin_transfer(to, Some(asker), Otherwise::StepDown, cause) {
-            self.finish_control(asker, ControlOutcome::TransferRefused(refusal));
+        match self.ranking().and_then(Ranking::best) {
+            Some(to) => self.begin_transfer(to, Some(asker), Otherwise::StepDown, cause),
+            None => self.step_down(Some(asker), cause),
         }
     }
 
@@ -86,69 +103,28 @@ impl Node {
         self.drop_leader(LeaderChangeReason::Transferred(cause));
     }
 
-    /// Starts a transfer without a request.
-    pub(super) fn begin_handover(&mut self, to: Member, cause: TransferCause) {
-        // If another transfer is already in progress, it continues.
-        let _ = self.begin_transfer(to, None, Otherwise::Lead, cause);
-    }
-
-    fn named_target(&self, node: NodeId) -> Result<Member, TransferRefusal> {
-        let configuration = self.log.configuration();
-        // Learners, and voters that the joint phase is about to remove, are no targets (S34).
-        let mut voters = configuration.voters.iter();
-        let to = voters.find(|member| member.node == node);
-        let to = *to.ok_or(TransferRefusal::NotAVoter(node))?;
-        if to == self.me() {
-            return Err(TransferRefusal::LeadsAlready(node));
-        }
-        self.check_disk_of(to)?;
-        Ok(to)
-    }
-
-    /// Refuses a target whose disk stalls or is full, because requests would wait until the deadline. If this leader's
-    /// own disk is unhealthy, such a target is accepted.
-    fn check_disk_of(&self, to: Member) -> Result<(), TransferRefusal> {
-        let disk = self.role.peer(to).map(|peer| peer.disk);
-        match disk.filter(|_| self.disk_health() == DiskHealth::Healthy) {
-            Some(DiskHealth::Full) => Err(TransferRefusal::DiskFull(to.node)),
-            Some(DiskHealth::Stalled) => Err(TransferRefusal::DiskStalls(to.node)),
-            Some(DiskHealth::Healthy) | None => Ok(()),
-        }
-    }
-
-    fn begin_transfer(
+    /// Starts a transfer. If another one is in progress, that continues, and this one is refused.
+    pub(super) fn begin_transfer(
         &mut self,
         to: Member,
         asker: Option<Ticket>,
         otherwise: Otherwise,
         cause: TransferCause,
-    ) -> Result<(), TransferRefusal> {
-        let deadline = self.now + self.options.election_timeout;
-        let Some(leader) = self.role.as_leader_mut() else {
-            return Err(TransferRefusal::NobodyElse);
+    ) {
+        let leader = self.role.as_leader_mut();
+        let Some(leader) = leader.filter(|leader| leader.transfer.is_none()) else {
+            let refusal = TransferRefusal::InProgress;
+            self.finish_asked(asker, ControlOutcome::TransferRefused(refusal));
+            return;
         };
-        if leader.transfer.is_some() {
-            return Err(TransferRefusal::InProgress);
-        }
         leader.transfer = Some(Box::new(Transfer {
             to,
             asker,
-            deadline,
+            deadline: self.now + self.options.election_timeout,
             otherwise,
             notified: false,
             cause,
         }));
-        Ok(())
-    }
-
-    /// Returns whether this leader transfers leadership or is leaving, and accepts nothing new.
-    pub(in crate::node) fn hands_over(&self) -> bool {
-        matches!(&*self.role, Role::Leader(leader) if leader.transfer.is_some() || leader.leaving.is_some())
-    }
-
-    /// Returns the rejection for new requests during a transfer.
-    pub(in crate::node) fn refused_for_transfer(&self) -> Option<Rejection> {
-        self.hands_over().then_some(Rejection::Transferring)
     }
 
     /// Sends `TimeoutNow` as soon as the target's log is complete.
@@ -171,9 +147,10 @@ impl Node {
     /// Sends `TimeoutNow` to the target. Every heartbeat repeats it, because the message may be lost.
     pub(in crate::node) fn send_timeout_now(&mut self) {
         let last = self.log.last();
-        let notified = self.transfer().filter(|transfer| transfer.notified);
+        let notified = self.role.transfer().filter(|transfer| transfer.notified);
         // A wrong target ignores the message, unless it has forgotten its verdict.
-        let notified = notified.filter(|transfer| !self.wrong_peers().contains(&transfer.to));
+        let notified =
+            notified.filter(|transfer| !self.cold.health.wrong_peers().contains(&transfer.to));
         let peer = notified.and_then(|notified| Some((notified.to, self.role.peer(notified.to)?)));
         if let Some((to, peer)) = peer {
             let session = peer.session;
@@ -182,24 +159,19 @@ impl Node {
         }
     }
 
-    fn transfer(&self) -> Option<&Transfer> {
-        self.role.as_leader()?.transfer.as_deref()
-    }
-
-    #[inline]
-    pub(in crate::node) fn transfer_deadline(&self) -> Option<Time> {
-        self.transfer().map(|transfer| transfer.deadline)
-    }
-
     pub(in crate::node) fn expire_transfer(&mut self) {
-        if self.transfer_deadline().is_some_and(|due| due <= self.now) {
+        if self
+            .role
+            .transfer_deadline()
+            .is_some_and(|due| due <= self.now)
+        {
             self.abort_transfer(TransferRefusal::TimedOut);
         }
     }
 
     /// Aborts the transfer if its target was removed or demoted (S34).
     pub(in crate::node) fn check_transfer_target(&mut self) {
-        if let Some(transfer) = self.transfer()
+        if let Some(transfer) = self.role.transfer()
             && !self.log.configuration().voters.contains(&transfer.to)
         {
             self.abort_transfer(TransferRefusal::Removed);
@@ -216,7 +188,14 @@ impl Node {
             self.step_down(transfer.asker, transfer.cause);
             return;
         }
-        self.transfer_failed(transfer.to);
+        if let Some(leader) = self.role.as_leader_mut()
+            && self.log.configuration().contains(transfer.to)
+        {
+            let timeout = self.options.election_timeout;
+            leader
+                .successors
+                .note_failed_transfer(transfer.to, self.now, timeout);
+        }
         let refusal = why(transfer.to.node);
         self.finish_asked(transfer.asker, ControlOutcome::TransferRefused(refusal));
         if transfer.notified {
@@ -253,7 +232,7 @@ impl Node {
     ) {
         let complete = self.log.last() == last && self.log.durable() == last.index;
         // Otherwise ignore the message: the leader repeats it, or aborts the transfer (S41).
-        let is_fit = self.may_campaign() && !self.cold.is_wrong;
+        let is_fit = self.may_campaign() && !self.cold.health.is_wrong();
         if complete && is_fit && envelope.term == self.hard_state.term {
             self.campaign_for_leader(LeaderRound {
                 leader: envelope.from.member,
@@ -292,12 +271,35 @@ impl Node {
     #[cold]
     fn begin_leaving(&mut self) {
         let known = self.broadcast_heartbeat();
-        let target = self.best_target();
+        let target = self.ranking().and_then(Ranking::best);
         if let Some(leader) = self.role.as_leader_mut() {
             leader.leaving = Some(Box::new(Leaving { known }));
         }
         if let Some(to) = target {
-            self.begin_handover(to, TransferCause::Removed);
+            self.begin_transfer(to, None, Otherwise::Lead, TransferCause::Removed);
         }
+    }
+}
+
+/// Returns the voter that a request names, if a leader with this disk may transfer leadership to it.
+fn named_target(
+    view: LeaderView<'_>,
+    node: NodeId,
+    own_disk: DiskHealth,
+) -> Result<Member, TransferRefusal> {
+    // Learners, and voters that the joint phase is about to remove, are no targets (S34).
+    let mut voters = view.log.configuration().voters.iter();
+    let to = voters.find(|member| member.node == node);
+    let to = *to.ok_or(TransferRefusal::NotAVoter(node))?;
+    if to == view.me {
+        return Err(TransferRefusal::LeadsAlready(node));
+    }
+    // With an unhealthy target, requests would wait until the deadline. It is accepted only if the
+    // leader's own disk is unhealthy, too.
+    let disk = view.peer(to).map(|peer| peer.disk);
+    match disk.filter(|_| own_disk == DiskHealth::Healthy) {
+        Some(DiskHealth::Full) => Err(TransferRefusal::DiskFull(node)),
+        Some(DiskHealth::Stalled) => Err(TransferRefusal::DiskStalls(node)),
+        Some(DiskHealth::Healthy) | None => Ok(to),
     }
 }

@@ -116,10 +116,6 @@ impl Node {
     #[inline]
     fn needs_no_heartbeats(&self, follower: &Follower) -> bool {
         let is_voter = || self.log.configuration().voters.contains(&self.me());
-        let cold = follower.cold.as_deref();
-        // A follower asks for leadership, and repeats a report of its fitness, only in reply to a heartbeat.
-        let wants_to_lead = cold.is_some_and(|cold| cold.ask_after.is_some() && is_voter());
-        let reported = cold.and_then(|cold| cold.reported);
         // Only heartbeats find out that a state machine hangs.
         let may_hang = self.apply.applied < self.applicable()
             && self.now >= follower.contact + self.options.election_timeout;
@@ -127,8 +123,7 @@ impl Node {
         // A follower claims only in return for the leader's claim.
         self.is_claimed
             && !may_hang
-            && !wants_to_lead
-            && reported.is_none_or(|report| !report.needs_heartbeats())
+            && !follower.cold.fitness.needs_heartbeats(is_voter)
             // Held requests wait for the next message of the leader.
             && !self.cold.vacancy.holds_requests()
             // The leader has to wake, and find out whether its messages arrive.
@@ -140,7 +135,7 @@ impl Node {
     /// Returns whether the disk and the state machine of this node are healthy.
     #[inline]
     pub(super) fn is_fit(&self) -> bool {
-        self.disk_health() == DiskHealth::Healthy && self.is_machine_sound()
+        self.disk_health() == DiskHealth::Healthy && self.cold.health.is_machine_sound()
     }
 
     /// Takes the new state of the link to a partner in `term`. `heard` is the last time at which the link was known to work.

@@ -36,7 +36,9 @@ impl Node {
             && leader.departures.is_empty()
             && leader.stays_voter
             && self.is_fit()
-            && !self.misses_proposals()
+            && !leader
+                .obstacles
+                .misses_proposals(self.log.configuration(), self.now)
             && self.has_settled_majority();
         if !is_at_rest {
             return self.now;
@@ -66,7 +68,9 @@ impl Node {
     /// Returns for how long a peer of an otherwise idle group can do without heartbeats; `None` if it needs none.
     fn heartbeat_pause(&self, member: Member, peer: &Progress) -> Option<Span> {
         let is_quiet = match peer.link {
-            LinkState::Down => !self.has_answered(peer),
+            LinkState::Down => !self
+                .leader_view()
+                .is_some_and(|view| view.has_answered(peer)),
             LinkState::Up => false,
             LinkState::Claimed => peer.is_settled(),
         };
@@ -76,7 +80,13 @@ impl Node {
         let longest = self.options.election_timeout.times(UNHEALTHY_TIMEOUTS);
         if peer.unanswered >= UNANSWERED_MAX
             || peer.takes_nothing()
-            || !self.is_healthy(member, peer)
+            || peer.disk != crate::message::DiskHealth::Healthy
+            || self.role.as_leader().is_some_and(|leader| {
+                !leader
+                    .successors
+                    .fitness_of(member, peer, self.now, &self.options)
+                    .is_healthy
+            })
         {
             return Some(longest);
         }

@@ -59,8 +59,8 @@ impl Node {
                 let known = self.known_versions();
                 self.halt(HaltReason::ProgramOutdated { agreed, known });
             }
-            Notice::WrongPeers(peers) => self.cold.make_mut().wrong_peers = peers,
-            Notice::MachineHangs(hangs) => self.cold.make_mut().machine_hangs = hangs,
+            Notice::WrongPeers(peers) => self.cold.make_mut().health.set_wrong_peers(peers),
+            Notice::MachineHangs(hangs) => self.cold.make_mut().health.set_machine_hangs(hangs),
             Notice::UncommittedLimited(is_limited) => {
                 self.cold.make_mut().is_uncommitted_limited = is_limited;
             }

@@ -252,9 +252,7 @@ impl Node {
             let progress = Progress::new(session, next, now);
             leader.peers.get_or_insert(member, progress);
         }
-        leader
-            .successors
-            .retain(|member, _| configuration.contains(member));
+        leader.successors.retain(&configuration);
         self.count_full_disks();
     }
 

@@ -142,7 +142,7 @@ impl Node {
         let Some(ticket) = self.admit(request, Standing::Handed) else {
             return;
         };
-        let wrong = self.cold.is_wrong.then_some(Rejection::WrongState);
+        let wrong = self.cold.health.is_wrong().then_some(Rejection::WrongState);
         if let Some(rejection) = wrong.or(self.refuses_solo(expect).map(Rejection::Identity)) {
             self.resolve(ticket, Outcome::Rejected(rejection));
             return;
@@ -218,7 +218,7 @@ impl Node {
         self.lose_leader(LeaderChangeReason::Left);
         self.become_follower(term, None);
         // The new configuration would wait behind them.
-        self.drop_unstored_entries();
+        self.drop_entries_after(self.unstored_entries().last_after_drop());
         // Other nodes will not answer earlier requests, because they do not know this member.
         self.leave(Kind::Proposals);
         self.leave(Kind::Control);

@@ -126,7 +126,10 @@ impl Node {
     ) -> Option<Member> {
         let is_able = |member: Member| match self.role.peer(member) {
             Some(peer) => {
-                let is_reached = self.has_answered(peer) && peer.state == ProgressState::Replicate;
+                let is_reached = self
+                    .leader_view()
+                    .is_some_and(|view| view.has_answered(peer))
+                    && peer.state == ProgressState::Replicate;
                 is_reached && can_store(peer.match_index, peer.disk)
             }
             None => member == self.me() && can_store(self.log.durable(), self.disk_health()),

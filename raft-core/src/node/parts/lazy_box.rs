@@ -60,6 +60,16 @@ impl<T: Initial> LazyBox<T> {
     pub(crate) fn make_mut(&mut self) -> &mut T {
         self.0.get_or_insert_with(allocate)
     }
+
+    /// Returns the value for a change. Only a change that `affects_initial` allocates the box.
+    #[inline]
+    pub(crate) fn make_mut_if(&mut self, affects_initial: bool) -> Option<&mut T> {
+        if affects_initial {
+            Some(self.make_mut())
+        } else {
+            self.existing_mut()
+        }
+    }
 }
 
 #[cold]

@@ -11,7 +11,7 @@ use crate::node::parts::progress::Progress;
 use crate::node::parts::raft_log::RaftLog;
 use crate::options::Options;
 use crate::quorum::Tally;
-use crate::types::{Index, Member, Time};
+use crate::types::{Index, Member, Term, Time};
 
 /// The commit indexes at the last two regular heartbeats.
 #[derive(Clone, Copy, Debug, Default, Hash, Serialize, Deserialize)]
@@ -24,6 +24,7 @@ pub(crate) struct HeartbeatCommits {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LeaderView<'a> {
     pub(crate) me: Member,
+    pub(crate) term: Term,
     pub(crate) now: Time,
     pub(crate) options: &'a Options,
     pub(crate) log: &'a RaftLog,

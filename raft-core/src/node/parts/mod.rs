@@ -16,5 +16,6 @@ pub(crate) mod progress;
 pub(crate) mod proposal_queue;
 pub(crate) mod raft_log;
 pub(crate) mod read_queue;
+pub(crate) mod reserved;
 pub(crate) mod short_queue;
 pub(crate) mod spare_envelopes;

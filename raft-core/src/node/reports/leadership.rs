@@ -62,7 +62,7 @@ impl Node {
     pub fn leads_until(&self) -> Option<Time> {
         let leader = self.role.as_leader()?;
         if self.apply.applied < leader.noop
-            || self.cold.is_wrong
+            || self.cold.health.is_wrong()
             || !leader.rounds.may_ask(self.log.commit_index)
         {
             None

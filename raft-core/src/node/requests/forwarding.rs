@@ -147,7 +147,7 @@ impl Node {
 
     fn flush_waiting(&mut self) {
         match &*self.role {
-            Role::Leader(_) if self.hands_over() => self.refuse_beyond(),
+            Role::Leader(_) if self.role.hands_over() => self.refuse_beyond(),
             Role::Leader(_) => {
                 while let Some(unsent) = self.next_outgoing() {
                     if let Some((request, deadline)) = self.take_proposal(unsent.ticket) {
@@ -171,7 +171,7 @@ impl Node {
 
     /// Returns the outcome of a proposal that no leader received.
     pub(super) fn unserved(&self) -> Outcome {
-        let transferring = self.refused_for_transfer();
+        let transferring = self.role.hands_over().then_some(Rejection::Transferring);
         transferring.map_or_else(|| self.not_leader(), Outcome::Rejected)
     }
 
@@ -255,19 +255,25 @@ impl Node {
         }
         // A message without proposals only shows whether the one before it has arrived.
         if commands.is_empty() {
-            if seen.has_gap(origin) {
-                self.note_lost_proposals(origin);
+            if seen.has_gap(origin)
+                && let Some(leader) = self.role.as_leader_mut()
+            {
+                leader.obstacles.make_mut().note_lost_proposals(
+                    origin,
+                    self.now,
+                    self.options.request_timeout,
+                );
             }
             return;
         }
         if let Some(leader) = self.role.as_leader_mut()
-            && let Some(health_issues) = &mut leader.health_issues
+            && let Some(obstacles) = leader.obstacles.existing_mut()
         {
-            health_issues.lost_proposals.remove(origin);
+            obstacles.note_arrived_proposals(origin);
         }
         // If a transfer has ended since the last drain, the messages that it held come first.
         self.take_held();
-        let hands_over = self.hands_over();
+        let hands_over = self.role.hands_over();
         if let Some(leader) = self.role.as_leader_mut()
             && self.hard_state.term == session.term
             && hands_over
@@ -410,6 +416,30 @@ impl Node {
                 .outgoing
                 .put_back(session.counter, returned);
             self.leader_resigned(from, sent.term);
+        }
+    }
+
+    /// Looks for forwarded requests without an answer, if that is due. If there are any, and the latest proposals have no answer
+    /// either, it sends the leader an empty message with the next number. The leader notices the gap if the proposals were lost.
+    pub(in crate::node) fn check_forwarded(&mut self) {
+        let next_check = self.cold.outgoing.next_check();
+        if next_check.is_none_or(|due| self.now < due) {
+            return;
+        }
+
+        let now = self.now;
+        let term = self.hard_state.term;
+        let timeout = self.options.overdue_after();
+        let latest_number = self.counters().proposals;
+        let outgoing = &mut self.cold.make_mut().outgoing;
+        // The check also decides whether this node withholds its claim.
+        let is_overdue = outgoing.check(now, term, timeout);
+
+        if is_overdue && let Some(leader) = outgoing.receiver_of_proposals(latest_number, term) {
+            self.counters().proposals += 1;
+            let session = self.session_of(latest_number + 1);
+            let commands = Vec::new();
+            self.send(leader, session, Body::ForwardProposals { commands });
         }
     }
 

@@ -24,7 +24,7 @@ impl Node {
         }
         // Queue the proposal behind those that already wait. During a leadership transfer it waits, too, for the next
         // leader. But a leader without disk space refuses it immediately, because the next leader may have space.
-        let waits = self.is_forward_waiting() || (self.hands_over() && !self.storage_full);
+        let waits = self.is_forward_waiting() || (self.role.hands_over() && !self.storage_full);
         if self.role.is_leader() && !waits {
             self.append_proposal(request, command, self.request_deadline());
         } else if let Some(ticket) = self.admit(request, Standing::Waiting) {
@@ -92,7 +92,7 @@ impl Node {
     pub(super) fn quota_for(&self, bytes: u64) -> Option<Rejection> {
         let leader = self.role.as_leader()?;
         // During a transfer, report the transfer even if the disk is full: the next leader may have space.
-        let transferring = self.refused_for_transfer();
+        let transferring = self.role.hands_over().then_some(Rejection::Transferring);
         if transferring.is_some() {
             return transferring;
         }

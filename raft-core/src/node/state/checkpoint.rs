@@ -17,7 +17,7 @@ struct Saved {
     hard_state: CurrentHardState,
     role: CurrentRole,
     attempt: u64,
-    yielded: u8,
+    skipped_elections: SkippedElections,
     timeout: Span,
     log: CurrentLog,
     persistence: Persistence,

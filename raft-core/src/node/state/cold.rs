@@ -7,19 +7,20 @@ use core::hash::{Hash, Hasher};
 use serde::{Deserialize, Serialize};
 
 use crate::action::HaltReason;
+use crate::node::health::own_health::OwnHealth;
 use crate::node::membership::identity::{Emptying, Joining, Solo};
 use crate::node::membership::upgrade::Upgrade;
-use crate::node::parts::backoff::Backoff;
 use crate::node::parts::lazy_box::Initial;
 use crate::node::parts::proposal_queue::ProposalQueue;
 use crate::node::reports::status::ReportedRole;
 use crate::node::requests::outgoing::Outgoing;
 use crate::node::requests::table::{Table, Vacancy};
+use crate::node::storage::full_disks::FullDisk;
 use crate::node::storage::rollback::Rollback;
-use crate::node::{LogRead, Node, Role, TransferCause};
+use crate::node::{LogRead, Node, Role};
 use crate::snapshot::SnapshotMeta;
 use crate::types::collections::VecMap;
-use crate::types::{EntryId, Index, Member, ReadTicket, Term, Time};
+use crate::types::{EntryId, ReadTicket, Time};
 
 /// Rarely used state, boxed to keep idle nodes small.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
@@ -48,26 +49,10 @@ pub(in crate::node) struct ColdState {
     /// Latest configuration without this node that another node reported.
     pub(in crate::node) reported_removal: Option<Box<EntryId>>,
     pub(in crate::node) rollback: Rollback,
-    /// The pause in which this node asks nobody for leadership, because it had trouble that may happen again.
-    pub(in crate::node) leadership_backoff: Backoff,
-    /// The cause of the last transfer that this node started without a request, and the pause before the next such one.
-    pub(in crate::node) handed_over: (TransferCause, Backoff),
-    /// An entry that the state machine could have applied since this time, and has not.
-    pub(in crate::node) unapplied: Option<(Index, Time)>,
-    /// Whether the state machine is known to have a wrong state.
-    pub(in crate::node) is_wrong: bool,
-    /// Whether a call of the state machine does not return.
-    pub(in crate::node) machine_hangs: bool,
+    pub(in crate::node) health: OwnHealth,
+    pub(in crate::node) full_disk: FullDisk,
     /// Whether the uncommitted entries of this node have used up its share of the host's memory.
     pub(in crate::node) is_uncommitted_limited: bool,
-    /// The other members whose states are known to be wrong. They may have forgotten it.
-    pub(in crate::node) wrong_peers: Vec<Member>,
-    /// When to tell the other members again that the disk is full; `None` while it is not.
-    pub(in crate::node) report_full_at: Option<Time>,
-    /// Whether entries that have no space on the disk are accepted and applied.
-    pub(in crate::node) applies_from_memory: bool,
-    /// Until when this node does not campaign, because the other voters could not store or receive its log in this term.
-    pub(in crate::node) abstains: (Time, Term),
     /// Versions of commands, if the state machine has them.
     pub(in crate::node) upgrade: Option<Box<Upgrade>>,
     pub(in crate::node) halted: Option<HaltReason>,
@@ -94,16 +79,9 @@ impl ColdState {
             emptying: None,
             reported_removal: None,
             rollback: Rollback::NONE,
-            report_full_at: None,
-            applies_from_memory: false,
-            abstains: (Time(0), Term(0)),
-            leadership_backoff: Backoff::NONE,
-            handed_over: (TransferCause::Unknown, Backoff::NONE),
-            unapplied: None,
-            is_wrong: false,
-            machine_hangs: false,
+            health: OwnHealth::SOUND,
+            full_disk: FullDisk::NONE,
             is_uncommitted_limited: false,
-            wrong_peers: Vec::new(),
             upgrade: None,
             halted: None,
         }
@@ -137,16 +115,9 @@ impl ColdState {
             emptying,
             reported_removal,
             rollback,
-            leadership_backoff,
-            handed_over: (_, hand_over_backoff),
-            unapplied,
-            is_wrong,
-            machine_hangs,
+            health,
+            full_disk,
             is_uncommitted_limited,
-            wrong_peers,
-            report_full_at,
-            applies_from_memory,
-            abstains: (abstains_until, _),
             upgrade,
             halted,
         } = self;
@@ -161,16 +132,9 @@ impl ColdState {
             && emptying.is_none()
             && reported_removal.is_none()
             && !rollback.is_recovering()
-            && report_full_at.is_none()
-            && !applies_from_memory
-            && *abstains_until <= now
-            && leadership_backoff.is_over(now)
-            && hand_over_backoff.is_over(now)
-            && unapplied.is_none()
-            && !is_wrong
-            && !machine_hangs
+            && health.is_unused(now)
+            && *full_disk == FullDisk::NONE
             && !is_uncommitted_limited
-            && wrong_peers.is_empty()
             && upgrade.is_none()
             && halted.is_none()
     }
@@ -187,7 +151,7 @@ impl Hash for Node {
             hard_state,
             role,
             attempt,
-            yielded,
+            skipped_elections,
             timeout,
             log,
             persistence,
@@ -209,7 +173,7 @@ impl Hash for Node {
             outbox,
         } = self;
         (options, identity, boot, now, hard_state, role).hash(state);
-        (attempt, yielded, timeout, log, persistence).hash(state);
+        (attempt, skipped_elections, timeout, log, persistence).hash(state);
         (promise, freshness, is_stall_reported, apply, counters).hash(state);
         (
             boots,

@@ -7,11 +7,12 @@ use alloc::boxed::Box;
 
 use serde::{Deserialize, Serialize};
 
-use crate::node::health::fitness::Successor;
-use crate::node::health::lost_messages::LostProposals;
+use crate::node::health::obstacles::Obstacles;
+use crate::node::health::successors::Successors;
 use crate::node::health::transfer::{Leaving, Transfer};
 use crate::node::membership::changes::{Change, Departures};
 use crate::node::parts::by_member::ByMember;
+use crate::node::parts::lazy_box::LazyBox;
 use crate::node::parts::leader_view::HeartbeatCommits;
 use crate::node::parts::lease_promise::Rounds;
 use crate::node::parts::progress::Progress;
@@ -64,21 +65,10 @@ pub(in crate::node) struct Leader {
     /// Start times of rounds, and whether heartbeats ask for promises.
     pub(in crate::node) rounds: Rounds,
     pub(in crate::node) heartbeat_commits: HeartbeatCommits,
-    /// Members that are more or less suitable as the next leader than their progress shows.
-    pub(in crate::node) successors: ByMember<Successor>,
-    pub(in crate::node) health_issues: Option<Box<HealthIssues>>,
+    pub(in crate::node) successors: Successors,
+    pub(in crate::node) obstacles: LazyBox<Obstacles>,
     /// Set once this leader is not a voter any more, until it steps down.
     pub(in crate::node) leaving: Option<Box<Leaving>>,
-}
-
-/// Trouble for which a leader may give way, boxed because few ever have any.
-#[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
-pub(in crate::node) struct HealthIssues {
-    /// Since when too few voters have had space for its first entry and those before it.
-    pub(in crate::node) stuck_since: Option<Time>,
-    /// Since when the appends to a majority have been lost.
-    pub(in crate::node) losing_since: Option<Time>,
-    pub(in crate::node) lost_proposals: ByMember<LostProposals>,
 }
 
 impl Leader {

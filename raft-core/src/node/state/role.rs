@@ -151,7 +151,7 @@ impl Node {
         self.change_role(Role::Leader(Box::new(leader)));
         self.end_vacancy();
         if let Some(cold) = self.cold.existing_mut() {
-            cold.unapplied = None;
+            cold.health.forget_apply_lag();
         }
         if let Some(counters) = &mut self.counters {
             counters.led = None;

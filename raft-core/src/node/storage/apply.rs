@@ -28,7 +28,7 @@ impl Node {
     /// Returns the last entry that may be applied: it is committed, and durable on this node if there is space for it.
     #[inline]
     pub(in crate::node) fn applicable(&self) -> Index {
-        if self.storage_full && self.cold.applies_from_memory {
+        if self.storage_full && self.cold.full_disk.applies_from_memory() {
             return self.log.commit_index;
         }
         self.log.commit_index.min(self.log.durable())

@@ -20,3 +20,4 @@ mod recovery;
 pub(super) mod rollback;
 mod snapshot;
 pub(super) mod snapshot_state;
+mod space;

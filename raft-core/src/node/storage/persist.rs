@@ -91,7 +91,7 @@ impl Node {
         let issued = self.persistence.last_issued();
         let has_first_entry = self.log.term(issued) != Some(self.log.last().term);
         let limit = self.options.inflight_persists_max;
-        let writes_ahead = self.cold.applies_from_memory;
+        let writes_ahead = self.cold.full_disk.applies_from_memory();
         self.persistence
             .has_room_when_full(limit, writes_ahead, has_first_entry)
     }

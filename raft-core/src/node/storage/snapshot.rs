@@ -263,7 +263,8 @@ impl Node {
             }
             return;
         };
-        for DueOffer { to, id, source } in offers::due(view, latest, self.wrong_peers()) {
+        for DueOffer { to, id, source } in offers::due(view, latest, self.cold.health.wrong_peers())
+        {
             if let Some(peer) = self.role.peer_mut(to) {
                 peer.offered(id, self.now);
                 let session = peer.session;

@@ -41,7 +41,7 @@ impl<S: StateMachine> Replica<S> {
             .iter()
             .flat_map(|comparison| comparison.verdicts.keys());
         let peers: Vec<Member> = judged.copied().filter(|member| *member != own).collect();
-        if peers != self.node.wrong_peers() {
+        if peers != self.node.health().wrong_peers() {
             self.node.note_wrong_peers(peers);
         }
         let is_wrong = self.has_verdict(own);

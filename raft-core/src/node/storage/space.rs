@@ -1,0 +1,109 @@
+//! Carries out the decisions on full disks.
+//!
+//! Read first: `full_disks.rs`, which makes them.
+
+use crate::action::Action;
+use crate::entry::Entry;
+use crate::message::{Body, DiskHealth, Session};
+use crate::node::Node;
+use crate::node::parts::reserved::DiskReport;
+use crate::types::{EntryId, Member};
+
+use super::full_disks::{UnstoredEntries, voters_lack_space};
+
+impl Node {
+    /// Handles the report that a write has no space: makes room, tells the other members, and hands
+    /// leadership over if that helps.
+    pub(in crate::node) fn on_storage_full(&mut self) {
+        self.storage_full = true;
+        self.make_room();
+        self.report_full_disk();
+        self.check_fitness();
+    }
+
+    pub(in crate::node) fn on_storage_available(&mut self) {
+        self.storage_full = false;
+        if let Some(cold) = self.cold.existing_mut()
+            && cold.full_disk.end()
+        {
+            self.send_disk_report(DiskHealth::Healthy);
+        }
+    }
+
+    /// Returns whether this follower has room for the entries of an append.
+    #[inline(always)]
+    pub(in crate::node) fn has_room_for_entries(
+        &self,
+        previous: EntryId,
+        entries: &[Entry],
+    ) -> bool {
+        let has_backlog = self.has_too_much_to_write();
+        if !self.storage_full {
+            return !has_backlog;
+        }
+        let full_disk = &self.cold.full_disk;
+        full_disk.accepts(self.hard_state.term, previous, entries, has_backlog)
+    }
+
+    pub(crate) fn unstored_entries(&self) -> UnstoredEntries<'_> {
+        UnstoredEntries::new(&self.log, self.storage_full)
+    }
+
+    /// Drops the [`UnstoredEntries`] after `kept`.
+    pub(in crate::node) fn drop_entries_after(&mut self, kept: EntryId) {
+        if kept < self.log.last() {
+            self.truncate(kept.index.next());
+            // Their writes were issued, and may still reach the disk.
+            self.persistence.dropped();
+        }
+    }
+
+    /// Tells the other members that the disk of this node is full, once in each election timeout.
+    pub(in crate::node) fn report_full_disk(&mut self) {
+        let interval = self.options.election_timeout;
+        if self.storage_full
+            && self
+                .cold
+                .make_mut()
+                .full_disk
+                .take_due_report(self.now, interval)
+        {
+            self.send_disk_report(DiskHealth::Full);
+        }
+    }
+
+    /// Sends the state of the disk to the other members. A node that is no member sends nothing.
+    fn send_disk_report(&mut self, disk: DiskHealth) {
+        let me = self.me();
+        let mut receivers = self.log.configuration().members();
+        if !receivers.remove(&me) {
+            return;
+        }
+        // The leader learns it from the replies to its heartbeats.
+        if let Some(leader) = self.leader() {
+            receivers.remove(&leader);
+        }
+        for receiver in receivers {
+            let mut envelope = self.envelope(receiver, Session::default(), Body::StaleTerm);
+            DiskReport(disk).encode(&mut envelope);
+            self.outbox.push(Action::Send(envelope));
+        }
+    }
+
+    #[cold]
+    pub(in crate::node) fn on_disk_report(&mut self, from: Member, DiskReport(disk): DiskReport) {
+        // Only members are recorded, so that memory stays bounded.
+        let is_full = disk == DiskHealth::Full && self.log.configuration().contains(from);
+        let diagnostics = self.diagnostics.make_mut();
+        diagnostics.note_disk(from, is_full, self.now, self.options.election_timeout);
+    }
+
+    /// Updates whether this leader refuses proposals, after a change of its peers or their disks.
+    #[cold]
+    pub(in crate::node) fn count_full_disks(&mut self) {
+        let lacks_space = self.leader_view().is_some_and(voters_lack_space);
+        if let Some(leader) = self.role.as_leader_mut() {
+            leader.lacks_space = lacks_space;
+        }
+    }
+}
