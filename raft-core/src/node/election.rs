@@ -20,6 +20,7 @@ use crate::types::{EntryId, Identity, Index, Member, Span, Term, Time};
 
 use super::hosting::campaigns::Candidacy;
 use super::reports::leader_change::{LeaderChangeReason, LeaderLoss};
+use super::requests::outgoing::Kind;
 use super::{Node, Role};
 
 /// One attempt to become leader.
@@ -64,7 +65,13 @@ impl Node {
     /// Returns whether this node must not help to replace the current leader, because of a promise or a recent message
     /// from the leader. A recent message does not count if the leader itself wants to be replaced (S19, S43).
     fn keeps_leader(&self, cause: Cause) -> bool {
-        self.is_bound(cause) || (self.has_live_leader() && !self.releases_lease(cause))
+        let is_released = match cause {
+            Cause::Timeout => false,
+            Cause::Transfer(back) => self
+                .leader_view()
+                .is_none_or(|view| view.has_released(back)),
+        };
+        self.is_bound(cause) || (self.has_live_leader() && !is_released)
     }
 
     /// Returns whether this node leads or has recently received a message from the leader.
@@ -374,7 +381,9 @@ impl Node {
         if !matches!(&*self.role, Role::Follower(follower) if follower.leader == Some(member)) {
             return;
         }
-        self.end_forwards();
+        // No reply to forwarded proposals will arrive, so they end with an unknown outcome.
+        self.shorten(Kind::Proposals, self.hard_state.term.next(), Span(0));
+        self.expire_requests();
         self.drop_leader(LeaderChangeReason::LeaderDown);
         self.draw_election_deadline();
         let chance = Span(self.timeout.0 - self.options.election_timeout.0);

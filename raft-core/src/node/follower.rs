@@ -207,7 +207,9 @@ impl Node {
             }
             self.follow(envelope);
         }
-        self.end_vacancy();
+        if let Some(cold) = self.cold.existing_mut() {
+            cold.vacancy.release();
+        }
         self.skipped_elections = SkippedElections::default();
         if let Some(follower) = self.role.as_follower_mut() {
             follower.contact = self.now;

@@ -41,7 +41,6 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::action::{Action, HaltReason, Outcome, Rejection, RoleKind};
@@ -57,7 +56,7 @@ use crate::node::parts::progress::Progress;
 use crate::node::parts::proposal_queue::ProposalQueue;
 use crate::node::parts::raft_log::RaftLog;
 use crate::options::Options;
-use crate::types::{Boot, Identity, Index, Member, RequestId, Span, Time};
+use crate::types::{Boot, Identity, Index, Member, Span, Time};
 
 use self::election::Campaign;
 pub(crate) use self::follower::Acknowledgement;
@@ -73,8 +72,8 @@ pub use self::reports::leadership::Leadership;
 pub use self::reports::pending::PendingAction;
 pub use self::reports::refused::Refused;
 pub use self::reports::status::Status;
-use self::requests::numbers::ForwardCounters;
-use self::state::cold::ColdState;
+use self::requests::proposals::Appended;
+use self::state::cold::{ColdState, Counters};
 use self::state::hard_state::CurrentHardState;
 use self::state::leader::Leader;
 use self::state::log::CurrentLog;
@@ -110,8 +109,7 @@ pub struct Node {
     outbox: Vec<Action>,
     apply: ApplyLane,
     persistence: Persistence,
-    /// Proposals of this node with a known log position, by that position, with their deadlines.
-    appended: ProposalQueue<(RequestId, Time)>,
+    appended: Appended,
     role: CurrentRole,
     identity: Identity,
     boot: Boot,
@@ -127,7 +125,7 @@ pub struct Node {
     attempt: u64,
     /// Promises to leaders neither to vote nor to campaign, on which their leases rely.
     promise: Promise,
-    counters: Option<Box<ForwardCounters>>,
+    counters: Option<Box<Counters>>,
     diagnostics: LazyBox<Diagnostics>,
 }
 
@@ -265,11 +263,9 @@ impl Node {
         let mut sooner = |deadline: Option<Time>| next = next.min(deadline.unwrap_or(next));
         sooner(self.role.transfer_deadline());
         sooner(self.stall_deadline());
-        sooner(self.appended_deadline());
+        sooner(self.appended.deadline());
         if let Some(cold) = self.cold.existing() {
-            sooner(cold.full_disk.next_report());
-            sooner(self.requests_deadline());
-            sooner(self.vacancy_deadline());
+            sooner(cold.next_deadline(self.now, self.role.is_leader()));
         }
         Some(next)
     }
@@ -340,6 +336,7 @@ impl Node {
             peers: &leader.peers,
             noop: leader.noop,
             elected: leader.elected,
+            rounds: &leader.rounds,
             heartbeat_commits: leader.heartbeat_commits,
         })
     }
@@ -355,11 +352,5 @@ impl Node {
         Outcome::Rejected(Rejection::NotLeader {
             leader: leader.map(|member| member.node),
         })
-    }
-
-    fn command_too_large(&self, command: &Bytes) -> Option<Rejection> {
-        let bytes = command.len() as u64;
-        let limit = self.options.command_bytes_max;
-        (bytes > limit).then_some(Rejection::TooLarge { bytes, limit })
     }
 }

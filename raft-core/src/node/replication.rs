@@ -15,10 +15,9 @@ use crate::node::parts::by_member::ByMember;
 use crate::node::parts::leader_view::HeartbeatCommits;
 use crate::node::parts::progress::{Progress, ProgressState};
 use crate::quorum;
-use crate::types::{EntryId, Index, Member, Round};
+use crate::types::{EntryId, Index, Member, Round, Span};
 
 use super::reports::leader_change::LeaderLoss;
-use super::requests::outgoing::Kind;
 use super::state::leader::Leader;
 use super::{LogReader, Node};
 
@@ -129,7 +128,9 @@ impl Node {
         is_sent: impl Fn(&mut Progress, Round) -> bool,
     ) -> Round {
         let commit = self.log.commit_index;
-        let promise = self.wanted_promise();
+        let promise = self
+            .leader_view()
+            .map_or(Span(0), |view| view.wanted_promise());
         let Some(leader) = self.role.as_leader_mut() else {
             unreachable!("only a leader sends heartbeats");
         };
@@ -372,13 +373,7 @@ impl Node {
         }
         self.forget_versions(member);
         if self.leader() == Some(member) {
-            if let Some(cold) = self.cold.existing_mut() {
-                cold.outgoing.look_soon(self.now);
-            }
-            // The leader may have received the proposals, and its reply may still arrive.
-            let timeout = self.options.election_timeout;
-            self.shorten(Kind::Proposals, self.hard_state.term.next(), timeout);
-            self.leader_unreachable();
+            self.on_leader_unreachable(member);
         }
     }
 
@@ -425,12 +420,5 @@ impl Node {
         let mut peers = leader.peers.values();
         let voters = 0..peers.len() + 1;
         quorum::reached(voters.map(|_| peers.next().map_or(own, |peer| peer.match_index)))
-    }
-
-    /// Notifies a peer as soon as `index` is committed, because one of its requests waits for that.
-    pub(super) fn notify_on_commit(&mut self, member: Member, index: Index) {
-        if let Some(peer) = self.role.peer_mut(member) {
-            peer.commit_wanted = peer.commit_wanted.max(index);
-        }
     }
 }

@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use crate::action::{Action, Alert, HaltReason, Outcome, Refusal, Rejection};
 use crate::event::{Event, Input};
 use crate::message::{Body, Control, Envelope, Session};
-use crate::node::parts::reserved::DiskReport;
+use crate::node::parts::reserved::{DiskReport, ForwardSession, Forwarded};
 use crate::node::parts::spare_envelopes;
 use crate::types::{Identity, Member, Term};
 
@@ -153,7 +153,9 @@ impl Node {
                 self.on_peer_unreachable(peer);
                 self.on_leader_down(peer);
             }
-            Input::CommitAwaited { peer } => self.notify_on_commit(peer, self.log.commit_index),
+            Input::CommitAwaited { peer } => {
+                self.role.notify_on_commit(peer, self.log.commit_index)
+            }
             Input::StorageFailed => self.halt(HaltReason::StorageFailed),
             Input::StorageFull => self.on_storage_full(),
             Input::StorageAvailable => self.on_storage_available(),
@@ -215,7 +217,13 @@ impl Node {
         }
         self.begin_compact();
         if self.role.is_leader() {
-            self.confirm_reads();
+            if self
+                .role
+                .as_leader()
+                .is_some_and(|leader| !leader.reads.is_empty())
+            {
+                self.confirm_reads();
+            }
             self.replicate();
             self.drive_transfer();
             self.forget_departed();
@@ -254,9 +262,7 @@ impl Node {
         if self.cold.rollback.is_recovering() {
             self.drive_recovery();
         }
-        self.note_vacancy();
-        self.flush_forwards();
-        self.flush_reads();
+        self.flush_requests();
     }
 
     /// Handles a message: checks its origin, applies the rules on terms, and dispatches it.
@@ -335,7 +341,7 @@ impl Node {
                 | Body::ForwardReadReply { .. }
                 | Body::ForwardControlReply { .. }
         );
-        if replies && !self.is_of_this_boot(envelope.session) {
+        if replies && !ForwardSession::decode(envelope.session).is_of(self.boot) {
             return Err(Refusal::StaleSession);
         }
         Ok(())
@@ -393,7 +399,9 @@ impl Node {
             } => self.on_fitness(envelope, *priority, *is_healthy),
             // The term in the envelope was its only content.
             Body::StaleTerm => {}
-            Body::ForwardProposals { commands } => self.on_forward_proposals(envelope, commands),
+            Body::ForwardProposals { commands } => {
+                self.on_forward_proposals(envelope, Forwarded::decode(commands))
+            }
             Body::ForwardProposalsReply { outcomes } => {
                 self.on_forward_proposals_reply(envelope, outcomes);
             }

@@ -84,7 +84,9 @@ impl Node {
         let cause = TransferCause::Requested(self.asked_at(asker));
         match target {
             Ok(to) => self.begin_transfer(to, Some(asker), Otherwise::Lead, cause),
-            Err(refusal) => self.finish_control(asker, ControlOutcome::TransferRefused(refusal)),
+            Err(refusal) => {
+                self.finish_control(Some(asker), ControlOutcome::TransferRefused(refusal))
+            }
         }
     }
 
@@ -99,7 +101,7 @@ impl Node {
 
     /// Ends this leadership without a successor.
     fn step_down(&mut self, asker: Option<Ticket>, cause: TransferCause) {
-        self.finish_asked(asker, ControlOutcome::Transferred(self.hard_state.term));
+        self.finish_control(asker, ControlOutcome::Transferred(self.hard_state.term));
         self.drop_leader(LeaderChangeReason::Transferred(cause));
     }
 
@@ -114,7 +116,7 @@ impl Node {
         let leader = self.role.as_leader_mut();
         let Some(leader) = leader.filter(|leader| leader.transfer.is_none()) else {
             let refusal = TransferRefusal::InProgress;
-            self.finish_asked(asker, ControlOutcome::TransferRefused(refusal));
+            self.finish_control(asker, ControlOutcome::TransferRefused(refusal));
             return;
         };
         leader.transfer = Some(Box::new(Transfer {
@@ -197,7 +199,7 @@ impl Node {
                 .note_failed_transfer(transfer.to, self.now, timeout);
         }
         let refusal = why(transfer.to.node);
-        self.finish_asked(transfer.asker, ControlOutcome::TransferRefused(refusal));
+        self.finish_control(transfer.asker, ControlOutcome::TransferRefused(refusal));
         if transfer.notified {
             // The target may still win the election. Only the commit of an entry appended after this point proves that
             // it has not, so the lease waits for one (S42).
@@ -219,7 +221,7 @@ impl Node {
         } else {
             ControlOutcome::Unknown
         };
-        self.finish_asked(transfer.asker, outcome);
+        self.finish_control(transfer.asker, outcome);
     }
 
     /// Handles `TimeoutNow`, which asks this node to campaign in the next term.

@@ -45,7 +45,7 @@ impl Node {
             for (member, peer) in leader.peers.iter() {
                 sum ^= member.node.0 ^ peer.last_contact.0 ^ peer.inflight.bytes();
             }
-            sum ^= leader.spares.prefetch() ^ self.appended_deadline().unwrap_or_default().0;
+            sum ^= leader.spares.prefetch() ^ self.appended.deadline().unwrap_or_default().0;
         }
         if let Some(entry) = self.log.newest_entry() {
             sum ^= entry.id.index.0 ^ u64::from(matches!(entry.payload, Payload::Noop));

@@ -171,9 +171,8 @@ impl Node {
         if matches!(*self.role, Role::Follower(_)) && !configuration.contains(self.me()) {
             // Leaders reply only to members, so these requests end without waiting for their deadlines. Control
             // requests may still get a reply, because one of them may have made this very change.
-            self.leave(Kind::Proposals);
+            self.abandon_forwarded(&[Kind::Proposals]);
             let later = self.hard_state.term.next();
-            self.ask_reads_again(later);
             let timeout = self.options.election_timeout.times(LINGER_TIMEOUTS);
             self.shorten(Kind::Control, later, timeout);
         }
@@ -197,12 +196,6 @@ impl Node {
         if !is_known && !self.is_known_voter {
             self.persistence.hard_state_changed();
         }
-    }
-
-    /// Returns the leader, if this node is still a member. Leaders reply to members only.
-    pub(in crate::node) fn leader_that_answers(&self) -> Option<Member> {
-        let leader = self.leader();
-        leader.filter(|_| self.log.configuration().contains(self.me()))
     }
 
     /// Updates the leader's view of its peers: the other members of the latest configuration and, for a limited time,
@@ -356,7 +349,7 @@ impl Node {
         match self.plan_change(change, newcomers) {
             Ok(None) => self.change_done(Some(asker)),
             Ok(Some(new)) => self.start_change(asker, new, change.way),
-            Err(outcome) => self.finish_control(asker, outcome),
+            Err(outcome) => self.finish_control(Some(asker), outcome),
         }
     }
 
@@ -505,7 +498,7 @@ impl Node {
     fn revert_change(&mut self, asker: Option<Ticket>, old: Arc<Configuration>, node: NodeId) {
         if *self.log.configuration() == old {
             let refusal = ChangeRefusal::NotCaughtUp(node);
-            self.finish_asked(asker, ControlOutcome::ChangeRefused(refusal));
+            self.finish_control(asker, ControlOutcome::ChangeRefused(refusal));
         } else {
             self.append_configuration((*old).clone());
             self.set_change(asker, Stage::GivenUp(old, node));
@@ -577,12 +570,12 @@ impl Node {
 
     fn change_done(&mut self, asker: Option<Ticket>) {
         let id = self.log.configurations.latest_id();
-        self.finish_asked(asker, ControlOutcome::Changed(id));
+        self.finish_control(asker, ControlOutcome::Changed(id));
     }
 
     /// Ends the change when leadership ends. Another leader may finish it, or its entries may be truncated.
     pub(in crate::node) fn end_change(&mut self, change: Option<Box<Change>>) {
         let asker = change.and_then(|change| change.asker);
-        self.finish_asked(asker, ControlOutcome::Unknown);
+        self.finish_control(asker, ControlOutcome::Unknown);
     }
 }

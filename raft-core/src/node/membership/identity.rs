@@ -220,9 +220,7 @@ impl Node {
         // The new configuration would wait behind them.
         self.drop_entries_after(self.unstored_entries().last_after_drop());
         // Other nodes will not answer earlier requests, because they do not know this member.
-        self.leave(Kind::Proposals);
-        self.leave(Kind::Control);
-        self.ask_reads_again(term.next());
+        self.abandon_forwarded(&[Kind::Proposals, Kind::Control]);
         let member = Member {
             node: self.me().node,
             store,

@@ -185,7 +185,7 @@ impl Node {
             refused.get_or_insert(ControlOutcome::ChangeRefused(ChangeRefusal::InProgress));
         }
         if let Some(outcome) = refused {
-            self.finish_control(asker, outcome);
+            self.finish_control(Some(asker), outcome);
             return;
         }
         let wanted = Versions {
@@ -193,7 +193,7 @@ impl Node {
             ..self.known_versions()
         };
         if self.agreed_versions().cover(wanted) {
-            self.finish_control(asker, self.agreed_before());
+            self.finish_control(Some(asker), self.agreed_before());
             return;
         }
         self.begin_survey(Some(asker), commands);
@@ -284,7 +284,7 @@ impl Node {
                 return false;
             }
             let refusal = ChangeRefusal::MembersOutdated(laggards);
-            self.finish_asked(asker, ControlOutcome::ChangeRefused(refusal));
+            self.finish_control(asker, ControlOutcome::ChangeRefused(refusal));
             return true;
         }
         if self.now >= survey.until {
@@ -295,7 +295,7 @@ impl Node {
         let versions = Versions { records, ..wanted };
         // Releases before 951e40cc make no agreement on version 0, and it would allow nothing new.
         if versions == agreed || versions.commands == 0 && records < SESSION_ENDS {
-            self.finish_asked(asker, self.agreed_before());
+            self.finish_control(asker, self.agreed_before());
             return true;
         }
         let id = self.append_own(Payload::Command(versions.to_command()));
@@ -327,7 +327,7 @@ impl Node {
         }
         // From now on, new members must know it.
         self.note_agreement(versions);
-        self.finish_asked(asker, ControlOutcome::Changed(id));
+        self.finish_control(asker, ControlOutcome::Changed(id));
         true
     }
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::event::LinkState;
 use crate::membership::configuration::Configuration;
 use crate::node::parts::by_member::ByMember;
+use crate::node::parts::lease_promise::Rounds;
 use crate::node::parts::progress::Progress;
 use crate::node::parts::raft_log::RaftLog;
 use crate::options::Options;
@@ -32,6 +33,7 @@ pub(crate) struct LeaderView<'a> {
     /// The first entry of this leadership.
     pub(crate) noop: Index,
     pub(crate) elected: Time,
+    pub(crate) rounds: &'a Rounds,
     pub(crate) heartbeat_commits: HeartbeatCommits,
 }
 

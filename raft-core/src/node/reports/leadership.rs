@@ -69,7 +69,7 @@ impl Node {
         } else if self.options.lease_promise == Span(0) {
             Some(Time(u64::MAX))
         } else {
-            self.lease_end()
+            self.leader_view()?.lease_end()
         }
     }
 }

@@ -11,15 +11,12 @@ use alloc::vec::Vec;
 use crate::action::{Outcome, Quota, Refusal, Rejection};
 use crate::message::{Body, Control, ControlOutcome, Envelope, Session};
 use crate::node::Node;
+use crate::node::parts::reserved::{ForwardSession, Mark};
 use crate::types::{Member, RequestId};
 
 use super::outgoing::{Kind, Sent};
 use super::table::{Asker, Standing, Ticket};
-
-/// Mark in the session of a repeated control request.
-const AGAIN: u64 = 1;
-/// Mark in the session of a reply: the request is still in progress.
-const UNDER_WAY: u64 = 2;
+use super::vacancy::Route;
 
 impl Node {
     pub(in crate::node) fn on_control(&mut self, request: RequestId, control: Control) {
@@ -30,37 +27,31 @@ impl Node {
             self.take_control(ticket, control);
             return;
         }
-        match self.leader_that_answers() {
-            Some(leader) => self.forward_control(leader, ticket, control),
-            None if control == self.to_lead() && self.may_campaign() => {
-                self.set_standing(ticket, Standing::Waiting);
-                self.cold.make_mut().outgoing.campaigns.push(ticket);
+        match self.route(Kind::Control) {
+            Route::To(leader) => self.forward_control(leader, ticket, control),
+            Route::Wait | Route::Refuse if control == to_lead(self.me()) && self.may_campaign() => {
+                let cold = self.cold.make_mut();
+                cold.table.set_standing(ticket, Standing::Waiting);
+                cold.outgoing.push_campaign(ticket);
                 self.on_campaign();
             }
-            None => self.resolve(ticket, self.not_leader()),
+            Route::Wait | Route::Refuse => self.resolve(ticket, self.not_leader()),
         }
-    }
-
-    /// Returns the request that makes this node the leader. The current leader transfers leadership; without a leader,
-    /// this node campaigns.
-    fn to_lead(&self) -> Control {
-        let to = Some(self.me().node);
-        Control::TransferLeadership { to }
     }
 
     /// Continues the requests for this node to lead when a new leader is known. They are fulfilled if it is this node;
     /// otherwise the new leader is asked to transfer leadership.
     pub(super) fn follow_orders_to_lead(&mut self) {
-        let Some(cold) = self.cold.existing_mut() else {
-            return;
-        };
-        for ticket in core::mem::take(&mut cold.outgoing.campaigns) {
+        for ticket in self.cold.make_mut().outgoing.take_campaigns() {
             if let Some(leader) = self.leader().filter(|leader| *leader != self.me()) {
-                self.set_standing(ticket, Standing::Handed);
-                self.forward_control(leader, ticket, self.to_lead());
+                self.cold
+                    .make_mut()
+                    .table
+                    .set_standing(ticket, Standing::Handed);
+                self.forward_control(leader, ticket, to_lead(self.me()));
             } else {
                 let outcome = ControlOutcome::Transferred(self.hard_state.term);
-                self.finish_control(ticket, outcome);
+                self.finish_control(Some(ticket), outcome);
             }
         }
     }
@@ -80,28 +71,32 @@ impl Node {
 
     /// Repeats control requests that the leader has not answered.
     pub(in crate::node) fn repeat_controls(&mut self) {
-        let leader = (self.leader_that_answers(), self.hard_state.term);
-        let now = self.now;
+        let term = self.hard_state.term;
+        let leader = self
+            .leader()
+            .filter(|_| self.log.configuration().contains(self.me()));
         let next = self.now + self.options.overdue_after();
         let Some(cold) = self.cold.existing_mut() else {
             return;
         };
-        for (leader, number, control) in cold.outgoing.repetitions(leader, now, next) {
-            let session = self.session_of(number).marked(AGAIN);
-            self.send(leader, session, Body::ForwardControl { control });
+        for (leader, number, control) in cold.outgoing.repetitions((leader, term), self.now, next) {
+            let session = ForwardSession::new(term, self.boot, number).marked(Mark::Repeated);
+            self.send(leader, session.encode(), Body::ForwardControl { control });
         }
     }
 
     pub(in crate::node) fn on_forward_control(&mut self, envelope: &Envelope, control: &Control) {
         let origin = envelope.from.member;
         let session = envelope.session;
-        let led = self.has_led(session.term);
-        if !led || !self.log.configuration().contains(origin) {
-            self.refuse(origin, Refusal::StaleSession);
+        if !self.can_answer_forwarded(envelope) {
             return;
         }
-        let seen = &mut self.counters().controls_seen;
-        if !seen.accept(origin, envelope.boot, session.counter) {
+        if !self
+            .counters
+            .get_or_insert_default()
+            .incoming
+            .accept_control(envelope)
+        {
             self.answer_again(origin, session);
             return;
         }
@@ -109,7 +104,7 @@ impl Node {
             self.answer_control(origin, session, ControlOutcome::NotLeader);
             return;
         }
-        match self.admit_from(origin, session, Standing::Handed) {
+        match self.admit_from(envelope, Standing::Handed) {
             Some(ticket) => self.take_control(ticket, control.clone()),
             None => self.answer_control(origin, session, ControlOutcome::Busy),
         }
@@ -118,18 +113,16 @@ impl Node {
     /// Replies to a message that arrived before. The sender has missed a reply only if the message is marked as
     /// repeated, because the network may duplicate messages, too.
     fn answer_again(&mut self, origin: Member, session: Session) {
-        if session.mark() != AGAIN {
+        let repetition = ForwardSession::decode(session);
+        if repetition.mark != Mark::Repeated {
             return;
         }
-        if self.works_for(origin, session) {
-            let session = session.marked(UNDER_WAY);
+        let incoming = &self.counters.get_or_insert_default().incoming;
+        if self.cold.table.has_control_of(origin, session) {
+            let session = repetition.marked(Mark::UnderWay).encode();
             let outcome = ControlOutcome::Busy;
             self.send(origin, session, Body::ForwardControlReply { outcome });
-            return;
-        }
-        if let Some(&(asked, outcome)) = self.counters().controls_answered.get(origin)
-            && (asked.term, asked.counter) == (session.term, session.counter)
-        {
+        } else if let Some(outcome) = incoming.answer_to(origin, session) {
             self.send(origin, session, Body::ForwardControlReply { outcome });
         }
     }
@@ -146,28 +139,23 @@ impl Node {
         }
     }
 
-    /// Reports the outcome of a control request to its requester.
-    pub(in crate::node) fn finish_control(&mut self, ticket: Ticket, outcome: ControlOutcome) {
-        match self.close(ticket) {
+    /// Reports the outcome of a control request to its requester. It has none if the leader has
+    /// started the operation itself, or if the request has expired.
+    pub(in crate::node) fn finish_control(
+        &mut self,
+        ticket: Option<Ticket>,
+        outcome: ControlOutcome,
+    ) {
+        let closed = ticket.and_then(|ticket| self.cold.make_mut().table.close(ticket));
+        match closed.map(|closed| closed.asker) {
             Some(Asker::Here(request)) => {
-                self.report_outcome(request, self.control_outcome(outcome))
+                self.report_outcome(request, local_outcome(outcome, self.not_leader()));
             }
             Some(Asker::There(exchange)) => {
                 let (member, session) = *exchange;
                 self.answer_control(member, session, outcome);
             }
             None => {}
-        }
-    }
-
-    /// Reports the outcome of an operation if it has a requester. The leader may have started it itself.
-    pub(in crate::node) fn finish_asked(
-        &mut self,
-        ticket: Option<Ticket>,
-        outcome: ControlOutcome,
-    ) {
-        if let Some(ticket) = ticket {
-            self.finish_control(ticket, outcome);
         }
     }
 
@@ -178,23 +166,11 @@ impl Node {
         session: Session,
         outcome: ControlOutcome,
     ) {
-        let answered = &mut self.counters().controls_answered;
-        *answered.get_or_insert(member, (session, outcome)) = (session, outcome);
+        self.counters
+            .get_or_insert_default()
+            .incoming
+            .note_answer(member, session, outcome);
         self.send(member, session, Body::ForwardControlReply { outcome });
-    }
-
-    fn control_outcome(&self, outcome: ControlOutcome) -> Outcome {
-        match outcome {
-            ControlOutcome::Changed(id) => Outcome::Changed(id),
-            ControlOutcome::Transferred(term) => Outcome::Transferred(term),
-            ControlOutcome::ChangeRefused(refusal) => Outcome::Rejected(Rejection::Change(refusal)),
-            ControlOutcome::TransferRefused(refusal) => {
-                Outcome::Rejected(Rejection::Transfer(refusal))
-            }
-            ControlOutcome::NotLeader => self.not_leader(),
-            ControlOutcome::Busy => Outcome::Rejected(Rejection::Busy(Quota::Leader)),
-            ControlOutcome::Unknown => Outcome::Unknown,
-        }
     }
 
     pub(in crate::node) fn on_forward_control_reply(
@@ -210,12 +186,33 @@ impl Node {
             self.refuse(from, Refusal::StaleSession);
             return;
         };
-        if session.mark() == UNDER_WAY {
+        if ForwardSession::decode(session).mark == Mark::UnderWay {
             self.renew(ticket);
             return;
         }
         let outgoing = &mut self.cold.make_mut().outgoing;
         outgoing.answered(Kind::Control, from, session, |_| true);
-        self.resolve(ticket, self.control_outcome(outcome));
+        self.resolve(ticket, local_outcome(outcome, self.not_leader()));
+    }
+}
+
+/// Returns the request that makes a member the leader. The current leader transfers leadership;
+/// without a leader, the member campaigns.
+const fn to_lead(member: Member) -> Control {
+    Control::TransferLeadership {
+        to: Some(member.node),
+    }
+}
+
+/// Returns the outcome of a control request for its caller.
+const fn local_outcome(outcome: ControlOutcome, not_leader: Outcome) -> Outcome {
+    match outcome {
+        ControlOutcome::Changed(id) => Outcome::Changed(id),
+        ControlOutcome::Transferred(term) => Outcome::Transferred(term),
+        ControlOutcome::ChangeRefused(refusal) => Outcome::Rejected(Rejection::Change(refusal)),
+        ControlOutcome::TransferRefused(refusal) => Outcome::Rejected(Rejection::Transfer(refusal)),
+        ControlOutcome::NotLeader => not_leader,
+        ControlOutcome::Busy => Outcome::Rejected(Rejection::Busy(Quota::Leader)),
+        ControlOutcome::Unknown => Outcome::Unknown,
     }
 }

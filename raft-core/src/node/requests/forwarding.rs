@@ -1,354 +1,160 @@
-//! Forwarded proposals: from this node to the leader, and from other nodes to this one as the leader. When the leader is
-//! lost, waiting proposals are kept for the next one, or refused.
+//! Forwarding at the sender: proposals go to the leader, wait for the next one, or are refused.
 //!
-//! Invariant: a proposal that was not sent to a leader was never appended, so it can be sent to any leader, or be
-//! refused. Proposals wait in order of arrival. Those that a leader returns are queued before all others or refused, so
-//! that no proposal overtakes an earlier one. A forwarded message is accepted once, and a number is used once, even
-//! across boots, so that each reply belongs to exactly one message.
+//! Read first: `vacancy.rs`, which chooses among these. `forwarded.rs` has the leader's side.
+//!
+//! Invariant: a proposal that was not sent to a leader was never appended, so it can be sent to any
+//! leader, or be refused. Proposals wait in order of arrival. Those that a leader returns are queued
+//! before all others or refused, so that no proposal overtakes an earlier one. Each reply belongs to
+//! exactly one message.
 
-use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use crate::action::{Outcome, Quota, Refusal, Rejection};
-use crate::codec::outline;
-use crate::entry::{OVERHEAD_BYTES, Payload};
-use crate::message::{Body, Envelope, ForwardOutcome, Session};
-use crate::node::parts::by_member::ByMember;
-use crate::node::parts::forward_window::ForwardWindow;
-use crate::node::{Node, Role};
-use crate::options::Options;
-use crate::types::{Boot, EntryId, Index, Member, Span, Term};
+use crate::message::{Body, Envelope, ForwardOutcome};
+use crate::node::Node;
+use crate::node::parts::reserved::{ForwardSession, Forwarded};
+use crate::types::{EntryId, Index, Member, Span, Term};
 
-use super::outgoing::{Kind, Sent, Unsent, bytes_of};
-use super::table::{Standing, Ticket};
-
-/// The numbers of the forwarded messages that a leader has taken, so that none takes effect twice.
-///
-/// They are kept after the end of the leadership, because without them a repeated message looks like a new one.
-#[derive(Clone, Debug, Hash, Default, Serialize, Deserialize)]
-pub(in crate::node) struct ForwardWindows {
-    seen: ByMember<(Boot, ForwardWindow)>,
-}
-
-impl ForwardWindows {
-    pub(in crate::node) fn clear(&mut self) {
-        let Self { seen } = self;
-        seen.clear();
-    }
-
-    pub(in crate::node) fn forget(&mut self, origin: Member) {
-        self.seen.remove(origin);
-    }
-
-    /// Returns whether the message before the latest one of a member has not arrived.
-    fn has_gap(&self, origin: Member) -> bool {
-        self.seen
-            .get(origin)
-            .is_some_and(|(_, window)| window.has_gap())
-    }
-
-    /// Records a message, and returns whether it is certainly new. The numbers of an earlier boot are not known any more.
-    pub(in crate::node) fn accept(&mut self, origin: Member, boot: Boot, number: u64) -> bool {
-        let (known, window) = self.seen.get_or_insert(origin, Default::default());
-        if boot < *known {
-            return false;
-        }
-        if core::mem::replace(known, boot) != boot {
-            *window = ForwardWindow::default();
-        }
-        window.accept(number)
-    }
-}
-
-/// Forwarded messages that a leader holds during a leadership transfer. It accepts them if it continues to lead, and
-/// returns them otherwise.
-#[derive(Clone, Debug, Hash, Default, Serialize, Deserialize)]
-pub(in crate::node) struct HeldForwards {
-    messages: VecDeque<Held>,
-    bytes: u64,
-}
-
-#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
-pub(in crate::node) struct Held {
-    pub(in crate::node) origin: Member,
-    pub(in crate::node) session: Session,
-    #[serde(with = "outline::commands")]
-    pub(in crate::node) commands: Vec<Bytes>,
-}
-
-impl Held {
-    fn bytes(&self) -> u64 {
-        OVERHEAD_BYTES + bytes_of(&self.commands)
-    }
-}
-
-impl HeldForwards {
-    /// Adds a message, which must be answered when leadership ends. Returns false if the capacity is exhausted.
-    pub(in crate::node) fn push(&mut self, held: Held, options: &Options) -> bool {
-        let bytes = self.bytes.saturating_add(held.bytes());
-        let full = self.messages.len() >= options.requests_max as usize;
-        if full || bytes > options.uncommitted_bytes_max {
-            return false;
-        }
-        self.bytes = bytes;
-        self.messages.push_back(held);
-        true
-    }
-
-    pub(in crate::node) fn is_empty(&self) -> bool {
-        self.messages.is_empty()
-    }
-
-    pub(in crate::node) fn pop(&mut self) -> Option<Held> {
-        let held = self.messages.pop_front()?;
-        self.bytes -= held.bytes();
-        Some(held)
-    }
-}
+use super::outgoing::{Kind, Sent, Unsent};
+use super::table::Standing;
+use super::vacancy::Route;
 
 impl Node {
-    /// Returns whether this node leads `term`, or led it last in this boot.
-    pub(super) fn has_led(&self, term: Term) -> bool {
-        if self.role.is_leader() {
-            return self.hard_state.term == term;
+    /// Returns the way of requests from this node, which does not lead.
+    pub(super) fn route(&self, kind: Kind) -> Route {
+        // Leaders reply to members only.
+        if !self.log.configuration().contains(self.me()) {
+            return Route::Refuse;
         }
-        let counters = self.counters.as_ref();
-        counters.is_some_and(|counters| counters.led == Some(term))
+        self.cold.vacancy.route(kind, self.leader(), self.now)
     }
 
-    /// Returns whether it is certain that no copy of this message with proposals has arrived before.
-    pub(crate) fn is_new_forward(&self, envelope: &Envelope) -> bool {
-        self.counters.as_ref().is_none_or(|counters| {
-            let mut seen = counters.proposals_seen.clone();
-            seen.accept(
-                envelope.from.member,
-                envelope.boot,
-                envelope.session.counter,
-            )
-        })
-    }
-
-    /// Returns whether a proposal is queued for a leader.
-    #[inline]
-    pub(super) fn is_forward_waiting(&self) -> bool {
-        let cold = self.cold.existing();
-        cold.is_some_and(|cold| cold.outgoing.has_proposals())
-    }
-
-    /// Sends the queued proposals to the leader, in as few messages as the limits allow.
-    #[inline]
-    pub(in crate::node) fn flush_forwards(&mut self) {
-        if self.is_forward_waiting() {
-            self.flush_waiting();
+    /// Sends the queued requests, or lets them wait if the leader was lost since the last drain.
+    pub(in crate::node) fn flush_requests(&mut self) {
+        let had_leader = self
+            .cold
+            .reported_role
+            .is_some_and(|role| role.leader.is_some());
+        if had_leader && self.leader().is_none() {
+            let vacancy = &mut self.cold.make_mut().vacancy;
+            vacancy.begin(self.now, self.options.election_timeout);
+        }
+        if self.cold.outgoing.has_proposals() {
+            self.flush_proposals();
+        }
+        if self.cold.outgoing.has_reads() {
+            self.flush_reads();
         }
     }
 
-    fn flush_waiting(&mut self) {
-        match &*self.role {
-            Role::Leader(_) if self.role.hands_over() => self.refuse_beyond(),
-            Role::Leader(_) => {
-                while let Some(unsent) = self.next_outgoing() {
-                    if let Some((request, deadline)) = self.take_proposal(unsent.ticket) {
-                        self.append_proposal(request, unsent.command, deadline);
-                    }
+    /// Appends the queued proposals, sends them to the leader, lets them wait, or refuses them.
+    pub(super) fn flush_proposals(&mut self) {
+        // The queue takes no more memory than a leader's uncommitted entries may.
+        let bytes_max = self.options.uncommitted_bytes_max;
+        if self.role.hands_over() {
+            self.refuse_proposals(Some(bytes_max), self.unserved());
+        } else if self.role.is_leader() {
+            while let Some(cold) = self.cold.existing_mut()
+                && let Some(Unsent { ticket, command }) = cold.outgoing.pop()
+            {
+                if let Some((request, deadline)) = cold.table.take_proposal(ticket) {
+                    self.append_proposal(request, command, deadline);
                 }
             }
+        } else if self.storage_full && self.role.as_follower().is_some() {
             // The entries would have no space on this disk, so the state machine could not answer.
-            Role::Follower(_) if self.storage_full => {
-                self.refuse_outgoing(Outcome::Rejected(Rejection::OwnStorageFull));
-            }
-            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => {
-                match self.leader_for_proposals() {
-                    Some(leader) => self.forward_outgoing(leader),
-                    None if self.awaits_leader() => self.refuse_beyond(),
-                    None => self.refuse_outgoing(self.unserved()),
-                }
+            self.refuse_proposals(None, Outcome::Rejected(Rejection::OwnStorageFull));
+        } else {
+            match self.route(Kind::Proposals) {
+                Route::To(leader) => self.forward_proposals(leader),
+                Route::Wait => self.refuse_proposals(Some(bytes_max), self.unserved()),
+                Route::Refuse => self.refuse_proposals(None, self.unserved()),
             }
         }
     }
 
     /// Returns the outcome of a proposal that no leader received.
     pub(super) fn unserved(&self) -> Outcome {
-        let transferring = self.role.hands_over().then_some(Rejection::Transferring);
-        transferring.map_or_else(|| self.not_leader(), Outcome::Rejected)
+        if self.role.hands_over() {
+            return Outcome::Rejected(Rejection::Transferring);
+        }
+        self.not_leader()
     }
 
-    fn refuse_outgoing(&mut self, outcome: Outcome) {
-        while let Some(unsent) = self.next_outgoing() {
-            self.resolve(unsent.ticket, outcome);
-        }
-    }
-
-    fn next_outgoing(&mut self) -> Option<Unsent> {
-        self.cold.existing_mut()?.outgoing.pop()
-    }
-
-    /// Refuses the newest queued proposals, so that the queue takes no more memory than a leader's uncommitted entries
-    /// may.
-    fn refuse_beyond(&mut self) {
-        let outcome = self.unserved();
-        let bytes_max = self.options.uncommitted_bytes_max;
-        while let Some(cold) = self.cold.existing_mut()
-            && let Some(unsent) = cold.outgoing.pop_beyond(bytes_max)
-        {
-            self.resolve(unsent.ticket, outcome);
-        }
-    }
-
-    fn forward_outgoing(&mut self, leader: Member) {
-        let mut tickets = Vec::new();
-        let mut commands = Vec::new();
-        let mut bytes = 0;
-        while let Some(unsent) = self.next_outgoing() {
-            let size = unsent.command.len() as u64;
-            if !commands.is_empty() && bytes + size > self.options.append_bytes_max {
-                let tickets = core::mem::take(&mut tickets);
-                let commands = core::mem::take(&mut commands);
-                self.forward(leader, tickets, commands);
-                bytes = 0;
-            }
-            bytes += size;
-            self.set_standing(unsent.ticket, Standing::Handed);
-            tickets.push(unsent.ticket);
-            commands.push(unsent.command);
-        }
-        self.forward(leader, tickets, commands);
-    }
-
-    fn forward(&mut self, leader: Member, tickets: Vec<Ticket>, commands: Vec<Bytes>) {
-        let term = self.hard_state.term;
-        self.counters().handed_in = term;
-        let kept = self.cold.outgoing.kept_bytes() + bytes_of(&commands);
-        let sent = Sent {
-            leader,
-            term,
-            tickets,
-            control: None,
-            commands: if kept <= self.options.uncommitted_bytes_max {
-                commands.clone()
-            } else {
-                Vec::new()
-            },
-        };
-        self.send_numbered(Kind::Proposals, sent, Body::ForwardProposals { commands });
-    }
-
-    pub(in crate::node) fn on_forward_proposals(
-        &mut self,
-        envelope: &Envelope,
-        commands: &[Bytes],
-    ) {
-        let origin = envelope.from.member;
-        let session = envelope.session;
-        let led = self.has_led(session.term);
-        if !led || !self.log.configuration().contains(origin) {
-            // The message may have been accepted before a restart. Any reply could be wrong, so none is sent.
-            self.refuse(origin, Refusal::StaleSession);
-            return;
-        }
-        let seen = &mut self.counters().proposals_seen;
-        let new = seen.accept(origin, envelope.boot, session.counter);
-        if !new {
-            return;
-        }
-        // A message without proposals only shows whether the one before it has arrived.
-        if commands.is_empty() {
-            if seen.has_gap(origin)
-                && let Some(leader) = self.role.as_leader_mut()
-            {
-                leader.obstacles.make_mut().note_lost_proposals(
-                    origin,
-                    self.now,
-                    self.options.request_timeout,
-                );
-            }
-            return;
-        }
-        if let Some(leader) = self.role.as_leader_mut()
-            && let Some(obstacles) = leader.obstacles.existing_mut()
-        {
-            obstacles.note_arrived_proposals(origin);
-        }
-        // If a transfer has ended since the last drain, the messages that it held come first.
-        self.take_held();
-        let hands_over = self.role.hands_over();
-        if let Some(leader) = self.role.as_leader_mut()
-            && self.hard_state.term == session.term
-            && hands_over
-        {
-            let held = Held {
-                origin,
-                session,
-                commands: commands.to_vec(),
+    /// Refuses the newest queued proposals beyond `kept_bytes`, or else all of them in their order.
+    fn refuse_proposals(&mut self, kept_bytes: Option<u64>, outcome: Outcome) {
+        loop {
+            let outgoing = &mut self.cold.make_mut().outgoing;
+            let refused = match kept_bytes {
+                Some(bytes_max) => outgoing.pop_beyond(bytes_max),
+                None => outgoing.pop(),
             };
-            if leader.held.push(held, &self.options) {
+            let Some(unsent) = refused else {
                 return;
+            };
+            self.resolve(unsent.ticket, outcome);
+        }
+    }
+
+    /// Sends the queued proposals in as few messages as the limits allow.
+    fn forward_proposals(&mut self, leader: Member) {
+        let term = self.hard_state.term;
+        self.counters
+            .get_or_insert_default()
+            .numbers
+            .note_handed_in(term);
+        while self.cold.outgoing.has_proposals() {
+            let cold = self.cold.make_mut();
+            let (tickets, commands) = cold.outgoing.pop_batch(self.options.append_bytes_max);
+            for ticket in &tickets {
+                cold.table.set_standing(*ticket, Standing::Handed);
             }
-        }
-        self.answer_forwarded(origin, session, commands);
-    }
-
-    fn answer_forwarded(&mut self, origin: Member, session: Session, commands: &[Bytes]) {
-        let leads = self.leads() == Some(session.term);
-        let mut outcomes = Vec::with_capacity(commands.len());
-        for command in commands {
-            outcomes.push(self.take_forwarded(leads, origin, command));
-        }
-        self.send(origin, session, Body::ForwardProposalsReply { outcomes });
-    }
-
-    /// Accepts the messages held during a transfer, if this leader continues to lead.
-    #[inline(always)]
-    pub(in crate::node) fn take_held(&mut self) {
-        while let Some(leader) = self.role.as_leader_mut()
-            && !leader.held.is_empty()
-            && leader.transfer.is_none()
-            && leader.leaving.is_none()
-            && let Some(held) = leader.held.pop()
-        {
-            self.answer_forwarded(held.origin, held.session, &held.commands);
+            let kept_max = self.options.uncommitted_bytes_max;
+            let sent = Sent {
+                leader,
+                term,
+                tickets,
+                control: None,
+                commands: cold.outgoing.commands_to_keep(&commands, kept_max),
+            };
+            self.send_numbered(Kind::Proposals, sent, Body::ForwardProposals { commands });
         }
     }
 
-    /// Returns held messages to their senders when leadership ends.
-    pub(in crate::node) fn return_held_forwards(&mut self, mut held: HeldForwards) {
-        while let Some(held) = held.pop() {
-            self.answer_forwarded(held.origin, held.session, &held.commands);
-        }
+    /// Sends a message with the next number of its kind to a leader, and remembers it for the reply.
+    pub(super) fn send_numbered(&mut self, kind: Kind, sent: Sent, body: Body) {
+        let number = self
+            .counters
+            .get_or_insert_default()
+            .numbers
+            .next(kind, self.boot);
+        let session = ForwardSession::new(self.hard_state.term, self.boot, number);
+        self.send(sent.leader, session.encode(), body);
+        let outgoing = &mut self.cold.make_mut().outgoing;
+        outgoing.watch(kind, number, self.now + self.options.overdue_after());
+        outgoing.send(kind, number, sent);
     }
 
-    fn take_forwarded(&mut self, leads: bool, origin: Member, command: &Bytes) -> ForwardOutcome {
-        if !leads {
-            return ForwardOutcome::NotLeader;
+    /// Skips numbers, as if this node had forwarded so many messages of each kind.
+    pub(crate) fn skip_numbers(&mut self, count: u64) {
+        self.counters.get_or_insert_default().numbers.skip(count);
+    }
+
+    /// Removes the message that a reply belongs to, if its number of requests `fits`. Refuses the
+    /// reply otherwise.
+    pub(super) fn take_answered(
+        &mut self,
+        kind: Kind,
+        reply: &Envelope,
+        fits: impl FnOnce(usize) -> bool,
+    ) -> Option<Sent> {
+        let from = reply.from.member;
+        let cold = self.cold.existing_mut();
+        let sent = cold.and_then(|cold| cold.outgoing.answered(kind, from, reply.session, fits));
+        if sent.is_none() {
+            self.refuse(from, Refusal::StaleSession);
         }
-        if self.command_too_large(command).is_some() {
-            return ForwardOutcome::Busy;
-        }
-        match self.quota_for(command.len() as u64) {
-            None => {
-                let id = self.append_own(Payload::Command(command.clone()));
-                self.notify_on_commit(origin, id.index);
-                ForwardOutcome::Appended(id.index)
-            }
-            Some(Rejection::StorageFull) => ForwardOutcome::StorageFull,
-            Some(Rejection::Transferring) => ForwardOutcome::Transferring,
-            Some(
-                Rejection::Busy(_)
-                | Rejection::NotLeader { .. }
-                | Rejection::TooLarge { .. }
-                | Rejection::OwnStorageFull
-                | Rejection::NoQuorum
-                | Rejection::CommandUnknown
-                | Rejection::Change(_)
-                | Rejection::Transfer(_)
-                | Rejection::Identity(_)
-                | Rejection::OtherTerm { .. }
-                | Rejection::WrongState
-                | Rejection::Halted,
-            ) => ForwardOutcome::Busy,
-        }
+        sent
     }
 
     pub(in crate::node) fn on_forward_proposals_reply(
@@ -356,12 +162,12 @@ impl Node {
         envelope: &Envelope,
         outcomes: &[ForwardOutcome],
     ) {
-        // Leaders of earlier releases also answer a message without proposals.
+        let session = envelope.session;
+        let outgoing = &self.cold.outgoing;
+        // Leaders of earlier releases also answer a gap probe.
         if outcomes.is_empty()
-            && self
-                .cold
-                .outgoing
-                .asked(Kind::Proposals, envelope.from.member, envelope.session)
+            && outgoing
+                .asked(Kind::Proposals, envelope.from.member, session)
                 .is_none()
         {
             return;
@@ -370,101 +176,138 @@ impl Node {
         let Some(sent) = self.take_answered(Kind::Proposals, envelope, fits) else {
             return;
         };
-        let from = envelope.from.member;
-        let session = envelope.session;
+        let term = sent.term;
         // The order is kept only if no later proposal was sent to a newer leader.
-        let latest = sent.term >= self.counters().handed_in;
-        let takes_back = latest && self.cold.outgoing.takes_back(session.counter);
-        let mut commands = sent.commands.into_iter();
-        let mut returned = Vec::new();
-        for (ticket, outcome) in sent.tickets.into_iter().zip(outcomes) {
-            let command = commands.next();
-            let rejection = match outcome {
-                ForwardOutcome::Appended(index) => {
-                    let term = sent.term;
-                    let index = *index;
-                    if let Some((request, deadline)) = self.take_proposal(ticket) {
-                        self.track_proposal(EntryId { term, index }, request, deadline);
-                    }
-                    continue;
-                }
-                ForwardOutcome::NotLeader => {
-                    match command.filter(|_| takes_back) {
-                        Some(command) => {
-                            self.set_standing(ticket, Standing::Waiting);
-                            returned.push(Unsent { ticket, command });
-                        }
-                        None => self.resolve(ticket, self.not_leader()),
-                    }
-                    continue;
-                }
-                ForwardOutcome::Busy => Rejection::Busy(Quota::Leader),
-                ForwardOutcome::StorageFull => {
-                    self.diagnostics
-                        .make_mut()
-                        .note_leader_full(self.now, self.log.last().index);
-                    Rejection::StorageFull
-                }
-                ForwardOutcome::Transferring => Rejection::Transferring,
-                ForwardOutcome::CommandUnknown => Rejection::CommandUnknown,
-            };
-            self.resolve(ticket, Outcome::Rejected(rejection));
-        }
+        let numbers = &self.counters.get_or_insert_default().numbers;
+        let takes_back =
+            !numbers.has_handed_in_after(term) && self.cold.outgoing.takes_back(session.counter);
+        let returned = self.take_outcomes(sent, outcomes, takes_back);
         if !returned.is_empty() {
             self.cold
                 .make_mut()
                 .outgoing
                 .put_back(session.counter, returned);
-            self.leader_resigned(from, sent.term);
+            self.hold_back_from(envelope.from.member, term, Kind::Proposals);
         }
     }
 
-    /// Looks for forwarded requests without an answer, if that is due. If there are any, and the latest proposals have no answer
-    /// either, it sends the leader an empty message with the next number. The leader notices the gap if the proposals were lost.
+    /// Gives each proposal of a message its log position or its rejection. If it `takes_back` those
+    /// that the leader has returned, it returns them instead.
+    fn take_outcomes(
+        &mut self,
+        sent: Sent,
+        outcomes: &[ForwardOutcome],
+        takes_back: bool,
+    ) -> Vec<Unsent> {
+        let mut commands = sent.commands.into_iter().filter(|_| takes_back);
+        let mut returned = Vec::new();
+        for (ticket, outcome) in sent.tickets.into_iter().zip(outcomes) {
+            let table = &mut self.cold.make_mut().table;
+            let outcome = match (*outcome, commands.next()) {
+                (ForwardOutcome::Appended(index), _) => {
+                    if let Some(waiting) = table.take_proposal(ticket) {
+                        let term = sent.term;
+                        self.appended.push(EntryId { term, index }, waiting);
+                    }
+                    continue;
+                }
+                (ForwardOutcome::NotLeader, Some(command)) => {
+                    table.set_standing(ticket, Standing::Waiting);
+                    returned.push(Unsent { ticket, command });
+                    continue;
+                }
+                (ForwardOutcome::NotLeader, None) => self.not_leader(),
+                (ForwardOutcome::StorageFull, _) => {
+                    let last = self.log.last().index;
+                    self.diagnostics.make_mut().note_leader_full(self.now, last);
+                    Outcome::Rejected(Rejection::StorageFull)
+                }
+                (ForwardOutcome::Busy, _) => Outcome::Rejected(Rejection::Busy(Quota::Leader)),
+                (ForwardOutcome::Transferring, _) => Outcome::Rejected(Rejection::Transferring),
+                (ForwardOutcome::CommandUnknown, _) => Outcome::Rejected(Rejection::CommandUnknown),
+            };
+            self.resolve(ticket, outcome);
+        }
+        returned
+    }
+
+    /// Holds requests of one kind back from the leader of `term`, if that is still the present one.
+    pub(super) fn hold_back_from(&mut self, leader: Member, term: Term, kind: Kind) {
+        if self.hard_state.term == term && self.leader() == Some(leader) {
+            let vacancy = &mut self.cold.make_mut().vacancy;
+            vacancy.hold_back(kind, self.now, self.options.election_timeout);
+        }
+    }
+
+    /// Looks for forwarded requests without an answer, if that is due, and sends a gap probe after
+    /// proposals that may be lost.
     pub(in crate::node) fn check_forwarded(&mut self) {
-        let next_check = self.cold.outgoing.next_check();
-        if next_check.is_none_or(|due| self.now < due) {
+        if self
+            .cold
+            .outgoing
+            .next_check()
+            .is_none_or(|due| self.now < due)
+        {
             return;
         }
-
-        let now = self.now;
         let term = self.hard_state.term;
-        let timeout = self.options.overdue_after();
-        let latest_number = self.counters().proposals;
+        let interval = self.options.overdue_after();
+        let numbers = &mut self.counters.get_or_insert_default().numbers;
+        let latest = numbers.last(Kind::Proposals, self.boot);
         let outgoing = &mut self.cold.make_mut().outgoing;
-        // The check also decides whether this node withholds its claim.
-        let is_overdue = outgoing.check(now, term, timeout);
-
-        if is_overdue && let Some(leader) = outgoing.receiver_of_proposals(latest_number, term) {
-            self.counters().proposals += 1;
-            let session = self.session_of(latest_number + 1);
-            let commands = Vec::new();
-            self.send(leader, session, Body::ForwardProposals { commands });
+        if let Some(leader) = outgoing.check_replies(latest, term, self.now, interval) {
+            let number = numbers.next(Kind::Proposals, self.boot);
+            let session = ForwardSession::new(term, self.boot, number);
+            self.send(leader, session.encode(), Forwarded::GAP_PROBE);
         }
     }
 
-    /// Ends the proposals that a failed leader received. Their outcome is unknown.
-    pub(in crate::node) fn end_forwards(&mut self) {
-        self.shorten(Kind::Proposals, self.hard_state.term.next(), Span(0));
-        self.expire_requests();
+    /// Holds requests back from an unreachable leader until its next message or a new leader.
+    pub(in crate::node) fn on_leader_unreachable(&mut self, leader: Member) {
+        let term = self.hard_state.term;
+        self.cold.make_mut().outgoing.look_soon(self.now);
+        // The leader may have received the proposals, and its reply may still arrive.
+        self.shorten(Kind::Proposals, term.next(), self.options.election_timeout);
+        self.hold_back_from(leader, term, Kind::Proposals);
+        self.hold_back_from(leader, term, Kind::Reads);
+    }
+
+    /// Handles pending requests when a new leader is known. Reads that an earlier leader received
+    /// are repeated. All other requests wait only briefly for replies that may still arrive.
+    pub(in crate::node) fn redirect_requests(&mut self) {
+        let term = self.hard_state.term;
+        let timeout = self.options.election_timeout;
+        self.shorten(Kind::Proposals, term, timeout);
+        self.shorten(Kind::Control, term, timeout);
+        let cold = self.cold.make_mut();
+        cold.vacancy.release();
+        cold.outgoing.ask_reads_again(term);
+        self.follow_orders_to_lead();
     }
 
     /// Limits how long requests to leaders of terms before `before` wait for their replies.
     pub(in crate::node) fn shorten(&mut self, kind: Kind, before: Term, timeout: Span) {
         let soon = self.now + timeout;
-        for ticket in self.cold.outgoing.tickets(kind, before) {
-            self.set_deadline(ticket, |deadline| deadline.min(soon));
+        if let Some(cold) = self.cold.existing_mut() {
+            for ticket in cold.outgoing.tickets(kind, before) {
+                cold.table
+                    .set_deadline(ticket, |deadline| deadline.min(soon));
+            }
         }
     }
 
-    /// Ends the requests to leaders that do not know this node any more. Their outcome is unknown.
-    pub(in crate::node) fn leave(&mut self, kind: Kind) {
-        let all = Term(u64::MAX);
+    /// Ends the sent requests of some kinds, because leaders do not know this node any more. Their
+    /// outcome is unknown. Reads are queued again.
+    pub(in crate::node) fn abandon_forwarded(&mut self, kinds: &[Kind]) {
+        let after_all = self.hard_state.term.next();
         let Some(cold) = self.cold.existing_mut() else {
             return;
         };
-        for ticket in cold.outgoing.take(kind, all) {
-            self.resolve(ticket, Outcome::Unknown);
+        cold.outgoing.ask_reads_again(after_all);
+        for kind in kinds {
+            for ticket in self.cold.make_mut().outgoing.take(*kind, Term(u64::MAX)) {
+                self.resolve(ticket, Outcome::Unknown);
+            }
         }
     }
 }
@@ -481,7 +324,3 @@ fn are_ascending(outcomes: &[ForwardOutcome]) -> bool {
         | ForwardOutcome::CommandUnknown => true,
     })
 }
-
-#[cfg(test)]
-#[path = "../tests/forwarding.rs"]
-mod tests;

@@ -1,4 +1,4 @@
-//! Leases (dissertation §6.4.1): reads that rely on promises of the followers; and the age of the applied state.
+//! Leases (dissertation §6.4.1): reads that rely on promises of the followers.
 //!
 //! A heartbeat asks for a promise of some length, and the reply states how much of it was given. For that long, by its
 //! own clock and from the arrival of the heartbeat, the follower neither votes nor campaigns, in any term. So a leader
@@ -32,9 +32,42 @@
 
 use crate::message::{Cause, Envelope, LeaderRound};
 use crate::node::Node;
+use crate::node::parts::leader_view::LeaderView;
 use crate::node::parts::lease_promise::worth;
 use crate::node::reports::leader_change::{LeaderChangeReason, TransferCause};
-use crate::types::{Index, Member, Round, Span, Time};
+use crate::types::{Member, Round, Span, Time};
+
+impl LeaderView<'_> {
+    /// Returns whether the leader holds a lease: no other node can have been elected yet.
+    pub(super) fn has_lease(&self) -> bool {
+        let until = self.lease_end();
+        until.is_some_and(|until| self.now < until)
+    }
+
+    /// Returns the end of the leader's lease, which may have passed. `None` if it has none.
+    pub(in crate::node) fn lease_end(&self) -> Option<Time> {
+        if self.wanted_promise() == Span(0) || !self.knows_commit_index() {
+            return None;
+        }
+        self.of_majority(Time(u64::MAX), |peer| peer.promised_until)
+    }
+
+    /// Returns the length of the promise that heartbeats ask for.
+    pub(in crate::node) fn wanted_promise(&self) -> Span {
+        if self.rounds.may_ask(self.log.commit_index) {
+            self.options.lease_promise
+        } else {
+            Span(0)
+        }
+    }
+
+    /// Returns whether the leader has released the promises up to this round, and still wants to be
+    /// replaced. When a late request for a vote arrives, it may have resumed.
+    pub(in crate::node) fn has_released(&self, back: LeaderRound) -> bool {
+        (back.leader, back.term) == (self.me, self.term)
+            && self.rounds.is_released(back.round, self.log.commit_index)
+    }
+}
 
 impl Node {
     /// Gives the promise that a heartbeat asks for. Returns its length, or 0 until that is durable.
@@ -71,28 +104,6 @@ impl Node {
         self.promise.binds(self.now, cause)
     }
 
-    /// Returns whether the current leader wants to be replaced.
-    pub(in crate::node) fn releases_lease(&self, cause: Cause) -> bool {
-        let Cause::Transfer(back) = cause else {
-            return false;
-        };
-        // When a late request arrives, the leader may have resumed.
-        self.role.as_leader().is_none_or(|leader| {
-            (back.leader, back.term) == (self.me(), self.hard_state.term)
-                && leader.rounds.is_released(back.round, self.log.commit_index)
-        })
-    }
-
-    /// Returns the length of the promise that heartbeats ask for.
-    pub(in crate::node) fn wanted_promise(&self) -> Span {
-        match self.role.as_leader() {
-            Some(leader) if leader.rounds.may_ask(self.log.commit_index) => {
-                self.options.lease_promise
-            }
-            Some(_) | None => Span(0),
-        }
-    }
-
     /// Records a peer's reply to a round, and its promise.
     pub(in crate::node) fn note_round(&mut self, member: Member, round: Round, promised: Span) {
         let promised = promised.min(self.options.lease_promise);
@@ -106,24 +117,6 @@ impl Node {
             peer.promised_until = peer.promised_until.max(begun + worth);
         }
         self.note_confirmed();
-    }
-
-    /// Returns whether this leader holds a lease: no other node can have been elected yet.
-    pub(in crate::node) fn has_lease(&self) -> bool {
-        let until = self.lease_end();
-        until.is_some_and(|until| self.now < until)
-    }
-
-    /// Returns the end of this leader's lease, which may have passed. `None` if it has none.
-    pub(in crate::node) fn lease_end(&self) -> Option<Time> {
-        let leader = self.role.as_leader()?;
-        let ready =
-            self.log.commit_index >= leader.noop && leader.rounds.may_ask(self.log.commit_index);
-        if self.options.lease_promise == Span(0) || !ready {
-            return None;
-        }
-        self.leader_view()
-            .and_then(|view| view.of_majority(Time(u64::MAX), |peer| peer.promised_until))
     }
 
     /// Gives up the lease and releases all promises. Returns the round to name in `TimeoutNow`. The lease resumes only
@@ -151,86 +144,6 @@ impl Node {
         self.lose_leader(LeaderChangeReason::Transferred(TransferCause::Unknown));
         self.start_election(cause);
         true
-    }
-
-    /// Returns how long ago the applied state was known to be up to date, in the driver's time unit; `None` while that
-    /// is unknown.
-    ///
-    /// On the leader, this is the time since it started the latest round that a majority confirmed and whose commit
-    /// index is applied. On other nodes, it is the time since the arrival of a heartbeat whose read index is applied.
-    /// The delay of the heartbeat is not included, so the state may be older by that much. On a [host](crate::groups), busy groups get
-    /// these times from their appends.
-    #[must_use]
-    pub fn staleness(&self, at: Time) -> Option<Span> {
-        self.freshness.age(self.now.max(at))
-    }
-
-    /// Records the index that the applied state must reach to be up to date. Late heartbeats are ignored.
-    pub(in crate::node) fn note_read_index(&mut self, round: Round, index: Index) {
-        let now = self.now;
-        if let Some(follower) = self.role.as_follower_mut()
-            && follower.round < round
-        {
-            follower.round = round;
-            self.freshness.note(index, now, self.apply.applied);
-        }
-    }
-
-    /// Does the same for the commit index in an append with new entries, once in a heartbeat interval. With claims, such appends
-    /// replace the heartbeats.
-    #[inline(always)]
-    pub(in crate::node) fn note_commit_of_append(&mut self, commit: Index) {
-        let is_due = self.is_claimed
-            && self
-                .freshness
-                .age(self.now)
-                .is_none_or(|age| age >= self.options.heartbeat_interval);
-        // A new leader may not know which entries of earlier terms are committed.
-        if is_due
-            && self.freshness.awaits().is_none()
-            && self.log.term(commit) == Some(self.hard_state.term)
-        {
-            self.freshness.note(commit, self.now, self.apply.applied);
-        }
-    }
-
-    /// Updates the age of a leader's state from its commits. An entry that was appended after a round follows all
-    /// that were committed then.
-    pub(in crate::node) fn note_commits_since_round(&mut self) {
-        let Some(leader) = self.role.as_leader_mut() else {
-            return;
-        };
-        if !self.is_claimed {
-            return;
-        }
-        let (last, at) = leader.last_at_round;
-        let is_passed = self.log.commit_index > last;
-        if is_passed && last >= leader.noop {
-            self.freshness
-                .note(self.log.commit_index, at, self.apply.applied);
-        }
-        // A commit may take several rounds.
-        if is_passed || last == self.log.last().index {
-            leader.last_at_round = (self.log.last().index, self.now);
-        }
-    }
-
-    /// Updates the age of the applied state from the latest round that a majority has confirmed.
-    pub(in crate::node) fn note_confirmed(&mut self) {
-        let Some(leader) = self.role.as_leader() else {
-            return;
-        };
-        if self.log.commit_index < leader.noop {
-            return;
-        }
-        let confirmed = self
-            .leader_view()
-            .and_then(|view| view.of_majority(Some(self.now), |peer| peer.confirmed));
-        if let Some(Some(confirmed)) = confirmed {
-            let applied = self.apply.applied;
-            self.freshness
-                .note(self.log.commit_index, confirmed, applied);
-        }
     }
 }
 

@@ -1,13 +1,24 @@
 //! Requests of clients: proposals, reads and control requests, and their forwarding to the leader.
 //!
-//! Read first: `table.rs`, then `proposals.rs`. `reads.rs` has ReadIndex, and `leases.rs` has lease
-//! reads.
+//! Read first: `pending.rs`, then `proposals.rs`. `reads.rs` has ReadIndex, `leases.rs` has lease
+//! reads, and `staleness.rs` has the age of the state for stale reads.
+//!
+//! | keeps the state, and decides | carries out |
+//! | --- | --- |
+//! | `table.rs` | `pending.rs` |
+//! | `outgoing.rs`, `numbers.rs`, `vacancy.rs`: forwarding, at the sender | `forwarding.rs` |
+//! | `incoming.rs`: forwarding, at the leader | `forwarded.rs` |
 
 mod control;
-pub(super) mod forwarding;
+mod forwarded;
+mod forwarding;
+pub(super) mod incoming;
 mod leases;
 pub(super) mod numbers;
 pub(super) mod outgoing;
-mod proposals;
+mod pending;
+pub(super) mod proposals;
 mod reads;
+mod staleness;
 pub(super) mod table;
+pub(super) mod vacancy;

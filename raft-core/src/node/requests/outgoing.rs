@@ -20,12 +20,15 @@ use super::table::Ticket;
 /// The failed checks from one alarm to the next. Each costs the leader a heartbeat, and it may only be slow.
 const ALARM_CHECKS: u8 = 4;
 
+/// How often the interval between repetitions of a read may double.
+const DOUBLINGS_MAX: u8 = 3;
+
 /// A proposal that was not sent to a leader yet.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
-pub(in crate::node) struct Unsent {
-    pub(in crate::node) ticket: Ticket,
+pub(super) struct Unsent {
+    pub(super) ticket: Ticket,
     #[serde(with = "outline::command")]
-    pub(in crate::node) command: Bytes,
+    pub(super) command: Bytes,
 }
 
 impl Unsent {
@@ -44,17 +47,17 @@ pub(in crate::node) enum Kind {
 
 /// A message without a reply.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
-pub(in crate::node) struct Sent {
+pub(super) struct Sent {
     /// The leader that it was sent to.
-    pub(in crate::node) leader: Member,
+    pub(super) leader: Member,
     /// The term of that leader.
-    pub(in crate::node) term: Term,
-    pub(in crate::node) tickets: Vec<Ticket>,
+    pub(super) term: Term,
+    pub(super) tickets: Vec<Ticket>,
     /// The proposed commands, in case the leader returns them; empty if they would take too much memory.
     #[serde(with = "outline::commands")]
-    pub(in crate::node) commands: Vec<Bytes>,
+    pub(super) commands: Vec<Bytes>,
     /// A control request, and when it is repeated.
-    pub(in crate::node) control: Option<(Control, Time)>,
+    pub(super) control: Option<(Control, Time)>,
 }
 
 /// Requests that wait for a leader, and messages to one that have no reply yet.
@@ -68,9 +71,9 @@ pub(in crate::node) struct Outgoing {
     /// Number of the message that contained the last returned proposal.
     returned_in: u64,
     /// Reads that were not sent yet. Each drain sends one message for each consistency.
-    pub(in crate::node) reads: Vec<(Ticket, Consistency)>,
+    reads: Vec<(Ticket, Consistency)>,
     /// Requests for this node to lead that arrived while there was no leader.
-    pub(in crate::node) campaigns: Vec<Ticket>,
+    campaigns: Vec<Ticket>,
     sent: BTreeMap<(Kind, u64), Sent>,
     /// The bytes of all commands in `sent`.
     kept_bytes: u64,
@@ -127,16 +130,88 @@ impl Outgoing {
         }
     }
 
+    #[inline]
     pub(in crate::node) fn has_proposals(&self) -> bool {
         !self.proposals.is_empty()
     }
 
-    pub(in crate::node) fn push(&mut self, unsent: Unsent) {
+    /// Returns whether proposals or reads wait to be sent.
+    #[inline]
+    pub(in crate::node) fn has_unsent(&self) -> bool {
+        self.has_proposals() || self.has_reads()
+    }
+
+    #[inline]
+    pub(super) const fn has_reads(&self) -> bool {
+        !self.reads.is_empty()
+    }
+
+    /// Returns when the next message is repeated or checked.
+    pub(in crate::node) fn next_deadline(&self) -> Option<Time> {
+        let look = self.look.map(|look| look.at);
+        let deadlines = [self.next_repetition(), look, self.next_check()];
+        deadlines.into_iter().flatten().min()
+    }
+
+    /// Queues reads until they can be sent to a leader.
+    pub(super) fn push_reads(
+        &mut self,
+        tickets: impl IntoIterator<Item = Ticket>,
+        consistency: Consistency,
+    ) {
+        let reads = tickets.into_iter().map(|ticket| (ticket, consistency));
+        self.reads.extend(reads);
+    }
+
+    /// Lets the queued reads ask for no lease, because the next leader has none at first.
+    pub(super) fn forgo_leases(&mut self) {
+        for (_, consistency) in &mut self.reads {
+            *consistency = Consistency::Linearizable;
+        }
+    }
+
+    pub(super) fn take_reads(&mut self) -> Vec<(Ticket, Consistency)> {
+        core::mem::take(&mut self.reads)
+    }
+
+    /// Queues the reads again that were sent to leaders of terms before `before`.
+    pub(in crate::node) fn ask_reads_again(&mut self, before: Term) {
+        let asked = self.take(Kind::Reads, before);
+        self.push_reads(asked, Consistency::Linearizable);
+    }
+
+    pub(super) fn push_campaign(&mut self, ticket: Ticket) {
+        self.campaigns.push(ticket);
+    }
+
+    pub(super) fn take_campaigns(&mut self) -> Vec<Ticket> {
+        core::mem::take(&mut self.campaigns)
+    }
+
+    /// Removes the proposals for one message: at least one, and at most `bytes_max` otherwise.
+    pub(super) fn pop_batch(&mut self, bytes_max: u64) -> (Vec<Ticket>, Vec<Bytes>) {
+        let mut tickets = Vec::new();
+        let mut commands = Vec::new();
+        let mut bytes = 0;
+        while let Some(next) = self.proposals.front() {
+            bytes += next.command.len() as u64;
+            if bytes > bytes_max && !commands.is_empty() {
+                break;
+            }
+            if let Some(Unsent { ticket, command }) = self.pop() {
+                tickets.push(ticket);
+                commands.push(command);
+            }
+        }
+        (tickets, commands)
+    }
+
+    pub(super) fn push(&mut self, unsent: Unsent) {
         self.proposals_bytes += unsent.bytes();
         self.proposals.push_back(unsent);
     }
 
-    pub(in crate::node) fn pop(&mut self) -> Option<Unsent> {
+    pub(super) fn pop(&mut self) -> Option<Unsent> {
         let unsent = self.proposals.pop_front()?;
         self.proposals_bytes -= unsent.bytes();
         self.returned = self.returned.saturating_sub(1);
@@ -144,7 +219,7 @@ impl Outgoing {
     }
 
     /// Removes and returns the newest proposal if all of them take more than `bytes_max`.
-    pub(in crate::node) fn pop_beyond(&mut self, bytes_max: u64) -> Option<Unsent> {
+    pub(super) fn pop_beyond(&mut self, bytes_max: u64) -> Option<Unsent> {
         if self.proposals_bytes <= bytes_max {
             return None;
         }
@@ -156,12 +231,12 @@ impl Outgoing {
 
     /// Returns whether the proposals that a leader returned from this message can be queued again in their original
     /// order.
-    pub(in crate::node) const fn takes_back(&self, message: u64) -> bool {
+    pub(super) const fn takes_back(&self, message: u64) -> bool {
         self.returned == 0 || message > self.returned_in
     }
 
     /// Queues returned proposals before all others, but after those returned earlier.
-    pub(in crate::node) fn put_back(&mut self, message: u64, unsent: Vec<Unsent>) {
+    pub(super) fn put_back(&mut self, message: u64, unsent: Vec<Unsent>) {
         self.returned_in = message;
         self.proposals_bytes += unsent.iter().map(Unsent::bytes).sum::<u64>();
         // One insertion after the other would move the same proposals again and again.
@@ -171,12 +246,18 @@ impl Outgoing {
         self.proposals.rotate_right(self.returned);
     }
 
-    pub(in crate::node) const fn kept_bytes(&self) -> u64 {
-        self.kept_bytes
+    /// Returns the commands to keep for a message, in case the leader returns them: all of them, or
+    /// none if the kept ones would take more than `bytes_max`.
+    pub(super) fn commands_to_keep(&self, commands: &[Bytes], bytes_max: u64) -> Vec<Bytes> {
+        if self.kept_bytes + bytes_of(commands) <= bytes_max {
+            commands.to_vec()
+        } else {
+            Vec::new()
+        }
     }
 
     /// Records a message with the next number of its kind.
-    pub(in crate::node) fn send(&mut self, kind: Kind, number: u64, sent: Sent) {
+    pub(super) fn send(&mut self, kind: Kind, number: u64, sent: Sent) {
         self.kept_bytes += bytes_of(&sent.commands);
         self.sent.insert((kind, number), sent);
     }
@@ -194,7 +275,7 @@ impl Outgoing {
         }
     }
 
-    pub(in crate::node) fn next_check(&self) -> Option<Time> {
+    pub(super) fn next_check(&self) -> Option<Time> {
         self.check
             .as_ref()
             .filter(|_| !self.sent.is_empty())
@@ -202,7 +283,7 @@ impl Outgoing {
     }
 
     /// Returns whether a message to the leader of a term has had no reply since the last check.
-    pub(in crate::node) fn check(&mut self, now: Time, term: Term, interval: Span) -> bool {
+    fn check(&mut self, now: Time, term: Term, interval: Span) -> bool {
         let Some(check) = &mut self.check else {
             return false;
         };
@@ -238,10 +319,19 @@ impl Outgoing {
                 .is_some_and(|check| check.alarm_ends.is_some())
     }
 
-    /// Returns the leader of a term, if it has not answered the proposals with this number.
-    pub(in crate::node) fn receiver_of_proposals(&self, number: u64, term: Term) -> Option<Member> {
-        let sent = self.sent.get(&(Kind::Proposals, number))?;
-        (sent.term == term).then_some(sent.leader)
+    /// Checks for messages without a reply, which also decides whether this node withholds its
+    /// claim. Returns the leader to which a gap probe is due: a message is overdue, and the latest
+    /// proposals, which have the number `latest`, have no reply either.
+    pub(super) fn check_replies(
+        &mut self,
+        latest: u64,
+        term: Term,
+        now: Time,
+        interval: Span,
+    ) -> Option<Member> {
+        let is_overdue = self.check(now, term, interval);
+        let sent = self.sent.get(&(Kind::Proposals, latest))?;
+        (is_overdue && sent.term == term).then_some(sent.leader)
     }
 
     /// Returns the message that a reply belongs to, if the reply comes from the leader that received the message.
@@ -252,7 +342,7 @@ impl Outgoing {
 
     /// Removes and returns the message that a reply belongs to, if its leader sent the reply and the number of requests
     /// `fits`.
-    pub(in crate::node) fn answered(
+    pub(super) fn answered(
         &mut self,
         kind: Kind,
         from: Member,
@@ -285,14 +375,9 @@ impl Outgoing {
         self.look.get_or_insert(first);
     }
 
-    /// Returns when to look for reads without an answer.
-    pub(super) fn next_look(&self) -> Option<Time> {
-        self.look.map(|look| look.at)
-    }
-
-    /// Returns how often in a row reads were repeated.
-    pub(super) fn read_repetitions(&self) -> u8 {
-        self.look.map_or(0, |look| look.repetitions)
+    /// Returns whether it is time to look for reads without an answer.
+    pub(super) fn is_look_due(&self, now: Time) -> bool {
+        self.look.is_some_and(|look| look.at <= now)
     }
 
     /// Postpones the next look.
@@ -303,7 +388,7 @@ impl Outgoing {
     }
 
     /// Lets the next look find all reads, because the connection on which they were sent has failed.
-    pub(in crate::node) fn look_soon(&mut self, now: Time) {
+    pub(super) fn look_soon(&mut self, now: Time) {
         let newest = self.newest_read();
         if let (Some(look), Some(newest)) = (&mut self.look, newest) {
             look.at = now;
@@ -316,16 +401,21 @@ impl Outgoing {
         reads.next_back().map(|((_, number), _)| *number)
     }
 
-    /// Returns the reads that have had no answer since the look before, to be sent in the next message. Schedules the
-    /// next look if any reads wait.
-    pub(super) fn overdue_reads(&mut self, next: Time) -> Vec<Ticket> {
+    /// Queues the reads again that have had no answer since the look before. Schedules the next look
+    /// if any reads wait: after `interval`, which doubles with each repetition if it `backs_off`.
+    pub(super) fn repeat_overdue_reads(&mut self, now: Time, interval: Span, backs_off: bool) {
         let (Some(look), Some(newest)) = (self.look.take(), self.newest_read()) else {
-            return Vec::new();
+            return;
+        };
+        let doublings = if backs_off {
+            look.repetitions.saturating_add(1).min(DOUBLINGS_MAX)
+        } else {
+            0
         };
         let overdue = (Kind::Reads, look.after + 1)..=(Kind::Reads, look.known.max(look.after + 1));
         let overdue = each_once(self.sent.range(overdue));
         self.look = Some(Look {
-            at: next,
+            at: now + interval.times(1 << doublings),
             after: look.known,
             known: newest + u64::from(!overdue.is_empty()),
             repetitions: if overdue.is_empty() {
@@ -334,12 +424,12 @@ impl Outgoing {
                 look.repetitions.saturating_add(1)
             },
         });
-        overdue
+        self.push_reads(overdue, Consistency::Linearizable);
     }
 
     /// Removes the messages to leaders of terms before `before`, whose replies do not matter any more, and returns
     /// their requests.
-    pub(in crate::node) fn take(&mut self, kind: Kind, before: Term) -> Vec<Ticket> {
+    pub(super) fn take(&mut self, kind: Kind, before: Term) -> Vec<Ticket> {
         let tickets = self.tickets(kind, before);
         self.sent
             .retain(|(other, _), sent| *other != kind || sent.term >= before);
@@ -353,7 +443,7 @@ impl Outgoing {
     }
 
     /// Keeps only requests that are still open.
-    pub(in crate::node) fn retain(&mut self, is_open: impl Fn(&Ticket) -> bool) {
+    pub(super) fn retain(&mut self, is_open: impl Fn(&Ticket) -> bool) {
         let returned = self.proposals.iter().take(self.returned);
         self.returned = returned.filter(|unsent| is_open(&unsent.ticket)).count();
         self.proposals.retain(|unsent| is_open(&unsent.ticket));
@@ -367,7 +457,7 @@ impl Outgoing {
 
     /// Returns when the next control request is repeated.
     #[inline]
-    pub(in crate::node) fn next_repetition(&self) -> Option<Time> {
+    fn next_repetition(&self) -> Option<Time> {
         if self.sent.is_empty() {
             return None;
         }
@@ -377,7 +467,7 @@ impl Outgoing {
     }
 
     /// Returns the control requests to repeat to `leader` in `term`, and schedules their next repetition at `next`.
-    pub(in crate::node) fn repetitions(
+    pub(super) fn repetitions(
         &mut self,
         (leader, term): (Option<Member>, Term),
         now: Time,

@@ -10,13 +10,11 @@ use crate::event::Consistency;
 use crate::message::{Body, Envelope, Session};
 use crate::node::Node;
 use crate::node::parts::read_queue::ReadQueue;
-use crate::types::{Index, Member, RequestId, Term};
+use crate::types::{Index, Member, RequestId};
 
 use super::outgoing::{Kind, Sent};
 use super::table::{Asker, Standing, Ticket};
-
-/// How often the interval between repetitions of a read may double.
-const DOUBLINGS_MAX: u8 = 3;
+use super::vacancy::Route;
 
 impl Node {
     pub(in crate::node) fn on_read(&mut self, request: RequestId, consistency: Consistency) {
@@ -29,61 +27,58 @@ impl Node {
         }
         match self.role.as_leader_mut() {
             Some(leader) => leader.reads.push(ticket),
-            None => self.ask_later([ticket], consistency),
+            None => self
+                .cold
+                .make_mut()
+                .outgoing
+                .push_reads([ticket], consistency),
         }
-    }
-
-    /// Queues reads until they can be sent to a leader.
-    fn ask_later(&mut self, tickets: impl IntoIterator<Item = Ticket>, consistency: Consistency) {
-        let reads = tickets.into_iter().map(|ticket| (ticket, consistency));
-        self.cold.make_mut().outgoing.reads.extend(reads);
     }
 
     fn may_answer_now(&self, consistency: Consistency) -> bool {
         match consistency {
             Consistency::Linearizable => false,
-            Consistency::Lease => self.has_lease(),
+            Consistency::Lease => self.leader_view().is_some_and(|view| view.has_lease()),
         }
     }
 
     /// Sends queued reads to the leader, in one message for each consistency.
-    pub(in crate::node) fn flush_reads(&mut self) {
-        if self.cold.outgoing.reads.is_empty() {
-            return;
-        }
-        let leader = self.leader_for_reads();
-        let waits = leader.is_none() && self.awaits_leader();
-        let reads = &mut self.cold.make_mut().outgoing.reads;
-        if waits && !self.role.is_leader() {
-            // The next leader has no lease at first.
-            for (_, consistency) in reads {
-                *consistency = Consistency::Linearizable;
-            }
-            return;
-        }
-        let reads = core::mem::take(reads);
+    pub(super) fn flush_reads(&mut self) {
+        let route = self.route(Kind::Reads);
+        let outgoing = &mut self.cold.make_mut().outgoing;
         if let Some(leader) = self.role.as_leader_mut() {
-            for (ticket, _) in reads {
+            for (ticket, _) in outgoing.take_reads() {
                 leader.reads.push(ticket);
             }
             return;
         }
-        let Some(leader) = leader else {
-            for (ticket, _) in reads {
-                self.resolve(ticket, self.not_leader());
+        match route {
+            Route::To(leader) => {
+                let reads = outgoing.take_reads();
+                self.forward_reads(leader, &reads, Consistency::Linearizable);
+                self.forward_reads(leader, &reads, Consistency::Lease);
             }
-            return;
-        };
-        for consistency in [Consistency::Linearizable, Consistency::Lease] {
-            let asked = reads.iter().filter(|(_, asked)| *asked == consistency);
-            let tickets: Vec<Ticket> = asked.map(|(ticket, _)| *ticket).collect();
-            if !tickets.is_empty() {
-                self.ask_for_read(leader, tickets, consistency);
+            Route::Wait => outgoing.forgo_leases(),
+            Route::Refuse => {
+                for (ticket, _) in outgoing.take_reads() {
+                    self.resolve(ticket, self.not_leader());
+                }
             }
         }
     }
 
-    fn ask_for_read(&mut self, leader: Member, tickets: Vec<Ticket>, consistency: Consistency) {
+    /// Sends those of the reads that have this consistency.
+    fn forward_reads(
+        &mut self,
+        leader: Member,
+        reads: &[(Ticket, Consistency)],
+        consistency: Consistency,
+    ) {
+        let asked = reads.iter().filter(|(_, asked)| *asked == consistency);
+        let tickets: Vec<Ticket> = asked.map(|(ticket, _)| *ticket).collect();
+        if tickets.is_empty() {
+            return;
+        }
         let sent = Sent {
             leader,
             term: self.hard_state.term,
@@ -96,20 +91,10 @@ impl Node {
         self.send_numbered(Kind::Reads, sent, Body::ForwardRead { consistency });
     }
 
-    /// Starts a round of heartbeats if reads wait for one, and answers the reads that a majority has confirmed.
-    #[inline(always)]
-    pub(in crate::node) fn confirm_reads(&mut self) {
-        if self
-            .role
-            .as_leader()
-            .is_some_and(|leader| !leader.reads.is_empty())
-        {
-            self.confirm_waiting_reads();
-        }
-    }
-
+    /// Starts a round of heartbeats if reads wait for one, and answers the reads that a majority has
+    /// confirmed.
     #[inline(never)]
-    fn confirm_waiting_reads(&mut self) {
+    pub(in crate::node) fn confirm_reads(&mut self) {
         let Some(leader) = self.role.as_leader() else {
             return;
         };
@@ -136,7 +121,13 @@ impl Node {
     }
 
     fn answer_read(&mut self, ticket: Ticket, index: Index) {
-        match self.close(ticket) {
+        match self
+            .cold
+            .make_mut()
+            .table
+            .close(ticket)
+            .map(|closed| closed.asker)
+        {
             Some(Asker::Here(request)) => self.report_outcome(request, Outcome::ReadReady(index)),
             Some(Asker::There(exchange)) => {
                 let (member, session) = *exchange;
@@ -148,7 +139,7 @@ impl Node {
 
     fn send_read_index(&mut self, member: Member, session: Session, index: Index) {
         // The member can answer the read once it has applied this index, so it must learn that the index is committed.
-        self.notify_on_commit(member, index);
+        self.role.notify_on_commit(member, index);
         let index = Some(index);
         self.send(member, session, Body::ForwardReadReply { index });
     }
@@ -170,7 +161,7 @@ impl Node {
             return;
         }
         let leads = is_current && self.role.is_leader();
-        let admitted = leads.then(|| self.admit_from(origin, session, Standing::Read));
+        let admitted = leads.then(|| self.admit_from(envelope, Standing::Read));
         if let Some(ticket) = admitted.flatten()
             && let Some(leader) = self.role.as_leader_mut()
         {
@@ -189,8 +180,11 @@ impl Node {
             return;
         };
         let Some(index) = index else {
-            self.ask_later(sent.tickets, Consistency::Linearizable);
-            self.leader_returned_read(sent.leader, sent.term);
+            self.cold
+                .make_mut()
+                .outgoing
+                .push_reads(sent.tickets, Consistency::Linearizable);
+            self.hold_back_from(sent.leader, sent.term, Kind::Reads);
             return;
         };
         for ticket in sent.tickets {
@@ -201,11 +195,14 @@ impl Node {
     /// Returns or queues the pending reads when leadership ends, because the next leader can confirm them.
     pub(in crate::node) fn end_reads(&mut self, reads: ReadQueue<Ticket>) {
         for ticket in reads.into_rest() {
-            if let Some((member, session)) = self.asked_from(ticket) {
-                self.close(ticket);
+            if let Some((member, session)) = self.cold.table.asked_from(ticket) {
+                self.cold.make_mut().table.close(ticket);
                 self.send(member, session, Body::ForwardReadReply { index: None });
             } else {
-                self.ask_later([ticket], Consistency::Linearizable);
+                self.cold
+                    .make_mut()
+                    .outgoing
+                    .push_reads([ticket], Consistency::Linearizable);
             }
         }
     }
@@ -213,11 +210,10 @@ impl Node {
     /// Repeats the reads that have had no answer for an election timeout, in one message: the request or the reply may
     /// have been lost. The earlier messages stay valid, and the first reply counts.
     pub(in crate::node) fn ask_overdue_reads(&mut self) {
-        let look = self.cold.outgoing.next_look();
-        if look.is_none_or(|at| self.now < at) {
+        if !self.cold.outgoing.is_look_due(self.now) {
             return;
         }
-        if self.leader_for_reads().is_none() {
+        if !matches!(self.route(Kind::Reads), Route::To(_)) {
             // The next leader will be asked. Without a look, they would be refused earlier.
             let next = self.now + self.options.heartbeat_interval;
             self.cold.make_mut().outgoing.postpone_look(next);
@@ -225,22 +221,8 @@ impl Node {
         }
         self.forget_closed();
         // While pulses arrive, the cause is more likely a slow host than a loss, and each repetition costs it a round of heartbeats.
-        let doublings = if self.is_claimed {
-            self.cold.outgoing.read_repetitions().min(DOUBLINGS_MAX - 1) + 1
-        } else {
-            0
-        };
-        let next = self.now + self.options.election_timeout.times(1 << doublings);
-        let overdue = self.cold.make_mut().outgoing.overdue_reads(next);
-        self.ask_later(overdue, Consistency::Linearizable);
-    }
-
-    /// Repeats the reads that were sent to leaders of terms before `before`. They ask for no lease, because a new
-    /// leader has none at first.
-    pub(in crate::node) fn ask_reads_again(&mut self, before: Term) {
-        if let Some(cold) = self.cold.existing_mut() {
-            let asked = cold.outgoing.take(Kind::Reads, before);
-            self.ask_later(asked, Consistency::Linearizable);
-        }
+        let backs_off = self.is_claimed;
+        let outgoing = &mut self.cold.make_mut().outgoing;
+        outgoing.repeat_overdue_reads(self.now, self.options.election_timeout, backs_off);
     }
 }

@@ -13,12 +13,16 @@ use crate::node::membership::upgrade::Upgrade;
 use crate::node::parts::lazy_box::Initial;
 use crate::node::parts::proposal_queue::ProposalQueue;
 use crate::node::reports::status::ReportedRole;
+use crate::node::requests::incoming::Incoming;
+use crate::node::requests::numbers::Numbers;
 use crate::node::requests::outgoing::Outgoing;
-use crate::node::requests::table::{Table, Vacancy};
+use crate::node::requests::table::Table;
+use crate::node::requests::vacancy::Vacancy;
 use crate::node::storage::full_disks::FullDisk;
 use crate::node::storage::rollback::Rollback;
 use crate::node::{LogRead, Node, Role};
 use crate::snapshot::SnapshotMeta;
+use crate::types::Boot;
 use crate::types::collections::VecMap;
 use crate::types::{EntryId, ReadTicket, Time};
 
@@ -69,7 +73,7 @@ impl ColdState {
             reported_role: None,
             table: Table::new(),
             outgoing: Outgoing::new(),
-            vacancy: Vacancy::new(),
+            vacancy: Vacancy::NONE,
             log_reads: VecMap::new(),
             reading: None,
             restore: None,
@@ -93,8 +97,20 @@ impl ColdState {
         self.reported_role.is_some()
             || self.rollback.is_recovering()
             || !self.solo.is_empty()
-            || self.outgoing.has_proposals()
-            || !self.outgoing.reads.is_empty()
+            || self.outgoing.has_unsent()
+    }
+
+    /// Returns the next time at which this state needs a tick.
+    pub(in crate::node) fn next_deadline(&self, now: Time, leads: bool) -> Option<Time> {
+        // Requests that are still queued after the vacancy wait for a drain, not for a leader.
+        let awaits_leader = !leads && self.outgoing.has_unsent();
+        let deadlines = [
+            self.full_disk.next_report(),
+            self.table.next_deadline(),
+            self.outgoing.next_deadline(),
+            self.vacancy.deadline(now).filter(|_| awaits_leader),
+        ];
+        deadlines.into_iter().flatten().min()
     }
 
     /// Returns whether no field has an effect any more, so that the box can be dropped.
@@ -137,6 +153,23 @@ impl ColdState {
             && !is_uncommitted_limited
             && upgrade.is_none()
             && halted.is_none()
+    }
+}
+
+/// The numbers that a node has used or accepted. Unlike the [`ColdState`], their box is never freed,
+/// so that no number is used twice and no forwarded message is accepted twice.
+#[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
+pub(in crate::node) struct Counters {
+    pub(in crate::node) numbers: Numbers,
+    pub(in crate::node) incoming: Incoming,
+    tickets: u64,
+}
+
+impl Counters {
+    /// Returns the number for a read of the log or a fetch of a snapshot. No other boot uses it.
+    pub(in crate::node) const fn next_ticket(&mut self, boot: Boot) -> u64 {
+        self.tickets += 1;
+        boot.first_number() + self.tickets
     }
 }
 

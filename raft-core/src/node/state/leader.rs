@@ -19,7 +19,7 @@ use crate::node::parts::progress::Progress;
 use crate::node::parts::raft_log::RaftLog;
 use crate::node::parts::read_queue::ReadQueue;
 use crate::node::parts::spare_envelopes::SpareEnvelopes;
-use crate::node::requests::forwarding::HeldForwards;
+use crate::node::requests::incoming::HeldForwards;
 use crate::node::requests::table::Ticket;
 use crate::node::storage::boots::BootWatch;
 use crate::types::{Index, Round, Span, Time};

@@ -15,8 +15,9 @@ use crate::node::election::Campaign;
 use crate::node::follower::Follower;
 use crate::node::parts::progress::Progress;
 use crate::node::parts::spare_envelopes::SpareEnvelopes;
+use crate::node::requests::incoming::Incoming;
 use crate::node::{LeaderChangeReason, LogReader, Node, Role};
-use crate::types::{Member, Term, Time};
+use crate::types::{Index, Member, Term, Time};
 
 use super::leader::Leader;
 
@@ -69,6 +70,14 @@ impl CurrentRole {
         self.as_leader_mut()?.peers.get_mut(member)
     }
 
+    /// Lets a leader notify a peer as soon as `index` is committed, because one of the peer's
+    /// requests waits for that.
+    pub(in crate::node) fn notify_on_commit(&mut self, member: Member, index: Index) {
+        if let Some(peer) = self.peer_mut(member) {
+            peer.commit_wanted = peer.commit_wanted.max(index);
+        }
+    }
+
     /// Returns the spare envelopes of a leader, or of a follower that gets appends.
     #[inline(always)]
     pub(in crate::node) fn spares(&mut self) -> Option<&mut SpareEnvelopes> {
@@ -88,7 +97,10 @@ impl Node {
             if leader.transfer.is_none() {
                 self.note_health_issue();
             }
-            self.counters().led = Some(self.hard_state.term);
+            self.counters
+                .get_or_insert_default()
+                .incoming
+                .end_leadership(self.hard_state.term);
         }
         self.remember_reported_role();
         self.end_claim(self.now);
@@ -113,7 +125,7 @@ impl Node {
                     .retain(|_, read| read.reader == LogReader::Apply);
             }
             self.end_reads(leader.reads);
-            self.return_held_forwards(leader.held);
+            self.answer_held(leader.held);
             self.end_change(leader.change);
             self.end_transfer(leader.transfer, is_new_term);
         }
@@ -149,15 +161,11 @@ impl Node {
             self.log.last().index.next(),
         );
         self.change_role(Role::Leader(Box::new(leader)));
-        self.end_vacancy();
         if let Some(cold) = self.cold.existing_mut() {
             cold.health.forget_apply_lag();
         }
         if let Some(counters) = &mut self.counters {
-            counters.led = None;
-            counters.proposals_seen.clear();
-            counters.controls_seen.clear();
-            counters.controls_answered.clear();
+            counters.incoming = Incoming::default();
         }
         self.redirect_requests();
         self.refresh_peers();

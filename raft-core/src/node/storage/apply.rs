@@ -126,7 +126,7 @@ impl Node {
         to: Index,
         bytes_max: u64,
     ) -> ReadTicket {
-        let ticket = ReadTicket(self.counters().next_ticket());
+        let ticket = ReadTicket(self.counters.get_or_insert_default().next_ticket(self.boot));
         let read = LogRead { reader, from };
         self.cold.make_mut().log_reads.insert(ticket, read);
         self.outbox.push(Action::ReadLog(ReadLog {

@@ -118,7 +118,7 @@ impl Node {
             });
             let has_leader = self.leader().is_some();
             if is_rolled_back {
-                self.counters().forget(from);
+                self.counters.get_or_insert_default().incoming.forget(from);
             } else if !may_follow_rollback(envelope, self.hard_state.term, has_leader) {
                 return Err(Refusal::EarlierBoot);
             }

@@ -116,7 +116,8 @@ impl Node {
                 if !self.snapshots.make_mut().accepts_offer(id, source.node) {
                     return;
                 }
-                let ticket = SnapshotTicket(self.counters().next_ticket());
+                let ticket =
+                    SnapshotTicket(self.counters.get_or_insert_default().next_ticket(self.boot));
                 self.snapshots
                     .make_mut()
                     .begin_fetch(ticket, id, source.node);

@@ -99,13 +99,13 @@ fn commands_awaiting_a_reply_count_towards_the_kept_bytes() {
     let each = 164;
     assert_eq!(bytes_of(&sent(1).commands), each);
     let (mut outgoing, [first, ..]) = three();
-    assert_eq!(outgoing.kept_bytes(), 3 * each);
+    assert_eq!(outgoing.kept_bytes, 3 * each);
     outgoing.answered(Kind::Proposals, Member::of(1), first, |_| true);
-    assert_eq!(outgoing.kept_bytes(), 2 * each);
+    assert_eq!(outgoing.kept_bytes, 2 * each);
     assert_eq!(numbers(&outgoing.take(Kind::Proposals, Term(3))), [2]);
-    assert_eq!(outgoing.kept_bytes(), each);
+    assert_eq!(outgoing.kept_bytes, each);
     outgoing.retain(|_| false);
-    assert_eq!(outgoing.kept_bytes(), 0);
+    assert_eq!(outgoing.kept_bytes, 0);
 }
 
 /// If a request was lost, it would otherwise get no reply before its deadline.

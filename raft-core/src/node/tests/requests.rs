@@ -3,7 +3,10 @@
 use alloc::vec::Vec;
 
 use super::*;
+use crate::node::requests::outgoing::Kind;
+use crate::node::requests::vacancy::Vacancy;
 use crate::node::tests::node;
+use crate::types::Span;
 
 impl Ticket {
     pub(crate) const fn of(number: u64) -> Self {
@@ -95,17 +98,18 @@ fn a_wait_for_a_leader_is_hashed_until_it_is_over() {
     let mut node = node(0);
     let without = hash_of(&node);
     let now = node.now;
-    for (until, proposals_returned, reads_returned, is_over) in [
-        (Time(now.0 + 1), false, false, false),
-        (now, true, false, false),
-        (now, false, true, false),
-        (now, false, false, true),
+    for (timeout, returned, is_over) in [
+        (Span(1), None, false),
+        (Span(0), Some(Kind::Proposals), false),
+        (Span(0), Some(Kind::Reads), false),
+        (Span(0), None, true),
     ] {
-        node.cold.make_mut().vacancy = Vacancy {
-            until,
-            proposals_returned,
-            reads_returned,
-        };
+        let mut vacancy = Vacancy::NONE;
+        match returned {
+            Some(kind) => vacancy.hold_back(kind, now, timeout),
+            None => vacancy.begin(now, timeout),
+        }
+        node.cold.make_mut().vacancy = vacancy;
         assert_eq!(hash_of(&node) == without, is_over);
     }
 }
