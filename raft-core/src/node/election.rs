@@ -266,7 +266,7 @@ impl Node {
         self.reply(envelope, Body::PreVoteReply { granted });
         if !granted {
             // A removed node that has missed its removal would otherwise campaign forever.
-            self.notify_non_member(envelope.from.member, envelope.session, last);
+            self.notify_non_member(envelope, last);
         }
     }
 

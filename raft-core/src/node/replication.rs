@@ -371,7 +371,9 @@ impl Node {
         {
             peer.probe_from(peer.match_index.next());
         }
-        self.forget_versions(member);
+        if let Some(survey) = self.role.survey_mut() {
+            survey.forget(member);
+        }
         if self.leader() == Some(member) {
             self.on_leader_unreachable(member);
         }

@@ -117,7 +117,7 @@ impl Node {
                 consistency,
             } => self.on_read(request, consistency),
             Input::ChangeMembership { request, change } => {
-                let control = self.change_request(change);
+                let control = self.cold.upgrade.change_request(change);
                 self.on_control(request, control);
             }
             Input::TransferLeadership { request, to } => {
@@ -226,7 +226,9 @@ impl Node {
             }
             self.replicate();
             self.drive_transfer();
-            self.forget_departed();
+            if let Some(leader) = self.role.as_leader_mut() {
+                leader.departures.drop_finished(&mut leader.peers, self.now);
+            }
             self.wake_unless_idle(self.now + self.options.heartbeat_interval);
         }
         self.flush_acknowledgement();
@@ -413,7 +415,7 @@ impl Node {
             }
             Body::TimeoutNow { last, round } => self.on_timeout_now(envelope, *last, *round),
             Body::AskMembership { last } => {
-                self.notify_non_member(envelope.from.member, envelope.session, *last);
+                self.notify_non_member(envelope, *last);
             }
             Body::NotAMember { configured } => {
                 self.on_not_a_member(envelope.from.member, *configured);
@@ -421,7 +423,10 @@ impl Node {
             Body::InstallSnapshot { id, source } => {
                 self.on_install_snapshot(envelope, *id, *source);
             }
-            Body::AskVersions => self.on_ask_versions(envelope),
+            Body::AskVersions => {
+                let versions = self.cold.upgrade.known();
+                self.reply(envelope, Body::KnownVersions { versions });
+            }
             Body::KnownVersions { versions } => self.on_known_versions(envelope, *versions),
             // Replicas handle these messages.
             Body::FetchSnapshot { .. }

@@ -250,7 +250,7 @@ impl RecordedNode {
 
     pub(crate) fn note_agreement(&mut self, agreed: Versions) {
         self.put(|_, out| Other::Agreed(agreed).put(out));
-        self.node.note_agreement(agreed);
+        self.node.notify(Notice::Agreed(agreed));
     }
 
     pub(crate) fn halt_as_outdated(&mut self, agreed: Versions) {
@@ -265,7 +265,7 @@ impl RecordedNode {
 
     pub(crate) fn introduce(&mut self, member: Member, versions: Versions) {
         self.put(|_, out| Other::Introduce(member, versions).put(out));
-        self.node.introduce(member, versions);
+        self.node.notify(Notice::Introduced(member, versions));
     }
 
     pub(crate) fn agree(&mut self, at: Time, request: RequestId, commands: u32) {

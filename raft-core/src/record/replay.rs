@@ -89,7 +89,7 @@ impl<'a> Replay<'a> {
             Call::Fetching(member) => self.node.notify(Notice::Fetching(member)),
             Call::SnapshotBytes(bytes) => self.node.notify(Notice::SnapshotBytes(bytes)),
             Call::MakeRoom => self.node.make_room(),
-            Call::Agreed(versions) => self.node.note_agreement(versions),
+            Call::Agreed(versions) => self.node.notify(Notice::Agreed(versions)),
             Call::Outdated(versions) => self.node.notify(Notice::Outdated(versions)),
             Call::SnapshotUnknown(id) => self.node.notify(Notice::SnapshotUnknown(id)),
             Call::WrongPeers(peers) => self.node.notify(Notice::WrongPeers(peers)),
@@ -98,7 +98,9 @@ impl<'a> Replay<'a> {
             }
             Call::ElectionTimer(due) => self.node.notify(Notice::ElectionTimer(due)),
             Call::MachineHangs(hangs) => self.node.notify(Notice::MachineHangs(hangs)),
-            Call::Introduce(member, versions) => self.node.introduce(member, versions),
+            Call::Introduce(member, versions) => {
+                self.node.notify(Notice::Introduced(member, versions))
+            }
             Call::Agree {
                 at,
                 request,

@@ -23,6 +23,12 @@ pub(crate) enum Notice {
     SnapshotBytes(u64),
     /// The snapshot to restore holds an image of other types.
     SnapshotUnknown(EntryId),
+    /// The program of this node knows these versions.
+    KnownVersions(Versions),
+    /// A node that is to become a member knows these versions.
+    Introduced(Member, Versions),
+    /// The state machine has applied an agreement on these versions.
+    Agreed(Versions),
     /// The members have agreed on versions that this program does not know.
     Outdated(Versions),
     /// The states of these peers are known to be wrong.
@@ -55,8 +61,13 @@ impl Node {
                     .set_snapshot_bytes(bytes);
             }
             Notice::SnapshotUnknown(id) => self.halt(HaltReason::SnapshotUnknown { id }),
+            Notice::KnownVersions(known) => self.cold.make_mut().upgrade.set_known(known),
+            Notice::Introduced(member, versions) => {
+                self.cold.make_mut().upgrade.introduce(member, versions)
+            }
+            Notice::Agreed(agreed) => self.cold.make_mut().upgrade.note_agreement(agreed),
             Notice::Outdated(agreed) => {
-                let known = self.known_versions();
+                let known = self.cold.upgrade.known();
                 self.halt(HaltReason::ProgramOutdated { agreed, known });
             }
             Notice::WrongPeers(peers) => self.cold.make_mut().health.set_wrong_peers(peers),

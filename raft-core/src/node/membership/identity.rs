@@ -3,10 +3,6 @@
 //! A node becomes a cluster of one only on request: `Init` creates a cluster with a blank store, and `Solo` separates a
 //! member from its cluster. An empty store alone is no reason, because it may replace a lost one.
 //!
-//! A store without a cluster (a blank store) has made no promises, so it may still join any cluster. It neither votes
-//! nor campaigns, and replies to one cluster at a time: the first whose leader sent it a message, until that leader
-//! falls silent.
-//!
 //! A node that becomes a cluster of one or is reset takes a new store id, because it breaks the promises made under the
 //! old one. From the moment of the request it refuses all messages of the old cluster, which are addressed to the old
 //! member.
@@ -24,30 +20,20 @@ use crate::action::{Action, HaltReason, IdentityRefusal, Outcome, Refusal, Rejec
 use crate::entry::{Entry, Payload};
 use crate::membership::change::MEMBERS_MAX;
 use crate::membership::configuration::Configuration;
-use crate::message::{Body, Cause, Envelope};
+use crate::message::{Cause, Envelope};
 use crate::node::follower::Follower;
 use crate::node::parts::lease_promise::Promise;
 use crate::node::reports::leader_change::LeaderChangeReason;
 use crate::node::requests::outgoing::Kind;
 use crate::node::requests::table::{Standing, Ticket};
 use crate::node::{Node, Role};
-use crate::types::{
-    ClusterId, EntryId, Identity, Index, Member, RequestId, Span, StorageId, Term, Time,
-};
+use crate::types::{ClusterId, EntryId, Identity, Index, Member, RequestId, Span, StorageId, Term};
 
-/// Election timeouts of silence after which a blank store may listen to another cluster.
-const SILENCE_TIMEOUTS: u64 = 4;
+use super::departures::ReportedRemoval;
+use super::joining::{Arrival, Joining};
 
 /// Leaves the 31 bits of a cluster's id that choose its first term.
 const FIRST_TERM_SHIFT: u32 = 97;
-
-/// The cluster that a blank store replies to.
-#[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::node) struct Joining {
-    cluster: ClusterId,
-    /// Time of the last message from its leader.
-    heard: Time,
-}
 
 /// A pending request to become a cluster of one.
 #[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
@@ -77,8 +63,7 @@ impl Node {
         if !self.is_blank() {
             return self.identity.cluster;
         }
-        let joining = self.cold.joining.as_deref();
-        joining.map_or(ClusterId::NONE, |joining| joining.cluster)
+        self.cold.joining.cluster()
     }
 
     /// Checks whether a blank store may listen to the cluster of the sender. The message is addressed to this store.
@@ -88,37 +73,21 @@ impl Node {
         envelope: &Envelope,
     ) -> Result<(), Refusal> {
         let cluster = envelope.from.cluster;
-        let joining = self.cold.joining.as_deref();
-        let other = joining.filter(|joining| joining.cluster != cluster);
-        let heard = other.is_some_and(|joining| !self.is_silent(joining));
-        if cluster == ClusterId::NONE || heard {
-            return Err(Refusal::Foreign);
+        match self
+            .cold
+            .joining
+            .classify(envelope, self.now, self.options.election_timeout)
+        {
+            Arrival::Foreign => return Err(Refusal::Foreign),
+            Arrival::Other => {}
+            Arrival::Leader => {
+                if self.cold.joining.cluster() != cluster {
+                    self.begin_joining();
+                }
+                self.cold.make_mut().joining = Joining::heard(cluster, self.now);
+            }
         }
-        let replicates = matches!(
-            envelope.body,
-            Body::AppendEntries { .. } | Body::Heartbeat { .. } | Body::InstallSnapshot { .. }
-        );
-        if !replicates {
-            // A blank store has no vote, because no configuration makes it a voter (contrast S22).
-            let asks = matches!(
-                envelope.body,
-                Body::RequestPreVote { .. } | Body::RequestVote { .. }
-            );
-            let knows = joining.is_some() && !asks;
-            return knows.then_some(()).ok_or(Refusal::Foreign);
-        }
-        if joining.map(|known| known.cluster) != Some(cluster) {
-            self.begin_joining();
-        }
-        let heard = self.now;
-        self.cold.make_mut().joining = Some(Joining { cluster, heard }.into());
         Ok(())
-    }
-
-    /// Returns whether the leader of the cluster that a blank store replies to has been silent for long.
-    fn is_silent(&self, joining: &Joining) -> bool {
-        let timeout = self.options.election_timeout.times(SILENCE_TIMEOUTS);
-        self.now >= joining.heard + timeout
     }
 
     /// Starts to listen to a cluster. Drops the parts of a snapshot that another cluster may have sent, a loss that it
@@ -132,6 +101,18 @@ impl Node {
         self.await_leader(Follower::default());
     }
 
+    /// Makes a blank store a member of the cluster whose snapshot it installs, as soon as the snapshot is durable.
+    pub(in crate::node) fn join(&mut self) {
+        if !self.is_blank() {
+            return;
+        }
+        self.identity.cluster = self.cluster();
+        if let Some(cold) = self.cold.existing_mut() {
+            cold.joining = Joining::NONE;
+        }
+        self.persistence.identity_changed(self.identity);
+    }
+
     pub(in crate::node) fn on_solo(
         &mut self,
         request: RequestId,
@@ -143,11 +124,12 @@ impl Node {
             return;
         };
         let wrong = self.cold.health.is_wrong().then_some(Rejection::WrongState);
-        if let Some(rejection) = wrong.or(self.refuses_solo(expect).map(Rejection::Identity)) {
+        let refusal = solo_refusal(expect, self.identity.cluster, self.restoring().is_some());
+        if let Some(rejection) = wrong.or(refusal.map(Rejection::Identity)) {
             self.resolve(ticket, Outcome::Rejected(rejection));
             return;
         }
-        let address = self.address().cloned();
+        let address = address_of(self.me(), self.log.configuration()).cloned();
         self.become_cluster_of_one(ticket, cluster, store, address);
     }
 
@@ -168,7 +150,7 @@ impl Node {
             return;
         }
         if let Some(cold) = self.cold.existing_mut() {
-            cold.joining = None;
+            cold.joining = Joining::NONE;
         }
         self.become_cluster_of_one(ticket, cluster, store, Some(address));
     }
@@ -199,9 +181,9 @@ impl Node {
         if !self.is_blank() {
             return Some(self.identity.cluster);
         }
-        let joining = self.cold.joining.as_deref();
-        let present = joining.filter(|joining| !self.is_silent(joining));
-        present.map(|joining| joining.cluster)
+        self.cold
+            .joining
+            .live_cluster(self.now, self.options.election_timeout)
     }
 
     /// Creates a cluster with this node as its only voter. The log is kept.
@@ -232,7 +214,7 @@ impl Node {
         };
         self.boots.clear();
         if let Some(cold) = self.cold.existing_mut() {
-            cold.reported_removal = None;
+            cold.reported_removal = ReportedRemoval::NONE;
             // Entries that the old cluster committed do not matter any more.
             cold.rollback.forget();
         }
@@ -261,32 +243,6 @@ impl Node {
             "a node is a follower before it campaigns alone"
         );
         self.campaign_in_present_term(Cause::Timeout);
-    }
-
-    /// Returns the address of this node in the configuration. A salvaged store is not a member, and has the address of
-    /// the store that it replaces.
-    fn address(&self) -> Option<&String> {
-        let configuration = self.log.configuration();
-        let own = self.me();
-        let addresses = &configuration.addresses;
-        addresses
-            .get(&own)
-            .or_else(|| addresses.get(&configuration.member_of(own.node)?))
-    }
-
-    fn refuses_solo(&self, expect: ClusterId) -> Option<IdentityRefusal> {
-        let found = self.identity.cluster;
-        if self.is_blank() {
-            return Some(IdentityRefusal::NoCluster);
-        }
-        if found != expect {
-            return Some(IdentityRefusal::OtherCluster {
-                expected: expect,
-                found,
-            });
-        }
-        let restoring = self.restoring().is_some();
-        restoring.then_some(IdentityRefusal::Restoring)
     }
 
     /// Resolves requests to become a cluster of one, once the configuration of this node alone is committed.
@@ -331,4 +287,28 @@ impl Node {
             self.halt(HaltReason::Emptied);
         }
     }
+}
+
+/// Returns the address of a node in a configuration. A salvaged store is not a member, and has the
+/// address of the store that it replaces.
+fn address_of(own: Member, configuration: &Configuration) -> Option<&String> {
+    let addresses = &configuration.addresses;
+    addresses
+        .get(&own)
+        .or_else(|| addresses.get(&configuration.member_of(own.node)?))
+}
+
+/// Returns why a node of the cluster `found` cannot become a cluster of one, if it cannot.
+fn solo_refusal(
+    expected: ClusterId,
+    found: ClusterId,
+    is_restoring: bool,
+) -> Option<IdentityRefusal> {
+    if found == ClusterId::NONE {
+        return Some(IdentityRefusal::NoCluster);
+    }
+    if found != expected {
+        return Some(IdentityRefusal::OtherCluster { expected, found });
+    }
+    is_restoring.then_some(IdentityRefusal::Restoring)
 }

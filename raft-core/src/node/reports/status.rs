@@ -177,7 +177,7 @@ impl Node {
             durable: self.log.durable(),
             configuration: self.log.configuration(),
             configured: self.log.configurations.latest_id(),
-            removed: self.removed_by(),
+            removed: self.cold.reported_removal.ahead_of(&self.log),
             refused: self.diagnostics.refused(),
             pending_requests: self.own_requests(),
             tail_bytes: self.log.tail_bytes(),
@@ -189,8 +189,11 @@ impl Node {
             leader_full: self
                 .diagnostics
                 .is_leader_full(self.now, self.log.last().index),
-            change_requested_at: self.change_requested_at(),
-            change_to: self.change_leads_to(),
+            change_requested_at: self
+                .role
+                .change()
+                .and_then(|change| Some(self.asked_at(change.asker?))),
+            change_to: self.role.change_goal(&self.log),
             now: self.now,
             configurations: &self.log.configurations,
             full_disks: self.diagnostics.full_disks(),

@@ -8,7 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::action::HaltReason;
 use crate::node::health::own_health::OwnHealth;
-use crate::node::membership::identity::{Emptying, Joining, Solo};
+use crate::node::membership::departures::ReportedRemoval;
+use crate::node::membership::identity::{Emptying, Solo};
+use crate::node::membership::joining::Joining;
 use crate::node::membership::upgrade::Upgrade;
 use crate::node::parts::lazy_box::Initial;
 use crate::node::parts::proposal_queue::ProposalQueue;
@@ -44,21 +46,18 @@ pub(in crate::node) struct ColdState {
     pub(in crate::node) restore: Option<Box<SnapshotMeta>>,
     /// Snapshot that the state machine is restoring.
     pub(in crate::node) restoring: Option<EntryId>,
-    /// Cluster that a blank store replies to.
-    pub(in crate::node) joining: Option<Box<Joining>>,
+    pub(in crate::node) joining: Joining,
     /// Pending requests to become a cluster of one.
     pub(in crate::node) solo: Vec<Solo>,
     /// The pending request to wipe the store.
     pub(in crate::node) emptying: Option<Box<Emptying>>,
-    /// Latest configuration without this node that another node reported.
-    pub(in crate::node) reported_removal: Option<Box<EntryId>>,
+    pub(in crate::node) reported_removal: ReportedRemoval,
     pub(in crate::node) rollback: Rollback,
     pub(in crate::node) health: OwnHealth,
     pub(in crate::node) full_disk: FullDisk,
     /// Whether the uncommitted entries of this node have used up its share of the host's memory.
     pub(in crate::node) is_uncommitted_limited: bool,
-    /// Versions of commands, if the state machine has them.
-    pub(in crate::node) upgrade: Option<Box<Upgrade>>,
+    pub(in crate::node) upgrade: Upgrade,
     pub(in crate::node) halted: Option<HaltReason>,
 }
 
@@ -78,15 +77,15 @@ impl ColdState {
             reading: None,
             restore: None,
             restoring: None,
-            joining: None,
+            joining: Joining::NONE,
             solo: Vec::new(),
             emptying: None,
-            reported_removal: None,
+            reported_removal: ReportedRemoval::NONE,
             rollback: Rollback::NONE,
             health: OwnHealth::SOUND,
             full_disk: FullDisk::NONE,
             is_uncommitted_limited: false,
-            upgrade: None,
+            upgrade: Upgrade::NONE,
             halted: None,
         }
     }
@@ -143,15 +142,15 @@ impl ColdState {
             && log_reads.is_empty()
             && restore.is_none()
             && restoring.is_none()
-            && joining.is_none()
+            && *joining == Joining::NONE
             && solo.is_empty()
             && emptying.is_none()
-            && reported_removal.is_none()
+            && *reported_removal == ReportedRemoval::NONE
             && !rollback.is_recovering()
             && health.is_unused(now)
             && *full_disk == FullDisk::NONE
             && !is_uncommitted_limited
-            && upgrade.is_none()
+            && upgrade.is_unused()
             && halted.is_none()
     }
 }

@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 use crate::node::health::obstacles::Obstacles;
 use crate::node::health::successors::Successors;
 use crate::node::health::transfer::{Leaving, Transfer};
-use crate::node::membership::changes::{Change, Departures};
+use crate::node::membership::changes::Change;
+use crate::node::membership::departures::Departures;
 use crate::node::parts::by_member::ByMember;
 use crate::node::parts::lazy_box::LazyBox;
 use crate::node::parts::leader_view::HeartbeatCommits;
@@ -46,7 +47,6 @@ pub(in crate::node) struct Leader {
     pub(in crate::node) change: Option<Box<Change>>,
     /// The leadership transfer in progress.
     pub(in crate::node) transfer: Option<Box<Transfer>>,
-    /// Removed members that still have to learn of their removal.
     pub(in crate::node) departures: Departures,
     #[serde(skip)]
     pub(in crate::node) spares: SpareEnvelopes,

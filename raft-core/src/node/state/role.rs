@@ -11,8 +11,11 @@ use core::ops::Deref;
 use serde::{Deserialize, Serialize};
 
 use crate::entry::Payload;
+use crate::message::ControlOutcome;
 use crate::node::election::Campaign;
 use crate::node::follower::Follower;
+use crate::node::membership::changes::Change;
+use crate::node::membership::upgrade::Survey;
 use crate::node::parts::progress::Progress;
 use crate::node::parts::spare_envelopes::SpareEnvelopes;
 use crate::node::requests::incoming::Incoming;
@@ -68,6 +71,11 @@ impl CurrentRole {
     #[inline]
     pub(in crate::node) fn peer_mut(&mut self, member: Member) -> Option<&mut Progress> {
         self.as_leader_mut()?.peers.get_mut(member)
+    }
+
+    /// Returns the survey of versions that a leader carries out.
+    pub(in crate::node) fn survey_mut(&mut self) -> Option<&mut Survey> {
+        self.as_leader_mut()?.change.as_mut()?.survey_mut()
     }
 
     /// Lets a leader notify a peer as soon as `index` is committed, because one of the peer's
@@ -126,7 +134,9 @@ impl Node {
             }
             self.end_reads(leader.reads);
             self.answer_held(leader.held);
-            self.end_change(leader.change);
+            // Another leader may finish the change, or its entries may be truncated.
+            let asker = leader.change.and_then(|change| change.asker);
+            self.finish_control(asker, ControlOutcome::Unknown);
             self.end_transfer(leader.transfer, is_new_term);
         }
     }
@@ -155,11 +165,12 @@ impl Node {
 
     #[cold]
     pub(in crate::node) fn become_leader(&mut self) {
-        let leader = Leader::new(
+        let mut leader = Leader::new(
             self.now,
             self.options.heartbeat_interval,
             self.log.last().index.next(),
         );
+        leader.change = Change::inherited(self.log.configuration());
         self.change_role(Role::Leader(Box::new(leader)));
         if let Some(cold) = self.cold.existing_mut() {
             cold.health.forget_apply_lag();
@@ -172,7 +183,6 @@ impl Node {
         // Entries of earlier terms are not committed by counting copies, so append one of this term
         // immediately (S44).
         self.append_own(Payload::Noop);
-        self.inherit_change();
     }
 
     /// Replaces the role and returns the previous one.

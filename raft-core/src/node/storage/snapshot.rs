@@ -215,18 +215,6 @@ impl Node {
         self.configuration_changed();
     }
 
-    /// Makes a blank store a member of the cluster whose snapshot it installs, as soon as the snapshot is durable.
-    fn join(&mut self) {
-        if !self.is_blank() {
-            return;
-        }
-        self.identity.cluster = self.cluster();
-        if let Some(cold) = self.cold.existing_mut() {
-            cold.joining = None;
-        }
-        self.persistence.identity_changed(self.identity);
-    }
-
     /// Handles the reply of a peer with a blank store, which cannot append entries.
     pub(in crate::node) fn on_blank(&mut self, member: Member) {
         // A peer with acknowledged entries is probed only if it may have lost them.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use crate::action::{Outcome, Rejection};
 use crate::error::RestoreError;
 use crate::membership::versions::Versions;
-use crate::node::Node;
+use crate::node::{Node, Notice};
 use crate::types::collections::IdMap;
 use crate::types::{EntryId, Member, RequestId, Time};
 
@@ -47,10 +47,10 @@ impl Agreed {
             return Err(RestoreError::ProgramOutdated { agreed, known });
         }
         if known.commands > 0 {
-            node.set_known_versions(known);
+            node.notify(Notice::KnownVersions(known));
         }
         if versions != Versions::default() {
-            node.note_agreement(versions);
+            node.notify(Notice::Agreed(versions));
         }
         tell_restored(machine, at, versions);
         Ok(Self {

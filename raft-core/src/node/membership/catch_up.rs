@@ -1,0 +1,180 @@
+//! The decision when new voters have caught up as learners, or have failed to (dissertation §4.2.1).
+//!
+//! Invariant: until then they are learners, for which no quorum waits (S36).
+
+use alloc::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::membership::change::ChangeWay;
+use crate::membership::configuration::Configuration;
+use crate::message::DiskHealth;
+use crate::node::parts::leader_view::LeaderView;
+use crate::node::parts::progress::Progress;
+use crate::options::Options;
+use crate::types::collections::VecMap;
+use crate::types::{Index, Member, NodeId, Span, Time};
+
+use super::voter_probe::{ProbeOutcome, VoterProbe};
+
+/// Progress of new voters towards the end of the log, in rounds that get shorter.
+#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
+pub(in crate::node) struct CatchUp {
+    /// The configuration before the new voters became learners.
+    old: Arc<Configuration>,
+    new: Configuration,
+    way: ChangeWay,
+    rounds: VecMap<Member, CatchUpRound>,
+    /// Begins once all of them have caught up.
+    probe: Option<VoterProbe>,
+}
+
+#[derive(Clone, Copy, Debug, Default, Hash, Serialize, Deserialize)]
+struct CatchUpRound {
+    number: u32,
+    began: Time,
+    /// The end of the leader's log when the round began.
+    target: Index,
+    /// Last index that the member had at the latest check, and the time of its latest progress in the log or in a
+    /// snapshot.
+    matched: Index,
+    advanced: Time,
+    /// Since when the member's disk has been full.
+    full_since: Option<Time>,
+    /// Whether the member was sent a snapshot, which allows one more round than the limit.
+    filled: bool,
+    /// Whether a round was short enough.
+    done: bool,
+}
+
+impl CatchUpRound {
+    fn first(now: Time, target: Index) -> Self {
+        Self {
+            number: 1,
+            began: now,
+            target,
+            advanced: now,
+            ..Self::default()
+        }
+    }
+
+    /// Records the member's progress while the log ends at `last`. A round that takes no longer than an election
+    /// timeout leaves so few entries that the member does not delay commits once it votes.
+    fn observe(&mut self, now: Time, peer: &Progress, last: Index, short: Span) {
+        let matched = peer.match_index;
+        if matched > self.matched {
+            self.matched = matched;
+            self.advanced = now;
+        }
+        let is_full = peer.disk == DiskHealth::Full;
+        self.full_since = is_full.then(|| self.full_since.unwrap_or(now));
+        if let Some(offer) = &peer.offer {
+            self.advanced = self.advanced.max(offer.fetched);
+            self.filled = true;
+        }
+        if !self.done && matched >= self.target {
+            self.done = now - self.began <= short;
+            self.number = self.number.saturating_add(1);
+            self.began = now;
+            self.target = last;
+        }
+    }
+
+    /// Returns whether the member makes no progress, is too slow, or has a full disk. The leader
+    /// last `heard` from it then.
+    fn has_failed(&self, heard: Time, now: Time, options: &Options) -> bool {
+        // A member that fetches a snapshot replies, but its log makes no progress until the snapshot
+        // is complete.
+        let alive = heard.max(self.advanced);
+        let all_rounds = options
+            .catch_up_timeout
+            .times(options.catch_up_rounds.into());
+        let progress_timeout = Span(all_rounds.0.saturating_add(options.time_to_fetch_part().0));
+        // With a full disk, it asks for the same parts of a snapshot again and again, which looks
+        // like progress.
+        self.full_since
+            .is_some_and(|since| now >= since + options.catch_up_timeout)
+            || now >= alive + options.catch_up_timeout
+            || now >= self.advanced + progress_timeout
+            || self.number > options.catch_up_rounds + u32::from(self.filled)
+    }
+}
+
+impl CatchUp {
+    /// Begins the first round, which ends at the entry `last`.
+    pub(super) fn new(
+        old: Arc<Configuration>,
+        new: Configuration,
+        way: ChangeWay,
+        now: Time,
+        last: Index,
+    ) -> Self {
+        let joiners = new.voters.difference(&old.voters);
+        let rounds = joiners.map(|joiner| (*joiner, CatchUpRound::first(now, last)));
+        Self {
+            rounds: rounds.collect(),
+            old,
+            new,
+            way,
+            probe: None,
+        }
+    }
+
+    /// Returns the final configuration of the change.
+    pub(super) const fn goal(&self) -> &Configuration {
+        &self.new
+    }
+
+    /// Records the progress of the new voters, and decides whether the voters can change.
+    pub(super) fn advance(&mut self, view: LeaderView<'_>, own_disk: DiskHealth) -> ProbeOutcome {
+        let last = view.log.last().index;
+        for (member, round) in &mut self.rounds {
+            if let Some(peer) = view.peer(*member) {
+                round.observe(view.now, peer, last, view.options.election_timeout);
+            }
+        }
+        if !self.rounds.values().all(|round| round.done) {
+            return self
+                .given_up(view)
+                .map_or(ProbeOutcome::Pending, ProbeOutcome::Failed);
+        }
+        if view.log.configuration().voters == self.new.voters {
+            // Learners have no part in a majority.
+            return ProbeOutcome::Passed;
+        }
+        match &mut self.probe {
+            Some(probe) => probe.check(view, own_disk, &self.new),
+            None => ProbeOutcome::NeedsProbe,
+        }
+    }
+
+    /// Records the probe, which is the last entry of the log.
+    pub(super) fn note_probe(&mut self, view: LeaderView<'_>) {
+        self.probe = Some(VoterProbe::new(view, &self.new));
+    }
+
+    /// Returns the configuration that follows the `present` one: the new one, or the joint one.
+    pub(super) fn into_next(self, present: &Configuration) -> Configuration {
+        let single = self.way == ChangeWay::Single || present.voters == self.new.voters;
+        if single {
+            self.new
+        } else {
+            present.joint_with(&self.new)
+        }
+    }
+
+    /// Returns the configuration before the change.
+    pub(super) fn into_old(self) -> Arc<Configuration> {
+        self.old
+    }
+
+    /// Returns the first new voter that does not catch up.
+    fn given_up(&self, view: LeaderView<'_>) -> Option<NodeId> {
+        let mut waiting = self.rounds.iter().filter(|(_, round)| !round.done);
+        let failed = waiting.find(|(member, round)| {
+            let heard = view.peer(**member).map(|peer| peer.last_contact);
+            round.has_failed(heard.unwrap_or_default(), view.now, view.options)
+        });
+        failed.map(|(member, _)| member.node)
+    }
+}
