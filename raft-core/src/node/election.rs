@@ -81,7 +81,7 @@ impl Node {
             Role::Leader(_) => true,
             Role::Follower(follower) => {
                 let is_recent = self.now < follower.contact + self.options.election_timeout;
-                follower.leader.is_some() && (is_recent || self.is_claimed)
+                follower.leader.is_some() && (is_recent || self.claim.is_in_force())
             }
             Role::PreCandidate(_) | Role::Candidate(_) => false,
         }

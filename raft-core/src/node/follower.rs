@@ -432,7 +432,7 @@ impl Node {
         round: Round,
         promised: Span,
     ) {
-        self.on_idle();
+        self.free_unused_memory();
         // A heartbeat commits only entries that we acknowledged. If any is missing, the disk lost
         // it.
         self.check_for_loss(commit);

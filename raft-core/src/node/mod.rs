@@ -64,7 +64,10 @@ use self::follower::Follower;
 use self::health::own_health::SkippedElections;
 pub(crate) use self::health::successors::Ranking;
 pub(crate) use self::hosting::campaigns::Candidacy;
+use self::hosting::claims::LeaderClaim;
 pub(crate) use self::hosting::claims::{Partner, SteadyClaims};
+pub(crate) use self::hosting::forecast::Forecast;
+pub(crate) use self::hosting::prefetch;
 pub(crate) use self::hosting::replica::Notice;
 use self::reports::diagnostics::Diagnostics;
 pub use self::reports::leader_change::{LeaderChange, LeaderChangeReason, TransferCause};
@@ -94,8 +97,7 @@ pub struct Node {
     now: Time,
     /// Whether the node has halted or its store is being wiped. Nothing else is done then.
     is_stopped: bool,
-    /// Whether the claim of the current term's leader is in force, even if this node is that leader.
-    is_claimed: bool,
+    claim: LeaderClaim,
     /// Whether the host refuses further entries of this node.
     is_throttled: bool,
     /// Whether a drain has found this node to be a voter in the latest configuration. Later drains need not read that.
@@ -159,6 +161,18 @@ impl Role {
         match self {
             Self::Follower(follower) => Some(follower),
             Self::PreCandidate(_) | Self::Candidate(_) | Self::Leader(_) => None,
+        }
+    }
+
+    /// Returns when the timer of the role expires: that for the next heartbeat, or for the next
+    /// election.
+    const fn deadline(&self, claim: LeaderClaim) -> Time {
+        match self {
+            // The leader's claim stands for its heartbeats.
+            Self::Follower(_) if claim.is_in_force() => Time::NEVER,
+            Self::Follower(follower) => follower.deadline,
+            Self::PreCandidate(campaign) | Self::Candidate(campaign) => campaign.deadline,
+            Self::Leader(leader) => leader.heartbeat_due,
         }
     }
 
@@ -234,7 +248,7 @@ impl Node {
             diagnostics: LazyBox::new(),
             boots: ByMember::default(),
             storage_full: false,
-            is_claimed: false,
+            claim: LeaderClaim::default(),
             is_throttled: false,
             is_stopped: false,
             is_known_voter: false,
@@ -258,7 +272,7 @@ impl Node {
         if self.is_stopped {
             return None;
         }
-        let mut next = self.role_deadline();
+        let mut next = self.role.deadline(self.claim);
         // Each of these is set only while something is pending.
         let mut sooner = |deadline: Option<Time>| next = next.min(deadline.unwrap_or(next));
         sooner(self.role.transfer_deadline());
@@ -271,7 +285,7 @@ impl Node {
     }
 
     fn on_tick(&mut self) {
-        if self.now >= self.role_deadline() {
+        if self.now >= self.role.deadline(self.claim) {
             match self.leads() {
                 Some(_) => self.on_leader_tick(),
                 None => self.on_election_timeout(true),

@@ -17,6 +17,7 @@ use crate::node::parts::progress::{Progress, ProgressState};
 use crate::quorum;
 use crate::types::{EntryId, Index, Member, Round, Span};
 
+use super::hosting::heartbeats::PacedRound;
 use super::reports::leader_change::LeaderLoss;
 use super::state::leader::Leader;
 use super::{LogReader, Node};
@@ -68,65 +69,54 @@ impl Node {
         if self.step_down_if_stuck() {
             return;
         }
-        let due = self.now + self.options.heartbeat_interval;
         // Free unused memory on the timer, to keep that work off the path of requests.
-        self.on_idle();
+        self.free_unused_memory();
         // Confirmed rounds and new commits prove how recent our state is, which stale reads need.
         self.note_confirmed();
         self.note_commits_since_round();
         // Without claims, heartbeats are always needed now. With them, an idle group sends none.
-        let needed = self.heartbeat_needed();
-        if let Some(leader) = self.role.as_leader_mut() {
-            if needed > self.now {
-                leader.heartbeat_due = needed;
-                // A peer that still needs a heartbeat must not be skipped when the rounds resume.
-                for peer in leader.peers.values_mut() {
-                    if peer.is_settled() {
-                        peer.pace.on_idle();
-                    } else {
-                        peer.pace.expire();
-                    }
-                }
-                return;
-            }
-            // A peer that denies entries which it acknowledged has lost them, or its reply was
-            // late. Late replies cannot belong to a new session, so the next one decides.
-            for peer in leader.peers.values_mut().filter(|peer| peer.is_in_doubt()) {
-                peer.begin_session();
-            }
+        if self.pause_if_idle() {
+            return;
         }
         self.send_regular_heartbeats();
         // The requests of an upgrade or a transfer in progress may have been lost, so repeat them.
         self.ask_versions();
         self.send_timeout_now();
-        if let Some(leader) = self.role.as_leader_mut() {
-            leader.heartbeat_due = due;
-            leader.heartbeat_sent = self.now;
-            // The group may become idle only after a round has carried the latest commit index.
-            let committed_before = leader.heartbeat_commits.latest;
-            leader.heartbeat_commits = HeartbeatCommits {
-                previous: committed_before,
-                latest: self.log.commit_index,
-            };
-            // Only regular heartbeats detect lost appends. There may be any number of rounds for reads.
-            for peer in leader.peers.values_mut() {
-                peer.end_round(leader.round, self.log.commit_index, committed_before);
-                // A claim can outlast a replica that has stopped answering, so count its silence.
-                let counts = self.is_claimed && peer.pace.waits();
-                peer.unanswered = peer.unanswered.saturating_add(counts.into());
-            }
+    }
+
+    /// Sends the round of the timer. Only these rounds detect lost appends, because there may be any
+    /// number of rounds for reads.
+    fn send_regular_heartbeats(&mut self) {
+        let Some(leader) = self.role.as_leader_mut() else {
+            return;
+        };
+        // A peer that denies entries which it acknowledged has lost them, or its reply was late.
+        // Late replies cannot belong to a new session, so the next one decides.
+        for peer in leader.peers.values_mut().filter(|peer| peer.is_in_doubt()) {
+            peer.begin_session();
+        }
+        let round = self.send_heartbeats(self.paced_round());
+
+        let Some(leader) = self.role.as_leader_mut() else {
+            return;
+        };
+        leader.heartbeat_due = self.now + self.options.heartbeat_interval;
+        leader.heartbeat_schedule.note_sent(self.now);
+        // The group may become idle only after a round has carried the latest commit index.
+        let previous = leader.heartbeat_commits.latest;
+        let latest = self.log.commit_index;
+        leader.heartbeat_commits = HeartbeatCommits { previous, latest };
+        for peer in leader.peers.values_mut() {
+            peer.end_round(round, latest, previous);
+            // A claim can outlast a replica that has stopped answering, so count its silence.
+            let is_silent = self.claim.is_in_force() && peer.pace.waits();
+            peer.unanswered = peer.unanswered.saturating_add(is_silent.into());
         }
     }
 
-    /// Starts a round of heartbeats and returns it. It confirms every read requested so far once a majority has replied.
-    pub(super) fn broadcast_heartbeat(&mut self) -> Round {
-        self.send_heartbeats(|_, _| true)
-    }
-
-    pub(super) fn send_heartbeats(
-        &mut self,
-        is_sent: impl Fn(&mut Progress, Round) -> bool,
-    ) -> Round {
+    /// Starts a round of heartbeats and returns it. It confirms every read requested so far once a
+    /// majority has replied. Without a `pace`, every peer gets it.
+    pub(super) fn send_heartbeats(&mut self, pace: Option<PacedRound>) -> Round {
         let commit = self.log.commit_index;
         let promise = self
             .leader_view()
@@ -143,7 +133,7 @@ impl Node {
             .begin(round, self.now, self.options.election_timeout);
         let mut peers = core::mem::take(&mut leader.peers);
         for (member, peer) in peers.iter_mut() {
-            if !is_sent(peer, round) {
+            if pace.is_some_and(|pace| !pace.admits(peer, round)) {
                 continue;
             }
             // No higher than what the peer acknowledged (S46), even if it has lost that since.

@@ -236,7 +236,7 @@ impl Node {
         self.begin_persist();
         self.begin_apply();
         self.log.evict(self.options.tail_bytes_max);
-        if self.is_claimed {
+        if self.claim.is_in_force() {
             self.evict_unneeded();
         }
         if self

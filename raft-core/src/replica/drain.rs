@@ -16,6 +16,7 @@ use crate::action::{Action, Observation, Outcome, Persist, Rejection};
 use crate::entry::Entry;
 use crate::event::Input;
 use crate::message::Envelope;
+use crate::node::prefetch;
 use crate::types::{ClusterId, RequestId, Time};
 
 /// The receiver of the frequent actions for the driver.
@@ -67,7 +68,7 @@ impl<S: StateMachine> Replica<S> {
         self.now.0
             ^ u64::from(self.calls.entries.is_some())
             ^ lengths as u64
-            ^ self.node.prefetch_fields()
+            ^ prefetch::fields(&self.node)
             ^ self.machine_calls.prefetch()
             ^ u64::from(self.failures.contains)
             ^ u64::from(self.snapshots.is_overdue)
@@ -76,14 +77,14 @@ impl<S: StateMachine> Replica<S> {
     /// The second step, which includes the lines of a task.
     #[inline(always)]
     pub(crate) fn prefetch_parts(&self) -> u64 {
-        let mut sum = self.node.prefetch_parts();
+        let mut sum = prefetch::parts(&self.node);
         if let Some(executor) = &self.executor {
             sum ^= executor.applied.0
                 ^ u64::from(executor.failures.contains)
                 ^ executor.stopwatch.totals.prefetch()
                 ^ u64::from(executor.sessions.is_empty());
         }
-        if self.node.awaits_proposal() {
+        if prefetch::awaits_proposal(&self.node) {
             sum ^= self.arena.prefetch()
                 ^ (self.refused.len() ^ self.begun.len()) as u64
                 ^ u64::from(self.directory.is_some());

@@ -248,7 +248,7 @@ impl<S: StateMachine> Groups<S> {
     fn report_link_states(&mut self, slot_index: SlotIndex) {
         let node = self.slots[slot_index].replica.node();
         let own = node.identity();
-        for partner in Vec::from_iter(node.partners()) {
+        for partner in Vec::from_iter(node.claims().partners()) {
             self.by_host.insert(partner.member.node, slot_index);
             if let Some(input) = self.link_update_for(own, partner) {
                 self.slots[slot_index].give(self.now, input);
@@ -260,7 +260,7 @@ impl<S: StateMachine> Groups<S> {
     /// Stores the present partners of a replica, and passes the differences from its previous claims to the links.
     fn update_own_claims(&mut self, slot_index: SlotIndex) {
         let slot = &mut self.slots[slot_index];
-        let mut new = Vec::from_iter(slot.replica.node().partners());
+        let mut new = Vec::from_iter(slot.replica.node().claims().partners());
         let mut old = core::mem::replace(&mut slot.partners, new.clone());
 
         // A claim that is in both lists stays in force, and takes no room in a pulse.

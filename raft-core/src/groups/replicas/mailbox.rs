@@ -13,6 +13,7 @@ use alloc::boxed::Box;
 use crate::event::Input;
 use crate::groups::{Groups, GroupsInput, GroupsOutput, Packet};
 use crate::message::{AppendOutcome, Body, Envelope};
+use crate::node::Forecast;
 use crate::replica::StateMachine;
 use crate::types::{Boot, Index, PersistId, ReplicaId, StorageId, Time};
 
@@ -174,7 +175,7 @@ impl<S: StateMachine> Groups<S> {
         }
 
         // The forecast names the inputs for which the node would do nothing, or only reply.
-        let forecast = node.forecast();
+        let forecast = Forecast::of(node);
         let mailbox = &mut self.mailboxes[slot_index];
         mailbox.store = node.identity().member.store;
         mailbox.boot = slot.id.boot;

@@ -173,7 +173,7 @@ impl<S: StateMachine> Slot<S> {
 
     /// Returns whether the partners of the replica are the same as at the last exchange of claims.
     pub(in crate::groups) fn are_partners_unchanged(&self) -> bool {
-        let present = self.replica.node().partners();
+        let present = self.replica.node().claims().partners();
         present.eq(self.partners.iter().copied())
     }
 

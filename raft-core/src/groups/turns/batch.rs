@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 
 use crate::groups::replicas::slot::{Slot, SlotIndex};
 use crate::groups::{Groups, GroupsOutput};
+use crate::node::prefetch;
 use crate::replica::{Done, StateMachine, Task};
 use crate::types::{GroupId, ReplicaId, Time};
 
@@ -113,10 +114,10 @@ impl<S: StateMachine> Groups<S> {
             sum ^= slot.replica.prefetch_parts();
         }
         for slot in slots.iter().flatten() {
-            sum ^= slot.replica.node().prefetch_peers();
+            sum ^= prefetch::peers(slot.replica.node());
         }
         for slot in slots.iter().flatten() {
-            sum ^= slot.replica.node().prefetch_command();
+            sum ^= prefetch::command(slot.replica.node());
         }
         core::hint::black_box(sum);
     }

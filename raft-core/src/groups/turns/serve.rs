@@ -126,7 +126,7 @@ impl<S: StateMachine> Groups<S> {
 
         // Without a summary of the claims, or with another one than before, the claims may have changed.
         let slot = &mut self.slots[slot_index];
-        let steady_claims = slot.replica.node().steady_claims();
+        let steady_claims = slot.replica.node().claims().steady();
         if slot.needs_full_turn || steady_claims.is_none() || steady_claims != slot.steady_claims {
             self.end_full_turn(slot_index);
         } else {
@@ -290,7 +290,7 @@ impl<S: StateMachine> Groups<S> {
 
         let slot = &mut self.slots[slot_index];
         slot.deadline = slot.next_deadline();
-        slot.steady_claims = slot.replica.node().steady_claims();
+        slot.steady_claims = slot.replica.node().claims().steady();
 
         let needs = SnapshotNeeds {
             takes: slot.replica.is_taking(),

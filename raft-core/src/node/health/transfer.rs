@@ -272,7 +272,7 @@ impl Node {
 
     #[cold]
     fn begin_leaving(&mut self) {
-        let known = self.broadcast_heartbeat();
+        let known = self.send_heartbeats(None);
         let target = self.ranking().and_then(Ranking::best);
         if let Some(leader) = self.role.as_leader_mut() {
             leader.leaving = Some(Box::new(Leaving { known }));

@@ -25,7 +25,7 @@ pub(crate) enum Candidacy {
 impl Node {
     /// Returns whether a `Tick` at this time may start a campaign.
     pub(crate) fn is_campaign_due(&self, at: Time) -> bool {
-        !self.role.is_leader() && at >= self.role_deadline() && self.may_campaign()
+        !self.role.is_leader() && at >= self.role.deadline(self.claim) && self.may_campaign()
     }
 
     pub(crate) fn candidacy(&self) -> Candidacy {

@@ -3,24 +3,46 @@
 //! Read first: `groups/protocol/link.rs`, which carries them. A leader claims to lead each of its peers. A follower claims to follow
 //! once its leader's claim is in force, so a leader stops its heartbeats only for followers that have no election timer.
 //!
-//! A claim is *in force* from the `Input::Link` with which the host reports it. `is_claimed` says so of the leader's claim. The
-//! host reports a leader's own claim to it too, so on a leader the flag means that it takes part in claims.
+//! A claim is *in force* from the `Input::Link` with which the host reports it.
+//! The host reports a leader's own claim to it too, which means that the leader takes part in claims.
 //!
 //! Invariant: claims affect timers, the refusal of votes, stepping down, the choice of a successor and the entries in
 //! memory. No commit, read, promise or change of membership depends on them.
 
+use serde::{Deserialize, Serialize};
+
 use crate::event::LinkState;
-use crate::message::DiskHealth;
-use crate::node::follower::Follower;
-use crate::node::{Node, Role};
-use crate::quorum::Tally;
-use crate::types::{Boot, Member, Span, Term, Time};
+use crate::node::parts::by_member::ByMember;
+use crate::node::parts::leader_view::LeaderView;
+use crate::node::parts::progress::Progress;
+use crate::types::{Boot, Index, Member, Term};
 
 /// Heartbeats without a reply after which a leader withdraws its claim: pulses may arrive although messages do not.
-pub(in crate::node) const UNANSWERED_MAX: u8 = 20;
+pub(super) const UNANSWERED_MAX: u8 = 20;
 
 /// The number of variants of [`LinkState`].
 const LINK_STATES: u64 = 3;
+
+/// Whether the claim of the current term's leader is in force, even if this node is that leader.
+#[derive(Clone, Copy, Debug, Default, Hash, Serialize, Deserialize)]
+pub(in crate::node) struct LeaderClaim(bool);
+
+impl LeaderClaim {
+    #[inline]
+    pub(in crate::node) const fn is_in_force(self) -> bool {
+        self.0
+    }
+
+    /// Takes the state of the link to the leader.
+    pub(super) fn note_link(&mut self, link: LinkState) {
+        self.0 = link == LinkState::Claimed;
+    }
+
+    /// Ends the claim, and returns whether it was in force.
+    pub(in crate::node) fn end(&mut self) -> bool {
+        core::mem::take(&mut self.0)
+    }
+}
 
 /// A member with which a node exchanges claims.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,34 +66,43 @@ pub(crate) struct SteadyClaims {
     links: u64,
 }
 
-impl Node {
-    /// Returns the leader of the current term, which may be this node, followed by the peers of a leader.
-    ///
-    /// A group with leases has none, because a lease needs fresh promises.
-    #[inline]
-    pub(crate) fn partners(&self) -> impl Iterator<Item = Partner> {
-        let term = self.hard_state.term;
-        let takes_part = self.options.lease_promise == Span(0) && !self.is_stopped;
+/// The facts from which a host learns the claims of a node.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Claims<'a> {
+    pub(super) term: Term,
+    /// False after a halt, and in a group with leases, because a lease needs fresh promises.
+    pub(super) takes_part: bool,
+    /// The leader of the term, which may be this node.
+    pub(super) leader: Option<Member>,
+    pub(super) leader_claim: LeaderClaim,
+    /// Whether this node is a follower that needs no heartbeats. It makes its claim exactly then.
+    pub(super) claims_to_follow: bool,
+    /// The peers of a leader.
+    pub(super) peers: Option<&'a ByMember<Progress>>,
+    /// Whether some of them are about to be dropped.
+    pub(super) has_departures: bool,
+}
 
-        let leader = self.leader().filter(|_| takes_part).map(|member| Partner {
+impl<'a> Claims<'a> {
+    /// Returns the leader, followed by the peers of a leader.
+    #[inline]
+    pub(crate) fn partners(self) -> impl Iterator<Item = Partner> + 'a {
+        let term = self.term;
+        let leader = self.leader.filter(|_| self.takes_part);
+        let leader = leader.map(|member| Partner {
             member,
             term,
             boot: None,
-            link: if self.is_claimed {
+            link: if self.leader_claim.is_in_force() {
                 LinkState::Claimed
             } else {
                 LinkState::Up
             },
-            claims: match &*self.role {
-                Role::Follower(follower) => self.needs_no_heartbeats(follower),
-                Role::Leader(_) | Role::PreCandidate(_) | Role::Candidate(_) => false,
-            },
+            claims: self.claims_to_follow,
         });
 
-        let leadership = self.role.as_leader().filter(|_| takes_part);
-        let peers = leadership
-            .into_iter()
-            .flat_map(|leader| leader.peers.iter());
+        let peers = self.peers.filter(|_| self.takes_part);
+        let peers = peers.into_iter().flat_map(ByMember::iter);
         let peers = peers.map(move |(member, peer)| Partner {
             member,
             term,
@@ -83,143 +114,41 @@ impl Node {
         leader.into_iter().chain(peers)
     }
 
-    /// Returns a summary if this node makes all of its claims. The host compares it after each drain, and skips the comparison
-    /// of the partners while it stays the same. They then change only with an `Observation`, which the host notices anyway.
+    /// Returns a summary if the node makes all of its claims. The host compares it after each drain,
+    /// and skips the comparison of the partners while it stays the same. They then change only with
+    /// an `Observation`, which the host notices anyway.
     #[inline]
-    pub(crate) fn steady_claims(&self) -> Option<SteadyClaims> {
-        let mut boots = 0_u64;
-        let mut links = 0_u64;
-        match &*self.role {
-            // A follower has no peers, so its summary is always the same.
-            Role::Follower(follower) if self.needs_no_heartbeats(follower) => {}
-            Role::Leader(leader) if self.is_claimed && leader.departures.is_empty() => {
-                for peer in leader.peers.values() {
-                    if peer.unanswered >= UNANSWERED_MAX {
-                        // The leader has withdrawn its claim on this peer.
-                        return None;
-                    }
-                    boots = boots.wrapping_add(peer.boot.unwrap_or_default().0);
-                    links = links
-                        .wrapping_mul(LINK_STATES)
-                        .wrapping_add(peer.link as u64);
-                }
-            }
-            Role::Follower(_) | Role::Leader(_) | Role::PreCandidate(_) | Role::Candidate(_) => {
+    pub(crate) fn steady(self) -> Option<SteadyClaims> {
+        let mut summary = SteadyClaims { boots: 0, links: 0 };
+        let Some(peers) = self.peers else {
+            return self.claims_to_follow.then_some(summary);
+        };
+        if !self.leader_claim.is_in_force() || self.has_departures {
+            return None;
+        }
+        for peer in peers.values() {
+            if peer.unanswered >= UNANSWERED_MAX {
+                // The leader has withdrawn its claim on this peer.
                 return None;
             }
+            summary.boots = summary.boots.wrapping_add(peer.boot.unwrap_or_default().0);
+            summary.links = summary
+                .links
+                .wrapping_mul(LINK_STATES)
+                .wrapping_add(peer.link as u64);
         }
-        Some(SteadyClaims { boots, links })
+        Some(summary)
     }
+}
 
-    /// Returns whether a follower has nothing to learn from a heartbeat, and nothing to say in a reply. It makes its claim
-    /// exactly then.
-    #[inline]
-    fn needs_no_heartbeats(&self, follower: &Follower) -> bool {
-        let is_voter = || self.log.configuration().voters.contains(&self.me());
-        // Only heartbeats find out that a state machine hangs.
-        let may_hang = self.apply.applied < self.applicable()
-            && self.now >= follower.contact + self.options.election_timeout;
+/// Returns whether a leader and the peers that claim to follow it are a majority.
+pub(super) fn has_claims_of_a_majority(view: LeaderView<'_>) -> bool {
+    view.is_majority_with_leader(|peer| peer.link == LinkState::Claimed)
+}
 
-        // A follower claims only in return for the leader's claim.
-        self.is_claimed
-            && !may_hang
-            && !follower.cold.fitness.needs_heartbeats(is_voter)
-            // Held requests wait for the next message of the leader.
-            && !self.cold.vacancy.holds_requests()
-            // The leader has to wake, and find out whether its messages arrive.
-            && !self.cold.outgoing.is_overdue()
-            // The leader learns of an unhealthy disk or state machine from the replies.
-            && self.is_fit()
-    }
-
-    /// Returns whether the disk and the state machine of this node are healthy.
-    #[inline]
-    pub(super) fn is_fit(&self) -> bool {
-        self.disk_health() == DiskHealth::Healthy && self.cold.health.is_machine_sound()
-    }
-
-    /// Takes the new state of the link to a partner in `term`. `heard` is the last time at which the link was known to work.
-    pub(in crate::node) fn on_link(
-        &mut self,
-        member: Member,
-        term: Term,
-        link: LinkState,
-        heard: Time,
-    ) {
-        // A claim holds for one term, and a group with leases has none.
-        if term != self.hard_state.term || self.options.lease_promise > Span(0) {
-            return;
-        }
-        let now = self.now;
-        let heard = heard.min(now);
-
-        if self.leader() == Some(member) {
-            self.end_claim(heard);
-            self.is_claimed = link == LinkState::Claimed;
-        } else if let Some(peer) = self.role.peer_mut(member) {
-            peer.set_link(link, heard);
-        }
-
-        // A change of a link ends any pause between heartbeats.
-        if let Some(leader) = self.role.as_leader_mut() {
-            leader.heartbeat_sent = Time::NEVER;
-        }
-        self.wake_unless_idle(now);
-    }
-
-    /// Ends the claim of the leader, which was in force until `heard`. The election timeout runs from then.
-    pub(in crate::node) fn end_claim(&mut self, heard: Time) {
-        let was_claimed = core::mem::take(&mut self.is_claimed);
-        if was_claimed && let Some(follower) = self.role.as_follower_mut() {
-            follower.contact = follower.contact.max(heard);
-            follower.deadline = follower.deadline.max(heard + self.timeout);
-        }
-    }
-
-    /// Returns when the timer of the role expires: that for the next heartbeat, or for the next election.
-    pub(in crate::node) fn role_deadline(&self) -> Time {
-        match &*self.role {
-            // The leader's claim stands for its heartbeats.
-            Role::Follower(_) if self.is_claimed => Time::NEVER,
-            Role::Follower(follower) => follower.deadline,
-            Role::PreCandidate(campaign) | Role::Candidate(campaign) => campaign.deadline,
-            Role::Leader(leader) => leader.heartbeat_due,
-        }
-    }
-
-    /// Returns whether claims stand for the heartbeats by which this node would know that its state is up to date. The replica
-    /// does not count as cut off meanwhile.
-    pub(crate) fn is_kept_current(&self) -> bool {
-        let has_majority = !self.role.is_leader() || self.has_claims_of_a_majority();
-        self.is_claimed && has_majority && self.freshness.awaits().is_none()
-    }
-
-    /// Returns whether this leader and the peers that claim to follow it are a majority.
-    fn has_claims_of_a_majority(&self) -> bool {
-        let has_claim = |member| match self.role.peer(member) {
-            Some(peer) => peer.link == LinkState::Claimed,
-            None => member == self.me(),
-        };
-        self.log
-            .configuration()
-            .tally(|voter| Some(has_claim(voter)))
-            == Tally::Won
-    }
-
-    /// Evicts from memory the entries that are applied and that every peer has. It is called at each drain while `is_claimed`.
-    /// With the tails of thousands of groups in memory, each new entry would take a page that is in no cache.
-    #[inline]
-    pub(in crate::node) fn evict_unneeded(&mut self) {
-        // An entry can only be read again once it is on the disk.
-        let mut unneeded = self.apply.applied.min(self.log.durable());
-        if !self.log.in_memory(unneeded) {
-            return;
-        }
-        if let Some(leader) = self.role.as_leader() {
-            for peer in leader.peers.values() {
-                unneeded = unneeded.min(peer.match_index);
-            }
-        }
-        self.log.evict_before(unneeded.next());
-    }
+/// Returns the last entry of those up to `applied` that every peer has.
+#[inline]
+pub(super) fn unneeded_by_peers(peers: &ByMember<Progress>, applied: Index) -> Index {
+    let matched = peers.values().map(|peer| peer.match_index);
+    matched.fold(applied, Index::min)
 }

@@ -12,7 +12,6 @@ use crate::event::{Event, Input};
 use crate::message::{AppendOutcome, Body, Envelope};
 use crate::node::follower::Acknowledgement;
 use crate::node::parts::progress::Progress;
-use crate::node::state::leader::Leader;
 use crate::node::{Node, Role};
 use crate::types::{Identity, Index, PersistId};
 
@@ -27,64 +26,38 @@ pub(crate) struct Forecast {
     pub(crate) acknowledged: Option<Index>,
 }
 
-impl Node {
-    /// Returns the inputs whose effect on this drained node is known. The forecast is empty unless the node is in a steady state.
+impl Forecast {
+    /// Returns the inputs whose effect on a drained node is known. The forecast is empty unless the node is in a steady state.
     #[inline(always)]
-    pub(crate) fn forecast(&self) -> Forecast {
-        if self.may_have_other_work() {
-            return Forecast::default();
+    pub(crate) fn of(node: &Node) -> Self {
+        if may_have_other_work(node) {
+            return Self::default();
         }
 
-        let last = self.log.last().index;
+        let last = node.log.last().index;
         // Committed entries would be applied as soon as they are durable.
-        let write = self
+        let write = node
             .persistence
-            .only_write(self.me().store, last)
-            .filter(|_| self.log.commit_index <= self.log.durable());
-        match &*self.role {
-            Role::Follower(follower) => Forecast {
+            .only_write(node.me().store, last)
+            .filter(|_| node.log.commit_index <= node.log.durable());
+        match &*node.role {
+            Role::Follower(follower) => Self {
                 write,
                 reply: write.and_then(|_| follower.acknowledgement(last)),
                 acknowledged: None,
             },
             // The leader's own write commits nothing before a peer has the entries, and neither does a late acknowledgement.
-            Role::Leader(leader) if self.waits_only_for_peers(leader) => Forecast {
+            Role::Leader(_) if waits_only_for_peers(node) => Self {
                 write,
                 reply: None,
-                acknowledged: Some(self.log.commit_index),
+                acknowledged: Some(node.log.commit_index),
             },
-            Role::Leader(_) | Role::PreCandidate(_) | Role::Candidate(_) => Forecast::default(),
+            Role::Leader(_) | Role::PreCandidate(_) | Role::Candidate(_) => Self::default(),
         }
     }
+}
 
-    /// Returns whether this node is in an unusual state, in which any input may cause more than usual. For example, a completed
-    /// write ends a stall of the disk.
-    #[inline(always)]
-    fn may_have_other_work(&self) -> bool {
-        let has_cold_work = self.cold.existing().is_some_and(|cold| cold.has_work());
-        let has_disk_trouble = self.storage_full || self.is_stall_reported;
-        self.is_stopped || has_disk_trouble || !self.is_known_voter || has_cold_work
-    }
-
-    /// Returns whether a leader has sent everything, and can commit nothing before a peer acknowledges an uncommitted entry.
-    #[inline(always)]
-    fn waits_only_for_peers(&self, leader: &Leader) -> bool {
-        let last = self.log.last().index;
-        let commit = self.log.commit_index;
-        // Changes and transfers go on with acknowledgements that commit nothing.
-        let is_changing =
-            leader.change.is_some() || leader.transfer.is_some() || !leader.are_peers_the_voters();
-        // Inputs that are held back wait for the next heartbeat, so that has to come soon.
-        let has_timer = leader.heartbeat_due <= self.now + self.options.heartbeat_interval;
-        // A leader without peers commits with its own write. So may one whose peer is ahead of the commit index.
-        let is_awaited = |peer: &Progress| peer.has_all(last, commit) && peer.match_index <= commit;
-
-        !is_changing
-            && has_timer
-            && !leader.peers.is_empty()
-            && leader.peers.values().all(is_awaited)
-    }
-
+impl Node {
     /// Gives the inputs of the forecast to a copy of this node, which must be drained. Returns whether there are any.
     ///
     /// # Panics
@@ -95,8 +68,8 @@ impl Node {
     // Only programs with groups compile the cloning and hashing of a node.
     #[inline]
     pub fn check_forecast(&self) -> bool {
-        let forecast = self.forecast();
-        let inputs = self.inputs_of(forecast);
+        let forecast = Forecast::of(self);
+        let inputs = inputs_of(self, forecast);
         if inputs.is_empty() {
             return false;
         }
@@ -124,39 +97,67 @@ impl Node {
         );
         true
     }
+}
 
-    /// Returns the inputs that a forecast covers: the completion of its write, and an acknowledgement of its index from each peer
-    /// that has not sent one yet.
-    fn inputs_of(&self, forecast: Forecast) -> Vec<Input> {
-        let written = forecast.write.map(|id| Input::Persisted {
-            store: self.me().store,
-            boot: self.boot,
-            id,
-        });
-        let mut inputs = Vec::from_iter(written);
-        let (Some(index), Role::Leader(leader)) = (forecast.acknowledged, &*self.role) else {
-            return inputs;
-        };
+/// Returns whether a node is in an unusual state, in which any input may cause more than usual. For example, a completed
+/// write ends a stall of the disk.
+#[inline(always)]
+fn may_have_other_work(node: &Node) -> bool {
+    let has_cold_work = node.cold.existing().is_some_and(|cold| cold.has_work());
+    let has_disk_trouble = node.storage_full || node.is_stall_reported;
+    node.is_stopped || has_disk_trouble || !node.is_known_voter || has_cold_work
+}
 
-        for (member, peer) in leader.peers.iter() {
-            // The message of an unknown or a new boot has further effects, and is not part of the forecast.
-            if let Some(boot) = peer.boot
-                && self.boots.get(member) == Some(&boot)
-                && peer.match_index < index
-            {
-                inputs.push(Input::Receive(Box::new(Envelope {
-                    from: Identity {
-                        member,
-                        ..self.identity
-                    },
-                    boot,
-                    to: self.me(),
-                    term: self.hard_state.term,
-                    session: peer.session,
-                    body: Body::AppendReply(AppendOutcome::Matched(index)),
-                })));
-            }
+/// Returns whether a leader has sent everything, and can commit nothing before a peer acknowledges an uncommitted entry.
+#[inline(always)]
+fn waits_only_for_peers(node: &Node) -> bool {
+    let Some(leader) = node.role.as_leader() else {
+        return false;
+    };
+    let last = node.log.last().index;
+    let commit = node.log.commit_index;
+    // Changes and transfers go on with acknowledgements that commit nothing.
+    let is_changing =
+        leader.change.is_some() || leader.transfer.is_some() || !leader.are_peers_the_voters();
+    // Inputs that are held back wait for the next heartbeat, so that has to come soon.
+    let has_timer = leader.heartbeat_due <= node.now + node.options.heartbeat_interval;
+    // A leader without peers commits with its own write. So may one whose peer is ahead of the commit index.
+    let is_awaited = |peer: &Progress| peer.has_all(last, commit) && peer.match_index <= commit;
+
+    !is_changing && has_timer && !leader.peers.is_empty() && leader.peers.values().all(is_awaited)
+}
+
+/// Returns the inputs that a forecast covers: the completion of its write, and an acknowledgement of its index from each peer
+/// that has not sent one yet.
+fn inputs_of(node: &Node, forecast: Forecast) -> Vec<Input> {
+    let written = forecast.write.map(|id| Input::Persisted {
+        store: node.me().store,
+        boot: node.boot,
+        id,
+    });
+    let mut inputs = Vec::from_iter(written);
+    let (Some(index), Role::Leader(leader)) = (forecast.acknowledged, &*node.role) else {
+        return inputs;
+    };
+
+    for (member, peer) in leader.peers.iter() {
+        // The message of an unknown or a new boot has further effects, and is not part of the forecast.
+        if let Some(boot) = peer.boot
+            && node.boots.get(member) == Some(&boot)
+            && peer.match_index < index
+        {
+            inputs.push(Input::Receive(Box::new(Envelope {
+                from: Identity {
+                    member,
+                    ..node.identity
+                },
+                boot,
+                to: node.me(),
+                term: node.hard_state.term,
+                session: peer.session,
+                body: Body::AppendReply(AppendOutcome::Matched(index)),
+            })));
         }
-        inputs
     }
+    inputs
 }

@@ -99,7 +99,7 @@ impl Node {
             return;
         };
         if leader.reads.needs_round() {
-            self.broadcast_heartbeat();
+            self.send_heartbeats(None);
         }
         let Some(leader) = self.role.as_leader() else {
             return;
@@ -221,7 +221,7 @@ impl Node {
         }
         self.forget_closed();
         // While pulses arrive, the cause is more likely a slow host than a loss, and each repetition costs it a round of heartbeats.
-        let backs_off = self.is_claimed;
+        let backs_off = self.claim.is_in_force();
         let outgoing = &mut self.cold.make_mut().outgoing;
         outgoing.repeat_overdue_reads(self.now, self.options.election_timeout, backs_off);
     }

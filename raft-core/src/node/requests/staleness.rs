@@ -35,7 +35,7 @@ impl Node {
     /// replace the heartbeats.
     #[inline(always)]
     pub(in crate::node) fn note_commit_of_append(&mut self, commit: Index) {
-        let is_due = self.is_claimed
+        let is_due = self.claim.is_in_force()
             && self
                 .freshness
                 .age(self.now)
@@ -55,7 +55,7 @@ impl Node {
         let Some(leader) = self.role.as_leader_mut() else {
             return;
         };
-        if !self.is_claimed {
+        if !self.claim.is_in_force() {
             return;
         }
         let (last, at) = leader.last_at_round;

@@ -32,7 +32,7 @@ struct Saved {
     diagnostics: LazyBox<Diagnostics>,
     boots: ByMember<Boot>,
     storage_full: bool,
-    is_claimed: bool,
+    claim: LeaderClaim,
     is_throttled: bool,
     is_stopped: bool,
     is_known_voter: bool,

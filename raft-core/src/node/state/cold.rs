@@ -198,7 +198,7 @@ impl Hash for Node {
             diagnostics: _,
             boots,
             storage_full,
-            is_claimed,
+            claim,
             is_throttled,
             is_stopped,
             is_known_voter: _,
@@ -207,15 +207,7 @@ impl Hash for Node {
         (options, identity, boot, now, hard_state, role).hash(state);
         (attempt, skipped_elections, timeout, log, persistence).hash(state);
         (promise, freshness, is_stall_reported, apply, counters).hash(state);
-        (
-            boots,
-            storage_full,
-            is_claimed,
-            is_throttled,
-            is_stopped,
-            outbox,
-        )
-            .hash(state);
+        (boots, storage_full, claim, is_throttled, is_stopped, outbox).hash(state);
         let cold = cold.existing().filter(|cold| !cold.is_empty(*now));
         (self.snapshots(), appended, cold).hash(state);
     }
@@ -238,10 +230,10 @@ impl Node {
 
     /// Frees memory that is not needed any more. Heartbeats call this, because they are rare compared with events that
     /// allocate.
-    pub(in crate::node) fn on_idle(&mut self) {
+    pub(in crate::node) fn free_unused_memory(&mut self) {
         self.free_boxes();
         // A host frees the buffers once the group is idle. Its busy groups would allocate them again at once.
-        if !self.is_claimed {
+        if !self.claim.is_in_force() {
             self.free_buffers();
         }
     }

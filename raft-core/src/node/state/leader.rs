@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::node::health::obstacles::Obstacles;
 use crate::node::health::successors::Successors;
 use crate::node::health::transfer::{Leaving, Transfer};
+use crate::node::hosting::heartbeats::HeartbeatSchedule;
 use crate::node::membership::changes::Change;
 use crate::node::membership::departures::Departures;
 use crate::node::parts::by_member::ByMember;
@@ -56,8 +57,7 @@ pub(in crate::node) struct Leader {
     /// Latest round of heartbeats.
     pub(in crate::node) round: Round,
     pub(in crate::node) boot_watch: BootWatch,
-    /// The time of the last regular heartbeats; never, if a link has changed since.
-    pub(in crate::node) heartbeat_sent: Time,
+    pub(in crate::node) heartbeat_schedule: HeartbeatSchedule,
     /// The last entry at the time of an earlier round with claims, until a later one is committed; index 0 if there was none.
     pub(in crate::node) last_at_round: (Index, Time),
 

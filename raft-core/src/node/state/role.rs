@@ -199,7 +199,7 @@ impl Node {
             self.note_health_issue();
         }
         self.remember_reported_role();
-        self.is_claimed = false;
+        self.claim.end();
         core::mem::replace(&mut self.role.0, role)
     }
 }

@@ -13,6 +13,7 @@ use crate::node::parts::raft_log::RaftLog;
 use crate::node::reports::leader_change::LeaderChangeReason;
 use crate::node::{Node, Role};
 use crate::snapshot::SnapshotMeta;
+use crate::types::Time;
 use crate::types::{EntryId, Index, Member, SnapshotTicket};
 
 use super::offers::{self, DueOffer};
@@ -237,7 +238,10 @@ impl Node {
     #[cold]
     pub(in crate::node) fn offer_snapshots(&mut self) {
         // The peers of an idle leader that need a snapshot are behind links that are down.
-        let Some(view) = self.leader_view().filter(|_| !self.is_idle()) else {
+        let Some(view) = self
+            .leader_view()
+            .filter(|_| self.heartbeat_needed() != Time::NEVER)
+        else {
             return;
         };
         let Some(latest) = self.snapshots.durable() else {
