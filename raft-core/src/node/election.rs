@@ -19,6 +19,7 @@ use crate::quorum::Tally;
 use crate::types::{EntryId, Identity, Index, Member, Span, Term, Time};
 
 use super::hosting::campaigns::Candidacy;
+use super::hosting::claims::LeaderClaim;
 use super::reports::leader_change::{LeaderChangeReason, LeaderLoss};
 use super::requests::outgoing::Kind;
 use super::{Node, Role};
@@ -28,12 +29,27 @@ use super::{Node, Role};
 pub(super) struct Campaign {
     pub(super) deadline: Time,
     /// Echoed by the replies that count.
-    session: Session,
+    pub(super) session: Session,
     ballots: ByMember<bool>,
     /// Whether a leader gave up its leadership for it.
     pub(super) is_transfer: bool,
     /// Whether its pre-vote has left out entries without space.
     omits_entries: bool,
+}
+
+impl Role {
+    /// Returns whether this node leads or has recently received a message from the leader.
+    fn has_live_leader(&self, now: Time, election_timeout: Span, claim: LeaderClaim) -> bool {
+        match self {
+            // A leader that has lost its majority steps down automatically.
+            Self::Leader(_) => true,
+            Self::Follower(follower) => {
+                let is_recent = now < follower.contact + election_timeout;
+                follower.leader.is_some() && (is_recent || claim.is_in_force())
+            }
+            Self::PreCandidate(_) | Self::Candidate(_) => false,
+        }
+    }
 }
 
 /// Returns the random part of an election timeout. A pure function, so that no generator state has to be kept, compared
@@ -71,26 +87,15 @@ impl Node {
                 .leader_view()
                 .is_none_or(|view| view.has_released(back)),
         };
-        self.is_bound(cause) || (self.has_live_leader() && !is_released)
-    }
-
-    /// Returns whether this node leads or has recently received a message from the leader.
-    fn has_live_leader(&self) -> bool {
-        match &*self.role {
-            // A leader that has lost its majority steps down automatically.
-            Role::Leader(_) => true,
-            Role::Follower(follower) => {
-                let is_recent = self.now < follower.contact + self.options.election_timeout;
-                follower.leader.is_some() && (is_recent || self.claim.is_in_force())
-            }
-            Role::PreCandidate(_) | Role::Candidate(_) => false,
-        }
+        let timeout = self.options.election_timeout;
+        let is_live = self.role.has_live_leader(self.now, timeout, self.claim);
+        self.promise.binds(self.now, cause) || (is_live && !is_released)
     }
 
     /// Returns whether this node may campaign: it is a voter in the committed configuration or in a later one of its
     /// log (S30), it has no snapshot to restore (S23), and its disk has every entry that it acknowledged.
     pub(super) fn may_campaign(&self) -> bool {
-        self.restoring().is_none()
+        self.cold.restores.pending().is_none()
             && self.cold.rollback.loss(&self.log).is_none()
             && self.log.may_be_voter(self.me())
     }
@@ -98,8 +103,8 @@ impl Node {
     pub(super) fn on_campaign(&mut self) {
         if !self.role.is_leader()
             && self.may_campaign()
-            && !self.is_bound(Cause::Timeout)
-            && !self.disk_stalls()
+            && !self.promise.binds(self.now, Cause::Timeout)
+            && self.disk_health() != DiskHealth::Stalled
         {
             self.lose_leader(LeaderChangeReason::Campaign);
             self.start_pre_vote();
@@ -107,7 +112,7 @@ impl Node {
     }
 
     pub(super) fn on_election_timeout(&mut self, is_allowed: bool) {
-        if self.candidacy() == Candidacy::StoresVote {
+        if Candidacy::of(self) == Candidacy::StoresVote {
             // The vote is still being written. The requests for votes leave once it is durable.
             let deadline = self.draw_election_deadline();
             if let Some(campaign) = self.role.campaign_mut() {
@@ -116,13 +121,19 @@ impl Node {
             return;
         }
         self.lose_leader(self.reason_for(LeaderLoss::ElectionTimeout));
-        if self.has_too_much_to_write() {
+        if self.disk.has_backlog(&self.log, &self.options) {
             // They would keep out the entries of the next leader.
             self.drop_entries_after(self.unstored_entries().last_after_drop());
         }
         // While the disk stalls, a new term would only be one more write to wait for.
-        let fit = is_allowed && self.persistence.hard_state_is_durable() && !self.disk_stalls();
-        if fit && !self.is_bound(Cause::Timeout) && self.may_campaign() && !self.skips_election() {
+        let fit = is_allowed
+            && self.persistence.hard_state_is_durable()
+            && self.disk_health() != DiskHealth::Stalled;
+        if fit
+            && !self.promise.binds(self.now, Cause::Timeout)
+            && self.may_campaign()
+            && !self.skips_election()
+        {
             self.start_pre_vote();
             return;
         }
@@ -169,7 +180,7 @@ impl Node {
     /// Becomes a candidate in the next term.
     pub(super) fn start_election(&mut self, cause: Cause) {
         assert!(
-            !self.is_bound(cause),
+            !self.promise.binds(self.now, cause),
             "a node keeps its promise not to campaign"
         );
         self.remember_reported_role();
@@ -242,24 +253,22 @@ impl Node {
         }
     }
 
-    /// Returns whether a vote would become durable soon, as far as this node knows. While an earlier vote or term waits
-    /// for a disk that is full or stalls, the next one would, too. The election would only use up a term.
-    fn can_store_vote(&self) -> bool {
-        self.persistence.hard_state_is_durable() || self.disk_health() == DiskHealth::Healthy
-    }
-
     /// Tells a node whether it could get this node's vote in the term of its session.
     #[cold]
     pub(super) fn on_request_pre_vote(&mut self, envelope: &Envelope, last: EntryId) {
+        // While an earlier vote or term waits for a disk that is full or stalls, the next one would,
+        // too. The election would only use up a term.
+        let can_store_vote =
+            self.persistence.hard_state_is_durable() || self.disk_health() == DiskHealth::Healthy;
+        let may_drop_entries = self.unstored_entries().kept_for_vote(last).is_some();
         // Predict the checks of `on_request_vote`, so that a node which cannot win raises no term.
         let granted = envelope.session.term > self.hard_state.term
-            && self.can_store_vote()
+            && can_store_vote
             && self
                 .cold
                 .rollback
                 .allows_vote(&self.log, envelope.session.term, last)
-            && (self.log.is_up_to_date(last)
-                || self.unstored_entries().kept_for_vote(last).is_some())
+            && (self.log.is_up_to_date(last) || may_drop_entries)
             && !self.keeps_leader(Cause::Timeout);
         // A pre-vote changes no term, vote or timer (S13). A request of an earlier term is refused
         // instead of ignored, so that its sender learns the current term (S15).
@@ -293,43 +302,13 @@ impl Node {
             self.lose_leader(self.reason_for(LeaderLoss::VoteRequest(candidate, cause)));
             self.become_follower(envelope.term, None);
         }
-        // At most one vote per term, so that at most one candidate gets a majority (§5.2).
-        let open = match self.hard_state.voted_for {
-            None => self.role_may_vote() && !self.is_bound(cause),
-            // The request was repeated, or the reply was lost (S9). A vote that holds the term of a loss is never repeated,
-            // because it does not tell two stores of one node apart.
-            Some(voted_for) => voted_for == candidate,
-        };
-        // The candidate may be in a configuration that has not arrived here, so membership is not checked (dissertation
-        // §4.1).
-        // A stale term gets no vote (§5.1). If our disk has lost committed entries, the candidate
-        // must have those, too: the comparison with our log no longer protects them.
-        let is_eligible = envelope.term == self.hard_state.term
-            && open
-            && self
-                .cold
-                .rollback
-                .allows_vote(&self.log, envelope.term, last);
-        // A candidate must keep the log with which it has asked for votes.
-        let may_drop =
-            self.hard_state.voted_for.is_none() && !matches!(*self.role, Role::Candidate(_));
-        if is_eligible
-            && may_drop
-            && let Some(kept) = self.unstored_entries().kept_for_vote(last)
-        {
-            // Entries that a full disk could not store were never acknowledged, so they need not
-            // block the election.
-            self.drop_entries_after(kept);
-            self.stop_abstaining();
-        }
-        // The election restriction: the winner must have every committed entry (§5.4.1).
-        let granted = is_eligible && self.log.is_up_to_date(last);
-        if !granted {
+        if !self.decide_vote(envelope, last, cause) {
             // A refusal promises nothing, so it need not wait for the disk.
-            self.reply(envelope, Body::VoteReply { granted });
+            self.reply(envelope, Body::VoteReply { granted: false });
             return;
         }
         if self.hard_state.voted_for.is_none() {
+            // During the recovery from a rollback, the stored vote also records the loss.
             let vote = self.cold.rollback.vote_for(&self.log, candidate);
             self.hard_state.vote(vote, &mut self.persistence);
         }
@@ -339,17 +318,47 @@ impl Node {
             follower.deadline = self.now + self.timeout;
         }
         // The vote must be durable first, or we could vote again in this term after a crash (S1).
-        self.send_when_durable(candidate, envelope.session, Body::VoteReply { granted });
+        self.send_when_durable(
+            candidate,
+            envelope.session,
+            Body::VoteReply { granted: true },
+        );
     }
 
-    /// Returns whether the role allows a new vote in the current term: not for its leader, nor for a follower that
-    /// knows it.
-    fn role_may_vote(&self) -> bool {
-        match &*self.role {
-            Role::Follower(follower) => follower.leader.is_none(),
-            Role::PreCandidate(_) | Role::Candidate(_) => true,
-            Role::Leader(_) => false,
+    /// Returns whether the sender of a request gets this node's vote. Its log ends with `last`.
+    ///
+    /// The candidate may be in a configuration that has not arrived here, so membership is not
+    /// checked (dissertation §4.1).
+    fn decide_vote(&mut self, request: &Envelope, last: EntryId, cause: Cause) -> bool {
+        // At most one vote per term, so that at most one candidate gets a majority (§5.2).
+        let open = match self.hard_state.voted_for {
+            // A term that has a leader needs no vote, and a lease promise forbids one.
+            None => self.leader().is_none() && !self.promise.binds(self.now, cause),
+            // The request was repeated, or the reply was lost (S9). A vote that records a loss is
+            // never repeated, because it does not tell two stores of one node apart.
+            Some(voted_for) => voted_for == request.from.member,
+        };
+        // A stale term gets no vote (§5.1). If our disk has lost committed entries, the candidate
+        // must have those, too: the comparison with our log no longer protects them.
+        let is_eligible = request.term == self.hard_state.term
+            && open
+            && self
+                .cold
+                .rollback
+                .allows_vote(&self.log, request.term, last);
+        // Entries that a full disk could not store were never acknowledged, so they need not block
+        // the election. But a candidate must keep the log with which it has asked for votes.
+        let may_drop =
+            self.hard_state.voted_for.is_none() && !matches!(*self.role, Role::Candidate(_));
+        if is_eligible
+            && may_drop
+            && let Some(kept) = self.unstored_entries().kept_for_vote(last)
+        {
+            self.drop_entries_after(kept);
+            self.cold.make_mut().health.stop_abstaining();
         }
+        // The election restriction: the winner must have every committed entry (§5.4.1).
+        is_eligible && self.log.is_up_to_date(last)
     }
 
     /// Counts a ballot. Late replies, which belong to an earlier campaign, are ignored (S17).
@@ -377,7 +386,8 @@ impl Node {
 
     /// Shortens the election timeout if the failed `member` was the leader. Only the random part of the timeout
     /// remains, which keeps the voters from campaigning together, and it starts after all promises have ended.
-    pub(super) fn on_leader_down(&mut self, member: Member) {
+    pub(super) fn on_peer_down(&mut self, member: Member) {
+        self.on_peer_unreachable(member);
         if !matches!(&*self.role, Role::Follower(follower) if follower.leader == Some(member)) {
             return;
         }
@@ -391,24 +401,5 @@ impl Node {
         if let Some(follower) = self.role.as_follower_mut() {
             follower.deadline = free + chance;
         }
-    }
-
-    /// Returns whether a message asks for a pre-vote for the same term as this node does, and this node is the better candidate.
-    /// The group decides between equal logs, so that no host wins all such elections.
-    pub(crate) fn outranks(&self, rival: &Envelope) -> bool {
-        let (Role::PreCandidate(campaign), Body::RequestPreVote { last }) =
-            (&*self.role, &rival.body)
-        else {
-            return false;
-        };
-        let rank = |last, member: Member| (last, member.node.0 ^ self.identity.group.0);
-        campaign.session.term == rival.session.term
-            && rank(self.unstored_entries().last_after_drop(), self.me())
-                > rank(*last, rival.from.member)
-    }
-
-    /// Returns whether a reply belongs to the present campaign.
-    pub(crate) fn awaits_ballot(&self, reply: &Envelope) -> bool {
-        matches!(&*self.role, Role::PreCandidate(campaign) | Role::Candidate(campaign) if campaign.session == reply.session)
     }
 }

@@ -12,10 +12,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::action::{Action, Alert, HaltReason, Refusal};
 use crate::entry::{Entry, check_run};
+use crate::log::Log;
 use crate::message::{AppendOutcome, Body, Envelope, Session};
 use crate::node::parts::lazy_box::{Initial, LazyBox};
+use crate::node::parts::pending_writes::Persistence;
 use crate::node::parts::spare_envelopes::SpareEnvelopes;
-use crate::types::{EntryId, Index, Member, Round, Span, Time};
+use crate::types::{EntryId, Index, Member, Round, Time};
 
 use super::health::fitness::FitnessReports;
 use super::health::own_health::SkippedElections;
@@ -200,12 +202,10 @@ impl Node {
     #[inline(always)]
     pub(super) fn hear_leader(&mut self, envelope: &Envelope) -> bool {
         let leader = envelope.from.member;
-        if !matches!(&*self.role, Role::Follower(follower) if follower.leader == Some(leader)) {
-            if let Some(known) = self.leader() {
-                self.refuse_second_leader(known, leader);
-                return false;
-            }
-            self.follow(envelope);
+        let is_known =
+            matches!(&*self.role, Role::Follower(follower) if follower.leader == Some(leader));
+        if !is_known && !self.follow(envelope) {
+            return false;
         }
         if let Some(cold) = self.cold.existing_mut() {
             cold.vacancy.release();
@@ -218,31 +218,33 @@ impl Node {
         true
     }
 
+    /// Follows a new leader, unless the term has another one. Returns whether it does.
     #[cold]
-    fn follow(&mut self, envelope: &Envelope) {
-        self.become_follower(self.hard_state.term, Some(envelope.from.member));
+    fn follow(&mut self, envelope: &Envelope) -> bool {
+        let term = self.hard_state.term;
+        let claims = envelope.from.member;
+        if let Some(known) = self.leader() {
+            if self
+                .diagnostics
+                .make_mut()
+                .count_refusal(Refusal::SecondLeader)
+            {
+                self.outbox.push(Action::Alert(Alert::TwoLeaders {
+                    term,
+                    known,
+                    claims,
+                }));
+            }
+            return false;
+        }
+        self.become_follower(term, Some(claims));
         // Draw a new timeout for each leader. A node that never campaigns would otherwise keep one draw forever,
         // possibly the longest.
         self.draw_election_deadline();
         self.redirect_requests();
         // The leader may choose a successor before its first heartbeat, which has its priority.
         self.report_fitness(envelope, self.options.priority.max(1));
-    }
-
-    #[cold]
-    fn refuse_second_leader(&mut self, known: Member, claims: Member) {
-        if self
-            .diagnostics
-            .make_mut()
-            .count_refusal(Refusal::SecondLeader)
-        {
-            let term = self.hard_state.term;
-            self.outbox.push(Action::Alert(Alert::TwoLeaders {
-                term,
-                known,
-                claims,
-            }));
-        }
+        true
     }
 
     /// Handles an append: Figure 2, "AppendEntries RPC, Receiver implementation".
@@ -258,7 +260,7 @@ impl Node {
         entries: &Arc<[Entry]>,
     ) {
         let leader = envelope.from.member;
-        if self.is_blank() {
+        if self.identity.is_blank() {
             // A blank store cannot append entries, because it lacks the ones before them.
             self.reply(envelope, Body::AppendReply(AppendOutcome::Blank));
             return;
@@ -355,7 +357,7 @@ impl Node {
                 Some(term) if term == entry.id.term => continue,
                 Some(_) => {
                     self.truncate(entry.id.index);
-                    self.stop_abstaining();
+                    self.cold.make_mut().health.stop_abstaining();
                 }
                 None => {}
             }
@@ -378,7 +380,7 @@ impl Node {
     /// Returns the acknowledgement that is due, and counts it as sent.
     #[inline(always)]
     pub(crate) fn take_acknowledgement(&mut self) -> Option<Acknowledgement> {
-        let durable = self.acknowledgeable();
+        let durable = acknowledgeable(&self.log, &self.persistence);
         let Some(follower) = self.role.as_follower_mut() else {
             return None;
         };
@@ -404,17 +406,6 @@ impl Node {
         )
     }
 
-    /// Returns the last index that may be acknowledged: the last durable one, or 0 until the current term is durable
-    /// (S3).
-    #[inline]
-    fn acknowledgeable(&self) -> Index {
-        if self.persistence.hard_state_is_durable() {
-            self.log.durable()
-        } else {
-            Index(0)
-        }
-    }
-
     /// Returns the next entry that this follower needs, if heartbeats show that its leader has it.
     pub(crate) fn first_missing(&self) -> Option<Index> {
         let Some(follower) = self.role.as_follower() else {
@@ -425,31 +416,49 @@ impl Node {
     }
 
     /// Learns the commit index, and tells the leader how much of its log is received and durable.
-    pub(super) fn on_heartbeat(
-        &mut self,
-        envelope: &Envelope,
-        commit: Index,
-        round: Round,
-        promised: Span,
-    ) {
+    pub(super) fn on_heartbeat(&mut self, envelope: &Envelope) {
+        let Body::Heartbeat {
+            commit,
+            read_index,
+            round,
+            promise,
+            priority,
+        } = envelope.body
+        else {
+            unreachable!("the message is a heartbeat");
+        };
+        let promised = self.promise(envelope, round, promise);
+        // The leader should know of an unfit follower before it counts that follower's reply.
+        self.report_fitness(envelope, priority);
         self.free_unused_memory();
         // A heartbeat commits only entries that we acknowledged. If any is missing, the disk lost
         // it.
         self.check_for_loss(commit);
-        let durable = self.acknowledgeable();
-        let Some(follower) = self.role.as_follower() else {
-            return;
-        };
-        let received = follower.verified;
-        let matched = received.min(durable);
+        let received = self
+            .role
+            .as_follower()
+            .map_or(Index(0), |follower| follower.verified);
         self.commit_to(commit.min(received));
         let reply = Body::HeartbeatReply {
             round,
             received,
-            matched,
+            matched: received.min(acknowledgeable(&self.log, &self.persistence)),
             promised,
             disk: self.disk_health(),
         };
         self.reply(envelope, reply);
+        self.note_read_index(round, read_index);
+        self.maybe_request_leadership(envelope, priority);
+    }
+}
+
+/// Returns the last index that may be acknowledged: the last durable one, or 0 until the current
+/// term is durable (S3).
+#[inline]
+fn acknowledgeable(log: &Log, persistence: &Persistence) -> Index {
+    if persistence.hard_state_is_durable() {
+        log.durable()
+    } else {
+        Index(0)
     }
 }

@@ -43,7 +43,7 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use crate::action::{Action, HaltReason, Outcome, Rejection, RoleKind};
+use crate::action::{Action, HaltReason, RoleKind, TransferRefusal};
 use crate::error::RestoreError;
 use crate::log::Log;
 use crate::node::parts::by_member::ByMember;
@@ -68,7 +68,7 @@ use self::hosting::claims::LeaderClaim;
 pub(crate) use self::hosting::claims::{Partner, SteadyClaims};
 pub(crate) use self::hosting::forecast::Forecast;
 pub(crate) use self::hosting::prefetch;
-pub(crate) use self::hosting::replica::Notice;
+pub(crate) use self::hosting::replica::{NodeUsage, Notice};
 use self::reports::diagnostics::Diagnostics;
 pub use self::reports::leader_change::{LeaderChange, LeaderChangeReason, TransferCause};
 pub use self::reports::leadership::Leadership;
@@ -83,6 +83,7 @@ use self::state::log::CurrentLog;
 pub use self::state::restored::Restored;
 use self::state::role::CurrentRole;
 use self::storage::apply::ApplyLane;
+use self::storage::disk_state::DiskState;
 use self::storage::snapshot_state::Snapshots;
 
 /// One member of a consensus group.
@@ -98,13 +99,9 @@ pub struct Node {
     /// Whether the node has halted or its store is being wiped. Nothing else is done then.
     is_stopped: bool,
     claim: LeaderClaim,
-    /// Whether the host refuses further entries of this node.
-    is_throttled: bool,
     /// Whether a drain has found this node to be a voter in the latest configuration. Later drains need not read that.
     is_known_voter: bool,
-    storage_full: bool,
-    /// Whether the current disk stall was reported.
-    is_stall_reported: bool,
+    disk: DiskState,
     skipped_elections: SkippedElections,
     cold: LazyBox<ColdState>,
     snapshots: LazyBox<Snapshots>,
@@ -239,7 +236,6 @@ impl Node {
             persistence: Persistence::new(last.index),
             promise: Promise::restored(at, restored.hard_state.promised),
             freshness: Freshness::default(),
-            is_stall_reported: false,
             snapshots: LazyBox::new(),
             apply: ApplyLane::default(),
             appended: ProposalQueue::new(),
@@ -247,9 +243,8 @@ impl Node {
             cold: LazyBox::new(),
             diagnostics: LazyBox::new(),
             boots: ByMember::default(),
-            storage_full: false,
+            disk: DiskState::default(),
             claim: LeaderClaim::default(),
-            is_throttled: false,
             is_stopped: false,
             is_known_voter: false,
             outbox: Vec::new(),
@@ -258,7 +253,7 @@ impl Node {
             node.snapshots.make_mut().note_latest(snapshot.id);
             node.snapshots.make_mut().note_durable(snapshot.id);
             // The state machine starts empty and is restored from the snapshot.
-            node.cold.make_mut().restore = Some(snapshot.into());
+            node.cold.make_mut().restores.schedule(snapshot);
         }
         node.restore_loss();
         node.role = CurrentRole::at_start(node.draw_election_deadline());
@@ -276,7 +271,7 @@ impl Node {
         // Each of these is set only while something is pending.
         let mut sooner = |deadline: Option<Time>| next = next.min(deadline.unwrap_or(next));
         sooner(self.role.transfer_deadline());
-        sooner(self.stall_deadline());
+        sooner(self.disk.stall_deadline(&self.persistence, &self.options));
         sooner(self.appended.deadline());
         if let Some(cold) = self.cold.existing() {
             sooner(cold.next_deadline(self.now, self.role.is_leader()));
@@ -291,7 +286,13 @@ impl Node {
                 None => self.on_election_timeout(true),
             }
         }
-        self.expire_transfer();
+        if self
+            .role
+            .transfer_deadline()
+            .is_some_and(|due| due <= self.now)
+        {
+            self.abort_transfer(TransferRefusal::TimedOut);
+        }
         self.check_fitness();
         self.report_full_disk();
         self.expire_requests();
@@ -359,12 +360,5 @@ impl Node {
     #[inline]
     pub(crate) fn log(&self) -> &RaftLog {
         &self.log
-    }
-
-    fn not_leader(&self) -> Outcome {
-        let leader = self.leader().filter(|leader| *leader != self.me());
-        Outcome::Rejected(Rejection::NotLeader {
-            leader: leader.map(|member| member.node),
-        })
     }
 }

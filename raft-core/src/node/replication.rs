@@ -11,9 +11,11 @@ use alloc::sync::Arc;
 use crate::action::{Action, Refusal};
 use crate::entry::{Entry, Payload, check_run};
 use crate::message::{AppendOutcome, Body, DiskHealth, Envelope};
+use crate::node::parts::append_limit::append_bytes_max;
 use crate::node::parts::by_member::ByMember;
 use crate::node::parts::leader_view::HeartbeatCommits;
 use crate::node::parts::progress::{Progress, ProgressState};
+use crate::node::parts::raft_log::RaftLog;
 use crate::quorum;
 use crate::types::{EntryId, Index, Member, Round, Span};
 
@@ -22,11 +24,27 @@ use super::reports::leader_change::LeaderLoss;
 use super::state::leader::Leader;
 use super::{LogReader, Node};
 
-/// Each term without a commit divides the size of appends by 2 to the power of this.
-const FRUITLESS_SHIFT: u64 = 2;
-/// The number of such terms that reduces every limit to the minimum.
-const FRUITLESS_TERMS_MAX: u64 = 16;
-const REDUCED_BYTES_MIN: u64 = 16 << 10;
+impl Leader {
+    /// Returns the last entry that a majority of every set of voters has stored. `me` is this leader.
+    #[inline(always)]
+    pub(super) fn stored_by_majority(&self, log: &RaftLog, me: Member) -> Option<Index> {
+        let own = log.durable();
+        if !self.are_peers_the_voters() {
+            let stored = |member| {
+                self.peers
+                    .get(member)
+                    .map_or(Index(0), |peer| peer.match_index)
+            };
+            return log
+                .configuration()
+                .reached(|member| if member == me { own } else { stored(member) });
+        }
+        // This saves reading the configuration, which is three cache lines away.
+        let mut peers = self.peers.values();
+        let voters = 0..peers.len() + 1;
+        quorum::reached(voters.map(|_| peers.next().map_or(own, |peer| peer.match_index)))
+    }
+}
 
 impl Node {
     /// Appends an entry of this leadership. The entry gets its term in the same step, so a deposed
@@ -133,19 +151,21 @@ impl Node {
             .begin(round, self.now, self.options.election_timeout);
         let mut peers = core::mem::take(&mut leader.peers);
         for (member, peer) in peers.iter_mut() {
-            if pace.is_some_and(|pace| !pace.admits(peer, round)) {
-                continue;
+            if pace.is_none_or(|pace| pace.admits(peer, round))
+                && let Some(leader) = self.role.as_leader()
+            {
+                let heartbeat = Body::Heartbeat {
+                    // No higher than what the peer acknowledged (S46), even if it has lost that since.
+                    commit: commit.min(peer.acknowledged_ever()),
+                    read_index,
+                    round,
+                    promise,
+                    priority: leader
+                        .successors
+                        .priority_for(member, peer, self.now, &self.options),
+                };
+                self.send(member, peer.session, heartbeat);
             }
-            // No higher than what the peer acknowledged (S46), even if it has lost that since.
-            let commit = commit.min(peer.acknowledged_ever());
-            let heartbeat = Body::Heartbeat {
-                commit,
-                read_index,
-                round,
-                promise,
-                priority: self.priority_for(member, peer),
-            };
-            self.send(member, peer.session, heartbeat);
         }
         self.restore_peers(peers);
         round
@@ -196,12 +216,13 @@ impl Node {
         }
         let appends = self.options.inflight_appends_max;
         let bytes = peer.share_of(self.options.inflight_bytes_max).max(1);
-        while peer.may_send(appends, bytes) && peer.reading.is_none() {
+        while peer.may_send(appends, bytes)
+            && peer.reading.is_none()
+            && peer.next_index <= last
+            && let Some(view) = self.leader_view()
+        {
             let next = peer.next_index;
-            if next > last {
-                break;
-            }
-            let bytes_max = self.append_bytes_for(peer);
+            let bytes_max = append_bytes_max(view, peer);
             if !self.log.in_memory(next) {
                 // Only durable entries are evicted from memory. Later ones may not be written yet.
                 let to = last.min(self.log.durable());
@@ -218,38 +239,6 @@ impl Node {
         if must_ask || must_send_commit {
             self.send_append(member, peer, Arc::default(), 0);
         }
-    }
-
-    fn append_bytes_for(&self, peer: &Progress) -> u64 {
-        // A full disk takes earlier entries only together with the first one of this term.
-        if peer.disk == DiskHealth::Full && self.is_new_leader() {
-            return self.options.append_bytes_max;
-        }
-        peer.share_of(self.append_bytes_max()).max(1)
-    }
-
-    /// Returns the size limit of appends, which shrinks with each term that has passed without a commit.
-    ///
-    /// An append that takes longer than the election timeout holds up the heartbeats behind it. Each new leader would send one
-    /// to the followers that lag, and lose its majority before its first commit.
-    #[inline(always)]
-    fn append_bytes_max(&self) -> u64 {
-        let usual = self.options.append_bytes_max;
-        if !self.is_new_leader() {
-            return usual;
-        }
-        let committed = self.log.term(self.log.commit_index).unwrap_or_default();
-        let fruitless = (self.hard_state.term.0 - committed.0).saturating_sub(1);
-        let reduced = usual >> (fruitless.min(FRUITLESS_TERMS_MAX) * FRUITLESS_SHIFT);
-        reduced.max(usual.min(REDUCED_BYTES_MIN))
-    }
-
-    /// Returns whether this node leads, and has not committed its first entry.
-    #[inline(always)]
-    fn is_new_leader(&self) -> bool {
-        self.role
-            .as_leader()
-            .is_some_and(|leader| self.log.commit_index < leader.noop)
     }
 
     /// Sends entries that were read back from the disk.
@@ -298,7 +287,15 @@ impl Node {
         let member = envelope.from.member;
         let last = self.log.last().index;
         match outcome {
-            AppendOutcome::Matched(matched) => self.acknowledge(member, matched),
+            // No peer can have more of the log than its leader.
+            AppendOutcome::Matched(matched) if matched > last => {
+                self.refuse(member, Refusal::Malformed)
+            }
+            AppendOutcome::Matched(matched) => {
+                if let Some(peer) = self.role.peer_mut(member) {
+                    peer.acknowledged(matched);
+                }
+            }
             AppendOutcome::Blank => self.on_blank(member),
             AppendOutcome::Conflict { previous, hint } => {
                 if previous > last || hint.index >= previous {
@@ -311,16 +308,6 @@ impl Node {
                 let next = if known { agreed } else { hint.index }.next();
                 self.peer_lacks(member, previous, next);
             }
-        }
-    }
-
-    /// Records which entries a peer has durably. No peer can have more of the log than its leader.
-    #[inline(always)]
-    fn acknowledge(&mut self, member: Member, matched: Index) {
-        if matched > self.log.last().index {
-            self.refuse(member, Refusal::Malformed);
-        } else if let Some(peer) = self.role.peer_mut(member) {
-            peer.acknowledged(matched);
         }
     }
 
@@ -390,27 +377,12 @@ impl Node {
         {
             return;
         }
-        let reached = self.stored_by_majority(leader);
+        let reached = leader.stored_by_majority(&self.log, self.me());
         if let Some(index) = reached
             && index > self.log.commit_index
             && self.log.term(index) == Some(self.hard_state.term)
         {
             self.commit_to(index);
         }
-    }
-
-    /// Returns the last entry that a majority of every set of voters has stored.
-    #[inline(always)]
-    pub(super) fn stored_by_majority(&self, leader: &Leader) -> Option<Index> {
-        let own = self.log.durable();
-        if !leader.are_peers_the_voters() {
-            return self
-                .leader_view()
-                .and_then(|view| view.of_majority(own, |peer| peer.match_index));
-        }
-        // This saves reading the configuration, which is three cache lines away.
-        let mut peers = leader.peers.values();
-        let voters = 0..peers.len() + 1;
-        quorum::reached(voters.map(|_| peers.next().map_or(own, |peer| peer.match_index)))
     }
 }

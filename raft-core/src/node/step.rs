@@ -11,18 +11,15 @@ use alloc::vec::Vec;
 use crate::action::{Action, Alert, HaltReason, Outcome, Refusal, Rejection};
 use crate::event::{Event, Input};
 use crate::message::{Body, Control, Envelope, Session};
-use crate::node::parts::reserved::{DiskReport, ForwardSession, Forwarded};
+use crate::node::parts::number_limits::check_numbers;
+use crate::node::parts::reserved::{DiskReport, Forwarded};
 use crate::node::parts::spare_envelopes;
-use crate::types::{Identity, Member, Term};
+use crate::types::{Identity, Member};
 
 use super::Node;
 use super::reports::leader_change::LeaderLoss;
+use super::state::cold::ColdState;
 use super::state::leader::Leader;
-
-/// Largest accepted jump of the term. No correct node misses so many terms, and larger jumps could exhaust them.
-const TERMS_MISSED_MAX: u64 = 1 << 32;
-/// Limit of all numbers in messages: boots, terms, rounds, and messages of one boot. No correct node counts so far.
-pub(super) const NUMBER_MAX: u64 = 1 << 62;
 
 impl Node {
     /// Handles one event and returns the resulting actions: `handle`, then `drain`.
@@ -49,22 +46,16 @@ impl Node {
 
     #[cold]
     fn handle_with_checks(&mut self, Event { at, input }: Event) {
-        if self.is_stopped && self.ignores(&input) {
+        // A node whose store is being wiped waits only for the end of that.
+        let ends_wipe = matches!(input, Input::Wiped { .. } | Input::StorageFailed);
+        if self.is_stopped && (self.cold.halted.is_some() || !ends_wipe) {
+            if let Some(request) = input.request() {
+                self.report_outcome(request, Outcome::Rejected(Rejection::Halted));
+            }
             return;
         }
         self.now = self.now.max(at);
         self.checked(|node| node.take_in(input));
-    }
-
-    /// Returns whether a node that has halted or is being wiped ignores an input, and rejects its request if so.
-    #[cold]
-    fn ignores(&mut self, input: &Input) -> bool {
-        let is_end = matches!(input, Input::Wiped { .. } | Input::StorageFailed);
-        let ignores = self.cold.halted.is_some() || !is_end;
-        if let Some(request) = input.request().filter(|_| ignores) {
-            self.report_outcome(request, Outcome::Rejected(Rejection::Halted));
-        }
-        ignores
     }
 
     /// Most callers know the kind of their input. The frequent ones are then neither built in memory nor dispatched. Those without
@@ -149,10 +140,7 @@ impl Node {
             Input::Campaign => self.on_campaign(),
             Input::LogRead { ticket, outcome } => self.on_log_read(ticket, outcome),
             Input::PeerUnreachable { peer } => self.on_peer_unreachable(peer),
-            Input::PeerDown { peer } => {
-                self.on_peer_unreachable(peer);
-                self.on_leader_down(peer);
-            }
+            Input::PeerDown { peer } => self.on_peer_down(peer),
             Input::CommitAwaited { peer } => {
                 self.role.notify_on_commit(peer, self.log.commit_index)
             }
@@ -167,14 +155,10 @@ impl Node {
             } => self.on_link(peer, term, state, heard),
             Input::Bootstrap { cluster, voters } => self.on_bootstrap(cluster, voters),
             Input::PostponeCampaign => self.on_postpone_campaign(),
-            Input::Throttle { is_throttled } => self.is_throttled = is_throttled,
+            Input::Throttle { is_throttled } => self.disk.set_throttled(is_throttled),
             Input::ReleaseMemory => self.release_memory(),
             Input::PersistedAhead { store, boot, id } => self.on_persisted_ahead(store, boot, id),
-            Input::ApplyFromMemory => self
-                .cold
-                .make_mut()
-                .full_disk
-                .apply_from_memory(self.storage_full),
+            Input::ApplyFromMemory => self.on_apply_from_memory(),
         }
     }
 
@@ -202,9 +186,11 @@ impl Node {
         actions.append(&mut core::mem::take(&mut self.outbox));
     }
 
+    /// Does the work that the events since the last drain have caused, and collects its actions.
     #[inline(never)]
     fn work(&mut self) {
         self.release_withheld();
+        // A commit comes first: it decides proposals and reads, and the appends below carry it.
         if self.role.is_leader() {
             self.advance_commit();
             if self.role.as_leader().is_some_and(Leader::has_changes) {
@@ -212,28 +198,18 @@ impl Node {
             }
         }
         self.resolve_decided();
-        if self.cold.existing().is_some_and(|cold| cold.has_work()) {
+        if self.cold.existing().is_some_and(ColdState::has_work) {
             self.do_cold_work();
         }
+        // Compaction decides which peers need a snapshot, so it precedes the appends.
         self.begin_compact();
-        if self.role.is_leader() {
-            if self
-                .role
-                .as_leader()
-                .is_some_and(|leader| !leader.reads.is_empty())
-            {
-                self.confirm_reads();
-            }
-            self.replicate();
-            self.drive_transfer();
-            if let Some(leader) = self.role.as_leader_mut() {
-                leader.departures.drop_finished(&mut leader.peers, self.now);
-            }
-            self.wake_unless_idle(self.now + self.options.heartbeat_interval);
-        }
+        self.drive_peers();
         self.flush_acknowledgement();
+        // This may change the hard state, which the write then includes.
         self.remember_removal();
-        self.begin_persist();
+        if self.persistence.has_unwritten(self.log.last().index) {
+            self.begin_persist();
+        }
         self.begin_apply();
         self.log.evict(self.options.tail_bytes_max);
         if self.claim.is_in_force() {
@@ -246,6 +222,23 @@ impl Node {
         {
             self.observe();
         }
+    }
+
+    /// Sends a leader's rounds for reads, its appends, and the end of a transfer.
+    #[inline(always)]
+    fn drive_peers(&mut self) {
+        let Some(leader) = self.role.as_leader() else {
+            return;
+        };
+        if !leader.reads.is_empty() {
+            self.confirm_reads();
+        }
+        self.replicate();
+        self.drive_transfer();
+        if let Some(leader) = self.role.as_leader_mut() {
+            leader.departures.drop_finished(&mut leader.peers, self.now);
+        }
+        self.wake_unless_idle(self.now + self.options.heartbeat_interval);
     }
 
     #[inline(never)]
@@ -271,7 +264,8 @@ impl Node {
     #[inline(always)]
     pub(super) fn on_receive(&mut self, envelope: &Envelope) {
         let checked = self.check_identity(envelope);
-        let checked = checked.and_then(|()| self.check_numbers(envelope));
+        let checked =
+            checked.and_then(|()| check_numbers(envelope, self.hard_state.term, self.boot));
         if let Err(refusal) = checked {
             self.refuse(envelope.from.member, refusal);
             return;
@@ -301,14 +295,14 @@ impl Node {
     #[inline(always)]
     pub(super) fn check_identity(&mut self, envelope: &Envelope) -> Result<(), Refusal> {
         let from = &envelope.from;
-        let foreign = from.cluster != self.identity.cluster && !self.is_blank();
+        let foreign = from.cluster != self.identity.cluster && !self.identity.is_blank();
         if foreign || from.group != self.identity.group {
             return Err(Refusal::Foreign);
         }
         if envelope.to != self.me() || from.member == self.me() {
             return Err(Refusal::Misaddressed);
         }
-        if self.is_blank() {
+        if self.identity.is_blank() {
             return self.check_cluster_to_join(envelope);
         }
         let known = self.boots.get(from.member).copied();
@@ -318,70 +312,22 @@ impl Node {
         self.check_boot(envelope, known)
     }
 
-    /// Checks that the numbers in a message leave enough of their range to count on from them, and that a reply is not for
-    /// an earlier boot of this node.
-    #[inline(always)]
-    fn check_numbers(&self, envelope: &Envelope) -> Result<(), Refusal> {
-        let body = &envelope.body;
-        // Numbers from peers are checked before any arithmetic, which could overflow (S57).
-        let last_round = matches!(
-            body,
-            Body::Heartbeat { round, .. } | Body::TimeoutNow { round, .. } if round.0 > NUMBER_MAX
-        );
-        let numbered = matches!(
-            body,
-            Body::ForwardProposals { .. } | Body::ForwardControl { .. }
-        );
-        let first = envelope.boot.first_number();
-        let last_number = numbered && envelope.session.counter.saturating_sub(first) > NUMBER_MAX;
-        if last_round || last_number || self.leaps_to(envelope.term) {
-            return Err(Refusal::Malformed);
-        }
-        let replies = matches!(
-            body,
-            Body::ForwardProposalsReply { .. }
-                | Body::ForwardReadReply { .. }
-                | Body::ForwardControlReply { .. }
-        );
-        if replies && !ForwardSession::decode(envelope.session).is_of(self.boot) {
-            return Err(Refusal::StaleSession);
-        }
-        Ok(())
-    }
-
-    /// Returns whether a term is further ahead than that of any correct node. A new store has missed all terms.
-    pub(super) fn leaps_to(&self, term: Term) -> bool {
-        let own = self.hard_state.term.0;
-        term.0.saturating_sub(own) > TERMS_MISSED_MAX && (own > 0 || term.0 > NUMBER_MAX)
-    }
-
     #[inline(always)]
     fn dispatch(&mut self, envelope: &Envelope) {
-        match &envelope.body {
-            Body::RequestPreVote { last } => self.on_request_pre_vote(envelope, *last),
-            Body::RequestVote { last, cause } => self.on_request_vote(envelope, *last, *cause),
+        let from = envelope.from.member;
+        match envelope.body {
+            Body::RequestPreVote { last } => self.on_request_pre_vote(envelope, last),
+            Body::RequestVote { last, cause } => self.on_request_vote(envelope, last, cause),
             Body::PreVoteReply { granted } | Body::VoteReply { granted } => {
-                self.on_ballot(envelope, *granted);
+                self.on_ballot(envelope, granted);
             }
             Body::AppendEntries {
                 previous,
                 commit,
-                entries,
-            } => self.on_append_entries(envelope, *previous, *commit, entries),
-            Body::Heartbeat {
-                commit,
-                read_index,
-                round,
-                promise,
-                priority,
-            } => {
-                let promised = self.promise(envelope, *round, *promise);
-                self.report_fitness(envelope, *priority);
-                self.on_heartbeat(envelope, *commit, *round, promised);
-                self.note_read_index(*round, *read_index);
-                self.maybe_request_leadership(envelope, *priority);
-            }
-            Body::AppendReply(outcome) => self.on_append_reply(envelope, *outcome),
+                ref entries,
+            } => self.on_append_entries(envelope, previous, commit, entries),
+            Body::Heartbeat { .. } => self.on_heartbeat(envelope),
+            Body::AppendReply(outcome) => self.on_append_reply(envelope, outcome),
             Body::HeartbeatReply {
                 round,
                 received,
@@ -389,45 +335,45 @@ impl Node {
                 promised,
                 disk,
             } => {
-                self.on_heartbeat_reply(envelope, *round, *received, *matched, *disk);
-                self.note_round(envelope.from.member, *round, *promised);
+                self.on_heartbeat_reply(envelope, round, received, matched, disk);
+                self.note_round(from, round, promised);
             }
             Body::RequestLeadership { priority } => {
-                self.on_request_leadership(envelope.from.member, *priority);
+                self.on_request_leadership(from, priority);
             }
             Body::Fitness {
                 priority,
                 is_healthy,
-            } => self.on_fitness(envelope, *priority, *is_healthy),
+            } => self.on_fitness(envelope, priority, is_healthy),
             // The term in the envelope was its only content.
             Body::StaleTerm => {}
-            Body::ForwardProposals { commands } => {
+            Body::ForwardProposals { ref commands } => {
                 self.on_forward_proposals(envelope, Forwarded::decode(commands))
             }
-            Body::ForwardProposalsReply { outcomes } => {
+            Body::ForwardProposalsReply { ref outcomes } => {
                 self.on_forward_proposals_reply(envelope, outcomes);
             }
-            Body::ForwardRead { consistency } => self.on_forward_read(envelope, *consistency),
-            Body::ForwardReadReply { index } => self.on_forward_read_reply(envelope, *index),
-            Body::ForwardControl { control } => self.on_forward_control(envelope, control),
+            Body::ForwardRead { consistency } => self.on_forward_read(envelope, consistency),
+            Body::ForwardReadReply { index } => self.on_forward_read_reply(envelope, index),
+            Body::ForwardControl { ref control } => self.on_forward_control(envelope, control),
             Body::ForwardControlReply { outcome } => {
-                self.on_forward_control_reply(envelope, *outcome);
+                self.on_forward_control_reply(envelope, outcome);
             }
-            Body::TimeoutNow { last, round } => self.on_timeout_now(envelope, *last, *round),
+            Body::TimeoutNow { last, round } => self.on_timeout_now(envelope, last, round),
             Body::AskMembership { last } => {
-                self.notify_non_member(envelope, *last);
+                self.notify_non_member(envelope, last);
             }
             Body::NotAMember { configured } => {
-                self.on_not_a_member(envelope.from.member, *configured);
+                self.on_not_a_member(from, configured);
             }
             Body::InstallSnapshot { id, source } => {
-                self.on_install_snapshot(envelope, *id, *source);
+                self.on_install_snapshot(envelope, id, source);
             }
             Body::AskVersions => {
                 let versions = self.cold.upgrade.known();
                 self.reply(envelope, Body::KnownVersions { versions });
             }
-            Body::KnownVersions { versions } => self.on_known_versions(envelope, *versions),
+            Body::KnownVersions { versions } => self.on_known_versions(envelope, versions),
             // Replicas handle these messages.
             Body::FetchSnapshot { .. }
             | Body::SnapshotChunk { .. }

@@ -161,7 +161,7 @@ impl RecordedNode {
     /// Ends the recording, which has no form for this call.
     pub(crate) fn skip_numbers(&mut self, count: u64) {
         self.ring = None;
-        self.node.skip_numbers(count);
+        self.node.notify(Notice::SkipNumbers(count));
     }
 
     pub(crate) const fn is_recorded(&self) -> bool {

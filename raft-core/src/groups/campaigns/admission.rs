@@ -200,7 +200,7 @@ impl<S: StateMachine> Groups<S> {
         let stage = slot.campaigner.stage;
         let has_new_permit = matches!(stage, Stage::Granted(_));
         // A candidate whose vote is not durable yet starts no new campaign at a timeout.
-        if has_new_permit || slot.replica.node().candidacy() == Candidacy::StoresVote {
+        if has_new_permit || Candidacy::of(slot.replica.node()) == Candidacy::StoresVote {
             return;
         }
 
@@ -343,7 +343,7 @@ impl<S: StateMachine> Groups<S> {
         let replica = &mut self.slots[slot_index].replica;
         let is_up_to_date = last >= replica.node().unstored_entries().last_after_drop();
         let can_win = is_up_to_date && self.links.get(&rival).is_some_and(Link::is_up);
-        let is_waiting = replica.node().candidacy() == Candidacy::Suspended;
+        let is_waiting = Candidacy::of(replica.node()) == Candidacy::Suspended;
         // With a running timer, the replica leaves its queue after its turn. It tries again if the rival has not won by the timeout.
         if can_win && is_waiting {
             replica.set_election_timer(self.now + replica.node().options().election_timeout);
@@ -357,7 +357,7 @@ impl<S: StateMachine> Groups<S> {
         let slot = &mut self.slots[slot_index];
         let node = slot.replica.node();
         let campaigner = &mut slot.campaigner;
-        let candidacy = node.candidacy();
+        let candidacy = Candidacy::of(node);
         // A campaign runs until the first commit of its winner.
         let is_running = matches!(
             candidacy,
@@ -484,7 +484,7 @@ impl<S: StateMachine> Groups<S> {
         let slot = &mut self.slots[slot_index];
         // A replica that has waited may have voted or heard of a leader since its last drain. It keeps its new timer then.
         if slot.campaigner.stage == Stage::Pausing
-            || slot.replica.node().candidacy() == Candidacy::Suspended
+            || Candidacy::of(slot.replica.node()) == Candidacy::Suspended
         {
             slot.replica.set_election_timer(at);
             slot.deadline = slot.deadline.min(at);

@@ -7,6 +7,7 @@
 
 use crate::event::Input;
 use crate::groups::Groups;
+use crate::node::NodeUsage;
 use crate::replica::{Replica, StateMachine};
 
 use super::slot::SlotIndex;
@@ -28,12 +29,12 @@ impl Usage {
     /// Measures the present usage of a replica.
     #[inline]
     fn of<S: StateMachine>(replica: &Replica<S>) -> Self {
-        let (tail_bytes, undurable_bytes, requests) = replica.node().usage();
+        let node = NodeUsage::of(replica.node());
         Self {
-            tail_bytes,
-            undurable_bytes,
-            uncommitted_bytes: replica.node().uncommitted_bytes(),
-            requests: u64::from(requests) + replica.requests_for_machine() as u64,
+            tail_bytes: node.tail_bytes,
+            undurable_bytes: node.undurable_bytes,
+            uncommitted_bytes: node.uncommitted_bytes,
+            requests: u64::from(node.requests) + replica.requests_for_machine() as u64,
         }
     }
 

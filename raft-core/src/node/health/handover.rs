@@ -25,7 +25,6 @@
 use crate::action::{Action, Alert, HandOverReason, Observation};
 use crate::message::{Body, DiskHealth, Envelope};
 use crate::node::Node;
-use crate::node::parts::progress::Progress;
 use crate::node::reports::leader_change::{LeaderChangeReason, TransferCause};
 use crate::types::Member;
 
@@ -51,14 +50,13 @@ impl Node {
     /// helps. It is called in any role: at each tick, when a write finds no space, and after a
     /// comparison of states.
     pub(in crate::node) fn check_fitness(&mut self) {
-        if self.disk_stalls() && !self.is_stall_reported {
-            self.is_stall_reported = true;
+        let disk = self.disk_health();
+        if self.disk.take_stall_alert(disk) {
             self.outbox.push(Action::Alert(Alert::DiskStalled));
         }
         let Some(leader) = self.role.as_leader() else {
             return;
         };
-        let disk = self.disk_health();
         let misses_proposals = leader
             .obstacles
             .misses_proposals(self.log.configuration(), self.now);
@@ -77,7 +75,7 @@ impl Node {
         let Some(view) = self.leader_view() else {
             return false;
         };
-        let symptoms = Symptoms::of(view, self.storage_full);
+        let symptoms = Symptoms::of(view, self.disk.is_full());
         let timeout = self.options.election_timeout;
         let leader = self.role.as_leader_mut();
         let obstacles = leader.and_then(|leader| leader.obstacles.make_mut_if(symptoms.any()));
@@ -99,15 +97,8 @@ impl Node {
     pub(in crate::node) fn skips_election(&mut self) -> bool {
         let health = &self.cold.health;
         let is_last_choice =
-            self.options.priority == 0 || self.storage_full || !health.is_machine_sound();
+            self.options.priority == 0 || self.disk.is_full() || !health.is_machine_sound();
         health.abstains(self.now, &self.log) || self.skipped_elections.skips(is_last_choice)
-    }
-
-    /// Lets a node that has given way campaign again, because the end of its log is gone.
-    pub(in crate::node) fn stop_abstaining(&mut self) {
-        if let Some(cold) = self.cold.existing_mut() {
-            cold.health.stop_abstaining();
-        }
     }
 
     /// Records that this node leads badly, cannot win an election, or does not hear its leader. It
@@ -165,18 +156,6 @@ impl Node {
             };
             self.reply(from_leader, body);
         }
-    }
-
-    /// Returns the priority for a heartbeat to a peer. A lower one than this leader's confirms the
-    /// peer's report.
-    pub(in crate::node) fn priority_for(&self, member: Member, peer: &Progress) -> u32 {
-        let own = self.options.priority;
-        self.role.as_leader().map_or(own, |leader| {
-            let fitness = leader
-                .successors
-                .fitness_of(member, peer, self.now, &self.options);
-            fitness.priority.min(own)
-        })
     }
 
     /// Stores the report of a follower. Removed members get no record, so that it takes no memory.

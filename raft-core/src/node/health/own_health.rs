@@ -218,7 +218,7 @@ impl OwnHealth {
     }
 
     /// Lets this node campaign again, because it has given up the end of its log for another node's.
-    pub(super) const fn stop_abstaining(&mut self) {
+    pub(in crate::node) const fn stop_abstaining(&mut self) {
         self.abstention = Abstention::NONE;
     }
 }

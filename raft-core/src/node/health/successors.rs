@@ -81,6 +81,19 @@ impl Successors {
         self.0.retain(|member, _| configuration.contains(member));
     }
 
+    /// Returns the priority for a heartbeat to a peer. A lower one than the leader's confirms the
+    /// peer's report.
+    pub(in crate::node) fn priority_for(
+        &self,
+        member: Member,
+        peer: &Progress,
+        now: Time,
+        options: &Options,
+    ) -> u32 {
+        let reported = self.fitness_of(member, peer, now, options).priority;
+        reported.min(options.priority)
+    }
+
     /// Returns what the leader knows or assumes of a peer's fitness.
     pub(in crate::node) fn fitness_of(
         &self,

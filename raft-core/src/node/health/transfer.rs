@@ -68,6 +68,11 @@ impl Role {
         self.transfer().map(|transfer| transfer.deadline)
     }
 
+    /// Returns the voter to which a leader transfers leadership.
+    pub(in crate::node) fn transfer_target(&self) -> Option<Member> {
+        self.transfer().map(|transfer| transfer.to)
+    }
+
     fn transfer(&self) -> Option<&Transfer> {
         self.as_leader()?.transfer.as_deref()
     }
@@ -81,7 +86,7 @@ impl Node {
             let best = self.ranking().and_then(Ranking::best_if_fit);
             best.ok_or(TransferRefusal::NobodyElse)
         };
-        let cause = TransferCause::Requested(self.asked_at(asker));
+        let cause = TransferCause::Requested(self.cold.table.asked_at(asker, self.me()));
         match target {
             Ok(to) => self.begin_transfer(to, Some(asker), Otherwise::Lead, cause),
             Err(refusal) => {
@@ -92,7 +97,7 @@ impl Node {
 
     /// Steps down, after a transfer if another node can take over.
     pub(in crate::node) fn step_down_asked(&mut self, asker: Ticket) {
-        let cause = TransferCause::StepDown(self.asked_at(asker));
+        let cause = TransferCause::StepDown(self.cold.table.asked_at(asker, self.me()));
         match self.ranking().and_then(Ranking::best) {
             Some(to) => self.begin_transfer(to, Some(asker), Otherwise::StepDown, cause),
             None => self.step_down(Some(asker), cause),
@@ -161,27 +166,8 @@ impl Node {
         }
     }
 
-    pub(in crate::node) fn expire_transfer(&mut self) {
-        if self
-            .role
-            .transfer_deadline()
-            .is_some_and(|due| due <= self.now)
-        {
-            self.abort_transfer(TransferRefusal::TimedOut);
-        }
-    }
-
-    /// Aborts the transfer if its target was removed or demoted (S34).
-    pub(in crate::node) fn check_transfer_target(&mut self) {
-        if let Some(transfer) = self.role.transfer()
-            && !self.log.configuration().voters.contains(&transfer.to)
-        {
-            self.abort_transfer(TransferRefusal::Removed);
-        }
-    }
-
     #[cold]
-    fn abort_transfer(&mut self, why: fn(NodeId) -> TransferRefusal) {
+    pub(in crate::node) fn abort_transfer(&mut self, why: fn(NodeId) -> TransferRefusal) {
         let leader = self.role.as_leader_mut();
         let Some(transfer) = leader.and_then(|leader| leader.transfer.take()) else {
             return;

@@ -104,7 +104,7 @@ impl Node {
 #[inline(always)]
 fn may_have_other_work(node: &Node) -> bool {
     let has_cold_work = node.cold.existing().is_some_and(|cold| cold.has_work());
-    let has_disk_trouble = node.storage_full || node.is_stall_reported;
+    let has_disk_trouble = node.disk.has_known_trouble();
     node.is_stopped || has_disk_trouble || !node.is_known_voter || has_cold_work
 }
 

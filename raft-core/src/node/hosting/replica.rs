@@ -40,6 +40,39 @@ pub(crate) enum Notice {
     /// The host sets the timer of a follower without a leader. A vote that it grants, or a message
     /// from a leader, restarts it as usual.
     ElectionTimer(Time),
+    /// A test acts as if this node had forwarded so many messages of each kind.
+    SkipNumbers(u64),
+}
+
+/// The part of a host's budgets that a node uses.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct NodeUsage {
+    /// The bytes of the entries in memory.
+    pub(crate) tail_bytes: u64,
+    pub(crate) undurable_bytes: u64,
+    /// The bytes of the entries that a leader cannot evict before they are committed.
+    pub(crate) uncommitted_bytes: u64,
+    /// The pending requests of the node's own callers.
+    pub(crate) requests: u32,
+}
+
+impl NodeUsage {
+    #[inline]
+    pub(crate) fn of(node: &Node) -> Self {
+        let tail_bytes = node.log.tail_bytes();
+        Self {
+            tail_bytes,
+            // After a halt, no entry waits for the disk.
+            undurable_bytes: u64::from(!node.is_stopped) * node.log.undurable_bytes(),
+            uncommitted_bytes: match node.role.as_leader() {
+                // The entries of earlier terms are not counted one by one.
+                Some(leader) if node.log.commit_index < leader.noop => tail_bytes,
+                Some(leader) => leader.uncommitted_bytes,
+                None => 0,
+            },
+            requests: node.own_requests(),
+        }
+    }
 }
 
 impl Node {
@@ -75,6 +108,7 @@ impl Node {
             Notice::UncommittedLimited(is_limited) => {
                 self.cold.make_mut().is_uncommitted_limited = is_limited;
             }
+            Notice::SkipNumbers(count) => self.counters.get_or_insert_default().numbers.skip(count),
             Notice::ElectionTimer(due) => {
                 if let Some(follower) = self.role.as_follower_mut()
                     && follower.leader.is_none()
@@ -108,15 +142,6 @@ impl Node {
     /// Returns the identity of this node. A driver asks for it after every drain, and a whole status would take longer.
     pub(crate) const fn identity(&self) -> Identity {
         self.identity
-    }
-
-    /// Returns the bytes of entries in memory, those of them that are not durable, and the requests of own callers.
-    #[inline]
-    pub(crate) fn usage(&self) -> (u64, u64, u32) {
-        let requests = self.own_requests();
-        // After a halt, no entry waits for the disk.
-        let undurable = u64::from(!self.is_stopped) * self.log.undurable_bytes();
-        (self.log.tail_bytes(), undurable, requests)
     }
 
     #[inline]

@@ -13,7 +13,7 @@ use alloc::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::action::{Action, Observation};
+use crate::action::{Action, Observation, TransferRefusal};
 use crate::entry::Payload;
 use crate::membership::change::{ChangeRefusal, ChangeWay, MembershipChange};
 use crate::membership::configuration::Configuration;
@@ -111,7 +111,14 @@ impl Node {
             leaving || configuration.contains(member)
         });
         self.refresh_peers();
-        self.check_transfer_target();
+        // A transfer ends if its target was removed or demoted (S34).
+        if self
+            .role
+            .transfer_target()
+            .is_some_and(|target| !configuration.voters.contains(&target))
+        {
+            self.abort_transfer(TransferRefusal::Removed);
+        }
         if matches!(*self.role, Role::Follower(_)) && !configuration.contains(self.me()) {
             // Leaders reply only to members, so these requests end without waiting for their deadlines. Control
             // requests may still get a reply, because one of them may have made this very change.

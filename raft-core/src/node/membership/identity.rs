@@ -53,14 +53,9 @@ pub(in crate::node) struct Emptying {
 }
 
 impl Node {
-    /// Returns whether the store belongs to no cluster.
-    pub(in crate::node) fn is_blank(&self) -> bool {
-        self.identity.cluster == ClusterId::NONE
-    }
-
     /// Returns the cluster that this node communicates with.
     pub(in crate::node) fn cluster(&self) -> ClusterId {
-        if !self.is_blank() {
+        if !self.identity.is_blank() {
             return self.identity.cluster;
         }
         self.cold.joining.cluster()
@@ -103,7 +98,7 @@ impl Node {
 
     /// Makes a blank store a member of the cluster whose snapshot it installs, as soon as the snapshot is durable.
     pub(in crate::node) fn join(&mut self) {
-        if !self.is_blank() {
+        if !self.identity.is_blank() {
             return;
         }
         self.identity.cluster = self.cluster();
@@ -124,7 +119,11 @@ impl Node {
             return;
         };
         let wrong = self.cold.health.is_wrong().then_some(Rejection::WrongState);
-        let refusal = solo_refusal(expect, self.identity.cluster, self.restoring().is_some());
+        let refusal = solo_refusal(
+            expect,
+            self.identity.cluster,
+            self.cold.restores.pending().is_some(),
+        );
         if let Some(rejection) = wrong.or(refusal.map(Rejection::Identity)) {
             self.resolve(ticket, Outcome::Rejected(rejection));
             return;
@@ -178,7 +177,7 @@ impl Node {
 
     /// Returns the cluster that this store belongs to, or whose leader is adding it.
     fn occupied_by(&self) -> Option<ClusterId> {
-        if !self.is_blank() {
+        if !self.identity.is_blank() {
             return Some(self.identity.cluster);
         }
         self.cold

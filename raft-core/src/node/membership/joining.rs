@@ -10,7 +10,7 @@ use alloc::boxed::Box;
 use serde::{Deserialize, Serialize};
 
 use crate::message::{Body, Envelope};
-use crate::types::{ClusterId, Span, Time};
+use crate::types::{ClusterId, Identity, Span, Time};
 
 /// Election timeouts of silence after which a blank store may listen to another cluster.
 const SILENCE_TIMEOUTS: u64 = 4;
@@ -34,6 +34,14 @@ pub(super) enum Arrival {
     Other,
     /// A leader replicates to the store, which has to listen to its cluster.
     Leader,
+}
+
+impl Identity {
+    /// Returns whether the store belongs to no cluster.
+    #[inline]
+    pub(in crate::node) fn is_blank(&self) -> bool {
+        self.cluster == ClusterId::NONE
+    }
 }
 
 impl Joining {

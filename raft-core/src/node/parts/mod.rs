@@ -2,6 +2,7 @@
 //!
 //! Invariant: none of them names `Node`.
 
+pub(crate) mod append_limit;
 pub(crate) mod backoff;
 pub(crate) mod by_member;
 pub(crate) mod forward_window;
@@ -11,6 +12,7 @@ pub(crate) mod inflight;
 pub(crate) mod lazy_box;
 pub(crate) mod leader_view;
 pub(crate) mod lease_promise;
+pub(crate) mod number_limits;
 pub(crate) mod pending_writes;
 pub(crate) mod progress;
 pub(crate) mod proposal_queue;

@@ -103,7 +103,7 @@ impl<'a> Status<'a> {
         let node = self.node.0;
         let cold = &*node.cold;
         let snapshots = node.snapshots();
-        let restores = cold.restoring.is_some();
+        let restores = cold.restores.running().is_some();
         let applies = !restores && node.apply.applied < node.apply.handed;
         let kinds = [
             (PendingAction::Wipe, cold.emptying.is_some()),

@@ -170,7 +170,7 @@ impl Node {
             leader: self.leader(),
             commit_index: self.log.commit_index,
             last_applied: self.apply.applied,
-            restoring: self.restoring(),
+            restoring: self.cold.restores.pending(),
             snapshot: self.snapshots.durable(),
             first: self.log.base().index.next(),
             last: self.log.last(),
@@ -192,7 +192,7 @@ impl Node {
             change_requested_at: self
                 .role
                 .change()
-                .and_then(|change| Some(self.asked_at(change.asker?))),
+                .and_then(|change| Some(self.cold.table.asked_at(change.asker?, self.me()))),
             change_to: self.role.change_goal(&self.log),
             now: self.now,
             configurations: &self.log.configurations,

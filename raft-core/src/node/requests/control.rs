@@ -35,7 +35,7 @@ impl Node {
                 cold.outgoing.push_campaign(ticket);
                 self.on_campaign();
             }
-            Route::Wait | Route::Refuse => self.resolve(ticket, self.not_leader()),
+            Route::Wait | Route::Refuse => self.resolve(ticket, self.role.not_leader()),
         }
     }
 
@@ -149,7 +149,7 @@ impl Node {
         let closed = ticket.and_then(|ticket| self.cold.make_mut().table.close(ticket));
         match closed.map(|closed| closed.asker) {
             Some(Asker::Here(request)) => {
-                self.report_outcome(request, local_outcome(outcome, self.not_leader()));
+                self.report_outcome(request, local_outcome(outcome, self.role.not_leader()));
             }
             Some(Asker::There(exchange)) => {
                 let (member, session) = *exchange;
@@ -192,7 +192,7 @@ impl Node {
         }
         let outgoing = &mut self.cold.make_mut().outgoing;
         outgoing.answered(Kind::Control, from, session, |_| true);
-        self.resolve(ticket, local_outcome(outcome, self.not_leader()));
+        self.resolve(ticket, local_outcome(outcome, self.role.not_leader()));
     }
 }
 

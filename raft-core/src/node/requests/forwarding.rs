@@ -52,7 +52,7 @@ impl Node {
         // The queue takes no more memory than a leader's uncommitted entries may.
         let bytes_max = self.options.uncommitted_bytes_max;
         if self.role.hands_over() {
-            self.refuse_proposals(Some(bytes_max), self.unserved());
+            self.refuse_proposals(Some(bytes_max), self.role.unserved());
         } else if self.role.is_leader() {
             while let Some(cold) = self.cold.existing_mut()
                 && let Some(Unsent { ticket, command }) = cold.outgoing.pop()
@@ -61,24 +61,16 @@ impl Node {
                     self.append_proposal(request, command, deadline);
                 }
             }
-        } else if self.storage_full && self.role.as_follower().is_some() {
+        } else if self.disk.is_full() && self.role.as_follower().is_some() {
             // The entries would have no space on this disk, so the state machine could not answer.
             self.refuse_proposals(None, Outcome::Rejected(Rejection::OwnStorageFull));
         } else {
             match self.route(Kind::Proposals) {
                 Route::To(leader) => self.forward_proposals(leader),
-                Route::Wait => self.refuse_proposals(Some(bytes_max), self.unserved()),
-                Route::Refuse => self.refuse_proposals(None, self.unserved()),
+                Route::Wait => self.refuse_proposals(Some(bytes_max), self.role.unserved()),
+                Route::Refuse => self.refuse_proposals(None, self.role.unserved()),
             }
         }
-    }
-
-    /// Returns the outcome of a proposal that no leader received.
-    pub(super) fn unserved(&self) -> Outcome {
-        if self.role.hands_over() {
-            return Outcome::Rejected(Rejection::Transferring);
-        }
-        self.not_leader()
     }
 
     /// Refuses the newest queued proposals beyond `kept_bytes`, or else all of them in their order.
@@ -133,11 +125,6 @@ impl Node {
         let outgoing = &mut self.cold.make_mut().outgoing;
         outgoing.watch(kind, number, self.now + self.options.overdue_after());
         outgoing.send(kind, number, sent);
-    }
-
-    /// Skips numbers, as if this node had forwarded so many messages of each kind.
-    pub(crate) fn skip_numbers(&mut self, count: u64) {
-        self.counters.get_or_insert_default().numbers.skip(count);
     }
 
     /// Removes the message that a reply belongs to, if its number of requests `fits`. Refuses the
@@ -216,7 +203,7 @@ impl Node {
                     returned.push(Unsent { ticket, command });
                     continue;
                 }
-                (ForwardOutcome::NotLeader, None) => self.not_leader(),
+                (ForwardOutcome::NotLeader, None) => self.role.not_leader(),
                 (ForwardOutcome::StorageFull, _) => {
                     let last = self.log.last().index;
                     self.diagnostics.make_mut().note_leader_full(self.now, last);

@@ -30,7 +30,8 @@
 //!
 //! Invariant: a promise is kept across changes of term, role and leader.
 
-use crate::message::{Cause, Envelope, LeaderRound};
+use crate::event::Consistency;
+use crate::message::{Cause, DiskHealth, Envelope, LeaderRound};
 use crate::node::Node;
 use crate::node::parts::leader_view::LeaderView;
 use crate::node::parts::lease_promise::worth;
@@ -38,8 +39,16 @@ use crate::node::reports::leader_change::{LeaderChangeReason, TransferCause};
 use crate::types::{Member, Round, Span, Time};
 
 impl LeaderView<'_> {
+    /// Returns whether the leader may answer a read without a round of heartbeats.
+    pub(super) fn may_answer_now(&self, consistency: Consistency) -> bool {
+        match consistency {
+            Consistency::Linearizable => false,
+            Consistency::Lease => self.has_lease(),
+        }
+    }
+
     /// Returns whether the leader holds a lease: no other node can have been elected yet.
-    pub(super) fn has_lease(&self) -> bool {
+    fn has_lease(&self) -> bool {
         let until = self.lease_end();
         until.is_some_and(|until| self.now < until)
     }
@@ -81,7 +90,7 @@ impl Node {
     ) -> Span {
         let length = wanted.min(self.options.election_timeout);
         // A blank store has no vote to withhold, and may join another cluster.
-        if length == Span(0) || self.is_blank() {
+        if length == Span(0) || self.identity.is_blank() {
             return Span(0);
         }
         let asked = LeaderRound {
@@ -97,11 +106,6 @@ impl Node {
         } else {
             Span(0)
         }
-    }
-
-    /// Returns whether a promise forbids this node to take part in an election with this cause.
-    pub(in crate::node) fn is_bound(&self, cause: Cause) -> bool {
-        self.promise.binds(self.now, cause)
     }
 
     /// Records a peer's reply to a round, and its promise.
@@ -137,8 +141,12 @@ impl Node {
     /// (dissertation §3.10). Returns false if another promise, the configuration or the disk prevents that.
     pub(in crate::node) fn campaign_for_leader(&mut self, back: LeaderRound) -> bool {
         let cause = Cause::Transfer(back);
-        let fit = self.persistence.hard_state_is_durable() && !self.disk_stalls();
-        if !fit || self.is_bound(cause) || !self.log.configuration().is_voter(self.me()) {
+        let fit =
+            self.persistence.hard_state_is_durable() && self.disk_health() != DiskHealth::Stalled;
+        if !fit
+            || self.promise.binds(self.now, cause)
+            || !self.log.configuration().is_voter(self.me())
+        {
             return false;
         }
         self.lose_leader(LeaderChangeReason::Transferred(TransferCause::Unknown));

@@ -19,6 +19,6 @@ pub(super) mod outgoing;
 mod pending;
 pub(super) mod proposals;
 mod reads;
-mod staleness;
+pub(super) mod staleness;
 pub(super) mod table;
 pub(super) mod vacancy;

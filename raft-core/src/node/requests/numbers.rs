@@ -35,7 +35,7 @@ impl Numbers {
     }
 
     /// Skips numbers, as if this node had forwarded so many messages of each kind.
-    pub(super) fn skip(&mut self, count: u64) {
+    pub(in crate::node) fn skip(&mut self, count: u64) {
         for used in &mut self.used {
             *used += count.min(SKIPPED_MAX);
         }

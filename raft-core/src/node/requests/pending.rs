@@ -9,10 +9,28 @@ use alloc::boxed::Box;
 
 use crate::action::{Action, Outcome, Quota, Rejection};
 use crate::message::{ControlOutcome, Envelope};
-use crate::node::Node;
-use crate::types::{NodeId, RequestId};
+use crate::node::{Node, Role};
+use crate::types::RequestId;
 
 use super::table::{Asker, Standing, Ticket};
+
+impl Role {
+    /// Returns the outcome of a request that only a leader can carry out.
+    pub(super) fn not_leader(&self) -> Outcome {
+        let leader = self.as_follower().and_then(|follower| follower.leader);
+        Outcome::Rejected(Rejection::NotLeader {
+            leader: leader.map(|member| member.node),
+        })
+    }
+
+    /// Returns the outcome of a proposal that no leader received.
+    pub(super) fn unserved(&self) -> Outcome {
+        if self.hands_over() {
+            return Outcome::Rejected(Rejection::Transferring);
+        }
+        self.not_leader()
+    }
+}
 
 impl Node {
     /// Returns how many requests of this node's own callers are pending.
@@ -68,12 +86,6 @@ impl Node {
             .set_deadline(ticket, |_| deadline);
     }
 
-    /// Returns the node whose caller made a request.
-    pub(in crate::node) fn asked_at(&self, ticket: Ticket) -> NodeId {
-        let there = self.cold.table.asked_from(ticket);
-        there.map_or(self.me(), |(member, _)| member).node
-    }
-
     /// Reports the outcome of a request to its caller at this node.
     #[inline]
     pub(in crate::node) fn report_outcome(&mut self, request: RequestId, outcome: Outcome) {
@@ -106,7 +118,7 @@ impl Node {
         {
             expired = true;
             let outcome = match standing {
-                Standing::Waiting => self.unserved(),
+                Standing::Waiting => self.role.unserved(),
                 Standing::Handed => Outcome::Unknown,
                 Standing::Read => Outcome::Rejected(Rejection::NoQuorum),
             };

@@ -64,7 +64,7 @@ impl Node {
         // Queue the proposal behind those that already wait. During a leadership transfer it waits, too, for the next
         // leader. But a leader without disk space refuses it immediately, because the next leader may have space.
         let waits =
-            self.cold.outgoing.has_proposals() || (self.role.hands_over() && !self.storage_full);
+            self.cold.outgoing.has_proposals() || (self.role.hands_over() && !self.disk.is_full());
         if self.role.is_leader() && !waits {
             self.append_proposal(request, command, self.now + self.options.request_timeout);
         } else if let Some(ticket) = self.admit(request, Standing::Waiting) {
@@ -93,7 +93,7 @@ impl Node {
             let rejection = Rejection::OtherTerm { expected, found };
             self.report_outcome(request, Outcome::Rejected(rejection));
         } else if !self.role.is_leader() {
-            self.report_outcome(request, self.not_leader());
+            self.report_outcome(request, self.role.not_leader());
         } else {
             // Earlier proposals come first.
             self.flush_proposals();
@@ -135,10 +135,10 @@ impl Node {
         if self.role.hands_over() {
             return Some(Rejection::Transferring);
         }
-        if self.storage_full || leader.lacks_space {
+        if self.disk.is_full() || leader.lacks_space {
             return Some(Rejection::StorageFull);
         }
-        if self.has_too_much_to_write() {
+        if self.disk.has_backlog(&self.log, &self.options) {
             return Some(Rejection::Busy(Quota::UndurableBytes));
         }
         let uncommitted = leader.uncommitted_bytes;
@@ -146,17 +146,6 @@ impl Node {
         let is_too_much =
             wanted > self.options.uncommitted_bytes_max || self.cold.is_uncommitted_limited;
         (uncommitted > 0 && is_too_much).then_some(Rejection::Busy(Quota::UncommittedBytes))
-    }
-
-    /// Returns the size of the entries that a leader cannot evict before they are committed.
-    #[inline]
-    pub(crate) fn uncommitted_bytes(&self) -> u64 {
-        match self.role.as_leader() {
-            // The entries of earlier terms are not counted one by one.
-            Some(leader) if self.log.commit_index < leader.noop => self.log.tail_bytes(),
-            Some(leader) => leader.uncommitted_bytes,
-            None => 0,
-        }
     }
 
     /// Resolves the proposals that the committed log decides.

@@ -21,7 +21,10 @@ impl Node {
         let Some(ticket) = self.admit(request, Standing::Read) else {
             return;
         };
-        if self.may_answer_now(consistency) {
+        if self
+            .leader_view()
+            .is_some_and(|view| view.may_answer_now(consistency))
+        {
             self.answer_read(ticket, self.log.commit_index);
             return;
         }
@@ -32,13 +35,6 @@ impl Node {
                 .make_mut()
                 .outgoing
                 .push_reads([ticket], consistency),
-        }
-    }
-
-    fn may_answer_now(&self, consistency: Consistency) -> bool {
-        match consistency {
-            Consistency::Linearizable => false,
-            Consistency::Lease => self.leader_view().is_some_and(|view| view.has_lease()),
         }
     }
 
@@ -61,7 +57,7 @@ impl Node {
             Route::Wait => outgoing.forgo_leases(),
             Route::Refuse => {
                 for (ticket, _) in outgoing.take_reads() {
-                    self.resolve(ticket, self.not_leader());
+                    self.resolve(ticket, self.role.not_leader());
                 }
             }
         }
@@ -156,7 +152,11 @@ impl Node {
             return;
         }
         let is_current = session.term == self.hard_state.term;
-        if is_current && self.may_answer_now(consistency) {
+        if is_current
+            && self
+                .leader_view()
+                .is_some_and(|view| view.may_answer_now(consistency))
+        {
             self.send_read_index(origin, session, self.log.commit_index);
             return;
         }

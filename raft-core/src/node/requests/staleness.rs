@@ -4,8 +4,34 @@
 //!
 //! Invariant: a leader counts only from times at which a majority still followed it.
 
+use serde::{Deserialize, Serialize};
+
 use crate::node::Node;
+use crate::node::parts::raft_log::RaftLog;
 use crate::types::{Index, Round, Span, Time};
+
+/// The end of a leader's log at an earlier round, until a later entry is committed.
+#[derive(Clone, Copy, Debug, Default, Hash, Serialize, Deserialize)]
+pub(in crate::node) struct LogAtRound {
+    /// Index 0 before the first round.
+    last: Index,
+    at: Time,
+}
+
+impl LogAtRound {
+    /// Takes the log at a new round. Returns a time at which its commit index was up to date: an
+    /// entry that was appended after a round follows all that were committed then.
+    fn advance(&mut self, log: &RaftLog, noop: Index, now: Time) -> Option<Time> {
+        let is_passed = log.commit_index > self.last;
+        let proven = (is_passed && self.last >= noop).then_some(self.at);
+        // A commit may take several rounds.
+        if is_passed || self.last == log.last().index {
+            self.last = log.last().index;
+            self.at = now;
+        }
+        proven
+    }
+}
 
 impl Node {
     /// Returns how long ago the applied state was known to be up to date, in the driver's time unit; `None` while that
@@ -49,24 +75,16 @@ impl Node {
         }
     }
 
-    /// Updates the age of a leader's state from its commits. An entry that was appended after a round follows all
-    /// that were committed then.
+    /// Updates the age of a leader's state from its commits, which replace rounds while it has claims.
     pub(in crate::node) fn note_commits_since_round(&mut self) {
-        let Some(leader) = self.role.as_leader_mut() else {
-            return;
-        };
-        if !self.claim.is_in_force() {
-            return;
-        }
-        let (last, at) = leader.last_at_round;
-        let is_passed = self.log.commit_index > last;
-        if is_passed && last >= leader.noop {
+        if self.claim.is_in_force()
+            && let Some(leader) = self.role.as_leader_mut()
+            && let Some(at) = leader
+                .log_at_round
+                .advance(&self.log, leader.noop, self.now)
+        {
             self.freshness
                 .note(self.log.commit_index, at, self.apply.applied);
-        }
-        // A commit may take several rounds.
-        if is_passed || last == self.log.last().index {
-            leader.last_at_round = (self.log.last().index, self.now);
         }
     }
 

@@ -10,7 +10,7 @@ use core::hash::{Hash, Hasher};
 use serde::{Deserialize, Serialize};
 
 use crate::message::Session;
-use crate::types::{Member, RequestId, Time};
+use crate::types::{Member, NodeId, RequestId, Time};
 
 /// Handle of an admitted request until it has an outcome.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -138,6 +138,13 @@ impl Table {
             Asker::Here(_) => None,
             Asker::There(exchange) => Some(**exchange),
         }
+    }
+
+    /// Returns the node whose caller made a request. The table is that of `me`.
+    pub(in crate::node) fn asked_at(&self, ticket: Ticket, me: Member) -> NodeId {
+        self.asked_from(ticket)
+            .map_or(me, |(member, _)| member)
+            .node
     }
 
     /// Returns whether a control request of another node is still open.

@@ -23,7 +23,6 @@ struct Saved {
     persistence: Persistence,
     promise: Promise,
     freshness: Freshness,
-    is_stall_reported: bool,
     apply: ApplyLane,
     appended: Appended,
     snapshots: LazyBox<Snapshots>,
@@ -31,9 +30,8 @@ struct Saved {
     cold: LazyBox<ColdState>,
     diagnostics: LazyBox<Diagnostics>,
     boots: ByMember<Boot>,
-    storage_full: bool,
+    disk: DiskState,
     claim: LeaderClaim,
-    is_throttled: bool,
     is_stopped: bool,
     is_known_voter: bool,
     #[serde(skip)]

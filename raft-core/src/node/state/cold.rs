@@ -21,12 +21,11 @@ use crate::node::requests::outgoing::Outgoing;
 use crate::node::requests::table::Table;
 use crate::node::requests::vacancy::Vacancy;
 use crate::node::storage::full_disks::FullDisk;
+use crate::node::storage::restores::Restores;
 use crate::node::storage::rollback::Rollback;
 use crate::node::{LogRead, Node, Role};
-use crate::snapshot::SnapshotMeta;
-use crate::types::Boot;
 use crate::types::collections::VecMap;
-use crate::types::{EntryId, ReadTicket, Time};
+use crate::types::{Boot, ReadTicket, Time};
 
 /// Rarely used state, boxed to keep idle nodes small.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
@@ -42,10 +41,7 @@ pub(in crate::node) struct ColdState {
     pub(in crate::node) log_reads: VecMap<ReadTicket, LogRead>,
     /// The pending read for `Apply`.
     pub(in crate::node) reading: Option<ReadTicket>,
-    /// Snapshot to restore next, not passed to the state machine yet.
-    pub(in crate::node) restore: Option<Box<SnapshotMeta>>,
-    /// Snapshot that the state machine is restoring.
-    pub(in crate::node) restoring: Option<EntryId>,
+    pub(in crate::node) restores: Restores,
     pub(in crate::node) joining: Joining,
     /// Pending requests to become a cluster of one.
     pub(in crate::node) solo: Vec<Solo>,
@@ -75,8 +71,7 @@ impl ColdState {
             vacancy: Vacancy::NONE,
             log_reads: VecMap::new(),
             reading: None,
-            restore: None,
-            restoring: None,
+            restores: Restores::NONE,
             joining: Joining::NONE,
             solo: Vec::new(),
             emptying: None,
@@ -123,8 +118,7 @@ impl ColdState {
             log_reads,
             // That read is also in `log_reads`.
             reading: _,
-            restore,
-            restoring,
+            restores,
             joining,
             solo,
             emptying,
@@ -140,8 +134,7 @@ impl ColdState {
             && table.is_empty()
             && vacancy.is_over(now)
             && log_reads.is_empty()
-            && restore.is_none()
-            && restoring.is_none()
+            && restores.pending().is_none()
             && *joining == Joining::NONE
             && solo.is_empty()
             && emptying.is_none()
@@ -189,7 +182,6 @@ impl Hash for Node {
             persistence,
             promise,
             freshness,
-            is_stall_reported,
             apply,
             appended,
             snapshots: _,
@@ -197,17 +189,16 @@ impl Hash for Node {
             cold,
             diagnostics: _,
             boots,
-            storage_full,
+            disk,
             claim,
-            is_throttled,
             is_stopped,
             is_known_voter: _,
             outbox,
         } = self;
         (options, identity, boot, now, hard_state, role).hash(state);
         (attempt, skipped_elections, timeout, log, persistence).hash(state);
-        (promise, freshness, is_stall_reported, apply, counters).hash(state);
-        (boots, storage_full, claim, is_throttled, is_stopped, outbox).hash(state);
+        (promise, freshness, apply, counters).hash(state);
+        (boots, disk, claim, is_stopped, outbox).hash(state);
         let cold = cold.existing().filter(|cold| !cold.is_empty(*now));
         (self.snapshots(), appended, cold).hash(state);
     }

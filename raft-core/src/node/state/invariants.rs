@@ -28,32 +28,34 @@ impl Node {
     #[cold]
     #[inline(never)]
     fn run_and_check(&mut self, work: impl FnOnce(&mut Self)) {
-        let before = self.checkpoint();
+        let before = Checkpoint::of(self);
         work(self);
-        self.check_against(&before);
+        before.check(self);
     }
+}
 
-    pub(in crate::node) fn checkpoint(&self) -> Checkpoint {
-        Checkpoint {
-            hard_state: *self.hard_state,
-            commit_index: self.log.commit_index,
-            base: self.log.base().index,
-            handed: self.apply.handed,
-            led_to: self.leads().map(|_| self.log.last().index),
-            has_leader: self.leader().is_some(),
+impl Checkpoint {
+    pub(in crate::node) fn of(node: &Node) -> Self {
+        Self {
+            hard_state: *node.hard_state,
+            commit_index: node.log.commit_index,
+            base: node.log.base().index,
+            handed: node.apply.handed,
+            led_to: node.leads().map(|_| node.log.last().index),
+            has_leader: node.leader().is_some(),
         }
     }
 
     /// # Panics
     ///
-    /// Panics if this node broke a rule of Figure 2.
-    pub(in crate::node) fn check_against(&self, before: &Checkpoint) {
-        if self.cold.halted.is_some() {
+    /// Panics if the node broke a rule of Figure 2.
+    pub(in crate::node) fn check(&self, node: &Node) {
+        if node.cold.halted.is_some() {
             return;
         }
-        let old = before.hard_state;
-        let new = *self.hard_state;
-        if self.is_blank() {
+        let old = self.hard_state;
+        let new = *node.hard_state;
+        if node.identity.is_blank() {
             // A blank store takes the term of the cluster that it joins, which may be lower.
             return;
         }
@@ -67,52 +69,56 @@ impl Node {
             "the longest promise never decreases"
         );
         assert!(
-            self.log.commit_index >= before.commit_index,
+            node.log.commit_index >= self.commit_index,
             "the commit index never decreases"
         );
         assert!(
-            self.log.commit_index <= self.log.last().index,
+            node.log.commit_index <= node.log.last().index,
             "committed entries are in the log"
         );
         assert!(
-            self.log.last().term <= new.term,
+            node.log.last().term <= new.term,
             "no entry has a term above the current one"
         );
         assert!(
-            self.apply.handed <= self.applicable().max(before.handed),
-            "applied entries are committed and durable on this node"
+            node.apply.handed <= node.applicable().max(self.handed),
+            "applied entries are committed and durable on the node"
         );
         assert!(
-            self.leader().is_some()
-                || !before.has_leader
-                || self.diagnostics.knows_why_leader_is_lost(),
+            node.leader().is_some()
+                || !self.has_leader
+                || node.diagnostics.knows_why_leader_is_lost(),
             "a node that has lost its leader knows why"
         );
         assert!(
-            !self.is_known_voter || self.log.configuration().is_voter(self.me()),
+            !node.is_known_voter || node.log.configuration().is_voter(node.me()),
             "a node that is known to be a voter is one"
         );
-        self.check_snapshots(before);
-        if let (Role::Leader(leader), Some(last)) = (&*self.role, before.led_to) {
+        self.check_snapshots(node);
+        self.check_leader(node);
+    }
+
+    fn check_leader(&self, node: &Node) {
+        if let (Role::Leader(leader), Some(last)) = (&*node.role, self.led_to) {
             assert!(
-                new.term > old.term || self.log.last().index >= last,
+                node.hard_state.term > self.hard_state.term || node.log.last().index >= last,
                 "a leader only appends to its log"
             );
             assert!(
                 leader
                     .peers
                     .values()
-                    .all(|peer| peer.match_index <= self.log.last().index),
+                    .all(|peer| peer.match_index <= node.log.last().index),
                 "no peer has more of the leader's log than the leader"
             );
             assert!(
-                leader.stays_voter == self.log.configuration().voters.contains(&self.me()),
+                leader.stays_voter == node.log.configuration().voters.contains(&node.me()),
                 "a leader knows whether it is a voter"
             );
-            let durable = self.log.durable();
+            let durable = node.log.durable();
             assert!(
-                self.stored_by_majority(leader)
-                    == self
+                leader.stored_by_majority(&node.log, node.me())
+                    == node
                         .leader_view()
                         .and_then(|view| view.of_majority(durable, |peer| peer.match_index)),
                 "a leader counts only the copies of voters"
@@ -120,21 +126,21 @@ impl Node {
         }
     }
 
-    fn check_snapshots(&self, before: &Checkpoint) {
-        let base = self.log.base().index;
-        assert!(base >= before.base, "the start of the log never moves back");
-        let snapshot = self.snapshots.latest().map_or(Index(0), |id| id.index);
+    fn check_snapshots(&self, node: &Node) {
+        let base = node.log.base().index;
+        assert!(base >= self.base, "the start of the log never moves back");
+        let snapshot = node.snapshots.latest().map_or(Index(0), |id| id.index);
         assert!(
-            base <= snapshot && snapshot <= self.log.commit_index,
+            base <= snapshot && snapshot <= node.log.commit_index,
             "a snapshot of committed entries covers the compacted ones"
         );
-        let durable = self.snapshots.durable().map_or(Index(0), |id| id.index);
+        let durable = node.snapshots.durable().map_or(Index(0), |id| id.index);
         assert!(
-            durable <= snapshot && (self.log.durable() < base || durable >= base),
+            durable <= snapshot && (node.log.durable() < base || durable >= base),
             "entries that are not in the durable log are in a durable snapshot"
         );
         assert!(
-            self.restoring().is_some() || self.apply.applied >= base,
+            node.cold.restores.pending().is_some() || node.apply.applied >= base,
             "entries that are not applied yet are in the log"
         );
     }

@@ -22,6 +22,7 @@ use crate::node::parts::raft_log::RaftLog;
 use crate::node::parts::read_queue::ReadQueue;
 use crate::node::parts::spare_envelopes::SpareEnvelopes;
 use crate::node::requests::incoming::HeldForwards;
+use crate::node::requests::staleness::LogAtRound;
 use crate::node::requests::table::Ticket;
 use crate::node::storage::boots::BootWatch;
 use crate::types::{Index, Round, Span, Time};
@@ -58,9 +59,7 @@ pub(in crate::node) struct Leader {
     pub(in crate::node) round: Round,
     pub(in crate::node) boot_watch: BootWatch,
     pub(in crate::node) heartbeat_schedule: HeartbeatSchedule,
-    /// The last entry at the time of an earlier round with claims, until a later one is committed; index 0 if there was none.
-    pub(in crate::node) last_at_round: (Index, Time),
-
+    pub(in crate::node) log_at_round: LogAtRound,
     pub(in crate::node) elected: Time,
     /// Start times of rounds, and whether heartbeats ask for promises.
     pub(in crate::node) rounds: Rounds,

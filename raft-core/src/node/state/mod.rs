@@ -7,7 +7,7 @@
 mod checkpoint;
 pub(super) mod cold;
 pub(super) mod hard_state;
-mod invariants;
+pub(super) mod invariants;
 pub(super) mod leader;
 pub(super) mod log;
 pub(super) mod restored;

@@ -24,11 +24,21 @@ pub(in crate::node) struct ApplyLane {
     pub(in crate::node) applied: Index,
 }
 
+impl ApplyLane {
+    #[inline(always)]
+    fn hand_out(&mut self, entries: Arc<[Entry]>, actions: &mut Vec<Action>) {
+        if let Some(last) = entries.last() {
+            self.handed = last.id.index;
+            actions.push(Action::Apply { entries });
+        }
+    }
+}
+
 impl Node {
     /// Returns the last entry that may be applied: it is committed, and durable on this node if there is space for it.
     #[inline]
     pub(in crate::node) fn applicable(&self) -> Index {
-        if self.storage_full && self.cold.full_disk.applies_from_memory() {
+        if self.disk.is_full() && self.cold.full_disk.applies_from_memory() {
             return self.log.commit_index;
         }
         self.log.commit_index.min(self.log.durable())
@@ -37,16 +47,18 @@ impl Node {
     #[inline]
     pub(in crate::node) fn on_applied(&mut self, index: Index) {
         // During a restore, only its completion changes what is applied.
-        if self.cold.restoring.is_none() {
+        if self.cold.restores.running().is_none() {
             self.apply.applied = self.apply.applied.max(index.min(self.apply.handed));
             self.freshness.advance(self.apply.applied);
         }
     }
 
     pub(in crate::node) fn on_snapshot_restored(&mut self, id: EntryId) {
-        let cold = self.cold.existing_mut();
-        let becomes = cold.and_then(|cold| cold.restoring.take_if(|restoring| *restoring == id));
-        if becomes.is_some() {
+        if self
+            .cold
+            .existing_mut()
+            .is_some_and(|cold| cold.restores.complete(id))
+        {
             self.apply.applied = id.index;
             self.freshness.advance(self.apply.applied);
         }
@@ -54,16 +66,9 @@ impl Node {
 
     /// Halts if the snapshot to restore cannot be read, because the state before it is gone.
     pub(in crate::node) fn on_snapshot_damaged(&mut self, id: EntryId) {
-        if self.cold.restoring == Some(id) {
+        if self.cold.restores.running() == Some(id) {
             self.halt(HaltReason::SnapshotDamaged { id });
         }
-    }
-
-    /// Returns the snapshot that the state machine still has to restore; the latest if there are two.
-    pub(in crate::node) fn restoring(&self) -> Option<EntryId> {
-        let cold = self.cold.existing()?;
-        let next = cold.restore.as_ref().map(|next| next.id);
-        next.or(cold.restoring)
     }
 
     #[inline]
@@ -72,48 +77,30 @@ impl Node {
         if applied < handed {
             return;
         }
+        if let Some(cold) = self.cold.existing_mut() {
+            if cold.restores.pending().is_some() {
+                if let Some(snapshot) = cold.restores.begin(self.log.durable()) {
+                    self.apply.handed = snapshot.id.index;
+                    self.outbox.push(Action::RestoreSnapshot { snapshot });
+                }
+                return;
+            }
+            if cold.reading.is_some() {
+                return;
+            }
+        }
         let to = self.applicable();
-        if let Some(cold) = self.cold.existing() {
-            if cold.restore.is_some() && cold.restoring.is_none() {
-                self.begin_restore();
-                return;
-            }
-            if handed >= to || cold.restoring.is_some() || cold.reading.is_some() {
-                return;
-            }
-        } else if handed >= to {
+        if handed >= to {
             return;
         }
         let from = handed.next();
         if self.log.in_memory(from) {
             let bytes_max = self.options.apply_bytes_max;
             let (entries, _) = self.log.slice(from, to, bytes_max);
-            self.hand_out(entries);
+            self.apply.hand_out(entries, &mut self.outbox);
         } else {
             let ticket = self.read_log(LogReader::Apply, from, to, self.options.apply_bytes_max);
             self.cold.make_mut().reading = Some(ticket);
-        }
-    }
-
-    /// Delivers the snapshot to restore, once its mark is durable.
-    #[cold]
-    fn begin_restore(&mut self) {
-        let durable = self.log.durable();
-        let cold = self.cold.make_mut();
-        if let Some(snapshot) = cold.restore.take_if(|next| next.id.index <= durable) {
-            cold.restoring = Some(snapshot.id);
-            self.apply.handed = snapshot.id.index;
-            self.outbox.push(Action::RestoreSnapshot {
-                snapshot: *snapshot,
-            });
-        }
-    }
-
-    #[inline(always)]
-    fn hand_out(&mut self, entries: Arc<[Entry]>) {
-        if let Some(last) = entries.last() {
-            self.apply.handed = last.id.index;
-            self.outbox.push(Action::Apply { entries });
         }
     }
 
@@ -171,7 +158,7 @@ impl Node {
                 }
                 let to = self.applicable();
                 let committed = entries.into_iter().take_while(|entry| entry.id.index <= to);
-                self.hand_out(committed.collect());
+                self.apply.hand_out(committed.collect(), &mut self.outbox);
             }
             LogReader::Peer(peer) => self.on_log_read_for(peer, ticket, read.from, entries),
         }

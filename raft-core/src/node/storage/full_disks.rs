@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::entry::Entry;
 use crate::message::DiskHealth;
 use crate::node::parts::leader_view::{LeaderView, is_majority};
+use crate::node::parts::pending_writes::Persistence;
 use crate::node::parts::progress::Progress;
 use crate::node::parts::raft_log::RaftLog;
 use crate::types::{EntryId, Index, Span, Term, Time};
@@ -48,7 +49,7 @@ impl FullDisk {
     }
 
     /// Lets the state machine go on without the disk, if that is full.
-    pub(in crate::node) const fn apply_from_memory(&mut self, is_full: bool) {
+    pub(super) const fn apply_from_memory(&mut self, is_full: bool) {
         self.applies_from_memory = is_full;
     }
 
@@ -64,6 +65,13 @@ impl FullDisk {
     /// Records that the disk has space again. Returns whether a report has to be withdrawn.
     pub(super) const fn end(&mut self) -> bool {
         core::mem::replace(self, Self::NONE).next_report.is_some()
+    }
+
+    /// Returns whether another write may begin, although `limit` of them wait for space.
+    #[cold]
+    pub(super) fn admits_write(&self, writes: &Persistence, log: &RaftLog, limit: u32) -> bool {
+        let has_first_entry = log.term(writes.last_issued()) != Some(log.last().term);
+        writes.has_room_when_full(limit, self.applies_from_memory, has_first_entry)
     }
 
     /// Returns whether a follower in `term` accepts these entries, which follow the entry

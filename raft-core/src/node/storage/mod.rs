@@ -6,17 +6,19 @@
 //! | decides | carries out |
 //! | --- | --- |
 //! | `snapshot_state.rs`, `offers.rs`, `compaction.rs` | `snapshot.rs` |
-//! | `full_disks.rs` | `space.rs` |
+//! | `disk_state.rs`, `full_disks.rs` | `space.rs` |
 //! | `rollback.rs`, `loss_mark.rs`, `boots.rs` | `recovery.rs` |
 
 pub(super) mod apply;
 pub(super) mod boots;
 mod compaction;
+pub(super) mod disk_state;
 pub(super) mod full_disks;
 mod loss_mark;
 mod offers;
 mod persist;
 mod recovery;
+pub(super) mod restores;
 pub(super) mod rollback;
 mod snapshot;
 pub(super) mod snapshot_state;

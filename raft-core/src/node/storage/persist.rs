@@ -1,4 +1,4 @@
-//! The log lane: writes to the disk and their completions (§5.1, "persistent state"). `writes` holds back votes until
+//! The log lane: writes to the disk and their completions (§5.1, "persistent state"). `Persistence` holds back votes until
 //! they are durable.
 //!
 //! Invariant: a driver cannot send a promise before it is durable.
@@ -10,7 +10,7 @@ use crate::action::{Action, Persist};
 use crate::entry::{Entry, Payload};
 use crate::message::{Body, DiskHealth, Session};
 use crate::node::Node;
-use crate::types::{Boot, Index, Member, PersistId, StorageId, Time};
+use crate::types::{Boot, Index, Member, PersistId, StorageId};
 
 impl Node {
     pub(in crate::node) fn on_persisted(&mut self, store: StorageId, boot: Boot, id: PersistId) {
@@ -54,7 +54,8 @@ impl Node {
         while let Some(snapshot) = self.persistence.marked() {
             self.snapshots.make_mut().note_durable(snapshot);
         }
-        self.is_stall_reported = self.is_stall_reported && self.disk_stalls();
+        self.disk
+            .note_completion(&self.persistence, self.now, &self.options);
         if self.persistence.hard_state_is_durable() {
             self.count_own_vote();
         }
@@ -70,30 +71,19 @@ impl Node {
         }
     }
 
-    #[inline]
-    pub(in crate::node) fn begin_persist(&mut self) {
-        if self.persistence.has_unwritten(self.log.last().index) {
-            self.persist_unwritten();
-        }
-    }
-
+    /// Starts as many writes as the lane has room for.
     #[inline(never)]
-    fn persist_unwritten(&mut self) {
+    pub(in crate::node) fn begin_persist(&mut self) {
         let last = self.log.last().index;
         let limit = self.options.inflight_persists_max;
-        while (self.persistence.has_room(limit) || (self.storage_full && self.has_room_when_full()))
+        while (self.persistence.has_room(limit)
+            || (self.disk.is_full()
+                && self
+                    .cold
+                    .full_disk
+                    .admits_write(&self.persistence, &self.log, limit)))
             && self.begin_persist_from(self.persistence.next(), last) < last
         {}
-    }
-
-    #[cold]
-    fn has_room_when_full(&self) -> bool {
-        let issued = self.persistence.last_issued();
-        let has_first_entry = self.log.term(issued) != Some(self.log.last().term);
-        let limit = self.options.inflight_persists_max;
-        let writes_ahead = self.cold.full_disk.applies_from_memory();
-        self.persistence
-            .has_room_when_full(limit, writes_ahead, has_first_entry)
     }
 
     /// Starts a write of as many entries as it may contain, and returns the index of the last one.
@@ -106,7 +96,11 @@ impl Node {
         let to = entries.last().map_or(last, |entry| entry.id.index);
         let write = self.persistence.begin(self.me().store, to, self.now);
         let hard_state = write.with_hard_state.then(|| {
-            self.hard_state.set_stored_commit(self.commit_to_write(to));
+            let commit = self
+                .cold
+                .rollback
+                .commit_to_write(&self.log, &self.hard_state, to);
+            self.hard_state.set_stored_commit(commit);
             Box::new(*self.hard_state)
         });
         self.outbox.push(Action::Persist(Persist {
@@ -119,33 +113,6 @@ impl Node {
             entries,
         }));
         to
-    }
-
-    /// Writes the commit index, because a leader contradicts committed entries, and the node halts. Without it, a restarted
-    /// node would replace these entries, although it may have the only copy.
-    pub(in crate::node) fn persist_commit_index(&mut self) {
-        let Some(id) = self.persistence.begin_last() else {
-            return;
-        };
-        let mut hard_state = *self.hard_state;
-        // Earlier writes may still be under way, so more entries than the durable ones will be on the disk.
-        hard_state.commit = self.commit_to_write(self.persistence.last_issued());
-        self.outbox.push(Action::Persist(Persist {
-            id,
-            store: self.me().store,
-            boot: self.boot,
-            hard_state: Some(Box::new(hard_state)),
-            snapshot: None,
-            identity: None,
-            entries: Arc::default(),
-        }));
-    }
-
-    /// Returns the commit index for a write after which the log on disk ends at `last`.
-    fn commit_to_write(&self, last: Index) -> Index {
-        self.cold
-            .rollback
-            .commit_to_write(&self.log, self.hard_state.commit, last)
     }
 
     /// Returns the entries of one write. They share the memory of an append that has the same entries.
@@ -163,9 +130,33 @@ impl Node {
         match self.persistence.next_mark() {
             // Entries that were applied from memory: a mark may not precede those in its snapshot.
             Some(mark) if mark > end => self.log.slice(from, mark, u64::MAX).0,
-            None if self.storage_full => before_commands(entries),
+            None if self.disk.is_full() => before_commands(entries),
             Some(_) | None => entries,
         }
+    }
+
+    /// Writes the commit index, because a leader contradicts committed entries, and the node halts. Without it, a restarted
+    /// node would replace these entries, although it may have the only copy.
+    pub(in crate::node) fn persist_commit_index(&mut self) {
+        let Some(id) = self.persistence.begin_last() else {
+            return;
+        };
+        let mut hard_state = *self.hard_state;
+        // Earlier writes may still be under way, so more entries than the durable ones will be on the disk.
+        let last = self.persistence.last_issued();
+        hard_state.commit = self
+            .cold
+            .rollback
+            .commit_to_write(&self.log, &hard_state, last);
+        self.outbox.push(Action::Persist(Persist {
+            id,
+            store: self.me().store,
+            boot: self.boot,
+            hard_state: Some(Box::new(hard_state)),
+            snapshot: None,
+            identity: None,
+            entries: Arc::default(),
+        }));
     }
 
     /// Sends a message once the current term and vote are durable.
@@ -176,39 +167,9 @@ impl Node {
         }
     }
 
-    /// Returns whether further entries are refused, because too many wait for the disk.
-    #[inline]
-    pub(in crate::node) fn has_too_much_to_write(&self) -> bool {
-        self.is_throttled || self.log.undurable_bytes() >= self.options.undurable_bytes_max
-    }
-
-    /// Returns whether a write has been pending for at least `Options::disk_stall_timeout`, and not for lack of space.
-    #[inline]
-    pub(in crate::node) fn disk_stalls(&self) -> bool {
-        let since = self
-            .persistence
-            .waits_since()
-            .filter(|_| !self.storage_full);
-        since.is_some_and(|since| since + self.options.disk_stall_timeout <= self.now)
-    }
-
-    /// Returns when the pending write will count as stalled; `None` once that was reported.
-    #[inline]
-    pub(in crate::node) fn stall_deadline(&self) -> Option<Time> {
-        let since = self.persistence.waits_since()?;
-        (!self.is_stall_reported && !self.storage_full)
-            .then(|| since + self.options.disk_stall_timeout)
-    }
-
     #[inline]
     pub(in crate::node) fn disk_health(&self) -> DiskHealth {
-        if self.storage_full {
-            DiskHealth::Full
-        } else if self.disk_stalls() {
-            DiskHealth::Stalled
-        } else {
-            DiskHealth::Healthy
-        }
+        self.disk.health(&self.persistence, self.now, &self.options)
     }
 }
 

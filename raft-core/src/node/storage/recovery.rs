@@ -5,7 +5,7 @@
 use crate::action::{Action, Alert, Refusal};
 use crate::message::Envelope;
 use crate::node::Node;
-use crate::node::step::NUMBER_MAX;
+use crate::node::parts::number_limits::NUMBER_MAX;
 use crate::types::{Boot, EntryId, Index, Member};
 
 use super::boots::may_follow_rollback;
@@ -56,7 +56,10 @@ impl Node {
         if self.cold.rollback.loss(&self.log).is_none() {
             // The boot may have run before, and its leader ignores repeated numbers. Each accepted
             // message appended an entry.
-            self.skip_numbers(loss.index.0.saturating_add(MESSAGES_UNDER_WAY));
+            self.counters
+                .get_or_insert_default()
+                .numbers
+                .skip(loss.index.0.saturating_add(MESSAGES_UNDER_WAY));
         }
         self.cold.make_mut().rollback.record(loss);
     }
@@ -70,7 +73,7 @@ impl Node {
         match rollback.next_step(&self.log, &self.hard_state, me, has_dropped) {
             Recovery::Repaired => {
                 // A report of a write that went ahead was ignored during the loss.
-                let waits = self.storage_full && !self.persistence.hard_state_is_durable();
+                let waits = self.disk.is_full() && !self.persistence.hard_state_is_durable();
                 if waits || self.hard_state.commit > self.log.commit_index {
                     self.persistence.hard_state_changed();
                 }

@@ -82,9 +82,14 @@ impl Rollback {
     }
 
     /// Returns the commit index for a write after which the log on disk ends at `last`. Only a mark
-    /// lies above that; `stored` is the value of the write before.
-    pub(super) fn commit_to_write(&self, log: &RaftLog, stored: Index, last: Index) -> Index {
-        let mark = self.loss(log).map(|_| stored);
+    /// lies above that.
+    pub(super) fn commit_to_write(
+        &self,
+        log: &RaftLog,
+        hard_state: &HardState,
+        last: Index,
+    ) -> Index {
+        let mark = self.loss(log).map(|_| hard_state.commit);
         log.commit_index.min(last).max(mark.unwrap_or_default())
     }
 

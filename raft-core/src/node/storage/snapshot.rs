@@ -8,13 +8,13 @@
 
 use crate::action::{Action, CompactLog, HaltReason, Refusal};
 use crate::message::{Body, Envelope};
+use crate::node::parts::number_limits::leaps;
 use crate::node::parts::progress::ProgressState;
 use crate::node::parts::raft_log::RaftLog;
 use crate::node::reports::leader_change::LeaderChangeReason;
 use crate::node::{Node, Role};
 use crate::snapshot::SnapshotMeta;
-use crate::types::Time;
-use crate::types::{EntryId, Index, Member, SnapshotTicket};
+use crate::types::{EntryId, Index, Member, SnapshotTicket, Time};
 
 use super::offers::{self, DueOffer};
 use super::snapshot_state::Snapshots;
@@ -143,7 +143,7 @@ impl Node {
         };
         let end = snapshot.id.index;
         let configured = snapshot.configured.index;
-        let leaps = self.leaps_to(snapshot.term.max(snapshot.id.term));
+        let leaps = leaps(self.hard_state.term, snapshot.term.max(snapshot.id.term));
         if end < at_least.index || end > INDEX_MAX || configured > end || leaps {
             return;
         }
@@ -205,7 +205,7 @@ impl Node {
             "the state machine never goes back"
         );
         let cold = self.cold.make_mut();
-        cold.restore = Some(snapshot.into());
+        cold.restores.schedule(snapshot);
         if let Some(reading) = cold.reading.take() {
             cold.log_reads.remove(&reading);
         }

@@ -15,19 +15,24 @@ impl Node {
     /// Handles the report that a write has no space: makes room, tells the other members, and hands
     /// leadership over if that helps.
     pub(in crate::node) fn on_storage_full(&mut self) {
-        self.storage_full = true;
+        self.disk.set_full(true);
         self.make_room();
         self.report_full_disk();
         self.check_fitness();
     }
 
     pub(in crate::node) fn on_storage_available(&mut self) {
-        self.storage_full = false;
+        self.disk.set_full(false);
         if let Some(cold) = self.cold.existing_mut()
             && cold.full_disk.end()
         {
             self.send_disk_report(DiskHealth::Healthy);
         }
+    }
+
+    pub(in crate::node) fn on_apply_from_memory(&mut self) {
+        let full_disk = &mut self.cold.make_mut().full_disk;
+        full_disk.apply_from_memory(self.disk.is_full());
     }
 
     /// Returns whether this follower has room for the entries of an append.
@@ -37,8 +42,8 @@ impl Node {
         previous: EntryId,
         entries: &[Entry],
     ) -> bool {
-        let has_backlog = self.has_too_much_to_write();
-        if !self.storage_full {
+        let has_backlog = self.disk.has_backlog(&self.log, &self.options);
+        if !self.disk.is_full() {
             return !has_backlog;
         }
         let full_disk = &self.cold.full_disk;
@@ -46,7 +51,7 @@ impl Node {
     }
 
     pub(crate) fn unstored_entries(&self) -> UnstoredEntries<'_> {
-        UnstoredEntries::new(&self.log, self.storage_full)
+        UnstoredEntries::new(&self.log, self.disk.is_full())
     }
 
     /// Drops the [`UnstoredEntries`] after `kept`.
@@ -61,7 +66,7 @@ impl Node {
     /// Tells the other members that the disk of this node is full, once in each election timeout.
     pub(in crate::node) fn report_full_disk(&mut self) {
         let interval = self.options.election_timeout;
-        if self.storage_full
+        if self.disk.is_full()
             && self
                 .cold
                 .make_mut()

@@ -9,7 +9,7 @@ use crate::event::{Consistency, Event, Input};
 use crate::message::{AppendOutcome, Body, DiskHealth, Session};
 use crate::node::tests::{first_of, from_node_2, heartbeat, identity, session_of};
 use crate::options::Options;
-use crate::types::{RequestId, Term};
+use crate::types::{Index, RequestId, Term};
 
 const PROMISE: Span = Span(200);
 

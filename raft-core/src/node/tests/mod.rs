@@ -2,13 +2,17 @@
 
 use alloc::vec;
 
+use bytes::Bytes;
+
 use super::*;
 use crate::entry::{Entry, Payload};
 use crate::event::{Event, Input};
 use crate::log::TermRuns;
+use crate::membership::configuration::Configuration;
 use crate::message::{Body, Envelope, Session};
+use crate::node::state::invariants::Checkpoint;
 use crate::snapshot::SnapshotMeta;
-use crate::types::{ClusterId, EntryId, GroupId, RequestId, Round, StorageId, Term};
+use crate::types::{ClusterId, EntryId, GroupId, HardState, RequestId, Round, StorageId, Term};
 
 const NOW: Time = Time(1_000);
 
@@ -103,14 +107,13 @@ pub(super) fn node(base: u64) -> Node {
 fn a_decreasing_commit_index_panics() {
     let mut ahead = node(0);
     ahead.commit_to(Index(8));
-    node(0).check_against(&ahead.checkpoint());
+    Checkpoint::of(&ahead).check(&node(0));
 }
 
 #[test]
 #[should_panic(expected = "the start of the log never moves back")]
 fn a_log_start_that_moves_back_panics() {
-    let before = node(7).checkpoint();
-    node(0).check_against(&before);
+    Checkpoint::of(&node(7)).check(&node(0));
 }
 
 /// P6: parts of snapshots pass the same identity checks as all other messages.
