@@ -27,9 +27,6 @@ const CLAIMS_MAX: u64 = 2 * REPLICAS_MAX;
 const VERSION: u64 = 2;
 /// The version from which hosts carry out the orders of procedures, and tell each other their client ports.
 const PROCEDURES_VERSION: u64 = 2;
-/// The last change of each pulse withdraws a claim on this store, with the version in place of a group. Pulses have no field
-/// for it, and hosts of version 0 find no such claim.
-const VERSION_STORE: StorageId = StorageId(u128::MAX);
 
 /// The receiver of a claim: its group and its store.
 pub(in crate::groups) type Receiver = (GroupId, StorageId);
@@ -56,7 +53,10 @@ struct Stamp {
 
 /// The message that a host sends to each linked host at every `pulse_interval`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "WirePulse", into = "WirePulse")]
 pub(in crate::groups) struct Pulse {
+    /// The sender's version of the messages between hosts.
+    version: u64,
     stamp: Stamp,
     /// The stamp of the last pulse that the sender has accepted from the receiver.
     echo: Option<Stamp>,
@@ -66,12 +66,55 @@ pub(in crate::groups) struct Pulse {
     changes: Vec<ClaimChange>,
 }
 
-impl Pulse {
-    /// Returns the version of the sender, which its last change carries: see [`VERSION_STORE`]. Without that change, it is 0.
-    fn version(&self) -> u64 {
-        match self.changes.last() {
-            Some(((GroupId(version), VERSION_STORE), None)) => *version,
+/// The encoding of a [`Pulse`], which has no field for the version.
+///
+/// From version 1 on, the last change withdraws a claim on [`WirePulse::VERSION_STORE`], with the
+/// version in place of the group. Hosts of version 0 find no such claim, and send no such change.
+#[derive(Serialize, Deserialize)]
+#[serde(rename = "Pulse")]
+struct WirePulse {
+    stamp: Stamp,
+    echo: Option<Stamp>,
+    is_listed: bool,
+    changes: Vec<ClaimChange>,
+}
+
+impl WirePulse {
+    const VERSION_STORE: StorageId = StorageId(u128::MAX);
+}
+
+impl From<Pulse> for WirePulse {
+    fn from(pulse: Pulse) -> Self {
+        let mut changes = pulse.changes;
+        if pulse.version > 0 {
+            changes.push(((GroupId(pulse.version), Self::VERSION_STORE), None));
+        }
+        Self {
+            stamp: pulse.stamp,
+            echo: pulse.echo,
+            is_listed: pulse.is_listed,
+            changes,
+        }
+    }
+}
+
+impl From<WirePulse> for Pulse {
+    fn from(wire: WirePulse) -> Self {
+        let mut changes = wire.changes;
+        let version = match changes.last() {
+            Some(&((GroupId(version), WirePulse::VERSION_STORE), None)) => version,
             Some(_) | None => 0,
+        };
+        // With group 0 it stays a change, because a packet has to encode to the same bytes again.
+        if version > 0 {
+            changes.pop();
+        }
+        Self {
+            version,
+            stamp: wire.stamp,
+            echo: wire.echo,
+            is_listed: wire.is_listed,
+            changes,
         }
     }
 }
@@ -194,14 +237,12 @@ impl Link {
     /// Returns the next pulse to send. It carries changes of claims only while the link is up.
     pub(in crate::groups) fn next_pulse(&mut self) -> Pulse {
         self.sent.number += 1;
-        let mut changes = match &mut self.up {
+        let changes = match &mut self.up {
             Some(up) => up.changes_for_pulse(self.sent.number),
             None => Vec::new(),
         };
-        let version_marker = ((GroupId(VERSION), VERSION_STORE), None);
-        changes.push(version_marker);
-
         Pulse {
+            version: VERSION,
             stamp: self.sent,
             echo: self.echo,
             is_listed: self.is_listed(),
@@ -239,7 +280,7 @@ impl Link {
         }
 
         self.echo = Some(pulse.stamp);
-        self.version_number = pulse.version();
+        self.version_number = pulse.version;
         self.peer_version = match self.version_number {
             0 => PeerVersion::Older,
             _ => PeerVersion::Current,
@@ -315,5 +356,39 @@ impl Up {
             self.unsent.remove(receiver);
             self.cursor = *receiver;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::{decode_value, value_bytes};
+
+    #[test]
+    fn the_version_of_a_pulse_is_encoded_as_its_last_change() {
+        /// Checks a pulse against its bytes, from the number of changes on.
+        fn check(version: u64, changes: &[ClaimChange], expected: &[&[u8]]) {
+            let pulse = Pulse {
+                version,
+                stamp: Stamp {
+                    session: 4,
+                    number: 5,
+                },
+                echo: None,
+                is_listed: true,
+                changes: changes.to_vec(),
+            };
+            let bytes = [&[4, 5, 0, 1], &expected.concat()[..]].concat();
+            assert_eq!(value_bytes(&pulse), bytes);
+            assert_eq!(decode_value(&bytes), Ok(pulse));
+        }
+        let withdrawal = ((GroupId(8), StorageId(9)), None);
+        check(0, &[], &[&[0]]);
+        check(0, &[withdrawal], &[&[1, 8, 9, 0]]);
+        check(1, &[], &[&[1, 1, 254], &[255; 16], &[0]]);
+        check(2, &[withdrawal], &[&[2, 8, 9, 0, 2, 254], &[255; 16], &[0]]);
+
+        let no_version = ((GroupId(0), WirePulse::VERSION_STORE), None);
+        check(0, &[no_version], &[&[1, 0, 254], &[255; 16], &[0]]);
     }
 }
