@@ -13,6 +13,7 @@ use crate::options::Options;
 use crate::types::collections::VecMap;
 use crate::types::{EntryId, Member, SnapshotTicket, Time};
 
+use super::progress_report::ProgressReport;
 use super::rate::{Flow, Pace};
 use crate::replica::{Output, StateMachine};
 
@@ -44,7 +45,7 @@ pub(crate) struct Fetch {
     flow: Flow,
     pace: Pace,
     /// Progress that was last reported to the leader, which need not be the source.
-    told: Option<(EntryId, u64)>,
+    reported: Option<(EntryId, u64)>,
     stage: Stage,
 }
 
@@ -117,7 +118,7 @@ impl Fetch {
             heard: now,
             flow: Flow::new(),
             pace: Pace::default(),
-            told: None,
+            reported: None,
             stage: Stage::Asking { due: now },
         }
     }
@@ -217,16 +218,11 @@ impl Fetch {
             }
         };
         self.pace.took(now, length, options);
-        Some(self.message(id, offset))
-    }
-
-    const fn message(&self, id: Option<EntryId>, offset: u64) -> Body {
-        let at_least = self.at_least.index;
-        Body::FetchSnapshot {
+        Some(Body::FetchSnapshot {
             id,
-            at_least,
+            at_least: self.at_least.index,
             offset,
-        }
+        })
     }
 
     /// Handles a part from the source in the current exchange.
@@ -316,14 +312,18 @@ impl Fetch {
     }
 
     /// Returns a report of the progress, if it has increased since the last call.
-    pub(super) fn news(&mut self) -> Option<Body> {
+    pub(super) fn progress_report(&mut self) -> Option<ProgressReport> {
         let Stage::Receiving(parts) = &self.stage else {
             return None;
         };
-        let news = Some((parts.id, parts.handed));
-        let is_further = news > self.told;
-        self.told = self.told.max(news);
-        is_further.then(|| self.message(Some(parts.id), parts.handed))
+        let progress = Some((parts.id, parts.handed));
+        let is_further = progress > self.reported;
+        self.reported = self.reported.max(progress);
+        is_further.then_some(ProgressReport {
+            id: parts.id,
+            at_least: self.at_least.index,
+            received_bytes: parts.handed,
+        })
     }
 
     /// Records that the store has written everything before `end`.

@@ -8,6 +8,7 @@
 pub(crate) mod backoff;
 pub(crate) mod fetch;
 pub(crate) mod jobs;
+mod progress_report;
 mod rate;
 mod serve;
 pub(crate) mod table;

@@ -17,6 +17,7 @@ use crate::types::{ClusterId, EntryId, Index, Member, SnapshotTicket, StorageId,
 use crate::wal::Chunk;
 
 use super::fetch::{Fetch, Receiving, Taken};
+use super::progress_report::ProgressReport;
 use super::serve::{Asked, Served, Serving};
 use crate::replica::{Output, ReadChunk, Replica, StateMachine};
 
@@ -71,10 +72,6 @@ impl Transfer {
     }
 }
 
-/// Session of progress reports. A `FetchSnapshot` with a snapshot id in this session requests nothing: it tells the
-/// leader how much of a snapshot its sender has received from another node.
-const NEWS: Session = session(SnapshotTicket(0));
-
 /// Returns the session of an exchange. Its number is the ticket, so replies to earlier requests are recognized.
 const fn session(ticket: SnapshotTicket) -> Session {
     Session {
@@ -126,18 +123,16 @@ impl<S: StateMachine> Replica<S> {
             self.receive_address(&envelope, address, *is_reply);
         } else if proposes {
             return Some(self.check_forwarded(envelope));
+        } else if ProgressReport::decode(exchange, &envelope.body).is_some() {
+            self.node.note_fetching(from);
         } else if let Body::FetchSnapshot {
             id,
             at_least,
             offset,
         } = envelope.body
         {
-            if exchange == NEWS && id.is_some() {
-                self.node.note_fetching(from);
-            } else {
-                let asked = Asked { from, id, at_least };
-                self.serve(asked, exchange, offset);
-            }
+            let asked = Asked { from, id, at_least };
+            self.serve(asked, exchange, offset);
         } else if !self.is_source(from, exchange) {
             // A reply to an earlier request.
         } else if let Body::SnapshotChunk {
@@ -372,9 +367,10 @@ impl<S: StateMachine> Replica<S> {
         }
         // A leader that sends the parts itself sees the progress.
         if let Some(leader) = self.node.leader().filter(|leader| *leader != fetch.source)
-            && let Some(news) = fetch.news()
+            && let Some(report) = fetch.progress_report()
         {
-            self.node.say(leader, NEWS, news);
+            let (session, body) = report.encode();
+            self.node.say(leader, session, body);
         }
         while let Some(ticket) = fetch.ticket
             && let Some(question) = fetch.question(now, &self.options)
