@@ -2,7 +2,7 @@
 
 use alloc::string::{String, ToString};
 
-use crate::remote::format::messages::NO_REPLICA;
+use crate::remote::format::reason::Reason;
 use crate::remote::retry::{Failure, Next};
 use crate::{ClusterId, NodeId, Span};
 
@@ -76,13 +76,11 @@ pub(super) enum Weight {
     WrongSetting,
 }
 
-impl Cause {
-    /// Returns the cause that a server has sent. No version of the format has a code for a missing replica, only fixed words.
-    pub(super) fn from_server(why: String) -> Self {
-        if why.starts_with(NO_REPLICA) {
-            Self::NoReplica(why)
-        } else {
-            Self::Refusal(why)
+impl From<Reason> for Cause {
+    fn from(reason: Reason) -> Self {
+        match reason {
+            Reason::NoReplica(text) => Self::NoReplica(text),
+            Reason::Other(text) => Self::Refusal(text),
         }
     }
 }

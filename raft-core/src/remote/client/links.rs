@@ -26,6 +26,7 @@ use crate::remote::format::frame::{put_frame, take_frame};
 use crate::remote::format::messages::{
     HELLO_BYTES_MAX, Hello, Refusal, Terms, WITHDRAW_MINOR, Welcome, minor_for,
 };
+use crate::remote::format::reason::Reason;
 use crate::remote::link_id::LinkId;
 use crate::remote::retry::Failure;
 use crate::{ClusterId, GroupId, NodeId, RequestId, Span, Time};
@@ -180,7 +181,7 @@ impl Client {
             }) => {
                 // An old host may refuse only the group in the hello, so the other groups first move to links of their own.
                 self.note_format(id, minor);
-                Err(Failed::new(failure, Cause::from_server(why)))
+                Err(Failed::new(failure, Reason::of_refusal(why).into()))
             }
         }
     }

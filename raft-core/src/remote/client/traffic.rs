@@ -20,6 +20,7 @@ use crate::remote::format::frame::take_frame;
 use crate::remote::format::messages::{
     ANSWER_BYTES_MAX, Answer, PING, Refusal, Request, Terms, Welcome,
 };
+use crate::remote::format::reason::Reason;
 use crate::remote::link_id::LinkId;
 use crate::remote::retry::Failure;
 use crate::replica::Position;
@@ -205,9 +206,7 @@ impl Client {
                 self.replied(server, attempt, Bytes::new())
             }
             Answer::Failed(failure, why) => {
-                // The cause may explain another request, whose outcome is known.
-                let why = why.trim_start_matches("the outcome is not known: ");
-                Err(Failed::new(failure, Cause::from_server(why.to_string())))
+                Err(Failed::new(failure, Reason::of_failure(&why).into()))
             }
             Answer::OtherCluster => {
                 // The next request that needs the cluster asks for it again, unless the channel has learned the new one meanwhile.

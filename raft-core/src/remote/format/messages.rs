@@ -25,8 +25,6 @@ const HOST_CLUSTER_MINOR: u16 = 5;
 pub(crate) const WITHDRAW_MINOR: u16 = 4;
 /// The id of a ping, and of its answer.
 pub(crate) const PING: u64 = 0;
-/// The words by which clients recognize that a host of any version does not have their group.
-pub(crate) const NO_REPLICA: &str = "this host has no replica of group";
 
 /// The longest hello or welcome: a hello with the longest password and a group.
 pub(crate) const HELLO_BYTES_MAX: u64 = 24 + u16::MAX as u64;

@@ -50,6 +50,7 @@ pub(super) mod check;
 pub(super) mod frame;
 pub(super) mod intake;
 pub(super) mod messages;
+pub(super) mod reason;
 pub(super) mod send_buffer;
 #[cfg(test)]
 mod tests;

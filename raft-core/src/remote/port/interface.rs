@@ -4,7 +4,8 @@ use alloc::string::String;
 
 use super::work::{Response, Work, WorkId};
 use crate::remote::format::calls::MemberList;
-use crate::remote::format::messages::{MINOR, NO_REPLICA};
+use crate::remote::format::messages::MINOR;
+use crate::remote::format::reason::NO_REPLICA;
 use crate::remote::link_id::LinkId;
 use crate::remote::retry::Failure;
 use crate::replica::{EventLog, WatchRefusal};
