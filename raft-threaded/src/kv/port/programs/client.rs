@@ -11,19 +11,16 @@
 //! Invariant: a client in the table has a program, except between [`Programs::answer`] and [`Programs::release`].
 
 use std::collections::VecDeque;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use mio::Token;
-use raft_core::replica::RequestError;
-use raft_core::{Consistency, Index, Member, Rejection, Time};
+use raft_core::{Consistency, Index, Member, Time};
 
-use super::{BUSY_CONTENDED, BUSY_WAITING, Programs};
+use super::Programs;
+use super::outcome::Outcome;
 use crate::kv::parse::{Program, Reads};
 use crate::kv::port::connection::Slot;
-use crate::kv::port::errors::{FULL_DISK, refusal};
-use crate::kv::port::quota::Shortage;
 use crate::kv::resp::Reply;
-use crate::types::error::ClientError;
 
 /// The source of programs that are executed in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -103,7 +100,7 @@ pub(super) struct Client {
     /// The number of tasks that it has, and that are not answered.
     pub(super) claimed: usize,
     /// The leader's answers to the first of them, each with the entry that this node has to apply first.
-    pub(super) answers: VecDeque<(Index, Reply)>,
+    pub(super) answers: VecDeque<(Index, Outcome)>,
     /// For a connection, the number of the leader's answers to the claim. For a peer, the number of answers to it.
     pub(super) answered: u64,
     /// Whether a task has succeeded since the deadlines of the others were set.
@@ -211,28 +208,6 @@ impl Task {
     }
 }
 
-/// The usual errors with which a replica refuses the transaction of a program.
-static REFUSALS_OF_REPLICA: LazyLock<[String; 6]> = LazyLock::new(|| {
-    let causes = [
-        Rejection::NoQuorum.into(),
-        Rejection::Transferring.into(),
-        Rejection::Halted.into(),
-        Rejection::WrongState.into(),
-        RequestError::Unknown.into(),
-        ClientError::Overloaded,
-    ];
-    causes.map(|cause| refusal(&cause))
-});
-
-/// Returns whether an error is one with which a worker or the leader refuses a program. Their messages do not tell it from an
-/// error of the script.
-fn is_refusal(error: &str) -> bool {
-    Shortage::ALL.map(Shortage::error).contains(&error)
-        || [BUSY_WAITING, BUSY_CONTENDED].contains(&error)
-        || error.starts_with(FULL_DISK)
-        || REFUSALS_OF_REPLICA.iter().any(|refusal| refusal == error)
-}
-
 impl Programs {
     /// Begins a stage for the first tasks of a client, as long as `takes` accepts them.
     pub(super) fn claim(
@@ -257,12 +232,11 @@ impl Programs {
         (client.claim == claim.number && client.stage != Stage::Unrouted).then_some(client)
     }
 
-    /// Answers the first task of a client with a reply from a worker or from the leader.
-    pub(super) fn answer(&mut self, origin: Origin, reply: Reply) {
-        if matches!(&reply, Reply::Error(error) if is_refusal(error)) {
-            self.fail(origin, reply);
-        } else {
-            self.finish_task(origin, reply);
+    /// Answers the first task of a client with its result at a worker or at the leader.
+    pub(super) fn answer(&mut self, origin: Origin, outcome: Outcome) {
+        match outcome {
+            Outcome::Replied(reply) => self.finish_task(origin, reply),
+            Outcome::Refused(error) => self.fail(origin, error),
         }
     }
 

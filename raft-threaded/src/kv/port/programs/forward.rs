@@ -12,6 +12,7 @@ use raft_core::{Member, Span, Time};
 
 use super::client::{Claim, Forwarded, Origin, Stage, Task};
 use super::message::{self, Content};
+use super::outcome::Outcome;
 use super::{Programs, View};
 use crate::kv::execute::Scripts;
 use crate::kv::parse::{Program, Script};
@@ -91,7 +92,7 @@ impl Programs {
                 }
                 return;
             }
-            Content::Answer(place, index, reply) => (place, Some((index, reply))),
+            Content::Answer(place, index, reply) => (place, Some((index, Outcome::decode(reply)))),
             Content::Declined(place) => (place, None),
         };
         let Ok(token) = usize::try_from(token) else {
@@ -122,9 +123,9 @@ impl Programs {
             while let Some(client) = self.clients.get_mut(&origin)
                 && let Some((index, _)) = client.answers.front()
                 && *index <= view.applied
-                && let Some((_, reply)) = client.answers.pop_front()
+                && let Some((_, outcome)) = client.answers.pop_front()
             {
-                self.answer(origin, reply);
+                self.answer(origin, outcome);
             }
             match self.clients.get_mut(&origin) {
                 Some(client) if client.claimed > 0 => client.renew(view.now + self.timeout),

@@ -17,6 +17,7 @@ mod forward;
 mod hold;
 mod jobs;
 mod message;
+mod outcome;
 mod results;
 #[cfg(test)]
 pub(super) mod tests;

@@ -8,6 +8,7 @@ use raft_core::{Rejection, Span};
 
 use super::client::{Claim, Origin, Queue, Stage};
 use super::jobs::{Running, SHORT};
+use super::outcome::Outcome;
 use super::{BUSY_WAITING, Programs, View};
 use crate::kv::compute::overlay::Stop;
 use crate::kv::execute::{Finished, Run};
@@ -176,7 +177,7 @@ impl Programs {
                 }
                 (Some(Reads::Fresh(_)) | None, _) => reply,
             };
-            self.answer(origin, reply);
+            self.answer(origin, Outcome::decode(reply));
         }
     }
 
@@ -194,7 +195,7 @@ impl Programs {
             }
             for run in runs {
                 match &steps {
-                    Ok(steps) => self.answer(claim.origin, run.completed(steps)),
+                    Ok(steps) => self.answer(claim.origin, Outcome::decode(run.completed(steps))),
                     Err(error) => self.fail(claim.origin, error.clone()),
                 }
             }
