@@ -15,6 +15,7 @@ use raft_core::{NodeId, Options, Span, Time};
 
 use super::schedule::Schedule;
 use crate::base::panics::quietly;
+use crate::events::class::EventClass;
 use crate::events::order::AdminCommand;
 use crate::events::step::{Line, Step};
 use crate::events::trace::Happening;
@@ -402,11 +403,12 @@ fn alone(course: &Course, version: u32, pauses: bool) -> Plan {
     // The number of requests before the agreement on the program's version.
     let mut agreement = None;
     for event in course.trace.iter().flat_map(|trace| &trace.events) {
+        let class = event.what.class();
         if let Happening::Applied { op: Some(op), .. } = event.what {
             ordered.push((event.at, op));
-        } else if let Some(agreed) = event.what.agreed_version() {
+        } else if let EventClass::Agreement { version: agreed } = class {
             agreement = (agreed == version).then_some(ordered.len());
-        } else if let Some((op, _)) = event.what.query() {
+        } else if let EventClass::Query { op, .. } = class {
             ordered.push((event.at, op));
         } else if let Happening::Ask { op, .. } = event.what {
             rest.push((end, op));

@@ -13,6 +13,7 @@ use super::shrink::Shrunk;
 use super::timeline::Timeline;
 use crate::base::panics::quietly;
 use crate::base::text::{joined, shortened};
+use crate::events::class::EventClass;
 use crate::events::trace::{Happening, Trace};
 use crate::judge::{OUTSIDE_THE_LOG, PART, Violation};
 use crate::simulation::{Asked, Keep, Runner, Simulation};
@@ -152,7 +153,10 @@ pub(crate) fn lines(trace: &Trace, shows: impl Fn(u64) -> bool) -> Vec<(Time, St
     let mut leader = None::<NodeId>;
     let mut is_time_last = false;
     for event in &trace.events {
-        queries.extend(event.what.query());
+        let class = event.what.class();
+        if let EventClass::Query { op, text } = class {
+            queries.insert(op, text);
+        }
         #[expect(clippy::wildcard_enum_match_arm, reason = "the rest is the protocol")]
         let line = match &event.what {
             Happening::Applied {
@@ -161,7 +165,7 @@ pub(crate) fn lines(trace: &Trace, shows: impl Fn(u64) -> bool) -> Vec<(Time, St
                 format!("entry {index}: {text}")
             }
             Happening::Answer { node, op, text } if shows(*op) => match queries.remove(op) {
-                Some(query) if event.what.is_successful_answer() => {
+                Some(query) if class == EventClass::SuccessfulAnswer => {
                     format!("node {node} answers the query {query}: {text}")
                 }
                 Some(_) | None => continue,
@@ -176,7 +180,7 @@ pub(crate) fn lines(trace: &Trace, shows: impl Fn(u64) -> bool) -> Vec<(Time, St
             Happening::Up { node, .. } if !started.insert(*node) => {
                 format!("node {node} starts again")
             }
-            Happening::Disk { .. } if event.what.is_routine_disk_work() => continue,
+            Happening::Disk { .. } if class == EventClass::RoutineDiskWork => continue,
             Happening::Down { .. } | Happening::Disk { .. } | Happening::Pause { .. } => {
                 format!("node {}", event.what)
             }
@@ -186,7 +190,7 @@ pub(crate) fn lines(trace: &Trace, shows: impl Fn(u64) -> bool) -> Vec<(Time, St
             _ => continue,
         };
         // Of consecutive changes of the clock, the last one is enough.
-        let is_time = event.what.is_clock_entry();
+        let is_time = class == EventClass::ClockEntry;
         lines.pop_if(|_| is_time && is_time_last);
         lines.push((event.at, line));
         is_time_last = is_time;

@@ -3,22 +3,13 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use raft_core::replica::RequestError;
 use raft_core::{
-    Alert, AppendOutcome, Body, DiskHealth, Entry, EntryId, Envelope, Index, Input, NodeId,
-    Payload, Persist, Restored, RoleKind, Status, Term, Time,
+    Alert, AppendOutcome, Body, DiskHealth, Entry, EntryId, Envelope, Index, NodeId, Payload,
+    Persist, Restored, RoleKind, Status, Term, Time,
 };
 use serde::Serialize;
 
-use crate::workload::machine::{OpId, Witnessed, op_of};
-
-/// The beginning of the text of an entry that advances the replicated clock.
-pub(crate) const CLOCK_READS: &str = "the replicated clock reads";
-/// The words before the version in the text of an agreement.
-pub(crate) const MEMBERS_AGREE: &str = "the members agree on version";
-
-/// The words between a reply and the last entry that it reflects.
-const AS_OF: &str = ", as of entry ";
+use crate::workload::machine::{OpId, op_of};
 
 /// Outcome of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -181,54 +172,6 @@ impl Happening {
         Self::Ask { node, op, text }
     }
 
-    /// Returns the number and the text of a query, if the event is one.
-    pub(crate) fn query(&self) -> Option<(OpId, &str)> {
-        let Self::Ask { op, text, .. } = self else {
-            return None;
-        };
-        Some((*op, text.strip_suffix('?')?))
-    }
-
-    // The variants are public and carry only text. So the next four functions read the words that this crate has written.
-
-    /// Whether the event is a reply with a result, and not an error.
-    pub(crate) fn is_successful_answer(&self) -> bool {
-        matches!(self, Self::Answer { text, .. } if text.contains(AS_OF))
-    }
-
-    /// Whether the event is an entry that advances the replicated clock.
-    pub(crate) fn is_clock_entry(&self) -> bool {
-        matches!(self, Self::Applied { op: None, text, .. } if text.starts_with(CLOCK_READS))
-    }
-
-    /// Returns the version on which the members agree, if the event is the entry of an agreement.
-    pub(crate) fn agreed_version(&self) -> Option<u32> {
-        let Self::Applied { text, .. } = self else {
-            return None;
-        };
-        text.strip_prefix(MEMBERS_AGREE)?.trim_start().parse().ok()
-    }
-
-    /// Whether the event is the work of a healthy disk: neither a restored snapshot, nor a disk that fills up, has space again or fails.
-    pub(crate) fn is_routine_disk_work(&self) -> bool {
-        let Self::Disk { text, .. } = self else {
-            return false;
-        };
-        !text.starts_with("restored") && !text.starts_with("the disk")
-    }
-
-    pub(crate) fn answer<R: fmt::Debug>(
-        node: NodeId,
-        op: OpId,
-        result: &Result<Witnessed<R>, RequestError>,
-    ) -> Self {
-        let text = match result {
-            Ok(witnessed) => format!("{:?}{AS_OF}{}", witnessed.reply, witnessed.at),
-            Err(error) => error.to_string(),
-        };
-        Self::Answer { node, op, text }
-    }
-
     pub(crate) const fn remark(node: NodeId, text: String) -> Self {
         let node = Some(node);
         Self::Note { node, text }
@@ -256,23 +199,6 @@ impl Happening {
             first: first.id.index,
             entries: persist.entries.iter().map(entry_text).collect(),
         }
-    }
-
-    #[expect(
-        clippy::wildcard_enum_match_arm,
-        reason = "the log lane reports only these inputs"
-    )]
-    pub(crate) fn disk(node: NodeId, input: &Input) -> Self {
-        let text = match input {
-            Input::StorageFull => "the disk is full",
-            Input::PersistedAhead { .. } => {
-                "a vote or a mark is durable, while entries wait for space"
-            }
-            Input::StorageAvailable => "the disk has space again",
-            _ => "the disk failed",
-        };
-        let text = text.to_string();
-        Self::Disk { node, text }
     }
 
     /// Returns the node that the event concerns; for a message, the receiver.

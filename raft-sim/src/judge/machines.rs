@@ -17,7 +17,8 @@ use super::state::Change;
 use crate::base::hash::mix;
 use crate::base::panics::naming;
 use crate::base::text::{contrasted, one_line, shortened};
-use crate::events::trace::{CLOCK_READS, Happening, MEMBERS_AGREE};
+use crate::events::class::{agreement_text, clock_text};
+use crate::events::trace::Happening;
 use crate::workload::Hooks;
 use crate::workload::coverage::{Coverage, Fact};
 use crate::workload::machine::{
@@ -272,9 +273,7 @@ impl<S: Machine> MachineCheck<S> {
             Change::Time(clock) => {
                 self.clock = clock;
                 self.coverage.note(Fact::Elapsed, true);
-                self.note(node, None, || {
-                    format!("{CLOCK_READS} {} ms", clock.0 / 1_000_000)
-                });
+                self.note(node, None, || clock_text(clock));
                 self.each(
                     || "`elapsed`".into(),
                     |_, machine| machine.elapsed(id, clock),
@@ -284,7 +283,7 @@ impl<S: Machine> MachineCheck<S> {
             Change::Agreed(version) => {
                 self.agreements.push((id, version));
                 self.coverage.note(Fact::Agreed, true);
-                self.note(node, None, || format!("{MEMBERS_AGREE} {version}"));
+                self.note(node, None, || agreement_text(version));
                 self.each(
                     || "`version_agreed`".into(),
                     |_, machine| machine.version_agreed(id, version),

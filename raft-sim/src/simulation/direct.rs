@@ -187,7 +187,7 @@ impl<S: Machine + 'static> Run<S> {
         let world = &mut self.cluster.world;
         let reply = match request {
             Request::Query(query) => {
-                world.note(|| Happening::ask(node, op, format!("{query:?}?")));
+                world.note(|| Happening::query(node, op, &query));
                 world.requester.queried(op, &query);
                 world.judge.pretend_read(op, &query, self.clock)
             }

@@ -65,7 +65,7 @@ impl<S: Machine> World<S> {
 
     pub(crate) fn query(&mut self, at: Time, node: NodeId, op: OpId, query: S::Query) {
         let now = self.now;
-        self.note(|| Happening::ask(node, op, format!("{query:?}?")));
+        self.note(|| Happening::query(node, op, &query));
         self.requester.queried(op, &query);
         // With leases, every other query may be answered from one.
         let consistency = if self.setup.options.lease_promise > Span(0) && op.is_multiple_of(2) {

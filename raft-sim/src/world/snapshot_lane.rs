@@ -14,6 +14,7 @@ use raft_core::{Index, NodeId, Options, StorageId, Time};
 use super::server::{Owner, Process};
 use super::state::World;
 use crate::base::disk::MemoryDisk;
+use crate::events::class::RESTORED;
 use crate::events::trace::Happening;
 use crate::judge::ImageOf;
 use crate::workload::machine::Machine;
@@ -125,7 +126,7 @@ fn describe<I>(done: &SnapshotDone<I>) -> Option<String> {
     let (what, id) = match done {
         SnapshotDone::Taken(snapshot, Ok(_)) => ("took", snapshot.id),
         SnapshotDone::Taken(snapshot, Err(_)) => ("could not take", snapshot.id),
-        SnapshotDone::Restored(id, Ok(_)) => ("restored", *id),
+        SnapshotDone::Restored(id, Ok(_)) => (RESTORED, *id),
         SnapshotDone::Restored(id, Err(_)) => ("could not restore", *id),
         SnapshotDone::ReceivedAll(id, Ok(_)) => ("received", *id),
         other => ("could not receive", other.receive_failure()?.0),
