@@ -32,6 +32,7 @@
 //! [operating-hosts]: ../../raft_threaded/guide/operating_hosts/index.html
 //! [operations]: ../../raft_threaded/guide/operations/index.html
 //! [options]: ../../raft_threaded/guide/options/index.html
+//! [peer-protocol]: crate::guide::peer_protocol
 //! [planted-bugs]: ../../raft_sim/guide/planted_bugs/index.html
 //! [procedures]: ../../raft_threaded/guide/procedures/index.html
 //! [programs]: ../../raft_sim/guide/programs/index.html
@@ -107,6 +108,7 @@ pub mod comparison {}
 /// [a-missing-newest-segment]: crate::guide::log_recovery#a-missing-newest-segment
 /// [changelog]: crate::guide::changelog
 /// [one-id-two-groups]: crate::guide::many_groups#one-id-two-groups
+/// [peer-protocol]: crate::guide::peer_protocol
 /// [salvage-damaged-logs]: ../../../raft_threaded/guide/procedures/index.html#salvage-damaged-logs
 /// [sim-changelog]: ../../../raft_sim/guide/changelog/index.html
 /// [the-default-quota]: ../../../raft_threaded/guide/operations/index.html#the-default-quota
@@ -210,6 +212,22 @@ pub mod membership {}
 #[doc = ""]
 #[doc = include_str!("../../docs/mutants.md")]
 pub mod mutants {}
+
+/// [`Body`]: crate::Body
+/// [`codec`]: crate::codec
+/// [`Envelope`]: crate::Envelope
+/// [`FORMAT_MINOR`]: crate::codec::FORMAT_MINOR
+/// [`HardState`]: crate::HardState
+/// [`HostMessage`]: crate::groups::HostMessage
+/// [`Packet`]: crate::groups::Packet
+/// [`Session`]: crate::Session
+/// [compatibility]: crate::guide::compatibility#releases-and-formats
+/// [finalizing]: crate::guide::compatibility#finalizing-an-upgrade
+/// [idle-groups]: crate::guide::many_groups#idle-groups
+/// [network]: crate::guide::driving#network
+#[doc = ""]
+#[doc = include_str!("../../docs/peer-protocol.md")]
+pub mod peer_protocol {}
 
 /// [`Consistency::Linearizable`]: crate::Consistency::Linearizable
 /// [`lease_promise`]: crate::Options::lease_promise
