@@ -11,6 +11,7 @@ mod budgets;
 mod busy;
 mod campaigns;
 mod creation;
+mod extensions;
 mod host;
 mod idle;
 mod links;
