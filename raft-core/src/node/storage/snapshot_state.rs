@@ -128,7 +128,7 @@ impl Snapshots {
     }
 
     /// Forgets the fetch and its sources, which belong to another cluster.
-    pub(in crate::node) const fn forget_fetch(&mut self) {
+    pub(in crate::node) fn forget_fetch(&mut self) {
         self.fetch = None;
         self.failed_source = None;
     }
