@@ -5,9 +5,17 @@
 //! | file | rules of Figure 2 |
 //! | --- | --- |
 //! | `step.rs` | all servers: adopt a later term, reject a stale leader; the order of a drain |
-//! | `election.rs` | candidates, RequestVote, and changes of role |
+//! | `election.rs` | candidates and RequestVote |
 //! | `replication.rs` | leaders: heartbeats, sending AppendEntries, and the commit rule |
 //! | `follower.rs` | followers: receiving AppendEntries |
+//!
+//! The state of Figure 2 changes in three files. All others have only read access to it.
+//!
+//! | file | has all changes of |
+//! | --- | --- |
+//! | `state/hard_state.rs` | the term and the vote |
+//! | `state/role.rs` | the role |
+//! | `state/log.rs` | the log and the commit index |
 //!
 //! The folders support and extend these rules.
 //!
@@ -17,10 +25,14 @@
 //! | `requests/` | proposals, ReadIndex and leases; forwarding to the leader |
 //! | `membership/` | joining, joint consensus, and upgrades |
 //! | `health/` | leadership transfer, and the choice of a healthy leader |
-//! | `hosting/` | idle groups, and other support for hosts with many groups |
+//! | `hosting/` | the calls of replicas; idle groups, and other support for hosts |
 //! | `reports/` | status, fencing tokens, and the reasons for changes of leader |
-//! | `state/` | leader state and rarely used state; restoring, saving and checking a node |
+//! | `state/` | the three files above; restoring, saving and checking a node |
 //! | `parts/` | data structures that do not know `Node` |
+//!
+//! An extension is a type with private fields that does not know `Node`. It gets facts, such as the
+//! log or a `LeaderView`, and returns a decision, which a method of `Node` carries out. The header
+//! of each folder lists these pairs.
 
 mod election;
 mod follower;
