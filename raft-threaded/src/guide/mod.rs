@@ -57,6 +57,7 @@ pub mod benchmarks_hosts {}
 pub mod benchmarks_kv {}
 
 /// [back-up-and-restore]: crate::guide::operating_hosts#back-up-and-restore
+/// [custom-transports]: crate::guide::embedding#custom-transports
 /// [one-write]: ../../../raft_core/guide/architecture/index.html#one-write
 /// [tokio_client]: crate::guide::examples::tokio_client
 /// [`AsyncClient`]: crate::guide::embedding#async-programs
@@ -124,11 +125,13 @@ pub mod commands {}
 /// [`canonical_image`]: raft_core::replica::StateMachine::canonical_image
 /// [`Client`]: crate::Client
 /// [`Deadlines`]: raft_core::replica::Deadlines
+/// [`Mailbox`]: crate::Mailbox
 /// [`RemoteAdmin`]: crate::guide::remote_clients#administration
 /// [`RemoteClient`]: crate::guide::remote_clients
 /// [`Server`]: crate::Server
 /// [`set_election_timeout`]: raft_core::Options::set_election_timeout
 /// [`StateMachine`]: ../../../raft_core/guide/state_machine/index.html
+/// [`Transport`]: crate::Transport
 #[doc = ""]
 #[doc = include_str!("../../docs/embedding.md")]
 pub mod embedding {}
