@@ -33,7 +33,7 @@ pub(super) struct Campaign {
     ballots: ByMember<bool>,
     /// Whether a leader gave up its leadership for it.
     pub(super) is_transfer: bool,
-    /// Whether its pre-vote has left out entries without space.
+    /// Whether its pre-vote has left out entries that a full disk could not store.
     omits_entries: bool,
 }
 
@@ -81,11 +81,12 @@ impl Node {
     /// Returns whether this node must not help to replace the current leader, because of a promise or a recent message
     /// from the leader. A recent message does not count if the leader itself wants to be replaced (S19, S43).
     fn keeps_leader(&self, cause: Cause) -> bool {
+        // In a transfer, the old leader has released its followers up to a round of heartbeats.
         let is_released = match cause {
             Cause::Timeout => false,
-            Cause::Transfer(back) => self
+            Cause::Transfer(released) => self
                 .leader_view()
-                .is_none_or(|view| view.has_released(back)),
+                .is_none_or(|view| view.has_released(released)),
         };
         let timeout = self.options.election_timeout;
         let is_live = self.role.has_live_leader(self.now, timeout, self.claim);
@@ -106,7 +107,7 @@ impl Node {
             && !self.promise.binds(self.now, Cause::Timeout)
             && self.disk_health() != DiskHealth::Stalled
         {
-            self.lose_leader(LeaderChangeReason::Campaign);
+            self.note_leader_lost(LeaderChangeReason::Campaign);
             self.start_pre_vote();
         }
     }
@@ -120,9 +121,9 @@ impl Node {
             }
             return;
         }
-        self.lose_leader(self.reason_for(LeaderLoss::ElectionTimeout));
+        self.note_leader_lost(self.reason_for(LeaderLoss::ElectionTimeout));
         if self.disk.has_backlog(&self.log, &self.options) {
-            // They would keep out the entries of the next leader.
+            // Entries that wait for a full disk would keep out those of the next leader.
             self.drop_entries_after(self.unstored_entries().last_after_drop());
         }
         // While the disk stalls, a new term would only be one more write to wait for.
@@ -287,7 +288,7 @@ impl Node {
         // right after that leader's.
         let follows = match cause {
             Cause::Timeout => true,
-            Cause::Transfer(back) => back.term.0.checked_add(1) == Some(envelope.term.0),
+            Cause::Transfer(released) => released.term.0.checked_add(1) == Some(envelope.term.0),
         };
         if envelope.session.term != envelope.term || !follows {
             self.refuse(candidate, Refusal::Malformed);
@@ -299,7 +300,7 @@ impl Node {
             if self.keeps_leader(cause) {
                 return;
             }
-            self.lose_leader(self.reason_for(LeaderLoss::VoteRequest(candidate, cause)));
+            self.note_leader_lost(self.reason_for(LeaderLoss::VoteRequest(candidate, cause)));
             self.become_follower(envelope.term, None);
         }
         if !self.decide_vote(envelope, last, cause) {
@@ -308,7 +309,8 @@ impl Node {
             return;
         }
         if self.hard_state.voted_for.is_none() {
-            // During the recovery from a rollback, the stored vote also records the loss.
+            // The stored vote is the candidate. Only after a rollback of our disk does it hold the
+            // lost entry in place of the candidate's store, so that a restart does not forget it.
             let vote = self.cold.rollback.vote_for(&self.log, candidate);
             self.hard_state.vote(vote, &mut self.persistence);
         }
@@ -325,7 +327,8 @@ impl Node {
         );
     }
 
-    /// Returns whether the sender of a request gets this node's vote. Its log ends with `last`.
+    /// Decides whether the sender of a request, whose log ends with `last`, gets this node's vote.
+    /// A node with a full disk may drop entries for that.
     ///
     /// The candidate may be in a configuration that has not arrived here, so membership is not
     /// checked (dissertation §4.1).
@@ -355,6 +358,7 @@ impl Node {
             && let Some(kept) = self.unstored_entries().kept_for_vote(last)
         {
             self.drop_entries_after(kept);
+            // If we had stepped down because of these entries, we may campaign again.
             self.cold.make_mut().health.stop_abstaining();
         }
         // The election restriction: the winner must have every committed entry (§5.4.1).

@@ -222,7 +222,7 @@ impl Node {
     #[cold]
     fn follow(&mut self, envelope: &Envelope) -> bool {
         let term = self.hard_state.term;
-        let claims = envelope.from.member;
+        let sender = envelope.from.member;
         if let Some(known) = self.leader() {
             if self
                 .diagnostics
@@ -232,12 +232,12 @@ impl Node {
                 self.outbox.push(Action::Alert(Alert::TwoLeaders {
                     term,
                     known,
-                    claims,
+                    claims: sender,
                 }));
             }
             return false;
         }
-        self.become_follower(term, Some(claims));
+        self.become_follower(term, Some(sender));
         // Draw a new timeout for each leader. A node that never campaigns would otherwise keep one draw forever,
         // possibly the longest.
         self.draw_election_deadline();
@@ -249,7 +249,7 @@ impl Node {
 
     /// Handles an append: Figure 2, "AppendEntries RPC, Receiver implementation".
     ///
-    /// `is_from_leader` has already rejected a stale term (step 1) and restarted the election
+    /// `admit_leader_message` has already rejected a stale term (step 1) and restarted the election
     /// timer. `flush_acknowledgement` reports success later, once the entries are durable.
     #[inline(always)]
     pub(super) fn on_append_entries(
@@ -261,7 +261,7 @@ impl Node {
     ) {
         let leader = envelope.from.member;
         if self.identity.is_blank() {
-            // A blank store cannot append entries, because it lacks the ones before them.
+            // A store without a cluster lacks the entries before these, so it asks for a snapshot.
             self.reply(envelope, Body::AppendReply(AppendOutcome::Blank));
             return;
         }
@@ -272,8 +272,8 @@ impl Node {
             return;
         }
         // Backpressure: entries that wait for a full or slow disk must not fill the memory.
-        // Refused entries count as lost, so that the next heartbeat reply tells the leader. The
-        // check of the preceding entry still runs.
+        // Such an append is counted as refused, and goes on without its entries. The next heartbeat
+        // reply shows the leader that it has to repeat them.
         let refused = !entries.is_empty() && !self.has_room_for_entries(previous, entries);
         let nothing = refused.then(Arc::default);
         let mut entries = entries;
@@ -327,6 +327,8 @@ impl Node {
     /// Tells the leader that the log lacks the entry before an append, and where it may agree.
     #[cold]
     fn reject_append(&mut self, envelope: &Envelope, previous: EntryId) {
+        // Remember a conflict. If the leader later says that we acknowledged that entry, our disk
+        // has gone back in time.
         if previous.index <= self.log.last().index
             && let Some(follower) = self.role.as_follower_mut()
         {
@@ -357,6 +359,7 @@ impl Node {
                 Some(term) if term == entry.id.term => continue,
                 Some(_) => {
                     self.truncate(entry.id.index);
+                    // If we had stepped down because of these entries, we may campaign again.
                     self.cold.make_mut().health.stop_abstaining();
                 }
                 None => {}
@@ -431,8 +434,8 @@ impl Node {
         // The leader should know of an unfit follower before it counts that follower's reply.
         self.report_fitness(envelope, priority);
         self.free_unused_memory();
-        // A heartbeat commits only entries that we acknowledged. If any is missing, the disk lost
-        // it.
+        // A heartbeat commits only entries that we acknowledged. If any is missing, the disk lost it,
+        // and those that remain may be committed by that evidence.
         self.check_for_loss(commit);
         let received = self
             .role

@@ -9,7 +9,7 @@
 //! | `replication.rs` | leaders: heartbeats, sending AppendEntries, and the commit rule |
 //! | `follower.rs` | followers: receiving AppendEntries |
 //!
-//! The state of Figure 2 changes in three files. All others have only read access to it.
+//! The state on which safety rests changes in three files. All others have only read access to it.
 //!
 //! | file | has all changes of |
 //! | --- | --- |
@@ -29,6 +29,9 @@
 //! | `reports/` | status, fencing tokens, and the reasons for changes of leader |
 //! | `state/` | the three files above; restoring, saving and checking a node |
 //! | `parts/` | data structures that do not know `Node` |
+//!
+//! A *session* is the token by which a node tells the replies of a present exchange from late ones
+//! ([`Session`](crate::Session)). A *blank* store is empty, and belongs to no cluster yet.
 //!
 //! An extension is a type with private fields that does not know `Node`. It gets facts, such as the
 //! log or a `LeaderView`, and returns a decision, which a method of `Node` carries out. The header
@@ -231,7 +234,7 @@ impl Node {
         options.validate()?;
         let last = restored.terms.last();
         let (begins, configurations) = restored.check()?;
-        // Only a hint: the commit index need not be durable (S11).
+        // The stored commit index may be out of date (S11), or mark a loss above the log.
         let commit_index = restored.hard_state.commit.clamp(begins, last.index);
         let entries = Log::new(restored.terms, restored.tail);
         let mut node = Self {

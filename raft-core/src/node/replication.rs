@@ -89,7 +89,8 @@ impl Node {
         }
         // Free unused memory on the timer, to keep that work off the path of requests.
         self.free_unused_memory();
-        // Confirmed rounds and new commits prove how recent our state is, which stale reads need.
+        // Stale reads need the age of our state. A round that a majority has confirmed proves it.
+        // Claims replace most rounds, so commits since the last tick prove it then.
         self.note_confirmed();
         self.note_commits_since_round();
         // Without claims, heartbeats are always needed now. With them, an idle group sends none.
@@ -97,7 +98,7 @@ impl Node {
             return;
         }
         self.send_regular_heartbeats();
-        // The requests of an upgrade or a transfer in progress may have been lost, so repeat them.
+        // If an upgrade or a transfer is in progress, repeat its requests, which may have been lost.
         self.ask_versions();
         self.send_timeout_now();
     }
@@ -113,6 +114,7 @@ impl Node {
         for peer in leader.peers.values_mut().filter(|peer| peer.is_in_doubt()) {
             peer.begin_session();
         }
+        // With claims, peers have no election timer, so a slow or busy one can skip rounds.
         let round = self.send_heartbeats(self.paced_round());
 
         let Some(leader) = self.role.as_leader_mut() else {
@@ -126,7 +128,8 @@ impl Node {
         leader.heartbeat_commits = HeartbeatCommits { previous, latest };
         for peer in leader.peers.values_mut() {
             peer.end_round(round, latest, previous);
-            // A claim can outlast a replica that has stopped answering, so count its silence.
+            // A claim can outlast a replica that has stopped answering, so count its silence. After
+            // too many rounds, this leader withdraws its own claim.
             let is_silent = self.claim.is_in_force() && peer.pace.waits();
             peer.unanswered = peer.unanswered.saturating_add(is_silent.into());
         }

@@ -273,7 +273,7 @@ impl Node {
         // Figure 2, "All Servers": a later term makes this node a follower (§5.1). Requests for
         // votes are exempt here, because they must not depose a live leader.
         if envelope.term > self.hard_state.term && envelope.body.updates_term() {
-            self.lose_leader(self.reason_for(LeaderLoss::LaterTerm(envelope.from.member)));
+            self.note_leader_lost(self.reason_for(LeaderLoss::LaterTerm(envelope.from.member)));
             self.become_follower(envelope.term, None);
         }
         if let Some(report) = DiskReport::decode(envelope) {
@@ -281,9 +281,9 @@ impl Node {
             return;
         }
         let is_heard = if envelope.body.is_from_leader() {
-            self.is_from_leader(envelope)
+            self.admit_leader_message(envelope)
         } else {
-            !envelope.body.is_from_follower() || self.is_from_follower(envelope)
+            !envelope.body.is_from_follower() || self.admit_follower_reply(envelope)
         };
         if is_heard {
             self.dispatch(envelope);
@@ -385,9 +385,10 @@ impl Node {
         }
     }
 
-    /// Returns whether a leader's message is of the current term. Notifies a leader of an earlier term (S18).
+    /// Returns whether to handle a leader's message. In the current term, this node follows its
+    /// sender and restarts the election timer. A leader of an earlier term is told the new one (S18).
     #[inline(always)]
-    fn is_from_leader(&mut self, envelope: &Envelope) -> bool {
+    fn admit_leader_message(&mut self, envelope: &Envelope) -> bool {
         let leader = envelope.from.member;
         if envelope.session.term != envelope.term {
             self.refuse(leader, Refusal::Malformed);
@@ -400,9 +401,10 @@ impl Node {
         self.hear_leader(envelope)
     }
 
-    /// Returns whether a follower's reply belongs to a session of this leadership.
+    /// Returns whether a follower's reply belongs to a session of this leadership, and records the
+    /// contact if so.
     #[inline(always)]
-    fn is_from_follower(&mut self, envelope: &Envelope) -> bool {
+    fn admit_follower_reply(&mut self, envelope: &Envelope) -> bool {
         let from = envelope.from.member;
         let Some(leader) = self.role.as_leader_mut() else {
             return false;
@@ -418,7 +420,7 @@ impl Node {
         true
     }
 
-    /// Counts a message that gets no reply, and raises one alert for each cause.
+    /// Counts a refused message, and raises one alert for each cause. The caller drops the message.
     #[cold]
     pub(super) fn refuse(&mut self, from: Member, refusal: Refusal) {
         if self.diagnostics.make_mut().count_refusal(refusal) {

@@ -89,7 +89,7 @@ impl Node {
     /// reported, and the term, possibly from an earlier boot, because a later one than the new leader's would depose it.
     fn begin_joining(&mut self) {
         self.snapshots.make_mut().forget_fetch();
-        self.lose_leader(LeaderChangeReason::Left);
+        self.note_leader_lost(LeaderChangeReason::Left);
         self.remember_reported_role();
         self.hard_state.reset(&mut self.persistence);
         self.cold.make_mut().rollback.forget();
@@ -196,7 +196,7 @@ impl Node {
         let Some(term) = self.next_term() else {
             return;
         };
-        self.lose_leader(LeaderChangeReason::Left);
+        self.note_leader_lost(LeaderChangeReason::Left);
         self.become_follower(term, None);
         // The new configuration would wait behind them.
         self.drop_entries_after(self.unstored_entries().last_after_drop());

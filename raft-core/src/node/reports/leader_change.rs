@@ -116,7 +116,7 @@ impl Role {
 impl Node {
     /// Records that the leader is about to be lost. Without effect if none is known.
     #[cold]
-    pub(in crate::node) fn lose_leader(&mut self, reason: LeaderChangeReason) {
+    pub(in crate::node) fn note_leader_lost(&mut self, reason: LeaderChangeReason) {
         if let Some(leader) = self.leader() {
             self.diagnostics.make_mut().note_leader_lost(LeaderChange {
                 at: self.now,

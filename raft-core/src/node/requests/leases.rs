@@ -72,9 +72,11 @@ impl LeaderView<'_> {
 
     /// Returns whether the leader has released the promises up to this round, and still wants to be
     /// replaced. When a late request for a vote arrives, it may have resumed.
-    pub(in crate::node) fn has_released(&self, back: LeaderRound) -> bool {
-        (back.leader, back.term) == (self.me, self.term)
-            && self.rounds.is_released(back.round, self.log.commit_index)
+    pub(in crate::node) fn has_released(&self, released: LeaderRound) -> bool {
+        (released.leader, released.term) == (self.me, self.term)
+            && self
+                .rounds
+                .is_released(released.round, self.log.commit_index)
     }
 }
 
@@ -139,8 +141,8 @@ impl Node {
 
     /// Campaigns immediately, without a pre-vote, because the leader transfers leadership and releases its promises
     /// (dissertation §3.10). Returns false if another promise, the configuration or the disk prevents that.
-    pub(in crate::node) fn campaign_for_leader(&mut self, back: LeaderRound) -> bool {
-        let cause = Cause::Transfer(back);
+    pub(in crate::node) fn campaign_for_leader(&mut self, released: LeaderRound) -> bool {
+        let cause = Cause::Transfer(released);
         let fit =
             self.persistence.hard_state_is_durable() && self.disk_health() != DiskHealth::Stalled;
         if !fit
@@ -149,7 +151,7 @@ impl Node {
         {
             return false;
         }
-        self.lose_leader(LeaderChangeReason::Transferred(TransferCause::Unknown));
+        self.note_leader_lost(LeaderChangeReason::Transferred(TransferCause::Unknown));
         self.start_election(cause);
         true
     }

@@ -58,8 +58,8 @@ impl CurrentHardState {
         }
     }
 
-    /// Sets the value that the disk gets as its commit index. That is only a hint for the next
-    /// start (S11), so it waits for the next write of the hard state.
+    /// Sets the value that the disk gets as its commit index. That need not be durable (S11), so
+    /// this schedules no write. A caller that relies on the value has to schedule one.
     pub(in crate::node) const fn set_stored_commit(&mut self, commit: Index) {
         self.0.commit = commit;
     }

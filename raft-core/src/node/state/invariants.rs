@@ -5,7 +5,7 @@ use crate::types::{HardState, Index};
 
 /// State before an event, which the state after it is compared with.
 #[derive(Clone, Copy, Debug, Hash)]
-pub(in crate::node) struct Checkpoint {
+pub(in crate::node) struct StateBefore {
     hard_state: HardState,
     commit_index: Index,
     base: Index,
@@ -28,13 +28,13 @@ impl Node {
     #[cold]
     #[inline(never)]
     fn run_and_check(&mut self, work: impl FnOnce(&mut Self)) {
-        let before = Checkpoint::of(self);
+        let before = StateBefore::of(self);
         work(self);
         before.check(self);
     }
 }
 
-impl Checkpoint {
+impl StateBefore {
     pub(in crate::node) fn of(node: &Node) -> Self {
         Self {
             hard_state: *node.hard_state,

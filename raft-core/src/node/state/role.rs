@@ -143,7 +143,7 @@ impl Node {
 
     /// Becomes a follower without a leader in the current term.
     pub(in crate::node) fn drop_leader(&mut self, reason: LeaderChangeReason) {
-        self.lose_leader(reason);
+        self.note_leader_lost(reason);
         self.become_follower(self.hard_state.term, None);
     }
 

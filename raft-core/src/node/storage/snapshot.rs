@@ -179,7 +179,7 @@ impl Node {
     fn enter_term_of(&mut self, snapshot: &SnapshotMeta) {
         let term = snapshot.term.max(snapshot.id.term);
         if term > self.hard_state.term {
-            self.lose_leader(LeaderChangeReason::LaterTerm(None));
+            self.note_leader_lost(LeaderChangeReason::LaterTerm(None));
             self.become_follower(term, None);
         }
     }

@@ -10,7 +10,7 @@ use crate::event::{Event, Input};
 use crate::log::TermRuns;
 use crate::membership::configuration::Configuration;
 use crate::message::{Body, Envelope, Session};
-use crate::node::state::invariants::Checkpoint;
+use crate::node::state::invariants::StateBefore;
 use crate::snapshot::SnapshotMeta;
 use crate::types::{ClusterId, EntryId, GroupId, HardState, RequestId, Round, StorageId, Term};
 
@@ -107,13 +107,13 @@ pub(super) fn node(base: u64) -> Node {
 fn a_decreasing_commit_index_panics() {
     let mut ahead = node(0);
     ahead.commit_to(Index(8));
-    Checkpoint::of(&ahead).check(&node(0));
+    StateBefore::of(&ahead).check(&node(0));
 }
 
 #[test]
 #[should_panic(expected = "the start of the log never moves back")]
 fn a_log_start_that_moves_back_panics() {
-    Checkpoint::of(&node(7)).check(&node(0));
+    StateBefore::of(&node(7)).check(&node(0));
 }
 
 /// P6: parts of snapshots pass the same identity checks as all other messages.
