@@ -119,7 +119,7 @@ impl Node {
             Input::SnapshotReceived { ticket, snapshot } => {
                 self.on_snapshot_received(ticket, snapshot);
             }
-            Input::SnapshotFailed { ticket } => self.snapshots.make_mut().fail_fetch(ticket),
+            Input::SnapshotFailed { ticket } => self.on_snapshot_failed(ticket),
             Input::SnapshotRestored { id } => self.on_snapshot_restored(id),
             Input::SnapshotDamaged { id } => self.on_snapshot_damaged(id),
             Input::CommandUnknown { index } => self.halt(HaltReason::CommandUnknown { index }),

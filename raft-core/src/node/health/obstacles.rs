@@ -6,8 +6,8 @@
 //!   message before has not, the leader knows of a loss. A leader that is only slow gets both.
 //! - A leader sees from the replies to heartbeats that its appends were lost, or that disks are full.
 //!
-//! Invariant: a leader gives way only if a majority of the voters has such trouble with it. One
-//! member cannot tell whose link is at fault, so an unhealthy one never deposes a healthy leader.
+//! Invariant: a leader gives way for lost messages only if a majority of the voters has such losses.
+//! One member cannot tell whose link is at fault, so it never deposes a healthy leader.
 
 use serde::{Deserialize, Serialize};
 
@@ -137,6 +137,8 @@ impl Obstacles {
         if let Some(by_member) = &mut self.lost_proposals {
             by_member.remove(member);
         }
+        // The explorer compares states by their hashes, so "no losses" has one form.
+        self.lost_proposals.take_if(|by_member| by_member.is_empty());
     }
 
     /// Returns whether the leader does not get the proposals of a majority of the voters.

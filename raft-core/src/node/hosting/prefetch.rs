@@ -10,7 +10,8 @@ use crate::node::{Node, Role};
 #[inline(always)]
 pub(crate) fn fields(node: &Node) -> u64 {
     node.now.0
-        ^ node.log.commit_index.0
+        ^ node.apply.handed.0
+ ^ node.log.commit_index.0
         ^ u64::from(node.persistence.is_writing())
         ^ u64::from(node.role.as_leader().is_some())
         ^ node.identity.group.0

@@ -88,7 +88,9 @@ impl Node {
     /// Starts to listen to a cluster. Drops the parts of a snapshot that another cluster may have sent, a loss that it
     /// reported, and the term, possibly from an earlier boot, because a later one than the new leader's would depose it.
     fn begin_joining(&mut self) {
-        self.snapshots.make_mut().forget_fetch();
+        if let Some(snapshots) = self.snapshots.existing_mut() {
+snapshots.forget_fetch();
+}
         self.note_leader_lost(LeaderChangeReason::Left);
         self.remember_reported_role();
         self.hard_state.reset(&mut self.persistence);
@@ -217,7 +219,9 @@ impl Node {
             // Entries that the old cluster committed do not matter any more.
             cold.rollback.forget();
         }
-        self.snapshots.make_mut().forget_fetch();
+        if let Some(snapshots) = self.snapshots.existing_mut() {
+snapshots.forget_fetch();
+}
         // The promises were made to leaders of the old cluster.
         self.promise = Promise::restored(self.now, Span(0));
         let mut alone = Configuration::of_voters([member]);

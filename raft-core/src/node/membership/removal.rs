@@ -25,8 +25,8 @@ impl Node {
         }
     }
 
-    /// Tells the sender of a request that it is not a member any more, if the configuration without
-    /// it is committed. Its log ends with `last`, and it may not know that.
+    /// Tells the sender of a request, whose log ends with `last`, that it is not a member any more,
+    /// if the configuration without it is committed.
     #[cold]
     pub(in crate::node) fn notify_non_member(&mut self, request: &Envelope, last: EntryId) {
         let configured = self.log.configurations.latest_id();

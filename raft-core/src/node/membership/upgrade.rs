@@ -105,7 +105,7 @@ impl Upgrade {
     }
 
     /// Checks that all new members know the versions that the cluster has agreed on. `is_current`
-    /// tells whether this node has applied every agreement in its log.
+    /// tells whether this node has applied the entries of earlier leaders, with their agreements.
     pub(super) fn check_newcomers(
         &self,
         old: &Configuration,

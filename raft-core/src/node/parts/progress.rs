@@ -408,6 +408,11 @@ impl Progress {
         self.offer = None;
     }
 
+    /// Returns the number of the next offer of a snapshot, from 1 on.
+    pub(crate) fn next_offer_number(&self) -> u64 {
+        self.offer.as_ref().map_or(0, |offer| offer.times) + 1
+    }
+
     /// Records that a snapshot was offered to the peer.
     pub(crate) fn offered(&mut self, id: EntryId, now: Time) {
         assert!(
@@ -418,7 +423,7 @@ impl Progress {
         self.offer = Some(Box::new(Offer {
             id,
             at: now,
-            times: before.map_or(0, |offer| offer.times) + 1,
+            times: self.next_offer_number(),
             fetched: before.map_or(Time(0), |offer| offer.fetched),
         }));
     }

@@ -2,7 +2,6 @@
 //!
 //! Invariant: every change of term, role and leader is reported to the driver once.
 
-use core::hash::{Hash, Hasher};
 
 use serde::{Deserialize, Serialize};
 

@@ -2,7 +2,8 @@
 //!
 //! Read first: Figure 2, "State". `hard_state.rs` has all changes of the term and the vote,
 //! `role.rs` those of the role, and `log.rs` those of the log and the commit index. Their types
-//! give other modules only read access.
+//! give other modules only read access. Only a new node may call their constructors, which
+//! `.ci/layers` checks.
 
 mod checkpoint;
 pub(super) mod cold;

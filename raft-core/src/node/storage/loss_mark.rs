@@ -8,7 +8,7 @@
 //!   log would reach it. The vote of each later term names the right node, but has the loss instead
 //!   of that node's store. Every version takes this for a vote, and gives no second one in the term.
 //!
-//! Invariant: no other module reads or builds these values.
+//! Invariant: no other module knows how these values encode a loss.
 
 use crate::types::{EntryId, HardState, Index, Member, StorageId, Term};
 

@@ -39,8 +39,7 @@ pub(super) fn due(view: LeaderView<'_>, latest: EntryId, wrong_peers: &[Member])
             continue;
         }
         let id = usable.map_or(latest, |offer| offer.id);
-        let times = before.map_or(0, |offer| offer.times) + 1;
-        let other = other_source(view, to, id.index, times);
+        let other = other_source(view, to, id.index, peer.next_offer_number());
         let source = other.filter(|source| !wrong_peers.contains(source));
         due.push(DueOffer {
             to,

@@ -131,6 +131,12 @@ impl Node {
         }
     }
 
+    pub(in crate::node) fn on_snapshot_failed(&mut self, ticket: SnapshotTicket) {
+        if let Some(snapshots) = self.snapshots.existing_mut() {
+            snapshots.fail_fetch(ticket);
+        }
+    }
+
     pub(in crate::node) fn on_snapshot_received(
         &mut self,
         ticket: SnapshotTicket,

@@ -121,7 +121,7 @@ impl Snapshots {
     }
 
     /// Ends a failed fetch. The leader repeats its offer, and another node may have the snapshot.
-    pub(in crate::node) fn fail_fetch(&mut self, ticket: SnapshotTicket) {
+    pub(super) fn fail_fetch(&mut self, ticket: SnapshotTicket) {
         if let Some(fetch) = self.fetch.take_if(|fetch| fetch.ticket == ticket) {
             self.failed_source = Some(fetch.source);
         }
