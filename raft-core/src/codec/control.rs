@@ -1,5 +1,7 @@
-//! The control part of appends and acknowledgements, without serde. They are nearly all messages of a busy node, and the
-//! derived code takes seven times as many instructions.
+//! Optimisation: the control part of appends and acknowledgements, without serde.
+//!
+//! They are nearly all messages of a busy node. With the derived code, a command in a busy host takes
+//! 11 % more CPU time: see "Optimisations" in the benchmarks of hosts.
 //!
 //! Invariant: the bytes are those of the derived encoding, which also explains all errors.
 

@@ -63,7 +63,7 @@ use self::replicas::mailbox::Mailbox;
 use self::replicas::permits::Permits;
 use self::replicas::slot::{SlotIndex, Slots};
 use self::replicas::stores::{PendingStore, Ticket};
-use self::turns::batch::PREFETCHED_MAX;
+use self::turns::prefetch::PREFETCHED_MAX;
 use self::turns::schedule::Schedule;
 use self::turns::serve::Scratch;
 pub use crate::types::ReplicaId;

@@ -33,6 +33,9 @@
 //! A *session* is the token by which a node tells the replies of a present exchange from late ones
 //! ([`Session`](crate::Session)). A *blank* store is empty, and belongs to no cluster yet.
 //!
+//! `inline(always)` marks the path of a command. Without it, a busy host runs 8 % more instructions:
+//! see "Optimisations" in the benchmarks of hosts.
+//!
 //! An extension is a type with private fields that does not know `Node`. It gets facts, such as the
 //! log or a `LeaderView`, and returns a decision, which a method of `Node` carries out. The header
 //! of each folder lists these pairs.

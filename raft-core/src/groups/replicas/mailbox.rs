@@ -1,4 +1,7 @@
-//! Inputs that need no turn: they wait beside their replica until it has one for another reason.
+//! Optimisation: inputs that need no turn wait until their replica has one for another reason.
+//!
+//! Without it, a command in a busy host takes 11 % more CPU time: see "Optimisations" in the
+//! benchmarks of hosts.
 //!
 //! Of the eight inputs for a command in a group of three, four are such: the three completed writes, and the second
 //! acknowledgement. A follower builds its reply together with its write, and the host sends it when the write is durable.

@@ -3,5 +3,6 @@
 //! Read first: `serve.rs`.
 
 pub(super) mod batch;
+pub(super) mod prefetch;
 pub(super) mod schedule;
 pub(super) mod serve;

@@ -138,7 +138,8 @@ impl Obstacles {
             by_member.remove(member);
         }
         // The explorer compares states by their hashes, so "no losses" has one form.
-        self.lost_proposals.take_if(|by_member| by_member.is_empty());
+        self.lost_proposals
+            .take_if(|by_member| by_member.is_empty());
     }
 
     /// Returns whether the leader does not get the proposals of a majority of the voters.

@@ -1,6 +1,6 @@
-//! The inputs whose effect on a node is known in advance, so that a host need not load the node for them.
+//! Optimisation: the inputs whose effect is known in advance, so that a host need not load the node.
 //!
-//! Read first: `groups/replicas/mailbox.rs`, which holds such inputs back.
+//! Read first: `groups/replicas/mailbox.rs`, which holds such inputs back and says what that gains.
 //!
 //! Invariant: a forecast holds until the node gets any other input. The simulator and the explorer check each one on a copy.
 

@@ -1,4 +1,6 @@
-//! Reads one field in each cache line that the next turn of a node is likely to need. The results have no meaning.
+//! Optimisation: reads one field in each cache line that the next turn of a node is likely to need.
+//!
+//! Read first: `groups/turns/prefetch.rs`, which says what it gains. The results have no meaning.
 //!
 //! Each step follows only pointers that the step before has loaded. A host does one step for several nodes before the next, so
 //! that the processor waits for all of their lines at once.
@@ -11,7 +13,7 @@ use crate::node::{Node, Role};
 pub(crate) fn fields(node: &Node) -> u64 {
     node.now.0
         ^ node.apply.handed.0
- ^ node.log.commit_index.0
+        ^ node.log.commit_index.0
         ^ u64::from(node.persistence.is_writing())
         ^ u64::from(node.role.as_leader().is_some())
         ^ node.identity.group.0

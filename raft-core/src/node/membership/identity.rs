@@ -89,8 +89,8 @@ impl Node {
     /// reported, and the term, possibly from an earlier boot, because a later one than the new leader's would depose it.
     fn begin_joining(&mut self) {
         if let Some(snapshots) = self.snapshots.existing_mut() {
-snapshots.forget_fetch();
-}
+            snapshots.forget_fetch();
+        }
         self.note_leader_lost(LeaderChangeReason::Left);
         self.remember_reported_role();
         self.hard_state.reset(&mut self.persistence);
@@ -220,8 +220,8 @@ snapshots.forget_fetch();
             cold.rollback.forget();
         }
         if let Some(snapshots) = self.snapshots.existing_mut() {
-snapshots.forget_fetch();
-}
+            snapshots.forget_fetch();
+        }
         // The promises were made to leaders of the old cluster.
         self.promise = Promise::restored(self.now, Span(0));
         let mut alone = Configuration::of_voters([member]);

@@ -2,7 +2,6 @@
 //!
 //! Invariant: every change of term, role and leader is reported to the driver once.
 
-
 use serde::{Deserialize, Serialize};
 
 use crate::action::{Action, Observation, RoleKind};

@@ -11,6 +11,7 @@ pub(crate) mod frozen;
 pub(crate) mod kept_results;
 pub(crate) mod origin;
 mod overdue;
+mod prefetch;
 mod replicated_clock;
 pub(crate) mod stopwatch;
 pub(crate) mod task;

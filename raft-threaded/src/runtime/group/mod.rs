@@ -150,7 +150,7 @@ impl<S: StateMachine, F> GroupState<S, F> {
 
     /// Loads the memory that the next request or reply needs into the cache. The result has no meaning.
     #[inline]
-    pub(crate) fn touch(&self) -> u64 {
+    pub(crate) fn prefetch(&self) -> u64 {
         self.waiters.is_first_waiting().into()
     }
 

@@ -22,6 +22,7 @@ mod direct_job;
 mod group_table;
 mod input_queue;
 mod machines;
+mod prefetch;
 mod procedures;
 mod round;
 mod snapshots;

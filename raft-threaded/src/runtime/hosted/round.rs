@@ -16,7 +16,7 @@ use raft_core::replica::StateMachine;
 use raft_core::{Body, Boot, Envelope, GroupId, Input, NodeId, PersistId, Span, StorageId, Time};
 
 use super::input_queue::{InputQueue, Upcoming};
-use super::{Entry, Replicas};
+use super::{Replicas, prefetch};
 use crate::base::clock;
 use crate::runtime::group::calls::Addressed;
 use crate::runtime::group::{CALLS, SendMachine};
@@ -302,10 +302,10 @@ impl<S: SendMachine> Replicas<S> {
         for Upcoming { group, first_input } in self.round.inputs.upcoming().take(BATCH_GROUPS) {
             self.round.batch.push(group);
             if let Some(entry) = self.entries.get(&group) {
-                sum ^= touch_entry(entry);
+                sum ^= prefetch::entry(entry);
             }
             if let Some(Queued::Message(envelope)) = first_input {
-                sum ^= touch_message(envelope);
+                sum ^= prefetch::message(envelope);
             }
         }
         // This keeps the compiler from removing the reads.
@@ -345,26 +345,4 @@ impl<S: SendMachine> Replicas<S> {
             }
         }
     }
-}
-
-/// Loads an entry and its state for clients into the cache. The result has no meaning.
-#[inline]
-fn touch_entry<S: StateMachine>(entry: &Entry<S>) -> u64 {
-    let mut sum = u64::from(entry.failure.is_some());
-    if let Some(active) = &entry.active {
-        sum ^= active.state.touch();
-    }
-    sum
-}
-
-/// Loads a message and its first entry into the cache. The result has no meaning.
-#[inline]
-fn touch_message(envelope: &Envelope) -> u64 {
-    let mut sum = envelope.session.counter ^ envelope.from.group.0;
-    if let Body::AppendEntries { entries, .. } = &envelope.body
-        && let Some(first) = entries.first()
-    {
-        sum ^= first.id.index.0;
-    }
-    sum
 }
