@@ -33,7 +33,7 @@
 //! A *session* is the token by which a node tells the replies of a present exchange from late ones
 //! ([`Session`](crate::Session)). A *blank* store is empty, and belongs to no cluster yet.
 //!
-//! `inline(always)` marks the path of a command. Without it, a busy host runs 8 % more instructions:
+//! `inline(always)` marks the path of a command. Without it, a busy host runs 7 % more instructions:
 //! see "Optimisations" in the benchmarks of hosts.
 //!
 //! An extension is a type with private fields that does not know `Node`. It gets facts, such as the
