@@ -1,7 +1,7 @@
 //! Optimisation: the control part of appends and acknowledgements, without serde.
 //!
-//! They are nearly all messages of a busy node. With the derived code, a command in a busy host takes
-//! 11 % more CPU time: see "Optimisations" in the benchmarks of hosts.
+//! They are nearly all messages of a busy node. With the derived code, a command in a busy host
+//! takes 11 % more CPU time: see "Optimisations" in the benchmarks of hosts.
 //!
 //! Invariant: the bytes are those of the derived encoding, which also explains all errors.
 
@@ -130,8 +130,8 @@ impl Writer<'_> {
     }
 }
 
-/// Decodes the control part of a frequent message, and sets all fields of `envelope` except the body. Returns `None` for all other
-/// bytes.
+/// Decodes the control part of a frequent message, and sets all fields of `envelope` except the
+/// body. Returns `None` for all other bytes.
 #[inline(always)]
 pub(super) fn decode(bytes: &[u8], envelope: &mut Envelope) -> Option<Frequent> {
     let Envelope {

@@ -1,10 +1,10 @@
-//! Leader election: randomised timeouts (§5.2), the voting restriction of §5.4.1, pre-vote (dissertation §9.6), and
-//! leaders that have lost contact with their majority (dissertation §6.2).
+//! Leader election: randomised timeouts (§5.2), the voting restriction of §5.4.1, pre-vote
+//! (dissertation §9.6), and leaders that have lost contact with their majority (dissertation §6.2).
 //!
 //! Read first: Figure 2, "RequestVote RPC".
 //!
-//! Invariant: one vote per term, durable before the reply is sent (S1). A candidate requests votes, and counts its own,
-//! only once its vote for itself is durable (S2).
+//! Invariant: one vote per term, durable before the reply is sent (S1). A candidate requests votes,
+//! and counts its own, only once its vote for itself is durable (S2).
 
 use alloc::vec::Vec;
 
@@ -52,8 +52,8 @@ impl Role {
     }
 }
 
-/// Returns the random part of an election timeout. A pure function, so that no generator state has to be kept, compared
-/// or restored.
+/// Returns the random part of an election timeout. A pure function, so that no generator state has
+/// to be kept, compared or restored.
 fn jitter(seed: u64, identity: Identity, term: Term, attempt: u64, below: Span) -> Span {
     let node = identity.member.node;
     let mut key = [0; 32];
@@ -78,8 +78,9 @@ impl Node {
         self.now + self.timeout
     }
 
-    /// Returns whether this node must not help to replace the current leader, because of a promise or a recent message
-    /// from the leader. A recent message does not count if the leader itself wants to be replaced (S19, S43).
+    /// Returns whether this node must not help to replace the current leader, because of a promise
+    /// or a recent message from the leader. A recent message does not count if the leader itself
+    /// wants to be replaced (S19, S43).
     fn keeps_leader(&self, cause: Cause) -> bool {
         // In a transfer, the old leader has released its followers up to a round of heartbeats.
         let is_released = match cause {
@@ -93,8 +94,9 @@ impl Node {
         self.promise.binds(self.now, cause) || (is_live && !is_released)
     }
 
-    /// Returns whether this node may campaign: it is a voter in the committed configuration or in a later one of its
-    /// log (S30), it has no snapshot to restore (S23), and its disk has every entry that it acknowledged.
+    /// Returns whether this node may campaign: it is a voter in the committed configuration or in a
+    /// later one of its log (S30), it has no snapshot to restore (S23), and its disk has every
+    /// entry that it acknowledged.
     pub(super) fn may_campaign(&self) -> bool {
         self.cold.restores.pending().is_none()
             && self.cold.rollback.loss(&self.log).is_none()
@@ -143,7 +145,8 @@ impl Node {
         self.await_leader(self.role.as_follower().cloned().unwrap_or_default());
     }
 
-    /// Returns a new attempt to become the leader of `term`, with a new timeout and without ballots.
+    /// Returns a new attempt to become the leader of `term`, with a new timeout and without
+    /// ballots.
     fn new_campaign(&mut self, term: Term, cause: Cause) -> Campaign {
         let deadline = self.draw_election_deadline();
         let session = Session {
@@ -160,7 +163,8 @@ impl Node {
         }
     }
 
-    /// Starts a pre-vote: asks whether this node could win an election, without changing the term of any node.
+    /// Starts a pre-vote: asks whether this node could win an election, without changing the term
+    /// of any node.
     fn start_pre_vote(&mut self) {
         let Some(term) = self.next_term() else {
             return;
@@ -206,7 +210,8 @@ impl Node {
         }
     }
 
-    /// Returns the term for a new election. Terms are never reused, so the node halts after the last one.
+    /// Returns the term for a new election. Terms are never reused, so the node halts after the
+    /// last one.
     pub(super) fn next_term(&mut self) -> Option<Term> {
         let term = self.hard_state.term.next();
         if term == self.hard_state.term {
@@ -257,8 +262,8 @@ impl Node {
     /// Tells a node whether it could get this node's vote in the term of its session.
     #[cold]
     pub(super) fn on_request_pre_vote(&mut self, envelope: &Envelope, last: EntryId) {
-        // While an earlier vote or term waits for a disk that is full or stalls, the next one would,
-        // too. The election would only use up a term.
+        // While an earlier vote or term waits for a disk that is full or stalls, the next one
+        // would, too. The election would only use up a term.
         let can_store_vote =
             self.persistence.hard_state_is_durable() || self.disk_health() == DiskHealth::Healthy;
         let may_drop_entries = self.unstored_entries().kept_for_vote(last).is_some();
@@ -388,8 +393,9 @@ impl Node {
         }
     }
 
-    /// Shortens the election timeout if the failed `member` was the leader. Only the random part of the timeout
-    /// remains, which keeps the voters from campaigning together, and it starts after all promises have ended.
+    /// Shortens the election timeout if the failed `member` was the leader. Only the random part of
+    /// the timeout remains, which keeps the voters from campaigning together, and it starts after
+    /// all promises have ended.
     pub(super) fn on_peer_down(&mut self, member: Member) {
         self.on_peer_unreachable(member);
         if !matches!(&*self.role, Role::Follower(follower) if follower.leader == Some(member)) {

@@ -2,8 +2,8 @@
 //!
 //! Read first: Figure 2, "AppendEntries RPC, Receiver implementation".
 //!
-//! Invariant: entries are acknowledged only once they are durable (S4), and committed only up to the index at which the
-//! log is known to agree with the leader's (S45).
+//! Invariant: entries are acknowledged only once they are durable (S4), and committed only up to
+//! the index at which the log is known to agree with the leader's (S45).
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -35,7 +35,8 @@ pub(super) struct Follower {
     pub(super) verified: Index,
     /// Latest heartbeat round received from the leader.
     pub(super) round: Round,
-    /// The latest append that needs a reply. The box is reused, and freed by a heartbeat after the reply.
+    /// The latest append that needs a reply. The box is reused, and freed by a heartbeat after the
+    /// reply.
     pending_ack: Option<Box<PendingAck>>,
     /// Last acknowledged index.
     acked: Index,
@@ -173,9 +174,9 @@ impl Follower {
         });
     }
 
-    /// Records that the log has all entries up to `index`, and that they are committed. If that covers the leader's
-    /// offer, the log agrees with the leader's up to the end of the offer, and the leader gets an acknowledgement once
-    /// these entries are durable.
+    /// Records that the log has all entries up to `index`, and that they are committed. If that
+    /// covers the leader's offer, the log agrees with the leader's up to the end of the offer, and
+    /// the leader gets an acknowledgement once these entries are durable.
     pub(super) fn has_offered(&mut self, index: Index) {
         if let Some(cold) = self.cold.existing_mut()
             && let Some(offer) = cold.offer.take_if(|offer| offer.index <= index)
@@ -185,7 +186,8 @@ impl Follower {
         }
     }
 
-    /// Reverts what was verified and acknowledged of the entries from `from` on, which were truncated.
+    /// Reverts what was verified and acknowledged of the entries from `from` on, which were
+    /// truncated.
     pub(super) fn truncated(&mut self, from: Index) {
         self.acked = self.acked.min(from.previous());
         self.verified = self.verified.min(from.previous());
@@ -196,9 +198,11 @@ impl Follower {
 }
 
 impl Node {
-    /// Follows the sender of a message from the leader of the current term, and restarts the election timer.
+    /// Follows the sender of a message from the leader of the current term, and restarts the
+    /// election timer.
     ///
-    /// Returns false if another node is known to lead this term, which is impossible in a correct cluster.
+    /// Returns false if another node is known to lead this term, which is impossible in a correct
+    /// cluster.
     #[inline(always)]
     pub(super) fn hear_leader(&mut self, envelope: &Envelope) -> bool {
         let leader = envelope.from.member;
@@ -238,8 +242,8 @@ impl Node {
             return false;
         }
         self.become_follower(term, Some(sender));
-        // Draw a new timeout for each leader. A node that never campaigns would otherwise keep one draw forever,
-        // possibly the longest.
+        // Draw a new timeout for each leader. A node that never campaigns would otherwise keep one
+        // draw forever, possibly the longest.
         self.draw_election_deadline();
         self.redirect_requests();
         // The leader may choose a successor before its first heartbeat, which has its priority.
@@ -371,7 +375,8 @@ impl Node {
         Ok(())
     }
 
-    /// Sends one reply for all pending appends: the index up to which the log is durable and agrees with the leader's.
+    /// Sends one reply for all pending appends: the index up to which the log is durable and agrees
+    /// with the leader's.
     #[inline]
     pub(super) fn flush_acknowledgement(&mut self) {
         if let Some(acknowledgement) = self.take_acknowledgement() {
@@ -434,8 +439,8 @@ impl Node {
         // The leader should know of an unfit follower before it counts that follower's reply.
         self.report_fitness(envelope, priority);
         self.free_unused_memory();
-        // A heartbeat commits only entries that we acknowledged. If any is missing, the disk lost it,
-        // and those that remain may be committed by that evidence.
+        // A heartbeat commits only entries that we acknowledged. If any is missing, the disk lost
+        // it, and those that remain may be committed by that evidence.
         self.check_for_loss(commit);
         let received = self
             .role

@@ -33,8 +33,8 @@
 //! A *session* is the token by which a node tells the replies of a present exchange from late ones
 //! ([`Session`](crate::Session)). A *blank* store is empty, and belongs to no cluster yet.
 //!
-//! `inline(always)` marks the path of a command. Without it, a busy host runs 7 % more instructions:
-//! see "Optimisations" in the benchmarks of hosts.
+//! `inline(always)` marks the path of a command. Without it, a busy host runs 7 % more
+//! instructions: see "Optimisations" in the benchmarks of hosts.
 //!
 //! An extension is a type with private fields that does not know `Node`. It gets facts, such as the
 //! log or a `LeaderView`, and returns a decision, which a method of `Node` carries out. The header
@@ -106,10 +106,11 @@ use self::storage::snapshot_state::Snapshots;
 
 /// One member of a consensus group.
 ///
-/// A pure state machine: it owns no clock, socket, file or thread, and never blocks. Pass events to it and carry out
-/// its actions; the crate documentation shows the loop.
+/// A pure state machine: it owns no clock, socket, file or thread, and never blocks. Pass events to
+/// it and carry out its actions; the crate documentation shows the loop.
 #[derive(Clone, Debug)]
-// The fields of appends, replies and writes come first, up to `log`, so that they share few cache lines.
+// The fields of appends, replies and writes come first, up to `log`, so that they share few cache
+// lines.
 #[repr(C)]
 pub struct Node {
     options: Arc<Options>,
@@ -117,7 +118,8 @@ pub struct Node {
     /// Whether the node has halted or its store is being wiped. Nothing else is done then.
     is_stopped: bool,
     claim: LeaderClaim,
-    /// Whether a drain has found this node to be a voter in the latest configuration. Later drains need not read that.
+    /// Whether a drain has found this node to be a voter in the latest configuration. Later drains
+    /// need not read that.
     is_known_voter: bool,
     disk: DiskState,
     skipped_elections: SkippedElections,
@@ -130,7 +132,8 @@ pub struct Node {
     role: CurrentRole,
     identity: Identity,
     boot: Boot,
-    /// Latest boot number seen of each member. Other nodes are not recorded, so that memory stays bounded.
+    /// Latest boot number seen of each member. Other nodes are not recorded, so that memory stays
+    /// bounded.
     boots: ByMember<Boot>,
     /// The jittered election timeout in use.
     timeout: Span,
@@ -219,8 +222,8 @@ enum LogReader {
 }
 
 impl Node {
-    /// Creates a node from the contents of its store. It starts as a follower without a known leader. Many groups can
-    /// share one `Arc` of options.
+    /// Creates a node from the contents of its store. It starts as a follower without a known
+    /// leader. Many groups can share one `Arc` of options.
     ///
     /// # Errors
     ///
@@ -278,7 +281,8 @@ impl Node {
         Ok(node)
     }
 
-    /// Returns when to pass the next `Input::Tick` if no other event comes first; `None` after a halt.
+    /// Returns when to pass the next `Input::Tick` if no other event comes first; `None` after a
+    /// halt.
     #[must_use]
     #[inline]
     pub fn next_deadline(&self) -> Option<Time> {

@@ -2,9 +2,10 @@
 //!
 //! Read first: Figure 2, "AppendEntries RPC" and "Rules for Servers, Leaders", and Figure 8.
 //!
-//! Invariant: a peer receives entries from the index up to which the logs are believed to agree, and a commit index no
-//! higher than this leader's. The leader counts its own entries only once they are durable (S4), and commits entries of
-//! earlier terms only together with one of its own (S44).
+//! Invariant: a peer receives entries from the index up to which the logs are believed to agree,
+//! and a commit index no higher than this leader's. The leader counts its own entries only once
+//! they are durable (S4), and commits entries of earlier terms only together with one of its own
+//! (S44).
 
 use alloc::sync::Arc;
 
@@ -25,7 +26,8 @@ use super::state::leader::Leader;
 use super::{LogReader, Node};
 
 impl Leader {
-    /// Returns the last entry that a majority of every set of voters has stored. `me` is this leader.
+    /// Returns the last entry that a majority of every set of voters has stored. `me` is this
+    /// leader.
     #[inline(always)]
     pub(super) fn stored_by_majority(&self, log: &RaftLog, me: Member) -> Option<Index> {
         let own = log.durable();
@@ -98,13 +100,14 @@ impl Node {
             return;
         }
         self.send_regular_heartbeats();
-        // If an upgrade or a transfer is in progress, repeat its requests, which may have been lost.
+        // If an upgrade or a transfer is in progress, repeat its requests, which may have been
+        // lost.
         self.ask_versions();
         self.send_timeout_now();
     }
 
-    /// Sends the round of the timer. Only these rounds detect lost appends, because there may be any
-    /// number of rounds for reads.
+    /// Sends the round of the timer. Only these rounds detect lost appends, because there may be
+    /// any number of rounds for reads.
     fn send_regular_heartbeats(&mut self) {
         let Some(leader) = self.role.as_leader_mut() else {
             return;
@@ -158,7 +161,8 @@ impl Node {
                 && let Some(leader) = self.role.as_leader()
             {
                 let heartbeat = Body::Heartbeat {
-                    // No higher than what the peer acknowledged (S46), even if it has lost that since.
+                    // No higher than what the peer acknowledged (S46), even if it has lost that
+                    // since.
                     commit: commit.min(peer.acknowledged_ever()),
                     read_index,
                     round,
@@ -212,7 +216,8 @@ impl Node {
 
     fn replicate_to(&mut self, member: Member, peer: &mut Progress) {
         let last = self.log.last().index;
-        // An append refers to the entry before its first one. If that is compacted, the peer needs a snapshot (S54).
+        // An append refers to the entry before its first one. If that is compacted, the peer needs
+        // a snapshot (S54).
         let compacted = peer.next_index.previous() < self.log.base().index;
         if compacted && peer.state != ProgressState::Snapshot {
             peer.needs_snapshot();
@@ -305,7 +310,8 @@ impl Node {
                     self.refuse(member, Refusal::Malformed);
                     return;
                 }
-                // A peer whose log reaches the base of this one agrees with it there, because the base is committed.
+                // A peer whose log reaches the base of this one agrees with it there, because the
+                // base is committed.
                 let known = hint.index >= self.log.base().index;
                 let agreed = self.log.terms().best_match(hint).index;
                 let next = if known { agreed } else { hint.index }.next();
@@ -359,8 +365,9 @@ impl Node {
         }
     }
 
-    /// Commits the entries that a majority has stored. The leader's own copy counts only as far as it is durable, and
-    /// entries of earlier terms are not committed by counting copies (S44, Figure 8).
+    /// Commits the entries that a majority has stored. The leader's own copy counts only as far as
+    /// it is durable, and entries of earlier terms are not committed by counting copies (S44,
+    /// Figure 8).
     ///
     /// So a single voter also waits for its disk (S7). Each drain calls this, because a leader
     /// whose peers were all removed gets no reply that could trigger the commit (S33).
@@ -372,7 +379,8 @@ impl Node {
         if self.log.commit_index == self.log.last().index {
             return;
         }
-        // With other voters, nothing new is committed before one of them has acknowledged an uncommitted entry.
+        // With other voters, nothing new is committed before one of them has acknowledged an
+        // uncommitted entry.
         let is_past_commit = |peer: &Progress| peer.match_index > self.log.commit_index;
         if leader.are_peers_the_voters()
             && !leader.peers.is_empty()

@@ -1,9 +1,9 @@
-//! Event handling: dispatches events, checks identity (P6) and term (§5.1) of messages, and collects the resulting
-//! actions.
+//! Event handling: dispatches events, checks identity (P6) and term (§5.1) of messages, and
+//! collects the resulting actions.
 //!
-//! Invariant: a message is handled only if it belongs to this cluster, is addressed to this node and comes from the
-//! current boot of its sender. Time never runs backwards. After `drain` a node has nothing to do until the next event
-//! or deadline.
+//! Invariant: a message is handled only if it belongs to this cluster, is addressed to this node
+//! and comes from the current boot of its sender. Time never runs backwards. After `drain` a node
+//! has nothing to do until the next event or deadline.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -32,8 +32,8 @@ impl Node {
 
     /// Handles one event. The next `drain` returns the resulting actions.
     ///
-    /// Handle all events that have arrived before you drain: many proposals then become one write and one append for
-    /// each peer.
+    /// Handle all events that have arrived before you drain: many proposals then become one write
+    /// and one append for each peer.
     #[inline(always)]
     pub fn handle(&mut self, event: Event) {
         if self.is_stopped || self.options.check_invariants {
@@ -58,8 +58,9 @@ impl Node {
         self.checked(|node| node.take_in(input));
     }
 
-    /// Most callers know the kind of their input. The frequent ones are then neither built in memory nor dispatched. Those without
-    /// memory are forgotten, which saves a call of the code that drops any input.
+    /// Most callers know the kind of their input. The frequent ones are then neither built in
+    /// memory nor dispatched. Those without memory are forgotten, which saves a call of the code
+    /// that drops any input.
     #[inline(always)]
     #[expect(
         clippy::wildcard_enum_match_arm,
@@ -164,23 +165,24 @@ impl Node {
 
     /// Moves all pending actions to the end of `actions`, coalesced.
     ///
-    /// Messages come before the write that belongs to them, so that followers write in parallel with their leader
-    /// (dissertation §10.2.1).
+    /// Messages come before the write that belongs to them, so that followers write in parallel
+    /// with their leader (dissertation §10.2.1).
     #[inline]
     pub fn drain(&mut self, actions: &mut Vec<Action>) {
         if !self.outbox.is_empty() {
             self.hand_over_pending(actions);
         }
         if !self.is_stopped {
-            // Collect the actions in the driver's memory, which is reused. It may contain actions of other nodes, so
-            // nothing in `work` may remove actions.
+            // Collect the actions in the driver's memory, which is reused. It may contain actions
+            // of other nodes, so nothing in `work` may remove actions.
             core::mem::swap(actions, &mut self.outbox);
             self.checked(Self::work);
             core::mem::swap(actions, &mut self.outbox);
         }
     }
 
-    /// Few actions are pending before `work`. This takes their memory as well, so that an idle node keeps none.
+    /// Few actions are pending before `work`. This takes their memory as well, so that an idle node
+    /// keeps none.
     #[inline(never)]
     fn hand_over_pending(&mut self, actions: &mut Vec<Action>) {
         actions.append(&mut core::mem::take(&mut self.outbox));
@@ -290,8 +292,8 @@ impl Node {
         }
     }
 
-    /// Checks that a message belongs to this cluster, is addressed to this node and comes from the current boot of its
-    /// sender.
+    /// Checks that a message belongs to this cluster, is addressed to this node and comes from the
+    /// current boot of its sender.
     #[inline(always)]
     pub(super) fn check_identity(&mut self, envelope: &Envelope) -> Result<(), Refusal> {
         let from = &envelope.from;
@@ -386,7 +388,8 @@ impl Node {
     }
 
     /// Returns whether to handle a leader's message. In the current term, this node follows its
-    /// sender and restarts the election timer. A leader of an earlier term is told the new one (S18).
+    /// sender and restarts the election timer. A leader of an earlier term is told the new one
+    /// (S18).
     #[inline(always)]
     fn admit_leader_message(&mut self, envelope: &Envelope) -> bool {
         let leader = envelope.from.member;

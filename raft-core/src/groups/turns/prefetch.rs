@@ -1,8 +1,8 @@
 //! Optimisation: loads the memory of several replicas into the cache together, before their turns.
 //!
-//! Without prefetching, a command in a busy host takes 12 % more CPU time: see "Optimisations" in the
-//! benchmarks of hosts. `node`, `replica` and the threaded runtime each have a `prefetch.rs` for
-//! their own memory.
+//! Without prefetching, a command in a busy host takes 12 % more CPU time: see "Optimisations" in
+//! the benchmarks of hosts. `node`, `replica` and the threaded runtime each have a `prefetch.rs`
+//! for their own memory.
 //!
 //! Invariant: it changes nothing.
 
@@ -16,8 +16,9 @@ use crate::types::GroupId;
 pub(in crate::groups) const PREFETCHED_MAX: usize = 16;
 
 impl<S: StateMachine> Groups<S> {
-    /// Loads the replicas of the first 16 of these groups into the processor's cache, and changes nothing. Call it before you pass
-    /// their inputs: the processor then waits for their memory only once.
+    /// Loads the replicas of the first 16 of these groups into the processor's cache, and changes
+    /// nothing. Call it before you pass their inputs: the processor then waits for their memory
+    /// only once.
     pub fn prefetch(&self, groups: &[GroupId]) {
         let slot_indexes = groups
             .iter()
@@ -25,10 +26,11 @@ impl<S: StateMachine> Groups<S> {
         self.prefetch_replicas(slot_indexes);
     }
 
-    /// Loads the replicas in the first [`PREFETCHED_MAX`] of these slots, and their mailboxes, into the processor's cache.
+    /// Loads the replicas in the first [`PREFETCHED_MAX`] of these slots, and their mailboxes, into
+    /// the processor's cache.
     ///
-    /// Safe code has no instruction for prefetching, so the `prefetch` methods read one field in each cache line. Their results have
-    /// no meaning.
+    /// Safe code has no instruction for prefetching, so the `prefetch` methods read one field in
+    /// each cache line. Their results have no meaning.
     #[inline]
     pub(in crate::groups) fn prefetch_replicas(
         &self,
@@ -47,8 +49,8 @@ impl<S: StateMachine> Groups<S> {
 
     /// Reads the memory of these replicas in the four steps of `node/hosting/prefetch.rs`.
     ///
-    /// Each step follows pointers that the step before has loaded. It runs for all replicas before the next step begins, so that
-    /// the processor waits for their cache lines at the same time.
+    /// Each step follows pointers that the step before has loaded. It runs for all replicas before
+    /// the next step begins, so that the processor waits for their cache lines at the same time.
     #[inline(never)]
     fn prefetch_slots(slots: &[Option<&Slot<S>>]) {
         let mut sum = 0;

@@ -1,4 +1,5 @@
-//! A follower's part in the choice of a leader: reports of its fitness, and requests for leadership.
+//! A follower's part in the choice of a leader: reports of its fitness, and requests for
+//! leadership.
 //!
 //! Invariant: a follower that is as its leader assumes sends nothing, and keeps no state.
 
@@ -88,8 +89,8 @@ impl FitnessReports {
     }
 
     /// Returns whether to report the `own` fitness now, and remembers the report. `assumed` is the
-    /// fitness that the leader assumes, as far as this follower knows. A report that differs from it
-    /// is repeated once in each `interval`.
+    /// fitness that the leader assumes, as far as this follower knows. A report that differs from
+    /// it is repeated once in each `interval`.
     pub(super) fn take_due_report(
         &mut self,
         own: Fitness,
@@ -98,8 +99,8 @@ impl FitnessReports {
         interval: Span,
     ) -> bool {
         if own == assumed {
-            // Nothing has to be repeated. But the leader may still rely on another report, which has
-            // to be withdrawn once.
+            // Nothing has to be repeated. But the leader may still rely on another report, which
+            // has to be withdrawn once.
             return self.sent.take().is_some_and(|last| last.fitness != own);
         }
         let same = self.sent.filter(|last| last.fitness == own);

@@ -1,26 +1,32 @@
 //! Changes of leader without a request: carries out the decisions on health and priority.
 //!
-//! Without a request, a leader transfers leadership to a voter that asked for it and has a higher priority. While its
-//! own disk stalls or is full, its state machine is wrong or hangs, or proposals do not reach it, it transfers
-//! leadership to the best voter that is caught up and healthy. Neither can go on forever:
+//! Without a request, a leader transfers leadership to a voter that asked for it and has a higher
+//! priority. While its own disk stalls or is full, its state machine is wrong or hangs, or
+//! proposals do not reach it, it transfers leadership to the best voter that is caught up and
+//! healthy. Neither can go on forever:
 //!
-//! - Priorities do not change while a node runs, and a leader yields only to a higher one. So each of these transfers
-//!   leads to a higher priority, and nodes of equal priority never ask each other.
-//! - A node asks only while its own disk is healthy and its state is up to date, for the first time after `HANDOVER_TIMEOUTS`
-//!   election timeouts under the leader, and then once in as many. So a node that can win elections but cannot lead
-//!   takes over at most that often.
-//! - A node starts transfers for one cause at most that often, regardless of their result. It waits twice as long whenever the
-//!   next one follows soon, also in a later term, and whenever one to the same voter has failed.
-//! - A node that led badly, lost the election of a transfer, or heard nothing from its leader for an election timeout,
-//!   asks only after `RECOVERY_TIMEOUTS` without such trouble, and after twice as long each time that it recurs. Otherwise a
-//!   process that pauses again and again, or has a slow disk, would depose every leader.
-//! - A leader whose disk stalls still commits through the disks of the other voters, and one whose disk is full still
-//!   answers reads. So it transfers leadership only if the others can elect a leader and commit without it: a majority
-//!   of every set of voters, not counting itself, is live and has healthy disks. Otherwise a new leader would wait for
-//!   the same disks, so the old one continues to lead. A cluster of one always does.
+//! - Priorities do not change while a node runs, and a leader yields only to a higher one. So each
+//!   of these transfers leads to a higher priority, and nodes of equal priority never ask each
+//!   other.
+//! - A node asks only while its own disk is healthy and its state is up to date, for the first time
+//!   after `HANDOVER_TIMEOUTS` election timeouts under the leader, and then once in as many. So a
+//!   node that can win elections but cannot lead takes over at most that often.
+//! - A node starts transfers for one cause at most that often, regardless of their result. It waits
+//!   twice as long whenever the next one follows soon, also in a later term, and whenever one to
+//!   the same voter has failed.
+//! - A node that led badly, lost the election of a transfer, or heard nothing from its leader for
+//!   an election timeout, asks only after `RECOVERY_TIMEOUTS` without such trouble, and after twice
+//!   as long each time that it recurs. Otherwise a process that pauses again and again, or has a
+//!   slow disk, would depose every leader.
+//! - A leader whose disk stalls still commits through the disks of the other voters, and one whose
+//!   disk is full still answers reads. So it transfers leadership only if the others can elect a
+//!   leader and commit without it: a majority of every set of voters, not counting itself, is live
+//!   and has healthy disks. Otherwise a new leader would wait for the same disks, so the old one
+//!   continues to lead. A cluster of one always does.
 //!
-//! A node whose disk stalls does not campaign. A node whose disk is full leaves a few elections to the others and then
-//! does, because votes and reads need almost no space, and a cluster needs a leader even if every disk is full.
+//! A node whose disk stalls does not campaign. A node whose disk is full leaves a few elections to
+//! the others and then does, because votes and reads need almost no space, and a cluster needs a
+//! leader even if every disk is full.
 
 use crate::action::{Action, Alert, HandOverReason, Observation};
 use crate::message::{Body, DiskHealth, Envelope};
@@ -69,8 +75,8 @@ impl Node {
         }
     }
 
-    /// Steps down if a majority has not stored this leader's entries for too long, because its disks
-    /// are full or the appends get lost. Returns whether it did.
+    /// Steps down if a majority has not stored this leader's entries for too long, because its
+    /// disks are full or the appends get lost. Returns whether it did.
     pub(in crate::node) fn step_down_if_stuck(&mut self) -> bool {
         let Some(view) = self.leader_view() else {
             return false;
@@ -179,8 +185,8 @@ impl Node {
         }
     }
 
-    /// Asks the leader for leadership, at intervals, if this node has a higher priority than the one
-    /// in its `heartbeat`. That can be lower than the leader's own, to confirm a report.
+    /// Asks the leader for leadership, at intervals, if this node has a higher priority than the
+    /// one in its `heartbeat`. That can be lower than the leader's own, to confirm a report.
     pub(in crate::node) fn maybe_request_leadership(
         &mut self,
         heartbeat: &Envelope,

@@ -4,10 +4,11 @@
 //!   wakes, and finds out whether it is heard.
 //! - After proposals without an answer, a follower sends a gap probe. If that arrives and the
 //!   message before has not, the leader knows of a loss. A leader that is only slow gets both.
-//! - A leader sees from the replies to heartbeats that its appends were lost, or that disks are full.
+//! - A leader sees from the replies to heartbeats that its appends were lost, or that disks are
+//!   full.
 //!
-//! Invariant: a leader gives way for lost messages only if a majority of the voters has such losses.
-//! One member cannot tell whose link is at fault, so it never deposes a healthy leader.
+//! Invariant: a leader gives way for lost messages only if a majority of the voters has such
+//! losses. One member cannot tell whose link is at fault, so it never deposes a healthy leader.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,10 +21,12 @@ use crate::node::reports::leader_change::TransferCause;
 use crate::node::storage::full_disks::LogTooLong;
 use crate::types::{Member, Span, Time};
 
-/// Reports of lost proposals in a row after which a member counts as cut off. There is at most one in an election timeout.
+/// Reports of lost proposals in a row after which a member counts as cut off. There is at most one
+/// in an election timeout.
 const REPORTS_MIN: u8 = 3;
 
-/// Request timeouts for which a report counts. A client may wait for the end of one request before it sends the next.
+/// Request timeouts for which a report counts. A client may wait for the end of one request before
+/// it sends the next.
 const REPORT_REQUEST_TIMEOUTS: u64 = 2;
 
 /// Election timeouts for which a leader repeats appends in vain before it steps down.
@@ -55,7 +58,8 @@ pub(super) struct Symptoms {
     loses_appends: bool,
 }
 
-/// The decision to step down. A transfer is not possible, because its target would need the entries.
+/// The decision to step down. A transfer is not possible, because its target would need the
+/// entries.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StepDown {
     pub(super) cause: TransferCause,

@@ -1,6 +1,8 @@
-//! A node's knowledge of its own fitness to lead, and the pauses that keep leadership from circling.
+//! A node's knowledge of its own fitness to lead, and the pauses that keep leadership from
+//! circling.
 //!
-//! Invariant: every pause ends, so a cluster gets a leader even if all of its nodes have had trouble.
+//! Invariant: every pause ends, so a cluster gets a leader even if all of its nodes have had
+//! trouble.
 
 use alloc::vec::Vec;
 
@@ -217,7 +219,8 @@ impl OwnHealth {
         now < self.abstention.until && log.committed().term <= self.abstention.term
     }
 
-    /// Lets this node campaign again, because it has given up the end of its log for another node's.
+    /// Lets this node campaign again, because it has given up the end of its log for another
+    /// node's.
     pub(in crate::node) const fn stop_abstaining(&mut self) {
         self.abstention = Abstention::NONE;
     }

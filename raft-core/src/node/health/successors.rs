@@ -116,7 +116,8 @@ impl Successors {
 /// The suitability of a voter as the next leader. The fields are in the order of their importance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
-    /// Its disk and its state machine are healthy, and it needs neither a snapshot nor entries that it has lost.
+    /// Its disk and its state machine are healthy, and it needs neither a snapshot nor entries that
+    /// it has lost.
     is_fit: bool,
     /// No transfer to it has failed recently.
     is_rested: bool,
@@ -189,8 +190,8 @@ impl<'a> Ranking<'a> {
         healthy.map(|rank| (rank.member(), rank.priority))
     }
 
-    /// Returns the voters that could take over at once, and may be asked to: no transfer to them has
-    /// failed recently, the voters are not changing, and the leader knows what is committed.
+    /// Returns the voters that could take over at once, and may be asked to: no transfer to them
+    /// has failed recently, the voters are not changing, and the leader knows what is committed.
     fn ready(self) -> impl Iterator<Item = Rank> + 'a {
         let log = self.view.log;
         let is_settled = !log.configuration().is_joint() && log.committed().term == self.view.term;
@@ -206,11 +207,12 @@ impl<'a> Ranking<'a> {
             && peer.is_some_and(|peer| peer.state == ProgressState::Replicate)
     }
 
-    /// Returns whether the other voters can elect `successor`, and commit without the leader's disk.
+    /// Returns whether the other voters can elect `successor`, and commit without the leader's
+    /// disk.
     fn can_commit_without_leader(self, successor: Member) -> bool {
         let view = self.view;
-        // A disk that stalls at the same time may not have been reported yet. One that works has the
-        // entry that the leader's disk lacks.
+        // A disk that stalls at the same time may not have been reported yet. One that works has
+        // the entry that the leader's disk lacks.
         let written = view.log.durable().next().min(view.log.last().index);
         let is_able = |peer: &Progress| {
             view.is_live(peer) && peer.disk == DiskHealth::Healthy && peer.match_index >= written

@@ -1,9 +1,10 @@
-//! Leadership transfer (dissertation §3.10): on request, to a node that is better suited, and by a leader that was
-//! removed (§4.2.2). `successors.rs` chooses the target.
+//! Leadership transfer (dissertation §3.10): on request, to a node that is better suited, and by a
+//! leader that was removed (§4.2.2). `successors.rs` chooses the target.
 //!
-//! Invariant: during a transfer the leader appends nothing for callers, so that the target's log can become complete.
-//! Proposals wait until this leader resumes or the next one takes over. The leader sends `TimeoutNow` only once the
-//! target's log is complete, and the target campaigns only if its log is also durable (S41).
+//! Invariant: during a transfer the leader appends nothing for callers, so that the target's log
+//! can become complete. Proposals wait until this leader resumes or the next one takes over. The
+//! leader sends `TimeoutNow` only once the target's log is complete, and the target campaigns only
+//! if its log is also durable (S41).
 
 use alloc::boxed::Box;
 
@@ -151,7 +152,8 @@ impl Node {
         }
     }
 
-    /// Sends `TimeoutNow` to the target. Every heartbeat repeats it, because the message may be lost.
+    /// Sends `TimeoutNow` to the target. Every heartbeat repeats it, because the message may be
+    /// lost.
     pub(in crate::node) fn send_timeout_now(&mut self) {
         let last = self.log.last();
         let notified = self.role.transfer().filter(|transfer| transfer.notified);
@@ -187,13 +189,14 @@ impl Node {
         let refusal = why(transfer.to.node);
         self.finish_control(transfer.asker, ControlOutcome::TransferRefused(refusal));
         if transfer.notified {
-            // The target may still win the election. Only the commit of an entry appended after this point proves that
-            // it has not, so the lease waits for one (S42).
+            // The target may still win the election. Only the commit of an entry appended after
+            // this point proves that it has not, so the lease waits for one (S42).
             self.append_own(Payload::Noop);
         }
     }
 
-    /// Resolves a transfer when leadership has ended. Without a newer term, the leader has merely lost its majority.
+    /// Resolves a transfer when leadership has ended. Without a newer term, the leader has merely
+    /// lost its majority.
     pub(in crate::node) fn end_transfer(
         &mut self,
         transfer: Option<Box<Transfer>>,
@@ -230,8 +233,9 @@ impl Node {
         }
     }
 
-    /// Starts a transfer if this leader is not a voter in the committed configuration. If no node takes over, it leads
-    /// until a majority of that configuration knows that the configuration is committed (S31).
+    /// Starts a transfer if this leader is not a voter in the committed configuration. If no node
+    /// takes over, it leads until a majority of that configuration knows that the configuration is
+    /// committed (S31).
     pub(in crate::node) fn drive_leaving(&mut self) {
         let Some(leader) = self.role.as_leader() else {
             return;
@@ -269,7 +273,8 @@ impl Node {
     }
 }
 
-/// Returns the voter that a request names, if a leader with this disk may transfer leadership to it.
+/// Returns the voter that a request names, if a leader with this disk may transfer leadership to
+/// it.
 fn named_target(
     view: LeaderView<'_>,
     node: NodeId,

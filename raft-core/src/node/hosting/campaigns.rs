@@ -40,8 +40,9 @@ impl Candidacy {
 }
 
 impl Node {
-    /// Returns whether a message asks for a pre-vote for the same term as this node does, and this node is the better candidate.
-    /// The group decides between equal logs, so that no host wins all such elections.
+    /// Returns whether a message asks for a pre-vote for the same term as this node does, and this
+    /// node is the better candidate. The group decides between equal logs, so that no host wins all
+    /// such elections.
     pub(crate) fn outranks(&self, rival: &Envelope) -> bool {
         let (Role::PreCandidate(campaign), Body::RequestPreVote { last }) =
             (&*self.role, &rival.body)

@@ -1,13 +1,14 @@
 //! Claims, which replace the heartbeats of an idle group on hosts with many groups.
 //!
-//! Read first: `groups/protocol/link.rs`, which carries them. A leader claims to lead each of its peers. A follower claims to follow
-//! once its leader's claim is in force, so a leader stops its heartbeats only for followers that have no election timer.
+//! Read first: `groups/protocol/link.rs`, which carries them. A leader claims to lead each of its
+//! peers. A follower claims to follow once its leader's claim is in force, so a leader stops its
+//! heartbeats only for followers that have no election timer.
 //!
-//! A claim is *in force* from the `Input::Link` with which the host reports it.
-//! The host reports a leader's own claim to it too, which means that the leader takes part in claims.
+//! A claim is *in force* from the `Input::Link` with which the host reports it. The host reports a
+//! leader's own claim to it too, which means that the leader takes part in claims.
 //!
-//! Invariant: claims affect timers, the refusal of votes, stepping down, the choice of a successor and the entries in
-//! memory. No commit, read, promise or change of membership depends on them.
+//! Invariant: claims affect timers, the refusal of votes, stepping down, the choice of a successor
+//! and the entries in memory. No commit, read, promise or change of membership depends on them.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +18,8 @@ use crate::node::parts::leader_view::LeaderView;
 use crate::node::parts::progress::Progress;
 use crate::types::{Boot, Index, Member, Term};
 
-/// Heartbeats without a reply after which a leader withdraws its claim: pulses may arrive although messages do not.
+/// Heartbeats without a reply after which a leader withdraws its claim: pulses may arrive although
+/// messages do not.
 pub(super) const UNANSWERED_MAX: u8 = 20;
 
 /// The number of variants of [`LinkState`].
@@ -114,9 +116,9 @@ impl<'a> Claims<'a> {
         leader.into_iter().chain(peers)
     }
 
-    /// Returns a summary if the node makes all of its claims. The host compares it after each drain,
-    /// and skips the comparison of the partners while it stays the same. They then change only with
-    /// an `Observation`, which the host notices anyway.
+    /// Returns a summary if the node makes all of its claims. The host compares it after each
+    /// drain, and skips the comparison of the partners while it stays the same. They then change
+    /// only with an `Observation`, which the host notices anyway.
     #[inline]
     pub(crate) fn steady(self) -> Option<SteadyClaims> {
         let mut summary = SteadyClaims { boots: 0, links: 0 };

@@ -1,8 +1,10 @@
-//! Optimisation: the inputs whose effect is known in advance, so that a host need not load the node.
+//! Optimisation: the inputs whose effect is known in advance, so that a host need not load the
+//! node.
 //!
 //! Read first: `groups/replicas/mailbox.rs`, which holds such inputs back and says what that gains.
 //!
-//! Invariant: a forecast holds until the node gets any other input. The simulator and the explorer check each one on a copy.
+//! Invariant: a forecast holds until the node gets any other input. The simulator and the explorer
+//! check each one on a copy.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -15,7 +17,8 @@ use crate::node::parts::progress::Progress;
 use crate::node::{Node, Role};
 use crate::types::{Identity, Index, PersistId};
 
-/// The inputs that a drained node is likely to get, and for which it would do nothing or only reply.
+/// The inputs that a drained node is likely to get, and for which it would do nothing or only
+/// reply.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Forecast {
     /// The completion of this write causes only `reply`.
@@ -27,7 +30,8 @@ pub(crate) struct Forecast {
 }
 
 impl Forecast {
-    /// Returns the inputs whose effect on a drained node is known. The forecast is empty unless the node is in a steady state.
+    /// Returns the inputs whose effect on a drained node is known. The forecast is empty unless the
+    /// node is in a steady state.
     #[inline(always)]
     pub(crate) fn of(node: &Node) -> Self {
         if may_have_other_work(node) {
@@ -46,7 +50,8 @@ impl Forecast {
                 reply: write.and_then(|_| follower.acknowledgement(last)),
                 acknowledged: None,
             },
-            // The leader's own write commits nothing before a peer has the entries, and neither does a late acknowledgement.
+            // The leader's own write commits nothing before a peer has the entries, and neither
+            // does a late acknowledgement.
             Role::Leader(_) if waits_only_for_peers(node) => Self {
                 write,
                 reply: None,
@@ -58,7 +63,8 @@ impl Forecast {
 }
 
 impl Node {
-    /// Gives the inputs of the forecast to a copy of this node, which must be drained. Returns whether there are any.
+    /// Gives the inputs of the forecast to a copy of this node, which must be drained. Returns
+    /// whether there are any.
     ///
     /// # Panics
     ///
@@ -99,8 +105,8 @@ impl Node {
     }
 }
 
-/// Returns whether a node is in an unusual state, in which any input may cause more than usual. For example, a completed
-/// write ends a stall of the disk.
+/// Returns whether a node is in an unusual state, in which any input may cause more than usual. For
+/// example, a completed write ends a stall of the disk.
 #[inline(always)]
 fn may_have_other_work(node: &Node) -> bool {
     let has_cold_work = node.cold.existing().is_some_and(|cold| cold.has_work());
@@ -108,7 +114,8 @@ fn may_have_other_work(node: &Node) -> bool {
     node.is_stopped || has_disk_trouble || !node.is_known_voter || has_cold_work
 }
 
-/// Returns whether a leader has sent everything, and can commit nothing before a peer acknowledges an uncommitted entry.
+/// Returns whether a leader has sent everything, and can commit nothing before a peer acknowledges
+/// an uncommitted entry.
 #[inline(always)]
 fn waits_only_for_peers(node: &Node) -> bool {
     let Some(leader) = node.role.as_leader() else {
@@ -121,14 +128,15 @@ fn waits_only_for_peers(node: &Node) -> bool {
         leader.change.is_some() || leader.transfer.is_some() || !leader.are_peers_the_voters();
     // Inputs that are held back wait for the next heartbeat, so that has to come soon.
     let has_timer = leader.heartbeat_due <= node.now + node.options.heartbeat_interval;
-    // A leader without peers commits with its own write. So may one whose peer is ahead of the commit index.
+    // A leader without peers commits with its own write. So may one whose peer is ahead of the
+    // commit index.
     let is_awaited = |peer: &Progress| peer.has_all(last, commit) && peer.match_index <= commit;
 
     !is_changing && has_timer && !leader.peers.is_empty() && leader.peers.values().all(is_awaited)
 }
 
-/// Returns the inputs that a forecast covers: the completion of its write, and an acknowledgement of its index from each peer
-/// that has not sent one yet.
+/// Returns the inputs that a forecast covers: the completion of its write, and an acknowledgement
+/// of its index from each peer that has not sent one yet.
 fn inputs_of(node: &Node, forecast: Forecast) -> Vec<Input> {
     let written = forecast.write.map(|id| Input::Persisted {
         store: node.me().store,
@@ -141,7 +149,8 @@ fn inputs_of(node: &Node, forecast: Forecast) -> Vec<Input> {
     };
 
     for (member, peer) in leader.peers.iter() {
-        // The message of an unknown or a new boot has further effects, and is not part of the forecast.
+        // The message of an unknown or a new boot has further effects, and is not part of the
+        // forecast.
         if let Some(boot) = peer.boot
             && node.boots.get(member) == Some(&boot)
             && peer.match_index < index

@@ -1,4 +1,5 @@
-//! The schedule of regular heartbeats: when a leader with claims needs them, and which peers get them.
+//! The schedule of regular heartbeats: when a leader with claims needs them, and which peers get
+//! them.
 //!
 //! Read first: `claims.rs`, and `parts/heartbeat_pace.rs` for the pace of one peer.
 //!
@@ -155,8 +156,8 @@ impl PacedRound {
         }
         let has_all = self.is_all_committed && peer.match_index == self.last;
         // After a recent acknowledgement, the next append is likely to carry the commit index. A
-        // peer with appends in flight is busy for as long as it acknowledges any, however long their
-        // round trip is.
+        // peer with appends in flight is busy for as long as it acknowledges any, however long
+        // their round trip is.
         let recent = if has_all {
             Span(self.interval.0 / 2)
         } else {

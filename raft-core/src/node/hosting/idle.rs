@@ -52,8 +52,8 @@ impl Node {
             && self.disk_health() == DiskHealth::Healthy
     }
 
-    /// Takes the new state of the link to a partner in `term`. `heard` is the last time at which the
-    /// link was known to work.
+    /// Takes the new state of the link to a partner in `term`. `heard` is the last time at which
+    /// the link was known to work.
     pub(in crate::node) fn on_link(
         &mut self,
         member: Member,
@@ -143,7 +143,8 @@ impl Node {
         Some(PacedRound::plan(self.leader_view()?, needs_all))
     }
 
-    /// Restarts the heartbeats at `due` if they have stopped and are needed. Every drain calls it, so no reason is missed.
+    /// Restarts the heartbeats at `due` if they have stopped and are needed. Every drain calls it,
+    /// so no reason is missed.
     #[inline]
     pub(in crate::node) fn wake_unless_idle(&mut self, due: Time) {
         let regular = self.now + self.options.heartbeat_interval;

@@ -2,8 +2,8 @@
 //!
 //! Read first: `groups/turns/prefetch.rs`, which says what it gains. The results have no meaning.
 //!
-//! Each step follows only pointers that the step before has loaded. A host does one step for several nodes before the next, so
-//! that the processor waits for all of their lines at once.
+//! Each step follows only pointers that the step before has loaded. A host does one step for
+//! several nodes before the next, so that the processor waits for all of their lines at once.
 
 use crate::entry::Payload;
 use crate::node::{Node, Role};

@@ -119,8 +119,8 @@ impl Node {
         }
     }
 
-    /// Returns whether a message between replicas belongs to this cluster, is addressed to this node and comes from the
-    /// current boot of its sender.
+    /// Returns whether a message between replicas belongs to this cluster, is addressed to this
+    /// node and comes from the current boot of its sender.
     pub(crate) fn admits(&mut self, envelope: &Envelope) -> bool {
         if self.cold.halted.is_some() {
             return false;
@@ -139,7 +139,8 @@ impl Node {
         }
     }
 
-    /// Returns the identity of this node. A driver asks for it after every drain, and a whole status would take longer.
+    /// Returns the identity of this node. A driver asks for it after every drain, and a whole
+    /// status would take longer.
     pub(crate) const fn identity(&self) -> Identity {
         self.identity
     }
@@ -149,8 +150,8 @@ impl Node {
         self.cold.halted.is_some()
     }
 
-    /// Returns the cluster and the store in whose name this node sends messages. A change invalidates all work that
-    /// began before it.
+    /// Returns the cluster and the store in whose name this node sends messages. A change
+    /// invalidates all work that began before it.
     #[inline]
     pub(crate) fn speaks_as(&self) -> (ClusterId, StorageId) {
         (self.cluster(), self.identity.member.store)

@@ -17,7 +17,8 @@ use super::changes::Stage;
 use super::upgrade::{Survey, SurveyOutcome};
 
 impl Node {
-    /// Requests an agreement on a version of the commands. Resolved exactly once, like a membership change.
+    /// Requests an agreement on a version of the commands. Resolved exactly once, like a membership
+    /// change.
     pub(crate) fn agree(&mut self, at: Time, request: RequestId, commands: u32) {
         if self.is_stopped {
             self.report_outcome(request, Outcome::Rejected(Rejection::Halted));
@@ -27,7 +28,8 @@ impl Node {
         self.checked(|node| node.on_control(request, Control::AgreeVersion { commands }));
     }
 
-    /// Returns false if this leader knows that its log has no agreement on a version of the commands.
+    /// Returns false if this leader knows that its log has no agreement on a version of the
+    /// commands.
     pub(crate) fn may_have_agreed(&self, commands: u32) -> bool {
         let latest = match self.role.change().map(|change| &change.stage) {
             Some(Stage::Agreement(_, appended)) => *appended,
@@ -45,7 +47,8 @@ impl Node {
 
     /// Starts to ask all members which versions they know, unless that is too early or needless.
     pub(in crate::node) fn begin_agreement(&mut self, asker: Ticket, commands: u32) {
-        // Removed members still receive entries until they know of their removal, and are not asked.
+        // Removed members still receive entries until they know of their removal, and are not
+        // asked.
         let has_departures = self
             .role
             .as_leader()
@@ -89,8 +92,8 @@ impl Node {
         }
     }
 
-    /// Appends the agreement once all members know the requested version. Returns whether the survey
-    /// has ended.
+    /// Appends the agreement once all members know the requested version. Returns whether the
+    /// survey has ended.
     #[cold]
     pub(super) fn drive_survey(&mut self, asker: Option<Ticket>, survey: Survey) -> bool {
         let Some(view) = self.leader_view() else {

@@ -1,4 +1,5 @@
-//! The decision when new voters have caught up as learners, or have failed to (dissertation §4.2.1).
+//! The decision when new voters have caught up as learners, or have failed to (dissertation
+//! §4.2.1).
 //!
 //! Invariant: until then they are learners, for which no quorum waits (S36).
 
@@ -35,8 +36,8 @@ struct CatchUpRound {
     began: Time,
     /// The end of the leader's log when the round began.
     target: Index,
-    /// Last index that the member had at the latest check, and the time of its latest progress in the log or in a
-    /// snapshot.
+    /// Last index that the member had at the latest check, and the time of its latest progress in
+    /// the log or in a snapshot.
     matched: Index,
     advanced: Time,
     /// Since when the member's disk has been full.
@@ -58,8 +59,9 @@ impl CatchUpRound {
         }
     }
 
-    /// Records the member's progress while the log ends at `last`. A round that takes no longer than an election
-    /// timeout leaves so few entries that the member does not delay commits once it votes.
+    /// Records the member's progress while the log ends at `last`. A round that takes no longer
+    /// than an election timeout leaves so few entries that the member does not delay commits once
+    /// it votes.
     fn observe(&mut self, now: Time, peer: &Progress, last: Index, short: Span) {
         let matched = peer.match_index;
         if matched > self.matched {
@@ -83,8 +85,8 @@ impl CatchUpRound {
     /// Returns whether the member makes no progress, is too slow, or has a full disk. The leader
     /// last `heard` from it then.
     fn has_failed(&self, heard: Time, now: Time, options: &Options) -> bool {
-        // A member that fetches a snapshot replies, but its log makes no progress until the snapshot
-        // is complete.
+        // A member that fetches a snapshot replies, but its log makes no progress until the
+        // snapshot is complete.
         let alive = heard.max(self.advanced);
         let all_rounds = options
             .catch_up_timeout

@@ -1,12 +1,14 @@
 //! Changes of membership, by joint consensus or one voter at a time (dissertation, chapter 4).
 //!
-//! A configuration takes effect when its entry is appended, committed or not, until the entry is truncated (S25). A
-//! change appends several of them: the old one with the new voters as learners, the joint one, and the new one. If the
-//! new voters do not catch up, or `voter_probe` fails, the old one is appended again. At most one of them is uncommitted
-//! at any time (S26). The leader ends a joint phase automatically, even if an earlier leader began it (S28).
+//! A configuration takes effect when its entry is appended, committed or not, until the entry is
+//! truncated (S25). A change appends several of them: the old one with the new voters as learners,
+//! the joint one, and the new one. If the new voters do not catch up, or `voter_probe` fails, the
+//! old one is appended again. At most one of them is uncommitted at any time (S26). The leader ends
+//! a joint phase automatically, even if an earlier leader began it (S28).
 //!
-//! Invariant: every majority of a new configuration overlaps with every majority of the one before it. The two have the
-//! same voters, or voters that differ by one (§4.1), or one of them is the joint configuration of both.
+//! Invariant: every majority of a new configuration overlaps with every majority of the one before
+//! it. The two have the same voters, or voters that differ by one (§4.1), or one of them is the
+//! joint configuration of both.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -47,7 +49,8 @@ pub(super) enum Stage {
     Joint,
     /// The final configuration of the change was appended.
     Last,
-    /// The change has failed because of this node. It is refused once this earlier configuration is committed again.
+    /// The change has failed because of this node. It is refused once this earlier configuration is
+    /// committed again.
     GivenUp(Arc<Configuration>, NodeId),
     /// All members are asked for the versions that they know.
     Survey(Survey),
@@ -120,8 +123,9 @@ impl Node {
             self.abort_transfer(TransferRefusal::Removed);
         }
         if matches!(*self.role, Role::Follower(_)) && !configuration.contains(self.me()) {
-            // Leaders reply only to members, so these requests end without waiting for their deadlines. Control
-            // requests may still get a reply, because one of them may have made this very change.
+            // Leaders reply only to members, so these requests end without waiting for their
+            // deadlines. Control requests may still get a reply, because one of them may have made
+            // this very change.
             self.abandon_forwarded(&[Kind::Proposals]);
             let later = self.hard_state.term.next();
             let timeout = self.options.election_timeout.times(LINGER_TIMEOUTS);
@@ -201,8 +205,8 @@ impl Node {
         if self.role.hands_over() {
             return Err(ControlOutcome::Busy);
         }
-        // Until an entry of its own term is committed, the leader cannot rule out another change (S26). For a node that
-        // has just become a cluster of one, this is its configuration.
+        // Until an entry of its own term is committed, the leader cannot rule out another change
+        // (S26). For a node that has just become a cluster of one, this is its configuration.
         if self.log.term(self.log.commit_index) != Some(self.hard_state.term) {
             return Err(refused(ChangeRefusal::TooEarly));
         }
@@ -251,8 +255,8 @@ impl Node {
         };
         let latest = self.log.configurations.latest_id();
         let committed = self.log.commit_index;
-        // Only one configuration may be uncommitted, and none is appended before the commit index is
-        // known. Nothing is appended during a leadership transfer.
+        // Only one configuration may be uncommitted, and none is appended before the commit index
+        // is known. Nothing is appended during a leadership transfer.
         let waits =
             latest.index > committed || committed < leader.noop || leader.transfer.is_some();
         let Some(change) = leader
@@ -280,9 +284,9 @@ impl Node {
         true
     }
 
-    /// Continues the change in this stage, and restarts the timeout of its requester. New voters may
-    /// take long to catch up: every drain continues that stage. If a configuration is not committed
-    /// in time, the outcome is reported as unknown.
+    /// Continues the change in this stage, and restarts the timeout of its requester. New voters
+    /// may take long to catch up: every drain continues that stage. If a configuration is not
+    /// committed in time, the outcome is reported as unknown.
     pub(super) fn set_change(&mut self, asker: Option<Ticket>, stage: Stage) {
         if let Some(asker) = asker {
             self.renew(asker);
@@ -326,7 +330,8 @@ impl Node {
         false
     }
 
-    /// Removes the members that a failed change has added. Reports the failure once that is committed.
+    /// Removes the members that a failed change has added. Reports the failure once that is
+    /// committed.
     #[cold]
     fn revert_change(&mut self, asker: Option<Ticket>, old: Arc<Configuration>, node: NodeId) {
         if *self.log.configuration() == old {

@@ -1,6 +1,7 @@
 //! Removed members: those that a leader still notifies, and a node's report of its own removal.
 //!
-//! Invariant: a removed member counts for no majority, and only its own log tells it that it is one.
+//! Invariant: a removed member counts for no majority, and only its own log tells it that it is
+//! one.
 
 use alloc::boxed::Box;
 

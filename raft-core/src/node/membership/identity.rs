@@ -1,14 +1,15 @@
 //! Cluster membership of a store: it joins a cluster, becomes a cluster of one, or is reset (P6).
 //!
-//! A node becomes a cluster of one only on request: `Init` creates a cluster with a blank store, and `Solo` separates a
-//! member from its cluster. An empty store alone is no reason, because it may replace a lost one.
+//! A node becomes a cluster of one only on request: `Init` creates a cluster with a blank store,
+//! and `Solo` separates a member from its cluster. An empty store alone is no reason, because it
+//! may replace a lost one.
 //!
-//! A node that becomes a cluster of one or is reset takes a new store id, because it breaks the promises made under the
-//! old one. From the moment of the request it refuses all messages of the old cluster, which are addressed to the old
-//! member.
+//! A node that becomes a cluster of one or is reset takes a new store id, because it breaks the
+//! promises made under the old one. From the moment of the request it refuses all messages of the
+//! old cluster, which are addressed to the old member.
 //!
-//! Invariant: no operation that began under one identity continues under the next. The new identity, its term, vote and
-//! configuration become durable in one write, or none of them does.
+//! Invariant: no operation that began under one identity continues under the next. The new
+//! identity, its term, vote and configuration become durable in one write, or none of them does.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -61,7 +62,8 @@ impl Node {
         self.cold.joining.cluster()
     }
 
-    /// Checks whether a blank store may listen to the cluster of the sender. The message is addressed to this store.
+    /// Checks whether a blank store may listen to the cluster of the sender. The message is
+    /// addressed to this store.
     #[cold]
     pub(in crate::node) fn check_cluster_to_join(
         &mut self,
@@ -85,8 +87,9 @@ impl Node {
         Ok(())
     }
 
-    /// Starts to listen to a cluster. Drops the parts of a snapshot that another cluster may have sent, a loss that it
-    /// reported, and the term, possibly from an earlier boot, because a later one than the new leader's would depose it.
+    /// Starts to listen to a cluster. Drops the parts of a snapshot that another cluster may have
+    /// sent, a loss that it reported, and the term, possibly from an earlier boot, because a later
+    /// one than the new leader's would depose it.
     fn begin_joining(&mut self) {
         if let Some(snapshots) = self.snapshots.existing_mut() {
             snapshots.forget_fetch();
@@ -98,7 +101,8 @@ impl Node {
         self.await_leader(Follower::default());
     }
 
-    /// Makes a blank store a member of the cluster whose snapshot it installs, as soon as the snapshot is durable.
+    /// Makes a blank store a member of the cluster whose snapshot it installs, as soon as the
+    /// snapshot is durable.
     pub(in crate::node) fn join(&mut self) {
         if !self.identity.is_blank() {
             return;
@@ -156,14 +160,16 @@ impl Node {
         self.become_cluster_of_one(ticket, cluster, store, Some(address));
     }
 
-    /// Appends the first entry of a new cluster. Its term gets no leader: all voters write the same entry.
+    /// Appends the first entry of a new cluster. Its term gets no leader: all voters write the same
+    /// entry.
     pub(in crate::node) fn on_bootstrap(&mut self, cluster: ClusterId, voters: Vec<Member>) {
         let is_untouched = self.occupied_by().is_none() && self.hard_state.term == Term(0);
         let is_valid = cluster != ClusterId::NONE && voters.len() <= MEMBERS_MAX;
         if !is_untouched || !is_valid || !voters.contains(&self.me()) {
             return;
         }
-        // A session is named by its entry. With equal terms, a group would take the sessions of others for its own.
+        // A session is named by its entry. With equal terms, a group would take the sessions of
+        // others for its own.
         let term = Term(1 + (cluster.0 >> FIRST_TERM_SHIFT) as u64);
         let index = Index(1);
         self.become_follower(term, None);
@@ -248,7 +254,8 @@ impl Node {
         self.campaign_in_present_term(Cause::Timeout);
     }
 
-    /// Resolves requests to become a cluster of one, once the configuration of this node alone is committed.
+    /// Resolves requests to become a cluster of one, once the configuration of this node alone is
+    /// committed.
     pub(in crate::node) fn resolve_solo(&mut self) {
         let commit = self.log.commit_index;
         while let Some(cold) = self.cold.existing_mut()

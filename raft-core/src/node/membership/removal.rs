@@ -10,8 +10,8 @@ use crate::types::{EntryId, Member};
 use super::departures::ReportedRemoval;
 
 impl Node {
-    /// Persists the commit index once this node's removal as a voter is committed. Otherwise the node would campaign
-    /// after a restart.
+    /// Persists the commit index once this node's removal as a voter is committed. Otherwise the
+    /// node would campaign after a restart.
     #[inline]
     pub(in crate::node) fn remember_removal(&mut self) {
         if self.is_known_voter {
@@ -40,8 +40,8 @@ impl Node {
         }
     }
 
-    /// Asks the voters whether this learner is still a member, because it has no leader. A learner does not campaign,
-    /// so it would not learn of its removal otherwise.
+    /// Asks the voters whether this learner is still a member, because it has no leader. A learner
+    /// does not campaign, so it would not learn of its removal otherwise.
     pub(in crate::node) fn ask_membership(&mut self) {
         let me = self.me();
         let configuration = self.log.configuration();

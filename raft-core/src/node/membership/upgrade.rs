@@ -1,12 +1,14 @@
-//! Agreements on the versions of commands and records, so that programs are upgraded one node at a time.
+//! Agreements on the versions of commands and records, so that programs are upgraded one node at a
+//! time.
 //!
-//! On request, the leader asks all members for the versions that their programs know. If all of them know the requested
-//! one, it appends the agreement. Silence means that a member runs an older program, or may do so when it returns.
+//! On request, the leader asks all members for the versions that their programs know. If all of
+//! them know the requested one, it appends the agreement. Silence means that a member runs an older
+//! program, or may do so when it returns.
 //!
 //! An agreement and a membership change exclude each other: both are a `Change`.
 //!
-//! Invariant: every member knows the agreed versions when the agreement is appended, and every new member knows them
-//! when the configuration that adds it is appended.
+//! Invariant: every member knows the agreed versions when the agreement is appended, and every new
+//! member knows them when the configuration that adds it is appended.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -24,8 +26,8 @@ use crate::types::{Boot, Member, Span, Time};
 /// Election timeouts for which the leader waits for the answers of all members.
 const WAIT_TIMEOUTS: u64 = 2;
 
-/// The versions that matter to a node. It has none if its state machine has none, and it knows of no
-/// agreement.
+/// The versions that matter to a node. It has none if its state machine has none, and it knows of
+/// no agreement.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
 pub(in crate::node) struct Upgrade(Option<Box<KnownVersions>>);
 
@@ -161,7 +163,8 @@ impl Upgrade {
 pub(in crate::node) struct Survey {
     /// The requested version.
     commands: u32,
-    /// The latest answer of each member, and the boot that gave it: a restart may have changed the program.
+    /// The latest answer of each member, and the boot that gave it: a restart may have changed the
+    /// program.
     answers: VecMap<Member, (Boot, Versions)>,
     until: Time,
 }

@@ -1,13 +1,15 @@
 //! The check before the voters change: the new ones must be able to commit.
 //!
-//! A configuration takes effect before it is committed. If its voters have no majority, the leader steps down, and no
-//! other one can revert the change. So the leader first appends a no-op entry as a probe. A round of heartbeats would not be
-//! enough: a disk that hangs shows only when something is written.
+//! A configuration takes effect before it is committed. If its voters have no majority, the leader
+//! steps down, and no other one can revert the change. So the leader first appends a no-op entry as
+//! a probe. A round of heartbeats would not be enough: a disk that hangs shows only when something
+//! is written.
 //!
 //! The check is a step of a change of membership (`changes.rs`). It is unrelated to CheckQuorum,
 //! by which a leader without a majority steps down.
 //!
-//! Invariant: a member counts only if the probe is on its disk, and the leader still has contact with it.
+//! Invariant: a member counts only if the probe is on its disk, and the leader still has contact
+//! with it.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,11 +19,12 @@ use crate::node::parts::leader_view::{LeaderView, is_majority};
 use crate::node::parts::progress::ProgressState;
 use crate::types::{Index, Member, NodeId, Time};
 
-/// Election timeouts for which the leader waits for the remaining voters. One of them may just be restarting.
+/// Election timeouts for which the leader waits for the remaining voters. One of them may just be
+/// restarting.
 const WAIT_TIMEOUTS: u64 = 4;
 
-/// Stall timeouts for which the leader waits for voters that are only slow. The probe may wait for an earlier write, and then
-/// for its own.
+/// Stall timeouts for which the leader waits for voters that are only slow. The probe may wait for
+/// an earlier write, and then for its own.
 const WAIT_STALLS: u64 = 2;
 
 /// A check in progress.
@@ -31,7 +34,8 @@ pub(in crate::node) struct VoterProbe {
     probe: Index,
     /// When the check fails, if a needed voter still lacks the probe.
     until: Time,
-    /// The time up to which `until` is extended while the needed voters are only slow. `until` may be later from the start.
+    /// The time up to which `until` is extended while the needed voters are only slow. `until` may
+    /// be later from the start.
     latest: Time,
 }
 
@@ -39,13 +43,14 @@ pub(in crate::node) struct VoterProbe {
 pub(in crate::node) enum ProbeOutcome {
     /// The new voters can commit, so the change may go on.
     Passed,
-    /// The result is not known yet. The caller renews the timeout of the request, and asks again at the next drain.
+    /// The result is not known yet. The caller renews the timeout of the request, and asks again at
+    /// the next drain.
     Pending,
-    /// The leader has to append a no-op entry as the probe. The request does not time out meanwhile,
-    /// and the number of probes has no limit.
+    /// The leader has to append a no-op entry as the probe. The request does not time out
+    /// meanwhile, and the number of probes has no limit.
     NeedsProbe,
-    /// This node is needed, and has not answered or cannot store entries. The caller reverts the change, and refuses it with
-    /// `NotCaughtUp`.
+    /// This node is needed, and has not answered or cannot store entries. The caller reverts the
+    /// change, and refuses it with `NotCaughtUp`.
     Failed(NodeId),
 }
 
@@ -88,8 +93,8 @@ impl VoterProbe {
             Some(_) => {}
         }
 
-        // A slow disk reports a stall while the probe waits for the sync before its own. Voters that
-        // answer and have space may still store the probe, so they get more time.
+        // A slow disk reports a stall while the probe waits for the sync before its own. Voters
+        // that answer and have space may still store the probe, so they get more time.
         let has_space = |_stored, disk| disk != DiskHealth::Full;
         if missing_voter(view, own_disk, new, has_space).is_none() {
             let extended = (view.now + view.options.election_timeout).min(self.latest);

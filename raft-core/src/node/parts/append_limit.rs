@@ -1,7 +1,8 @@
 //! The size limit of one append, which shrinks with each term that has passed without a commit.
 //!
-//! An append that takes longer than the election timeout holds up the heartbeats behind it. Each new
-//! leader would send one to the followers that lag, and lose its majority before its first commit.
+//! An append that takes longer than the election timeout holds up the heartbeats behind it. Each
+//! new leader would send one to the followers that lag, and lose its majority before its first
+//! commit.
 
 use crate::message::DiskHealth;
 use crate::node::parts::leader_view::LeaderView;

@@ -1,4 +1,5 @@
-//! The facts from which a leader and its extensions decide: its log, its peers and their majorities.
+//! The facts from which a leader and its extensions decide: its log, its peers and their
+//! majorities.
 //!
 //! Invariant: a view changes nothing.
 

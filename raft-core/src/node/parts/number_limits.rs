@@ -11,8 +11,8 @@ use crate::types::{Boot, Term};
 /// exhaust them.
 const TERMS_MISSED_MAX: u64 = 1 << 32;
 
-/// Limit of all numbers in messages: boots, terms, rounds, and messages of one boot. No correct node
-/// counts so far.
+/// Limit of all numbers in messages: boots, terms, rounds, and messages of one boot. No correct
+/// node counts so far.
 pub(crate) const NUMBER_MAX: u64 = 1 << 62;
 
 /// Checks the numbers in a message to a node with this term and boot. A reply must not be for an

@@ -1,7 +1,8 @@
-//! The leader's view of one peer's log (Figure 2, "volatile state on leaders"), and where the next append begins after
-//! a mismatch.
+//! The leader's view of one peer's log (Figure 2, "volatile state on leaders"), and where the next
+//! append begins after a mismatch.
 //!
-//! Invariant: `next_index` lies above `match_index` (S52), and `match_index` never decreases within a session (S50).
+//! Invariant: `next_index` lies above `match_index` (S52), and `match_index` never decreases within
+//! a session (S50).
 
 use alloc::boxed::Box;
 
@@ -19,7 +20,8 @@ const CHANCE_LOSSES: u8 = 2;
 const LOSS_SHIFT: u8 = 8;
 /// The count at which every limit is down to a single entry.
 const LOSSES_MAX: u8 = CHANCE_LOSSES + 4;
-/// The bytes for each heartbeat that a peer gets while it stores none of them. A larger entry is repeated less often.
+/// The bytes for each heartbeat that a peer gets while it stores none of them. A larger entry is
+/// repeated less often.
 const FRUITLESS_BYTES: u64 = 16 << 10;
 /// The most heartbeats between two repetitions.
 const SKIPPED_MAX: u8 = 40;
@@ -33,8 +35,8 @@ pub enum ProgressState {
     Paused,
     /// The logs agree up to the last entry sent. Appends are pipelined.
     Replicate,
-    /// The leader's log no longer has the entries that the peer needs. The leader offers a snapshot until the peer has
-    /// it.
+    /// The leader's log no longer has the entries that the peer needs. The leader offers a snapshot
+    /// until the peer has it.
     Snapshot,
 }
 
@@ -54,8 +56,8 @@ pub(crate) struct Offer {
 /// Acknowledgements of a peer in earlier sessions with the same leader.
 #[derive(Clone, Copy, Debug, Default, Hash, PartialEq, Eq, Serialize, Deserialize)]
 struct Earlier {
-    /// The last acknowledged entry when this session began. If the peer reports in this session that it lacks the
-    /// entry, its disk lost durable data.
+    /// The last acknowledged entry when this session began. If the peer reports in this session
+    /// that it lacks the entry, its disk lost durable data.
     matched: Index,
     /// The last entry that the peer acknowledged and lost.
     lost: Index,
@@ -63,7 +65,8 @@ struct Earlier {
 
 /// The leader's view of one peer.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, Serialize, Deserialize)]
-// The fields that appends and their replies use come first, up to `reading`, so that they share few cache lines.
+// The fields that appends and their replies use come first, up to `reading`, so that they share few
+// cache lines.
 #[repr(C)]
 pub(crate) struct Progress {
     pub(crate) match_index: Index,
@@ -73,16 +76,20 @@ pub(crate) struct Progress {
     /// The commit index that the peer waits for, because of a request that it forwarded.
     pub(crate) commit_wanted: Index,
     pub(crate) state: ProgressState,
-    /// The number of probes with entries that the peer did not take. Each heartbeat that shows no loss takes one off.
+    /// The number of probes with entries that the peer did not take. Each heartbeat that shows no
+    /// loss takes one off.
     losses: u8,
     /// The answers to heartbeats that have shown the loss of the outstanding probe.
     skipped: u8,
-    /// Whether the last probe was lost although the peer had nothing else to write, and it has stored nothing since.
+    /// Whether the last probe was lost although the peer had nothing else to write, and it has
+    /// stored nothing since.
     pub(crate) misses_appends: bool,
     pub(crate) link: LinkState,
-    /// Whether the peer's answer to the latest regular heartbeats shows that it knows the whole log to be committed.
+    /// Whether the peer's answer to the latest regular heartbeats shows that it knows the whole log
+    /// to be committed.
     knows_commit: bool,
-    /// The number of regular heartbeats since the last reply to one. Only a leader that makes claims counts them.
+    /// The number of regular heartbeats since the last reply to one. Only a leader that makes
+    /// claims counts them.
     pub(crate) unanswered: u8,
     /// The state of the peer's disk in its last answer to a heartbeat.
     pub(crate) disk: DiskHealth,
@@ -112,7 +119,8 @@ pub(crate) struct Progress {
     /// The offered snapshot, in the state `Snapshot`.
     pub(crate) offer: Option<Box<Offer>>,
     pub(crate) pace: HeartbeatPace,
-    /// Whether the peer has reported that it lacks entries that it had acknowledged. The report may be a late answer.
+    /// Whether the peer has reported that it lacks entries that it had acknowledged. The report may
+    /// be a late answer.
     pub(crate) forgot: bool,
 }
 
@@ -150,8 +158,8 @@ impl Progress {
         }
     }
 
-    /// Returns the part of a limit in bytes that applies to this peer. One that answers but takes no entries would otherwise get
-    /// its whole backlog with every heartbeat.
+    /// Returns the part of a limit in bytes that applies to this peer. One that answers but takes
+    /// no entries would otherwise get its whole backlog with every heartbeat.
     pub(crate) const fn share_of(&self, bytes_max: u64) -> u64 {
         bytes_max >> (self.losses.saturating_sub(CHANCE_LOSSES) * LOSS_SHIFT)
     }
@@ -162,14 +170,16 @@ impl Progress {
             && matches!(self.state, ProgressState::Probe | ProgressState::Paused)
     }
 
-    /// Returns whether the entry at `index` has yet to be sent to the peer, and can be sent from the log.
+    /// Returns whether the entry at `index` has yet to be sent to the peer, and can be sent from
+    /// the log.
     pub(crate) fn awaits(&self, index: Index) -> bool {
         self.next_index <= index
             && self.state != ProgressState::Snapshot
             && self.link != LinkState::Down
     }
 
-    /// Records the state of the peer's disk, and returns whether it has changed. It may have been the cause of losses.
+    /// Records the state of the peer's disk, and returns whether it has changed. It may have been
+    /// the cause of losses.
     pub(crate) fn set_disk(&mut self, disk: DiskHealth) -> bool {
         let has_changed = core::mem::replace(&mut self.disk, disk) != disk;
         if has_changed {
@@ -207,8 +217,8 @@ impl Progress {
         }
     }
 
-    /// Returns whether there is nothing to send: the peer was sent the whole log, and the commit index that it waits
-    /// for, as far as it is committed.
+    /// Returns whether there is nothing to send: the peer was sent the whole log, and the commit
+    /// index that it waits for, as far as it is committed.
     #[inline]
     pub(crate) fn has_all(&self, last: Index, commit: Index) -> bool {
         self.state == ProgressState::Replicate
@@ -262,16 +272,16 @@ impl Progress {
             let accepted = self.state == ProgressState::Paused && last > matched;
             self.replicate_from(matched.next());
             if accepted {
-                // The rest of the probe is not durable at the peer yet. If it was lost, the answer to the next
-                // heartbeat shows it.
+                // The rest of the probe is not durable at the peer yet. If it was lost, the answer
+                // to the next heartbeat shows it.
                 self.sent(last, bytes, self.commit_sent);
             }
         }
         self.check();
     }
 
-    /// Records that the peer lacks the entry at `previous`. The logs may agree just before `next`. Late answers are
-    /// ignored.
+    /// Records that the peer lacks the entry at `previous`. The logs may agree just before `next`.
+    /// Late answers are ignored.
     pub(crate) fn rejected(&mut self, previous: Index, next: Index) {
         let probing = match self.state {
             ProgressState::Probe | ProgressState::Paused => true,
@@ -279,14 +289,16 @@ impl Progress {
             // This is the answer to an earlier append.
             ProgressState::Snapshot => return,
         };
-        // The peer acknowledged this entry. So the answer is late, or the peer's disk lost durable data (S50).
+        // The peer acknowledged this entry. So the answer is late, or the peer's disk lost durable
+        // data (S50).
         let stale = previous <= self.match_index || (probing && previous.next() != self.next_index);
         if !stale {
             self.probe_from(next.min(previous));
         }
     }
 
-    /// Records the answer to a heartbeat: the peer's log agrees with the leader's up to `received`, durable or not.
+    /// Records the answer to a heartbeat: the peer's log agrees with the leader's up to `received`,
+    /// durable or not.
     pub(crate) fn heard(&mut self, round: Round, received: Index) {
         self.round = self.round.max(round);
         self.unanswered = 0;
@@ -320,27 +332,31 @@ impl Progress {
         self.check();
     }
 
-    /// Records that a peer with a full disk has the log up to `received`. It acknowledges nothing, but may apply from memory, and
-    /// limits that memory itself. The leader's log begins after `base`.
+    /// Records that a peer with a full disk has the log up to `received`. It acknowledges nothing,
+    /// but may apply from memory, and limits that memory itself. The leader's log begins after
+    /// `base`.
     pub(crate) fn keeps_in_memory(&mut self, received: Index, base: Index) {
         self.inflight.acknowledged(received);
-        // Heartbeats tell it no commit index above what it has acknowledged, and an append with it may have been lost.
+        // Heartbeats tell it no commit index above what it has acknowledged, and an append with it
+        // may have been lost.
         self.commit_sent = self.commit_sent.min(self.match_index);
         self.commit_wanted = self.commit_wanted.max(received);
-        // A probe goes back to the last acknowledged entry, which may be compacted. A snapshot would have no space.
+        // A probe goes back to the last acknowledged entry, which may be compacted. A snapshot
+        // would have no space.
         if self.state == ProgressState::Snapshot && received >= self.next_index.max(base) {
             self.replicate_from(received.next());
         }
     }
 
-    /// Records a regular heartbeat. The earliest unanswered one is kept, so that lost messages are detected even if
-    /// answers take longer than the heartbeat interval.
+    /// Records a regular heartbeat. The earliest unanswered one is kept, so that lost messages are
+    /// detected even if answers take longer than the heartbeat interval.
     pub(crate) fn ask(&mut self, round: Round) {
         self.asked
             .get_or_insert((round, self.next_index.previous()));
     }
 
-    /// Records the commit index of a regular heartbeat, before [`Progress::ask`]. The one before it had `earlier`.
+    /// Records the commit index of a regular heartbeat, before [`Progress::ask`]. The one before it
+    /// had `earlier`.
     pub(crate) fn note_heartbeat_commit(&mut self, commit: Index, earlier: Index) {
         // The answer to an earlier heartbeat is enough only if that said the same.
         let is_proof = self.asked.is_none() || (self.knows_commit && commit == earlier);
@@ -353,7 +369,8 @@ impl Progress {
         self.link == LinkState::Claimed || (self.link == LinkState::Up && self.claimed > since)
     }
 
-    /// Records a regular round with its commit index, whether or not the peer got it. The one before it had `earlier`.
+    /// Records a regular round with its commit index, whether or not the peer got it. The one
+    /// before it had `earlier`.
     pub(crate) fn end_round(&mut self, round: Round, commit: Index, earlier: Index) {
         if self.pace.has_skipped() {
             self.knows_commit &= commit == earlier;
@@ -363,7 +380,8 @@ impl Progress {
         }
     }
 
-    /// Returns whether the peer needs no heartbeats while the commit index stays that of the last one.
+    /// Returns whether the peer needs no heartbeats while the commit index stays that of the last
+    /// one.
     pub(crate) fn is_settled(&self) -> bool {
         self.knows_commit
             && self.asked.is_none()
@@ -371,7 +389,8 @@ impl Progress {
             && self.disk == DiskHealth::Healthy
     }
 
-    /// Returns whether the peer takes appends, and has no trouble whose end only heartbeats would show.
+    /// Returns whether the peer takes appends, and has no trouble whose end only heartbeats would
+    /// show.
     pub(crate) fn is_in_good_order(&self) -> bool {
         self.link == LinkState::Claimed
             && self.state == ProgressState::Replicate
@@ -399,7 +418,8 @@ impl Progress {
         }
     }
 
-    /// Switches to snapshots: the log no longer has the entries that the peer needs, or the peer's store is empty.
+    /// Switches to snapshots: the log no longer has the entries that the peer needs, or the peer's
+    /// store is empty.
     pub(crate) fn needs_snapshot(&mut self) {
         self.go_on_from(self.next_index);
         self.state = ProgressState::Snapshot;
@@ -455,8 +475,8 @@ impl Progress {
         self.offer = None;
     }
 
-    /// Records an answer of the peer. If the peer has restarted, it lost all entries that were not durable, and late
-    /// answers of its earlier boot prove nothing.
+    /// Records an answer of the peer. If the peer has restarted, it lost all entries that were not
+    /// durable, and late answers of its earlier boot prove nothing.
     #[inline]
     pub(crate) fn heard_at(&mut self, now: Time, boot: Boot) {
         self.last_contact = now;
@@ -478,7 +498,8 @@ impl Progress {
         self.forgot && !self.has_lost(self.match_index)
     }
 
-    /// Returns whether the peer certainly lost the entry at `lacks`, if it reported in this session that it lacks it.
+    /// Returns whether the peer certainly lost the entry at `lacks`, if it reported in this session
+    /// that it lacks it.
     pub(crate) fn has_lost(&self, lacks: Index) -> bool {
         let before = self
             .earlier
@@ -496,8 +517,8 @@ impl Progress {
         self.match_index.max(lost)
     }
 
-    /// Records that the peer lost entries that it had acknowledged before this session. The logs may agree just before
-    /// `next`.
+    /// Records that the peer lost entries that it had acknowledged before this session. The logs
+    /// may agree just before `next`.
     pub(crate) fn lost(&mut self, next: Index) {
         let lost = self.acknowledged_ever();
         self.earlier = Some(Box::new(Earlier {
@@ -523,8 +544,8 @@ mod tests {
     use alloc::vec::Vec;
 
     properties! {
-        /// S50, S52: for every sequence of events, `match_index` never decreases, and `next_index` stays above it. The
-        /// assertions in `Progress` check the rest.
+        /// S50, S52: for every sequence of events, `match_index` never decreases, and `next_index`
+        /// stays above it. The assertions in `Progress` check the rest.
         fn match_index_never_decreases_and_next_index_stays_above_it(steps: Vec<(u8, u8, u8)>) -> bool {
             let last = Index(40);
             let mut peer = Progress::new(Session::default(), Index(20), Time(0));

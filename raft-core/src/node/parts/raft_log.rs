@@ -72,7 +72,8 @@ impl RaftLog {
         }
     }
 
-    /// Returns whether entries from the disk have the indexes and terms that this log has at `from`.
+    /// Returns whether entries from the disk have the indexes and terms that this log has at
+    /// `from`.
     pub(crate) fn has_run(&self, from: Index, entries: &[Entry]) -> bool {
         let is_own = |(entry, index): (&Entry, Index)| entry.id == self.id_or_term_zero(index);
         !entries.is_empty() && entries.iter().zip((from.0..).map(Index)).all(is_own)

@@ -1,4 +1,5 @@
-//! Reasons for changes of leader, so that operators can find the cause on the old leader and on the new one.
+//! Reasons for changes of leader, so that operators can find the cause on the old leader and on the
+//! new one.
 //!
 //! Invariant: a node that has lost its leader knows why. Nothing here affects consensus.
 
@@ -14,7 +15,8 @@ use crate::node::{Node, Role};
 use crate::options::Options;
 use crate::types::{Member, NodeId, Span, Term, Time};
 
-/// A change of leader as one node has seen it. The first leader since the start of the node is no change.
+/// A change of leader as one node has seen it. The first leader since the start of the node is no
+/// change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LeaderChange {
@@ -43,12 +45,13 @@ pub enum LeaderChangeReason {
         /// The voters that were silent for longer than an election timeout.
         missing: Box<[NodeId]>,
     },
-    /// The driver called this node too late by this long. Its process was paused, its machine was overloaded, or its
-    /// state machine was slow.
+    /// The driver called this node too late by this long. Its process was paused, its machine was
+    /// overloaded, or its state machine was slow.
     Delayed(Span),
     /// The leader transferred leadership or stepped down.
     Transferred(TransferCause),
-    /// Another node was in a later term, because an election was held there. `None` if only a snapshot showed the term.
+    /// Another node was in a later term, because an election was held there. `None` if only a
+    /// snapshot showed the term.
     LaterTerm(Option<NodeId>),
     /// This node received `Input::Campaign`, or a request to lead.
     Campaign,
@@ -74,7 +77,8 @@ pub enum TransferCause {
     WrongState,
     /// A call of the leader's state machine did not return within `request_timeout`.
     MachineHangs,
-    /// Commands between the leader and a majority of the voters kept getting lost, although heartbeats arrived.
+    /// Commands between the leader and a majority of the voters kept getting lost, although
+    /// heartbeats arrived.
     LostMessages,
 }
 

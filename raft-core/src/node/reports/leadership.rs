@@ -1,9 +1,10 @@
-//! Leadership for programs that act only on the leader: when this node may act, and with which fencing token.
+//! Leadership for programs that act only on the leader: when this node may act, and with which
+//! fencing token.
 //!
-//! The role alone does not tell. A new leader has not applied all commands that earlier leaders acknowledged, and a
-//! leader that lost contact does not know of its successor. So a leader has a token only once its state machine has
-//! applied an entry of its term (S37), and loses it when its lease ends (S39) or when it tells another node to take
-//! over (S40).
+//! The role alone does not tell. A new leader has not applied all commands that earlier leaders
+//! acknowledged, and a leader that lost contact does not know of its successor. So a leader has a
+//! token only once its state machine has applied an entry of its term (S37), and loses it when its
+//! lease ends (S39) or when it tells another node to take over (S40).
 //!
 //! Invariant: with leases, at most one node has a token at any time.
 
@@ -21,17 +22,19 @@ pub struct Leadership {
     pub role: RoleKind,
     /// The leader of that term, if the node knows it. It may be the node itself.
     pub leader: Option<Member>,
-    /// The fencing token, if the node leads and its state machine has applied everything that earlier leaders
-    /// acknowledged, and is not known to be wrong. It is the term: each leader has a greater one than all leaders before it.
-    /// [`restore_backup`](crate::wal::restore_backup) says how far that holds across a restore.
+    /// The fencing token, if the node leads and its state machine has applied everything that
+    /// earlier leaders acknowledged, and is not known to be wrong. It is the term: each leader has
+    /// a greater one than all leaders before it. [`restore_backup`](crate::wal::restore_backup)
+    /// says how far that holds across a restore.
     pub token: Option<Term>,
 }
 
 impl Leadership {
-    /// Returns the next state to report to a program that was told `known` last, or `None` if it is up to date.
+    /// Returns the next state to report to a program that was told `known` last, or `None` if it is
+    /// up to date.
     ///
-    /// Changes that the program did not fetch in time are skipped, so nothing has to be queued. But between two
-    /// tokens there is always a state without one.
+    /// Changes that the program did not fetch in time are skipped, so nothing has to be queued. But
+    /// between two tokens there is always a state without one.
     #[must_use]
     pub fn report_after(self, known: Option<Self>) -> Option<Self> {
         let had = known.and_then(|known| known.token);
@@ -42,7 +45,8 @@ impl Leadership {
 }
 
 impl Node {
-    /// Returns this node's view of the leadership at a time, which may be later than its last event.
+    /// Returns this node's view of the leadership at a time, which may be later than its last
+    /// event.
     #[must_use]
     pub fn leadership(&self, at: Time) -> Leadership {
         let at = self.now.max(at);
@@ -56,8 +60,9 @@ impl Node {
         }
     }
 
-    /// Returns the time at which [`Leadership::token`] ends unless followers extend the lease, or `None` if there is no
-    /// token. Without leases, this is the end of time: the node then learns only from others that it no longer leads.
+    /// Returns the time at which [`Leadership::token`] ends unless followers extend the lease, or
+    /// `None` if there is no token. Without leases, this is the end of time: the node then learns
+    /// only from others that it no longer leads.
     #[must_use]
     pub fn leads_until(&self) -> Option<Time> {
         let leader = self.role.as_leader()?;

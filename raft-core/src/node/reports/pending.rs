@@ -1,4 +1,5 @@
-//! The node's view of its store and of its driver: the state that has to be stored, and the completions that it waits for.
+//! The node's view of its store and of its driver: the state that has to be stored, and the
+//! completions that it waits for.
 //!
 //! Tests of a runtime compare this view before a crash with the one after the next start.
 
@@ -61,7 +62,8 @@ impl Hash for Whole<'_> {
 }
 
 impl<'a> Status<'a> {
-    /// Returns the current term, vote and promise, durable or not, with the commit index of the latest write.
+    /// Returns the current term, vote and promise, durable or not, with the commit index of the
+    /// latest write.
     #[must_use]
     pub const fn hard_state(&self) -> HardState {
         self.node.0.hard_state.get()
@@ -73,7 +75,8 @@ impl<'a> Status<'a> {
         self.node.0.persistence.hard_state_is_durable()
     }
 
-    /// Returns whether the node has nothing to write, and all of its writes were reported as durable.
+    /// Returns whether the node has nothing to write, and all of its writes were reported as
+    /// durable.
     #[must_use]
     pub fn is_persisted(&self) -> bool {
         let writes = &self.node.0.persistence;
@@ -98,7 +101,8 @@ impl<'a> Status<'a> {
         self.pending_actions().any(|pending| pending == action)
     }
 
-    /// Returns the kinds of actions whose completion the node waits for. If a node makes no progress, look here first.
+    /// Returns the kinds of actions whose completion the node waits for. If a node makes no
+    /// progress, look here first.
     pub fn pending_actions(&self) -> impl Iterator<Item = PendingAction> + use<> {
         let node = self.node.0;
         let cold = &*node.cold;

@@ -36,8 +36,9 @@ impl Hash for Refused {
 impl Refused {
     /// Returns how many messages were refused for a reason that needs attention.
     ///
-    /// The others are part of normal operation: messages of earlier boots and sessions arrive after a restart, a pause
-    /// or a change of leader, and appends that the disk cannot take show in `Status::disk`.
+    /// The others are part of normal operation: messages of earlier boots and sessions arrive after
+    /// a restart, a pause or a change of leader, and appends that the disk cannot take show in
+    /// `Status::disk`.
     #[must_use]
     pub const fn unexpected(&self) -> u64 {
         self.foreign + self.misaddressed + self.malformed + self.second_leader

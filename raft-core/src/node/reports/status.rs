@@ -46,8 +46,8 @@ pub struct Status<'a> {
     pub configuration: &'a Configuration,
     /// Entry that contains this configuration.
     pub configured: EntryId,
-    /// Latest configuration without this node that other nodes reported, unless the log has a later one or has committed
-    /// it: the node was removed while it was away.
+    /// Latest configuration without this node that other nodes reported, unless the log has a later
+    /// one or has committed it: the node was removed while it was away.
     pub removed: Option<EntryId>,
     /// Counts of refused messages.
     pub refused: &'a Refused,
@@ -55,25 +55,27 @@ pub struct Status<'a> {
     pub pending_requests: u32,
     /// Bytes that the entries in memory take.
     pub tail_bytes: u64,
-    /// Last of the committed entries that this node had acknowledged and its disk has lost. Until all of them are
-    /// durable again, the node does not campaign, and votes only for candidates that have them.
+    /// Last of the committed entries that this node had acknowledged and its disk has lost. Until
+    /// all of them are durable again, the node does not campaign, and votes only for candidates
+    /// that have them.
     pub recovering: Option<Index>,
-    /// The last entry that the leader had committed at its latest heartbeat, if this node has not applied it yet.
+    /// The last entry that the leader had committed at its latest heartbeat, if this node has not
+    /// applied it yet.
     pub awaits: Option<Index>,
     /// Whether the disk has space and completes writes in time.
     pub disk: DiskHealth,
     /// Reason for the halt, if the node has halted.
     pub halted: Option<HaltReason>,
-    /// The last change of leader, or the one in progress. `None` if this node has known only one leader since its
-    /// start.
+    /// The last change of leader, or the one in progress. `None` if this node has known only one
+    /// leader since its start.
     pub leader_change: Option<&'a LeaderChange>,
-    /// Whether the leader's disk is full: it refused a proposal of this node for that reason in the last 10 s, and has
-    /// appended nothing since.
+    /// Whether the leader's disk is full: it refused a proposal of this node for that reason in the
+    /// last 10 s, and has appended nothing since.
     pub leader_full: bool,
     /// The node whose caller requested the change of membership that this leader is carrying out.
     pub change_requested_at: Option<NodeId>,
-    /// The configuration to which the change of membership in progress leads. Followers do not know it while new voters
-    /// catch up.
+    /// The configuration to which the change of membership in progress leads. Followers do not know
+    /// it while new voters catch up.
     pub change_to: Option<&'a Configuration>,
     now: Time,
     configurations: &'a Configurations,
@@ -83,8 +85,8 @@ pub struct Status<'a> {
 }
 
 impl<'a> Status<'a> {
-    /// Returns the leader's view of its peers' logs: member, last entry known to match, next entry to send. Empty
-    /// unless this node leads.
+    /// Returns the leader's view of its peers' logs: member, last entry known to match, next entry
+    /// to send. Empty unless this node leads.
     pub fn peers(&self) -> impl Iterator<Item = (Member, Index, Index)> + 'a {
         self.progress()
             .map(|(member, peer)| (member, peer.match_index, peer.next_index))
@@ -95,8 +97,9 @@ impl<'a> Status<'a> {
         self.progress().map(|(member, peer)| (member, peer.state))
     }
 
-    /// Returns when a leader last received a message from each of its peers, and the state of the peer's disk at that time.
-    /// Empty unless this node leads. For a peer whose [claim](crate::groups) is in force, it is the time of the last input.
+    /// Returns when a leader last received a message from each of its peers, and the state of the
+    /// peer's disk at that time. Empty unless this node leads. For a peer whose
+    /// [claim](crate::groups) is in force, it is the time of the last input.
     pub fn contacts(&self) -> impl Iterator<Item = (Member, Time, DiskHealth)> + 'a {
         let now = self.now;
         self.progress()
@@ -109,8 +112,8 @@ impl<'a> Status<'a> {
         self.now
     }
 
-    /// Returns whether the log has a configuration with this node. If the latest one is without it, the node was removed;
-    /// otherwise it has not received the entry yet that adds it.
+    /// Returns whether the log has a configuration with this node. If the latest one is without it,
+    /// the node was removed; otherwise it has not received the entry yet that adds it.
     #[must_use]
     pub fn was_member(&self) -> bool {
         let own = self.identity.member;
@@ -118,13 +121,15 @@ impl<'a> Status<'a> {
         known.any(|configuration| configuration.contains(own))
     }
 
-    /// Returns whether this node is a voter in the committed configuration, or in a later one of its log.
+    /// Returns whether this node is a voter in the committed configuration, or in a later one of
+    /// its log.
     pub(crate) fn may_be_voter(&self) -> bool {
         self.node.0.log.may_be_voter(self.identity.member)
     }
 
-    /// Returns the other members whose disk is full, as far as this node knows. A leader knows it of all that answer it;
-    /// the others are told by these members, unless those run the first release of 0.1.0.
+    /// Returns the other members whose disk is full, as far as this node knows. A leader knows it
+    /// of all that answer it; the others are told by these members, unless those run the first
+    /// release of 0.1.0.
     pub fn full_disks(&self) -> impl Iterator<Item = Member> + 'a {
         let now = self.now;
         let found = self.contacts();

@@ -1,10 +1,12 @@
-//! Control requests to the leader, from any node: membership changes, leadership transfers and stepping down.
+//! Control requests to the leader, from any node: membership changes, leadership transfers and
+//! stepping down.
 //!
-//! Other nodes forward these requests to the leader. The message or its reply may be lost, so the node repeats the
-//! message at intervals. The leader answers a repeated message with "under way" while the request is in progress.
+//! Other nodes forward these requests to the leader. The message or its reply may be lost, so the
+//! node repeats the message at intervals. The leader answers a repeated message with "under way"
+//! while the request is in progress.
 //!
-//! Invariant: each request takes effect at most once, however often its message arrives, and is forwarded to one leader
-//! only.
+//! Invariant: each request takes effect at most once, however often its message arrives, and is
+//! forwarded to one leader only.
 
 use alloc::vec::Vec;
 
@@ -39,8 +41,8 @@ impl Node {
         }
     }
 
-    /// Continues the requests for this node to lead when a new leader is known. They are fulfilled if it is this node;
-    /// otherwise the new leader is asked to transfer leadership.
+    /// Continues the requests for this node to lead when a new leader is known. They are fulfilled
+    /// if it is this node; otherwise the new leader is asked to transfer leadership.
     pub(super) fn follow_orders_to_lead(&mut self) {
         for ticket in self.cold.make_mut().outgoing.take_campaigns() {
             if let Some(leader) = self.leader().filter(|leader| *leader != self.me()) {
@@ -57,7 +59,8 @@ impl Node {
     }
 
     fn forward_control(&mut self, leader: Member, ticket: Ticket, control: Control) {
-        // The leader's answer to a repetition renews the request, so it must come before the deadline.
+        // The leader's answer to a repetition renews the request, so it must come before the
+        // deadline.
         let again = self.now + self.options.overdue_after();
         let sent = Sent {
             leader,
@@ -110,8 +113,8 @@ impl Node {
         }
     }
 
-    /// Replies to a message that arrived before. The sender has missed a reply only if the message is marked as
-    /// repeated, because the network may duplicate messages, too.
+    /// Replies to a message that arrived before. The sender has missed a reply only if the message
+    /// is marked as repeated, because the network may duplicate messages, too.
     fn answer_again(&mut self, origin: Member, session: Session) {
         let repetition = ForwardSession::decode(session);
         if repetition.mark != Mark::Repeated {

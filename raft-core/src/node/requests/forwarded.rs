@@ -1,4 +1,5 @@
-//! Forwarding at the leader: it appends the proposals of other members, holds them, or returns them.
+//! Forwarding at the leader: it appends the proposals of other members, holds them, or returns
+//! them.
 //!
 //! Read first: `incoming.rs`, which recognizes repeated messages.
 //!
@@ -36,7 +37,8 @@ impl Node {
         can_answer
     }
 
-    /// Returns whether it is certain that no copy of this message with proposals has arrived before.
+    /// Returns whether it is certain that no copy of this message with proposals has arrived
+    /// before.
     pub(crate) fn is_new_forward(&self, envelope: &Envelope) -> bool {
         let counters = self.counters.as_ref();
         counters.is_none_or(|counters| counters.incoming.are_proposals_new(envelope))

@@ -3,9 +3,9 @@
 //! Read first: `vacancy.rs`, which chooses among these. `forwarded.rs` has the leader's side.
 //!
 //! Invariant: a proposal that was not sent to a leader was never appended, so it can be sent to any
-//! leader, or be refused. Proposals wait in order of arrival. Those that a leader returns are queued
-//! before all others or refused, so that no proposal overtakes an earlier one. Each reply belongs to
-//! exactly one message.
+//! leader, or be refused. Proposals wait in order of arrival. Those that a leader returns are
+//! queued before all others or refused, so that no proposal overtakes an earlier one. Each reply
+//! belongs to exactly one message.
 
 use alloc::vec::Vec;
 
@@ -113,7 +113,8 @@ impl Node {
         }
     }
 
-    /// Sends a message with the next number of its kind to a leader, and remembers it for the reply.
+    /// Sends a message with the next number of its kind to a leader, and remembers it for the
+    /// reply.
     pub(super) fn send_numbered(&mut self, kind: Kind, sent: Sent, body: Body) {
         let number = self
             .counters

@@ -51,7 +51,8 @@ impl Incoming {
         self.answers.remove(member);
     }
 
-    /// Returns whether it is certain that no copy of this message with proposals has arrived before.
+    /// Returns whether it is certain that no copy of this message with proposals has arrived
+    /// before.
     pub(super) fn are_proposals_new(&self, envelope: &Envelope) -> bool {
         self.proposals.clone().accept(envelope)
     }
@@ -61,7 +62,8 @@ impl Incoming {
         self.proposals.accept(envelope)
     }
 
-    /// Returns whether the message before the latest one with proposals of a member has not arrived.
+    /// Returns whether the message before the latest one with proposals of a member has not
+    /// arrived.
     pub(super) fn has_gap(&self, origin: Member) -> bool {
         let seen = self.proposals.0.get(origin);
         seen.is_some_and(|(_, window)| window.has_gap())
@@ -105,8 +107,8 @@ impl ForwardWindows {
     }
 }
 
-/// Forwarded messages that a leader holds during a leadership transfer. It accepts them if it continues to lead, and
-/// returns them otherwise.
+/// Forwarded messages that a leader holds during a leadership transfer. It accepts them if it
+/// continues to lead, and returns them otherwise.
 #[derive(Clone, Debug, Hash, Default, Serialize, Deserialize)]
 pub(in crate::node) struct HeldForwards {
     messages: VecDeque<Held>,
@@ -128,7 +130,8 @@ impl Held {
 }
 
 impl HeldForwards {
-    /// Adds a message, which must be answered when leadership ends. Returns false if the capacity is exhausted.
+    /// Adds a message, which must be answered when leadership ends. Returns false if the capacity
+    /// is exhausted.
     pub(super) fn push(&mut self, held: Held, options: &Options) -> bool {
         let bytes = self.bytes.saturating_add(held.bytes());
         let full = self.messages.len() >= options.requests_max as usize;

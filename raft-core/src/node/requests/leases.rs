@@ -1,32 +1,38 @@
 //! Leases (dissertation §6.4.1): reads that rely on promises of the followers.
 //!
-//! A heartbeat asks for a promise of some length, and the reply states how much of it was given. For that long, by its
-//! own clock and from the arrival of the heartbeat, the follower neither votes nor campaigns, in any term. So a leader
-//! that holds promises from a majority of every set of voters (S27) knows that no other node was elected after it. By
-//! the leader's clock, a promise counts from the *start* of the round and is shortened by the bound on clock drift
-//! (S39). Rounds that were started for reads count like any other.
+//! A heartbeat asks for a promise of some length, and the reply states how much of it was given.
+//! For that long, by its own clock and from the arrival of the heartbeat, the follower neither
+//! votes nor campaigns, in any term. So a leader that holds promises from a majority of every set
+//! of voters (S27) knows that no other node was elected after it. By the leader's clock, a promise
+//! counts from the *start* of the round and is shortened by the bound on clock drift (S39). Rounds
+//! that were started for reads count like any other.
 //!
-//! Why a lease read is linearizable: an entry of the leader's term is committed, and with it everything that earlier
-//! leaders acknowledged (S37). No later leader was elected before the driver read its clock, which was after the
-//! request arrived. So no entry was acknowledged anywhere that the commit index does not cover.
+//! Why a lease read is linearizable: an entry of the leader's term is committed, and with it
+//! everything that earlier leaders acknowledged (S37). No later leader was elected before the
+//! driver read its clock, which was after the request arrived. So no entry was acknowledged
+//! anywhere that the commit index does not cover.
 //!
-//! - *The leader itself* counts as a promise without end while it leads: a leader grants no votes, and one that steps
-//!   down to grant a vote answers no more lease reads. Its promises to an earlier leader bind it like any other node.
-//! - *Promises to earlier leaders* are replaced by those to a later one. The later leader was elected by a majority
-//!   whose members voted after their promises had ended or were released, and accept no messages of the earlier term
-//!   since. So the earlier lease is over. The latest end of all promises is kept anyway.
-//! - *Restarts* (S43). The length of the longest promise ever given is part of the hard state, and durable before a
-//!   reply reports it. A restarted voter does not know when it gave its last promise, nor to which leader, so it acts
-//!   as if it had given the longest one at its start. A restarted leader has no lease.
-//! - *A repeated vote* was given before the promise, or in the term of a leader that was already elected, so the reply
-//!   is repeated.
-//! - *Transfers* (S40, S42) must not wait for promises to end, so the leader releases them: it gives up its lease, asks
-//!   for no more promises, and names its latest round in `TimeoutNow`. The vote requests of the target carry that
-//!   round, and voters ignore a promise to that leader and term if it was requested in that round or an earlier one. If
-//!   the target does not take over, the leader asks for promises again once an entry that it appended after the release
-//!   is committed. Those promises belong to later rounds, and the lease counts no others. A vote request that was
-//!   delayed until then carries the earlier round, which does not cover them. A release is a fact about past rounds, so
-//!   it does not matter when the message arrives.
+//! - *The leader itself* counts as a promise without end while it leads: a leader grants no votes,
+//!   and one that steps down to grant a vote answers no more lease reads. Its promises to an
+//!   earlier leader bind it like any other node.
+//! - *Promises to earlier leaders* are replaced by those to a later one. The later leader was
+//!   elected by a majority whose members voted after their promises had ended or were released, and
+//!   accept no messages of the earlier term since. So the earlier lease is over. The latest end of
+//!   all promises is kept anyway.
+//! - *Restarts* (S43). The length of the longest promise ever given is part of the hard state, and
+//!   durable before a reply reports it. A restarted voter does not know when it gave its last
+//!   promise, nor to which leader, so it acts as if it had given the longest one at its start. A
+//!   restarted leader has no lease.
+//! - *A repeated vote* was given before the promise, or in the term of a leader that was already
+//!   elected, so the reply is repeated.
+//! - *Transfers* (S40, S42) must not wait for promises to end, so the leader releases them: it
+//!   gives up its lease, asks for no more promises, and names its latest round in `TimeoutNow`. The
+//!   vote requests of the target carry that round, and voters ignore a promise to that leader and
+//!   term if it was requested in that round or an earlier one. If the target does not take over,
+//!   the leader asks for promises again once an entry that it appended after the release is
+//!   committed. Those promises belong to later rounds, and the lease counts no others. A vote
+//!   request that was delayed until then carries the earlier round, which does not cover them. A
+//!   release is a fact about past rounds, so it does not matter when the message arrives.
 //!
 //! Invariant: a promise is kept across changes of term, role and leader.
 
@@ -83,7 +89,8 @@ impl LeaderView<'_> {
 impl Node {
     /// Gives the promise that a heartbeat asks for. Returns its length, or 0 until that is durable.
     ///
-    /// No promise is longer than an election timeout, because it keeps the node from replacing a failed leader.
+    /// No promise is longer than an election timeout, because it keeps the node from replacing a
+    /// failed leader.
     pub(in crate::node) fn promise(
         &mut self,
         heartbeat: &Envelope,
@@ -125,8 +132,8 @@ impl Node {
         self.note_confirmed();
     }
 
-    /// Gives up the lease and releases all promises. Returns the round to name in `TimeoutNow`. The lease resumes only
-    /// after the commit of an entry that is appended after this call (S40, S42).
+    /// Gives up the lease and releases all promises. Returns the round to name in `TimeoutNow`. The
+    /// lease resumes only after the commit of an entry that is appended after this call (S40, S42).
     pub(in crate::node) fn void_lease(&mut self) -> Round {
         let last = self.log.last().index;
         let Some(leader) = self.role.as_leader_mut() else {
@@ -139,8 +146,9 @@ impl Node {
         leader.round
     }
 
-    /// Campaigns immediately, without a pre-vote, because the leader transfers leadership and releases its promises
-    /// (dissertation §3.10). Returns false if another promise, the configuration or the disk prevents that.
+    /// Campaigns immediately, without a pre-vote, because the leader transfers leadership and
+    /// releases its promises (dissertation §3.10). Returns false if another promise, the
+    /// configuration or the disk prevents that.
     pub(in crate::node) fn campaign_for_leader(&mut self, released: LeaderRound) -> bool {
         let cause = Cause::Transfer(released);
         let fit =

@@ -17,7 +17,8 @@ use crate::types::{Member, Span, Term, Time};
 
 use super::table::Ticket;
 
-/// The failed checks from one alarm to the next. Each costs the leader a heartbeat, and it may only be slow.
+/// The failed checks from one alarm to the next. Each costs the leader a heartbeat, and it may only
+/// be slow.
 const ALARM_CHECKS: u8 = 4;
 
 /// How often the interval between repetitions of a read may double.
@@ -53,7 +54,8 @@ pub(super) struct Sent {
     /// The term of that leader.
     pub(super) term: Term,
     pub(super) tickets: Vec<Ticket>,
-    /// The proposed commands, in case the leader returns them; empty if they would take too much memory.
+    /// The proposed commands, in case the leader returns them; empty if they would take too much
+    /// memory.
     #[serde(with = "outline::commands")]
     pub(super) commands: Vec<Bytes>,
     /// A control request, and when it is repeated.
@@ -87,14 +89,15 @@ struct Check {
     at: Time,
     /// The numbers of the latest messages when it was scheduled, for each kind.
     known: [u64; 3],
-    /// Until when the node withholds its claim, because the check before has found an overdue message.
+    /// Until when the node withholds its claim, because the check before has found an overdue
+    /// message.
     alarm_ends: Option<Time>,
     /// The number of checks in a row that have found one.
     failures: u8,
 }
 
-/// The next look for reads without an answer. Those in messages after `after`, up to `known`, have waited since the look
-/// before. They include all earlier ones, which were repeated together.
+/// The next look for reads without an answer. Those in messages after `after`, up to `known`, have
+/// waited since the look before. They include all earlier ones, which were repeated together.
 #[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
 struct Look {
     at: Time,
@@ -229,8 +232,8 @@ impl Outgoing {
         Some(unsent)
     }
 
-    /// Returns whether the proposals that a leader returned from this message can be queued again in their original
-    /// order.
+    /// Returns whether the proposals that a leader returned from this message can be queued again
+    /// in their original order.
     pub(super) const fn takes_back(&self, message: u64) -> bool {
         self.returned == 0 || message > self.returned_in
     }
@@ -334,14 +337,15 @@ impl Outgoing {
         (is_overdue && sent.term == term).then_some(sent.leader)
     }
 
-    /// Returns the message that a reply belongs to, if the reply comes from the leader that received the message.
+    /// Returns the message that a reply belongs to, if the reply comes from the leader that
+    /// received the message.
     pub(super) fn asked(&self, kind: Kind, from: Member, session: Session) -> Option<&Sent> {
         let sent = self.sent.get(&(kind, session.counter))?;
         (sent.leader == from && sent.term == session.term).then_some(sent)
     }
 
-    /// Removes and returns the message that a reply belongs to, if its leader sent the reply and the number of requests
-    /// `fits`.
+    /// Removes and returns the message that a reply belongs to, if its leader sent the reply and
+    /// the number of requests `fits`.
     pub(super) fn answered(
         &mut self,
         kind: Kind,
@@ -387,7 +391,8 @@ impl Outgoing {
         }
     }
 
-    /// Lets the next look find all reads, because the connection on which they were sent has failed.
+    /// Lets the next look find all reads, because the connection on which they were sent has
+    /// failed.
     pub(super) fn look_soon(&mut self, now: Time) {
         let newest = self.newest_read();
         if let (Some(look), Some(newest)) = (&mut self.look, newest) {
@@ -401,8 +406,9 @@ impl Outgoing {
         reads.next_back().map(|((_, number), _)| *number)
     }
 
-    /// Queues the reads again that have had no answer since the look before. Schedules the next look
-    /// if any reads wait: after `interval`, which doubles with each repetition if it `backs_off`.
+    /// Queues the reads again that have had no answer since the look before. Schedules the next
+    /// look if any reads wait: after `interval`, which doubles with each repetition if it
+    /// `backs_off`.
     pub(super) fn repeat_overdue_reads(&mut self, now: Time, interval: Span, backs_off: bool) {
         let (Some(look), Some(newest)) = (self.look.take(), self.newest_read()) else {
             return;
@@ -427,8 +433,8 @@ impl Outgoing {
         self.push_reads(overdue, Consistency::Linearizable);
     }
 
-    /// Removes the messages to leaders of terms before `before`, whose replies do not matter any more, and returns
-    /// their requests.
+    /// Removes the messages to leaders of terms before `before`, whose replies do not matter any
+    /// more, and returns their requests.
     pub(super) fn take(&mut self, kind: Kind, before: Term) -> Vec<Ticket> {
         let tickets = self.tickets(kind, before);
         self.sent
@@ -466,7 +472,8 @@ impl Outgoing {
         controls.map(|(_, again)| *again).min()
     }
 
-    /// Returns the control requests to repeat to `leader` in `term`, and schedules their next repetition at `next`.
+    /// Returns the control requests to repeat to `leader` in `term`, and schedules their next
+    /// repetition at `next`.
     pub(super) fn repetitions(
         &mut self,
         (leader, term): (Option<Member>, Term),

@@ -40,7 +40,8 @@ impl Node {
             .map_or(u32::MAX, |appended| appended + self.cold.table.own())
     }
 
-    /// Returns whether another request of this node's callers can be admitted, and refuses it if not.
+    /// Returns whether another request of this node's callers can be admitted, and refuses it if
+    /// not.
     #[inline]
     pub(super) fn has_room_for(&mut self, request: RequestId) -> bool {
         let room = self.own_requests() < self.options.requests_max;

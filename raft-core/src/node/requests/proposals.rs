@@ -1,7 +1,7 @@
 //! Proposals: from the request to its outcome (P3), and the quotas for which a leader refuses them.
 //!
-//! Invariant: a proposal is rejected only if its entry was never appended and never will be. If that cannot be known,
-//! the outcome is reported as unknown.
+//! Invariant: a proposal is rejected only if its entry was never appended and never will be. If
+//! that cannot be known, the outcome is reported as unknown.
 
 use bytes::Bytes;
 
@@ -28,7 +28,8 @@ impl Appended {
     }
 
     /// Returns whether the committed log may decide the first proposal. No entry has a later term
-    /// than the current one, so a proposal of that term stays undecided until its index is committed.
+    /// than the current one, so a proposal of that term stays undecided until its index is
+    /// committed.
     #[inline(always)]
     fn may_be_decided(&self, term: Term, log: &RaftLog) -> bool {
         self.first()
@@ -61,8 +62,9 @@ impl Node {
             self.report_outcome(request, Outcome::Rejected(rejection));
             return;
         }
-        // Queue the proposal behind those that already wait. During a leadership transfer it waits, too, for the next
-        // leader. But a leader without disk space refuses it immediately, because the next leader may have space.
+        // Queue the proposal behind those that already wait. During a leadership transfer it waits,
+        // too, for the next leader. But a leader without disk space refuses it immediately, because
+        // the next leader may have space.
         let waits =
             self.cold.outgoing.has_proposals() || (self.role.hands_over() && !self.disk.is_full());
         if self.role.is_leader() && !waits {
@@ -108,7 +110,8 @@ impl Node {
             return;
         }
         if let Some(counters) = &mut self.counters {
-            // Without `counters`, this node has forwarded no proposals that an earlier leader could return.
+            // Without `counters`, this node has forwarded no proposals that an earlier leader could
+            // return.
             counters.numbers.note_handed_in(self.hard_state.term);
         }
         let id = self.append_own(Payload::Command(command));
@@ -127,11 +130,12 @@ impl Node {
         Some(self.append_own(Payload::Command(command)))
     }
 
-    /// Returns why a leader cannot accept this command, if so. While nothing is uncommitted, the quota for
-    /// uncommitted bytes allows any size.
+    /// Returns why a leader cannot accept this command, if so. While nothing is uncommitted, the
+    /// quota for uncommitted bytes allows any size.
     pub(super) fn quota_for(&self, command: &Bytes) -> Option<Rejection> {
         let leader = self.role.as_leader()?;
-        // During a transfer, report the transfer even if the disk is full: the next leader may have space.
+        // During a transfer, report the transfer even if the disk is full: the next leader may have
+        // space.
         if self.role.hands_over() {
             return Some(Rejection::Transferring);
         }

@@ -1,5 +1,5 @@
-//! Requests for linearizable reads: admitted, forwarded to the leader, and answered with the index that the state must
-//! have reached. `read_queue` decides when a leader may answer without a lease.
+//! Requests for linearizable reads: admitted, forwarded to the leader, and answered with the index
+//! that the state must have reached. `read_queue` decides when a leader may answer without a lease.
 //!
 //! Invariant: the index of a read covers the leader's first entry of its term (S37).
 
@@ -87,8 +87,8 @@ impl Node {
         self.send_numbered(Kind::Reads, sent, Body::ForwardRead { consistency });
     }
 
-    /// Starts a round of heartbeats if reads wait for one, and answers the reads that a majority has
-    /// confirmed.
+    /// Starts a round of heartbeats if reads wait for one, and answers the reads that a majority
+    /// has confirmed.
     #[inline(never)]
     pub(in crate::node) fn confirm_reads(&mut self) {
         let Some(leader) = self.role.as_leader() else {
@@ -134,7 +134,8 @@ impl Node {
     }
 
     fn send_read_index(&mut self, member: Member, session: Session, index: Index) {
-        // The member can answer the read once it has applied this index, so it must learn that the index is committed.
+        // The member can answer the read once it has applied this index, so it must learn that the
+        // index is committed.
         self.role.notify_on_commit(member, index);
         let index = Some(index);
         self.send(member, session, Body::ForwardReadReply { index });
@@ -192,7 +193,8 @@ impl Node {
         }
     }
 
-    /// Returns or queues the pending reads when leadership ends, because the next leader can confirm them.
+    /// Returns or queues the pending reads when leadership ends, because the next leader can
+    /// confirm them.
     pub(in crate::node) fn end_reads(&mut self, reads: ReadQueue<Ticket>) {
         for ticket in reads.into_rest() {
             if let Some((member, session)) = self.cold.table.asked_from(ticket) {
@@ -207,8 +209,9 @@ impl Node {
         }
     }
 
-    /// Repeats the reads that have had no answer for an election timeout, in one message: the request or the reply may
-    /// have been lost. The earlier messages stay valid, and the first reply counts.
+    /// Repeats the reads that have had no answer for an election timeout, in one message: the
+    /// request or the reply may have been lost. The earlier messages stay valid, and the first
+    /// reply counts.
     pub(in crate::node) fn ask_overdue_reads(&mut self) {
         if !self.cold.outgoing.is_look_due(self.now) {
             return;
@@ -220,7 +223,8 @@ impl Node {
             return;
         }
         self.forget_closed();
-        // While pulses arrive, the cause is more likely a slow host than a loss, and each repetition costs it a round of heartbeats.
+        // While pulses arrive, the cause is more likely a slow host than a loss, and each
+        // repetition costs it a round of heartbeats.
         let backs_off = self.claim.is_in_force();
         let outgoing = &mut self.cold.make_mut().outgoing;
         outgoing.repeat_overdue_reads(self.now, self.options.election_timeout, backs_off);

@@ -34,19 +34,21 @@ impl LogAtRound {
 }
 
 impl Node {
-    /// Returns how long ago the applied state was known to be up to date, in the driver's time unit; `None` while that
-    /// is unknown.
+    /// Returns how long ago the applied state was known to be up to date, in the driver's time
+    /// unit; `None` while that is unknown.
     ///
-    /// On the leader, this is the time since it started the latest round that a majority confirmed and whose commit
-    /// index is applied. On other nodes, it is the time since the arrival of a heartbeat whose read index is applied.
-    /// The delay of the heartbeat is not included, so the state may be older by that much. On a [host](crate::groups), busy groups get
-    /// these times from their appends.
+    /// On the leader, this is the time since it started the latest round that a majority confirmed
+    /// and whose commit index is applied. On other nodes, it is the time since the arrival of a
+    /// heartbeat whose read index is applied. The delay of the heartbeat is not included, so the
+    /// state may be older by that much. On a [host](crate::groups), busy groups get these times
+    /// from their appends.
     #[must_use]
     pub fn staleness(&self, at: Time) -> Option<Span> {
         self.freshness.age(self.now.max(at))
     }
 
-    /// Records the index that the applied state must reach to be up to date. Late heartbeats are ignored.
+    /// Records the index that the applied state must reach to be up to date. Late heartbeats are
+    /// ignored.
     pub(in crate::node) fn note_read_index(&mut self, round: Round, index: Index) {
         let now = self.now;
         if let Some(follower) = self.role.as_follower_mut()
@@ -57,8 +59,8 @@ impl Node {
         }
     }
 
-    /// Does the same for the commit index in an append with new entries, once in a heartbeat interval. With claims, such appends
-    /// replace the heartbeats.
+    /// Does the same for the commit index in an append with new entries, once in a heartbeat
+    /// interval. With claims, such appends replace the heartbeats.
     #[inline(always)]
     pub(in crate::node) fn note_commit_of_append(&mut self, commit: Index) {
         let is_due = self.claim.is_in_force()
@@ -75,7 +77,8 @@ impl Node {
         }
     }
 
-    /// Updates the age of a leader's state from its commits, which replace rounds while it has claims.
+    /// Updates the age of a leader's state from its commits, which replace rounds while it has
+    /// claims.
     pub(in crate::node) fn note_commits_since_round(&mut self) {
         if self.claim.is_in_force()
             && let Some(leader) = self.role.as_leader_mut()

@@ -73,13 +73,15 @@ pub(in crate::node) struct Table {
     /// Open requests in `admitted` from this node's own callers, and from other nodes.
     own: u32,
     others: u32,
-    /// Number of the first open request from which on the deadlines ascend, because none of them was changed.
+    /// Number of the first open request from which on the deadlines ascend, because none of them
+    /// was changed.
     ascending: u64,
     /// Deadlines and numbers of the open requests before `ascending`.
     unordered: BTreeSet<(Time, u64)>,
 }
 
-/// Only the open requests are hashed. The other fields count earlier requests, or help to find the next deadline.
+/// Only the open requests are hashed. The other fields count earlier requests, or help to find the
+/// next deadline.
 impl Hash for Table {
     fn hash<H: Hasher>(&self, state: &mut H) {
         let Self {

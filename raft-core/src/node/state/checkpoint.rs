@@ -1,12 +1,13 @@
 //! The whole state of a node as bytes, so that a recording can be replayed from there.
 //!
-//! Invariant: every field is included. The compiler checks this: `Saved` has to name all fields of `Node`, and their
-//! types derive their form.
+//! Invariant: every field is included. The compiler checks this: `Saved` has to name all fields of
+//! `Node`, and their types derive their form.
 
 use crate::codec::{DecodeError, decode_large, encode_value};
 use crate::node::*;
 
-/// The form of a saved node. It is defined apart from `Node`, so that it is not part of the public interface.
+/// The form of a saved node. It is defined apart from `Node`, so that it is not part of the public
+/// interface.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Node")]
 struct Saved {

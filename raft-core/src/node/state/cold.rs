@@ -85,8 +85,8 @@ impl ColdState {
         }
     }
 
-    /// Returns whether a drain has to look at this state: to report a new role, to recover lost entries, to become a cluster of
-    /// one, or to forward requests.
+    /// Returns whether a drain has to look at this state: to report a new role, to recover lost
+    /// entries, to become a cluster of one, or to forward requests.
     pub(in crate::node) fn has_work(&self) -> bool {
         self.reported_role.is_some()
             || self.rollback.is_recovering()
@@ -148,8 +148,8 @@ impl ColdState {
     }
 }
 
-/// The numbers that a node has used or accepted. Unlike the [`ColdState`], their box is never freed,
-/// so that no number is used twice and no forwarded message is accepted twice.
+/// The numbers that a node has used or accepted. Unlike the [`ColdState`], their box is never
+/// freed, so that no number is used twice and no forwarded message is accepted twice.
 #[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
 pub(in crate::node) struct Counters {
     pub(in crate::node) numbers: Numbers,
@@ -165,7 +165,8 @@ impl Counters {
     }
 }
 
-/// Neither an empty box nor the reports for operators affect the behavior of a node, so they are not hashed.
+/// Neither an empty box nor the reports for operators affect the behavior of a node, so they are
+/// not hashed.
 impl Hash for Node {
     fn hash<H: Hasher>(&self, state: &mut H) {
         let Self {
@@ -219,11 +220,12 @@ impl Node {
         }
     }
 
-    /// Frees memory that is not needed any more. Heartbeats call this, because they are rare compared with events that
-    /// allocate.
+    /// Frees memory that is not needed any more. Heartbeats call this, because they are rare
+    /// compared with events that allocate.
     pub(in crate::node) fn free_unused_memory(&mut self) {
         self.free_boxes();
-        // A host frees the buffers once the group is idle. Its busy groups would allocate them again at once.
+        // A host frees the buffers once the group is idle. Its busy groups would allocate them
+        // again at once.
         if !self.claim.is_in_force() {
             self.free_buffers();
         }
@@ -232,7 +234,8 @@ impl Node {
     /// Drops the rarely used state and the reports for operators, if they have no effect any more.
     fn free_boxes(&mut self) {
         let now = self.now;
-        // The next table would use the numbers of tickets again. A leader may still have some, even of closed requests.
+        // The next table would use the numbers of tickets again. A leader may still have some, even
+        // of closed requests.
         let has_tickets = matches!(&*self.role, Role::Leader(leader) if leader.has_tickets());
         self.cold.free_if(|cold| !has_tickets && cold.is_empty(now));
         self.diagnostics

@@ -41,7 +41,8 @@ pub(in crate::node) struct Leader {
     pub(in crate::node) lacks_space: bool,
     /// Never, while claims replace the heartbeats.
     pub(in crate::node) heartbeat_due: Time,
-    /// First entry of this leadership. Until it is committed, the leader may not know which earlier entries are.
+    /// First entry of this leadership. Until it is committed, the leader may not know which earlier
+    /// entries are.
     pub(in crate::node) noop: Index,
     /// Bytes of uncommitted entries of this leadership (S56).
     pub(in crate::node) uncommitted_bytes: u64,

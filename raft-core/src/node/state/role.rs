@@ -147,7 +147,8 @@ impl Node {
         self.become_follower(self.hard_state.term, None);
     }
 
-    /// Waits for a leader for a new election timeout, with the given state. This node does not lead.
+    /// Waits for a leader for a new election timeout, with the given state. This node does not
+    /// lead.
     pub(in crate::node) fn await_leader(&mut self, mut follower: Follower) {
         follower.deadline = self.draw_election_deadline();
         follower.leader = None;

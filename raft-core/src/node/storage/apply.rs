@@ -1,8 +1,9 @@
 //! The state lane: delivery of committed entries to the state machine (§5.3).
 //!
-//! Invariant: delivered entries are committed, and durable on this node unless the driver gave `Input::ApplyFromMemory`. One
-//! `Apply` is pending at a time, so that a slow state machine does not build up a queue. A snapshot to restore replaces the
-//! entries in it, and nothing else is delivered until it is restored.
+//! Invariant: delivered entries are committed, and durable on this node unless the driver gave
+//! `Input::ApplyFromMemory`. One `Apply` is pending at a time, so that a slow state machine does
+//! not build up a queue. A snapshot to restore replaces the entries in it, and nothing else is
+//! delivered until it is restored.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -35,7 +36,8 @@ impl ApplyLane {
 }
 
 impl Node {
-    /// Returns the last entry that may be applied: it is committed, and durable on this node if there is space for it.
+    /// Returns the last entry that may be applied: it is committed, and durable on this node if
+    /// there is space for it.
     #[inline]
     pub(in crate::node) fn applicable(&self) -> Index {
         if self.disk.is_full() && self.cold.full_disk.applies_from_memory() {
@@ -178,8 +180,8 @@ impl Node {
         };
         progress.reading = None;
         if progress.next_index != from {
-            // Replies of the peer have changed its next index since. The log may be compacted beyond these entries, and
-            // then nothing is left to check them against.
+            // Replies of the peer have changed its next index since. The log may be compacted
+            // beyond these entries, and then nothing is left to check them against.
             return;
         }
         if from <= base {

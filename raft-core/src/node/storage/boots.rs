@@ -23,8 +23,8 @@ impl BootWatch {
         self.round_of_new_boot = round;
     }
 
-    /// Returns whether a message with an earlier boot number is certainly newer than the latest boot
-    /// seen. It has to answer a round that began after that boot was seen, because the process
+    /// Returns whether a message with an earlier boot number is certainly newer than the latest
+    /// boot seen. It has to answer a round that began after that boot was seen, because the process
     /// before a boot cannot know such a round. The round also has to follow the peer's last answer,
     /// so that a copy of a store does not displace the original while that runs.
     pub(super) fn proves_rollback(

@@ -1,8 +1,8 @@
 //! The decision how much of the log to compact (§7).
 //!
 //! Invariant: only entries that a durable snapshot contains are compacted. A slow or absent peer
-//! delays that by at most `Options::compact_wait_bytes_max`, or by the size of a snapshot if that is
-//! larger.
+//! delays that by at most `Options::compact_wait_bytes_max`, or by the size of a snapshot if that
+//! is larger.
 
 use serde::{Deserialize, Serialize};
 

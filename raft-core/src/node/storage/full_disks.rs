@@ -1,9 +1,9 @@
 //! Full disks: the entries that a node still accepts or drops, and the leaders that cannot commit.
 //!
-//! A leader learns the state of its peers' disks from their replies to heartbeats. Entries cannot be
-//! committed while the disks of too many voters are full, so it refuses proposals until one of them
-//! has space again. A member with a full disk also tells the other members, so that each of them can
-//! name it, with and without a leader.
+//! A leader learns the state of its peers' disks from their replies to heartbeats. Entries cannot
+//! be committed while the disks of too many voters are full, so it refuses proposals until one of
+//! them has space again. A member with a full disk also tells the other members, so that each of
+//! them can name it, with and without a leader.
 //!
 //! Queries need a leader that has committed an entry of its term, so a majority must be able to
 //! store that leader's whole log. Commands without space must not prevent that. Pre-votes do not
@@ -124,8 +124,8 @@ impl<'a> UnstoredEntries<'a> {
         self.log.last()
     }
 
-    /// Returns the last entry to keep, if only these entries prevent a vote for a log that ends with
-    /// `last`.
+    /// Returns the last entry to keep, if only these entries prevent a vote for a log that ends
+    /// with `last`.
     pub(in crate::node) fn kept_for_vote(self, last: EntryId) -> Option<EntryId> {
         let shortest = self.last_after_drop();
         if last < shortest || last >= self.log.last() {

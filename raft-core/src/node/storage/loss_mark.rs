@@ -6,7 +6,8 @@
 //!   log for committed, so the mark is written only once that is true.
 //! - The term of the loss has to outlast a restart, too: a later term may have had no leader, so no
 //!   log would reach it. The vote of each later term names the right node, but has the loss instead
-//!   of that node's store. Every version takes this for a vote, and gives no second one in the term.
+//!   of that node's store. Every version takes this for a vote, and gives no second one in the
+//!   term.
 //!
 //! Invariant: no other module knows how these values encode a loss.
 
@@ -37,8 +38,8 @@ impl LossMark {
         self.0.index
     }
 
-    /// Returns the value of `HardState::voted_for` for a vote during the loss. The upper half of the
-    /// store has the index, and the lower half the term.
+    /// Returns the value of `HardState::voted_for` for a vote during the loss. The upper half of
+    /// the store has the index, and the lower half the term.
     pub(super) fn vote_for(self, candidate: Member) -> Member {
         let Self(EntryId { term, index }) = self;
         let store = StorageId(u128::from(LOSS_IN_VOTE ^ index.0) << 64 | u128::from(term.0));

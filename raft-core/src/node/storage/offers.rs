@@ -1,7 +1,8 @@
-//! A leader's offers of snapshots: which peer is offered which snapshot, when, and from which source.
+//! A leader's offers of snapshots: which peer is offered which snapshot, when, and from which
+//! source.
 //!
-//! Invariant: a peer that needs compacted entries gets offers until it has a snapshot. That includes
-//! outgoing voters, whose votes still count (S64).
+//! Invariant: a peer that needs compacted entries gets offers until it has a snapshot. That
+//! includes outgoing voters, whose votes still count (S64).
 
 use alloc::vec::Vec;
 
@@ -68,13 +69,16 @@ fn other_source(view: LeaderView<'_>, to: Member, index: Index, times: u64) -> O
     holders.get(position).copied()
 }
 
-/// Returns the position of an offer in the rotation of sources. `times` counts the offers to a peer from 1.
+/// Returns the position of an offer in the rotation of sources. `times` counts the offers to a peer
+/// from 1.
 ///
-/// A peer ignores offers during a fetch. If its fetches fail after a constant time, a strict rotation could name the
-/// same useless sources whenever it is ready. So the rotation jumps to an irregular position after some offers.
+/// A peer ignores offers during a fetch. If its fetches fail after a constant time, a strict
+/// rotation could name the same useless sources whenever it is ready. So the rotation jumps to an
+/// irregular position after some offers.
 const fn turn_of(times: u64) -> u64 {
     const OFFERS_BETWEEN_JUMPS: u64 = 8;
-    // 2^64 divided by the golden ratio. The high bits of its products with squares are evenly spread.
+    // 2^64 divided by the golden ratio. The high bits of its products with squares are evenly
+    // spread.
     const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
     let jumps = (times - 1) / OFFERS_BETWEEN_JUMPS;
     times + (jumps.wrapping_mul(jumps).wrapping_mul(SPREAD) >> 48)

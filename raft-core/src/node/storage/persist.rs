@@ -1,5 +1,5 @@
-//! The log lane: writes to the disk and their completions (§5.1, "persistent state"). `Persistence` holds back votes until
-//! they are durable.
+//! The log lane: writes to the disk and their completions (§5.1, "persistent state"). `Persistence`
+//! holds back votes until they are durable.
 //!
 //! Invariant: a driver cannot send a promise before it is durable.
 
@@ -115,7 +115,8 @@ impl Node {
         to
     }
 
-    /// Returns the entries of one write. They share the memory of an append that has the same entries.
+    /// Returns the entries of one write. They share the memory of an append that has the same
+    /// entries.
     fn persist_slice(&mut self, from: Index, to: Index) -> Arc<[Entry]> {
         let bytes_max = if self.persistence.is_whole() {
             u64::MAX
@@ -135,14 +136,16 @@ impl Node {
         }
     }
 
-    /// Writes the commit index, because a leader contradicts committed entries, and the node halts. Without it, a restarted
-    /// node would replace these entries, although it may have the only copy.
+    /// Writes the commit index, because a leader contradicts committed entries, and the node halts.
+    /// Without it, a restarted node would replace these entries, although it may have the only
+    /// copy.
     pub(in crate::node) fn persist_commit_index(&mut self) {
         let Some(id) = self.persistence.begin_last() else {
             return;
         };
         let mut hard_state = *self.hard_state;
-        // Earlier writes may still be under way, so more entries than the durable ones will be on the disk.
+        // Earlier writes may still be under way, so more entries than the durable ones will be on
+        // the disk.
         let last = self.persistence.last_issued();
         hard_state.commit = self
             .cold
@@ -173,7 +176,8 @@ impl Node {
     }
 }
 
-/// Returns the entries before the first command, or all if there are none. A full disk still has space for those.
+/// Returns the entries before the first command, or all if there are none. A full disk still has
+/// space for those.
 fn before_commands(entries: Arc<[Entry]>) -> Arc<[Entry]> {
     let is_command = |entry: &Entry| matches!(entry.payload, Payload::Command(_));
     match entries.iter().position(is_command) {

@@ -22,7 +22,8 @@ impl Restores {
         running: None,
     };
 
-    /// Returns the snapshot that the state machine still has to restore; the latest if there are two.
+    /// Returns the snapshot that the state machine still has to restore; the latest if there are
+    /// two.
     #[inline]
     pub(in crate::node) fn pending(&self) -> Option<EntryId> {
         self.next.as_ref().map(|next| next.id).or(self.running)

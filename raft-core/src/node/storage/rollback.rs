@@ -6,8 +6,8 @@
 //! entries that were acknowledged before that session began, because such a reply cannot be a late
 //! one. Until its mark is on the disk (`loss_mark.rs`), a restart forgets the loss.
 //!
-//! Invariant: a node that knows of a loss does not campaign, and votes only for candidates that have
-//! the lost entries, because it may have been the only other node with a copy.
+//! Invariant: a node that knows of a loss does not campaign, and votes only for candidates that
+//! have the lost entries, because it may have been the only other node with a copy.
 
 use serde::{Deserialize, Serialize};
 
@@ -148,8 +148,8 @@ impl Rollback {
     }
 }
 
-/// Takes a report that a peer lacks the entry `lacks`; its log may agree just before `next`. Returns
-/// an alert if that proves a loss.
+/// Takes a report that a peer lacks the entry `lacks`; its log may agree just before `next`.
+/// Returns an alert if that proves a loss.
 ///
 /// In the current session, the report proves the loss of entries that were acknowledged before the
 /// session began. For entries acknowledged since, it may be a late reply, so only a new session can

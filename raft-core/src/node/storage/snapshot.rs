@@ -1,7 +1,8 @@
-//! Snapshots: taking, installing and offering them, and compaction of the entries that they contain (§7).
+//! Snapshots: taking, installing and offering them, and compaction of the entries that they contain
+//! (§7).
 //!
-//! Read first: Figure 13, "InstallSnapshot RPC". Replicas transfer the parts of a snapshot; this module handles only
-//! its effects on the log. `offers.rs` and `compaction.rs` make the decisions.
+//! Read first: Figure 13, "InstallSnapshot RPC". Replicas transfer the parts of a snapshot; this
+//! module handles only its effects on the log. `offers.rs` and `compaction.rs` make the decisions.
 //!
 //! Invariant: a snapshot is acknowledged, offered and restored only once its mark is durable (S62).
 //! An installed snapshot replaces log and membership as a whole (S60).
@@ -19,7 +20,8 @@ use crate::types::{EntryId, Index, Member, SnapshotTicket, Time};
 use super::offers::{self, DueOffer};
 use super::snapshot_state::Snapshots;
 
-/// Highest accepted index of a snapshot. No log gets so long, and higher indexes stay free to count on.
+/// Highest accepted index of a snapshot. No log gets so long, and higher indexes stay free to count
+/// on.
 const INDEX_MAX: Index = Index(u64::MAX >> 1);
 
 /// Position of a snapshot's last entry relative to the log.
@@ -52,10 +54,11 @@ impl Node {
         &self.snapshots
     }
 
-    /// Returns the metadata for a snapshot of the state machine at `applied`; `None` if that is not committed, or not
-    /// newer than the latest snapshot.
+    /// Returns the metadata for a snapshot of the state machine at `applied`; `None` if that is not
+    /// committed, or not newer than the latest snapshot.
     ///
-    /// The configuration is the latest one at or below `applied`. It is committed, unlike later ones in the log (S61).
+    /// The configuration is the latest one at or below `applied`. It is committed, unlike later
+    /// ones in the log (S61).
     #[must_use]
     pub fn snapshot_meta(&self, applied: Index) -> Option<SnapshotMeta> {
         let latest = self.snapshots.latest().map_or(Index(0), |id| id.index);
@@ -163,8 +166,8 @@ impl Node {
             }
             Ok(LogPosition::Beyond) => {
                 self.enter_term_of(&snapshot);
-                // A leader has every entry that was committed in earlier terms, and created those of its own (§5.4.3).
-                // So no correct cluster has a snapshot beyond its log.
+                // A leader has every entry that was committed in earlier terms, and created those
+                // of its own (§5.4.3). So no correct cluster has a snapshot beyond its log.
                 if !self.role.is_leader() {
                     self.install(snapshot);
                 }
@@ -172,7 +175,8 @@ impl Node {
         }
     }
 
-    /// Marks the entries up to `index`, which the log already has, as committed. Nothing is fetched or installed (S58).
+    /// Marks the entries up to `index`, which the log already has, as committed. Nothing is fetched
+    /// or installed (S58).
     fn skip_to(&mut self, index: Index) {
         self.commit_to(index);
         if let Some(follower) = self.role.as_follower_mut() {
@@ -180,8 +184,8 @@ impl Node {
         }
     }
 
-    /// Enters the term of the snapshot, by which its entries were committed. A leader of an earlier term may lack them
-    /// and have different ones, so this node stops following it.
+    /// Enters the term of the snapshot, by which its entries were committed. A leader of an earlier
+    /// term may lack them and have different ones, so this node stops following it.
     fn enter_term_of(&mut self, snapshot: &SnapshotMeta) {
         let term = snapshot.term.max(snapshot.id.term);
         if term > self.hard_state.term {
@@ -190,8 +194,8 @@ impl Node {
         }
     }
 
-    /// Replaces the whole log with the snapshot. Entries that were not committed may differ from those of the cluster,
-    /// so they are discarded, too.
+    /// Replaces the whole log with the snapshot. Entries that were not committed may differ from
+    /// those of the cluster, so they are discarded, too.
     fn install(&mut self, snapshot: SnapshotMeta) {
         if !matches!(*self.role, Role::Follower(_)) {
             // A node does not campaign while its state machine is incomplete (S23).

@@ -41,7 +41,8 @@ impl Initial for Snapshots {
 }
 
 impl Snapshots {
-    /// Returns the latest snapshot that the node took or installed, even if its mark is not durable.
+    /// Returns the latest snapshot that the node took or installed, even if its mark is not
+    /// durable.
     pub(crate) const fn latest(&self) -> Option<EntryId> {
         self.latest
     }
@@ -96,8 +97,9 @@ impl Snapshots {
         {
             return false;
         }
-        // The leader names different sources in turn. Skip the one that failed last: if fetches time
-        // out at the interval of the offers, this node would otherwise always ask the same source.
+        // The leader names different sources in turn. Skip the one that failed last: if fetches
+        // time out at the interval of the offers, this node would otherwise always ask the same
+        // source.
         self.failed_source.take() != Some(source)
     }
 

@@ -60,7 +60,8 @@ impl Subject {
         self.step(Input::Receive(from_node_2(term, session, body)))
     }
 
-    /// Returns the node as the leader, with the vote of node 2, which has acknowledged the first entry.
+    /// Returns the node as the leader, with the vote of node 2, which has acknowledged the first
+    /// entry.
     fn leader() -> Self {
         let mut subject = Self::new();
         let granted = true;
@@ -138,7 +139,8 @@ fn back(leader: u64, round: Round) -> LeaderRound {
     }
 }
 
-/// S40, S42: promises from before the release do not count any more, no matter when a reply reports them.
+/// S40, S42: promises from before the release do not count any more, no matter when a reply reports
+/// them.
 #[test]
 fn a_released_lease_needs_a_new_commit_and_a_later_round() {
     let mut subject = Subject::leader();
@@ -166,7 +168,8 @@ fn a_released_lease_needs_a_new_commit_and_a_later_round() {
     assert!(subject.has_lease());
 }
 
-/// S42: the leader's own vote is bound by a promise, too. It is released and restored with the lease.
+/// S42: the leader's own vote is bound by a promise, too. It is released and restored with the
+/// lease.
 #[test]
 fn a_leader_votes_for_a_successor_only_after_releasing_its_lease() {
     let ask = |subject: &mut Subject, round| {
@@ -187,7 +190,8 @@ fn a_leader_votes_for_a_successor_only_after_releasing_its_lease() {
     assert_eq!(ask(&mut resumed, round), RoleKind::Leader);
 }
 
-/// S40, S41: the target is bound by its promises like any other node, and a late `TimeoutNow` has no effect.
+/// S40, S41: the target is bound by its promises like any other node, and a late `TimeoutNow` has
+/// no effect.
 #[test]
 fn a_transfer_target_campaigns_unless_it_made_a_later_promise() {
     let mut subject = Subject::new();

@@ -75,7 +75,8 @@ fn id(index: u64) -> EntryId {
     EntryId::of(u64::from(index > 0), index)
 }
 
-/// Returns node 1 of three, with 8 entries of which 7 are committed. Its log was compacted up to `base`.
+/// Returns node 1 of three, with 8 entries of which 7 are committed. Its log was compacted up to
+/// `base`.
 pub(super) fn node(base: u64) -> Node {
     let new = first_of(3);
     let mut terms = TermRuns::new(id(base));
