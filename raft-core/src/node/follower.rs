@@ -389,9 +389,7 @@ impl Node {
     #[inline(always)]
     pub(crate) fn take_acknowledgement(&mut self) -> Option<Acknowledgement> {
         let durable = acknowledgeable(&self.log, &self.persistence);
-        let Some(follower) = self.role.as_follower_mut() else {
-            return None;
-        };
+        let follower = self.role.as_follower_mut()?;
         let acknowledgement = follower.acknowledgement(durable)?;
         follower.acked = acknowledgement.matched;
         follower.pending_ack.as_mut()?.waits = acknowledgement.matched < follower.verified;
@@ -416,9 +414,7 @@ impl Node {
 
     /// Returns the next entry that this follower needs, if heartbeats show that its leader has it.
     pub(crate) fn first_missing(&self) -> Option<Index> {
-        let Some(follower) = self.role.as_follower() else {
-            return None;
-        };
+        let follower = self.role.as_follower()?;
         let received = follower.verified.max(self.log.commit_index);
         (self.freshness.awaits()? > received).then(|| received.next())
     }

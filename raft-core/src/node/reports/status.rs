@@ -200,7 +200,7 @@ impl Node {
             now: self.now,
             configurations: &self.log.configurations,
             full_disks: self.diagnostics.full_disks(),
-            role_state: &*self.role,
+            role_state: &self.role,
             node: Whole(self),
         }
     }
