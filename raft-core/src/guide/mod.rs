@@ -225,6 +225,7 @@ pub mod mutants {}
 /// [finalizing]: crate::guide::compatibility#finalizing-an-upgrade
 /// [idle-groups]: crate::guide::many_groups#idle-groups
 /// [network]: crate::guide::driving#network
+/// [rollback]: ../../../raft_threaded/guide/operations/index.html#a-disk-that-went-back-in-time
 #[doc = ""]
 #[doc = include_str!("../../docs/peer-protocol.md")]
 pub mod peer_protocol {}
