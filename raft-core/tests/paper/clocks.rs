@@ -135,13 +135,23 @@ fn run(schedule: Schedule, drift: u32) -> (Option<u64>, u64) {
     (last_answer, first_help.unwrap())
 }
 
+/// Returns the delays of a message to the voter, and of its reply.
+fn delays() -> &'static [(u64, u64)] {
+    crate::sizes::sized(&[(0, 0)], &[(0, 0), (1, 0), (0, 3), (6, 2)])
+}
+
+/// Returns the number of schedules that `count` tries.
+fn schedules() -> u32 {
+    crate::sizes::sized(80, 320)
+}
+
 /// Returns the number of schedules, of those with a lease read, and of those with a lease read after the voter could
 /// already help another node.
 fn count(drift: u32) -> (u32, u32, u32) {
     let (mut all, mut leased, mut broken) = (0, 0, 0);
     for leader_phase in 0..LEADER_UNIT {
         for voter_phase in 0..VOTER_UNIT {
-            for (way, back) in [(0, 0), (1, 0), (0, 3), (6, 2)] {
+            for &(way, back) in delays() {
                 for restart in [None, Some(0), Some(3), Some(30)] {
                     let schedule = Schedule {
                         leader_phase,
@@ -164,7 +174,7 @@ fn count(drift: u32) -> (u32, u32, u32) {
 /// No other leader can be elected, and so commit entries, while the lease is valid (S39, S43).
 #[test]
 fn lease_reads_end_before_voters_can_elect_another_leader() {
-    assert_eq!(count(DRIFT), (320, 320, 0));
+    assert_eq!(count(DRIFT), (schedules(), schedules(), 0));
 }
 
 /// Proves that the test above detects a violation: the full bound on clock drift is necessary.
@@ -172,7 +182,7 @@ fn lease_reads_end_before_voters_can_elect_another_leader() {
 fn leases_break_with_less_than_the_full_drift_bound() {
     for drift in crate::sizes::sized(&[DRIFT / 2][..], &[0, DRIFT / 2]) {
         let (all, leased, broken) = count(*drift);
-        assert_eq!((all, leased), (320, 320));
+        assert_eq!((all, leased), (schedules(), schedules()));
         assert!(broken > 0);
     }
 }

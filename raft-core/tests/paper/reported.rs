@@ -183,7 +183,7 @@ fn lacking(previous: u64) -> (Subject, impl Fn(&mut Subject, u64)) {
 fn a_snapshot_is_offered_until_the_follower_has_it() {
     let (mut leader, _) = lacking(8);
     assert_eq!(state(&leader), ProgressState::Snapshot);
-    for _ in 0..20_000 {
+    for _ in 0..crate::sizes::sized(1_000, 20_000) {
         let ticked = leader.time_out();
         if let Some(round) = subject::latest_round(&ticked) {
             leader.heartbeat_reply(2, round, 9);

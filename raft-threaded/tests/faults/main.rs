@@ -17,6 +17,7 @@ mod hosts;
 mod links;
 mod logged;
 mod memory;
+mod operations;
 mod processes;
 mod processor;
 mod recordings;

@@ -10,6 +10,7 @@ mod hosts;
 #[path = "../server/mixed.rs"]
 mod mixed;
 mod options;
+mod remote_hosts;
 mod slow_machine;
 #[path = "../support/mod.rs"]
 mod support;

@@ -149,6 +149,10 @@ fn an_incomplete_or_disabled_authority_is_neither_dropped_silently_nor_trusted()
 properties! {
     /// A file may be read while it is being written, or have been edited by mistake.
     fn damaged_files_are_read_or_refused(index: usize, byte: u8, cuts: bool, is_key: bool) -> bool {
+        // Each input starts a server, so the short size takes a sample.
+        if !index.is_multiple_of(crate::sizes::sized(8, 1)) {
+            return true;
+        }
         let folder = tempfile::tempdir().unwrap();
         let (tls, _) = files(folder.path());
         let file = if is_key { &tls.key } else { &tls.certificate };

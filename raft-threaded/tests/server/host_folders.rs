@@ -6,7 +6,7 @@ use std::fs;
 
 use raft_threaded::{StartError, inspect_host};
 
-use crate::host_remote::{init_single_host, start_single_host};
+use crate::host_remote::fixture::{init_single_host, start_single_host};
 use crate::support::{FEW_INODES, NO_INODES, eventually, own_file_system, take_inodes};
 
 #[test]

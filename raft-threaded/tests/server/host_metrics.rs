@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use raft_core::GroupId;
 use raft_core::replica::Described;
 
-use crate::host_remote::{Hosts, POISON, any_port};
+use crate::host_remote::fixture::{Hosts, POISON, any_port};
 use crate::support::{eventually, get};
 
 /// Returns the value of a sample.

@@ -9,7 +9,7 @@ use raft_core::{GroupId, NodeId, Span};
 use raft_threaded::{ClientPort, Network, NetworkOptions, RemoteClient, RemoteOptions, Server};
 use serde_json::Value;
 
-use crate::host_remote::{STAYS_DUE, init_single_host, start_single_host};
+use crate::host_remote::fixture::{STAYS_DUE, init_single_host, start_single_host};
 use crate::support::{eventually, log};
 
 const LONG: Duration = Duration::from_secs(60);

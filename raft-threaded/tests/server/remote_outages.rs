@@ -8,7 +8,7 @@ use raft_core::NodeId;
 use raft_core::replica::{Described, Filter};
 use raft_threaded::{RemoteError, WatchError};
 
-use crate::host_remote::Hosts;
+use crate::host_remote::fixture::Hosts;
 use crate::ledgers::Ledgers;
 use crate::support::{LedgerClient, Numbers, append, eventually};
 

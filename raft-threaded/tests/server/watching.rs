@@ -233,7 +233,7 @@ fn a_position_beyond_the_log_is_a_gap_for_good() {
 #[cfg(feature = "raft-kv")]
 #[test]
 fn a_position_beyond_the_log_of_a_group_is_a_gap() {
-    let hosts = crate::host_remote::Hosts::start(1, false);
+    let hosts = crate::host_remote::fixture::Hosts::start(1, false);
     hosts.create(7, &[1]);
     let remote = hosts.client(7);
     let local = hosts.hosts[0].client(raft_core::GroupId(7)).unwrap();

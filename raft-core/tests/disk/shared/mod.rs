@@ -112,7 +112,8 @@ fn a_flipped_bit_is_reported_or_harmless() {
 #[test]
 fn space_and_copies_are_bounded_however_groups_lag() {
     // Tasks that `write` had taken once earned no credit for cleaning, and the files grew without limit.
-    for (burst, writes_first) in [(1, false), (10, false), (10, true), (60, false)] {
+    let all = [(10, true), (1, false), (10, false), (60, false)];
+    for &(burst, writes_first) in sized(&all[..1], &all) {
         let (disk, mut dice) = (new_disk(), Dice(burst));
         let (mut host, limit) = (host_of(&disk, 32, 15), 32 * SEGMENT);
         (5..15).for_each(|group| host.append(group, 0, 3, 300));
@@ -176,7 +177,7 @@ fn replicas_that_cannot_compact_leave_a_third_to_the_others() {
     const HEALTHY: Range<u64> = 0..4;
     const STUCK: Range<u64> = 4..44;
     // They fill the log together, or one after the other.
-    for rounds_apart in [0, 15] {
+    for &rounds_apart in sized(&[0][..], &[0, 15]) {
         let disk = new_disk();
         let mut host = host_of(&disk, 256, STUCK.end);
         let tell = |host: &mut Host, group, can_compact| {

@@ -18,7 +18,10 @@ const CUT_AGAIN_ONE_IN: u64 = 16;
 #[test]
 fn recovery_keeps_all_synced_writes_for_any_surviving_sectors() {
     let wanted = std::env::var("RAFT_CRASH_IMAGES").map(|images| images.parse().unwrap());
-    let (images_max, script) = (wanted.unwrap_or(IMAGES_MAX), script());
+    let (images_max, script) = (
+        wanted.unwrap_or_else(|_| sized(IMAGES_MAX / 2, IMAGES_MAX)),
+        script(),
+    );
     let (mut images, mut cut, mut finished) = (0_u64, 0, false);
     while !finished {
         let (ended, synced, disk) = run_until_off(new_store(), &script, cut);

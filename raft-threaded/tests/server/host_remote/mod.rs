@@ -1,252 +1,30 @@
 //! Clients of hosts in other processes: `Host::serve_clients`, `RemoteOptions::group` and `RemoteHosts`.
-//!
-//! `RAFT_REMOTE_GROUPS` sets the number of groups for the tests of `RemoteHosts`, which are in [`all_groups`].
 
 #![cfg(feature = "raft-kv")]
 
 mod all_groups;
+pub(crate) mod fixture;
 mod operating;
 mod other_clusters;
 
 use std::cell::RefCell;
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener};
-use std::path::Path;
+use std::net::TcpListener;
 use std::sync::Arc;
 use std::task::{Context, Wake, Waker};
 use std::thread::{self, ThreadId};
 use std::time::Duration;
 
 use crossbeam_channel::{RecvTimeoutError, Sender, unbounded};
-use raft_core::replica::{Applied, Described, Filter, Outbox, Simple, SimpleMachine};
-use raft_core::{ClusterId, GroupId, NodeId, Span};
+use raft_core::replica::{Described, Filter, SimpleMachine};
+use raft_core::{GroupId, NodeId};
 use raft_threaded::{
-    ClientError, ClientPort, Force, Host, HostOptions, Network, NetworkOptions, Password,
-    RemoteAdmin, RemoteClient, RemoteError, RemoteOptions, StartError, WatchError, init_host,
-};
-use tempfile::TempDir;
-
-use crate::sizes::sized;
-use crate::support::{
-    Authority, Counter, LONG_ELECTION_TIMEOUT, Numbers, eventually, free_port, next_number,
+    ClientError, ClientPort, Force, Host, Network, NetworkOptions, Password, RemoteAdmin,
+    RemoteError, RemoteOptions, WatchError,
 };
 
-/// The number at which the replicas on host 1 panic.
-pub(crate) const POISON: u64 = 666;
-/// The number after which a replica has a deadline that it never moves.
-pub(crate) const STAYS_DUE: u64 = u64::MAX;
-const CLUSTER: ClusterId = ClusterId(7);
-const PATIENCE: Duration = Duration::from_secs(60);
-
-/// Keeps and emits numbers.
-pub(crate) struct List {
-    host: NodeId,
-    numbers: Vec<u64>,
-    outbox: Outbox,
-}
-
-impl List {
-    fn at(host: NodeId) -> Simple<Self> {
-        let (numbers, outbox) = Default::default();
-        Simple(Self {
-            host,
-            numbers,
-            outbox,
-        })
-    }
-}
-
-impl SimpleMachine for List {
-    type Command = u64;
-    type Query = ();
-    type Reply = Vec<u64>;
-    type Image = Vec<u64>;
-
-    fn apply(&mut self, Applied { command, .. }: Applied<u64>) -> Vec<u64> {
-        assert_ne!((self.host, command), (NodeId(1), POISON), "planned panic");
-        self.numbers.push(command);
-        self.outbox.emit("number", &Described(command));
-        self.numbers.clone()
-    }
-
-    fn next_deadline(&self) -> Option<Span> {
-        (self.numbers.last() == Some(&STAYS_DUE)).then_some(Span(0))
-    }
-
-    fn outbox(&mut self) -> Option<&mut Outbox> {
-        Some(&mut self.outbox)
-    }
-
-    fn query(&self, (): &()) -> Vec<u64> {
-        self.numbers.clone()
-    }
-
-    fn image(&self) -> Vec<u64> {
-        self.numbers.clone()
-    }
-
-    fn restore(&mut self, image: Vec<u64>) {
-        self.numbers = image;
-    }
-}
-
-type Lists = RemoteClient<Simple<List>>;
-
-/// Creates the data of a host without peers, within a folder.
-pub(crate) fn init_single_host(folder: &Path) -> HostOptions {
-    let data = folder.join("host");
-    init_host(NodeId(1), CLUSTER, &data).unwrap();
-    let address = format!("127.0.0.1:{}", free_port());
-    let mut options = HostOptions::new(data, address.parse().unwrap(), [(NodeId(1), address)]);
-    options.log.segment_bytes = 1 << 20;
-    options
-}
-
-pub(crate) fn start_single_host(options: &HostOptions) -> Result<Host<Simple<List>>, StartError> {
-    Host::start(options.clone(), |_| Some(List::at(NodeId(1))))
-}
-
-/// Hosts with the ids from 1 on, and their client ports.
-pub(crate) struct Hosts {
-    pub(crate) hosts: Vec<Host<Simple<List>>>,
-    /// The options of a client of all hosts, without a group.
-    options: RemoteOptions,
-    settings: Vec<(HostOptions, ClientPort)>,
-    folder: TempDir,
-}
-
-impl Hosts {
-    /// Starts hosts, with TLS and passwords if they are protected.
-    pub(crate) fn start(count: u64, is_protected: bool) -> Self {
-        Self::start_with(count, is_protected, |_| {})
-    }
-
-    /// Starts hosts for a test that waits until they give up on each other.
-    fn with_short_timeout(count: u64) -> Self {
-        Self::start_with(count, false, |options| {
-            options.node.election_timeout = raft_core::Options::default().election_timeout;
-        })
-    }
-
-    fn start_with(count: u64, is_protected: bool, adjust: impl Fn(&mut HostOptions)) -> Self {
-        Self::start_in(CLUSTER, count, is_protected, adjust)
-    }
-
-    fn start_in(
-        cluster: ClusterId,
-        count: u64,
-        is_protected: bool,
-        adjust: impl Fn(&mut HostOptions),
-    ) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let authority = is_protected.then(|| Authority::new(folder.path(), "authority"));
-        let peer = |id| (NodeId(id), format!("127.0.0.1:{}", free_port()));
-        let peers: Vec<_> = (1..=count).map(peer).collect();
-        let password = Password::new("sesame").filter(|_| is_protected);
-        let mut settings = Vec::new();
-        let (mut hosts, mut addresses) = (Vec::new(), Vec::new());
-        for (node, address) in peers.clone() {
-            let data = folder.path().join(format!("host-{node}"));
-            init_host(node, cluster, &data).unwrap();
-            let mut options = HostOptions::new(&data, address.parse().unwrap(), peers.clone());
-            options.log.segment_bytes = 1 << 20;
-            options.node.election_timeout = LONG_ELECTION_TIMEOUT;
-            adjust(&mut options);
-            let name = format!("raft-node-{node}");
-            options.tls = authority
-                .as_ref()
-                .map(|authority| authority.certify(&data, &[&name]));
-            let mut port = ClientPort::new(([127, 0, 0, 1], free_port()).into());
-            port.password.clone_from(&password);
-            port.admin_password = Password::new("admin");
-            addresses.push(port.listen.to_string());
-            hosts.push(start_host(node, &options, &port));
-            settings.push((options, port));
-        }
-        let mut options = RemoteOptions::new(addresses);
-        (options.timeout, options.password) = (PATIENCE, password);
-        options.tls_ca = authority.map(|authority| authority.file);
-        Self {
-            hosts,
-            options,
-            settings,
-            folder,
-        }
-    }
-
-    /// Creates a group on the hosts with these ids.
-    pub(crate) fn create(&self, group: u64, nodes: &[u64]) {
-        let nodes: Vec<_> = nodes.iter().copied().map(NodeId).collect();
-        self.hosts[0].create(GroupId(group), &nodes).unwrap();
-    }
-
-    /// Creates [`many_groups`] on the hosts with these ids.
-    fn create_many(&self, nodes: &[u64]) {
-        let nodes = Vec::from_iter(nodes.iter().copied().map(NodeId));
-        self.hosts[0]
-            .create_all(many_groups().map(|group| (group, nodes.clone())))
-            .unwrap();
-    }
-
-    fn stop_last(&mut self) {
-        self.hosts.pop().unwrap().shutdown().unwrap();
-    }
-
-    fn start_last(&mut self) {
-        let place = self.hosts.len();
-        let (options, port) = &self.settings[place];
-        self.hosts
-            .push(start_host(NodeId(place as u64 + 1), options, port));
-    }
-
-    /// Returns how many messages and writes the groups of each host have caused.
-    fn work(&self) -> Vec<(u64, u64)> {
-        let all = self.hosts.iter().map(|host| host.status().unwrap());
-        Vec::from_iter(all.map(|status| (status.group_messages, status.log_writes)))
-    }
-
-    /// Returns whether the work has not grown after some time.
-    fn stays_at(&self, before: &[(u64, u64)], time: Duration) -> bool {
-        crossbeam_channel::after(time).recv().unwrap();
-        self.work() == before
-    }
-
-    fn options(&self, group: u64) -> RemoteOptions {
-        let mut options = self.options.clone();
-        options.group = Some(GroupId(group));
-        options
-    }
-
-    pub(crate) fn client(&self, group: u64) -> Lists {
-        RemoteClient::new(self.options(group)).unwrap()
-    }
-
-    /// Returns a client that knows only the first host.
-    fn client_of_first(&self, group: u64) -> Lists {
-        let mut options = self.options(group);
-        options.nodes.truncate(1);
-        options.follows_members = false;
-        RemoteClient::new(options).unwrap()
-    }
-}
-
-fn start_host(node: NodeId, options: &HostOptions, port: &ClientPort) -> Host<Simple<List>> {
-    let host = Host::start(options.clone(), move |_| Some(List::at(node))).unwrap();
-    host.serve_clients(port.clone()).unwrap();
-    host
-}
-
-pub(crate) fn any_port() -> SocketAddr {
-    SocketAddr::from(([127, 0, 0, 1], 0))
-}
-
-fn push(client: &Lists, number: u64) -> Vec<u64> {
-    client.propose(&Described(number)).unwrap()
-}
-
-fn watch(client: &Lists) -> Numbers {
-    client.watch(client.position().unwrap(), Filter::ALL)
-}
+use self::fixture::{Hosts, Lists, PATIENCE, POISON, any_port, push, watch};
+use crate::support::{Counter, Numbers, eventually, next_number};
 
 /// Checks that a command is refused with this cause. A client that kept trying would report another error.
 #[track_caller]
@@ -515,11 +293,4 @@ fn the_subscribers_of_all_groups_share_a_thread_that_ends_with_the_last() {
     local.propose(Described(4)).unwrap();
     let mut numbers: Numbers = hosts.client(1).watch(start, Filter::ALL);
     assert_eq!([(); 2].map(|()| next_number(&mut numbers)), [1, 4]);
-}
-
-/// The ids lie above [`POISON`], so they can serve as commands.
-fn many_groups() -> impl Iterator<Item = GroupId> {
-    let count =
-        std::env::var("RAFT_REMOTE_GROUPS").map_or(sized(6, 30), |count| count.parse().unwrap());
-    (1_000..).map(GroupId).take(count)
 }

@@ -6,7 +6,7 @@ use raft_core::replica::Described;
 use raft_core::{ClusterId, GroupId};
 use raft_threaded::{Password, RemoteError, RemoteHosts};
 
-use super::{CLUSTER, Hosts, Lists, push};
+use super::fixture::{CLUSTER, Hosts, Lists, push};
 use crate::support::eventually;
 
 const OTHER: ClusterId = ClusterId(8);

@@ -1,0 +1,7 @@
+//! Procedures of operators that take seconds. The modules of the same names in `raft_kv` have the
+//! short ones.
+
+mod membership;
+mod quota;
+mod solo;
+mod tls;

@@ -1,0 +1,8 @@
+//! Clients and administrators of hosts in other processes. `server/host_remote` has the short tests.
+
+#![cfg(feature = "raft-kv")]
+
+mod all_groups;
+#[path = "../../server/host_remote/fixture.rs"]
+mod fixture;
+mod operating;
