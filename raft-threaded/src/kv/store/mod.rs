@@ -18,6 +18,7 @@ pub(crate) mod scan;
 pub(crate) mod size;
 mod transaction;
 
+use std::mem::replace;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
@@ -33,6 +34,7 @@ use self::map::Shards;
 use self::map::pair::Pair;
 use self::size::Size;
 pub use self::transaction::{Step, Watched};
+use crate::base::threads::spawn;
 use crate::kv::resp::Reply;
 
 /// The reply to a command or a query.
@@ -58,6 +60,9 @@ const FLUSH_BYTES: usize = 1 << 20;
 /// The number of keys up to which a removal of all keys changes the version of each. Replies depend on it: all members need
 /// the same limit.
 const FLUSHED_KEYS_MAX: usize = 100_000;
+/// The most keys and bytes that are freed while requests wait. Either takes about a millisecond.
+const FREED_KEYS_MAX: usize = 5_000;
+const FREED_BYTES_MAX: usize = 16 << 20;
 /// The latest version of the commands.
 ///
 /// | version | changes |
@@ -340,8 +345,21 @@ impl KvStore {
         let are_few = self.len() <= FLUSHED_KEYS_MAX;
         let removed = are_few.then(|| self.values.keys_from(0).map(|(hash, _)| hash));
         self.versions.set_all(self.at, removed);
-        self.values = Shards::default();
-        self.expiries = Expiries::default();
+        self.replace_all(Shards::default(), Expiries::default());
+    }
+
+    /// Replaces all keys. Another thread frees many or large ones, because all requests would wait
+    /// for that. The quota measures the memory of the process, so they count until they are gone.
+    fn replace_all(&mut self, values: Shards, expiries: Expiries) {
+        let is_large = self.len() > FREED_KEYS_MAX || self.values.bytes() > FREED_BYTES_MAX;
+        let old = (
+            replace(&mut self.values, values),
+            replace(&mut self.expiries, expiries),
+        );
+        if is_large {
+            // If no thread can be started, the closure is dropped here, and the keys with it.
+            drop(spawn("raft-kv-free", move || drop(old)));
+        }
     }
 
     fn do_all(&mut self, watched: &Watched, steps: Vec<Step>) -> Reply {
@@ -604,9 +622,8 @@ impl StateMachine for KvStore {
     }
 
     fn restore(&mut self, image: KvImage) {
-        self.values = image.values;
         let (expiries, clock) = image.expiries;
-        self.expiries = Expiries::restored(expiries, clock);
+        self.replace_all(image.values, Expiries::restored(expiries, clock));
         self.versions = image.versions;
         // The replica reports the agreement that belongs to the image, if there is one.
         self.agreed = 0;
