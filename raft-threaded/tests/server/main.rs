@@ -30,6 +30,3 @@ mod support;
 mod transports;
 mod upgrades;
 mod watching;
-
-#[cfg(feature = "raft-kv")]
-use support::sizes;

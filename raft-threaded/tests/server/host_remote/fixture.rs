@@ -12,7 +12,6 @@ use raft_threaded::RemoteHosts;
 use raft_threaded::{
     ClientPort, Host, HostOptions, Password, RemoteClient, RemoteOptions, StartError, init_host,
 };
-use std::io::Read;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;

@@ -16,7 +16,7 @@ use std::thread::{self, ThreadId};
 use std::time::Duration;
 
 use crossbeam_channel::{RecvTimeoutError, Sender, unbounded};
-use raft_core::replica::{Described, Filter, SimpleMachine};
+use raft_core::replica::{Described, Filter};
 use raft_core::{GroupId, NodeId};
 use raft_threaded::{
     ClientError, ClientPort, Force, Host, Network, NetworkOptions, Password, RemoteAdmin,
