@@ -269,7 +269,7 @@ pub enum TransferRefusal {
     DiskStalls(NodeId),
     /// The target did not take over in time. The leader continues to lead, but the target may still take over.
     ///
-    /// A transfer to a member whose [state is wrong](crate::replica::Replica::is_wrong) ends like this, too.
+    /// A transfer to a member that [cannot serve](crate::Status::can_serve) ends like this, too.
     #[error("node {0} did not take over in time")]
     TimedOut(NodeId),
     /// The target was removed or demoted during the transfer (S34).

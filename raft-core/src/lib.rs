@@ -199,6 +199,8 @@ pub use self::membership::change::{
 pub use self::membership::configuration::{Configuration, Configurations};
 pub use self::membership::members::Members;
 pub use self::membership::versions::Versions;
+#[doc(hidden)]
+pub use self::node::parts::carrier::{Extension, Readiness};
 pub use self::node::parts::inflight::Inflight;
 pub use self::node::parts::progress::ProgressState;
 pub use self::node::{

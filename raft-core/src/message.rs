@@ -19,6 +19,9 @@ use crate::types::{
     Boot, ClusterId, EntryId, GroupId, Identity, Index, Member, NodeId, Round, Span, Term,
 };
 
+/// The most bytes in the carrier of an extension.
+pub(crate) const CARRIER_BYTES_MAX: usize = 1_024;
+
 /// A message with its sender, receiver and session, so that the receiver can refuse misdirected or outdated ones.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope {
@@ -201,7 +204,8 @@ pub enum Body {
         /// The offset of the part, in bytes.
         offset: u64,
     },
-    /// A part of a snapshot.
+    /// A part of a snapshot. With `id` 0 and `total` 0, it carries a message that `Body` has no
+    /// variant for: pass it to the node.
     SnapshotChunk {
         /// The snapshot.
         id: EntryId,
@@ -286,6 +290,22 @@ impl Envelope {
 }
 
 impl Body {
+    /// Returns the message of an extension, if this is its carrier. No snapshot is empty or ends at
+    /// index 0.
+    #[inline]
+    pub(crate) const fn carried(&self) -> Option<&Bytes> {
+        if let Self::SnapshotChunk {
+            id: EntryId::ZERO,
+            total: 0,
+            bytes,
+            ..
+        } = self
+        {
+            return Some(bytes);
+        }
+        None
+    }
+
     /// Returns whether only leaders send this message.
     pub(crate) const fn is_from_leader(&self) -> bool {
         matches!(
@@ -314,6 +334,11 @@ impl Body {
     /// addresses for clients, which do not depend on terms.
     #[must_use]
     pub const fn is_between_replicas(&self) -> bool {
+        self.ignores_terms() && self.carried().is_none()
+    }
+
+    /// Returns whether this is a message between replicas, or the carrier of an extension.
+    const fn ignores_terms(&self) -> bool {
         matches!(
             self,
             Self::FetchSnapshot { .. }
@@ -334,7 +359,7 @@ impl Body {
     /// Returns whether this message stays valid if its sender restarts: votes are durable before they are sent, parts of
     /// snapshots answer a numbered request, and states after an entry do not change.
     pub(crate) const fn survives_restart(&self) -> bool {
-        self.is_between_replicas()
+        self.ignores_terms()
             || self.is_about_membership()
             || matches!(
                 self,
@@ -345,7 +370,7 @@ impl Body {
     /// Returns whether the receiver adopts the sender's term (§5.1). Vote requests are excluded: a pre-vote changes
     /// nothing (S13), and the term of a candidate is ignored while there is a leader (S19).
     pub(crate) const fn updates_term(&self) -> bool {
-        !self.is_between_replicas()
+        !self.ignores_terms()
             && !self.is_about_membership()
             && !matches!(self, Self::RequestPreVote { .. } | Self::RequestVote { .. })
     }
@@ -357,6 +382,9 @@ impl Body {
         if let Self::HeartbeatReply { round, .. } = self {
             // Round 0 was never asked for: it reports a full disk.
             return round.0 > 0;
+        }
+        if self.carried().is_some() {
+            return false;
         }
         matches!(
             self,

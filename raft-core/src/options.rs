@@ -34,6 +34,10 @@ const TIMEOUT_MAX: Span = Span(u64::MAX / 4);
 /// after up to two, and an election begins after as many.
 const REQUEST_ELECTION_TIMEOUTS: u64 = 4;
 
+/// How much longer a new voter may load its state than it may be without progress in its log. A
+/// restore shows no progress until it ends, and takes minutes for many gigabytes.
+const LOAD_FACTOR: u64 = 10;
+
 /// Returns an interval of heartbeats that is legal with this election timeout: the given one if
 /// possible, or else a fifth of the timeout, as in the defaults.
 pub(crate) fn fit_heartbeat(interval: Span, election_timeout: Span) -> Span {
@@ -169,6 +173,10 @@ pub struct Options {
     /// fails if it makes no progress for [`Options::catch_up_rounds`] times as long. Each received part of a snapshot
     /// is progress.
     ///
+    /// Once it has the log, it has ten times as long again to restore the snapshot and to apply the
+    /// entries: `10 × catch_up_rounds × catch_up_timeout`, which is 1,000 s by default. It fails
+    /// sooner if its attempts to restore keep failing for `catch_up_timeout`.
+    ///
     /// In the driver's unit; default 10 s; at least `election_timeout`.
     pub catch_up_timeout: Span,
     /// The maximum number of rounds in which a new voter has to catch up (dissertation §4.2.1). A round in which it
@@ -176,7 +184,8 @@ pub struct Options {
     ///
     /// Default 10; legal 1 to 1,000.
     pub catch_up_rounds: u32,
-    /// The size of the entries that are applied between two snapshots.
+    /// The size of the entries that are applied between two snapshots. For a large state, let this
+    /// distance [grow with the state](crate::guide::snapshots#large-states).
     ///
     /// Default 64 MiB; legal 1 B to 1 TiB.
     pub snapshot_log_bytes: u64,
@@ -191,14 +200,15 @@ pub struct Options {
     ///
     /// Default 256 MiB; at least `compact_keep_bytes`, at most 1 TiB.
     pub compact_wait_bytes_max: u64,
-    /// The size of one part of a snapshot that is sent to another node.
+    /// The largest part of a snapshot that is sent to another node. Parts are smaller on a slow
+    /// link, so that heartbeats pass between them.
     ///
     /// Default 256 KiB; legal 1 B to 8 MiB.
     pub snapshot_chunk_bytes: u64,
-    /// The maximum number of outstanding requests for parts of a snapshot. Several requests keep the connection busy
-    /// while each part is written.
+    /// The maximum number of outstanding requests for parts of a snapshot. A node makes as many as
+    /// keep the link busy, so this limits a transfer over a long, fast link.
     ///
-    /// Default 16; legal 1 to 64.
+    /// Default 64; legal 1 to 64.
     pub snapshot_chunks_max: u32,
     /// The rate limit for fetching a snapshot, in bytes per `election_timeout`. With 0 the rate is unlimited.
     ///
@@ -254,7 +264,7 @@ impl Default for Options {
             compact_keep_bytes: 16 * MIB,
             compact_wait_bytes_max: 256 * MIB,
             snapshot_chunk_bytes: MIB / 4,
-            snapshot_chunks_max: 16,
+            snapshot_chunks_max: 64,
             snapshot_bytes_per_timeout: 0,
             session_timeout: Span::from_millis(3_600_000),
             sessions_max: 65_536,
@@ -300,6 +310,12 @@ impl Options {
     /// Returns the time after which the work for a request is overdue. The request is still pending for as long, or longer.
     pub(crate) fn overdue_after(&self) -> Span {
         self.election_timeout.min(Span(self.request_timeout.0 / 2))
+    }
+
+    /// Returns how long a new voter may take to load its state, once it has the log.
+    pub(crate) fn load_timeout(&self) -> Span {
+        let rounds = u64::from(self.catch_up_rounds);
+        self.catch_up_timeout.times(rounds * LOAD_FACTOR)
     }
 
     /// Returns the shortest time in which `snapshot_bytes_per_timeout` allows `bytes` to be fetched.

@@ -43,6 +43,7 @@ use rand_core::SeedableRng;
 use crate::error::OptionsError;
 use crate::event::{Event, Input};
 use crate::message::{Body, Envelope};
+use crate::replica::Headroom;
 use crate::replica::{Notification, Replica, SnapshotDone, StateMachine};
 use crate::types::collections::{IdMap, VecMap};
 use crate::types::{GroupId, NodeId, RequestId, Time};
@@ -104,6 +105,8 @@ pub struct Groups<S: StateMachine> {
     campaigns: Campaigns,
     /// The usage of the shared budgets by all replicas. It may lack the latest changes of `last_admitted`.
     usage: Usage,
+    /// The last report of the driver: see [`Groups::set_headroom`].
+    headroom: Headroom,
     /// The replica that got the latest input which can take from the budgets, until `usage` includes that input.
     last_admitted: Option<SlotIndex>,
     /// The permits to take a snapshot.
@@ -160,6 +163,7 @@ impl<S: StateMachine> Groups<S> {
             by_host: HostIndex::default(),
             campaigns: Campaigns::new(options.link_timeout),
             usage: Usage::default(),
+            headroom: Headroom::UNLIMITED,
             last_admitted: None,
             taking: Permits::new(options.snapshots_taken_max),
             receiving: Permits::new(options.snapshots_received_max),

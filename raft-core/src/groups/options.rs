@@ -6,7 +6,8 @@ use crate::types::Span;
 
 /// Options of a host with many groups. Each replica also has its own [`Options`].
 ///
-/// Spans are in the unit of the driver's clock, and the defaults assume nanoseconds. Every number but `balance_interval` is at least 1.
+/// Spans are in the unit of the driver's clock, and the defaults assume nanoseconds. Every number
+/// is at least 1, unless its default is 0.
 ///
 /// ```
 /// let mut options = raft_core::groups::GroupsOptions::default();
@@ -79,6 +80,12 @@ pub struct GroupsOptions {
     ///
     /// Default 0, which means never.
     pub balance_interval: Span,
+    /// Lets the distance between the snapshots of each replica
+    /// [grow with its state](crate::replica::Replica::scale_snapshot_distance), within the space
+    /// that [`Groups::set_headroom`](super::Groups::set_headroom) reports.
+    ///
+    /// Default 0, which means a fixed distance.
+    pub snapshot_distance_factor: u32,
 }
 
 /// The highest legal value of `replicas_max`.
@@ -107,6 +114,7 @@ impl Default for GroupsOptions {
             requests_max: 65_536,
             requires_all_answers: false,
             balance_interval: Span(0),
+            snapshot_distance_factor: 0,
         }
     }
 }

@@ -68,6 +68,8 @@
 /// [storing]: crate::guide::storing
 /// [upgrades]: crate::guide::state_machine#upgrades
 /// [watching]: crate::guide::watching
+/// [serving]: crate::guide::membership#members-that-can-serve
+/// [large-states]: crate::guide::snapshots#large-states
 #[doc = ""]
 #[doc = include_str!("../../CHANGELOG.md")]
 pub mod changelog {}
@@ -200,11 +202,13 @@ pub mod many_groups {}
 
 /// [actions]: crate::guide::driving#actions
 #[doc = concat!("[joint-change]: data:image/svg+xml;base64,", include_str!("joint-change.svg.base64"))]
+/// [older]: crate::guide::compatibility#notes-on-011-and-earlier
 /// [`Admin`]: crate::replica::Admin
 /// [`Input::Init`]: crate::Input::Init
 /// [`Input::Solo`]: crate::Input::Solo
 /// [`MembershipChange`]: crate::MembershipChange
 /// [`Member`]: crate::Member
+/// [`Status::can_serve`]: crate::Status::can_serve
 #[doc = ""]
 #[doc = include_str!("../../docs/membership.md")]
 pub mod membership {}
@@ -225,6 +229,7 @@ pub mod mutants {}
 /// [finalizing]: crate::guide::compatibility#finalizing-an-upgrade
 /// [idle-groups]: crate::guide::many_groups#idle-groups
 /// [network]: crate::guide::driving#network
+/// [serving]: crate::guide::membership#members-that-can-serve
 /// [rollback]: ../../../raft_threaded/guide/operations/index.html#a-disk-that-went-back-in-time
 #[doc = ""]
 #[doc = include_str!("../../docs/peer-protocol.md")]
@@ -252,7 +257,8 @@ pub mod rules {}
 #[doc = include_str!("../../docs/shared-log-format.md")]
 pub mod shared_log_format {}
 
-/// [learners]: crate::guide::membership#learners
+/// [scale]: crate::replica::Replica::scale_snapshot_distance
+/// [serving]: crate::guide::membership#members-that-can-serve
 /// [snapshots]: crate::guide::driving#snapshots
 /// [`big_state.rs`]: ../../../raft_threaded/guide/examples/big_state/index.html
 /// [`Image`]: crate::replica::Image

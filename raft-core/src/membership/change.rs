@@ -140,8 +140,9 @@ pub enum ChangeRefusal {
         /// The number of voters that differ.
         voters: u64,
     },
-    /// A new voter did not catch up with the leader in time; or the change needs a voter for its majority that does not
-    /// answer or cannot store entries. New members were removed again.
+    /// A new voter did not catch up with the leader or load its state in time; or the change needs
+    /// a voter for its majority that does not answer, cannot store entries or [cannot
+    /// serve](crate::Status::can_serve). New members were removed again.
     #[error("node {0} did not catch up with the leader; nothing was changed")]
     NotCaughtUp(NodeId),
     /// The new address of a member is the address of another one.

@@ -81,6 +81,11 @@ impl Members {
     pub fn difference<'a>(&'a self, others: &'a Self) -> impl Iterator<Item = &'a Member> {
         self.iter().filter(|member| !others.contains(member))
     }
+
+    /// Returns whether all members are also in `others`.
+    pub(crate) fn is_subset(&self, others: &Self) -> bool {
+        self.difference(others).next().is_none()
+    }
 }
 
 impl Hash for Members {

@@ -80,6 +80,7 @@ use self::election::Campaign;
 pub(crate) use self::follower::Acknowledgement;
 use self::follower::Follower;
 use self::health::own_health::SkippedElections;
+pub(crate) use self::health::readiness::is_loading;
 pub(crate) use self::health::successors::Ranking;
 pub(crate) use self::hosting::campaigns::Candidacy;
 use self::hosting::claims::LeaderClaim;

@@ -259,6 +259,9 @@ impl Node {
         if self.cold.rollback.is_recovering() {
             self.drive_recovery();
         }
+        if self.cold.question.is_some() {
+            self.answer_readiness();
+        }
         self.flush_requests();
     }
 
@@ -376,9 +379,9 @@ impl Node {
                 self.reply(envelope, Body::KnownVersions { versions });
             }
             Body::KnownVersions { versions } => self.on_known_versions(envelope, versions),
-            // Replicas handle these messages.
+            Body::SnapshotChunk { .. } => self.on_carrier(envelope),
+            // Replicas handle these messages, and the chunks that are no carriers.
             Body::FetchSnapshot { .. }
-            | Body::SnapshotChunk { .. }
             | Body::NoSnapshot
             | Body::CompareStates { .. }
             | Body::StateHash { .. }

@@ -88,6 +88,10 @@ pub enum Call {
     ElectionTimer(Time),
     /// The host has begun or ceased to refuse further uncommitted entries.
     UncommittedLimited(bool),
+    /// The attempts to restore a snapshot have failed for some time.
+    RestoreFails,
+    /// A later snapshot has taken the place of one that could not be restored.
+    RestoreSkipped,
 }
 
 /// The form of all calls that are not written in a special way.
@@ -107,6 +111,8 @@ pub(super) enum Other {
     MachineHangs(bool),
     ElectionTimer(Time),
     UncommittedLimited(bool),
+    RestoreFails,
+    RestoreSkipped,
 }
 
 const DRAIN: u8 = 0;
@@ -373,6 +379,8 @@ impl Context {
             Other::Fetching(member) => Call::Fetching(member),
             Other::SnapshotBytes(bytes) => Call::SnapshotBytes(bytes),
             Other::MakeRoom => Call::MakeRoom,
+            Other::RestoreFails => Call::RestoreFails,
+            Other::RestoreSkipped => Call::RestoreSkipped,
             Other::Agreed(versions) => Call::Agreed(versions),
             Other::Outdated(versions) => Call::Outdated(versions),
             Other::SnapshotUnknown(id) => Call::SnapshotUnknown(id),

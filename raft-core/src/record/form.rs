@@ -13,6 +13,7 @@ use crate::codec::{DecodeError, encode_number, encode_value, outline, take_value
 use crate::entry::Entry;
 use crate::event::{Consistency, Input, LinkState, LogReadOutcome};
 use crate::membership::change::MembershipChange;
+use crate::message::CARRIER_BYTES_MAX;
 use crate::message::{AppendOutcome, Body, Envelope, ForwardOutcome};
 use crate::snapshot::SnapshotMeta;
 use crate::types::{
@@ -67,6 +68,9 @@ pub(super) fn put_body(body: &Body, near: &mut Near, out: &mut Vec<u8>) {
         encode_value(&(OTHER, body), out);
         if let Body::ForwardProposals { commands } = body {
             outline::put_commands(commands, out);
+        } else if let Some(bytes) = body.carried() {
+            // The node reads these bytes. It drops all that are too long in the same way.
+            encode_value(&&bytes[..bytes.len().min(CARRIER_BYTES_MAX + 1)], out);
         } else if let Body::SnapshotChunk { bytes, .. } = body {
             encode_value(&outline::Command(bytes.clone()), out);
         }
@@ -110,11 +114,16 @@ pub(super) fn take_body(near: &mut Near, rest: &mut &[u8]) -> Result<Body, Decod
         let index = Index(near.take(rest)?);
         return Ok(Body::AppendReply(AppendOutcome::Matched(index)));
     }
-    let mut body = take_value(rest)?;
+    let mut body: Body = take_value(rest)?;
+    let is_carrier = body.carried().is_some();
     if let Body::ForwardProposals { commands } = &mut body {
         *commands = outline::take_commands(rest)?;
     } else if let Body::SnapshotChunk { bytes, .. } = &mut body {
-        outline::Command(*bytes) = take_value(rest)?;
+        *bytes = if is_carrier {
+            take_value::<Vec<u8>>(rest)?.into()
+        } else {
+            take_value::<outline::Command>(rest)?.0
+        };
     }
     Ok(body)
 }

@@ -263,6 +263,16 @@ impl RecordedNode {
         self.node.notify(Notice::SnapshotUnknown(id));
     }
 
+    pub(crate) fn note_restore_fails(&mut self) {
+        self.put(|_, out| Other::RestoreFails.put(out));
+        self.node.notify(Notice::RestoreFails);
+    }
+
+    pub(crate) fn skip_restore(&mut self) {
+        self.put(|_, out| Other::RestoreSkipped.put(out));
+        self.node.notify(Notice::RestoreSkipped);
+    }
+
     pub(crate) fn introduce(&mut self, member: Member, versions: Versions) {
         self.put(|_, out| Other::Introduce(member, versions).put(out));
         self.node.notify(Notice::Introduced(member, versions));

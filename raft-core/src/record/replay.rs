@@ -88,6 +88,8 @@ impl<'a> Replay<'a> {
             Call::Say { to, session, body } => self.node.say(to, session, body),
             Call::Fetching(member) => self.node.notify(Notice::Fetching(member)),
             Call::SnapshotBytes(bytes) => self.node.notify(Notice::SnapshotBytes(bytes)),
+            Call::RestoreFails => self.node.notify(Notice::RestoreFails),
+            Call::RestoreSkipped => self.node.notify(Notice::RestoreSkipped),
             Call::MakeRoom => self.node.make_room(),
             Call::Agreed(versions) => self.node.notify(Notice::Agreed(versions)),
             Call::Outdated(versions) => self.node.notify(Notice::Outdated(versions)),

@@ -132,6 +132,7 @@ impl<S: StateMachine> Replica<S> {
             sooner(comparison.next_reminder(self.node.identity().member));
         }
         sooner(self.snapshots.retry);
+        sooner(self.snapshots.restore_retry_at());
         sooner(self.held.next_deadline());
         sooner(
             self.directory
@@ -164,10 +165,9 @@ impl<S: StateMachine> Replica<S> {
                 .as_ref()
                 .is_none_or(|directory| directory.ask_at.is_none())
             && self.transfer.is_at_rest(self.now, &self.node)
-            && self.snapshots.is_at_rest(
-                self.options.snapshot_log_bytes,
-                self.node.snapshots().durable(),
-            )
+            && self
+                .snapshots
+                .is_at_rest(self.snapshot_distance(), self.node.snapshots().durable())
     }
 
     #[inline(never)]
@@ -175,6 +175,7 @@ impl<S: StateMachine> Replica<S> {
         self.follow_cluster();
         self.drive_comparison();
         self.ask_for_addresses();
+        self.resume_restore(outputs);
         for pending in [&mut self.refused, &mut self.results, &mut self.begun] {
             if !pending.is_empty() {
                 outputs.append(pending);

@@ -162,6 +162,7 @@ pub use self::requests::stale_reads::Stale;
 use self::requests::waiting::Waiting;
 use self::snapshots::Snapshots;
 pub use self::snapshots::backoff::SnapshotBackoff;
+pub(crate) use self::snapshots::distance::Headroom;
 pub use self::snapshots::fetch::Receiving;
 pub use self::snapshots::jobs::{SnapshotDone, SnapshotJob};
 pub use self::snapshots::table::{SnapshotTable, TableSnapshots};
@@ -202,7 +203,8 @@ pub use self::HealthIssue as Trouble;
 /// | serve subscribers | [`events`](Self::events), [`event_log`](Self::event_log), [`position_of`](Self::position_of), [`keep_events`](Self::keep_events), [`current_until`](Self::current_until) |
 /// | see its role and health | [`status`](Self::status), [`identity`](Self::identity), [`leadership`](Self::leadership), [`leads_until`](Self::leads_until), [`troubles`](Self::troubles), [`is_hanging`](Self::is_hanging), [`machine_failure`](Self::machine_failure), [`receiving`](Self::receiving) |
 /// | ask for a snapshot or a backup | [`snapshot`](Self::snapshot), [`export`](Self::export) |
-/// | report the work on snapshots | [`snapshot_done`](Self::snapshot_done) for a [`SnapshotJob`]; otherwise [`snapshot_failed`](Self::snapshot_failed), [`restored`](Self::restored), [`restore_failed`](Self::restore_failed), [`chunk_read`](Self::chunk_read), [`receive_begun`](Self::receive_begun), [`chunk_written`](Self::chunk_written), [`received`](Self::received), [`receive_failed`](Self::receive_failed). At any time: [`snapshot_damaged`](Self::snapshot_damaged), [`set_image_pause`](Self::set_image_pause) |
+/// | take snapshots of a large state less often | [`scale_snapshot_distance`](Self::scale_snapshot_distance), [`set_free_disk_bytes`](Self::set_free_disk_bytes) |
+/// | report the work on snapshots | [`snapshot_done`](Self::snapshot_done) for a [`SnapshotJob`]; otherwise [`snapshot_failed`](Self::snapshot_failed), [`restored`](Self::restored), [`restore_failed`](Self::restore_failed), [`retry_restore`](Self::retry_restore), [`chunk_read`](Self::chunk_read), [`receive_begun`](Self::receive_begun), [`chunk_written`](Self::chunk_written), [`received`](Self::received), [`receive_failed`](Self::receive_failed). At any time: [`snapshot_damaged`](Self::snapshot_damaged), [`set_image_pause`](Self::set_image_pause) |
 /// | go on with a full disk | [`make_room`](Self::make_room), [`apply_from_memory`](Self::apply_from_memory) |
 /// | upgrade the program | [`agree_version`](Self::agree_version), [`agreed_version`](Self::agreed_version), [`agreed_versions`](Self::agreed_versions), [`known_versions`](Self::known_versions), [`introduce`](Self::introduce) |
 /// | call the state machine on another thread | [`defer_calls`](Self::defer_calls), [`has_calls`](Self::has_calls), [`is_calling`](Self::is_calling), [`put_back`](Self::put_back) |

@@ -19,7 +19,8 @@ pub trait Image: Sized + Send + 'static {
     ///
     /// # Errors
     ///
-    /// The error of the source, or that its bytes are not an image of this type.
+    /// The error of the source; [`ImageError::Disk`] if the image's own store fails, after which
+    /// the call is repeated; or that the bytes are not an image of this type, which halts the node.
     fn read(source: &mut dyn Source) -> Result<Self, ImageError>;
 }
 
@@ -63,7 +64,8 @@ pub enum ImageError {
     /// The bytes are not an image of this program.
     #[error("not an image: {0}")]
     Malformed(String),
-    /// The disk failed, or its contents are damaged.
+    /// A disk failed or is full, or its contents are damaged. Return it for errors of the state
+    /// machine's own store, too: the replica then tries again.
     #[error("{0}")]
     Disk(String),
     /// The image was not written, because this program could not restore it. The log stays complete.
@@ -156,6 +158,8 @@ impl<I: Image> Image for Verified<I> {
         let cause = match I::read(&mut rest) {
             Ok(_) if rest.is_empty() => return sink.write(&bytes),
             Ok(_) => alloc::format!("`read` leaves {} bytes", rest.len()),
+            // That is no fault of the type.
+            Err(error @ ImageError::Disk(_)) => return Err(error),
             Err(error) => alloc::format!("{error}"),
         };
         Err(ImageError::Unreadable(cause))

@@ -8,8 +8,8 @@ use raft_core::{
 
 use super::group::{Group, identity};
 use super::subject::{
-    Subject, append, bodies, empty, heartbeat, id, log, member, outcomes, request_vote, round_of,
-    sent, session,
+    Subject, append, bodies, command, empty, heartbeat, id, log, member, outcomes, request_vote,
+    round_of, sent, session,
 };
 
 const SECOND: Span = Span(1_000_000_000);
@@ -41,6 +41,7 @@ fn restart(group: &mut Group, boot: u64, entries: u64) {
             ..HardState::default()
         },
         terms,
+        tail: Vec::from_iter((1..=entries).map(|index| command(1, index))),
         ..empty(3)
     };
     let node = Node::new(group.now, Options::default(), restored).unwrap();

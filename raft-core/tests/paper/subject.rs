@@ -2,9 +2,10 @@
 
 use raft_core::{
     Action, Body, Boot, Bytes, Cause, ClusterId, Configuration, Consistency, Entry, EntryId,
-    Envelope, Event, GroupId, HaltReason, HardState, Identity, Index, Input, Member, MemberChange,
-    MembershipChange, Node, NodeId, Options, Outcome, Payload, Persist, RequestId, Restored,
-    RoleKind, Round, Session, SnapshotMeta, SnapshotTicket, Span, StorageId, Term, TermRuns, Time,
+    Envelope, Event, Extension, GroupId, HaltReason, HardState, Identity, Index, Input, Member,
+    MemberChange, MembershipChange, Node, NodeId, Options, Outcome, Payload, Persist, Readiness,
+    RequestId, Restored, RoleKind, Round, Session, SnapshotMeta, SnapshotTicket, Span, StorageId,
+    Term, TermRuns, Time,
 };
 
 pub(crate) fn member(node: u64) -> Member {
@@ -268,7 +269,8 @@ impl Subject {
         }
     }
 
-    /// Steps with a disk and a state machine that take no time; returns all actions.
+    /// Steps with a disk and a state machine that take no time, and with peers that say at once
+    /// that they can serve. Returns all actions.
     pub(crate) fn settle(&mut self, input: Input) -> Vec<Action> {
         let mut all = self.step(input);
         let mut last = all.clone();
@@ -284,6 +286,7 @@ impl Subject {
                         let id = snapshot.id;
                         next.extend(self.step(Input::SnapshotRestored { id }));
                     }
+                    Action::Send(envelope) => next.extend(self.say_ready(envelope)),
                     _ => {}
                 }
             }
@@ -291,6 +294,18 @@ impl Subject {
             last = next;
         }
         all
+    }
+
+    /// Answers a message if it asks whether its receiver can serve.
+    fn say_ready(&mut self, question: &Envelope) -> Vec<Action> {
+        let Some(Extension::AskReadiness { stamp, .. }) = Extension::of(&question.body) else {
+            return vec![];
+        };
+        let readiness = Readiness::Ready;
+        let (session, body) = Extension::Readiness { stamp, readiness }.encode(question.boot);
+        let mut answer = self.envelope(question.to.node.0, question.term.0, session, body);
+        (answer.from.member, answer.boot) = (question.to, Boot(question.session.counter));
+        self.step(Input::Receive(answer))
     }
 
     /// Advances the time to the node's next deadline.

@@ -68,6 +68,14 @@ fn part(offset: u64) -> Body {
     }
 }
 
+/// Returns the session in which the second half is requested. It has the wanted length.
+fn for_half(exchange: Session) -> Session {
+    Session {
+        added: Index(4),
+        ..exchange
+    }
+}
+
 /// Returns the tasks for the snapshot store.
 fn store(outputs: &[Output<Journal>]) -> Vec<String> {
     let jobs = outputs.iter().filter(|output| {
@@ -93,7 +101,7 @@ fn receiving() -> (Subject<Journal>, Session) {
     let exchange = asking(&mut subject);
     subject.receive(3, exchange, part(0));
     subject.act(begun);
-    (subject, exchange)
+    (subject, for_half(exchange))
 }
 
 /// Returns the metadata of a snapshot that the store has verified.
@@ -202,19 +210,20 @@ fn a_follower_reports_transfer_progress_to_the_leader() {
     let exchange = asking(&mut subject);
     subject.receive(3, exchange, part(0));
     let news = |offset| (2, Session::default(), Some(OFFERED), offset);
-    let question = (3, exchange, Some(OFFERED), 4);
+    let question = (3, for_half(exchange), Some(OFFERED), 4);
     assert_eq!(fetches(&subject.act(begun)), [news(4), question]);
     // A repeated request without new data is not reported as progress.
     subject.now = subject.now + Options::default().election_timeout;
     assert_eq!(fetches(&subject.tell(Input::Tick)), [question]);
-    assert_eq!(fetches(&subject.receive(3, exchange, part(4))), [news(8)]);
+    let outputs = subject.receive(3, for_half(exchange), part(4));
+    assert_eq!(fetches(&outputs), [news(8)]);
     // If the leader is the source, it knows the progress.
     let mut subject = follower();
     let (_, exchange, ..) = questions(&offer(&mut subject, 2))[0];
     subject.receive(2, exchange, part(0));
     assert_eq!(
         fetches(&subject.act(begun)),
-        [(2, exchange, Some(OFFERED), 4)]
+        [(2, for_half(exchange), Some(OFFERED), 4)]
     );
 }
 
@@ -225,7 +234,7 @@ fn a_source_that_lost_the_snapshot_is_asked_for_another() {
     subject.receive(3, exchange, part(0));
     assert_eq!(
         questions(&subject.act(begun)),
-        [(3, exchange, Some(OFFERED), 4)]
+        [(3, for_half(exchange), Some(OFFERED), 4)]
     );
     let outputs = subject.receive(3, exchange, Body::NoSnapshot);
     assert_eq!(questions(&outputs), [(3, exchange, None, 0)]);

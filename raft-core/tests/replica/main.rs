@@ -29,6 +29,7 @@ mod outages;
 mod recordings;
 mod reports;
 mod requests;
+mod restores;
 #[path = "../sizes/mod.rs"]
 mod sizes;
 mod snapshots;

@@ -264,3 +264,39 @@ fn a_replica_reads_one_byte_of_a_new_snapshot_to_learn_its_size() {
     };
     assert_eq!(reads.collect::<Vec<_>>(), [expected]);
 }
+
+/// Writes until a snapshot is due, and reports that it has this size. Returns the number of
+/// commands.
+fn write_until_taken(subject: &mut Subject<Journal>, total: u64) -> u64 {
+    let (count, snapshot) = write_until_due(subject);
+    let mut outputs = subject.tell(Input::SnapshotTaken { snapshot });
+    outputs.extend(subject.tell(Input::Tick));
+    for output in outputs {
+        if let Output::ReadChunk(read) = output {
+            let bytes = Bytes::from_static(b"x");
+            subject.act(|replica, at| replica.chunk_read(at, &read, Some(Chunk { total, bytes })));
+        }
+    }
+    count
+}
+
+#[test]
+fn the_distance_grows_with_the_snapshot_while_the_disk_has_room() {
+    const LEAST: u64 = 4_000;
+    let mut subject = leader(Options {
+        snapshot_log_bytes: LEAST,
+        ..Options::default()
+    });
+    write_until_taken(&mut subject, 5 * LEAST);
+    let fixed = write_until_taken(&mut subject, 5 * LEAST);
+    let distance = |subject: &mut Subject<Journal>| {
+        (write_until_taken(subject, 5 * LEAST) + fixed / 2) / fixed
+    };
+
+    subject.replica.scale_snapshot_distance(2);
+    assert_eq!(distance(&mut subject), 10);
+    subject.replica.set_free_disk_bytes(30 * LEAST);
+    assert_eq!(distance(&mut subject), 4);
+    subject.replica.set_free_disk_bytes(0);
+    assert_eq!(distance(&mut subject), 1);
+}

@@ -89,6 +89,8 @@ pub enum Step {
     Disk { node: NodeId },
     /// A node's disk completes its pending operation on a snapshot.
     Snapshots { node: NodeId },
+    /// The image of a node's pending operation on a snapshot fails with an error of its own store.
+    FailImage { node: NodeId },
     /// A slow call of a node's state machine ends.
     Call { node: NodeId },
     /// An operator requests a snapshot from a node.
@@ -146,6 +148,7 @@ macro_rules! node_of {
             Step::Timeout { node }
             | Step::Disk { node }
             | Step::Snapshots { node }
+            | Step::FailImage { node }
             | Step::Call { node }
             | Step::Snapshot { node }
             | Step::Trouble { node, .. }
@@ -210,6 +213,7 @@ impl Step {
                 | Self::Deliver { .. }
                 | Self::Disk { .. }
                 | Self::Snapshots { .. }
+                | Self::FailImage { .. }
                 | Self::Call { .. }
                 | Self::Snapshot { .. }
                 | Self::Trouble { .. }
@@ -253,6 +257,7 @@ impl fmt::Display for Line {
             }
             Step::Disk { node } => write!(f, "disk {node}")?,
             Step::Snapshots { node } => write!(f, "snapshots {node}")?,
+            Step::FailImage { node } => write!(f, "fail-image {node}")?,
             Step::Call { node } => write!(f, "call {node}")?,
             Step::Snapshot { node } => write!(f, "snapshot {node}")?,
             Step::Drain { node } => write!(f, "act {node}")?,
@@ -312,7 +317,7 @@ impl LineError {
     }
 }
 
-pub(crate) const STEPS: &str = "timeout, deliver, disk, snapshots, call, snapshot, act, request, register, in-session, seed, start, kill, lose-power, doom, fail-sync, \
+pub(crate) const STEPS: &str = "timeout, deliver, disk, snapshots, fail-image, call, snapshot, act, request, register, in-session, seed, start, kill, lose-power, doom, fail-sync, \
                      mend-disk, unreachable, down, turn-off, flip, room or order, and a node";
 
 impl FromStr for Line {
@@ -386,6 +391,7 @@ fn parse_step(verb: &str, node: NodeId, rest: &[&str]) -> Option<Step> {
         ("timeout", []) => Step::Timeout { node },
         ("disk", []) => Step::Disk { node },
         ("snapshots", []) => Step::Snapshots { node },
+        ("fail-image", []) => Step::FailImage { node },
         ("call", []) => Step::Call { node },
         ("snapshot", []) => Step::Snapshot { node },
         ("act", []) => Step::Drain { node },

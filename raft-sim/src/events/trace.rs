@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use raft_core::{
-    Alert, AppendOutcome, Body, DiskHealth, Entry, EntryId, Envelope, Index, NodeId, Payload,
-    Persist, Restored, RoleKind, Status, Term, Time,
+    Alert, AppendOutcome, Body, DiskHealth, Entry, EntryId, Envelope, Extension, Index, NodeId,
+    Payload, Persist, Restored, RoleKind, Status, Term, Time,
 };
 use serde::Serialize;
 
@@ -269,7 +269,7 @@ fn entry_text(entry: &Entry) -> (Term, String) {
 
 /// Returns the name of a message.
 #[must_use]
-pub(crate) const fn message_name(body: &Body) -> &'static str {
+pub(crate) fn message_name(body: &Body) -> &'static str {
     match body {
         Body::RequestPreVote { .. } => "RequestPreVote",
         Body::PreVoteReply { .. } => "PreVoteReply",
@@ -292,7 +292,11 @@ pub(crate) const fn message_name(body: &Body) -> &'static str {
         Body::RequestLeadership { .. } => "RequestLeadership",
         Body::InstallSnapshot { .. } => "InstallSnapshot",
         Body::FetchSnapshot { .. } => "FetchSnapshot",
-        Body::SnapshotChunk { .. } => "SnapshotChunk",
+        Body::SnapshotChunk { .. } => match Extension::of(body) {
+            Some(Extension::AskReadiness { .. }) => "AskReadiness",
+            Some(Extension::Readiness { .. }) => "Readiness",
+            None => "SnapshotChunk",
+        },
         Body::NoSnapshot => "NoSnapshot",
         Body::AskVersions => "AskVersions",
         Body::KnownVersions { .. } => "KnownVersions",
@@ -363,11 +367,14 @@ pub(crate) fn message_text(envelope: &Envelope) -> String {
             offset,
             total,
             bytes,
-        } => format!(
-            "of={} offset={offset} bytes={} of {total}",
-            id(*of),
-            bytes.len()
-        ),
+        } => match Extension::of(&envelope.body) {
+            Some(Extension::AskReadiness { commit, .. }) => format!("term={term} commit={commit}"),
+            Some(Extension::Readiness { readiness, .. }) => format!("term={term} {readiness:?}"),
+            None => {
+                let length = bytes.len();
+                format!("of={} offset={offset} bytes={length} of {total}", id(*of))
+            }
+        },
         Body::NoSnapshot | Body::ClientAddress { .. } => String::new(),
         Body::KnownVersions { versions } => format!("term={term} {versions}"),
         Body::CompareStates { index } | Body::StateWrong { index } => format!("after={index}"),

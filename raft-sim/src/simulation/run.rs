@@ -217,6 +217,9 @@ impl<S: Machine + 'static> Run<S> {
         if self.plan.is_direct() {
             return self.run_directly();
         }
+        if !self.is_fuzzed {
+            self.cluster.state_costs = self.plan.state_costs().unwrap_or_default();
+        }
         self.launch();
         self.run_until(Time(self.plan.time.0), |_| false);
         if self.is_fuzzed {
@@ -551,6 +554,8 @@ impl<S: Machine + 'static> Run<S> {
             ("unreachable", odd.unreachable),
             ("told-down", odd.down),
             ("slow-call", odd.slow_calls),
+            ("large-state", odd.costly_work),
+            ("failed-image", odd.failed_images),
             ("hashed-state", counts.hashed),
             ("repeated-command", self.clients.repeated.len() as u64),
             ("ended-session", self.clients.ended),

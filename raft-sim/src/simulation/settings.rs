@@ -89,6 +89,7 @@ impl Settings {
             hooks,
             keeps_state: plan.keeps_state(),
             slow_calls: plan.slow_calls(),
+            snapshot_distance_factor: plan.snapshot_distance_factor(),
             methods: plan.methods(),
             compare_interval: plan.compare_interval(self.compare_interval),
             program: program.filter(|_| groups.is_none()),

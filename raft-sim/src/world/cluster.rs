@@ -26,6 +26,7 @@ use super::sessions::Heard;
 use super::setup::Setup;
 use super::shared_log::new_disk;
 use super::state::World;
+use super::state_costs::StateCosts;
 use crate::base::disk::MemoryDisk;
 use crate::events::recorder::Recorder;
 use crate::events::step::{Sent, Step};
@@ -53,6 +54,9 @@ pub struct Cluster<S: Machine> {
     /// The delay of messages on a link that healed.
     pub(crate) healthy_delay: Span,
     pub(super) seats: Vec<Seat>,
+    pub(crate) state_costs: StateCosts,
+    /// When the last work ends that has begun with such a cost.
+    pub(super) costly_work_ends: Time,
     /// The speeds of each machine, if they are limited. Of the network, only `delay_min` then applies to packets.
     pub(super) capacities: Vec<Capacity>,
     /// The disk of each host's shared log, if hosts have such logs.
@@ -96,6 +100,9 @@ pub(crate) struct OddCounts {
     pub(crate) down: u64,
     /// Calls of state machines that may take long.
     pub(crate) slow_calls: u64,
+    /// Work on a large state, and the snapshots that have failed at its end.
+    pub(crate) costly_work: u64,
+    pub(crate) failed_images: u64,
 }
 
 /// A choice of messages.
@@ -183,6 +190,8 @@ impl<S: Machine> Cluster<S> {
             links: Links::new(nodes),
             healthy_delay: Span(500_000),
             seats: vec![Seat::new(); nodes],
+            state_costs: StateCosts::default(),
+            costly_work_ends: Time(0),
             capacities: Vec::new(),
             old: Vec::new(),
             calls: Vec::new(),

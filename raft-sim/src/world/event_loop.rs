@@ -208,7 +208,7 @@ impl<S: Machine> Cluster<S> {
         let (kind, step) = match work {
             Work::Lane | Work::Retry => (2, Step::Disk { node }),
             Work::Drain => (4, Step::Drain { node }),
-            Work::Snapshots => (5, Step::Snapshots { node }),
+            Work::Snapshots => (5, self.draw_job_end(node)),
             Work::Call => (7, Step::Call { node }),
             Work::Trouble(peer, trouble) => {
                 self.odd.unreachable += u64::from(trouble == Trouble::Unreachable);
@@ -368,11 +368,13 @@ impl<S: Machine> Cluster<S> {
         if snapshots {
             let longest = READ_MAX.0 + sync_max;
             self.plan(node, Work::Snapshots, |cluster| {
-                (1 + cluster.draw(longest)) * slow
+                (1 + cluster.draw(longest)) * slow + cluster.draw_job_cost(node)
             });
         }
         if calls {
-            self.plan(node, Work::Call, Self::draw_call);
+            self.plan(node, Work::Call, |cluster| {
+                cluster.draw_call() + cluster.draw_call_cost(node)
+            });
         }
     }
 

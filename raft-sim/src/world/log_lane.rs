@@ -6,11 +6,13 @@ use raft_core::{
     NodeId, Payload, Persist, PersistId, Term, Time,
 };
 
+use super::server::Owner;
 use super::server::Process;
 use super::state::World;
 use crate::base::disk::{DiskTraits, MemoryDisk};
 use crate::events::trace::Happening;
 use crate::workload::machine::Machine;
+use raft_core::wal::Disk;
 
 /// Creates a store for a member of a cluster, or for a node without one.
 pub(super) fn create(
@@ -45,11 +47,15 @@ pub(super) fn refusing_once<T>(
 impl<S: Machine> World<S> {
     /// Completes the log lane's present work, and starts the waiting work.
     pub(crate) fn lane(&mut self, at: Time, node: NodeId) {
+        let is_scaled = self.setup.snapshot_distance_factor > 0;
         let server = self.server_mut(node);
         let Some(process) = &mut server.process else {
             return;
         };
         let done = process.lane_step(&server.disk);
+        if is_scaled && let Owner::Process(replica) = &mut process.owner {
+            replica.set_free_disk_bytes(server.disk.clone().free_bytes().unwrap_or(u64::MAX));
+        }
         for event in done.events {
             self.on_lane_event(at, node, event, done.is_real);
         }

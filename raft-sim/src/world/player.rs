@@ -6,13 +6,13 @@
 //!
 //! Invariant: a schedule always has the same result, and any part of a schedule is a valid schedule.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use raft_core::collections::IdMap;
 use raft_core::replica::SessionId;
 use raft_core::wal::RecoveryError;
-use raft_core::{Envelope, Input, NodeId, Time};
+use raft_core::{Envelope, Extension, Input, NodeId, Time};
 
 use super::setup::Setup;
 use super::state::World;
@@ -105,6 +105,8 @@ pub(crate) struct Player<S: Machine> {
     pool: BTreeMap<String, Vec<Box<Envelope>>>,
     /// Latest message of each kind on each link.
     newest: BTreeMap<(NodeId, NodeId, &'static str), Sent>,
+    /// The messages of extensions that were sent, in order.
+    pub(crate) carriers: VecDeque<Sent>,
     clocks: Vec<Time>,
     harmed: BTreeSet<NodeId>,
     /// Registered sessions, by the id of the request that registered each.
@@ -119,6 +121,7 @@ impl<S: Machine> Player<S> {
             world: World::new(setup),
             pool: BTreeMap::new(),
             newest: BTreeMap::new(),
+            carriers: VecDeque::new(),
             clocks: vec![Time(1); nodes],
             harmed: BTreeSet::new(),
             sessions: IdMap::new(),
@@ -227,9 +230,11 @@ impl<S: Machine> Player<S> {
         for envelope in self.world.effects.sent.drain(..) {
             let mut sent = named(&envelope);
             let kind = message_name(&envelope.body);
+            let is_carrier = Extension::of(&envelope.body).is_some();
             let alike = self.pool.entry(sent.key()).or_default();
             alike.push(envelope);
             sent.nth = u32::try_from(alike.len()).unwrap_or(u32::MAX);
+            self.carriers.extend(is_carrier.then(|| sent.clone()));
             self.newest.insert((sent.from, sent.to, kind), sent);
         }
         let registered = self.world.effects.registered.drain(..);

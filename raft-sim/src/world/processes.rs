@@ -52,6 +52,9 @@ impl<S: Machine> World<S> {
         if self.setup.options.seed % 8 == 5 {
             replica.skip_numbers(NUMBERS_USED);
         }
+        if self.setup.snapshot_distance_factor > 0 {
+            replica.scale_snapshot_distance(self.setup.snapshot_distance_factor);
+        }
         replica.apply_from_memory();
         replica.keep_events(self.event_bytes_max);
         replica.record(self.recordings.bytes_max);
@@ -116,6 +119,7 @@ impl<S: Machine> World<S> {
                     boot,
                     stored.map_or(Index(0), |durable| durable.applied.index),
                 );
+                let last = replica.status().last.index;
                 let owner = match self.host_mut(node) {
                     Some(host) => host.insert(at, replica).map(Owner::Host),
                     None => Ok(Owner::Process(Box::new(replica))),
@@ -128,7 +132,8 @@ impl<S: Machine> World<S> {
                 };
                 let server = self.server_mut(node);
                 server.halted = None;
-                server.process = Some(Process::new(owner, admin, wal, snapshots, begun));
+                let process = Process::new(owner, admin, wal, snapshots, begun);
+                server.process.insert(process).replays_to = Some(last);
                 self.drain(node);
             }
             Err(RestoreError::ProgramOutdated { agreed, known }) => {

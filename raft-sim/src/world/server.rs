@@ -66,6 +66,8 @@ pub(crate) struct Process<S: Machine> {
     pub(super) restoring: Option<(EntryId, u64)>,
     /// The last entry whose effect came from the machine's own store or from a snapshot.
     pub(super) since: Index,
+    /// The end of the backlog after the start or a restore, until the call that replays it begins.
+    pub(super) replays_to: Option<Index>,
     pub(crate) boot: Boot,
     /// Its own log. With a shared one, its log lane gets no work.
     lane: Option<LogLane<MemoryDisk>>,
@@ -143,6 +145,7 @@ impl<S: Machine> Process<S> {
             now: Time(0),
             call: None,
             restoring: None,
+            replays_to: None,
             boot,
             lane,
             early_events,

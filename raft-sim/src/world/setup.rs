@@ -37,6 +37,8 @@ pub(crate) struct Setup<S: Machine> {
     /// The longest duration of a call of a state machine while its node goes on. If it is zero, replicas call their state
     /// machines themselves, which takes no time.
     pub(crate) slow_calls: Span,
+    /// The multiple of the latest snapshot to which logs may grow; 0 for a fixed distance.
+    pub(crate) snapshot_distance_factor: u32,
     /// The interval at which replicas compare their states; 0 if they do not.
     pub(crate) compare_interval: Span,
     /// The version of commands that all programs know at first, if it is simulated. Some commands then need version 1.
@@ -82,6 +84,7 @@ impl<S: Machine> Setup<S> {
             keeps_state: false,
             methods: None,
             slow_calls: Span(0),
+            snapshot_distance_factor: 0,
             compare_interval: Span(0),
             program: None,
             old_version: None,

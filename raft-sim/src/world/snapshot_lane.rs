@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use raft_core::groups::GroupsInput;
-use raft_core::replica::{SnapshotBackoff, SnapshotDone, SnapshotJob};
+use raft_core::replica::{ImageError, SnapshotBackoff, SnapshotDone, SnapshotJob};
 use raft_core::wal::{DiskError, SnapshotStore};
 use raft_core::{Index, NodeId, Options, StorageId, Time};
 
@@ -18,6 +18,8 @@ use crate::events::class::RESTORED;
 use crate::events::trace::Happening;
 use crate::judge::ImageOf;
 use crate::workload::machine::Machine;
+
+type RunJob<I> = fn(SnapshotJob<I>, &mut SnapshotStore<MemoryDisk>) -> SnapshotDone<I>;
 
 /// A server's snapshots, and the waiting jobs.
 pub(crate) struct SnapshotLane<S: Machine> {
@@ -87,7 +89,26 @@ impl<S: Machine> World<S> {
 
     /// Executes the next job of the snapshot lane.
     pub(crate) fn snapshot_lane(&mut self, at: Time, node: NodeId) {
+        self.end_job(at, node, SnapshotJob::run);
+    }
+
+    /// Lets the next job fail in the store of the state machine, if it writes or reads an image.
+    pub(super) fn fail_image(&mut self, at: Time, node: NodeId) {
+        self.end_job(at, node, |job, store| {
+            let error = ImageError::Disk("the store of the state machine has no space".into());
+            if let SnapshotJob::Take(snapshot, _) = job {
+                SnapshotDone::Taken(snapshot, Err(error.into()))
+            } else if let SnapshotJob::Restore(id) = job {
+                SnapshotDone::Restored(id, Err(error.into()))
+            } else {
+                job.run(store)
+            }
+        });
+    }
+
+    fn end_job(&mut self, at: Time, node: NodeId, run: RunJob<ImageOf<S>>) {
         let hasher = self.judge.hasher;
+        let committed = self.commit_index();
         let Some(process) = self.process_mut(node) else {
             return;
         };
@@ -96,12 +117,13 @@ impl<S: Machine> World<S> {
         let Some(job) = lane.jobs.pop_front() else {
             return;
         };
-        let done = job.run(&mut lane.store);
+        let done = run(job, &mut lane.store);
         let text = describe(&done);
         let is_hash = matches!(done, SnapshotDone::Hashed(_));
         let is_restored = matches!(done, SnapshotDone::Restored(_, Ok(_)));
         if let SnapshotDone::Restored(id, Ok(image)) = &done {
             process.restoring = Some((*id, hasher.machine(image.machine())));
+            process.replays_to = Some(committed);
         }
         match &mut process.owner {
             Owner::Process(replica) => lane.backoff.report(replica, at, done),

@@ -41,6 +41,7 @@ impl<S: Machine> World<S> {
             Step::Timeout { .. } => self.handle(at, node, Input::Tick),
             Step::Disk { .. } => self.lane(at, node),
             Step::Snapshots { .. } => self.snapshot_lane(at, node),
+            Step::FailImage { .. } => self.fail_image(at, node),
             Step::Call { .. } => self.end_call(at, node),
             Step::Snapshot { .. } => {
                 self.snapshot(at, node);

@@ -232,6 +232,7 @@ pub mod operating_hosts {}
 /// [salvage]: crate::guide::procedures#salvage-damaged-logs
 /// [space]: ../../../raft_core/guide/log_format/index.html#disk-space
 /// [wrong-data]: crate::guide::procedures#replace-a-node-with-wrong-data
+/// [large-states]: ../../../raft_core/guide/snapshots/index.html#large-states
 #[doc = ""]
 #[doc = include_str!("../../docs/operations.md")]
 pub mod operations {}
@@ -245,6 +246,7 @@ pub mod operations {}
 /// [troubles]: crate::guide::monitoring#troubles
 /// [turn-on-encryption]: crate::guide::procedures#turn-on-encryption
 /// [`Options`]: raft_core::Options
+/// [log-size]: crate::guide::operations#log-size
 #[doc = ""]
 #[doc = include_str!("../../docs/options.md")]
 pub mod options {}

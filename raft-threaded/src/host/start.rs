@@ -197,6 +197,7 @@ fn setup<S>(
         compare_interval: clock::span(options.compare_interval),
         event_bytes_max: options.event_bytes_max,
         replicas_max: options.groups.replicas_max as usize,
+        scales_distance: options.groups.snapshot_distance_factor > 0,
         disk: disk.clone(),
         changes: Arc::clone(changes),
     }

@@ -107,6 +107,16 @@ impl KvServer {
         self.server.compare_states(interval)
     }
 
+    /// Lets the log grow with the data between two snapshots, as
+    /// [`Server::scale_snapshot_distance`].
+    ///
+    /// # Errors
+    ///
+    /// If the server has stopped.
+    pub fn scale_snapshot_distance(&self, factor: u32) -> Result<(), ClientError> {
+        self.server.scale_snapshot_distance(factor)
+    }
+
     /// Waits until the server stops, by its stopper or because of an error.
     ///
     /// # Errors

@@ -134,6 +134,8 @@ pub(crate) enum Setting {
     CompareInterval(Span),
     /// Keep events in this much memory.
     EventBytes(usize),
+    /// Let the log grow to this multiple of the latest snapshot.
+    SnapshotDistanceFactor(u32),
 }
 
 impl MemberOp {

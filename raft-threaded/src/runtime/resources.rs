@@ -270,6 +270,15 @@ impl Resources {
         latest.space.as_ref().is_some_and(|space| space.almost_full)
     }
 
+    /// Returns the free space at the latest measurement; `None` without a data folder. A disk that
+    /// does not tell its size, or has reached a quota, has none to spare.
+    pub(crate) fn spare_bytes(&self) -> Option<u64> {
+        self.data.as_ref()?;
+        let latest = lock(&self.latest);
+        let space = latest.space.filter(|_| latest.disk_limit.is_none());
+        Some(space.map_or(0, |space| space.free_bytes))
+    }
+
     /// Returns the space that the groups of a host took at the latest measurement.
     pub(crate) fn usage(&self) -> Option<Usage> {
         lock(&self.latest).usage.clone()

@@ -124,7 +124,7 @@ impl ServerOptions {
 /// | start over a custom transport | [`Server::start_with_transport`], formerly [`Server::start_with_courier`] |
 /// | send commands and queries, change the members | [`Server::client`]; from other processes: [`Server::serve_clients`] |
 /// | act only while leading | [`Server::leadership`] |
-/// | change settings while it runs | [`Server::compare_states`], [`Server::keep_events`] |
+/// | change settings while it runs | [`Server::compare_states`], [`Server::keep_events`], [`Server::scale_snapshot_distance`] |
 /// | monitor | [`Server::identity`], [`Server::status`] |
 /// | investigate a failure | [`Server::record`], [`Server::record_commands`] |
 /// | stop | [`Server::shutdown`], [`Server::stopper`], [`Server::wait`], [`Server::is_stopped`] |
@@ -376,6 +376,21 @@ where
     /// If the server has stopped.
     pub fn keep_events(&self, bytes_max: usize) -> Result<(), ClientError> {
         let setting = Setting::EventBytes(bytes_max);
+        self.client().requests.set(setting).wait()
+    }
+
+    /// Lets the log grow to `factor` times the size of the latest snapshot before the next one is
+    /// taken, as far as the disk has room. Call it after each start.
+    ///
+    /// Default 0, with which the whole state is written after each
+    /// [`snapshot_log_bytes`](Options::snapshot_log_bytes). The guide on
+    /// [large states](raft_core::guide::snapshots#large-states) recommends 2.
+    ///
+    /// # Errors
+    ///
+    /// If the server has stopped.
+    pub fn scale_snapshot_distance(&self, factor: u32) -> Result<(), ClientError> {
+        let setting = Setting::SnapshotDistanceFactor(factor);
         self.client().requests.set(setting).wait()
     }
 

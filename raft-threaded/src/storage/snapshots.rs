@@ -7,7 +7,7 @@ use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 
 use raft_core::replica::{Image, MachineFailure, SnapshotDone, SnapshotJob};
 use raft_core::wal::{Chunk, Disk, DiskError, SnapshotError, SnapshotStore};
@@ -23,7 +23,6 @@ use crate::base::threads::spawn;
 use crate::storage::copies::Copies;
 use crate::storage::disk::abortable::AbortableDisk;
 use crate::storage::export::{ExportReader, PART_BYTES, is_export};
-use crate::storage::log::writer::{RETRY_PAUSE, RETRY_TIMEOUT};
 
 /// Capacity of the queue of events from the snapshot threads, which wait while it is full.
 const EVENTS_WAITING: usize = 64;
@@ -265,7 +264,7 @@ fn carry_out<I: Image, D: Disk>(
     ending: &AtomicBool,
 ) -> Option<SnapshotEvent<I>> {
     let has_ended = || ending.load(Ordering::SeqCst);
-    let mut done = match work {
+    let done = match work {
         Work::Copy(request, id, offset) => {
             let part = store.chunk(id, offset, PART_BYTES);
             return Some(SnapshotEvent::Copied(CopiedPart {
@@ -295,20 +294,9 @@ fn carry_out<I: Image, D: Disk>(
         Work::Job(SnapshotJob::Hash(state)) => SnapshotDone::Hashed(state.hash_unless(&has_ended)),
         Work::Job(job) => job.run(store),
     };
-    // Errors that are unrelated to the file, such as too many open files, may end soon.
-    let end = clock::now() + RETRY_TIMEOUT;
-    while let SnapshotDone::Restored(id, Err(failure)) = &done {
-        if has_ended() {
-            return None;
-        }
-        if !matches!(failure, SnapshotError::Disk(_)) || clock::now() >= end {
-            break;
-        }
-        warn!(%failure, "cannot read a snapshot; trying again");
-        thread::park_timeout(RETRY_PAUSE);
-        done = SnapshotJob::Restore(*id).run(store);
-    }
-    Some(SnapshotEvent::Done(done))
+    // The disk refuses all operations once the replica stops, which is no failure to report.
+    let is_aborted = matches!(done, SnapshotDone::Restored(_, Err(_))) && has_ended();
+    (!is_aborted).then_some(SnapshotEvent::Done(done))
 }
 
 /// Logs the result of a job.
@@ -326,8 +314,11 @@ fn tell<I>(told: &mut LogLimit, done: &SnapshotDone<I>) {
             warn!(%failure, "cannot take a snapshot; trying again every few seconds");
         }
         SnapshotDone::Restored(id, Ok(_)) => info!(index = id.index.0, "read a snapshot"),
-        // The server logs it when it stops.
-        SnapshotDone::Restored(_, Err(SnapshotError::Disk(_))) => {}
+        SnapshotDone::Restored(_, Err(failure)) if failure.may_pass() => {
+            if is_news(told, "restore", failure, clock::now()) {
+                warn!(%failure, "cannot read a snapshot; trying again");
+            }
+        }
         SnapshotDone::Restored(_, Err(failure)) => error!(%failure, "cannot restore the snapshot"),
         SnapshotDone::Read(_, Err(failure)) => tell_unreadable(told, failure),
         SnapshotDone::ReceiveBegun(id, bytes, Ok(_)) => {
@@ -393,6 +384,8 @@ fn tell_unreceived(told: &mut LogLimit, failure: &SnapshotError) {
 mod tests {
     use raft_core::Span;
     use raft_core::replica::Serde;
+
+    use std::thread;
 
     use super::*;
     use crate::base::fixtures::entry_id;

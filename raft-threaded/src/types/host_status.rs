@@ -31,7 +31,7 @@ pub struct HostStatus {
     pub lagging: usize,
     /// The number of those with [`HealthIssue::Halted`].
     pub halted: usize,
-    /// The number of those with [`HealthIssue::SnapshotsFail`].
+    /// The number of those with [`HealthIssue::SnapshotsFail`] or [`HealthIssue::RestoreFails`].
     pub failing_snapshots: usize,
     /// The number of those with a trouble that [prevents service](HealthIssue::prevents_service).
     pub unavailable: usize,
@@ -138,7 +138,9 @@ impl HostStatus {
             match trouble {
                 HealthIssue::Halted(_) => self.halted += 1,
                 HealthIssue::NoLeader => self.leaderless += 1,
-                HealthIssue::SnapshotsFail(_) => self.failing_snapshots += 1,
+                HealthIssue::SnapshotsFail(_) | HealthIssue::RestoreFails(_) => {
+                    self.failing_snapshots += 1
+                }
                 HealthIssue::Lagging(_) => has_lagging_member = true,
                 HealthIssue::WrongState
                 | HealthIssue::Twin(_)
@@ -153,6 +155,7 @@ impl HostStatus {
                 | HealthIssue::ReceivingSnapshot
                 | HealthIssue::LessRoom(_)
                 | HealthIssue::MissingEntry(_)
+                | HealthIssue::Loading
                 | HealthIssue::RefusesClients
                 | HealthIssue::WritesFail(_)
                 | HealthIssue::StatesDiffer(_)

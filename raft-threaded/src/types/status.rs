@@ -50,7 +50,8 @@ pub struct ServerStatus {
     pub node: NodeStatus,
     /// The latest snapshot on this node's disk, as `term.index` of the last entry in it.
     pub snapshot_id: Option<String>,
-    /// The reason why this node could not take its latest snapshot, if it could not. Meanwhile, its log grows.
+    /// The reason why this node could not take or restore its latest snapshot, if it could not.
+    /// Meanwhile, its log grows.
     pub snapshot_failure: Option<String>,
     /// The snapshot that the leader is sending to this node, if any.
     pub receiving: Option<ReceivingStatus>,

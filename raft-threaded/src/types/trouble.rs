@@ -90,6 +90,14 @@ pub enum HealthIssue {
     /// size limits of a custom transport, and the leader's log.
     #[error("entry {0} does not arrive from its leader")]
     MissingEntry(u64),
+    /// Its state machine restores a snapshot, or applies a backlog of entries, as after each start.
+    /// Wait until its applied index has reached its commit index.
+    #[error("it is loading its state")]
+    Loading,
+    /// It could not load a snapshot for this reason, and tries again. Free space or repair the
+    /// disk, also that of the state machine's own store.
+    #[error("it cannot restore its snapshot, and tries again: {0}")]
+    RestoreFails(String),
 }
 
 /// The texts for those troubles of a replica that come without one.
@@ -125,6 +133,8 @@ impl HealthIssue {
             | Self::ReceivingSnapshot
             | Self::LessRoom(_)
             | Self::MissingEntry(_)
+            | Self::Loading
+            | Self::RestoreFails(_)
             | Self::RefusesClients => true,
             // It answers reads, and no other replica is known to be better.
             Self::WritesFail(_) | Self::StatesDiffer(_) => false,
@@ -148,7 +158,7 @@ impl HealthIssue {
             Self::Joining => 6,
             Self::Removed => 7,
             Self::Isolated(_) => 8,
-            Self::CertificateRefused(_) => 9,
+            Self::CertificateRefused(_) | Self::RestoreFails(_) | Self::Loading => 9,
             Self::NoLeader => 10,
             Self::Recovering(_) => 11,
             Self::ReceivingSnapshot | Self::MissingEntry(_) => 12,
@@ -191,6 +201,10 @@ impl Troubles {
                 }
                 ReplicaIssue::SnapshotsFail => {
                     HealthIssue::SnapshotsFail(text(causes.snapshot_failure.as_deref()))
+                }
+                ReplicaIssue::Loading => HealthIssue::Loading,
+                ReplicaIssue::RestoreFails => {
+                    HealthIssue::RestoreFails(text(causes.snapshot_failure.as_deref()))
                 }
                 ReplicaIssue::Lagging(node) => HealthIssue::Lagging(node),
                 // Only for a later release of raft-core. Clippy rejects this arm as soon as it covers a kind that exists.

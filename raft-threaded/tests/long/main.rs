@@ -7,6 +7,7 @@
 
 mod failures;
 mod hosts;
+mod large_states;
 #[path = "../server/mixed.rs"]
 mod mixed;
 mod options;

@@ -193,13 +193,14 @@ impl<S: StateMachine> Groups<S> {
         let status = node.status();
 
         let is_running = status.halted.is_none();
-        // A replica is `recovering` while it lacks entries that its disk has lost, and `restoring` until its state machine has
-        // loaded a snapshot.
-        let has_its_state = status.recovering.is_none() && status.restoring.is_none();
+        // A replica is `recovering` while it lacks entries that its disk has lost.
+        let has_its_state = status.recovering.is_none() && status.can_serve();
+        // The call that restores a large state may last as long as one that hangs.
+        let health = node.health();
+        let is_restoring = status.restoring.is_some() && !health.is_wrong();
         // An idle replica notices a full disk only when a write fails, so the report of the driver counts, too.
         let is_disk_full = status.disk == DiskHealth::Full || self.procedures.is_disk_full;
-        let is_healthy =
-            status.disk == DiskHealth::Healthy && !is_disk_full && node.health().is_machine_sound();
+        let is_healthy = status.disk == DiskHealth::Healthy && !is_disk_full;
         // A replica that has halted neither leads nor follows, whatever its last role was.
         let leader = status.leader.filter(|_| is_running);
         let leads = is_running && status.role == RoleKind::Leader;
@@ -218,7 +219,7 @@ impl<S: StateMachine> Groups<S> {
             priority: node.options().priority,
             // A host that is about to stop takes no leadership.
             is_fit: is_running && has_its_state && is_healthy && !self.is_leaving(),
-            is_machine_sound: node.health().is_machine_sound(),
+            is_machine_sound: health.is_machine_sound() || is_restoring,
             is_disk_full,
         }
     }

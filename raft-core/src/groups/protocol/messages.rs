@@ -91,8 +91,8 @@ pub(crate) struct View {
     pub(in crate::groups) leader: Option<NodeId>,
     pub(in crate::groups) leading: Option<Leading>,
     pub(in crate::groups) priority: u32,
-    /// Whether it could lead, as far as it knows itself: it runs, has its state and is healthy, and its host is not about to
-    /// stop.
+    /// Whether it could lead, as far as it knows itself: it runs, can serve and has a healthy disk,
+    /// and its host is not about to stop.
     pub(in crate::groups) is_fit: bool,
     /// False if its state machine hangs, or its state is wrong.
     pub(in crate::groups) is_machine_sound: bool,

@@ -5,10 +5,12 @@
 //!
 //! Invariant: a replica that uses nothing of a budget is never refused for it.
 
+use alloc::vec::Vec;
+
 use crate::event::Input;
 use crate::groups::Groups;
 use crate::node::NodeUsage;
-use crate::replica::{Replica, StateMachine};
+use crate::replica::{Headroom, Replica, StateMachine};
 
 use super::slot::SlotIndex;
 
@@ -64,6 +66,31 @@ fn allowance(budget: u64, total: u64, own: u64) -> u64 {
 }
 
 impl<S: StateMachine> Groups<S> {
+    /// Reports the space for logs beyond `snapshot_log_bytes`, about once a second, if replicas
+    /// have a [`snapshot_distance_factor`](crate::groups::GroupsOptions::snapshot_distance_factor).
+    /// A change visits all replicas.
+    ///
+    /// With a shared log, pass
+    /// [`disk_headroom_bytes`](crate::wal::SharedWalOptions::disk_headroom_bytes) and
+    /// [`headroom_bytes`](crate::wal::SharedWal::headroom_bytes). Otherwise pass the free space
+    /// that the other groups do not need, and `u64::MAX`.
+    pub fn set_headroom(&mut self, disk_bytes: u64, log_bytes: u64) {
+        let headroom = Headroom {
+            disk_bytes,
+            log_bytes,
+        };
+        if core::mem::replace(&mut self.headroom, headroom) == headroom {
+            return;
+        }
+        for slot_index in Vec::from_iter(self.slots.slot_indexes()) {
+            // An idle replica with a long log has to give its space back, too.
+            if self.slots[slot_index].replica.set_headroom(headroom) {
+                self.admit(slot_index);
+                self.slots[slot_index].replica.expect_rare_work();
+            }
+        }
+    }
+
     /// Measures the usage of a replica, and updates the sum of the host. Each turn of the replica ends with this.
     #[inline]
     pub(in crate::groups) fn account(&mut self, slot_index: SlotIndex) {

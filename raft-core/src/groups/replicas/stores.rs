@@ -66,7 +66,7 @@ impl<S: StateMachine> Groups<S> {
     ///
     /// If it has another node id than this host, has a configuration but no cluster, or counts time in another unit; if its
     /// group has a replica here; or if `replicas_max` is reached.
-    pub fn insert(&mut self, at: Time, replica: Replica<S>) -> Result<ReplicaId, GroupsError> {
+    pub fn insert(&mut self, at: Time, mut replica: Replica<S>) -> Result<ReplicaId, GroupsError> {
         self.now = self.now.max(at);
         self.check_new_replica(&replica)?;
 
@@ -78,6 +78,11 @@ impl<S: StateMachine> Groups<S> {
             boot: replica.status().boot,
         };
         let caller = self.make_room_for(id)?;
+
+        if self.options.snapshot_distance_factor > 0 {
+            replica.scale_snapshot_distance(self.options.snapshot_distance_factor);
+        }
+        replica.set_headroom(self.headroom);
 
         let slot_index = self.slots.insert(group, Box::new(Slot::new(id, replica)));
         self.slots[slot_index].caller = caller;

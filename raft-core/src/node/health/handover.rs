@@ -37,6 +37,7 @@ use crate::types::Member;
 use super::fitness::{Fitness, LeadershipRequest};
 use super::obstacles::{StepDown, Symptoms};
 use super::own_health::OwnHealth;
+use super::readiness::is_loading;
 use super::successors::Ranking;
 use super::transfer::Otherwise;
 
@@ -99,11 +100,11 @@ impl Node {
     }
 
     /// Returns whether this node leaves an election to the other voters: it has given way as a
-    /// leader, has priority 0, a full disk, or a wrong or hanging state machine.
+    /// leader, has priority 0, a full disk, or a state machine that is wrong, hangs or replays.
     pub(in crate::node) fn skips_election(&mut self) -> bool {
         let health = &self.cold.health;
-        let is_last_choice =
-            self.options.priority == 0 || self.disk.is_full() || !health.is_machine_sound();
+        let is_unfit = self.disk.is_full() || !health.is_machine_sound() || is_loading(self);
+        let is_last_choice = self.options.priority == 0 || is_unfit;
         health.abstains(self.now, &self.log) || self.skipped_elections.skips(is_last_choice)
     }
 
@@ -134,6 +135,7 @@ impl Node {
         let timeout = self.options.election_timeout;
         let applied = self.apply.applied;
         let applicable = self.applicable();
+        let is_loading = is_loading(self);
         let is_healthy = self
             .cold
             .make_mut_if(applied < applicable)
@@ -141,7 +143,7 @@ impl Node {
                 let keeps_up = cold
                     .health
                     .track_apply_lag(applied, applicable, now, timeout);
-                keeps_up && cold.health.is_machine_sound()
+                keeps_up && !is_loading && cold.health.is_machine_sound()
             });
         // A node of a higher priority asks for leadership anyway, so it only has to stand out from
         // those of priority 0.

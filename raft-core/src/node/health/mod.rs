@@ -8,10 +8,13 @@
 //! | `fitness.rs` | when a follower reports its fitness, and when it asks for leadership |
 //! | `successors.rs` | which voter a leader hands over to |
 //! | `obstacles.rs` | when a leader that is heard, but cannot commit, gives way |
+//!
+//! `readiness.rs` has the rule that says when a replica can serve.
 
 pub(super) mod fitness;
 mod handover;
 pub(super) mod obstacles;
 pub(super) mod own_health;
+pub(super) mod readiness;
 pub(super) mod successors;
 pub(super) mod transfer;

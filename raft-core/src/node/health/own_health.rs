@@ -104,7 +104,7 @@ impl OwnHealth {
             && abstention.until <= now
     }
 
-    pub(in crate::node) const fn is_wrong(&self) -> bool {
+    pub(crate) const fn is_wrong(&self) -> bool {
         self.is_wrong
     }
 

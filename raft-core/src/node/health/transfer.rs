@@ -4,7 +4,7 @@
 //! Invariant: during a transfer the leader appends nothing for callers, so that the target's log
 //! can become complete. Proposals wait until this leader resumes or the next one takes over. The
 //! leader sends `TimeoutNow` only once the target's log is complete, and the target campaigns only
-//! if its log is also durable (S41).
+//! if its log is also durable (S41) and its state machine is not loading.
 
 use alloc::boxed::Box;
 
@@ -19,6 +19,7 @@ use crate::node::requests::table::Ticket;
 use crate::node::{Node, Role};
 use crate::types::{EntryId, Member, NodeId, Round, Time};
 
+use super::readiness::may_take_over;
 use super::successors::Ranking;
 
 /// A leadership transfer in progress.
@@ -223,7 +224,7 @@ impl Node {
     ) {
         let complete = self.log.last() == last && self.log.durable() == last.index;
         // Otherwise ignore the message: the leader repeats it, or aborts the transfer (S41).
-        let is_fit = self.may_campaign() && !self.cold.health.is_wrong();
+        let is_fit = self.may_campaign() && may_take_over(self);
         if complete && is_fit && envelope.term == self.hard_state.term {
             self.campaign_for_leader(LeaderRound {
                 leader: envelope.from.member,

@@ -23,6 +23,10 @@ pub(crate) enum Notice {
     SnapshotBytes(u64),
     /// The snapshot to restore holds an image of other types.
     SnapshotUnknown(EntryId),
+    /// The attempts to restore a snapshot have failed for some time.
+    RestoreFails,
+    /// A restore has failed, and the later snapshot that the node has installed takes its place.
+    RestoreSkipped,
     /// The program of this node knows these versions.
     KnownVersions(Versions),
     /// A node that is to become a member knows these versions.
@@ -94,6 +98,12 @@ impl Node {
                     .set_snapshot_bytes(bytes);
             }
             Notice::SnapshotUnknown(id) => self.halt(HaltReason::SnapshotUnknown { id }),
+            Notice::RestoreFails => self.cold.make_mut().restores.note_failures(),
+            Notice::RestoreSkipped => {
+                if self.cold.make_mut().restores.skip() {
+                    self.apply.handed = self.apply.applied;
+                }
+            }
             Notice::KnownVersions(known) => self.cold.make_mut().upgrade.set_known(known),
             Notice::Introduced(member, versions) => {
                 self.cold.make_mut().upgrade.introduce(member, versions)

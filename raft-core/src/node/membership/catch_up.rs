@@ -4,6 +4,7 @@
 //! Invariant: until then they are learners, for which no quorum waits (S36).
 
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
@@ -14,8 +15,9 @@ use crate::node::parts::leader_view::LeaderView;
 use crate::node::parts::progress::Progress;
 use crate::options::Options;
 use crate::types::collections::VecMap;
-use crate::types::{Index, Member, NodeId, Span, Time};
+use crate::types::{Boot, Index, Member, NodeId, Span, Time};
 
+use super::inquiry::Inquiry;
 use super::voter_probe::{ProbeOutcome, VoterProbe};
 
 /// Progress of new voters towards the end of the log, in rounds that get shorter.
@@ -26,8 +28,9 @@ pub(in crate::node) struct CatchUp {
     new: Configuration,
     way: ChangeWay,
     rounds: VecMap<Member, CatchUpRound>,
-    /// Begins once all of them have caught up.
+    /// Both begin once all of them have caught up. A new probe may follow, but the answers stay.
     probe: Option<VoterProbe>,
+    inquiry: Option<Inquiry>,
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash, Serialize, Deserialize)]
@@ -119,6 +122,7 @@ impl CatchUp {
             new,
             way,
             probe: None,
+            inquiry: None,
         }
     }
 
@@ -144,10 +148,21 @@ impl CatchUp {
             // Learners have no part in a majority.
             return ProbeOutcome::Passed;
         }
+        let inquiry = self.inquiry.get_or_insert(Inquiry::new(view.now));
         match &mut self.probe {
-            Some(probe) => probe.check(view, own_disk, &self.new),
+            Some(probe) => probe.check(view, own_disk, &self.new, inquiry),
             None => ProbeOutcome::NeedsProbe,
         }
+    }
+
+    /// Returns the members that have to be asked now whether they can serve, with their boots.
+    pub(super) fn take_due_questions(&mut self, view: LeaderView<'_>) -> Vec<(Member, Boot)> {
+        let inquiry = self.inquiry.as_mut();
+        inquiry.map_or_else(Vec::new, |inquiry| inquiry.take_due(view, &self.new))
+    }
+
+    pub(super) const fn inquiry_mut(&mut self) -> Option<&mut Inquiry> {
+        self.inquiry.as_mut()
     }
 
     /// Records the probe, which is the last entry of the log.

@@ -12,6 +12,7 @@
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +22,7 @@ use crate::membership::change::{ChangeRefusal, ChangeWay, MembershipChange};
 use crate::membership::configuration::Configuration;
 use crate::membership::versions::Versions;
 use crate::message::{ControlOutcome, Session};
+use crate::node::parts::carrier::Extension;
 use crate::node::parts::progress::Progress;
 use crate::node::parts::raft_log::RaftLog;
 use crate::node::requests::outgoing::Kind;
@@ -30,6 +32,7 @@ use crate::types::{EntryId, Index, Member, NodeId};
 
 use super::catch_up::CatchUp;
 use super::departures::LINGER_TIMEOUTS;
+use super::inquiry::Inquiry;
 use super::upgrade::Survey;
 use super::voter_probe::ProbeOutcome;
 
@@ -73,6 +76,13 @@ impl Change {
             return None;
         };
         Some(survey)
+    }
+
+    pub(in crate::node) const fn inquiry_mut(&mut self) -> Option<&mut Inquiry> {
+        let Stage::CatchUp(catch_up) = &mut self.stage else {
+            return None;
+        };
+        catch_up.inquiry_mut()
     }
 
     /// Returns whether this is an agreement whose entry lies above the commit index.
@@ -325,6 +335,16 @@ impl Node {
                 }
             }
             ProbeOutcome::Pending => {}
+        }
+
+        let question = Extension::AskReadiness {
+            stamp: self.now,
+            commit: self.log.commit_index,
+        };
+        let view = self.leader_view();
+        for (member, boot) in view.map_or_else(Vec::new, |view| catch_up.take_due_questions(view)) {
+            let (session, body) = question.encode(boot);
+            self.send(member, session, body);
         }
         self.set_change(asker, Stage::CatchUp(catch_up));
         false

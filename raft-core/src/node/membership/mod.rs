@@ -4,7 +4,7 @@
 //!
 //! | keeps the state, and decides | carries out |
 //! | --- | --- |
-//! | `catch_up.rs`, `voter_probe.rs` | `changes.rs` |
+//! | `catch_up.rs`, `voter_probe.rs`, `inquiry.rs` | `changes.rs` |
 //! | `departures.rs` | `removal.rs` |
 //! | `upgrade.rs` | `agreement.rs` |
 //! | `joining.rs` | `identity.rs` |
@@ -14,6 +14,7 @@ mod catch_up;
 pub(super) mod changes;
 pub(super) mod departures;
 pub(super) mod identity;
+pub(super) mod inquiry;
 pub(super) mod joining;
 mod removal;
 pub(super) mod upgrade;

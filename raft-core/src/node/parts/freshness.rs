@@ -24,6 +24,8 @@ pub(crate) struct Freshness {
 /// Indexes that are not applied yet.
 #[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
 struct Ahead {
+    /// When the state ceased to be up to date.
+    since: Time,
     next: Mark,
     latest: Option<Mark>,
 }
@@ -47,16 +49,15 @@ impl Freshness {
             None if index <= applied => self.known = self.known.max(stored(at)),
             None => {
                 self.ahead = Some(Box::new(Ahead {
+                    since: at,
                     next: mark,
                     latest: None,
                 }));
             }
             // The new mark is later and is reached no later, so it replaces all others, even if they were correct.
             Some(ahead) if index <= ahead.next.index && ahead.next.at <= at => {
-                **ahead = Ahead {
-                    next: mark,
-                    latest: None,
-                };
+                ahead.next = mark;
+                ahead.latest = None;
             }
             Some(ahead) => ahead.latest = Some(mark),
         }
@@ -87,6 +88,26 @@ impl Freshness {
     #[inline]
     pub(crate) fn age(&self, now: Time) -> Option<Span> {
         self.known().map(|known| now - known)
+    }
+
+    /// Returns whether the first index is still to be noted or applied, and is not this old yet.
+    pub(crate) fn has_just_begun(&self, now: Time, age: Span) -> bool {
+        let is_young = |ahead: &Ahead| now - ahead.since < age;
+        self.known.is_none() && self.ahead.as_deref().is_none_or(is_young)
+    }
+
+    /// Returns for how long the state has lacked entries that are known to be committed; `None` if
+    /// it has never been up to date.
+    ///
+    /// An idle group has no heartbeats, so its state grows old without falling behind. With
+    /// `is_claimed`, the time until the first missing entry became known does not count.
+    pub(crate) fn lag(&self, now: Time, is_claimed: bool) -> Option<Span> {
+        let known = self.known()?;
+        Some(match &self.ahead {
+            None => Span(0),
+            Some(ahead) if is_claimed => now - known.max(ahead.since),
+            Some(_) => now - known,
+        })
     }
 
     #[inline]
@@ -138,6 +159,19 @@ mod tests {
             freshness.advance(applied);
         }
         assert!(freshness.age(Time(100)).is_some_and(|age| age <= Span(4)));
+    }
+
+    #[test]
+    fn a_state_lags_only_once_it_was_up_to_date_and_while_it_lacks_entries() {
+        let mut freshness = Freshness::default();
+        let lags = |freshness: &Freshness| [false, true].map(|idle| freshness.lag(Time(100), idle));
+        freshness.note(Index(5), Time(10), Index(0));
+        assert_eq!(lags(&freshness), [None; 2]);
+        freshness.advance(Index(5));
+        assert_eq!(lags(&freshness), [Some(Span(0)); 2]);
+        freshness.note(Index(6), Time(70), Index(5));
+        freshness.note(Index(6), Time(80), Index(5));
+        assert_eq!(lags(&freshness), [Some(Span(90)), Some(Span(30))]);
     }
 
     /// A leader that is replaced may have announced an index that is never committed.

@@ -5,6 +5,7 @@
 pub(crate) mod append_limit;
 pub(crate) mod backoff;
 pub(crate) mod by_member;
+pub(crate) mod carrier;
 pub(crate) mod forward_window;
 pub(crate) mod freshness;
 pub(crate) mod heartbeat_pace;

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::action::{Action, Observation, RoleKind};
 use crate::membership::configuration::{Configuration, Configurations};
 use crate::message::DiskHealth;
+use crate::node::parts::carrier::Readiness;
 use crate::node::parts::progress::{Progress, ProgressState};
 use crate::node::{HaltReason, LeaderChange, Node, Role};
 use crate::options::Options;
@@ -110,6 +111,15 @@ impl<'a> Status<'a> {
     #[must_use]
     pub const fn at(&self) -> Time {
         self.now
+    }
+
+    /// Returns whether the state machine can serve: it is sound and has restored its snapshot, and
+    /// it has applied the whole log or is less than a request timeout behind its leader.
+    ///
+    /// After a start it has to catch up once. A leader promotes only members that can serve.
+    #[must_use]
+    pub fn can_serve(&self) -> bool {
+        Readiness::of(self.node.0, self.last.index) == Readiness::Ready
     }
 
     /// Returns whether the log has a configuration with this node. If the latest one is without it,

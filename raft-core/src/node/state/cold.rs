@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::action::HaltReason;
 use crate::node::health::own_health::OwnHealth;
+use crate::node::health::readiness::OpenQuestion;
 use crate::node::membership::departures::ReportedRemoval;
 use crate::node::membership::identity::{Emptying, Solo};
 use crate::node::membership::joining::Joining;
@@ -50,6 +51,7 @@ pub(in crate::node) struct ColdState {
     pub(in crate::node) reported_removal: ReportedRemoval,
     pub(in crate::node) rollback: Rollback,
     pub(in crate::node) health: OwnHealth,
+    pub(in crate::node) question: Option<OpenQuestion>,
     pub(in crate::node) full_disk: FullDisk,
     /// Whether the uncommitted entries of this node have used up its share of the host's memory.
     pub(in crate::node) is_uncommitted_limited: bool,
@@ -78,6 +80,7 @@ impl ColdState {
             reported_removal: ReportedRemoval::NONE,
             rollback: Rollback::NONE,
             health: OwnHealth::SOUND,
+            question: None,
             full_disk: FullDisk::NONE,
             is_uncommitted_limited: false,
             upgrade: Upgrade::NONE,
@@ -86,11 +89,12 @@ impl ColdState {
     }
 
     /// Returns whether a drain has to look at this state: to report a new role, to recover lost
-    /// entries, to become a cluster of one, or to forward requests.
+    /// entries, to become a cluster of one, to answer its leader, or to forward requests.
     pub(in crate::node) fn has_work(&self) -> bool {
         self.reported_role.is_some()
             || self.rollback.is_recovering()
             || !self.solo.is_empty()
+            || self.question.is_some()
             || self.outgoing.has_unsent()
     }
 
@@ -125,6 +129,7 @@ impl ColdState {
             reported_removal,
             rollback,
             health,
+            question,
             full_disk,
             is_uncommitted_limited,
             upgrade,
@@ -141,6 +146,7 @@ impl ColdState {
             && *reported_removal == ReportedRemoval::NONE
             && !rollback.is_recovering()
             && health.is_unused(now)
+            && question.is_none()
             && *full_disk == FullDisk::NONE
             && !is_uncommitted_limited
             && upgrade.is_unused()

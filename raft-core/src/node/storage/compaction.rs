@@ -26,7 +26,7 @@ const RECORD_BYTES: u64 = 16;
 /// The facts from the past that decide how many entries the log keeps.
 #[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
 pub(in crate::node) struct Compaction {
-    /// Size of the last snapshot file that was transferred.
+    /// Size of the last snapshot file that was taken or transferred.
     snapshot_bytes: u64,
     /// The last applied entry when the disk had no space for more of the log. Until the log is
     /// compacted up to there, it keeps no entries for peers that may return.
@@ -41,6 +41,10 @@ impl Compaction {
         scarce_since: None,
         is_urgent: false,
     };
+
+    pub(super) const fn snapshot_bytes(&self) -> u64 {
+        self.snapshot_bytes
+    }
 
     pub(in crate::node) const fn set_snapshot_bytes(&mut self, bytes: u64) {
         self.snapshot_bytes = bytes;

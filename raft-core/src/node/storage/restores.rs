@@ -14,12 +14,15 @@ pub(in crate::node) struct Restores {
     /// The snapshot to restore next, not passed to the state machine yet.
     next: Option<Box<SnapshotMeta>>,
     running: Option<EntryId>,
+    /// Whether the attempts to restore the running one have failed for some time.
+    keeps_failing: bool,
 }
 
 impl Restores {
     pub(in crate::node) const NONE: Self = Self {
         next: None,
         running: None,
+        keeps_failing: false,
     };
 
     /// Returns the snapshot that the state machine still has to restore; the latest if there are
@@ -33,6 +36,19 @@ impl Restores {
     #[inline]
     pub(in crate::node) const fn running(&self) -> Option<EntryId> {
         self.running
+    }
+
+    pub(in crate::node) const fn keeps_failing(&self) -> bool {
+        self.keeps_failing
+    }
+
+    pub(in crate::node) const fn note_failures(&mut self) {
+        self.keeps_failing = self.running.is_some();
+    }
+
+    /// Gives up the running restore if a later snapshot can take its place. Returns whether it did.
+    pub(in crate::node) fn skip(&mut self) -> bool {
+        self.next.is_some() && self.running.is_some_and(|running| self.complete(running))
     }
 
     /// Schedules a snapshot, in place of any other that has not begun.
@@ -53,6 +69,8 @@ impl Restores {
 
     /// Records the end of a restore, and returns whether it is the running one.
     pub(super) fn complete(&mut self, id: EntryId) -> bool {
-        self.running.take_if(|running| *running == id).is_some()
+        let has_ended = self.running.take_if(|running| *running == id).is_some();
+        self.keeps_failing &= !has_ended;
+        has_ended
     }
 }

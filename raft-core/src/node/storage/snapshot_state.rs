@@ -52,6 +52,12 @@ impl Snapshots {
         self.durable
     }
 
+    /// Returns the size of the last snapshot file that was taken or transferred; 0 if it is
+    /// unknown.
+    pub(crate) const fn file_bytes(&self) -> u64 {
+        self.compaction.snapshot_bytes()
+    }
+
     /// Returns the node from which the last fetch failed.
     pub(crate) const fn failed_source(&self) -> Option<NodeId> {
         self.failed_source

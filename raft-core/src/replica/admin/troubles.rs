@@ -9,8 +9,8 @@ use alloc::vec::Vec;
 use super::standing::Standing;
 use crate::action::HaltReason;
 use crate::message::DiskHealth;
-use crate::node::Status;
 use crate::node::parts::progress::ProgressState;
+use crate::node::{Status, is_loading};
 use crate::replica::{Replica, StateMachine};
 use crate::types::{Index, NodeId, Span, Time};
 
@@ -58,6 +58,12 @@ pub enum HealthIssue {
     /// It hears its leader, but has waited for this entry for four election timeouts, or for the
     /// request timeout if that is shorter. It is listed only if no other trouble explains that.
     MissingEntry(Index),
+    /// It [cannot serve](crate::Status::can_serve) yet, because its state machine restores a
+    /// snapshot or applies a backlog of entries.
+    Loading,
+    /// An attempt to restore a snapshot has failed, and is [repeated](Replica::retry_restore). Only
+    /// the driver knows the cause.
+    RestoreFails,
 }
 
 impl<S: StateMachine> Replica<S> {
@@ -80,10 +86,19 @@ impl<S: StateMachine> Replica<S> {
             Standing::Outside | Standing::RemovedBy(_) => Some(HealthIssue::Removed),
             Standing::Member => status.leader.is_none().then_some(HealthIssue::NoLeader),
         };
+        // The call that restores a large state may last as long as one that hangs.
+        let is_hanging = self.is_hanging() && status.restoring.is_none();
+        let loading = if self.snapshots.has_restore_failed() {
+            Some(HealthIssue::RestoreFails)
+        } else {
+            let is_explained = is_hanging || self.is_wrong();
+            (is_loading(&self.node) && !is_explained).then_some(HealthIssue::Loading)
+        };
         let of_service = [
             self.is_wrong().then_some(HealthIssue::WrongState),
-            (self.is_hanging() || self.image_hangs()).then_some(HealthIssue::MachineHangs),
+            (is_hanging || self.image_hangs()).then_some(HealthIssue::MachineHangs),
             disk,
+            loading,
             standing,
             status.recovering.map(HealthIssue::Recovering),
             self.receiving().map(|_| HealthIssue::ReceivingSnapshot),

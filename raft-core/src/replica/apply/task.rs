@@ -410,7 +410,7 @@ impl<S: StateMachine> Replica<S> {
         self.halt_if_failed();
         self.applied = applied;
         self.keep_emitted();
-        if self.snapshots.applied(progress.bytes) >= self.options.snapshot_log_bytes {
+        if self.snapshots.applied(progress.bytes) >= self.snapshot_distance() {
             self.expect_rare_work();
         }
         self.uses_clock |= self.executor().needs_clock();

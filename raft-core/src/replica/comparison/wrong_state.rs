@@ -53,7 +53,7 @@ impl<S: StateMachine> Replica<S> {
         if is_wrong {
             self.snapshots.discard();
         } else if let Some(id) = self.node.snapshots().latest()
-            && self.snapshots.restoring.is_none()
+            && self.snapshots.restoring().is_none()
         {
             // It may have been taken while the state was wrong, before that was known.
             self.snapshot_damaged(self.now, id);

@@ -8,19 +8,22 @@
 
 use bytes::Bytes;
 
-use crate::message::Body;
 use crate::options::Options;
 use crate::types::collections::VecMap;
 use crate::types::{EntryId, Member, SnapshotTicket, Time};
 
+use super::part_request::PartRequest;
 use super::progress_report::ProgressReport;
-use super::rate::{Flow, Pace};
+use super::rate::{Arrival, Flow, Pace};
 use crate::replica::{Output, StateMachine};
 
 /// How often a part is awaited in vain before its source is given up.
 const SILENT_TIMEOUTS: u64 = 4;
 /// Limit for the length of a part; no node sends longer ones.
 const PART_BYTES_MAX: u64 = 8 << 20;
+/// The most requests to a source of an earlier version. With its default options, it drops further
+/// ones, and each would be repeated only after a timeout.
+const FIXED_PARTS_MAX: u32 = 16;
 
 /// Progress of a snapshot that this node is receiving.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,8 +71,7 @@ enum Stage {
 struct Parts {
     id: EntryId,
     total: u64,
-    /// Length of the parts that the source sends.
-    stride: u64,
+    lengths: Lengths,
     /// The store has written everything before this offset.
     written: u64,
     /// Everything before this offset has been passed to the store.
@@ -80,6 +82,49 @@ struct Parts {
     open: VecMap<u64, Open>,
 }
 
+/// The lengths of parts that a source sends, as far as its replies have shown.
+#[derive(Clone, Copy, Debug)]
+enum Lengths {
+    AsRequested,
+    /// Its own limit is lower than a request was.
+    UpTo(u64),
+    /// It runs an earlier version, and ignores the length in a request.
+    Fixed(u64),
+}
+
+impl Lengths {
+    /// Returns the lengths after a part of `found` bytes that differs from its request.
+    const fn after(self, wanted: u64, found: u64) -> Self {
+        if found > wanted || matches!(self, Self::Fixed(_)) {
+            Self::Fixed(found)
+        } else {
+            Self::UpTo(found)
+        }
+    }
+
+    const fn longest(self, options: &Options) -> u64 {
+        match self {
+            Self::AsRequested => options.snapshot_chunk_bytes,
+            Self::UpTo(length) | Self::Fixed(length) => length,
+        }
+    }
+
+    /// Returns the length of the next part.
+    fn next(self, flow: &Flow, options: &Options) -> u64 {
+        match self {
+            Self::AsRequested | Self::UpTo(_) => flow.part_bytes(self.longest(options)),
+            Self::Fixed(length) => length,
+        }
+    }
+
+    fn requests_max(self, options: &Options) -> usize {
+        match self {
+            Self::AsRequested | Self::UpTo(_) => options.snapshot_chunks_max as usize,
+            Self::Fixed(_) => options.snapshot_chunks_max.min(FIXED_PARTS_MAX) as usize,
+        }
+    }
+}
+
 /// A part that was requested.
 #[derive(Clone, Debug)]
 enum Open {
@@ -87,6 +132,8 @@ enum Open {
         length: u64,
         since: Time,
         again: Time,
+        /// Whether the window was the smallest then.
+        is_alone: bool,
     },
     Here(Bytes),
 }
@@ -134,6 +181,10 @@ impl Fetch {
         self.ticket = Some(ticket);
         self.at_least = at_least;
         self.heard = now;
+        if self.source != source {
+            // Its link may be slower.
+            self.flow.window = 0;
+        }
         if self.id().is_none_or(|id| id.index < at_least.index) {
             self.stage = Stage::Asking { due: now };
         } else if self.source != source
@@ -141,6 +192,7 @@ impl Fetch {
         {
             // The new source has not received any requests, and its parts may have a different length.
             parts.forget_open();
+            parts.lengths = Lengths::AsRequested;
         }
         self.source = source;
     }
@@ -194,23 +246,22 @@ impl Fetch {
     }
 
     /// Returns the next request to send now, if any, and marks it as sent.
-    pub(super) fn question(&mut self, now: Time, options: &Options) -> Option<Body> {
+    pub(super) fn question(&mut self, now: Time, options: &Options) -> Option<PartRequest> {
         self.ticket?;
         let again = now + self.flow.patience(options);
-        let window = (self.flow.parts, options.snapshot_chunks_max);
         if now < self.pace.next {
             return None;
         }
         let (id, offset, length) = match &mut self.stage {
             Stage::Asking { due } if *due <= now => {
                 *due = again;
-                (None, 0, options.snapshot_chunk_bytes)
+                (None, 0, first_length(options))
             }
             Stage::Receiving(parts) => {
                 if !parts.waits() {
                     self.heard = now;
                 }
-                let (offset, length) = parts.question(now, again, window)?;
+                let (offset, length) = parts.question(now, again, &self.flow, options)?;
                 (Some(parts.id), offset, length)
             }
             Stage::Asking { .. } | Stage::Beginning(_) | Stage::Finishing { .. } => {
@@ -218,11 +269,22 @@ impl Fetch {
             }
         };
         self.pace.took(now, length, options);
-        Some(Body::FetchSnapshot {
+        Some(PartRequest {
             id,
             at_least: self.at_least.index,
             offset,
+            length,
         })
+    }
+
+    /// Returns whether the request for this offset was replaced by one for another length. The
+    /// reply to the first would look like that of a source that ignores lengths.
+    pub(super) fn has_asked_again(&self, offset: u64, earlier_length: u64) -> bool {
+        let Stage::Receiving(parts) = &self.stage else {
+            return false;
+        };
+        let open = parts.open.get(&offset);
+        matches!(open, Some(Open::Asked { length, .. }) if *length != earlier_length)
     }
 
     /// Handles a part from the source in the current exchange.
@@ -244,12 +306,24 @@ impl Fetch {
                 if id.index < self.at_least.index {
                     return Taken::Malformed;
                 }
-                self.flow.arrived(now - self.heard, options);
+                let wanted = first_length(options);
+                let lengths = if length == wanted {
+                    Lengths::AsRequested
+                } else {
+                    Lengths::AsRequested.after(wanted, length)
+                };
+                let arrival = Arrival {
+                    length,
+                    took: now - self.heard,
+                    was_alone: true,
+                };
+                self.flow
+                    .arrived(arrival, lengths.longest(options), options);
                 self.heard = now;
                 self.stage = Stage::Beginning(Parts {
                     id,
                     total,
-                    stride: length,
+                    lengths,
                     written: 0,
                     handed: 0,
                     next: length,
@@ -263,10 +337,11 @@ impl Fetch {
                     self.stage = Stage::Asking { due: now };
                     return Taken::No;
                 }
-                let Some(since) = parts.take(offset, bytes) else {
+                let Some(arrival) = parts.take(now, offset, bytes) else {
                     return Taken::No;
                 };
-                self.flow.arrived(now - since, options);
+                self.flow
+                    .arrived(arrival, parts.lengths.longest(options), options);
                 self.heard = now;
                 Taken::Yes
             }
@@ -362,12 +437,17 @@ impl Fetch {
         self.ticket?;
         let due = match &self.stage {
             Stage::Asking { due } => Some(*due),
-            Stage::Receiving(parts) => parts.due((self.flow.parts, options.snapshot_chunks_max)),
+            Stage::Receiving(parts) => parts.due(&self.flow, options),
             Stage::Beginning(_) | Stage::Finishing { .. } => None,
         };
         let due = due.map(|due| due.max(self.pace.next));
         due.into_iter().chain(self.silence_ends(options)).min()
     }
+}
+
+/// Returns the length of the first part, which is requested before anything is known of the link.
+fn first_length(options: &Options) -> u64 {
+    Lengths::AsRequested.next(&Flow::new(), options)
 }
 
 impl Parts {
@@ -376,10 +456,10 @@ impl Parts {
         self.next = self.handed;
     }
 
-    /// Returns when to repeat the requests for the parts that have not arrived yet.
-    fn awaited(&self) -> impl Iterator<Item = Time> {
+    /// Returns the length of each part that has not arrived yet, and when to repeat its request.
+    fn awaited(&self) -> impl Iterator<Item = (u64, Time)> {
         self.open.values().filter_map(|open| match open {
-            Open::Asked { again, .. } => Some(*again),
+            Open::Asked { length, again, .. } => Some((*length, *again)),
             Open::Here(_) => None,
         })
     }
@@ -389,16 +469,27 @@ impl Parts {
         self.awaited().next().is_some()
     }
 
-    /// Returns whether another part may be requested. The first limit is for parts on their way, the second one for all
-    /// that the store has not written yet.
-    fn has_room(&self, (on_their_way, unwritten): (u32, u32)) -> bool {
-        let room = self.stride.saturating_mul(unwritten.into());
-        self.next < self.total
-            && self.next - self.written < room
-            && self.awaited().count() < on_their_way as usize
+    /// Returns the length of the next part, if it may be requested. The window limits the parts on
+    /// their way, and the options all that the store has not written yet.
+    fn next_length(&self, flow: &Flow, options: &Options) -> Option<u64> {
+        let length = self.lengths.next(flow, options).min(self.total - self.next);
+        let awaited_bytes: u64 = self.awaited().map(|(length, _)| length).sum();
+        let fits_window = awaited_bytes == 0 || awaited_bytes + length <= flow.window;
+
+        let requests_max = self.lengths.requests_max(options);
+        let unwritten_max = self.lengths.longest(options) * requests_max as u64;
+        let has_room =
+            self.next - self.written < unwritten_max && self.awaited().count() < requests_max;
+        (length > 0 && fits_window && has_room).then_some(length)
     }
 
-    fn question(&mut self, now: Time, again: Time, window: (u32, u32)) -> Option<(u64, u64)> {
+    fn question(
+        &mut self,
+        now: Time,
+        again: Time,
+        flow: &Flow,
+        options: &Options,
+    ) -> Option<(u64, u64)> {
         // The others probably queue up behind the first one.
         let mut open = self.open.iter_mut();
         let first = open.find_map(|(offset, open)| match open {
@@ -411,46 +502,52 @@ impl Parts {
             *due = again;
             return Some((offset, length));
         }
-        if !self.has_room(window) {
-            return None;
-        }
+
         let offset = self.next;
-        let length = self.stride.min(self.total - offset);
-        let since = now;
+        let length = self.next_length(flow, options)?;
         let asked = Open::Asked {
             length,
-            since,
+            since: now,
             again,
+            is_alone: flow.window == 0,
         };
         self.open.insert(offset, asked);
         self.next = offset + length;
         Some((offset, length))
     }
 
-    fn due(&self, window: (u32, u32)) -> Option<Time> {
-        if self.has_room(window) {
+    fn due(&self, flow: &Flow, options: &Options) -> Option<Time> {
+        if self.next_length(flow, options).is_some() {
             return Some(Time(0));
         }
-        self.awaited().next()
+        self.awaited().next().map(|(_, again)| again)
     }
 
-    /// Takes a part, and returns when it was requested; `None` if it was not.
-    fn take(&mut self, offset: u64, mut bytes: Bytes) -> Option<Time> {
-        let Open::Asked { length, since, .. } = self.open.get(&offset)? else {
+    /// Takes a part, unless it was not requested.
+    fn take(&mut self, now: Time, offset: u64, bytes: Bytes) -> Option<Arrival> {
+        let &Open::Asked {
+            length: wanted,
+            since,
+            is_alone,
+            ..
+        } = self.open.get(&offset)?
+        else {
             return None;
         };
-        let wanted = *length;
-        let since = *since;
         let found = bytes.len() as u64;
-        if found < wanted {
-            // The source sends shorter parts than expected. Request everything after this part again.
+        if found != wanted {
+            // The later requests leave gaps or overlap, so everything after this part is requested
+            // again.
             self.open.retain(|start, _| *start < offset);
-            self.stride = found;
+            self.lengths = self.lengths.after(wanted, found);
             self.next = offset + found;
         }
-        bytes.truncate(usize::try_from(wanted).unwrap_or(usize::MAX));
         self.open.insert(offset, Open::Here(bytes));
-        Some(since)
+        Some(Arrival {
+            length: found,
+            took: now - since,
+            was_alone: is_alone,
+        })
     }
 }
 

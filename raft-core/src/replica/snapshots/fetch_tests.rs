@@ -11,7 +11,6 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::{Fetch, Receiving, Taken};
-use crate::message::Body;
 use crate::options::Options;
 use crate::replica::Output;
 use crate::replica::requests::tests::Counter;
@@ -34,7 +33,7 @@ fn options() -> Options {
 /// Returns a fetch over a fast link.
 fn fetch() -> Fetch {
     let mut fetch = Fetch::new(Time(0), SnapshotTicket(1), id(5), Member::of(2));
-    fetch.flow.parts = 4;
+    fetch.flow.window = 40;
     fetch
 }
 
@@ -57,10 +56,8 @@ fn zeros(fetch: &mut Fetch, id: EntryId, offset: u64, total: u64, length: u64) -
 
 /// Returns the snapshot and the offset of the next request.
 fn ask(fetch: &mut Fetch, now: u64, options: &Options) -> Option<(Option<EntryId>, u64)> {
-    let Body::FetchSnapshot { id, offset, .. } = fetch.question(Time(now), options)? else {
-        panic!("a fetch only requests parts");
-    };
-    Some((id, offset))
+    let request = fetch.question(Time(now), options)?;
+    Some((request.id, request.offset))
 }
 
 /// Sends the first request and handles its reply.
@@ -203,7 +200,7 @@ fn unwritten_parts_hold_back_further_requests() {
 fn a_new_ticket_reuses_received_parts_that_are_recent_enough() {
     let (_, mut fetch) = requested(100, 40, &[40, 50, 60, 70]);
     fetch.retarget(Time(1), SnapshotTicket(2), id(5), Member::of(3));
-    assert_eq!(questions(&mut fetch, 1), [40, 50, 60, 70]);
+    assert_eq!(questions(&mut fetch, 1), [40], "its link is not known");
     assert_eq!(fetch.source, Member::of(3));
     fetch.retarget(Time(2), SnapshotTicket(3), id(6), Member::of(3));
     assert_eq!(fetch.id(), None);
@@ -313,12 +310,34 @@ fn shorter_parts_than_expected_cause_requests_for_the_gaps() {
     assert_eq!(questions(&mut fetch, 1), [44, 48, 52]);
 }
 
+/// A source of an earlier version sends parts of its own length, and reads at most 16 at once.
+#[test]
+fn a_source_that_ignores_lengths_is_asked_for_few_parts_of_its_own_length() {
+    let options = Options {
+        snapshot_chunks_max: 64,
+        ..options()
+    };
+    let file = file(10_000);
+    let mut fetch = begin(&options, &file, 10, 0);
+    let requests = |fetch: &mut Fetch| {
+        fetch.flow.window = 10_000;
+        let asked = core::iter::from_fn(|| fetch.question(Time(1), &options));
+        Vec::from_iter(asked.map(|request| (request.offset, request.length)))
+    };
+    assert_eq!(requests(&mut fetch).len(), 63);
+    assert_eq!(reply(&mut fetch, 1, &file, 25, 10), Taken::Yes);
+    let expected = (0..15).map(|number| (35 + 25 * number, 25));
+    assert_eq!(requests(&mut fetch), Vec::from_iter(expected));
+    assert!(fetch.has_asked_again(60, 10) && !fetch.has_asked_again(60, 25));
+}
+
 /// The last part is shorter than the others, which must not reduce the length of later requests.
 #[test]
 fn a_short_last_part_does_not_shorten_later_requests() {
     let (file, mut fetch) = begun(35);
     assert_eq!(reply(&mut fetch, 1, &file, 10, 30), Taken::Yes);
     fetch.retarget(Time(2), SnapshotTicket(2), id(5), Member::of(3));
+    fetch.flow.window = 40;
     assert_eq!(questions(&mut fetch, 2), [0, 10, 20, 30]);
 }
 

@@ -140,10 +140,11 @@ impl<S: StateMachine> Replica<S> {
                 }
             }
             SnapshotDone::Restored(id, Ok(image)) => self.restored(at, id, image),
-            SnapshotDone::Restored(id, Err(SnapshotError::Image(_)))
-                if self.snapshots.restoring == Some(id) =>
-            {
-                self.node.halt_at_snapshot(id);
+            SnapshotDone::Restored(id, Err(error)) if error.may_pass() => {
+                self.retry_restore(at, id)
+            }
+            SnapshotDone::Restored(id, Err(SnapshotError::Image(_))) => {
+                self.restore_undecodable(id)
             }
             SnapshotDone::Restored(id, Err(_)) => self.restore_failed(at, id),
             SnapshotDone::Read(read, chunk) => self.chunk_read(at, &read, chunk.ok()),

@@ -1,40 +1,46 @@
-//! When to take a snapshot, which one is being restored, and which ones are needed (§7).
+//! When to take a snapshot, and which ones are needed (§7).
 //!
 //! The replica freezes the state machine and decides. The driver encodes, writes and reads snapshots in parallel.
 //!
-//! Invariant: only one snapshot is taken at a time, and none before the mark of the previous one is durable. The state
-//! machine is replaced only by an image that was read and verified completely.
+//! Invariant: only one snapshot is taken at a time, and none before the mark of the previous one is
+//! durable.
 
 pub(crate) mod backoff;
+pub(crate) mod distance;
 pub(crate) mod fetch;
 pub(crate) mod jobs;
+mod part_request;
 mod progress_report;
 mod rate;
+mod restore;
 mod serve;
 pub(crate) mod table;
 pub(crate) mod transfer;
 
+use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use crate::event::{Event, Input};
 use crate::snapshot::SnapshotMeta;
-use crate::state::replica_image::ReplicaImage;
 use crate::types::collections::sort;
 use crate::types::{EntryId, Index, Member, NodeId, RequestId, Span, Time};
 use crate::wal::SharedTask;
 
+use self::distance::Scaling;
+use self::restore::Restore;
 use super::apply::watchdog::Watchdog;
 use super::requests::encoding::ReplicatedRequest;
 use super::{Output, Replica, SnapshotRefusal, StateMachine};
 
 /// The state of a replica's own snapshots.
 #[derive(Clone, Debug, Default)]
-// Each task changes the first two fields.
+// Each task uses the first three fields.
 #[repr(C)]
 pub(super) struct Snapshots {
     /// Bytes of entries applied since the latest snapshot was frozen or restored.
     bytes: u64,
+    scaling: Option<Box<Scaling>>,
     /// Whether the task that takes the image has outlasted the permit of the host.
     pub(super) is_overdue: bool,
     /// Whether the node has requested a snapshot.
@@ -57,8 +63,7 @@ pub(super) struct Snapshots {
     /// Requests for a snapshot, each with the lowest index that it must contain.
     callers: VecDeque<(Index, RequestId)>,
     refused: VecDeque<(RequestId, SnapshotRefusal)>,
-    /// The snapshot that is being restored.
-    pub(super) restoring: Option<EntryId>,
+    restore: Option<Box<Restore>>,
     /// Snapshots on the disk whose marks are not durable yet.
     unmarked: Vec<EntryId>,
     /// Snapshots that the driver was told to keep, and those written since.
@@ -95,6 +100,21 @@ impl Snapshots {
         self.has_failed
     }
 
+    /// Returns the snapshot that is being restored.
+    pub(super) fn restoring(&self) -> Option<EntryId> {
+        self.restore.as_deref().map(Restore::id)
+    }
+
+    /// Returns whether an attempt to restore that snapshot has failed.
+    pub(super) fn has_restore_failed(&self) -> bool {
+        self.restore.as_deref().is_some_and(Restore::has_failed)
+    }
+
+    /// Returns the time of the next such attempt, unless one runs.
+    pub(super) fn restore_retry_at(&self) -> Option<Time> {
+        self.restore.as_deref().and_then(Restore::retry_at)
+    }
+
     /// Counts the bytes of applied entries, and returns their sum since the latest snapshot.
     pub(super) const fn applied(&mut self, bytes: u64) -> u64 {
         self.bytes = self.bytes.saturating_add(bytes);
@@ -106,6 +126,7 @@ impl Snapshots {
     pub(super) fn is_at_rest(&self, log_bytes: u64, durable: Option<EntryId>) -> bool {
         let Self {
             bytes,
+            scaling: _,
             taking,
             wanted,
             is_barred: _,
@@ -118,7 +139,7 @@ impl Snapshots {
             retry,
             callers,
             refused,
-            restoring,
+            restore,
             unmarked,
             retained,
         } = self;
@@ -129,7 +150,7 @@ impl Snapshots {
             && retry.is_none()
             && callers.is_empty()
             && refused.is_empty()
-            && restoring.is_none()
+            && restore.is_none()
             && unmarked.is_empty()
             && retained.iter().all(|id| Some(*id) == durable)
     }
@@ -138,7 +159,7 @@ impl Snapshots {
         // Clear the deadline even if no snapshot can be taken now. Otherwise it would stay in the past, and the driver
         // would never sleep.
         self.retry = self.retry.filter(|retry| now < *retry);
-        if self.taking.is_some() || self.restoring.is_some() || !self.unmarked.is_empty() {
+        if self.taking.is_some() || self.restore.is_some() || !self.unmarked.is_empty() {
             return false;
         }
         let own = self.wanted || self.bytes >= log_bytes;
@@ -176,7 +197,7 @@ impl Snapshots {
 
     pub(super) fn halted(&mut self) {
         self.taking = None;
-        self.restoring = None;
+        self.restore = None;
         self.retry = None;
         self.wanted = false;
         self.refuse_callers(SnapshotRefusal::Halted);
@@ -234,7 +255,7 @@ impl<S: StateMachine> Replica<S> {
     fn is_stuck(&self) -> bool {
         let snapshots = &self.snapshots;
         // Each start restores, so that counts only once it holds up a snapshot.
-        let waits_for_restore = snapshots.wanted && snapshots.restoring.is_some();
+        let waits_for_restore = snapshots.wanted && snapshots.restore.is_some();
         // After a hang, it would otherwise store its whole backlog before it has compacted.
         let still_needs_room = snapshots.is_reported_stuck && snapshots.wanted;
         let image_fails = snapshots.has_failed && !snapshots.lacked_space;
@@ -385,76 +406,6 @@ impl<S: StateMachine> Replica<S> {
         self.ask_for_size(id);
     }
 
-    /// Begins to restore a snapshot.
-    pub(super) fn begin_restore(&mut self, snapshot: SnapshotMeta, outputs: &mut Vec<Output<S>>) {
-        let id = snapshot.id;
-        if id.index <= self.durable.holds() {
-            // The machine's own store already contains the snapshot's entries.
-            self.restore(id, None);
-            self.answer_applied(outputs);
-            return;
-        }
-        self.snapshots.restoring = Some(id);
-        outputs.push(Output::RestoreSnapshot { snapshot });
-    }
-
-    /// Replaces the state machine by the snapshot of [`Output::RestoreSnapshot`], which was read and verified
-    /// completely.
-    pub fn restored(&mut self, at: Time, id: EntryId, image: ReplicaImage<S::Image>) {
-        self.now = self.now.max(at);
-        if self.snapshots.restoring != Some(id) {
-            return;
-        }
-        assert!(
-            id.index > self.applied,
-            "a restored snapshot is newer than the state machine"
-        );
-        if self.known_versions().cover(image.agreed) {
-            self.restore(id, Some(image));
-        } else {
-            self.node.halt_as_outdated(image.agreed);
-        }
-    }
-
-    /// Restores a snapshot, now or with the next task.
-    fn restore(&mut self, id: EntryId, image: Option<ReplicaImage<S::Image>>) {
-        let now = self.now;
-        if let Some(executor) = self.at_hand() {
-            executor.now = now;
-            executor.restore(id, image);
-            self.restored_to(id);
-        } else {
-            self.calls.images().restore = Some((id, image));
-        }
-    }
-
-    /// Reports that the snapshot of [`Output::RestoreSnapshot`] cannot be read or is damaged. The node halts, because
-    /// the entries before it are no longer in the log.
-    pub fn restore_failed(&mut self, at: Time, id: EntryId) {
-        self.now = self.now.max(at);
-        if self.snapshots.restoring == Some(id) {
-            self.tell(Input::SnapshotDamaged { id });
-        }
-    }
-
-    /// Records that the state machine has the contents of a snapshot.
-    pub(super) fn restored_to(&mut self, id: EntryId) {
-        // Otherwise the machine's own store had the entries, and nothing was replaced.
-        if self.snapshots.restoring == Some(id) {
-            // The first snapshot of a boot may be this node's own.
-            if self.applied > Index(0) {
-                self.state_replaced(id.index);
-            }
-            self.snapshots.restoring = None;
-            self.snapshots.bytes = 0;
-        }
-        self.uses_clock = true;
-        self.applied = id.index;
-        self.forget_events();
-        self.note_agreed(None);
-        self.tell(Input::SnapshotRestored { id });
-    }
-
     pub(super) fn tell(&mut self, input: Input) {
         let at = self.now;
         self.node.handle(Event { at, input });
@@ -463,7 +414,7 @@ impl<S: StateMachine> Replica<S> {
     /// Takes a snapshot if one is due: freezes the state machine, now or with the next task, and passes its image to the
     /// driver.
     pub(super) fn begin_snapshot(&mut self, outputs: &mut Vec<Output<S>>) {
-        let log_bytes = self.options.snapshot_log_bytes;
+        let log_bytes = self.snapshot_distance();
         // A state machine with its own store may be ahead of the entries applied since this boot.
         let whole = self.applied >= self.durable.holds() && !self.is_wrong;
         let was_postponed = core::mem::take(&mut self.snapshots.is_postponed);
@@ -537,7 +488,11 @@ impl<S: StateMachine> Replica<S> {
         let taking = snapshots.taking.map(|taking| taking.id);
         let mut keep: Vec<EntryId> = self.transfer.in_use(self.now).collect();
         keep.extend(&snapshots.unmarked);
-        keep.extend([durable, snapshots.restoring, taking].into_iter().flatten());
+        keep.extend(
+            [durable, snapshots.restoring(), taking]
+                .into_iter()
+                .flatten(),
+        );
         sort(&mut keep);
         keep.dedup();
         let retained = &mut self.snapshots.retained;
@@ -567,17 +522,18 @@ mod tests {
         assert!(apart.count() > 80);
     }
 
-    /// A failed snapshot is tried again after a deadline. If a peer's snapshot is being restored at that time, the
-    /// deadline must still be cleared, or the driver would use a whole processor until the restore is complete (I21).
+    /// A failed snapshot is tried again after a deadline. If a peer's snapshot is being installed
+    /// at that time, the deadline must still be cleared, or the driver would use a whole processor
+    /// (I21).
     #[test]
-    fn a_retry_deadline_is_cleared_even_during_a_restore() {
+    fn a_retry_deadline_is_cleared_even_while_no_snapshot_can_be_taken() {
         let mut snapshots = Snapshots::new(None);
         snapshots.failed(Time(10));
         assert_eq!(snapshots.retry, Some(Time(10)));
-        snapshots.restoring = Some(EntryId::ZERO);
+        snapshots.unmarked.push(EntryId::ZERO);
         assert!(!snapshots.is_due(Time(10), 0));
         assert_eq!(snapshots.retry, None);
-        snapshots.restoring = None;
+        snapshots.unmarked.clear();
         assert!(snapshots.is_due(Time(11), 0));
     }
 

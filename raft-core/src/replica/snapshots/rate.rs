@@ -1,7 +1,9 @@
 //! The rate at which a snapshot is fetched: it adapts to the speed of the link, and may have a limit.
 //!
-//! Heartbeats share the connection, so few parts may queue up before them. A part that is only slow must not be requested
-//! again, because the repetition would make the others slower.
+//! Heartbeats share the connection, so parts may queue up before them only for a fraction of an
+//! election timeout. A transfer begins with one small part. Its *window*, the bytes on their way,
+//! grows until parts arrive late, and each part is a quarter of the window. A part that is only
+//! slow must not be requested again, because the repetition would make the others slower.
 //!
 //! Invariant: the bytes requested within any election timeout do not exceed `Options::snapshot_bytes_per_timeout` plus
 //! one part.
@@ -12,24 +14,48 @@ use crate::types::{Span, Time};
 /// The maximum number of election timeouts to wait for one part.
 const PATIENCE_MAX: u64 = 16;
 
-/// How many parts to request, and how long to wait for one.
+/// The length of the first part, and of the smallest. It takes 33 ms at 2 Mbit/s.
+const FIRST_PART_BYTES: u64 = 8 << 10;
+/// The parts in a window, unless they would be too long. One of them then takes at most an eighth
+/// of an election timeout on a short link.
+const PARTS_PER_WINDOW: u64 = 4;
+/// A part has met no queue if it is late by less than an election timeout divided by this.
+const PROMPT_DIVISOR: u64 = 16;
+
+/// How much to request, and how long to wait for a part.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Flow {
-    /// The number of parts that may be on their way.
-    pub(super) parts: u32,
+    /// The bytes that may be on their way; 0 stands for one smallest part.
+    pub(super) window: u64,
     /// The shortest time in which a part has arrived.
     least: Span,
     /// The time to wait for a part, unless an election timeout is longer.
     patience: Span,
 }
 
+/// A part that has arrived.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Arrival {
+    pub(super) length: u64,
+    /// The time since its first request.
+    pub(super) took: Span,
+    /// Whether it was requested with the smallest window, and so has waited for no other part.
+    pub(super) was_alone: bool,
+}
+
 impl Flow {
     pub(super) const fn new() -> Self {
         Self {
-            parts: 1,
+            window: 0,
             least: Span(u64::MAX),
             patience: Span(0),
         }
+    }
+
+    /// Returns the length of the next part, if the source sends at most `longest` bytes.
+    pub(super) fn part_bytes(&self, longest: u64) -> u64 {
+        let share = self.window / PARTS_PER_WINDOW;
+        share.max(FIRST_PART_BYTES).min(longest)
     }
 
     /// Returns the longest time to wait for a part.
@@ -42,23 +68,45 @@ impl Flow {
         self.patience.max(options.election_timeout)
     }
 
-    /// Records how long a part took to arrive. If parts queue up on the link, fewer are requested.
-    pub(super) fn arrived(&mut self, took: Span, options: &Options) {
-        self.least = self.least.min(took);
-        self.wait(took.times(2), options);
-        let least = self.least.0;
-        let usual = (options.election_timeout.0 / 2).max(least.saturating_add(least / 2));
-        self.parts = if took.0 <= usual {
-            (self.parts + 1).min(options.snapshot_chunks_max)
+    /// Records a part. If parts queue up on the link, less is requested. `longest` is the most that
+    /// the source sends at once.
+    pub(super) fn arrived(&mut self, arrival: Arrival, longest: u64, options: &Options) {
+        let Arrival { length, took, .. } = arrival;
+        // The delay of a single small part is that of the link or of a busy node. If an earlier,
+        // shorter one stayed the measure, the window would never open again.
+        self.least = if arrival.was_alone {
+            took
         } else {
-            (self.parts - 1).max(1)
+            self.least.min(took)
+        };
+        self.wait(took.times(2), options);
+
+        let timeout = options.election_timeout.0;
+        let least = self.least.0;
+        let prompt = least.saturating_add(timeout / PROMPT_DIVISOR);
+        let usual = (timeout / 2).max(least.saturating_add(least / 2));
+        let smallest = FIRST_PART_BYTES.min(longest);
+        let window = self.window.max(smallest);
+        // In one round trip, the window triples, grows by half, or halves.
+        let window = if took.0 <= prompt {
+            window + 2 * length
+        } else if took.0 <= usual {
+            window + length.div_ceil(2)
+        } else {
+            window.saturating_sub(length.div_ceil(2))
+        };
+        let largest = longest * u64::from(options.snapshot_chunks_max);
+        self.window = if window > smallest {
+            window.min(largest)
+        } else {
+            0
         };
     }
 
     /// Records that no part arrived in time. The link may be slower than expected.
     pub(super) fn failed(&mut self, options: &Options) {
         self.wait(self.patience(options).times(2), options);
-        self.parts = 1;
+        self.window = 0;
     }
 
     fn wait(&mut self, patience: Span, options: &Options) {
@@ -86,40 +134,86 @@ impl Pace {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use alloc::vec::Vec;
+    use alloc::collections::VecDeque;
 
-    /// Regression: on a link of 30 Mbit/s, a snapshot of 10 MB never arrived. Parts that were on their way were requested
-    /// again and again.
-    #[test]
-    fn a_slow_link_carries_few_parts_and_no_repetitions() {
+    const LONGEST: u64 = 256 << 10;
+
+    /// Fetches for 20 s over a link with this delay and speed. Returns the share of its speed that
+    /// was used in the second half, in percent, and the longest wait of a heartbeat behind parts.
+    fn fetch(round_trip: Span, bytes_per_second: u64) -> (u64, Span) {
+        const SECOND: u64 = 1_000_000_000;
         let options = Options::default();
-        let timeout = options.election_timeout.0;
-        for (per_part, parts, waits) in [(1, 16, 1), (timeout, 2, 4), (3 * timeout, 2, 12)] {
-            let mut flow = Flow::new();
-            let mut most = Vec::new();
-            for _ in 0..100 {
-                // All parts that were requested arrive one after the other.
-                let took = Span(per_part * u64::from(flow.parts));
-                flow.arrived(took, &options);
-                most.push(flow.parts);
-                assert!(flow.patience(&options) > took);
+        let mut flow = Flow::new();
+        let mut under_way: VecDeque<(Time, Arrival)> = VecDeque::new();
+        let mut now = Time(0);
+        let mut link_free = Time(0);
+        let mut late_bytes = 0;
+        let mut longest_queue = Span(0);
+        while now < Time(20 * SECOND) {
+            let awaited: u64 = under_way.iter().map(|(_, part)| part.length).sum();
+            let length = flow.part_bytes(LONGEST);
+            if awaited == 0 || awaited + length <= flow.window {
+                let on_link = Span(length * SECOND / bytes_per_second);
+                link_free = link_free.max(now) + on_link;
+                longest_queue = longest_queue.max(link_free - now);
+                let arrives = link_free + round_trip;
+                let part = Arrival {
+                    length,
+                    took: arrives - now,
+                    was_alone: flow.window == 0,
+                };
+                under_way.push_back((arrives, part));
+            } else if let Some((arrives, part)) = under_way.pop_front() {
+                now = arrives;
+                flow.arrived(part, LONGEST, &options);
+                assert!(flow.patience(&options) > part.took);
+                late_bytes += part.length * u64::from(now > Time(10 * SECOND));
             }
-            assert_eq!(most.iter().max(), Some(&parts), "{per_part}");
-            let longest = Span(waits * timeout);
-            assert!(flow.patience(&options) <= longest, "{per_part}");
         }
+        (late_bytes * 10 / bytes_per_second, longest_queue)
+    }
+
+    /// Regression: at 8 Mbit/s, one part held up the heartbeats for an election timeout. With a
+    /// round trip of 80 ms, a fast link was idle for most of the time.
+    #[test]
+    fn parts_are_short_on_a_slow_link_and_fill_a_long_one() {
+        for round_trip in [1, 20, 80, 150].map(Span::from_millis) {
+            for bytes_per_second in [250_000, 1_000_000, 10_000_000, 100_000_000] {
+                let (percent, longest_queue) = fetch(round_trip, bytes_per_second);
+                let case = (round_trip, bytes_per_second, percent, longest_queue);
+                assert!(percent >= 85, "{case:?}");
+                let timeout = Options::default().election_timeout;
+                assert!(longest_queue.0 < timeout.0 * 11 / 10, "{case:?}");
+            }
+        }
+    }
+
+    /// A busy node answers late, however little is requested.
+    #[test]
+    fn the_window_opens_again_if_even_a_single_part_is_late() {
+        let options = Options::default();
+        let mut flow = Flow::new();
+        for millis in [1].into_iter().chain([200; 100]) {
+            let part = Arrival {
+                length: flow.part_bytes(LONGEST),
+                took: Span::from_millis(millis),
+                was_alone: flow.window == 0,
+            };
+            flow.arrived(part, LONGEST, &options);
+        }
+        assert_eq!(flow.window, 64 * LONGEST);
     }
 
     #[test]
     fn patience_grows_with_each_failure_up_to_a_limit() {
         let options = Options::default();
         let mut flow = Flow::new();
-        flow.parts = 9;
+        flow.window = 9 * LONGEST;
         let waits = [2, 4, 8, 16, 16].map(|timeouts| {
             flow.failed(&options);
             flow.patience(&options) == options.election_timeout.times(timeouts)
         });
         assert_eq!(waits, [true; 5]);
-        assert_eq!(flow.parts, 1);
+        assert_eq!(flow.window, 0);
     }
 }

@@ -13,10 +13,11 @@ use crate::message::{Body, Envelope, Session};
 use crate::node::Node;
 use crate::options::Options;
 use crate::snapshot::SnapshotMeta;
-use crate::types::{ClusterId, EntryId, Index, Member, SnapshotTicket, StorageId, Term, Time};
+use crate::types::{ClusterId, EntryId, Member, SnapshotTicket, StorageId, Time};
 use crate::wal::Chunk;
 
 use super::fetch::{Fetch, Receiving, Taken};
+use super::part_request::wanted_length;
 use super::progress_report::ProgressReport;
 use super::serve::{Asked, Served, Serving};
 use crate::replica::{Output, ReadChunk, Replica, StateMachine};
@@ -69,15 +70,6 @@ impl Transfer {
 
     pub(crate) fn ticket(&self) -> Option<SnapshotTicket> {
         self.fetch.as_ref()?.ticket
-    }
-}
-
-/// Returns the session of an exchange. Its number is the ticket, so replies to earlier requests are recognized.
-const fn session(ticket: SnapshotTicket) -> Session {
-    Session {
-        term: Term(0),
-        added: Index(0),
-        counter: ticket.0,
     }
 }
 
@@ -144,7 +136,7 @@ impl<S: StateMachine> Replica<S> {
             // A source that has restarted may not know its verdict yet.
             && !self.has_verdict(from)
         {
-            self.take_chunk(*id, *offset, *total, bytes);
+            self.take_chunk(exchange, *id, *offset, *total, bytes);
         } else if let Some(fetch) = &mut self.transfer.fetch
             && !fetch.missing(self.now)
         {
@@ -182,12 +174,13 @@ impl<S: StateMachine> Replica<S> {
                 if serving.gets_on(asked.from, offset) {
                     self.node.note_fetching(asked.from);
                 }
+                let longest = self.options.snapshot_chunk_bytes;
                 self.begun.push(Output::ReadChunk(ReadChunk {
                     to: asked.from,
                     session,
                     id,
                     offset,
-                    bytes_max: self.options.snapshot_chunk_bytes,
+                    bytes_max: wanted_length(session).map_or(longest, |length| length.min(longest)),
                 }));
             }
             Served::Missing => self.node.say(asked.from, session, Body::NoSnapshot),
@@ -258,14 +251,24 @@ impl<S: StateMachine> Replica<S> {
         self.end_foreign_transfers();
         let fetch = self.transfer.fetch.as_ref();
         fetch.is_some_and(|fetch| {
-            fetch.source == from && fetch.ticket.map(session) == Some(exchange)
+            fetch.source == from && fetch.ticket == Some(SnapshotTicket(exchange.counter))
         })
     }
 
-    fn take_chunk(&mut self, id: EntryId, offset: u64, total: u64, bytes: &Bytes) {
+    fn take_chunk(
+        &mut self,
+        session: Session,
+        id: EntryId,
+        offset: u64,
+        total: u64,
+        bytes: &Bytes,
+    ) {
         let Some(fetch) = &mut self.transfer.fetch else {
             return;
         };
+        if wanted_length(session).is_some_and(|length| fetch.has_asked_again(offset, length)) {
+            return;
+        }
         match fetch.take((self.now, &self.options), id, offset, total, bytes.clone()) {
             Taken::Begins { id, total } => {
                 self.snapshots.storing(id);
@@ -375,7 +378,8 @@ impl<S: StateMachine> Replica<S> {
         while let Some(ticket) = fetch.ticket
             && let Some(question) = fetch.question(now, &self.options)
         {
-            self.node.say(fetch.source, session(ticket), question);
+            let (session, body) = question.encode(ticket);
+            self.node.say(fetch.source, session, body);
         }
     }
 }

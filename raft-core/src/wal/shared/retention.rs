@@ -22,6 +22,13 @@ impl<D: Disk> SharedWal<D> {
         stores.map(|store| (store.id(self.head.boot), store.places.bytes))
     }
 
+    /// Returns how much one store may retain before it should take a snapshot of its own accord,
+    /// for [`Groups::set_headroom`](crate::groups::Groups::set_headroom). It is what the stores
+    /// lack of half their limit, so the log does not have to ask them for room.
+    pub fn headroom_bytes(&self) -> u64 {
+        self.unretained().saturating_sub(self.files.retained) / 2
+    }
+
     /// Returns whether the stores come close to the limit that follows from
     /// [`log_bytes_max`](SharedWalOptions::log_bytes_max), although they were asked to compact. It looks at all stores, so
     /// call it at intervals.
@@ -41,12 +48,28 @@ impl SharedWalOptions {
         used_bytes: u64,
         snapshot_bytes: u64,
     ) -> bool {
+        free_bytes < self.needed_bytes(free_bytes, used_bytes, snapshot_bytes)
+    }
+
+    /// Returns how much of the free space may still be used before
+    /// [`SharedWalOptions::is_disk_almost_full`], with the same arguments.
+    #[must_use]
+    pub const fn disk_headroom_bytes(
+        &self,
+        free_bytes: u64,
+        used_bytes: u64,
+        snapshot_bytes: u64,
+    ) -> u64 {
+        free_bytes.saturating_sub(self.needed_bytes(free_bytes, used_bytes, snapshot_bytes))
+    }
+
+    const fn needed_bytes(&self, free_bytes: u64, used_bytes: u64, snapshot_bytes: u64) -> u64 {
         // A snapshot is written beside its predecessor, so all of it needs free space.
         let segments = self.segment_bytes.saturating_mul(SEGMENTS_NEEDED);
         let needed = snapshot_bytes.saturating_add(segments);
         // The margin follows the space that the host can use, because a large disk may be mostly that of others.
         let margin = free_bytes.saturating_add(used_bytes) / MARGIN_DIVISOR;
-        free_bytes < needed.saturating_add(margin)
+        needed.saturating_add(margin)
     }
 }
 
@@ -94,5 +117,7 @@ mod tests {
         assert!(!options.is_disk_almost_full(330, 670, 100));
         assert!(options.is_disk_almost_full(329, 671, 100));
         assert!(!options.is_disk_almost_full(u64::MAX, u64::MAX, 0));
+        assert_eq!(options.disk_headroom_bytes(400, 600, 100), 70);
+        assert_eq!(options.disk_headroom_bytes(329, 671, 100), 0);
     }
 }

@@ -86,6 +86,16 @@ impl From<DiskError> for SnapshotError {
 }
 
 impl SnapshotError {
+    /// Returns whether the error says nothing about the snapshot, so that another attempt may
+    /// succeed: a disk is full or has failed, possibly that of the state machine's own store.
+    #[must_use]
+    pub const fn may_pass(&self) -> bool {
+        matches!(
+            self,
+            Self::Full { .. } | Self::Disk(_) | Self::Image(ImageError::Disk(_))
+        )
+    }
+
     /// Converts an error from reading a snapshot that the log needs.
     pub(crate) fn into_recovery(self) -> RecoveryError {
         match self {

@@ -167,14 +167,14 @@ fn a_replica_ignores_a_carrier_even_from_the_source_of_its_snapshot() {
     check_replica_ignores_carriers(&mut replica);
 
     // The replica waits for the first part, which may be of any snapshot.
-    let outputs = step(&mut replica, arrival(snapshot_offer()));
-    let request = outputs.iter().find_map(|output| match output {
-        Output::Action(Action::Send(sent)) if matches!(sent.body, Body::FetchSnapshot { .. }) => {
-            Some(sent.session)
-        }
-        _ => None,
-    });
-    let part = |offset| {
+    let first = step(&mut replica, arrival(snapshot_offer()));
+    let part = |outputs: &[Output<Journal>], offset| {
+        let request = outputs.iter().find_map(|output| match output {
+            Output::Action(Action::Send(sent)) => {
+                matches!(sent.body, Body::FetchSnapshot { .. }).then_some(sent.session)
+            }
+            _ => None,
+        });
         let body = Body::SnapshotChunk {
             id: SNAPSHOT,
             offset,
@@ -186,13 +186,13 @@ fn a_replica_ignores_a_carrier_even_from_the_source_of_its_snapshot() {
     check_replica_ignores_carriers(&mut replica);
 
     // It has stored the first half.
-    step(&mut replica, part(0));
+    step(&mut replica, part(&first, 0));
     replica.receive_begun(Time(0), SNAPSHOT, 0);
-    step(&mut replica, event(Input::Tick));
+    let second = step(&mut replica, event(Input::Tick));
     assert!(replica.receiving().is_some());
     check_replica_ignores_carriers(&mut replica);
 
-    let outputs = step(&mut replica, part(4));
+    let outputs = step(&mut replica, part(&second, 4));
     let is_second_half =
         |output: &Output<Journal>| matches!(output, Output::WriteChunk { offset: 4, .. });
     assert!(outputs.iter().any(is_second_half), "{outputs:?}");

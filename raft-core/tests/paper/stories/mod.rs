@@ -5,5 +5,6 @@ mod handles;
 mod late_boots;
 mod net;
 mod quorums;
+mod readiness;
 mod recovery;
 mod successors;

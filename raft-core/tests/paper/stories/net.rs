@@ -132,6 +132,9 @@ pub(crate) struct Net {
     /// Nodes whose snapshot transfers do not end yet.
     pub(crate) slow_fetch: BTreeSet<u64>,
     fetches: Vec<(u64, Input)>,
+    /// Nodes whose restores do not end yet.
+    pub(crate) slow_restore: BTreeSet<u64>,
+    restores: Vec<(u64, Input)>,
     /// Nodes whose state machine applies nothing.
     pub(crate) hung: BTreeSet<u64>,
     pub(crate) outcomes: BTreeMap<u64, Outcome>,
@@ -161,6 +164,8 @@ impl Net {
             write_time: BTreeMap::new(),
             slow_fetch: BTreeSet::new(),
             fetches: Vec::new(),
+            slow_restore: BTreeSet::new(),
+            restores: Vec::new(),
             hung: BTreeSet::new(),
             outcomes: BTreeMap::new(),
             alerts: Vec::new(),
@@ -233,6 +238,7 @@ impl Net {
         self.nodes.remove(&node);
         self.jobs.retain(|_, (to, _)| *to != node);
         self.fetches.retain(|(to, _)| *to != node);
+        self.restores.retain(|(to, _)| *to != node);
     }
 
     pub(crate) fn lose(&mut self, lost: impl Fn(u64, u64, &Body) -> bool + 'static) {
@@ -351,7 +357,13 @@ impl Net {
             Action::Apply { entries } => Input::Applied {
                 index: entries.last().unwrap().id.index,
             },
-            Action::RestoreSnapshot { snapshot } => Input::SnapshotRestored { id: snapshot.id },
+            Action::RestoreSnapshot { snapshot } => {
+                let restored = Input::SnapshotRestored { id: snapshot.id };
+                if self.slow_restore.contains(&node) {
+                    return self.restores.push((node, restored));
+                }
+                restored
+            }
             Action::TakeSnapshot if self.takes_no_snapshots => return,
             Action::TakeSnapshot => return self.begin_snapshot(node),
             Action::ReceiveSnapshot {
@@ -423,6 +435,13 @@ impl Net {
     pub(crate) fn end_fetches(&mut self) {
         self.slow_fetch.clear();
         for (node, input) in std::mem::take(&mut self.fetches) {
+            self.input(node, input);
+        }
+    }
+
+    pub(crate) fn end_restores(&mut self) {
+        self.slow_restore.clear();
+        for (node, input) in std::mem::take(&mut self.restores) {
             self.input(node, input);
         }
     }

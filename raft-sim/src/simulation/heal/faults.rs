@@ -337,8 +337,13 @@ impl<S: Machine + 'static> Run<S> {
         } else if restart == Restart::OfAll {
             self.restart_all_beside(wrong);
         } else if self.cluster.leader() != Some(node) {
-            // The checker compares the state that the new member restores with the committed log.
+            // While it serves, it cannot be removed if the wrong node is then needed for a
+            // majority.
+            self.cluster.kill(node);
+            self.wait(2, |_| false);
             self.carry_out(AdminCommand::Remove { node });
+            self.start(node);
+            // The checker compares the state that the new member restores with the committed log.
             self.reset(node);
             self.wait(2, |_| false);
             if restart == Restart::Forgetting {

@@ -5,6 +5,7 @@
 mod faults;
 mod full_disks;
 mod groups;
+mod large_state;
 mod leaders;
 mod majority;
 mod members;
@@ -284,9 +285,10 @@ impl<S: Machine + 'static> Run<S> {
     pub(super) fn heal(&mut self, nodes: &[NodeId]) {
         let calls = &mut self.cluster.world.setup.slow_calls;
         *calls = QUICK_CALLS.min(*calls);
-        // Wait until all pauses have ended.
+        // Wait until all pauses and all long work have ended.
+        let work_ends = self.cluster.end_state_costs();
         let paused = nodes.iter().map(|node| self.cluster.paused_until(*node));
-        let rested = paused.max().unwrap_or_default();
+        let rested = paused.max().unwrap_or_default().max(work_ends);
         self.run_until(rested, |_| false);
         for node in nodes {
             self.cluster.mend_disk(*node);
@@ -365,6 +367,8 @@ impl<S: Machine + 'static> Run<S> {
         self.outlast_full_disks();
         if self.plan.has_long_transfers() {
             self.leave_while_receiving();
+        } else if self.plan.state_costs().is_some() {
+            self.operate_large_state();
         } else {
             self.end_with_a_fault();
         }
@@ -452,7 +456,8 @@ impl<S: Machine + 'static> Run<S> {
         // A proposal is forwarded, committed and applied. Each step may take the request timeout by the node's clock,
         // which may be slow.
         // The state machine may have to complete two calls.
-        let patience = Span(4 * self.plan.options.request_timeout.0 + 3 * self.plan.slow_calls().0);
+        let patience =
+            Span(4 * self.plan.options.request_timeout.0 + 3 * self.plan.longest_call().0);
         let now = self.cluster.now();
         self.report_open(|run, (node, asked)| {
             let awake = asked.max(run.cluster.paused_until(node));

@@ -115,6 +115,11 @@ impl<S: Machine + 'static> Run<S> {
             _ => self.list_groups(draw),
         }
         self.settle_groups();
+
+        if self.plan.state_costs().is_some() && !self.is_over() {
+            self.in_group(GroupId(0), Self::operate_large_group);
+            self.settle_groups();
+        }
     }
 
     /// Checks that every group converges, and is then led by a node of the highest priority.
@@ -238,6 +243,11 @@ impl<S: Machine + 'static> Run<S> {
         });
     }
 
+    /// Repeats a procedure that can use all hosts until it succeeds.
+    pub(super) fn complete_procedure(&mut self, draw: &mut Draw, procedure: &Procedure) {
+        self.repeat(draw, procedure, &Limits::default());
+    }
+
     /// Runs a procedure on random hosts until it succeeds. Faults interrupt up to three calls, and one of the next
     /// [`ATTEMPTS`] has to succeed.
     fn repeat(&mut self, draw: &mut Draw, procedure: &Procedure, limits: &Limits) {
@@ -299,7 +309,7 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     /// Waits for the end of a procedure. There is none if its host has stopped.
-    fn ending_of(&mut self, order: RequestId) -> Option<Ending> {
+    pub(super) fn ending_of(&mut self, order: RequestId) -> Option<Ending> {
         self.end_procedures();
         self.cluster.endings.remove(&order)
     }

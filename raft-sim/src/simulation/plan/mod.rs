@@ -4,6 +4,7 @@ pub(super) mod fault;
 mod operator;
 mod procedures;
 pub(super) mod profile;
+mod state_size;
 
 use std::fmt;
 
@@ -112,6 +113,8 @@ pub(super) const OUTAGE: u64 = u64::MAX - 23;
 pub(super) const FULL_DISKS: u64 = u64::MAX - 24;
 pub(super) const PROCEDURES: u64 = u64::MAX - 25;
 pub(super) const OPERATION: u64 = u64::MAX - 26;
+pub(super) const STATE_SIZE: u64 = u64::MAX - 27;
+pub(super) const LARGE_STATE: u64 = u64::MAX - 28;
 
 /// The time by which the cluster of a plain plan has a leader, and has agreed on the version of its commands.
 pub(crate) const READY: Time = Time(1_100 * MILLI);
@@ -266,8 +269,11 @@ impl Plan {
     pub(crate) fn slow_calls(&self) -> Span {
         let mut draw = Draw::new(self.options.seed, CALLS);
         let drawn = self.profile.is_swarm() && !draw.percent(75);
-        if !uses(self.methods(), Methods::SLOW_CALLS).unwrap_or(drawn) {
-            return Span(0);
+        let is_used = uses(self.methods(), Methods::SLOW_CALLS);
+        if !is_used.unwrap_or(drawn) {
+            // A replay takes time only if the node goes on during calls.
+            let replays = is_used.is_none() && self.state_costs().is_some();
+            return Span(replays.into());
         }
         // Up to twice as long as requests wait.
         let parts = draw.pick(&[1, 2, 20, 200]);

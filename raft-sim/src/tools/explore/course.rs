@@ -126,6 +126,10 @@ impl Course {
             let sent = self.player.sent_like(&latest);
             self.sent.extend(sent.map(|sent| (message.id, sent)));
         }
+        // The explorer has no steps for these messages.
+        while let Some(message) = self.player.carriers.pop_front() {
+            self.happen(Step::Deliver { message });
+        }
         if step.after.restarts() {
             self.happen(Step::LosePower { node, pattern: 0 });
             self.happen(Step::Start { node });

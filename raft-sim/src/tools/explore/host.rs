@@ -8,9 +8,10 @@
 use std::collections::VecDeque;
 
 use raft_core::{
-    Action, AppendOutcome, Body, Boot, Bytes, Consistency, Entry, Envelope, Event, Identity, Index,
-    Input, LogReadOutcome, Member, MemberChange, MembershipChange, Node, NodeId, Options, Outcome,
-    Payload, Persist, RequestId, Session, SnapshotMark, SnapshotTicket, Span, Term, Time,
+    Action, AppendOutcome, Body, Boot, Bytes, Consistency, Entry, Envelope, Event, Extension,
+    Identity, Index, Input, LogReadOutcome, Member, MemberChange, MembershipChange, Node, NodeId,
+    Options, Outcome, Payload, Persist, Readiness, RequestId, Session, SnapshotMark,
+    SnapshotTicket, Span, Term, Time,
 };
 
 use super::names::{ELECTION_TIMEOUT, EPOCH, member, number_of};
@@ -154,6 +155,24 @@ impl Said {
         self.read = self.read.or(later.read);
         self.installed |= later.installed;
         self.violation = self.violation.take().or(later.violation);
+    }
+}
+
+/// Returns the answer to a leader's question that the member can serve. The explorer gives it at
+/// once. Any other answer only delays a change, so it would add states, but no path to a violation.
+fn ready(question: &Envelope, stamp: Time) -> Envelope {
+    let readiness = Readiness::Ready;
+    let (session, body) = Extension::Readiness { stamp, readiness }.encode(question.boot);
+    Envelope {
+        from: Identity {
+            member: question.to,
+            ..question.from
+        },
+        boot: Boot(question.session.counter),
+        to: question.from.member,
+        term: question.term,
+        session,
+        body,
     }
 }
 
@@ -362,6 +381,9 @@ impl Host {
     fn carry_out(&mut self, action: Action, said: &mut Said) -> Option<Input> {
         match action {
             Action::Send(envelope) => {
+                if let Some(Extension::AskReadiness { stamp, .. }) = Extension::of(&envelope.body) {
+                    return Some(Input::Receive(ready(&envelope, stamp).into()));
+                }
                 let broken = self.check_promise(&envelope);
                 said.violation = said.violation.take().or(broken);
                 said.send(*envelope, None);

@@ -160,7 +160,7 @@ Example:
     #[command(
         mut_arg("to", of_that_node),
         after_help = "\
-Nodes take snapshots automatically, one for every 64 MiB of log (`serve --snapshot-log-mib`). An extra one shortens the
+Nodes take snapshots automatically when the log has grown (`serve --snapshot-log-mib`). An extra one shortens the
 log and the next start. The command prints the last entry in the snapshot, which is durable by then.
 
 Example:

@@ -125,6 +125,9 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
                     Setting::WholeCommands => self.replica.record_commands(),
                     Setting::CompareInterval(interval) => self.replica.compare_states(interval),
                     Setting::EventBytes(bytes) => self.replica.keep_events(bytes),
+                    Setting::SnapshotDistanceFactor(factor) => {
+                        self.replica.scale_snapshot_distance(factor)
+                    }
                 }
                 self.answer_admin(io, request, Ok(AdminOutcome::Set));
             }

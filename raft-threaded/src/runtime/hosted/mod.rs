@@ -184,6 +184,8 @@ pub(crate) struct Replicas<S: StateMachine> {
     timers: BTreeSet<Timer>,
     /// Why snapshots fail, for replicas that are not active. It is no part of an [`Entry`], because few have a failure.
     snapshot_failures: IdMap<GroupId, SnapshotFailure>,
+    /// When to tell the replicas again how long their logs may grow; never at a fixed distance.
+    headroom_due: Time,
     /// The calls of clients to single replicas.
     pub(crate) calls: Channel<Addressed<S>>,
     /// Requests to the host, and results of the pools.
@@ -234,6 +236,11 @@ impl<S: SendMachine> Replicas<S> {
             )
         };
         Self {
+            headroom_due: if setup.scales_distance {
+                Time(0)
+            } else {
+                Time(u64::MAX)
+            },
             groups,
             setup: Arc::new(setup),
             entries: GroupTable::default(),
@@ -507,6 +514,9 @@ impl<S: SendMachine> LocalReplicas for Replicas<S> {
         self.run_timers(io);
         self.summary.tick(io.now);
         self.groups.set_disk_full(io.resources.lacks_segment());
+        if self.headroom_due <= io.now {
+            self.report_headroom(io);
+        }
         self.take_steps_and_calls(io)
     }
 

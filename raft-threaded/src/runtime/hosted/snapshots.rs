@@ -37,6 +37,8 @@ type Store = SnapshotStore<AbortableDisk<FileDisk>>;
 /// The space that snapshots leave free. On a full disk, the log frees a file of its reserve and fills another one again and again,
 /// so a snapshot must not take that space in between.
 const LEFT_BYTES: u64 = 1 << 20;
+/// The interval at which the disk is measured.
+const HEADROOM_INTERVAL: Span = Span::from_millis(1_000);
 
 /// The jobs on the snapshots of one replica. When it is dropped, the job that runs can no longer write.
 pub(super) struct SnapshotQueue<I> {
@@ -182,6 +184,15 @@ impl<S: SendMachine> Replicas<S> {
         }
     }
 
+    /// Tells the replicas how much space their logs may take between two snapshots.
+    pub(super) fn report_headroom(&mut self, io: &Io) {
+        self.headroom_due = io.now + HEADROOM_INTERVAL;
+        if let Some(usage) = io.resources.usage() {
+            let (disk_bytes, log_bytes) = usage.headroom();
+            self.groups.set_headroom(disk_bytes, log_bytes);
+        }
+    }
+
     /// Removes the replaced snapshots whose backups have stalled, and all of them if the disk is almost full. The timer of the
     /// replica calls it: no job of this replica shows that the log or another group needs the space.
     pub(super) fn release_copies(&mut self, io: &Io, id: ReplicaId) {
@@ -251,8 +262,8 @@ impl<S: SendMachine> Replicas<S> {
         });
     }
 
-    /// Passes the result of a job to its replica, or to the backup that waits for it. A failure to restore halts the replica, which
-    /// cannot go on without that state.
+    /// Passes the result of a job to its replica, or to the backup that waits for it. A snapshot
+    /// that is damaged or of other types halts the replica, which cannot go on without that state.
     fn on_snapshot_event(&mut self, io: &Io, id: ReplicaId, event: SnapshotEvent<S::Image>) {
         if let Some(Activated { active, .. }) = self.activate(io.now, id)
             && let Some(queue) = &mut active.snapshots
@@ -274,7 +285,7 @@ impl<S: SendMachine> Replicas<S> {
             SnapshotEvent::Nothing | SnapshotEvent::Checked(..) => {}
             // This answers the backup's request for one part.
             SnapshotEvent::Copied(copied) => group.copied(io, copied),
-            SnapshotEvent::Done(SnapshotDone::Restored(_, Err(error))) => {
+            SnapshotEvent::Done(SnapshotDone::Restored(_, Err(error))) if !error.may_pass() => {
                 self.halt(io, id, format!("cannot restore its snapshot: {error}"))
             }
             SnapshotEvent::Done(done) => {
@@ -313,6 +324,11 @@ impl<S: SendMachine> Replicas<S> {
             SnapshotDone::Taken(_, Err(error)) => {
                 summary.warn("replicas cannot take snapshots", group, error)
             }
+            SnapshotDone::Restored(_, Err(error)) => summary.warn(
+                "replicas cannot restore their snapshots, and try again",
+                group,
+                error,
+            ),
             // Usually, a later snapshot has replaced a missing one.
             SnapshotDone::Read(_, Err(SnapshotError::Missing { .. })) => {}
             SnapshotDone::Read(_, Err(error)) | SnapshotDone::Retained(Err(error)) => {

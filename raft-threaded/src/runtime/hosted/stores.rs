@@ -57,6 +57,8 @@ pub(crate) struct Setup<S> {
     pub(crate) compare_interval: Span,
     pub(crate) event_bytes_max: usize,
     pub(crate) replicas_max: usize,
+    /// Whether the distance between snapshots grows with the state.
+    pub(crate) scales_distance: bool,
     /// The data folder.
     pub(crate) disk: FileDisk,
     /// Each job that may change the folder of a group is noted here, so that the size of that folder is measured again.

@@ -59,7 +59,7 @@ pub(crate) struct Reporter {
     stall: Option<Stall>,
     /// How often the disk had lost acknowledged entries.
     disk_losses: u64,
-    /// Why the latest attempt to take a snapshot failed, if it did.
+    /// Why the latest attempt to take or to restore a snapshot failed, if it did.
     pub(crate) snapshot_failure: Option<SnapshotFailure>,
     /// The last snapshot whose file was found missing or damaged. It counts while it is the latest one.
     pub(crate) lost_snapshot: Option<LostSnapshot>,
@@ -182,6 +182,8 @@ fn cause_of_outage(troubles: Vec<HealthIssue>, view: &View<'_>) -> Option<String
             | HealthIssue::ReceivingSnapshot
             | HealthIssue::LessRoom(_)
             | HealthIssue::MissingEntry(_)
+            | HealthIssue::Loading
+            | HealthIssue::RestoreFails(_)
             | HealthIssue::RefusesClients => {}
             // Clients are served.
             HealthIssue::StatesDiffer(_)

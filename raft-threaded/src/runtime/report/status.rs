@@ -74,7 +74,7 @@ impl<'a, S: StateMachine> From<&'a Replica<S>> for ReplicaStatus<'a> {
     }
 }
 
-/// The reason why a snapshot could not be taken.
+/// The reason why a snapshot could not be taken or restored.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum SnapshotFailure {
     #[error(transparent)]
@@ -91,9 +91,12 @@ pub(crate) struct LostSnapshot {
 }
 
 impl Reporter {
-    /// Notes whether the latest snapshot could be taken. One that was received replaces the log, so no other attempt is due.
+    /// Notes whether the latest snapshot could be taken or restored. One that was received replaces
+    /// the log, so no other attempt is due.
     pub(crate) fn note_snapshot<I>(&mut self, done: &SnapshotDone<I>) {
         if let SnapshotDone::Taken(_, result) = done {
+            self.snapshot_failure = result.as_ref().err().cloned().map(SnapshotFailure::Error);
+        } else if let SnapshotDone::Restored(_, result) = done {
             self.snapshot_failure = result.as_ref().err().cloned().map(SnapshotFailure::Error);
         } else if let SnapshotDone::ReceivedAll(_, Ok(_)) = done {
             self.snapshot_failure = None;

@@ -321,6 +321,9 @@ impl<S: SendMachine, F: Front<S>> LocalReplicas for Single<S, F> {
                 io.now,
             );
             self.note_refusals_of_ports(io.now);
+            if let Some(bytes) = io.resources.spare_bytes() {
+                self.replica.set_free_disk_bytes(bytes);
+            }
             self.group().keep_history(io);
         }
         taken == CALLS

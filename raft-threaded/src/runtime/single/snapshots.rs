@@ -38,10 +38,6 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
     pub(super) fn take_snapshot_events(&mut self, io: &mut Io) {
         while let Some(event) = self.snapshots.events.take() {
             match event {
-                // There is no sign of damage.
-                SnapshotEvent::Done(SnapshotDone::Restored(_, Err(SnapshotError::Disk(error)))) => {
-                    self.lose_disk(io, error)
-                }
                 SnapshotEvent::Panicked(ImageUse::Take(id), panic) => {
                     self.state.reporter.note_snapshot_panic(panic);
                     self.replica.snapshot_failed(io.now, id);

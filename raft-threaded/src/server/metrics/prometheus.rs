@@ -128,7 +128,9 @@ impl Flags {
                 HealthIssue::StatesDiffer(_) | HealthIssue::WrongState => {
                     flags.states_differ = true
                 }
-                HealthIssue::SnapshotsFail(_) => flags.snapshots_fail = true,
+                HealthIssue::SnapshotsFail(_) | HealthIssue::RestoreFails(_) => {
+                    flags.snapshots_fail = true
+                }
                 // Other metrics show these, also for nodes that are no members or have no peers.
                 HealthIssue::Isolated(_)
                 | HealthIssue::CertificateRefused(_)
@@ -142,6 +144,7 @@ impl Flags {
                 // Only `/ready` shows these.
                 HealthIssue::Halted(_)
                 | HealthIssue::MachineHangs
+                | HealthIssue::Loading
                 | HealthIssue::MissingEntry(_) => {}
                 // Only hosts have twins.
                 HealthIssue::Twin(_) => {}

@@ -71,6 +71,8 @@ pub(crate) fn caveat(troubles: &[HealthIssue]) -> Option<&HealthIssue> {
         | HealthIssue::ReceivingSnapshot
         | HealthIssue::LessRoom(_)
         | HealthIssue::MissingEntry(_)
+        | HealthIssue::Loading
+        | HealthIssue::RestoreFails(_)
         | HealthIssue::RefusesClients => false,
     })
 }
@@ -97,6 +99,10 @@ fn explain(trouble: &HealthIssue, status: &ServerStatus) -> String {
         HealthIssue::ReceivingSnapshot => {
             why_receiving(status).unwrap_or_else(|| trouble.to_string())
         }
+        HealthIssue::Loading => format!(
+            "the node is loading its state: it has applied entry {} of {}",
+            status.applied_index, status.commit_index
+        ),
         HealthIssue::RefusesClients => REFUSES_CLIENTS.to_string(),
         HealthIssue::LessRoom(why) => format!(
             "the node has less room than the others, so give no other node its limits: its data has {} bytes, and its limit is {}; {why}",
@@ -105,6 +111,7 @@ fn explain(trouble: &HealthIssue, status: &ServerStatus) -> String {
         ),
         HealthIssue::Twin(_)
         | HealthIssue::MissingEntry(_)
+        | HealthIssue::RestoreFails(_)
         | HealthIssue::MachineHangs
         | HealthIssue::Isolated(_)
         | HealthIssue::CertificateRefused(_)

@@ -57,17 +57,20 @@ impl DiskGauge {
         let known = || self.folders.values().flatten();
         let snapshot_bytes = known().map(|folder| folder.bytes).sum();
         let largest_bytes = known().map(|folder| folder.largest_bytes).max();
-        let space = space_of(data, 0).map(|space| SpaceStatus {
-            snapshot_bytes,
-            almost_full: self.options.is_disk_almost_full(
-                space.free_bytes,
-                space.log_bytes + snapshot_bytes,
-                // The next snapshots also take in the entries of the log.
-                largest_bytes.unwrap_or(0)
-                    + retention.groups().map(|(_, bytes)| bytes).sum::<u64>(),
-            ),
-            ..space
-        });
+        // The next snapshots also take in the entries of the log.
+        let retained_bytes: u64 = retention.groups().map(|(_, bytes)| bytes).sum();
+        let next_bytes = largest_bytes.unwrap_or(0) + retained_bytes;
+
+        let mut space = space_of(data, 0);
+        let mut disk_headroom_bytes = 0;
+        if let Some(space) = &mut space {
+            let free_bytes = space.free_bytes;
+            let used_bytes = space.log_bytes + snapshot_bytes;
+            let options = &self.options;
+            space.snapshot_bytes = snapshot_bytes;
+            space.almost_full = options.is_disk_almost_full(free_bytes, used_bytes, next_bytes);
+            disk_headroom_bytes = options.disk_headroom_bytes(free_bytes, used_bytes, next_bytes);
+        }
         if let Some(space) = &space {
             self.warn(space, &retention);
         }
@@ -75,6 +78,7 @@ impl DiskGauge {
             retention,
             folders: Arc::clone(&self.folders),
             snapshot_bytes: self.unread.is_empty().then_some(snapshot_bytes),
+            disk_headroom_bytes,
         };
         (space, usage)
     }

@@ -32,6 +32,7 @@ struct Retention {
     /// Each store with its bytes, in the order of their groups.
     stores: Vec<(ReplicaId, u64)>,
     is_almost_full: bool,
+    headroom_bytes: u64,
 }
 
 /// A job in the folder of a group. The folder is measured until this is dropped, and once more afterwards.
@@ -49,6 +50,8 @@ pub(crate) struct Usage {
     folders: Arc<IdMap<GroupId, Option<Snapshots>>>,
     /// The size of all snapshots, if every folder could be read.
     pub(crate) snapshot_bytes: Option<u64>,
+    /// The free space beyond that at which the disk is almost full; 0 if it is not known.
+    disk_headroom_bytes: u64,
 }
 
 /// The files in the folder of one group, including incomplete ones.
@@ -90,6 +93,7 @@ impl Retention {
         Self {
             stores: wal.store_sizes().collect(),
             is_almost_full: wal.is_almost_full(),
+            headroom_bytes: wal.headroom_bytes(),
         }
     }
 
@@ -120,6 +124,11 @@ impl Drop for FolderJob<'_> {
 impl Usage {
     pub(crate) fn is_log_almost_full(&self) -> bool {
         self.retention.is_almost_full
+    }
+
+    /// Returns the space on the disk and in the log that replicas may fill between two snapshots.
+    pub(crate) fn headroom(&self) -> (u64, u64) {
+        (self.disk_headroom_bytes, self.retention.headroom_bytes)
     }
 
     /// Returns the bytes of a store in the log, unless it is newer than this measurement.

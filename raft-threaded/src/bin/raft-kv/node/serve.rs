@@ -127,6 +127,7 @@ fn serve(
 ) -> Result<(), Failure> {
     loop {
         let started = KvServer::start_with(options.clone(), &settings.limits())?;
+        started.scale_snapshot_distance(settings.snapshot_distance_factor())?;
         if settings.record_commands {
             started.record_commands()?;
         }

@@ -19,6 +19,8 @@ use crate::text::STANDARD_INPUT;
 const ELECTION_TIMEOUT_MIN: u64 = 2;
 const PRIORITY_MAX: u32 = 255;
 const MIB: u64 = 1 << 20;
+/// The default multiple of the latest snapshot to which the log may grow.
+const SNAPSHOT_DISTANCE_FACTOR: u32 = 2;
 /// The maximum of `--snapshot-log-mib`: 1 TiB.
 const SNAPSHOT_LOG_MIB_MAX: u64 = 1 << 20;
 
@@ -85,10 +87,16 @@ pub(super) struct Settings {
     #[serde(deserialize_with = "written::priority")]
     priority: Option<u32>,
     /// Take a snapshot after this many MiB of log, or after a size such as 1GiB. A higher value means fewer snapshots, a
-    /// longer log and a slower start [default: 64].
+    /// longer log and a slower start [default: twice the size of the last snapshot, as far as the
+    /// disk has room, and at least 64].
     #[arg(long, value_name = "MIB", value_parser = mebibytes)]
     #[serde(alias = "snapshot-log-mib", deserialize_with = "written::mebibytes")]
     snapshot_log_mib: Option<u64>,
+    /// How long a node that is being attached or promoted may be silent, in milliseconds. It may
+    /// take 100 times as long to load its data. The leader's value applies [default: 10000].
+    #[arg(long, value_name = "MS", value_parser = args::millis)]
+    #[serde(alias = "catch-up-ms", deserialize_with = "written::millis")]
+    catch_up_ms: Option<u64>,
     /// The memory in MiB for unsent replies and for commands that are not executed yet, of all clients together. A client
     /// that needs more than half of what is free, and does not read, gets an error [default: an eighth of the memory limit,
     /// between 32 and 256].
@@ -248,6 +256,7 @@ impl Settings {
             clock_drift_per_mille: self.clock_drift_per_mille.or(other.clock_drift_per_mille),
             priority: self.priority.or(other.priority),
             snapshot_log_mib: self.snapshot_log_mib.or(other.snapshot_log_mib),
+            catch_up_ms: self.catch_up_ms.or(other.catch_up_ms),
             client_memory_mib: self.client_memory_mib.or(other.client_memory_mib),
             quota_mib: self.quota_mib.or(other.quota_mib),
             slow_ms: self.slow_ms.or(other.slow_ms),
@@ -338,6 +347,15 @@ impl Settings {
         }
     }
 
+    /// Returns the multiple of the latest snapshot to which the log may grow. A configured distance
+    /// stays fixed.
+    pub(super) const fn snapshot_distance_factor(&self) -> u32 {
+        match self.snapshot_log_mib {
+            Some(_) => 0,
+            None => SNAPSHOT_DISTANCE_FACTOR,
+        }
+    }
+
     /// Returns the options of the Raft node, or an error that names the setting out of range.
     pub(super) fn node_options(&self) -> Result<Options, Failure> {
         // Checked first: the limits of other settings depend on it.
@@ -357,6 +375,7 @@ impl Settings {
         // These have flags with documented defaults, so a value that does not fit is an error.
         node.heartbeat_interval = span(self.heartbeat_ms, defaults.heartbeat_interval);
         node.lease_promise = span(self.lease_ms, defaults.lease_promise);
+        node.catch_up_timeout = span(self.catch_up_ms, node.catch_up_timeout);
         if let Some(drift) = self.clock_drift_per_mille {
             node.clock_drift_per_mille = drift;
         }
@@ -386,6 +405,11 @@ fn explain(error: &OptionsError) -> String {
         "heartbeat_interval" => millis("heartbeat-ms") + ": at most half of --election-timeout-ms",
         "election_timeout" => millis("election-timeout-ms"),
         "lease_promise" => millis("lease-ms") + ": no longer than --election-timeout-ms",
+        "catch_up_timeout" => format!(
+            "--catch-up-ms is {} ms, expected {} ms or more: no shorter than --election-timeout-ms",
+            value / NANOS,
+            low.div_ceil(NANOS)
+        ),
         "clock_drift_per_mille" => {
             format!("--clock-drift-per-mille is {value}, expected {low} to {high}")
         }

@@ -59,6 +59,8 @@ fn listed(trouble: &HealthIssue, status: &ServerStatus) -> Listed {
         HealthIssue::Recovering(_) => ("recovering", true),
         HealthIssue::ReceivingSnapshot => ("receiving_snapshot", true),
         HealthIssue::MissingEntry(_) => ("missing_entry", true),
+        HealthIssue::Loading => ("loading", true),
+        HealthIssue::RestoreFails(_) => ("restore_fails", true),
         HealthIssue::RefusesClients => ("refuses_clients", true),
         HealthIssue::LessRoom(_) => ("less_room", true),
         HealthIssue::WritesFail(_) => ("writes_fail", true),

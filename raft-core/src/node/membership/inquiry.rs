@@ -1,0 +1,174 @@
+//! A leader's questions whether the voters of a change can serve (`health/readiness.rs`).
+//!
+//! Earlier versions drop the question. A member that keeps answering heartbeats, but no question,
+//! counts as ready: it is judged by its log alone.
+//!
+//! Invariant: an answer counts only for the boot that gave it, and only if it belongs to a question
+//! of this change.
+
+use alloc::vec::Vec;
+
+use serde::{Deserialize, Serialize};
+
+use crate::membership::configuration::Configuration;
+use crate::node::parts::carrier::Readiness;
+use crate::node::parts::leader_view::LeaderView;
+use crate::node::parts::progress::ProgressState;
+use crate::types::collections::VecMap;
+use crate::types::{Boot, Member, Time};
+
+/// The questions that a member has to ignore, while other messages of it arrive, before it counts
+/// as an earlier version. If a quarter of all messages is lost, that is wrong twice in a million.
+const IGNORED_MIN: u8 = 16;
+/// The election timeouts for which it has to do so, because answers may only be late.
+const IGNORED_TIMEOUTS: u64 = 4;
+
+/// The questions of one change, and their answers.
+#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
+pub(in crate::node) struct Inquiry {
+    began: Time,
+    asked: VecMap<Member, Asked>,
+}
+
+/// One boot of a member.
+#[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
+struct Asked {
+    boot: Boot,
+    /// The stamps of the first and of the latest question.
+    first: Time,
+    latest: Time,
+    /// The questions after which it has sent other messages.
+    ignored: u8,
+    /// The answer with the latest stamp.
+    answer: Option<(Time, Readiness)>,
+}
+
+/// Whether a change can count on a member's state machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Prospect {
+    Serves,
+    /// Its answer is under way, or it is a new voter that is still loading.
+    Awaited,
+    DoesNotServe,
+}
+
+impl Inquiry {
+    pub(super) const fn new(now: Time) -> Self {
+        Self {
+            began: now,
+            asked: VecMap::new(),
+        }
+    }
+
+    /// Returns the members to ask now, each with its boot: the present voters and those of `new`,
+    /// once in a heartbeat interval.
+    pub(super) fn take_due(
+        &mut self,
+        view: LeaderView<'_>,
+        new: &Configuration,
+    ) -> Vec<(Member, Boot)> {
+        let now = view.now;
+        let mut due = Vec::new();
+        let present = &view.log.configuration().voters;
+        for member in present.iter().chain(new.voters.difference(present)) {
+            // A store that has not joined yet would refuse the question, and raise an alert.
+            let Some(peer) = view
+                .peer(*member)
+                .filter(|peer| view.has_answered(peer) && peer.state == ProgressState::Replicate)
+            else {
+                continue;
+            };
+            let Some(boot) = peer.boot else {
+                continue;
+            };
+
+            match self
+                .asked
+                .get_mut(member)
+                .filter(|asked| asked.boot == boot)
+            {
+                Some(asked) if now < asked.latest + view.options.heartbeat_interval => continue,
+                Some(asked) => {
+                    let was_heard = peer.last_contact >= asked.latest;
+                    asked.ignored = asked.ignored.saturating_add(was_heard.into());
+                    asked.latest = now;
+                }
+                None => {
+                    let asked = Asked {
+                        boot,
+                        first: now,
+                        latest: now,
+                        ignored: 0,
+                        answer: None,
+                    };
+                    self.asked.insert(*member, asked);
+                }
+            }
+            due.push((*member, boot));
+        }
+        due
+    }
+
+    /// Records an answer, unless it is late.
+    pub(in crate::node) fn note_answer(
+        &mut self,
+        member: Member,
+        boot: Boot,
+        stamp: Time,
+        readiness: Readiness,
+    ) {
+        let Some(asked) = self.asked.get_mut(&member) else {
+            return;
+        };
+        // A question that is answered with `Loading` gets a second answer when that ends.
+        let is_latest = asked.answer.is_none_or(|(earlier, known)| {
+            stamp > earlier || (stamp == earlier && known == Readiness::Loading)
+        });
+        if asked.boot == boot && (asked.first..=asked.latest).contains(&stamp) && is_latest {
+            asked.answer = Some((stamp, readiness));
+        }
+    }
+
+    /// Returns whether a member that is in contact can serve, or soon may.
+    pub(super) fn prospect(&self, view: LeaderView<'_>, member: Member) -> Prospect {
+        // A leader that stays serves as well as before the change.
+        let Some(peer) = view.peer(member) else {
+            return Prospect::Serves;
+        };
+        let asked = self.asked.get(&member);
+        let Some(asked) = asked.filter(|asked| peer.boot == Some(asked.boot)) else {
+            return Prospect::Awaited;
+        };
+        let Some((_, readiness)) = asked.answer else {
+            let patience = view.options.election_timeout.times(IGNORED_TIMEOUTS);
+            let is_earlier_version =
+                asked.ignored >= IGNORED_MIN && asked.latest >= asked.first + patience;
+            return if is_earlier_version {
+                Prospect::Serves
+            } else {
+                Prospect::Awaited
+            };
+        };
+
+        // A voter is not waited for: its machine may hang, and the change would keep the operator
+        // from removing it.
+        let is_new = !view.log.configuration().voters.contains(&member);
+        let has_time = view.now < self.began + view.options.load_timeout();
+        match readiness {
+            Readiness::Ready => Prospect::Serves,
+            Readiness::Loading if is_new && has_time => Prospect::Awaited,
+            Readiness::Loading | Readiness::Failed => Prospect::DoesNotServe,
+        }
+    }
+
+    /// Returns whether the change only removes voters that do not serve anyway. The group is then
+    /// no worse off, whatever the state machines of the others do.
+    pub(super) fn is_harmless(&self, view: LeaderView<'_>, new: &Configuration) -> bool {
+        let present = &view.log.configuration().voters;
+        let is_useless = |member: &Member| {
+            let is_silent = view.peer(*member).is_some_and(|peer| !view.is_live(peer));
+            is_silent || self.prospect(view, *member) == Prospect::DoesNotServe
+        };
+        new.voters.is_subset(present) && present.difference(&new.voters).all(is_useless)
+    }
+}

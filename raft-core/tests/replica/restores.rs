@@ -1,0 +1,110 @@
+//! A follower whose restore fails.
+
+use raft_core::replica::{HealthIssue, ImageError, Output, SnapshotDone};
+use raft_core::wal::SnapshotError;
+use raft_core::{
+    Action, Body, Bytes, Configuration, EntryId, HaltReason, Options, SnapshotMeta, Span,
+};
+
+use super::journal::Journal;
+use super::subject::{LEADS, Subject, asked, id, member};
+
+const FIRST: EntryId = id(1, 3);
+const LATER: EntryId = id(1, 9);
+
+/// Lets a follower fetch a snapshot of one part from its leader, and install it.
+fn install(subject: &mut Subject<Journal>, id: EntryId) -> Vec<Output<Journal>> {
+    let source = member(2);
+    let outputs = subject.receive(2, LEADS, Body::InstallSnapshot { id, source });
+    let session = asked(&outputs, |body| matches!(body, Body::FetchSnapshot { .. }));
+    let part = Body::SnapshotChunk {
+        id,
+        offset: 0,
+        total: 4,
+        bytes: Bytes::from_static(b"part"),
+    };
+    subject.receive(2, session, part);
+    subject.act(|replica, at| replica.receive_begun(at, id, 0));
+    subject.act(|replica, at| replica.chunk_written(at, id, 4));
+    let snapshot = SnapshotMeta {
+        id,
+        term: id.term,
+        configured: EntryId::ZERO,
+        configuration: Configuration::of_voters([1, 2, 3].map(member)).into(),
+    };
+    subject.act(|replica, at| replica.received(at, snapshot))
+}
+
+fn restoring() -> Subject<Journal> {
+    let mut subject = Subject::follower(Options::default(), Journal::default());
+    assert_eq!(restores(&install(&mut subject, FIRST)), [FIRST]);
+    subject
+}
+
+fn restores(outputs: &[Output<Journal>]) -> Vec<EntryId> {
+    let restores = outputs.iter().filter_map(|output| match output {
+        Output::RestoreSnapshot { snapshot } => Some(snapshot.id),
+        _ => None,
+    });
+    restores.collect()
+}
+
+fn fail(subject: &mut Subject<Journal>, error: ImageError) -> Vec<Output<Journal>> {
+    let done = SnapshotDone::Restored(FIRST, Err(SnapshotError::Image(error)));
+    subject.act(|replica, at| replica.snapshot_done(at, done))
+}
+
+fn no_space() -> ImageError {
+    ImageError::Disk("no space".into())
+}
+
+fn other_types() -> ImageError {
+    ImageError::Malformed("other types".into())
+}
+
+fn troubles(subject: &Subject<Journal>) -> Vec<HealthIssue> {
+    subject.replica.troubles(subject.now, Span(0))
+}
+
+/// Regression: one such error halted the node, with the advice to start another program.
+#[test]
+fn a_restore_is_repeated_after_growing_pauses_if_a_disk_has_failed() {
+    let mut subject = restoring();
+    assert_eq!(troubles(&subject), [HealthIssue::Loading]);
+
+    let beat = Options::default().heartbeat_interval;
+    let mut pauses = Vec::new();
+    for _ in 0..8 {
+        assert_eq!(restores(&fail(&mut subject, no_space())), []);
+        let repeats = |_: &u64| restores(&subject.follow_for(beat)) == [FIRST];
+        pauses.push((1..1_000).find(repeats).unwrap());
+        assert_eq!(troubles(&subject), [HealthIssue::RestoreFails]);
+    }
+    assert_eq!(pauses, [2, 4, 8, 16, 32, 64, 100, 100]);
+}
+
+#[test]
+fn a_later_snapshot_takes_the_place_of_one_that_has_failed() {
+    let mut subject = restoring();
+    fail(&mut subject, no_space());
+    assert_eq!(restores(&install(&mut subject, LATER)), [LATER]);
+    assert_eq!(troubles(&subject), [HealthIssue::Loading]);
+}
+
+#[test]
+fn a_later_snapshot_that_has_arrived_during_the_attempt_prevents_a_halt() {
+    for error in [no_space(), other_types()] {
+        let mut subject = restoring();
+        assert_eq!(restores(&install(&mut subject, LATER)), []);
+        assert_eq!(restores(&fail(&mut subject, error)), [LATER]);
+        assert_eq!(subject.replica.status().halted, None);
+    }
+}
+
+#[test]
+fn the_only_snapshot_halts_the_node_if_it_is_of_other_types() {
+    let outputs = fail(&mut restoring(), other_types());
+    let unknown = HaltReason::SnapshotUnknown { id: FIRST };
+    let halts = |output| matches!(output, &Output::Action(Action::Halt(why)) if why == unknown);
+    assert!(outputs.iter().any(halts));
+}
