@@ -296,9 +296,10 @@ def start_redis(sandbox):
 
 
 class Link:
-    """Forwards connections to a port, and delays the bytes in each direction."""
+    """Forwards connections to a port, and delays the bytes in each direction. Each may have a limited speed."""
 
-    def __init__(self, sandbox, target, delay_seconds):
+    def __init__(self, sandbox, target, delay_seconds, bytes_per_second=None):
+        self._bytes_per_second = bytes_per_second
         self.port = sandbox.port()
         self._target = target
         self._delay_seconds = delay_seconds
@@ -329,9 +330,15 @@ class Link:
             sink.shutdown(socket.SHUT_RDWR)
 
     def _receive(self, source, pending):
+        # A slow link passes its bytes in packets, each when those before it are through.
+        packet_bytes = 1_500 if self._bytes_per_second else 1 << 16
+        sent_at = 0
         with contextlib.suppress(OSError):
-            while data := source.recv(1 << 16):
-                pending.put((time.monotonic() + self._delay_seconds, data))
+            while data := source.recv(packet_bytes):
+                sent_at = max(sent_at, time.monotonic())
+                if self._bytes_per_second:
+                    sent_at += len(data) / self._bytes_per_second
+                pending.put((sent_at + self._delay_seconds, data))
         pending.put(None)
 
 
