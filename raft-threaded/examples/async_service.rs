@@ -126,6 +126,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     for (member, port) in members.iter().zip(7441..) {
         let options = ServerOptions::new(&member.data, member.address.parse()?);
         let server = Server::start(options, Counter::default())?;
+        // The larger the state, the longer the log between two snapshots.
+        server.scale_snapshot_distance(2)?;
         let listener = TcpListener::bind(("127.0.0.1", port)).await?;
         tokio::spawn(serve(listener, server.client().to_async()));
         servers.push(server);

@@ -242,7 +242,10 @@ fn start(folder: &Path, node: u64) -> Result<Server<Store>, Box<dyn Error>> {
         applied.index
     );
     let options = ServerOptions::new(data(folder, node), address(node));
-    Ok(Server::start(options, store)?)
+    let server = Server::start(options, store)?;
+    // The larger the state, the longer the log between two snapshots.
+    server.scale_snapshot_distance(2)?;
+    Ok(server)
 }
 
 fn data(folder: &Path, node: u64) -> PathBuf {

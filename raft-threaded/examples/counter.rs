@@ -68,7 +68,10 @@ fn members(folder: &Path) -> Vec<InitialMember> {
 
 fn start(member: &InitialMember) -> Result<Server<Counter>, Box<dyn Error>> {
     let options = ServerOptions::new(&member.data, member.address.parse()?);
-    Ok(Server::start(options, Counter::default())?)
+    let server = Server::start(options, Counter::default())?;
+    // The larger the state, the longer the log between two snapshots.
+    server.scale_snapshot_distance(2)?;
+    Ok(server)
 }
 
 /// Opens a session, which waits for a leader and applies each command once.

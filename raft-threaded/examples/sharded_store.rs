@@ -68,7 +68,9 @@ fn shard_of(key: &str) -> GroupId {
 fn serve(number: usize, data: &Path, port: &str, peers: &[String]) -> Result<()> {
     init_host(NodeId(number as u64), CLUSTER, data)?;
     let hosts = (1..).map(NodeId).zip(peers.to_vec());
-    let options = HostOptions::new(data, peers[number - 1].parse()?, hosts);
+    let mut options = HostOptions::new(data, peers[number - 1].parse()?, hosts);
+    // The larger a shard, the longer its log between two snapshots.
+    options.groups.snapshot_distance_factor = 2;
     // The host calls this for each replica that it creates or opens. `None` would refuse the group.
     let host = Host::start(options, |_group| Some(Simple(Shard::default())))?;
     let mut port = ClientPort::new(port.parse()?);

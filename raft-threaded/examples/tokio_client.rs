@@ -285,7 +285,10 @@ fn start_servers(folder: &Path) -> Result<Vec<Server<Simple<Counter>>>, Box<dyn 
     let mut servers = Vec::new();
     for member in members {
         let options = ServerOptions::new(member.data, member.address.parse()?);
-        servers.push(Server::start(options, Simple(Counter(0)))?);
+        let server = Server::start(options, Simple(Counter(0)))?;
+        // The larger the state, the longer the log between two snapshots.
+        server.scale_snapshot_distance(2)?;
+        servers.push(server);
     }
     // A session waits for the election.
     servers[0]
