@@ -208,7 +208,7 @@ pub struct Options {
     /// The maximum number of outstanding requests for parts of a snapshot. A node makes as many as
     /// keep the link busy, so this limits a transfer over a long, fast link.
     ///
-    /// Default 64; legal 1 to 64.
+    /// Default 128; legal 1 to 128.
     pub snapshot_chunks_max: u32,
     /// The rate limit for fetching a snapshot, in bytes per `election_timeout`. With 0 the rate is unlimited.
     ///
@@ -264,7 +264,7 @@ impl Default for Options {
             compact_keep_bytes: 16 * MIB,
             compact_wait_bytes_max: 256 * MIB,
             snapshot_chunk_bytes: MIB / 4,
-            snapshot_chunks_max: 64,
+            snapshot_chunks_max: 128,
             snapshot_bytes_per_timeout: 0,
             session_timeout: Span::from_millis(3_600_000),
             sessions_max: 65_536,
@@ -396,7 +396,7 @@ impl Options {
             ("compact_keep_bytes", keep, 0, TIB),
             ("compact_wait_bytes_max", wait, keep, TIB),
             ("snapshot_chunk_bytes", chunk, 1, 8 * MIB),
-            ("snapshot_chunks_max", chunks.into(), 1, 64),
+            ("snapshot_chunks_max", chunks.into(), 1, 128),
         ]
     }
 }

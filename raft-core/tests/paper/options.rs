@@ -54,7 +54,7 @@ fn each_option_is_refused_only_outside_its_range() {
         compact_keep_bytes bytes 0, 256 * MIB;
         compact_wait_bytes_max bytes 16 * MIB, TIB;
         snapshot_chunk_bytes bytes 1, 8 * MIB;
-        snapshot_chunks_max count 1, 64;
+        snapshot_chunks_max count 1, 128;
     };
     for (name, set, low, high) in fields {
         let with = |value| {
@@ -76,13 +76,13 @@ fn each_option_is_refused_only_outside_its_range() {
 #[test]
 fn an_error_names_the_option_and_its_range() {
     let options = Options {
-        snapshot_chunks_max: 65,
+        snapshot_chunks_max: 129,
         ..Options::default()
     };
     let error = options.validate().unwrap_err();
     assert_eq!(
         (error.option, error.value, error.low, error.high),
-        ("snapshot_chunks_max", 65, 1, 64)
+        ("snapshot_chunks_max", 129, 1, 128)
     );
     let short = Options {
         election_timeout: Span(99 * MS),

@@ -470,14 +470,15 @@ impl Parts {
     }
 
     /// Returns the length of the next part, if it may be requested. The window limits the parts on
-    /// their way, and the options all that the store has not written yet.
+    /// their way. Those that the store has not written yet have a limit, too.
     fn next_length(&self, flow: &Flow, options: &Options) -> Option<u64> {
         let length = self.lengths.next(flow, options).min(self.total - self.next);
         let awaited_bytes: u64 = self.awaited().map(|(length, _)| length).sum();
         let fits_window = awaited_bytes == 0 || awaited_bytes + length <= flow.window;
 
         let requests_max = self.lengths.requests_max(options);
-        let unwritten_max = self.lengths.longest(options) * requests_max as u64;
+        let allowed_bytes = self.lengths.longest(options) * requests_max as u64;
+        let unwritten_max = flow.unwritten_bytes_max().min(allowed_bytes);
         let has_room =
             self.next - self.written < unwritten_max && self.awaited().count() < requests_max;
         (length > 0 && fits_window && has_room).then_some(length)

@@ -19,6 +19,8 @@ const FIRST_PART_BYTES: u64 = 8 << 10;
 /// The parts in a window, unless they would be too long. One of them then takes at most an eighth
 /// of an election timeout on a short link.
 const PARTS_PER_WINDOW: u64 = 4;
+/// The window that keeps a local link busy. A larger one takes memory, so it has to be of use.
+const LOCAL_WINDOW_BYTES: u64 = 4 << 20;
 /// A part has met no queue if it is late by less than an election timeout divided by this.
 const PROMPT_DIVISOR: u64 = 16;
 
@@ -58,6 +60,11 @@ impl Flow {
         share.max(FIRST_PART_BYTES).min(longest)
     }
 
+    /// Returns the most bytes that may be on their way or wait for the store.
+    pub(super) fn unwritten_bytes_max(&self) -> u64 {
+        (2 * self.window).max(LOCAL_WINDOW_BYTES)
+    }
+
     /// Returns the longest time to wait for a part.
     pub(super) const fn longest(options: &Options) -> Span {
         options.election_timeout.times(PATIENCE_MAX)
@@ -87,13 +94,16 @@ impl Flow {
         let usual = (timeout / 2).max(least.saturating_add(least / 2));
         let smallest = FIRST_PART_BYTES.min(longest);
         let window = self.window.max(smallest);
-        // In one round trip, the window triples, grows by half, or halves.
-        let window = if took.0 <= prompt {
-            window + 2 * length
-        } else if took.0 <= usual {
-            window + length.div_ceil(2)
-        } else {
+        // In one round trip, the window halves, stays, triples or grows by half.
+        let window = if took.0 > usual {
             window.saturating_sub(length.div_ceil(2))
+        } else if window >= LOCAL_WINDOW_BYTES && took.0 / 2 >= least {
+            // The part has waited for a whole round trip, so the link is full.
+            window
+        } else if took.0 <= prompt {
+            window + 2 * length
+        } else {
+            window + length.div_ceil(2)
         };
         let largest = longest * u64::from(options.snapshot_chunks_max);
         self.window = if window > smallest {
@@ -188,6 +198,12 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_local_link_gets_no_larger_window_than_it_needs() {
+        let (_, longest_queue) = fetch(Span::from_millis(1), 100_000_000);
+        assert!(longest_queue < Span::from_millis(50), "{longest_queue:?}");
+    }
+
     /// A busy node answers late, however little is requested.
     #[test]
     fn the_window_opens_again_if_even_a_single_part_is_late() {
@@ -201,7 +217,7 @@ mod tests {
             };
             flow.arrived(part, LONGEST, &options);
         }
-        assert_eq!(flow.window, 64 * LONGEST);
+        assert!(flow.window >= LOCAL_WINDOW_BYTES);
     }
 
     #[test]
