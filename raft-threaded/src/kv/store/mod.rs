@@ -8,6 +8,7 @@
 mod command;
 pub(crate) mod excerpt;
 pub(crate) mod expiry;
+pub(crate) mod freeing;
 pub(crate) mod glob;
 pub(crate) mod image;
 pub(crate) mod key_versions;
@@ -34,7 +35,6 @@ use self::map::Shards;
 use self::map::pair::Pair;
 use self::size::Size;
 pub use self::transaction::{Step, Watched};
-use crate::base::threads::spawn;
 use crate::kv::resp::Reply;
 
 /// The reply to a command or a query.
@@ -348,8 +348,7 @@ impl KvStore {
         self.replace_all(Shards::default(), Expiries::default());
     }
 
-    /// Replaces all keys. Another thread frees many or large ones, because all requests would wait
-    /// for that. The quota measures the memory of the process, so they count until they are gone.
+    /// Replaces all keys. Many or large ones are freed in the background.
     fn replace_all(&mut self, values: Shards, expiries: Expiries) {
         let is_large = self.len() > FREED_KEYS_MAX || self.values.bytes() > FREED_BYTES_MAX;
         let old = (
@@ -357,8 +356,7 @@ impl KvStore {
             replace(&mut self.expiries, expiries),
         );
         if is_large {
-            // If no thread can be started, the closure is dropped here, and the keys with it.
-            drop(spawn("raft-kv-free", move || drop(old)));
+            freeing::free_in_background(old);
         }
     }
 

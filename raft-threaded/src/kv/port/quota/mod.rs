@@ -25,6 +25,7 @@ use super::{GetStatus, Requests};
 use crate::base::log_limit::LogLimit;
 use crate::base::process::Resident;
 use crate::kv::execute::Room;
+use crate::kv::store::freeing::is_freeing;
 use crate::kv::store::projection::Change;
 use crate::kv::store::size::{Growth, Size};
 use crate::kv::store::{KvCommand, KvStore};
@@ -67,6 +68,8 @@ pub(super) struct Quota {
     memory_limit: u64,
     /// The memory of the process at the last measurement.
     resident_bytes: u64,
+    /// Whether it included a state that was being freed.
+    was_freeing: bool,
     /// When to measure it again, while memory is scarce.
     measure_memory_at: Time,
     guard: Option<MemoryGuard>,
@@ -83,7 +86,7 @@ pub(super) struct Quota {
     disk_limit: u64,
     pub(super) measure_at: Time,
     in_flight: InFlight,
-    /// The requests that wait for the store, in their order.
+    /// The requests that wait for the store or for freed memory, in their order.
     waiting: Requests,
     /// The writes that were taken out of the requests, with their errors.
     pub(super) refused: Vec<(RequestId, &'static str)>,
@@ -221,7 +224,10 @@ impl Quota {
         if self.is_ample() && !self.has_waiting() {
             return;
         }
-        if self.unmeasured_bytes >= UNMEASURED_BYTES_MAX {
+        if self.was_freeing && !is_freeing() {
+            let_allocator_purge();
+            self.measure_memory(store);
+        } else if self.unmeasured_bytes >= UNMEASURED_BYTES_MAX {
             self.measure_memory(store);
         }
         let mut unchecked = core::mem::take(&mut self.waiting);
@@ -229,6 +235,10 @@ impl Quota {
         for (id, request) in unchecked {
             match self.check(id, &request, store, now) {
                 Verdict::Admit => requests.push((id, request)),
+                // The memory is about to come back, as after `FLUSHALL`.
+                Verdict::Refuse(error) if self.was_freeing && error == Shortage::Memory.error() => {
+                    self.waiting.push((id, request));
+                }
                 Verdict::Refuse(error) => self.refused.push((id, error)),
                 Verdict::Wait => self.waiting.push((id, request)),
             }
@@ -484,6 +494,7 @@ impl Quota {
         let data = self.size.memory_bytes;
         self.measured_bytes = data;
         self.unmeasured_bytes = 0;
+        self.was_freeing = is_freeing();
         let Some(guard) = self.guard else {
             return;
         };
