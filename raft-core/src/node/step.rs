@@ -11,6 +11,7 @@ use alloc::vec::Vec;
 use crate::action::{Action, Alert, HaltReason, Outcome, Refusal, Rejection};
 use crate::event::{Event, Input};
 use crate::message::{Body, Control, Envelope, Session};
+use crate::node::health::readiness::{answer_readiness, on_carrier};
 use crate::node::parts::number_limits::check_numbers;
 use crate::node::parts::reserved::{DiskReport, Forwarded};
 use crate::node::parts::spare_envelopes;
@@ -260,7 +261,7 @@ impl Node {
             self.drive_recovery();
         }
         if self.cold.question.is_some() {
-            self.answer_readiness();
+            answer_readiness(self);
         }
         self.flush_requests();
     }
@@ -379,7 +380,7 @@ impl Node {
                 self.reply(envelope, Body::KnownVersions { versions });
             }
             Body::KnownVersions { versions } => self.on_known_versions(envelope, versions),
-            Body::SnapshotChunk { .. } => self.on_carrier(envelope),
+            Body::SnapshotChunk { .. } => on_carrier(self, envelope),
             // Replicas handle these messages, and the chunks that are no carriers.
             Body::FetchSnapshot { .. }
             | Body::NoSnapshot

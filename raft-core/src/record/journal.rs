@@ -170,7 +170,11 @@ impl Meaning {
             Reason::LeaderDown
             | Reason::NoMajority { .. }
             | Reason::Transferred(
-                Cause::HandOver(_) | Cause::WrongState | Cause::MachineHangs | Cause::LostMessages,
+                Cause::HandOver(_)
+                | Cause::WrongState
+                | Cause::MachineHangs
+                | Cause::LostMessages
+                | Cause::Loading,
             ) => Self::INCIDENT,
             Reason::LaterTerm(_) | Reason::Transferred(Cause::Unknown) => Self::UNKNOWN,
             Reason::Transferred(Cause::Requested(_) | Cause::StepDown(_) | Cause::Removed)

@@ -194,8 +194,8 @@ pub enum RequestError {
     /// `Options::request_timeout`, or, in a session, an earlier attempt took effect and its reply was too large to be
     /// kept.
     #[error(
-        "it took effect as entry {}, but its reply is lost (in a session: it exceeds `session_reply_bytes_max`, or \
-         `encode_reply` is missing)",
+        "it took effect as entry {}, but its reply is lost (this node has not applied it in time; or in a session: \
+         it exceeds `session_reply_bytes_max`, or `encode_reply` is missing)",
         .0.index
     )]
     ReplyLost(EntryId),

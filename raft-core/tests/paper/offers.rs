@@ -8,7 +8,7 @@ use raft_core::{
 };
 
 use super::subject::{
-    Subject, append, bodies, empty, id, log, member, restores, sent, session, snapshot,
+    Subject, append, bodies, command, empty, id, log, member, restores, sent, session, snapshot,
 };
 
 /// Returns the snapshots offered to a peer: their last entry and the node that has the file.
@@ -284,7 +284,12 @@ fn snapshot_offers_name_all_possible_sources_in_turn() {
 #[test]
 fn a_peer_that_is_ready_at_regular_intervals_is_offered_every_source() {
     for holders in [&[3, 4][..], &[3, 4, 5]] {
-        let mut subject = Subject::from_store(5, compacted(5), Options::default());
+        let restored = Restored {
+            // A leader that cannot apply its log would hand over.
+            tail: vec![command(1, 8)],
+            ..compacted(5)
+        };
+        let mut subject = Subject::from_store(5, restored, Options::default());
         subject.settle(Input::Tick);
         subject.elect();
         for &peer in holders {

@@ -7,7 +7,7 @@ use raft_core::{
 };
 
 use super::journal::Journal;
-use super::subject::{LEADS, Subject, asked, id, member};
+use super::subject::{LEADS, Subject, append, asked, command, id, member};
 
 const FIRST: EntryId = id(1, 3);
 const LATER: EntryId = id(1, 9);
@@ -16,7 +16,16 @@ const LATER: EntryId = id(1, 9);
 fn install(subject: &mut Subject<Journal>, id: EntryId) -> Vec<Output<Journal>> {
     let source = member(2);
     let outputs = subject.receive(2, LEADS, Body::InstallSnapshot { id, source });
-    let session = asked(&outputs, |body| matches!(body, Body::FetchSnapshot { .. }));
+    deliver(subject, &outputs, id)
+}
+
+/// Answers the request for a snapshot in these outputs, and lets the store receive it.
+fn deliver(
+    subject: &mut Subject<Journal>,
+    outputs: &[Output<Journal>],
+    id: EntryId,
+) -> Vec<Output<Journal>> {
+    let session = asked(outputs, |body| matches!(body, Body::FetchSnapshot { .. }));
     let part = Body::SnapshotChunk {
         id,
         offset: 0,
@@ -89,6 +98,19 @@ fn a_later_snapshot_takes_the_place_of_one_that_has_failed() {
     fail(&mut subject, no_space());
     assert_eq!(restores(&install(&mut subject, LATER)), [LATER]);
     assert_eq!(troubles(&subject), [HealthIssue::Loading]);
+}
+
+/// The leader offers none, because the follower stores all entries.
+#[test]
+fn a_follower_whose_restore_keeps_failing_fetches_a_later_snapshot_and_keeps_its_log() {
+    let mut subject = restoring();
+    fail(&mut subject, no_space());
+    subject.receive(2, LEADS, append(FIRST, 12, (4..=12).map(command).collect()));
+    subject.follow_for(Options::default().catch_up_timeout);
+
+    let outputs = fail(&mut subject, no_space());
+    assert_eq!(restores(&deliver(&mut subject, &outputs, LATER)), [LATER]);
+    assert_eq!(subject.replica.status().last, id(1, 12));
 }
 
 #[test]

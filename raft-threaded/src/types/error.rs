@@ -392,13 +392,14 @@ pub enum ClientError {
     /// Too few of the voters that would remain after a change answer the leader and can store entries; nothing was changed.
     #[error(
         "the remaining voters would have no majority, because the leader has no contact with {}; a node that lacks entries \
-         counts as missing, too; nothing was changed: start the missing nodes and let them catch up, or remove them first \
+         or is loading its state counts as missing, too; nothing was changed: start the missing nodes and let them catch up, or remove them first \
          with {}",
         names(missing),
         Advised::Detach
     )]
     NoMajorityLeft {
-        /// The remaining voters that do not answer, have lost their data, or lack committed entries.
+        /// The remaining voters that do not answer, have lost their data, lack committed entries,
+        /// or cannot serve yet.
         missing: Vec<NodeId>,
     },
     /// A member was not found at its new address; nothing was changed.

@@ -183,7 +183,7 @@ pub enum ProcedureError {
     Needed(NodeId),
     /// The group would lose its majority in a stop, because it cannot count on its voter on this other host.
     #[error(
-        "the voter on host {0} does not answer, lags or is in trouble, so the group can spare no other; look at that host and its disk"
+        "the voter on host {0} does not answer, lags, loads its state or is in trouble, so the group can spare no other; look at that host and its disk"
     )]
     Unfit(NodeId),
 }

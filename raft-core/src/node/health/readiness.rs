@@ -7,12 +7,14 @@
 //!
 //! Invariant: readiness never decides a vote, an acknowledgement or a commit.
 
+use alloc::vec::Vec;
+
 use serde::{Deserialize, Serialize};
 
 use crate::message::Envelope;
 use crate::node::Node;
 use crate::node::parts::carrier::{Extension, Readiness};
-use crate::types::{Boot, Index, Member, Time};
+use crate::types::{Boot, ClusterId, Index, Member, Time};
 
 /// A leader's latest question, until the answer is no longer [`Readiness::Loading`].
 #[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
@@ -38,7 +40,7 @@ impl Readiness {
         }
 
         // After a start, the lag is unknown until the state has been up to date once.
-        let lag = node.freshness.lag(node.now, node.claim.is_in_force());
+        let lag = node.freshness.lag(node.now);
         let keeps_up = lag.is_some_and(|lag| lag < node.options.request_timeout);
         if node.apply.applied >= wanted || keeps_up {
             Self::Ready
@@ -46,21 +48,55 @@ impl Readiness {
             Self::Loading
         }
     }
+
+    /// Returns whether a change of members can count on a node. It must also have applied all that
+    /// was committed before the change: a backlog that has just arisen may take minutes, too.
+    pub(in crate::node) fn for_change(node: &Node, committed: Index) -> Self {
+        match Self::of(node, node.log.commit_index) {
+            Self::Ready if node.apply.applied < committed => Self::Loading,
+            readiness @ (Self::Ready | Self::Loading | Self::Failed) => readiness,
+        }
+    }
+}
+
+/// Returns whether a node is a member that can serve, as far as it knows the log.
+pub(in crate::node) fn can_serve(node: &Node) -> bool {
+    let awaited = node.freshness.awaits().unwrap_or_default();
+    let wanted = node.log.last().index.max(awaited);
+    node.identity.cluster != ClusterId::NONE && Readiness::of(node, wanted) == Readiness::Ready
 }
 
 /// Returns whether a node cannot serve, and has work for its state machine. One that only waits for
 /// entries or for a leader is not loading.
 pub(crate) fn is_loading(node: &Node) -> bool {
-    let has_work = node.apply.applied < node.applicable() || node.cold.restores.pending().is_some();
-    has_work && Readiness::of(node, node.applicable()) != Readiness::Ready
+    if node.cold.restores.pending().is_some() {
+        return true;
+    }
+    // The state of an idle group is old, which looks like a long lag until its next entry is
+    // applied.
+    let has_just_fallen_behind = node.freshness.has_caught_up() && !is_long_behind(node);
+    node.apply.applied < node.applicable()
+        && !has_just_fallen_behind
+        && Readiness::of(node, node.applicable()) != Readiness::Ready
+}
+
+/// Returns whether a node has been replaying its log for some time since its start. It may have won
+/// an election before it knew how much of that log is committed.
+pub(super) fn replays_long(node: &Node) -> bool {
+    !node.freshness.has_caught_up() && is_long_behind(node)
+}
+
+fn is_long_behind(node: &Node) -> bool {
+    node.freshness.time_behind(node.now) >= node.options.election_timeout
 }
 
 /// Returns whether a node accepts the leadership from its leader. It has to apply its whole log
 /// then.
 pub(super) fn may_take_over(node: &Node) -> bool {
     // A new store has nothing to replay, so it need not wait until its lag is known.
-    let beat = node.options.heartbeat_interval;
-    let is_new = node.boot == Boot(1) && node.freshness.has_just_begun(node.now, beat);
+    let is_new = node.boot == Boot(1)
+        && !node.freshness.has_caught_up()
+        && node.freshness.time_behind(node.now) < node.options.heartbeat_interval;
     let wanted = if is_new {
         node.apply.applied
     } else {
@@ -69,54 +105,66 @@ pub(super) fn may_take_over(node: &Node) -> bool {
     Readiness::of(node, wanted) == Readiness::Ready
 }
 
-impl Node {
-    /// Handles the carrier of an extension. It changes no term, and is no sign of life.
-    #[cold]
-    pub(in crate::node) fn on_carrier(&mut self, envelope: &Envelope) {
-        if envelope.term != self.hard_state.term {
-            return;
-        }
-        let sender = envelope.from.member;
-        match Extension::decode(envelope, self.boot) {
-            Some(Extension::AskReadiness { stamp, commit }) if self.leader() == Some(sender) => {
-                self.cold.make_mut().question = Some(OpenQuestion {
-                    leader: sender,
-                    boot: envelope.boot,
-                    stamp,
-                    commit,
-                    is_answered: false,
-                });
-            }
-            Some(Extension::Readiness { stamp, readiness }) => {
-                let leader = self.role.as_leader_mut();
-                if let Some(inquiry) =
-                    leader.and_then(|leader| leader.change.as_mut()?.inquiry_mut())
-                {
-                    inquiry.note_answer(sender, envelope.boot, stamp, readiness);
-                }
-            }
-            Some(Extension::AskReadiness { .. }) | None => {}
-        }
+/// Asks these boots of members whether they can serve.
+pub(in crate::node) fn ask_for_readiness(
+    node: &mut Node,
+    members: Vec<(Member, Boot)>,
+    commit: Index,
+) {
+    let question = Extension::AskReadiness {
+        stamp: node.now,
+        commit,
+    };
+    for (member, boot) in members {
+        let (session, body) = question.encode(boot);
+        node.send(member, session, body);
     }
+}
 
-    /// Answers the leader's question, and answers it again when the loading ends. A change then
-    /// goes on at once, and needs no timer.
-    #[cold]
-    pub(in crate::node) fn answer_readiness(&mut self) {
-        let Some(question) = self.cold.question else {
-            return;
-        };
-        let is_current = self.leader() == Some(question.leader);
-        let readiness = Readiness::of(self, question.commit);
-        let goes_on = readiness == Readiness::Loading;
-        if is_current && !(goes_on && question.is_answered) {
-            let stamp = question.stamp;
-            let (session, body) = Extension::Readiness { stamp, readiness }.encode(question.boot);
-            self.send(question.leader, session, body);
-        }
-        self.cold.make_mut().question = (is_current && goes_on).then_some(OpenQuestion {
-            is_answered: true,
-            ..question
-        });
+/// Handles the carrier of an extension. It changes no term, and is no sign of life.
+#[cold]
+pub(in crate::node) fn on_carrier(node: &mut Node, envelope: &Envelope) {
+    if envelope.term != node.hard_state.term {
+        return;
     }
+    let sender = envelope.from.member;
+    match Extension::decode(envelope, node.boot) {
+        Some(Extension::AskReadiness { stamp, commit }) if node.leader() == Some(sender) => {
+            node.cold.make_mut().question = Some(OpenQuestion {
+                leader: sender,
+                boot: envelope.boot,
+                stamp,
+                commit,
+                is_answered: false,
+            });
+        }
+        Some(Extension::Readiness { stamp, readiness }) => {
+            let leader = node.role.as_leader_mut();
+            if let Some(inquiry) = leader.and_then(|leader| leader.change.as_mut()?.inquiry_mut()) {
+                inquiry.note_answer(sender, envelope.boot, stamp, readiness);
+            }
+        }
+        Some(Extension::AskReadiness { .. }) | None => {}
+    }
+}
+
+/// Answers the leader's question, and answers it again when the loading ends. A change then
+/// goes on at once, and needs no timer.
+#[cold]
+pub(in crate::node) fn answer_readiness(node: &mut Node) {
+    let Some(question) = node.cold.question else {
+        return;
+    };
+    let is_current = node.leader() == Some(question.leader);
+    let readiness = Readiness::for_change(node, question.commit);
+    let goes_on = readiness == Readiness::Loading;
+    if is_current && !(goes_on && question.is_answered) {
+        let stamp = question.stamp;
+        let (session, body) = Extension::Readiness { stamp, readiness }.encode(question.boot);
+        node.send(question.leader, session, body);
+    }
+    node.cold.make_mut().question = (is_current && goes_on).then_some(OpenQuestion {
+        is_answered: true,
+        ..question
+    });
 }

@@ -98,7 +98,16 @@ impl Node {
                     .set_snapshot_bytes(bytes);
             }
             Notice::SnapshotUnknown(id) => self.halt(HaltReason::SnapshotUnknown { id }),
-            Notice::RestoreFails => self.cold.make_mut().restores.note_failures(),
+            Notice::RestoreFails => {
+                self.cold.make_mut().restores.note_failures();
+                // The leader offers no snapshot to a follower that has its log.
+                if let Some(at_least) = self.cold.restores.wanted_replacement()
+                    && let Some(leader) = self.leader()
+                    && !self.snapshots.is_receiving()
+                {
+                    self.fetch_snapshot(at_least, leader);
+                }
+            }
             Notice::RestoreSkipped => {
                 if self.cold.make_mut().restores.skip() {
                     self.apply.handed = self.apply.applied;

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::membership::change::ChangeWay;
 use crate::membership::configuration::Configuration;
 use crate::message::DiskHealth;
+use crate::node::parts::carrier::Readiness;
 use crate::node::parts::leader_view::LeaderView;
 use crate::node::parts::progress::Progress;
 use crate::options::Options;
@@ -132,7 +133,12 @@ impl CatchUp {
     }
 
     /// Records the progress of the new voters, and decides whether the voters can change.
-    pub(super) fn advance(&mut self, view: LeaderView<'_>, own_disk: DiskHealth) -> ProbeOutcome {
+    pub(super) fn advance(
+        &mut self,
+        view: LeaderView<'_>,
+        own_disk: DiskHealth,
+        own_readiness: Readiness,
+    ) -> ProbeOutcome {
         let last = view.log.last().index;
         for (member, round) in &mut self.rounds {
             if let Some(peer) = view.peer(*member) {
@@ -148,11 +154,18 @@ impl CatchUp {
             // Learners have no part in a majority.
             return ProbeOutcome::Passed;
         }
-        let inquiry = self.inquiry.get_or_insert(Inquiry::new(view.now));
+        let inquiry = self.inquiry.get_or_insert(Inquiry::new(view));
+        inquiry.note_own(own_readiness);
         match &mut self.probe {
             Some(probe) => probe.check(view, own_disk, &self.new, inquiry),
             None => ProbeOutcome::NeedsProbe,
         }
+    }
+
+    /// Returns the last entry that the voters have to apply before they change.
+    pub(super) fn committed_before(&self, view: LeaderView<'_>) -> Index {
+        let inquiry = self.inquiry.as_ref();
+        inquiry.map_or(view.log.commit_index, Inquiry::commit)
     }
 
     /// Returns the members that have to be asked now whether they can serve, with their boots.

@@ -22,7 +22,8 @@ use crate::membership::change::{ChangeRefusal, ChangeWay, MembershipChange};
 use crate::membership::configuration::Configuration;
 use crate::membership::versions::Versions;
 use crate::message::{ControlOutcome, Session};
-use crate::node::parts::carrier::Extension;
+use crate::node::health::readiness::ask_for_readiness;
+use crate::node::parts::carrier::Readiness;
 use crate::node::parts::progress::Progress;
 use crate::node::parts::raft_log::RaftLog;
 use crate::node::requests::outgoing::Kind;
@@ -312,7 +313,9 @@ impl Node {
         let Some(view) = self.leader_view() else {
             return false;
         };
-        match catch_up.advance(view, self.disk_health()) {
+        let committed = catch_up.committed_before(view);
+        let readiness = Readiness::for_change(self, committed);
+        match catch_up.advance(view, self.disk_health(), readiness) {
             ProbeOutcome::Passed => {
                 let next = catch_up.into_next(self.log.configuration());
                 let stage = if next.is_joint() {
@@ -337,15 +340,9 @@ impl Node {
             ProbeOutcome::Pending => {}
         }
 
-        let question = Extension::AskReadiness {
-            stamp: self.now,
-            commit: self.log.commit_index,
-        };
         let view = self.leader_view();
-        for (member, boot) in view.map_or_else(Vec::new, |view| catch_up.take_due_questions(view)) {
-            let (session, body) = question.encode(boot);
-            self.send(member, session, body);
-        }
+        let due = view.map_or_else(Vec::new, |view| catch_up.take_due_questions(view));
+        ask_for_readiness(self, due, committed);
         self.set_change(asker, Stage::CatchUp(catch_up));
         false
     }

@@ -15,7 +15,7 @@ use crate::node::parts::carrier::Readiness;
 use crate::node::parts::leader_view::LeaderView;
 use crate::node::parts::progress::ProgressState;
 use crate::types::collections::VecMap;
-use crate::types::{Boot, Member, Time};
+use crate::types::{Boot, Index, Member, Time};
 
 /// The questions that a member has to ignore, while other messages of it arrive, before it counts
 /// as an earlier version. If a quarter of all messages is lost, that is wrong twice in a million.
@@ -27,6 +27,10 @@ const IGNORED_TIMEOUTS: u64 = 4;
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
 pub(in crate::node) struct Inquiry {
     began: Time,
+    /// The commit index at that time.
+    commit: Index,
+    /// The leader's own answer.
+    own: Readiness,
     asked: VecMap<Member, Asked>,
 }
 
@@ -47,15 +51,17 @@ struct Asked {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Prospect {
     Serves,
-    /// Its answer is under way, or it is a new voter that is still loading.
+    /// Its answer is under way, or it is still loading and has time left.
     Awaited,
     DoesNotServe,
 }
 
 impl Inquiry {
-    pub(super) const fn new(now: Time) -> Self {
+    pub(super) fn new(view: LeaderView<'_>) -> Self {
         Self {
-            began: now,
+            began: view.now,
+            commit: view.log.commit_index,
+            own: Readiness::Loading,
             asked: VecMap::new(),
         }
     }
@@ -129,36 +135,47 @@ impl Inquiry {
         }
     }
 
+    pub(super) const fn commit(&self) -> Index {
+        self.commit
+    }
+
+    pub(super) const fn note_own(&mut self, readiness: Readiness) {
+        self.own = readiness;
+    }
+
     /// Returns whether a member that is in contact can serve, or soon may.
     pub(super) fn prospect(&self, view: LeaderView<'_>, member: Member) -> Prospect {
-        // A leader that stays serves as well as before the change.
-        let Some(peer) = view.peer(member) else {
-            return Prospect::Serves;
+        // The machine of a following voter may hang, and the change would keep the operator from
+        // removing it. So it only gets the time of a request.
+        let is_following = member != view.me && view.log.configuration().voters.contains(&member);
+        let limit = if is_following {
+            view.options.request_timeout
+        } else {
+            view.options.load_timeout()
         };
-        let asked = self.asked.get(&member);
-        let Some(asked) = asked.filter(|asked| peer.boot == Some(asked.boot)) else {
-            return Prospect::Awaited;
-        };
-        let Some((_, readiness)) = asked.answer else {
-            let patience = view.options.election_timeout.times(IGNORED_TIMEOUTS);
-            let is_earlier_version =
-                asked.ignored >= IGNORED_MIN && asked.latest >= asked.first + patience;
-            return if is_earlier_version {
-                Prospect::Serves
-            } else {
-                Prospect::Awaited
-            };
-        };
-
-        // A voter is not waited for: its machine may hang, and the change would keep the operator
-        // from removing it.
-        let is_new = !view.log.configuration().voters.contains(&member);
-        let has_time = view.now < self.began + view.options.load_timeout();
-        match readiness {
-            Readiness::Ready => Prospect::Serves,
-            Readiness::Loading if is_new && has_time => Prospect::Awaited,
-            Readiness::Loading | Readiness::Failed => Prospect::DoesNotServe,
+        let has_time = |limit| view.now < self.began + limit;
+        match self.readiness(view, member) {
+            Some(Readiness::Ready) => Prospect::Serves,
+            Some(Readiness::Loading) if has_time(limit) => Prospect::Awaited,
+            None if has_time(view.options.load_timeout()) => Prospect::Awaited,
+            Some(Readiness::Loading | Readiness::Failed) | None => Prospect::DoesNotServe,
         }
+    }
+
+    /// Returns the answer of a member in its present boot, unless that is still to come.
+    fn readiness(&self, view: LeaderView<'_>, member: Member) -> Option<Readiness> {
+        if member == view.me {
+            return Some(self.own);
+        }
+        let boot = view.peer(member)?.boot?;
+        let asked = self.asked.get(&member).filter(|asked| asked.boot == boot)?;
+        if let Some((_, readiness)) = asked.answer {
+            return Some(readiness);
+        }
+        let patience = view.options.election_timeout.times(IGNORED_TIMEOUTS);
+        let is_earlier_version =
+            asked.ignored >= IGNORED_MIN && asked.latest >= asked.first + patience;
+        is_earlier_version.then_some(Readiness::Ready)
     }
 
     /// Returns whether the change only removes voters that do not serve anyway. The group is then

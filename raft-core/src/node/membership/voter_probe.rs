@@ -142,7 +142,7 @@ fn missing_voter(
             let is_reached = view.has_answered(peer) && peer.state == ProgressState::Replicate;
             is_reached && can_store(peer.match_index, peer.disk) && can_serve(member)
         }
-        None => member == view.me && can_store(view.log.durable(), own_disk),
+        None => member == view.me && can_store(view.log.durable(), own_disk) && can_serve(member),
     };
 
     let mut promoted = new.voters.difference(&view.log.configuration().voters);

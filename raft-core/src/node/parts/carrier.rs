@@ -37,7 +37,7 @@ pub enum Extension {
     AskReadiness {
         /// The leader's time.
         stamp: Time,
-        /// Its commit index.
+        /// The last entry that the member has to apply first.
         commit: Index,
     },
     /// The answer to that.

@@ -24,7 +24,7 @@ pub(crate) struct Freshness {
 /// Indexes that are not applied yet.
 #[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
 struct Ahead {
-    /// When the state ceased to be up to date.
+    /// When the node learned that its state is not up to date.
     since: Time,
     next: Mark,
     latest: Option<Mark>,
@@ -42,14 +42,15 @@ const fn stored(time: Time) -> Option<NonZeroU64> {
 }
 
 impl Freshness {
-    /// Records that everything committed by `at` lies at or before `index`. `applied` is the last applied index.
-    pub(crate) fn note(&mut self, index: Index, at: Time, applied: Index) {
+    /// Records that everything committed by `at` lies at or before `index`. `applied` is the last
+    /// applied index.
+    pub(crate) fn note(&mut self, index: Index, at: Time, applied: Index, now: Time) {
         let mark = Mark { index, at };
         match &mut self.ahead {
             None if index <= applied => self.known = self.known.max(stored(at)),
             None => {
                 self.ahead = Some(Box::new(Ahead {
-                    since: at,
+                    since: now,
                     next: mark,
                     latest: None,
                 }));
@@ -90,24 +91,26 @@ impl Freshness {
         self.known().map(|known| now - known)
     }
 
-    /// Returns whether the first index is still to be noted or applied, and is not this old yet.
-    pub(crate) fn has_just_begun(&self, now: Time, age: Span) -> bool {
-        let is_young = |ahead: &Ahead| now - ahead.since < age;
-        self.known.is_none() && self.ahead.as_deref().is_none_or(is_young)
+    /// Returns whether the state has been up to date since the start.
+    pub(crate) const fn has_caught_up(&self) -> bool {
+        self.known.is_some()
     }
 
-    /// Returns for how long the state has lacked entries that are known to be committed; `None` if
-    /// it has never been up to date.
+    /// Returns for how long the node has known of entries that its state lacks, without a break.
+    pub(crate) fn time_behind(&self, now: Time) -> Span {
+        let ahead = self.ahead.as_ref();
+        ahead.map_or(Span(0), |ahead| now - ahead.since)
+    }
+
+    /// Returns how far the state is behind the entries that are known to be committed; `None` if it
+    /// has never been up to date.
     ///
-    /// An idle group has no heartbeats, so its state grows old without falling behind. With
-    /// `is_claimed`, the time until the first missing entry became known does not count.
-    pub(crate) fn lag(&self, now: Time, is_claimed: bool) -> Option<Span> {
-        let known = self.known()?;
-        Some(match &self.ahead {
-            None => Span(0),
-            Some(ahead) if is_claimed => now - known.max(ahead.since),
-            Some(_) => now - known,
-        })
+    /// Two marks give no exact value. With a steady lag, the next one is at most as old as the lag,
+    /// and the state at most twice as old. The result is therefore never too high then.
+    pub(crate) fn lag(&self, now: Time) -> Option<Span> {
+        let half_age = Span(self.age(now)?.0 / 2);
+        let ahead = self.ahead.as_ref();
+        Some(ahead.map_or(Span(0), |ahead| half_age.max(now - ahead.next.at)))
     }
 
     #[inline]
@@ -136,7 +139,7 @@ mod tests {
                 if noted {
                     committed = Index(committed.0 + by);
                     marks.push((committed, now));
-                    freshness.note(committed, now, applied);
+                    freshness.note(committed, now, applied, now);
                 } else {
                     applied = Index((applied.0 + by).min(committed.0));
                     freshness.advance(applied);
@@ -155,7 +158,7 @@ mod tests {
         let mut freshness = Freshness::default();
         for step in 1..100 {
             let applied = Index(step * 10 - 15 * u64::from(step > 1));
-            freshness.note(Index(step * 10), Time(step), Index(0));
+            freshness.note(Index(step * 10), Time(step), Index(0), Time(step));
             freshness.advance(applied);
         }
         assert!(freshness.age(Time(100)).is_some_and(|age| age <= Span(4)));
@@ -164,22 +167,22 @@ mod tests {
     #[test]
     fn a_state_lags_only_once_it_was_up_to_date_and_while_it_lacks_entries() {
         let mut freshness = Freshness::default();
-        let lags = |freshness: &Freshness| [false, true].map(|idle| freshness.lag(Time(100), idle));
-        freshness.note(Index(5), Time(10), Index(0));
-        assert_eq!(lags(&freshness), [None; 2]);
+        freshness.note(Index(5), Time(10), Index(0), Time(10));
+        assert_eq!(freshness.lag(Time(100)), None);
         freshness.advance(Index(5));
-        assert_eq!(lags(&freshness), [Some(Span(0)); 2]);
-        freshness.note(Index(6), Time(70), Index(5));
-        freshness.note(Index(6), Time(80), Index(5));
-        assert_eq!(lags(&freshness), [Some(Span(90)), Some(Span(30))]);
+        assert_eq!(freshness.lag(Time(100)), Some(Span(0)));
+        freshness.note(Index(6), Time(70), Index(5), Time(70));
+        assert_eq!(freshness.lag(Time(100)), Some(Span(45)));
+        assert_eq!(freshness.lag(Time(200)), Some(Span(130)));
+        assert_eq!(freshness.time_behind(Time(100)), Span(30));
     }
 
     /// A leader that is replaced may have announced an index that is never committed.
     #[test]
     fn a_later_lower_commit_index_replaces_a_higher_one() {
         let mut freshness = Freshness::default();
-        freshness.note(Index(100), Time(1), Index(0));
-        freshness.note(Index(10), Time(2), Index(0));
+        freshness.note(Index(100), Time(1), Index(0), Time(1));
+        freshness.note(Index(10), Time(2), Index(0), Time(2));
         freshness.advance(Index(10));
         assert_eq!(freshness.age(Time(5)), Some(Span(3)));
     }

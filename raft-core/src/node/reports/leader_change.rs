@@ -80,6 +80,8 @@ pub enum TransferCause {
     /// Commands between the leader and a majority of the voters kept getting lost, although
     /// heartbeats arrived.
     LostMessages,
+    /// The leader was still replaying its log after a start, while another voter could serve.
+    Loading,
 }
 
 /// Not part of a node's hash, because it does not affect its behavior.

@@ -63,6 +63,7 @@ fn transferred(cause: TransferCause, from: NodeId) -> String {
         TransferCause::MachineHangs => {
             format!("a call of the state machine of node {from} did not return")
         }
+        TransferCause::Loading => format!("node {from} was still replaying its log"),
         TransferCause::LostMessages => format!(
             "the links of node {from} carry heartbeats but lose commands; check their maximum packet size"
         ),

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::action::{Action, Observation, RoleKind};
 use crate::membership::configuration::{Configuration, Configurations};
 use crate::message::DiskHealth;
-use crate::node::parts::carrier::Readiness;
+use crate::node::health::readiness::can_serve;
 use crate::node::parts::progress::{Progress, ProgressState};
 use crate::node::{HaltReason, LeaderChange, Node, Role};
 use crate::options::Options;
@@ -119,7 +119,7 @@ impl<'a> Status<'a> {
     /// After a start it has to catch up once. A leader promotes only members that can serve.
     #[must_use]
     pub fn can_serve(&self) -> bool {
-        Readiness::of(self.node.0, self.last.index) == Readiness::Ready
+        can_serve(self.node.0)
     }
 
     /// Returns whether the log has a configuration with this node. If the latest one is without it,

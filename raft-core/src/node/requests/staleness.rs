@@ -55,7 +55,7 @@ impl Node {
             && follower.round < round
         {
             follower.round = round;
-            self.freshness.note(index, now, self.apply.applied);
+            self.freshness.note(index, now, self.apply.applied, now);
         }
     }
 
@@ -73,7 +73,8 @@ impl Node {
             && self.freshness.awaits().is_none()
             && self.log.term(commit) == Some(self.hard_state.term)
         {
-            self.freshness.note(commit, self.now, self.apply.applied);
+            self.freshness
+                .note(commit, self.now, self.apply.applied, self.now);
         }
     }
 
@@ -87,7 +88,7 @@ impl Node {
                 .advance(&self.log, leader.noop, self.now)
         {
             self.freshness
-                .note(self.log.commit_index, at, self.apply.applied);
+                .note(self.log.commit_index, at, self.apply.applied, self.now);
         }
     }
 
@@ -105,7 +106,7 @@ impl Node {
         if let Some(Some(confirmed)) = confirmed {
             let applied = self.apply.applied;
             self.freshness
-                .note(self.log.commit_index, confirmed, applied);
+                .note(self.log.commit_index, confirmed, applied, self.now);
         }
     }
 }

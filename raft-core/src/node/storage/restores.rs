@@ -46,6 +46,17 @@ impl Restores {
         self.keeps_failing = self.running.is_some();
     }
 
+    /// Returns the entry that another snapshot has to contain, if the running restore keeps failing
+    /// and no later one waits.
+    pub(crate) fn wanted_replacement(&self) -> Option<EntryId> {
+        let is_wanted = self.keeps_failing && self.next.is_none();
+        let failing = self.running.filter(|_| is_wanted)?;
+        Some(EntryId {
+            index: failing.index.next(),
+            ..failing
+        })
+    }
+
     /// Gives up the running restore if a later snapshot can take its place. Returns whether it did.
     pub(in crate::node) fn skip(&mut self) -> bool {
         self.next.is_some() && self.running.is_some_and(|running| self.complete(running))

@@ -120,18 +120,21 @@ impl Node {
                 if !self.snapshots.make_mut().accepts_offer(id, source.node) {
                     return;
                 }
-                let ticket =
-                    SnapshotTicket(self.counters.get_or_insert_default().next_ticket(self.boot));
-                self.snapshots
-                    .make_mut()
-                    .begin_fetch(ticket, id, source.node);
-                self.outbox.push(Action::ReceiveSnapshot {
-                    ticket,
-                    at_least: id,
-                    source,
-                });
+                self.fetch_snapshot(id, source);
             }
         }
+    }
+
+    /// Asks the driver for a snapshot that contains this entry.
+    pub(in crate::node) fn fetch_snapshot(&mut self, at_least: EntryId, source: Member) {
+        let ticket = SnapshotTicket(self.counters.get_or_insert_default().next_ticket(self.boot));
+        let snapshots = self.snapshots.make_mut();
+        snapshots.begin_fetch(ticket, at_least, source.node);
+        self.outbox.push(Action::ReceiveSnapshot {
+            ticket,
+            at_least,
+            source,
+        });
     }
 
     pub(in crate::node) fn on_snapshot_failed(&mut self, ticket: SnapshotTicket) {
@@ -156,9 +159,19 @@ impl Node {
         if end < at_least.index || end > INDEX_MAX || configured > end || leaps {
             return;
         }
+        let replacement = self.cold.restores.wanted_replacement();
+        let is_replacement = replacement.is_some_and(|wanted| wanted.index <= end);
         // The log may have grown during the transfer.
         match LogPosition::of(snapshot.id, &self.log) {
             Err(reason) => self.halt(reason),
+            Ok(LogPosition::Committed | LogPosition::InLog) if is_replacement => {
+                self.enter_term_of(&snapshot);
+                self.commit_to(end);
+                // The log has its entries and stays, as if this node had taken the snapshot.
+                self.snapshots.make_mut().note_latest(snapshot.id);
+                self.persistence.snapshot_taken(snapshot.clone());
+                self.cold.make_mut().restores.schedule(snapshot);
+            }
             Ok(LogPosition::Committed) => {}
             Ok(LogPosition::InLog) => {
                 self.enter_term_of(&snapshot);

@@ -86,8 +86,7 @@ impl<S: StateMachine> Replica<S> {
             Standing::Outside | Standing::RemovedBy(_) => Some(HealthIssue::Removed),
             Standing::Member => status.leader.is_none().then_some(HealthIssue::NoLeader),
         };
-        // The call that restores a large state may last as long as one that hangs.
-        let is_hanging = self.is_hanging() && status.restoring.is_none();
+        let is_hanging = self.is_hanging() && !self.is_restoring_in_time();
         let loading = if self.snapshots.has_restore_failed() {
             Some(HealthIssue::RestoreFails)
         } else {

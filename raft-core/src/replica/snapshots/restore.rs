@@ -19,6 +19,7 @@ const PAUSE_TIMEOUTS_MAX: u64 = 20;
 #[derive(Clone, Debug)]
 pub(super) struct Restore {
     snapshot: SnapshotMeta,
+    began: Time,
     /// The time of the first failure, if there was one.
     failing_since: Option<Time>,
     /// The pause after the latest failure, and its end. No attempt runs until then.
@@ -73,8 +74,9 @@ impl<S: StateMachine> Replica<S> {
     /// [error that may pass](crate::wal::SnapshotError::may_pass).
     ///
     /// The replica repeats that output after a pause, which grows from two heartbeat intervals to
-    /// 20 election timeouts. If it receives a later snapshot, it restores the later one instead.
-    /// Meanwhile the node votes and stores entries, but does not serve.
+    /// 20 election timeouts. After `catch_up_timeout`, it also asks its leader for a later
+    /// snapshot, and restores that instead. Meanwhile the node votes and stores entries, but does
+    /// not serve.
     pub fn retry_restore(&mut self, at: Time, id: EntryId) {
         self.now = self.now.max(at);
         let options = &self.options;
@@ -89,9 +91,16 @@ impl<S: StateMachine> Replica<S> {
 
         let since = *restore.failing_since.get_or_insert(self.now);
         if self.now >= since + options.catch_up_timeout {
-            // A leader that waits to promote this node gives up.
+            // The node asks for a later snapshot, and a leader that waits to promote it gives up.
             self.node.note_restore_fails();
         }
+    }
+
+    /// Returns whether a restore runs, and has not outlasted the time for which a leader waits. Its
+    /// call of the state machine may last as long as one that hangs.
+    pub(crate) fn is_restoring_in_time(&self) -> bool {
+        let restore = self.snapshots.restore.as_deref();
+        restore.is_some_and(|restore| self.now < restore.began + self.options.load_timeout())
     }
 
     /// Handles an intact snapshot whose image is not of this program's types.
@@ -115,6 +124,7 @@ impl<S: StateMachine> Replica<S> {
         }
         self.snapshots.restore = Some(Box::new(Restore {
             snapshot: snapshot.clone(),
+            began: self.now,
             failing_since: None,
             pause: Span(0),
             retry_at: None,

@@ -357,7 +357,8 @@ impl<S: StateMachine> Replica<S> {
         let now = self.now;
         outputs.extend(core::iter::from_fn(|| fetch.write()));
         let committed = self.node.log().commit_index;
-        if fetch.id().is_some_and(|id| id.index <= committed) {
+        let is_replacement = self.snapshots.has_restore_failed();
+        if fetch.id().is_some_and(|id| id.index <= committed) && !is_replacement {
             // The node has committed all entries of the snapshot from the log (S58).
             self.fail_fetch();
             self.transfer.fetch = None;

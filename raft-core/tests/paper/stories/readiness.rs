@@ -1,6 +1,8 @@
 //! A member that has stored the log may still be unable to serve.
 
-use raft_core::{Body, ChangeRefusal, Extension, NodeId, Outcome, Rejection, TransferRefusal};
+use raft_core::{
+    Body, ChangeRefusal, Extension, Input, NodeId, Options, Outcome, Rejection, TransferRefusal,
+};
 
 use super::net::{Fate, Net, add_learner, add_voter, ms, promote, remove};
 
@@ -46,10 +48,9 @@ fn a_new_voter_is_promoted_when_its_restore_ends() {
 
 #[test]
 fn a_restore_that_hangs_fails_the_change_within_the_limit_of_the_options() {
-    let mut net = Net::stopped(1, raft_core::Options::default());
-    let options = net.options.get_mut(&1).unwrap();
+    let mut options = Options::default();
     (options.catch_up_timeout, options.catch_up_rounds) = (ms(2_000), 3);
-    let mut net = net.begun();
+    let mut net = Net::stopped(1, options).begun();
     net.start_blank(2);
     net.slow_restore.insert(2);
 
@@ -125,6 +126,31 @@ fn a_learner_is_added_without_waiting_but_not_promoted_while_it_replays() {
 }
 
 #[test]
+fn a_backlog_that_has_just_arisen_holds_up_a_promotion_and_the_removal_of_the_leader() {
+    for is_voter in [false, true] {
+        let mut net = Net::led(1);
+        net.start_blank(2);
+        net.changed(
+            1,
+            [if is_voter {
+                add_voter(2)
+            } else {
+                add_learner(2)
+            }],
+        );
+        net.hung.insert(2);
+        let index = net.write(1).index;
+        let request = net.change(1, [if is_voter { remove(1) } else { promote(2) }]);
+        net.pass(ms(3_000));
+        assert!(!net.outcomes.contains_key(&request));
+
+        net.hung.clear();
+        net.input(2, Input::Applied { index });
+        assert!(matches!(net.outcome(request), Outcome::Changed(_)));
+    }
+}
+
+#[test]
 fn a_voter_that_replays_cannot_take_the_place_of_a_sound_one_but_can_be_removed() {
     let mut net = Net::led(3);
     restart_slowly(&mut net, 3);
@@ -182,6 +208,102 @@ fn voters_that_replay_still_vote_and_commit() {
     restart_slowly(&mut net, 3);
     net.pass(ms(20_000));
     assert!(net.leader().is_some());
+}
+
+/// Returns a cluster whose leader replays its log, while the two others can serve.
+fn with_a_leader_that_replays() -> Net {
+    let mut net = Net::led(3);
+    net.stop(1);
+    // The others lose their leader, but elect none.
+    net.lose(|_, _, _| true);
+    net.pass(ms(1_000));
+    net.heal();
+    net.hung.insert(1);
+    net.start(1);
+    net.input(1, Input::Campaign);
+    assert_eq!(net.leader(), Some(1));
+    net
+}
+
+#[test]
+fn a_leader_that_replays_hands_over() {
+    let mut net = with_a_leader_that_replays();
+    net.pass(ms(1_000));
+    assert!(matches!(net.leader(), Some(2 | 3)));
+}
+
+#[test]
+fn a_leader_that_replays_is_not_left_as_the_only_voter() {
+    let mut net = with_a_leader_that_replays();
+    let request = net.change(1, [remove(2), remove(3)]);
+    assert!(!matches!(net.outcome(request), Outcome::Changed(_)));
+    assert_eq!(net.voters(1), [1, 2, 3]);
+}
+
+#[test]
+fn a_learner_that_returns_after_an_hour_is_not_promoted_before_it_has_applied_the_log() {
+    let mut net = Net::led(1);
+    net.start_blank(2);
+    net.changed(1, [add_learner(2)]);
+    net.stop(1);
+    net.pass(ms(3_600_000));
+    net.hung.insert(2);
+    net.start(1);
+    net.pass(ms(1_000));
+    net.change(1, [promote(2)]);
+    net.pass(ms(1_000));
+    assert_eq!(net.voters(1), [1]);
+}
+
+#[test]
+fn a_node_cannot_serve_before_it_has_joined_or_while_it_fetches_a_snapshot() {
+    let mut net = Net::compacting(3);
+    net.start_blank(4);
+    assert!(!net.status(4).can_serve());
+
+    net.isolate(3);
+    net.write(1);
+    net.pass(ms(30_000));
+    net.snapshot(1);
+    net.pass(ms(1_000));
+    net.slow_fetch.insert(3);
+    net.heal();
+    net.pass(ms(1_000));
+    assert!(!net.status(3).can_serve());
+}
+
+#[test]
+fn a_steady_lag_below_the_request_timeout_never_counts_as_loading() {
+    let mut net = Net::led(3);
+    net.hung.insert(3);
+    let mut commits = Vec::new();
+    for step in 0..400_usize {
+        net.propose(1);
+        net.pass(ms(50));
+        commits.push(net.status(1).commit_index);
+        if let Some(four_seconds_ago) = step.checked_sub(80) {
+            let index = commits[four_seconds_ago];
+            // The first report ends the batch that the state machine has, and brings the next one.
+            net.input(3, Input::Applied { index });
+            net.input(3, Input::Applied { index });
+            assert!(net.status(3).can_serve(), "step {step}");
+        }
+    }
+}
+
+#[test]
+fn a_change_ends_even_if_a_silent_member_keeps_restarting() {
+    let mut options = Options::default();
+    (options.catch_up_timeout, options.catch_up_rounds) = (ms(1_000), 2);
+    let mut net = Net::stopped(1, options).begun();
+    net.lose(|_, _, body| is_carrier(body));
+    net.start_blank(2);
+    let request = net.change(1, [add_voter(2)]);
+    for _ in 0..30 {
+        net.pass(ms(900));
+        net.start(2);
+    }
+    assert_eq!(net.outcomes[&request], refusal(2));
 }
 
 /// An earlier version drops the questions.

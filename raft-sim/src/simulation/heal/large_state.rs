@@ -38,7 +38,7 @@ impl<S: Machine + 'static> Run<S> {
             return;
         };
         let draw = &mut Draw::new(self.plan.seed, LARGE_STATE);
-        if !self.plan.has_orders() {
+        if !self.plan.has_orders() || !self.serves_beside_a_change() {
             self.restart_in_turn(draw, |run, _| run.has_no_troubles());
         } else if draw.percent(30) {
             self.remove_leader_of_loading_voters(leader, &followers);
@@ -55,13 +55,19 @@ impl<S: Machine + 'static> Run<S> {
         let draw = &mut Draw::new(self.plan.seed, LARGE_STATE);
         let mut hosts = self.cluster.nodes();
         hosts.retain(|host| !self.cluster.world.has_store(*host));
-        if hosts.is_empty() || (followers.len() >= 2 && draw.percent(50)) {
+        let may_move = !hosts.is_empty() && self.serves_beside_a_change();
+        if !may_move || (followers.len() >= 2 && draw.percent(50)) {
             self.restart_in_turn(draw, Self::may_host_stop);
         } else {
             self.move_to_one_host(draw, leader, hosts[0]);
         }
         let work_ends = self.cluster.end_state_costs();
         self.run_until(work_ends, |_| false);
+    }
+
+    /// Returns whether a node accepts a command while a change of members is pending at it.
+    fn serves_beside_a_change(&self) -> bool {
+        self.plan.options.requests_max > 1
     }
 
     /// Returns the leader and the other voters, if all of them are available.

@@ -326,7 +326,7 @@ const fn kind(reason: &LeaderChangeReason) -> &'static str {
             },
             TransferCause::Removed => "removed",
             TransferCause::WrongState => "wrong_state",
-            TransferCause::MachineHangs => "machine",
+            TransferCause::MachineHangs | TransferCause::Loading => "machine",
             TransferCause::LostMessages => "lost_messages",
             TransferCause::Unknown => "transferred",
             _ => "other",
