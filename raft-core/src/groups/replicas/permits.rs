@@ -234,7 +234,15 @@ impl<S: StateMachine> Groups<S> {
 
         let granted = match needs.source {
             Some(source) if !wanted_to_receive => {
-                self.receiving.request(slot_index, source.node, Pace::Quick)
+                let granted = self.receiving.request(slot_index, source.node, Pace::Quick);
+                let replica = &mut self.slots[slot_index].replica;
+                // A replica whose restore keeps failing fetches without an offer. It asks again
+                // after its next attempt.
+                if replica.fetch_source().is_some() && !self.receiving.is_held(slot_index) {
+                    replica.fail_fetch();
+                    self.schedule.mark_ready(slot_index);
+                }
+                granted
             }
             None if wanted_to_receive => self.receiving.release(slot_index),
             Some(_) | None => None,

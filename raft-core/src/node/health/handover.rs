@@ -37,7 +37,7 @@ use crate::types::Member;
 use super::fitness::{Fitness, LeadershipRequest};
 use super::obstacles::{StepDown, Symptoms};
 use super::own_health::OwnHealth;
-use super::readiness::{is_loading, replays_long};
+use super::readiness::{is_loading, loads_long};
 use super::successors::Ranking;
 use super::transfer::Otherwise;
 
@@ -68,7 +68,7 @@ impl Node {
             .obstacles
             .misses_proposals(self.log.configuration(), self.now);
         let unfitness = self.cold.health.unfitness(disk, misses_proposals);
-        if let Some(cause) = unfitness.or(replays_long(self).then_some(TransferCause::Loading))
+        if let Some(cause) = unfitness.or(loads_long(self).then_some(TransferCause::Loading))
             && let Some(successor) = self.ranking().and_then(|ranking| ranking.replacement(disk))
         {
             // This keeps a node of a high priority from asking for the leadership again at once.

@@ -32,7 +32,7 @@ impl Readiness {
     /// its leader: under load, it never has all entries.
     pub(in crate::node) fn of(node: &Node, wanted: Index) -> Self {
         let cold = &*node.cold;
-        if cold.halted.is_some() || cold.health.is_wrong() || cold.restores.keeps_failing() {
+        if cold.halted.is_some() || cold.health.is_wrong() || cold.restores.failing().is_some() {
             return Self::Failed;
         }
         if cold.restores.pending().is_some() || !cold.health.is_machine_sound() {
@@ -75,15 +75,18 @@ pub(crate) fn is_loading(node: &Node) -> bool {
     // The state of an idle group is old, which looks like a long lag until its next entry is
     // applied.
     let has_just_fallen_behind = node.freshness.has_caught_up() && !is_long_behind(node);
-    node.apply.applied < node.applicable()
+    // After a start, the leader names its commit index before it knows which entries this node has.
+    let awaited = node.freshness.awaits().unwrap_or_default();
+    let wanted = node.applicable().max(awaited.min(node.log.durable()));
+    node.apply.applied < wanted
         && !has_just_fallen_behind
-        && Readiness::of(node, node.applicable()) != Readiness::Ready
+        && Readiness::of(node, wanted) != Readiness::Ready
 }
 
-/// Returns whether a node has been replaying its log for some time since its start. It may have won
-/// an election before it knew how much of that log is committed.
-pub(super) fn replays_long(node: &Node) -> bool {
-    !node.freshness.has_caught_up() && is_long_behind(node)
+/// Returns whether a node has been loading for some time. It may have won an election because of
+/// its log, or before it knew how much of that log is committed.
+pub(super) fn loads_long(node: &Node) -> bool {
+    is_long_behind(node) && is_loading(node)
 }
 
 fn is_long_behind(node: &Node) -> bool {

@@ -145,10 +145,9 @@ impl Inquiry {
 
     /// Returns whether a member that is in contact can serve, or soon may.
     pub(super) fn prospect(&self, view: LeaderView<'_>, member: Member) -> Prospect {
-        // The machine of a following voter may hang, and the change would keep the operator from
-        // removing it. So it only gets the time of a request.
-        let is_following = member != view.me && view.log.configuration().voters.contains(&member);
-        let limit = if is_following {
+        // The machine of a voter may hang, and the change would keep the operator from removing it.
+        // So it only gets the time of a request.
+        let limit = if view.log.configuration().voters.contains(&member) {
             view.options.request_timeout
         } else {
             view.options.load_timeout()

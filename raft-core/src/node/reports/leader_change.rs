@@ -80,7 +80,7 @@ pub enum TransferCause {
     /// Commands between the leader and a majority of the voters kept getting lost, although
     /// heartbeats arrived.
     LostMessages,
-    /// The leader was still replaying its log after a start, while another voter could serve.
+    /// The leader had a long backlog to apply, as after a start, while another voter could serve.
     Loading,
 }
 

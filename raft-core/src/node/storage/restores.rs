@@ -38,8 +38,9 @@ impl Restores {
         self.running
     }
 
-    pub(in crate::node) const fn keeps_failing(&self) -> bool {
-        self.keeps_failing
+    /// Returns the snapshot of the running restore, if that keeps failing.
+    pub(in crate::node) fn failing(&self) -> Option<EntryId> {
+        self.running.filter(|_| self.keeps_failing)
     }
 
     pub(in crate::node) const fn note_failures(&mut self) {
@@ -49,8 +50,7 @@ impl Restores {
     /// Returns the entry that another snapshot has to contain, if the running restore keeps failing
     /// and no later one waits.
     pub(crate) fn wanted_replacement(&self) -> Option<EntryId> {
-        let is_wanted = self.keeps_failing && self.next.is_none();
-        let failing = self.running.filter(|_| is_wanted)?;
+        let failing = self.failing().filter(|_| self.next.is_none())?;
         Some(EntryId {
             index: failing.index.next(),
             ..failing

@@ -5,7 +5,8 @@
 //! module handles only its effects on the log. `offers.rs` and `compaction.rs` make the decisions.
 //!
 //! Invariant: a snapshot is acknowledged, offered and restored only once its mark is durable (S62).
-//! An installed snapshot replaces log and membership as a whole (S60).
+//! Only one whose entries are durable in the log may be restored sooner. An installed snapshot
+//! replaces log and membership as a whole (S60).
 
 use crate::action::{Action, CompactLog, HaltReason, Refusal};
 use crate::message::{Body, Envelope};
@@ -307,8 +308,10 @@ impl Node {
         let Some(snapshot) = snapshots.durable() else {
             return;
         };
-        // During a restore, the state machine has applied nothing.
-        let end = snapshot.index.min(self.apply.applied);
+        // During a restore, the state machine has applied nothing. One that keeps failing may need
+        // the space of the entries in its snapshot.
+        let failing = self.cold.restores.failing().map_or(Index(0), |id| id.index);
+        let end = snapshot.index.min(self.apply.applied.max(failing));
         let compaction = &snapshots.compaction;
         if let Some(base) = compaction.next_base(&self.log, end, &self.options, self.leader_view())
         {

@@ -290,7 +290,7 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    fn fail_fetch(&mut self) {
+    pub(crate) fn fail_fetch(&mut self) {
         let ticket = self.transfer.fetch.as_deref_mut().and_then(Fetch::fail);
         if let Some(ticket) = ticket {
             self.tell(Input::SnapshotFailed { ticket });

@@ -233,6 +233,29 @@ fn a_leader_that_replays_hands_over() {
 }
 
 #[test]
+fn a_leader_with_a_long_backlog_hands_over() {
+    let mut net = Net::led(3);
+    net.hung.insert(1);
+    net.write(2);
+    net.pass(ms(4_000));
+    assert_eq!(net.leader(), Some(1));
+    net.pass(ms(7_000));
+    assert!(matches!(net.leader(), Some(2 | 3)));
+}
+
+#[test]
+fn the_only_voter_can_be_replaced_although_it_applies_nothing() {
+    let mut net = Net::led(1);
+    net.start_blank(2);
+    net.changed(1, [add_learner(2)]);
+    net.hung.insert(1);
+    net.write(1);
+    let request = net.change(1, [promote(2)]);
+    assert_eq!(net.outcome(request), refusal(1));
+    net.changed(1, [promote(2), remove(1)]);
+}
+
+#[test]
 fn a_leader_that_replays_is_not_left_as_the_only_voter() {
     let mut net = with_a_leader_that_replays();
     let request = net.change(1, [remove(2), remove(3)]);

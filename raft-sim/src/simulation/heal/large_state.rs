@@ -96,11 +96,23 @@ impl<S: Machine + 'static> Run<S> {
 
         self.hit("large-restart");
         self.make_state_large(0);
-        for node in voters.into_iter().take(RESTARTS_MAX) {
+        let applied = |voter: &NodeId| Some(self.cluster.world.status(*voter)?.last_applied);
+        let loaded = voters.iter().filter_map(applied).min().unwrap_or_default();
+        for &node in voters.iter().take(RESTARTS_MAX) {
             let what = format!("the approved restarts before that of node {node}");
             if !self.serve_until(&what, |run| approves(run, node)) {
                 return;
             }
+            // A single loaded voter keeps the cluster in service, but the approval promises more.
+            let is_loaded = |voter: &&NodeId| {
+                let status = self.cluster.world.status(**voter);
+                **voter != node && status.is_some_and(|status| status.last_applied >= loaded)
+            };
+            let has_majority = 2 * voters.iter().filter(is_loaded).count() > voters.len();
+            let text =
+                format!("node {node} may stop, but no majority of others has loaded its state");
+            self.require(has_majority, Invariant::CommitsProposals, &text);
+
             self.cluster.kill(node);
             self.start(node);
         }

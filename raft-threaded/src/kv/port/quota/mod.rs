@@ -224,10 +224,7 @@ impl Quota {
         if self.is_ample() && !self.has_waiting() {
             return;
         }
-        if self.was_freeing && !is_freeing() {
-            let_allocator_purge();
-            self.measure_memory(store);
-        } else if self.unmeasured_bytes >= UNMEASURED_BYTES_MAX {
+        if self.unmeasured_bytes >= UNMEASURED_BYTES_MAX || (self.was_freeing && !is_freeing()) {
             self.measure_memory(store);
         }
         let mut unchecked = core::mem::take(&mut self.waiting);
@@ -494,7 +491,9 @@ impl Quota {
         let data = self.size.memory_bytes;
         self.measured_bytes = data;
         self.unmeasured_bytes = 0;
-        self.was_freeing = is_freeing();
+        if core::mem::replace(&mut self.was_freeing, is_freeing()) {
+            let_allocator_purge();
+        }
         let Some(guard) = self.guard else {
             return;
         };
