@@ -136,7 +136,9 @@ impl Node {
         let timeout = self.options.election_timeout;
         let applied = self.apply.applied;
         let applicable = self.applicable();
-        let is_loading = is_loading(self);
+        // Entries that only this heartbeat makes known do not count. Otherwise most followers would
+        // report a trouble after their start.
+        let is_loading = applied < applicable && is_loading(self);
         let is_healthy = self
             .cold
             .make_mut_if(applied < applicable)
