@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::message::Envelope;
 use crate::node::Node;
 use crate::node::parts::carrier::{Extension, Readiness};
+use crate::node::reports::status::Status;
 use crate::types::{Boot, ClusterId, Index, Member, Time};
 
 /// A leader's latest question, until the answer is no longer [`Readiness::Loading`].
@@ -59,11 +60,19 @@ impl Readiness {
     }
 }
 
-/// Returns whether a node is a member that can serve, as far as it knows the log.
-pub(in crate::node) fn can_serve(node: &Node) -> bool {
-    let awaited = node.freshness.awaits().unwrap_or_default();
-    let wanted = node.log.last().index.max(awaited);
-    node.identity.cluster != ClusterId::NONE && Readiness::of(node, wanted) == Readiness::Ready
+impl Status<'_> {
+    /// Returns whether this node is a member whose state machine can serve: it is sound and has
+    /// restored its snapshot, and it has applied all known entries or is less than about a request
+    /// timeout behind its leader.
+    ///
+    /// After a start it has to catch up once. A leader promotes only members that can serve.
+    #[must_use]
+    pub fn can_serve(&self) -> bool {
+        let node = self.node.0;
+        let awaited = node.freshness.awaits().unwrap_or_default();
+        let wanted = node.log.last().index.max(awaited);
+        node.identity.cluster != ClusterId::NONE && Readiness::of(node, wanted) == Readiness::Ready
+    }
 }
 
 /// Returns whether a node cannot serve, and has work for its state machine. One that only waits for

@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 use crate::action::{Action, Observation, RoleKind};
 use crate::membership::configuration::{Configuration, Configurations};
 use crate::message::DiskHealth;
-use crate::node::health::readiness::can_serve;
 use crate::node::parts::progress::{Progress, ProgressState};
 use crate::node::{HaltReason, LeaderChange, Node, Role};
 use crate::options::Options;
@@ -111,15 +110,6 @@ impl<'a> Status<'a> {
     #[must_use]
     pub const fn at(&self) -> Time {
         self.now
-    }
-
-    /// Returns whether the state machine can serve: it is sound and has restored its snapshot, and
-    /// it has applied the whole log or is less than a request timeout behind its leader.
-    ///
-    /// After a start it has to catch up once. A leader promotes only members that can serve.
-    #[must_use]
-    pub fn can_serve(&self) -> bool {
-        can_serve(self.node.0)
     }
 
     /// Returns whether the log has a configuration with this node. If the latest one is without it,

@@ -1,9 +1,6 @@
 //! Changes of membership that are refused, or replace all members.
 
-use crate::support::{
-    Client, Cluster, Value, ask, check, done, eventually, free_port, refused, run, set,
-    wait_for_log,
-};
+use crate::support::{Cluster, check, done, free_port, refused, run, set};
 
 /// Regression: one of three nodes had lost its disk, and another one was removed by mistake. No leader was elected again.
 #[test]

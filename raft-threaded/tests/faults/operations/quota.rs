@@ -1,8 +1,7 @@
 //! The quota for the data, in clusters of several nodes.
 
-use crate::support::sizes::sized;
 use crate::support::{
-    Client, Cluster, ask, eventually, free_port, get, limit_memory, reply_to, says, set, shown,
+    Cluster, ask, eventually, free_port, get, limit_memory, reply_to, says, set, shown,
     with_little_memory,
 };
 

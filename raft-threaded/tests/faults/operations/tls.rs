@@ -1,11 +1,6 @@
 //! Encrypted clusters in which one node has the wrong files.
 
-use crate::support::sizes::sized;
-use crate::support::{
-    Authority, Client, Cluster, Node, Value, eventually, free_port, get, raft_kv, wait_for_log,
-};
-use raft_threaded::kv::{KvClient, KvClientOptions};
-use raft_threaded::resp::{Link, Reply};
+use crate::support::{Authority, Cluster, eventually, free_port, get};
 
 /// Regression: all files of a node were replaced by those of another authority. The node was ready until its next restart,
 /// because its connections remained.

@@ -4,11 +4,11 @@ use std::task::{Context, Waker};
 use std::thread;
 use std::time::Duration;
 
+use raft_core::GroupId;
 use raft_core::replica::{Described, Filter, Simple};
-use raft_core::{GroupId, Span};
-use raft_threaded::{Force, Pending, RemoteError, RemoteHosts, RemoteOptions};
+use raft_threaded::{Pending, RemoteError, RemoteHosts, RemoteOptions};
 
-use super::fixture::{Hosts, List, Lists, PATIENCE, many_groups, push, watch};
+use super::fixture::{Hosts, List, Lists, PATIENCE, many_groups, push};
 use crate::support::{Numbers, eventually, next_number};
 
 /// Writes to all of [`many_groups`] at once, and then reads. Each must hold its own id once for each round so far.

@@ -9,9 +9,9 @@ use std::time::Duration;
 use crossbeam_channel::unbounded;
 use raft_core::groups::{GroupHosts, GroupInfo, ProcedureError};
 use raft_core::replica::{Described, Simple};
-use raft_core::{ClusterId, GroupId, NodeId};
+use raft_core::{GroupId, NodeId};
 use raft_threaded::{
-    AdminError, Force, HostAdmin, Password, RemoteAdmin, RemoteError, RemoteHosts, init_host,
+    AdminError, Force, HostAdmin, Password, RemoteAdmin, RemoteError, RemoteHosts,
 };
 
 use super::fixture::{Hosts, List, PATIENCE, ids, push, start_host};
