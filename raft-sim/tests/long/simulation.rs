@@ -37,9 +37,9 @@ fn a_seed_gives_the_same_run_everywhere() {
 
 const COURSES: [&str; 5] = [
     "quiet 1159ccffaa632136",
-    "tolerated a99fa8c21afe5013",
-    "detected d39316322fe5497c",
-    "outside 7dc95c4880381918",
+    "tolerated 4fd73a2935350f70",
+    "detected b1257644bb7686a1",
+    "outside 97df4fde8decadce",
     "reference 64bcf6c2eba26c72",
 ];
 
