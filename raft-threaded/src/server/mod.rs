@@ -383,8 +383,8 @@ where
     /// taken, as far as the disk has room. Call it after each start.
     ///
     /// Default 0, with which the whole state is written after each
-    /// [`snapshot_log_bytes`](Options::snapshot_log_bytes). The guide on
-    /// [large states](raft_core::guide::snapshots#large-states) recommends 2.
+    /// [`snapshot_log_bytes`](Options::snapshot_log_bytes). The guide on large states
+    /// recommends 2.
     ///
     /// # Errors
     ///
