@@ -88,6 +88,8 @@ fn rare_moments_of_correct_hosts_are_no_violations() {
         (operated(), 2_115),
         // An old order changes the members while a host fails.
         (operated().shared_log(), 3_451),
+        // A voter that a change needs still receives a slow snapshot.
+        (hosts().procedures().time(Span::from_millis(2_000)), 892),
     ];
     for (simulation, seed) in runs {
         let report = simulation.run(seed);

@@ -496,6 +496,14 @@ fn rare_moments_of_clusters_are_no_violations() {
     }
 }
 
+/// Regression: a leader that lost messages committed each new proposal, but only after its timeout.
+#[test]
+fn late_commits_of_a_lossy_leader_are_no_violation() {
+    let simulation = Simulation::new(RegisterWorkload).time(Span::from_millis(10_000));
+    let report = simulation.run(2_339);
+    assert_eq!(report.verdict, Verdict::Clean, "{report}");
+}
+
 /// Regression: the disk of the only node returned to before a `solo`, and the run still required it to catch up.
 #[test]
 fn a_rollback_that_undoes_a_solo_is_no_violation() {

@@ -13,7 +13,7 @@ mod procedures;
 mod times;
 
 use raft_core::replica::Command as _;
-use raft_core::{Index, Member, NodeId, Span, Status, Term, Time};
+use raft_core::{EntryId, Index, Member, NodeId, Span, Status, Term, Time};
 
 use crate::events::trace::Happening;
 use crate::judge::Invariant;
@@ -82,7 +82,7 @@ impl<S: Machine + 'static> Run<S> {
             let text = "a majority healed, but its leader does not commit its log";
             self.report(Invariant::CommitsProposals, text);
         }
-        if !self.commits_something(&core) && owed(self) {
+        if !self.commits_new_proposal(&core) && owed(self) {
             let text = "the healed majority does not commit any new proposal";
             self.report(Invariant::CommitsProposals, text);
         }
@@ -100,14 +100,32 @@ impl<S: Machine + 'static> Run<S> {
             if self.patiently(Self::leader_has_committed_all) {
                 return true;
             }
-            let leader = self.cluster.leader();
-            let is_outside = leader.is_some_and(|leader| !healed.contains(&leader));
-            let loses_messages = is_outside && self.plan.network.loses_messages();
-            if !loses_messages || self.replicated_index() < least {
+            if !self.has_lossy_leader(healed) || self.replicated_index() < least {
                 return false;
             }
         }
         false
+    }
+
+    /// Whether a new proposal to the healed nodes commits. A leader that loses messages may commit
+    /// more slowly than the proposal is repeated, so that each reply comes after its timeout.
+    fn commits_new_proposal(&mut self, healed: &[NodeId]) -> bool {
+        let before = self
+            .leader_status()
+            .map(|status| (status.term, status.last));
+        if self.commits_something(healed) {
+            return true;
+        }
+        let has_committed = |(status, (term, last)): (Status<'_>, (Term, EntryId))| {
+            status.term == term && status.commit_index > last.index
+        };
+        self.has_lossy_leader(healed) && self.leader_status().zip(before).is_some_and(has_committed)
+    }
+
+    /// Whether the leader is none of the healed nodes, so that its messages are still lost.
+    fn has_lossy_leader(&self, healed: &[NodeId]) -> bool {
+        let leader = self.cluster.leader();
+        leader.is_some_and(|leader| !healed.contains(&leader)) && self.plan.network.loses_messages()
     }
 
     /// Returns the last entry that the leader knows to be on a majority of each set of voters. It is at least the commit index.

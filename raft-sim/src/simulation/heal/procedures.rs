@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raft_core::collections::{IdMap, map_of, set_of, sort};
 use raft_core::groups::{GroupHosts, Procedure, ProcedureError, Report};
-use raft_core::{Configuration, GroupId, Index, Members, NodeId, RequestId, Span};
+use raft_core::{ChangeRefusal, Configuration, GroupId, Index, Members, NodeId, RequestId, Span};
 
 use crate::base::draw::Draw;
 use crate::judge::Invariant;
@@ -270,15 +270,26 @@ impl<S: Machine + 'static> Run<S> {
             }
 
             last = self.ending_of(order);
-            if let Some(Ok(report)) = &last
-                && limits.is_success(report)
-            {
-                return;
+            if let Some(Ok(report)) = &last {
+                if limits.is_success(report) {
+                    return;
+                }
+                self.await_lagging_members(report);
             }
         }
 
         let text = format!("{procedure:?} does not succeed on healthy hosts: {last:?}");
         self.require(false, Invariant::MembershipChanges, &text);
+    }
+
+    /// Waits for the groups in which a member has not caught up. A change does not wait for a
+    /// present voter that still receives a snapshot, so the operator has to.
+    fn await_lagging_members(&mut self, report: &Report) {
+        for (group, obstacle) in &report.unfinished {
+            if let ProcedureError::Change(ChangeRefusal::NotCaughtUp(_)) = obstacle {
+                self.in_group(*group, Self::await_convergence);
+            }
+        }
     }
 
     /// Lets a host fail and return, at any step of the procedure that runs. Nothing happens if the procedure ends first.
