@@ -18,6 +18,7 @@ use crate::node::parts::by_member::ByMember;
 use crate::quorum::Tally;
 use crate::types::{EntryId, Identity, Index, Member, Span, Term, Time};
 
+use super::follower::Follower;
 use super::hosting::campaigns::Candidacy;
 use super::hosting::claims::LeaderClaim;
 use super::reports::leader_change::{LeaderChangeReason, LeaderLoss};
@@ -250,6 +251,10 @@ impl Node {
             (Tally::Won, Role::PreCandidate(_)) => {
                 if campaign.omits_entries {
                     self.drop_entries_after(self.unstored_entries().last_after_drop());
+                    // One of them may have made this node a voter.
+                    if !self.may_campaign() {
+                        return self.await_leader(Follower::default());
+                    }
                 }
                 self.start_election(Cause::Timeout);
             }

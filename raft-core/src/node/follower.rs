@@ -276,13 +276,14 @@ impl Node {
             return;
         }
         // Backpressure: entries that wait for a full or slow disk must not fill the memory.
-        // Such an append is counted as refused, and goes on without its entries. The next heartbeat
-        // reply shows the leader that it has to repeat them.
-        let refused = !entries.is_empty() && !self.has_room_for_entries(previous, entries);
-        let nothing = refused.then(Arc::default);
+        // Such an append is counted as refused, and goes on without them. The next heartbeat reply
+        // shows the leader that it has to repeat them.
+        let room = self.room_for_entries(previous, entries);
+        let refused = room < entries.len();
+        let shortened = refused.then(|| Arc::from(&entries[..room]));
         let mut entries = entries;
-        if let Some(nothing) = &nothing {
-            entries = nothing;
+        if let Some(shortened) = &shortened {
+            entries = shortened;
             self.refuse(leader, Refusal::Undurable);
         }
         // Step 2: if the preceding entry matches, so do all before it (Log Matching, §5.3).

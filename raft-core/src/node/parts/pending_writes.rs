@@ -94,6 +94,7 @@ struct Pending {
     /// The last entry in the lane after this write, which a truncation does not change.
     issued: Index,
     with_hard_state: bool,
+    with_identity: bool,
     /// The time at which the write was issued.
     since: Time,
 }
@@ -179,6 +180,12 @@ impl Persistence {
     pub(crate) fn is_whole(&self) -> bool {
         let under_way = self.under_way.as_ref();
         under_way.is_some_and(|some| some.identity.is_some())
+    }
+
+    /// Returns whether the current identity is durable.
+    pub(crate) fn identity_is_durable(&self) -> bool {
+        let mut pending = self.under_way.iter().flat_map(|some| some.pending.iter());
+        !self.is_whole() && !pending.any(|write| write.with_identity)
     }
 
     /// Returns whether the current hard state is durable.
@@ -371,6 +378,7 @@ impl Persistence {
             last: to,
             issued,
             with_hard_state,
+            with_identity: under_way.identity.is_some(),
             since: now,
         });
         let mark = under_way.mark.take();

@@ -101,6 +101,9 @@ impl Node {
             let (entries, _) = self.log.slice(from, to, bytes_max);
             self.apply.hand_out(entries, &mut self.outbox);
         } else {
+            // On a full disk, committed entries may not be stored. The disk may have others in their
+            // place.
+            let to = to.min(self.log.durable());
             let ticket = self.read_log(LogReader::Apply, from, to, self.options.apply_bytes_max);
             self.cold.make_mut().reading = Some(ticket);
         }

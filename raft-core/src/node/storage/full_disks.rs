@@ -6,7 +6,7 @@
 //! them can name it, with and without a leader.
 //!
 //! Queries need a leader that has committed an entry of its term, so a majority must be able to
-//! store that leader's whole log. Commands without space must not prevent that. Pre-votes do not
+//! store that leader's whole log. Entries without space must not prevent that. Pre-votes do not
 //! count them, and a node drops them if a log without them has won a pre-vote, or if they fill its
 //! memory while it has no leader. A leader whose log is too long for the others steps down for a
 //! shorter one.
@@ -74,7 +74,7 @@ impl FullDisk {
         writes.has_room_when_full(limit, self.applies_from_memory, has_first_entry)
     }
 
-    /// Returns whether a follower in `term` accepts these entries, which follow the entry
+    /// Returns how many of these entries a follower in `term` accepts. They follow the entry
     /// `previous`. `has_backlog` tells whether too many entries wait in its memory already.
     #[cold]
     pub(super) fn accepts(
@@ -83,17 +83,18 @@ impl FullDisk {
         previous: EntryId,
         entries: &[Entry],
         has_backlog: bool,
-    ) -> bool {
+    ) -> usize {
         let last_term = entries.last().map(|entry| entry.id.term);
         let has_first_entry = previous.term < term && last_term == Some(term);
-        // A leader's first entry has space in the reserve, however much of other replicas waits.
-        if has_first_entry && entries.len() == 1 {
-            return true;
-        }
-        // Other entries wait in memory, so they are taken only if queries need them, and only up to
+        // The entries wait in memory, so they are taken only if queries need them, and only up to
         // a limit. Queries need the commit of the leader's first entry, and a state machine that
         // goes on without the disk.
-        (has_first_entry || self.applies_from_memory) && !has_backlog
+        if (has_first_entry || self.applies_from_memory) && !has_backlog {
+            return entries.len();
+        }
+        // A leader's first entry has space in the reserve, however much of other replicas waits.
+        let first_term = entries.first().map(|entry| entry.id.term);
+        usize::from(has_first_entry && first_term == Some(term))
     }
 }
 
@@ -106,17 +107,20 @@ impl FullDisk {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct UnstoredEntries<'a> {
     log: &'a RaftLog,
-    is_full: bool,
+    may_drop: bool,
 }
 
 impl<'a> UnstoredEntries<'a> {
-    pub(super) const fn new(log: &'a RaftLog, is_full: bool) -> Self {
-        Self { log, is_full }
+    pub(super) fn new(log: &'a RaftLog, writes: &Persistence, is_full: bool) -> Self {
+        // The configuration of a new cluster, which is written with its identity, exists nowhere
+        // else.
+        let may_drop = is_full && writes.identity_is_durable();
+        Self { log, may_drop }
     }
 
     /// Returns the last entry of the log without them.
     pub(crate) fn last_after_drop(self) -> EntryId {
-        if self.is_full
+        if self.may_drop
             && let Some(kept) = self.log.id(last_kept(self.log))
         {
             return kept;
@@ -137,12 +141,10 @@ impl<'a> UnstoredEntries<'a> {
     }
 }
 
-/// Returns the last entry that may not be dropped: it is durable, committed, or has the latest
-/// configuration.
+/// Returns the last entry that may not be dropped, because it is durable or committed. A change of
+/// members does not count: it would keep the commands before it, too.
 fn last_kept(log: &RaftLog) -> Index {
-    // The configuration of a new cluster exists nowhere else.
-    let configured = log.configurations.latest_index();
-    log.durable().max(log.commit_index).max(configured)
+    log.durable().max(log.commit_index)
 }
 
 /// A leader that cannot commit its first entry, because too few voters have space for its log.

@@ -127,11 +127,11 @@ impl Node {
         if self.persistence.is_whole() {
             return entries;
         }
+        let entries = without_later_commands(entries);
         let end = entries.last().map_or(to, |entry| entry.id.index);
         match self.persistence.next_mark() {
             // Entries that were applied from memory: a mark may not precede those in its snapshot.
             Some(mark) if mark > end => self.log.slice(from, mark, u64::MAX).0,
-            None if self.disk.is_full() => before_commands(entries),
             Some(_) | None => entries,
         }
     }
@@ -176,12 +176,16 @@ impl Node {
     }
 }
 
-/// Returns the entries before the first command, or all if there are none. A full disk still has
-/// space for those.
-fn before_commands(entries: Arc<[Entry]>) -> Arc<[Entry]> {
+/// Cuts the entries of a write before a command that follows another kind of entry.
+///
+/// A full disk has space for a leader's first entry, but maybe not for the commands behind it. The
+/// node learns that its disk is full only when a write fails, so the cut cannot wait for that.
+#[inline]
+fn without_later_commands(entries: Arc<[Entry]>) -> Arc<[Entry]> {
     let is_command = |entry: &Entry| matches!(entry.payload, Payload::Command(_));
-    match entries.iter().position(is_command) {
-        Some(0) | None => entries,
-        Some(count) => entries[..count].into(),
+    let is_cut = |pair: &[Entry]| !is_command(&pair[0]) && is_command(&pair[1]);
+    match entries.windows(2).position(is_cut) {
+        Some(last) => entries[..=last].into(),
+        None => entries,
     }
 }

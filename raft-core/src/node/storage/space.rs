@@ -35,23 +35,19 @@ impl Node {
         full_disk.apply_from_memory(self.disk.is_full());
     }
 
-    /// Returns whether this follower has room for the entries of an append.
+    /// Returns for how many entries of an append this follower has room.
     #[inline(always)]
-    pub(in crate::node) fn has_room_for_entries(
-        &self,
-        previous: EntryId,
-        entries: &[Entry],
-    ) -> bool {
+    pub(in crate::node) fn room_for_entries(&self, previous: EntryId, entries: &[Entry]) -> usize {
         let has_backlog = self.disk.has_backlog(&self.log, &self.options);
         if !self.disk.is_full() {
-            return !has_backlog;
+            return if has_backlog { 0 } else { entries.len() };
         }
         let full_disk = &self.cold.full_disk;
         full_disk.accepts(self.hard_state.term, previous, entries, has_backlog)
     }
 
     pub(crate) fn unstored_entries(&self) -> UnstoredEntries<'_> {
-        UnstoredEntries::new(&self.log, self.disk.is_full())
+        UnstoredEntries::new(&self.log, &self.persistence, self.disk.is_full())
     }
 
     /// Drops the [`UnstoredEntries`] after `kept`.

@@ -59,6 +59,9 @@ pub struct Wal<D: Disk> {
     /// Existing segments by number.
     segments: BTreeMap<u64, Segment>,
     current: Current,
+    /// Where the store's state ends, with which the current segment begins. A start may have copied
+    /// entries behind it.
+    state_end: u64,
     /// The file of the current segment.
     file: D::File,
     /// The sealed segment that was read last, kept open.
@@ -190,7 +193,7 @@ impl<D: Disk> Wal<D> {
         // The padding of the last block and a `Close` record have to fit, too.
         let needed = padded(self.current.end + size, self.block) + REST_BYTES;
         // A record that is larger than a segment extends one. Without space for that, no later record could pass it.
-        let needed_alone = padded(self.current.begun + size, self.block) + REST_BYTES;
+        let needed_alone = padded(self.state_end + size, self.block) + REST_BYTES;
         let excess = needed_alone.saturating_sub(self.options.segment_bytes);
         let extends_file = excess > 0 && needed > self.current.allocated;
         if extends_file && self.disk.free_bytes().is_some_and(|free| free < excess) {
@@ -228,7 +231,7 @@ impl<D: Disk> Wal<D> {
             Origin::LastSpace | Origin::Reserve => self.current.allocated,
         };
         // An unused whole segment takes a record of any size, because the next one would be no larger.
-        let is_used = self.current.end > self.current.begun;
+        let is_used = self.current.end > self.state_end;
         (is_used || self.is_cramped()) && needed > limit
     }
 

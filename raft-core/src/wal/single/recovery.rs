@@ -277,6 +277,7 @@ impl<D: Disk> Wal<D> {
         }
         let end = begun.beginning.segment.header.begun;
         let since_snapshot = Growth::since(recovered.point_after_snapshot(), &segments, end);
+        let state_end = Beginning::size(&plan.records[..1], block_of(&disk));
         let mut wal = Self {
             block: block_of(&disk),
             disk,
@@ -287,6 +288,7 @@ impl<D: Disk> Wal<D> {
             oldest_synced: recovered.state.oldest,
             segments,
             current: Current::new(&begun.beginning, plan.summary),
+            state_end,
             file: begun.file,
             reading: None,
             ended: Vec::new(),

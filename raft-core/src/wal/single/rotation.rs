@@ -65,6 +65,7 @@ impl<D: Disk> Wal<D> {
         self.origin = origin;
         self.segments.insert(number + 1, beginning.segment);
         self.current = Current::new(&beginning, Summary::default());
+        self.state_end = self.current.begun;
         self.stats.segments += 1;
         Ok(())
     }
