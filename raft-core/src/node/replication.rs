@@ -131,10 +131,6 @@ impl Node {
         leader.heartbeat_commits = HeartbeatCommits { previous, latest };
         for peer in leader.peers.values_mut() {
             peer.end_round(round, latest, previous);
-            // A claim can outlast a replica that has stopped answering, so count its silence. After
-            // too many rounds, this leader withdraws its own claim.
-            let is_silent = self.claim.is_in_force() && peer.pace.waits();
-            peer.unanswered = peer.unanswered.saturating_add(is_silent.into());
         }
     }
 

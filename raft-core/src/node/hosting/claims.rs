@@ -18,10 +18,6 @@ use crate::node::parts::leader_view::LeaderView;
 use crate::node::parts::progress::Progress;
 use crate::types::{Boot, Index, Member, Term};
 
-/// Heartbeats without a reply after which a leader withdraws its claim: pulses may arrive although
-/// messages do not.
-pub(super) const UNANSWERED_MAX: u8 = 20;
-
 /// The number of variants of [`LinkState`].
 const LINK_STATES: u64 = 3;
 
@@ -111,7 +107,7 @@ impl<'a> Claims<'a> {
             // The leader's knowledge of the peer's log holds only for this boot.
             boot: Some(peer.boot.unwrap_or_default()),
             link: peer.link,
-            claims: peer.unanswered < UNANSWERED_MAX,
+            claims: !peer.pace.is_silent(),
         });
         leader.into_iter().chain(peers)
     }
@@ -129,7 +125,7 @@ impl<'a> Claims<'a> {
             return None;
         }
         for peer in peers.values() {
-            if peer.unanswered >= UNANSWERED_MAX {
+            if peer.pace.is_silent() {
                 // The leader has withdrawn its claim on this peer.
                 return None;
             }

@@ -16,8 +16,6 @@ use crate::node::parts::leader_view::{LeaderView, is_majority};
 use crate::node::parts::progress::Progress;
 use crate::types::{Index, Member, Round, Span, Time};
 
-use super::claims::UNANSWERED_MAX;
-
 /// Election timeouts between the heartbeats of a group that is idle apart from an unhealthy member.
 const UNHEALTHY_TIMEOUTS: u64 = 8;
 
@@ -77,7 +75,7 @@ fn pause_for(
     let longest = view.options.election_timeout.times(UNHEALTHY_TIMEOUTS);
     let fitness = successors.fitness_of(member, peer, view.now, view.options);
     let is_healthy = peer.disk == DiskHealth::Healthy && fitness.is_healthy;
-    if peer.unanswered >= UNANSWERED_MAX || peer.takes_nothing() || !is_healthy {
+    if peer.pace.is_silent() || peer.takes_nothing() || !is_healthy {
         return Some(longest);
     }
     // Its host keeps an offer until it has a permit, which may take minutes.
@@ -130,7 +128,7 @@ impl PacedRound {
         let recently = Time(view.now.0.saturating_sub(timeout.0));
         let has_claimed = |member| {
             view.peer(member).is_none_or(|peer| {
-                peer.has_claimed_since(recently) && peer.unanswered < UNANSWERED_MAX
+                peer.has_claimed_since(recently) && !peer.pace.is_silent()
             })
         };
         Self {

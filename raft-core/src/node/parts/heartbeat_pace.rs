@@ -1,9 +1,14 @@
 //! The pace of regular heartbeats to a peer that has no election timer.
 //!
-//! On a slow host, each further heartbeat only delays the answers. Groups then stay active for longer, and their heartbeats alone
-//! keep the host overloaded. So the heartbeats follow the round trip, and a request costs as many on a slow host as on a fast one.
+//! On a slow host, each further heartbeat only delays the answers. Groups then stay active for
+//! longer, and their heartbeats alone keep the host overloaded. So the heartbeats follow the round
+//! trip, and a request costs as many on a slow host as on a fast one.
 //!
-//! Invariant: while a group is active, each peer gets a heartbeat within a bounded number of rounds.
+//! Only a late answer proves that a peer is slow. Silence may be a loss, which only another
+//! heartbeat repairs, so it lengthens the pause gradually.
+//!
+//! Invariant: while a group is active, each peer gets a heartbeat within a bounded number of
+//! rounds.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +16,8 @@ use crate::types::Round;
 
 /// The most rounds between two heartbeats.
 const ROUNDS_MAX: u8 = 40;
+/// The rounds without any answer after which a peer counts as silent.
+const SILENCE_MAX: u8 = 20;
 
 /// The use of a heartbeat for a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,36 +38,46 @@ pub(crate) struct HeartbeatPace {
     /// The regular rounds since then, and those of them that found it unanswered.
     age: u8,
     late: u8,
-    /// The value of `late` for the heartbeat before.
-    late_before: u8,
+    /// The rounds that the peer's last answer took.
+    round_trip: u8,
+    /// The rounds that have ended with an unanswered heartbeat since the peer's last answer.
+    silence: u8,
 }
 
 impl HeartbeatPace {
-    /// Returns whether to send this round to the peer. `rounds_min` is the least number of rounds before
-    /// a check. A busy peer waits three times as long: it only reports its health.
+    /// Returns whether to send this round to the peer. `rounds_min` is the least number of rounds
+    /// before a check. A busy peer waits three times as long: it only reports its health.
     pub(crate) fn admits(&mut self, round: Round, need: Need, rounds_min: u8) -> bool {
         self.age += 1;
-        let after = |late: u8| late.saturating_mul(3).max(rounds_min).min(ROUNDS_MAX);
-        let is_due = if self.waits {
+        let after = |round_trip: u8| round_trip.saturating_mul(3).max(rounds_min);
+        let pause = if self.waits {
             self.late += 1;
-            self.age >= after(self.late_before)
+            after(self.round_trip).max(self.silence / 2)
         } else {
             match need {
-                Need::Last => true,
-                Need::Busy => self.age >= after(self.late.max(rounds_min)),
-                Need::Check => self.age >= after(self.late),
+                Need::Last => 0,
+                Need::Busy => after(self.round_trip.max(rounds_min)),
+                Need::Check => after(self.round_trip),
             }
         };
+        let is_due = self.age >= pause.min(ROUNDS_MAX);
         if is_due {
-            *self = Self {
-                sent: low_bits(round),
-                waits: true,
-                age: 0,
-                late: 0,
-                late_before: self.late,
-            };
+            self.sent = low_bits(round);
+            self.waits = true;
+            self.age = 0;
+            self.late = 0;
         }
+        self.silence = self.silence.saturating_add(self.waits.into());
         is_due
+    }
+
+    /// Forgets the round trip of a link that was down, and lets the next round pass.
+    pub(crate) fn restart(&mut self) {
+        *self = Self {
+            silence: self.silence,
+            ..Self::default()
+        };
+        self.expire();
     }
 
     /// Lets the next round pass in any case.
@@ -71,22 +88,38 @@ impl HeartbeatPace {
     /// Records that the peer needs no heartbeats for now.
     pub(crate) const fn on_idle(&mut self) {
         self.age = 0;
-        self.late = self.late.saturating_sub(1);
+        self.round_trip = self.round_trip.saturating_sub(1);
     }
 
-    /// Returns whether the last heartbeat has no answer yet.
-    pub(crate) const fn waits(&self) -> bool {
-        self.waits
+    /// Returns whether the peer has answered no heartbeat for so long that its leader withdraws its
+    /// claim. Pulses may arrive although messages do not.
+    #[inline]
+    pub(crate) const fn is_silent(&self) -> bool {
+        self.silence >= SILENCE_MAX
     }
 
     /// Records the answer to a round, which may be an earlier one.
-    pub(crate) const fn answered(&mut self, round: Round) {
-        self.waits &= low_bits(round).wrapping_sub(self.sent) > u16::MAX / 2;
+    pub(crate) fn answered(&mut self, round: Round) {
+        let silence = core::mem::take(&mut self.silence);
+        if !self.waits {
+            return;
+        }
+        let is_earlier = low_bits(round).wrapping_sub(self.sent) > u16::MAX / 2;
+        if is_earlier {
+            // A heartbeat was repeated although it was only late. The round of the first one has
+            // counted as silent at once.
+            self.round_trip = self.round_trip.max(silence.saturating_sub(1));
+        } else {
+            // Any heartbeats before the last one were lost, and say nothing about the round trip.
+            self.waits = false;
+            self.round_trip = self.late;
+        }
     }
 
-    /// Returns whether the latest regular round was left out because the peer is slow. Other repetitions then wait as well.
+    /// Returns whether the latest regular round was left out because the peer is slow. Other
+    /// repetitions then wait as well.
     pub(crate) const fn holds_back(&self) -> bool {
-        self.has_skipped() && self.late > 0
+        self.has_skipped() && (self.waits || self.round_trip > 0)
     }
 
     /// Returns whether the latest regular round was left out.
@@ -97,4 +130,45 @@ impl HeartbeatPace {
 
 const fn low_bits(round: Round) -> u16 {
     (round.0 & 0xffff) as u16
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec::Vec;
+
+    use super::*;
+
+    /// Returns the rounds up to 100 in which a peer gets a heartbeat. `round_trip` tells how many
+    /// rounds the answer to each one takes, if there is one.
+    fn heartbeats(round_trip: impl Fn(u64) -> Option<u64>) -> Vec<u64> {
+        let mut pace = HeartbeatPace::default();
+        let mut sent = Vec::new();
+        for now in 1..=100 {
+            if pace.admits(Round(now), Need::Check, 3) {
+                sent.push(now);
+            }
+            for round in &sent {
+                if round_trip(*round) == Some(now - round) {
+                    pace.answered(Round(*round));
+                }
+            }
+        }
+        sent
+    }
+
+    #[test]
+    fn lost_heartbeats_do_not_slow_the_later_ones_down() {
+        let sent = heartbeats(|round| (round > 9).then_some(0));
+        assert_eq!(sent, Vec::from_iter((3..100).step_by(3)));
+    }
+
+    #[test]
+    fn a_late_answer_slows_the_heartbeats_down() {
+        assert_eq!(heartbeats(|_| Some(8)), [3, 6, 9, 33, 57, 81]);
+    }
+
+    #[test]
+    fn a_silent_peer_gets_ever_fewer_heartbeats() {
+        assert_eq!(heartbeats(|_| None), [3, 6, 9, 14, 24, 44, 84]);
+    }
 }

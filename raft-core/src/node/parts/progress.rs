@@ -76,8 +76,8 @@ pub(crate) struct Progress {
     /// The commit index that the peer waits for, because of a request that it forwarded.
     pub(crate) commit_wanted: Index,
     pub(crate) state: ProgressState,
-    /// The number of probes with entries that the peer did not take. Each heartbeat that shows no
-    /// loss takes one off.
+    /// The number of probes with entries that the peer did not take. Each probe that it takes, and
+    /// each heartbeat that shows no loss, takes one off.
     losses: u8,
     /// The answers to heartbeats that have shown the loss of the outstanding probe.
     skipped: u8,
@@ -88,9 +88,6 @@ pub(crate) struct Progress {
     /// Whether the peer's answer to the latest regular heartbeats shows that it knows the whole log
     /// to be committed.
     knows_commit: bool,
-    /// The number of regular heartbeats since the last reply to one. Only a leader that makes
-    /// claims counts them.
-    pub(crate) unanswered: u8,
     /// The state of the peer's disk in its last answer to a heartbeat.
     pub(crate) disk: DiskHealth,
     /// The boot of the peer in its last answer.
@@ -141,7 +138,6 @@ impl Progress {
             claimed: Time(0),
             link: LinkState::Up,
             knows_commit: false,
-            unanswered: 0,
             pace: HeartbeatPace::default(),
             boot: None,
             round: Round(0),
@@ -301,7 +297,6 @@ impl Progress {
     /// durable or not.
     pub(crate) fn heard(&mut self, round: Round, received: Index) {
         self.round = self.round.max(round);
-        self.unanswered = 0;
         self.pace.answered(round);
         let answered = self.asked.filter(|(asked, _)| round >= *asked);
         if answered.is_some() {
@@ -401,8 +396,7 @@ impl Progress {
     /// Records a new state of the link, which worked until `heard`.
     pub(crate) fn set_link(&mut self, link: LinkState, heard: Time) {
         if self.link == LinkState::Down {
-            self.pace = HeartbeatPace::default();
-            self.pace.expire();
+            self.pace.restart();
         }
         if core::mem::replace(&mut self.link, link) == LinkState::Claimed {
             self.claimed = heard;
@@ -457,6 +451,11 @@ impl Progress {
 
     /// Starts pipelining at `next`, because the logs agree before it.
     fn replicate_from(&mut self, next: Index) {
+        // Otherwise losses by chance would add up to the smallest limits.
+        let (last, bytes) = self.probe;
+        if self.state == ProgressState::Paused && bytes > 0 && last < next {
+            self.losses = self.losses.saturating_sub(1);
+        }
         self.state = ProgressState::Replicate;
         self.go_on_from(next);
         self.misses_appends = false;
