@@ -87,7 +87,7 @@ use self::hosting::claims::LeaderClaim;
 pub(crate) use self::hosting::claims::{Partner, SteadyClaims};
 pub(crate) use self::hosting::forecast::Forecast;
 pub(crate) use self::hosting::prefetch;
-pub(crate) use self::hosting::replica::{NodeUsage, Notice};
+pub(crate) use self::hosting::replica::{NodeUsage, Notice, unanswered_after};
 use self::reports::diagnostics::Diagnostics;
 pub use self::reports::leader_change::{LeaderChange, LeaderChangeReason, TransferCause};
 pub use self::reports::leadership::Leadership;

@@ -16,6 +16,7 @@ use crate::action::{Action, Observation, Outcome, Persist, Rejection};
 use crate::entry::Entry;
 use crate::event::Input;
 use crate::message::Envelope;
+use crate::node::unanswered_after;
 use crate::types::{ClusterId, RequestId, Time};
 
 /// The receiver of the frequent actions for the driver.
@@ -314,7 +315,8 @@ impl<S: StateMachine> Replica<S> {
         self.note_origin_of_entries(&entries);
         match &mut self.executor {
             Some(executor) if !self.defers => {
-                let progress = executor.apply(&entries, &mut self.waiting, outputs);
+                let after = unanswered_after(&self.node);
+                let progress = executor.apply(&entries, after, &mut self.waiting, outputs);
                 let applied = executor.applied;
                 self.progressed(applied, progress);
                 self.note_answered();

@@ -21,8 +21,8 @@ use crate::node::reports::leader_change::TransferCause;
 use crate::node::storage::full_disks::LogTooLong;
 use crate::types::{Member, Span, Time};
 
-/// Reports of lost proposals in a row after which a member counts as cut off. There is at most one
-/// in an election timeout.
+/// Reports of lost proposals in a row after which a member counts as cut off. Each one is for
+/// another message, or another repetition of it.
 const REPORTS_MIN: u8 = 3;
 
 /// Request timeouts for which a report counts. A client may wait for the end of one request before

@@ -8,7 +8,7 @@ use crate::action::{HaltReason, Refusal};
 use crate::membership::versions::Versions;
 use crate::message::{Body, Envelope, Session};
 use crate::node::Node;
-use crate::types::{ClusterId, EntryId, Identity, Member, StorageId, Term, Time};
+use crate::types::{ClusterId, EntryId, Identity, Index, Member, StorageId, Term, Time};
 
 /// A fact that only the replica or its host knows.
 #[derive(Debug)]
@@ -77,6 +77,13 @@ impl NodeUsage {
             requests: node.own_requests(),
         }
     }
+}
+
+/// Returns an index before the entries of all proposals that a node has forwarded without a reply
+/// so far. Later entries may turn out to be its own.
+#[inline]
+pub(crate) fn unanswered_after(node: &Node) -> Option<Index> {
+    node.cold.existing()?.outgoing.unanswered_after()
 }
 
 impl Node {
@@ -153,9 +160,17 @@ impl Node {
 
     /// Sends a message to another replica.
     pub(crate) fn say(&mut self, to: Member, session: Session, body: Body) {
-        if self.cold.halted.is_none() {
-            self.send(to, session, body);
+        if self.cold.halted.is_some() {
+            return;
         }
+        // The replica refuses proposals that its program cannot execute. That reply may be lost.
+        if let Body::ForwardProposalsReply { outcomes } = &body
+            && self.log.configuration().contains(to)
+        {
+            let incoming = &mut self.counters.get_or_insert_default().incoming;
+            incoming.note_reply(to, session, outcomes, &self.options);
+        }
+        self.send(to, session, body);
     }
 
     /// Returns the identity of this node. A driver asks for it after every drain, and a whole

@@ -44,8 +44,8 @@ impl DiskReport {
 /// The session of a message that a node forwards to its leader, and of the reply.
 ///
 /// The numbers of a boot begin 2^32 above those of the boot before. A long boot reaches the numbers
-/// of later ones, so the epoch counts how often it has used 2^32 of them. The epoch and the mark
-/// share [`Session::added`].
+/// of later ones, so the epoch counts how often it has used 2^32 of them. The mark, the epoch and
+/// the sequence share [`Session::added`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ForwardSession {
     /// The term of the leader.
@@ -53,9 +53,27 @@ pub(crate) struct ForwardSession {
     epoch: u64,
     number: u64,
     pub(crate) mark: Mark,
+    /// `None` in other messages than proposals, and in those of releases before 0.1.2.
+    pub(crate) sequence: Option<Sequence>,
 }
 
-/// The part of a message in the repetition of a control request.
+/// The place of a message with proposals among the earlier ones of its sender.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Sequence {
+    /// How often the sender has gone back to a lost message, modulo [`Sequence::PASSES`].
+    pub(crate) pass: u8,
+    /// The number of the message that the leader has to accept first, if there is one.
+    pub(crate) previous: Option<u64>,
+    /// The lowest number for which the sender may still want a reply. In a [`Mark::Receipt`], it is
+    /// the highest that the leader has accepted. `None` if it is too far back.
+    pub(crate) bound: Option<u64>,
+}
+
+impl Sequence {
+    pub(crate) const PASSES: u8 = 1 << PASS_BITS;
+}
+
+/// The part of a message in the repetition of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mark {
     None = 0,
@@ -63,10 +81,29 @@ pub(crate) enum Mark {
     Repeated = 1,
     /// The reply to a repetition: the request is still in progress, and the outcome means nothing.
     UnderWay = 2,
+    /// A reply without outcomes, which tells how far the leader has accepted proposals.
+    Receipt = 3,
 }
 
-/// The mark takes the lowest bits of [`Session::added`].
+// The fields of `Session::added`, from its lowest bit on. The sequence begins with a bit that is
+// always set. Its numbers are distances from that of the message, and all ones stand for `None`.
 const MARK_BITS: u32 = 2;
+const EPOCH_BITS: u32 = 30;
+const PASS_BITS: u32 = 4;
+const PREVIOUS_BITS: u32 = 11;
+const BOUND_BITS: u32 = 16;
+
+/// Returns a number of `bits` ones.
+const fn ones(bits: u32) -> u64 {
+    (1 << bits) - 1
+}
+
+/// Removes and returns the lowest bits.
+const fn take_bits(word: &mut u64, bits: u32) -> u64 {
+    let taken = *word & ones(bits);
+    *word >>= bits;
+    taken
+}
 
 impl ForwardSession {
     /// Returns the session of the message with this number, which the sender used in `boot`.
@@ -76,28 +113,68 @@ impl ForwardSession {
             epoch: number.saturating_sub(boot.first_number()) >> 32,
             number,
             mark: Mark::None,
+            sequence: None,
         }
     }
 
-    pub(crate) const fn decode(session: Session) -> Self {
-        let mark = match session.added.0 % (1 << MARK_BITS) {
+    #[inline]
+    pub(crate) fn decode(session: Session) -> Self {
+        let number = session.counter;
+        let mut rest = session.added.0;
+        let mark = match take_bits(&mut rest, MARK_BITS) {
             1 => Mark::Repeated,
             2 => Mark::UnderWay,
+            3 => Mark::Receipt,
             _ => Mark::None,
         };
+        let epoch = take_bits(&mut rest, EPOCH_BITS);
+        let has_sequence = take_bits(&mut rest, 1) == 1;
+        let pass = take_bits(&mut rest, PASS_BITS).to_le_bytes()[0];
+        let mut take_number = |bits| {
+            let distance = take_bits(&mut rest, bits);
+            number
+                .checked_sub(distance)
+                .filter(|_| distance < ones(bits))
+        };
+        let sequence = has_sequence.then(|| Sequence {
+            pass,
+            previous: take_number(PREVIOUS_BITS),
+            bound: take_number(BOUND_BITS),
+        });
         Self {
             term: session.term,
-            epoch: session.added.0 >> MARK_BITS,
-            number: session.counter,
+            epoch,
+            number,
             mark,
+            sequence,
         }
     }
 
-    pub(crate) const fn encode(self) -> Session {
+    #[inline]
+    pub(crate) fn encode(self) -> Session {
+        let distance = |earlier: Option<u64>, bits| {
+            let distance = earlier.and_then(|earlier| self.number.checked_sub(earlier));
+            distance.unwrap_or(u64::MAX).min(ones(bits))
+        };
+        let mut added = 0;
+        if let Some(sequence) = self.sequence {
+            added = distance(sequence.bound, BOUND_BITS);
+            added = added << PREVIOUS_BITS | distance(sequence.previous, PREVIOUS_BITS);
+            added = added << PASS_BITS | u64::from(sequence.pass);
+            added = added << 1 | 1;
+        }
+        added = added << EPOCH_BITS | self.epoch;
         Session {
             term: self.term,
-            added: Index(self.epoch << MARK_BITS | self.mark as u64),
+            added: Index(added << MARK_BITS | self.mark as u64),
             counter: self.number,
+        }
+    }
+
+    pub(crate) const fn in_sequence(self, sequence: Sequence) -> Self {
+        Self {
+            sequence: Some(sequence),
+            ..self
         }
     }
 
@@ -115,7 +192,8 @@ impl ForwardSession {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Forwarded<'a> {
     Proposals(&'a [Bytes]),
-    /// A message without proposals. It only shows the leader whether the one before has arrived.
+    /// A message without proposals. With a new number, it shows the leader whether the one before
+    /// has arrived. With a [repeated](Mark::Repeated) one, it asks for the reply again.
     GapProbe,
 }
 
@@ -147,6 +225,32 @@ mod tests {
             assert_eq!(ForwardSession::decode(session.encode()), session);
             assert!(session.is_of(boot) && !session.is_of(Boot(8)));
         }
+    }
+
+    #[test]
+    fn a_sequence_keeps_its_numbers_unless_they_are_too_far_back() {
+        let boot = Boot(7);
+        let number = boot.first_number() + (5 << 32) + 9;
+        let sequence = |previous: Option<u64>, bound: Option<u64>| Sequence {
+            pass: Sequence::PASSES - 1,
+            previous: previous.map(|distance| number - distance),
+            bound: bound.map(|distance| number - distance),
+        };
+        let sent = |sequence| {
+            let session = ForwardSession::new(Term(3), boot, number).in_sequence(sequence);
+            let decoded = ForwardSession::decode(session.marked(Mark::Receipt).encode());
+            assert!(decoded.is_of(boot) && decoded.mark == Mark::Receipt);
+            decoded.sequence
+        };
+        for kept in [
+            sequence(None, Some(0)),
+            sequence(Some(1), None),
+            sequence(Some(2_046), Some(65_534)),
+        ] {
+            assert_eq!(sent(kept), Some(kept));
+        }
+        let far = sequence(Some(2_047), Some(65_535));
+        assert_eq!(sent(far), Some(sequence(None, None)));
     }
 
     #[test]

@@ -67,6 +67,7 @@ impl Node {
             term: self.hard_state.term,
             tickets: Vec::from([ticket]),
             commands: Vec::new(),
+            after: self.log.commit_index,
             control: Some((control.clone(), again)),
         };
         self.send_numbered(Kind::Control, sent, Body::ForwardControl { control });

@@ -13,10 +13,10 @@ use crate::action::{Refusal, Rejection};
 use crate::entry::Payload;
 use crate::message::{Body, Envelope, ForwardOutcome, Session};
 use crate::node::Node;
-use crate::node::parts::reserved::Forwarded;
+use crate::node::parts::reserved::{ForwardSession, Forwarded, Mark, Sequence};
 use crate::types::Member;
 
-use super::incoming::{Held, HeldForwards};
+use super::incoming::{Arrival, Held, HeldForwards, Incoming};
 use super::proposals::too_large;
 
 impl Node {
@@ -37,11 +37,13 @@ impl Node {
         can_answer
     }
 
-    /// Returns whether it is certain that no copy of this message with proposals has arrived
-    /// before.
+    /// Returns whether this leader would accept a message with proposals: no copy of it has arrived
+    /// before, and it is in order.
     pub(crate) fn is_new_forward(&self, envelope: &Envelope) -> bool {
-        let counters = self.counters.as_ref();
-        counters.is_none_or(|counters| counters.incoming.are_proposals_new(envelope))
+        match &self.counters {
+            Some(counters) => counters.incoming.are_proposals_new(envelope),
+            None => Incoming::default().are_proposals_new(envelope),
+        }
     }
 
     pub(in crate::node) fn on_forward_proposals(
@@ -55,25 +57,38 @@ impl Node {
         let origin = envelope.from.member;
         let session = envelope.session;
         let incoming = &mut self.counters.get_or_insert_default().incoming;
-        if !incoming.accept_proposals(envelope) {
+        let arrival = incoming.accept_proposals(envelope);
+        if arrival == Arrival::Old {
+            // The network may duplicate messages, too. Their senders lack no reply.
+            if ForwardSession::decode(session).mark == Mark::Repeated
+                && let Some((session, outcomes)) = incoming.reply_to(envelope)
+            {
+                self.send(origin, session, Body::ForwardProposalsReply { outcomes });
+            }
             return;
         }
         let Forwarded::Proposals(commands) = content else {
-            if incoming.has_gap(origin)
+            if incoming.shows_loss(envelope, arrival)
                 && let Some(leader) = self.role.as_leader_mut()
             {
                 let obstacles = leader.obstacles.make_mut();
                 obstacles.note_lost_proposals(origin, self.now, self.options.request_timeout);
             }
-            return;
+            return send_receipt(self, envelope, arrival);
         };
+        if let Some(leader) = self.role.as_leader_mut()
+            && let Some(obstacles) = leader.obstacles.existing_mut()
+        {
+            obstacles.note_arrived_proposals(origin);
+        }
+        if arrival != Arrival::New {
+            return send_receipt(self, envelope, arrival);
+        }
+
         // If a transfer has ended since the last drain, the messages that it held come first.
         self.take_held();
         let hands_over = self.role.hands_over();
         if let Some(leader) = self.role.as_leader_mut() {
-            if let Some(obstacles) = leader.obstacles.existing_mut() {
-                obstacles.note_arrived_proposals(origin);
-            }
             let held = || Held {
                 origin,
                 session,
@@ -121,8 +136,30 @@ impl Node {
                 }
             });
         }
+        let incoming = &mut self.counters.get_or_insert_default().incoming;
+        incoming.note_reply(origin, session, &outcomes, &self.options);
         self.send(origin, session, Body::ForwardProposalsReply { outcomes });
     }
+}
+
+/// Tells the sender of a probe or of an early message how far its sequence is accepted.
+#[cold]
+fn send_receipt(node: &mut Node, envelope: &Envelope, arrival: Arrival) {
+    let session = ForwardSession::decode(envelope.session);
+    let Some(sequence) = session.sequence.filter(|_| node.role.is_leader()) else {
+        return;
+    };
+    let accepted = match arrival {
+        Arrival::Early { accepted } => accepted,
+        Arrival::New | Arrival::Old => envelope.session.counter,
+    };
+    let receipt = session.marked(Mark::Receipt).in_sequence(Sequence {
+        bound: Some(accepted),
+        ..sequence
+    });
+    let outcomes = Vec::new();
+    let body = Body::ForwardProposalsReply { outcomes };
+    node.send(envelope.from.member, receipt.encode(), body);
 }
 
 /// Returns the form in which the sender of a proposal learns its rejection.

@@ -1,6 +1,7 @@
 //! Forwarding at the sender: proposals go to the leader, wait for the next one, or are refused.
 //!
-//! Read first: `vacancy.rs`, which chooses among these. `forwarded.rs` has the leader's side.
+//! Read first: `vacancy.rs`, which chooses among these. `repetition.rs` decides on lost messages,
+//! and `forwarded.rs` has the leader's side.
 //!
 //! Invariant: a proposal that was not sent to a leader was never appended, so it can be sent to any
 //! leader, or be refused. Proposals wait in order of arrival. Those that a leader returns are
@@ -12,10 +13,11 @@ use alloc::vec::Vec;
 use crate::action::{Outcome, Quota, Refusal, Rejection};
 use crate::message::{Body, Envelope, ForwardOutcome};
 use crate::node::Node;
-use crate::node::parts::reserved::{ForwardSession, Forwarded};
+use crate::node::parts::reserved::{ForwardSession, Forwarded, Mark};
 use crate::types::{EntryId, Index, Member, Span, Term};
 
 use super::outgoing::{Kind, Sent, Unsent};
+use super::repetition::Receipt;
 use super::table::Standing;
 use super::vacancy::Route;
 
@@ -66,6 +68,10 @@ impl Node {
             self.refuse_proposals(None, Outcome::Rejected(Rejection::OwnStorageFull));
         } else {
             match self.route(Kind::Proposals) {
+                Route::To(_) if self.cold.outgoing.awaits_repetitions(self.hard_state.term) => {
+                    let busy = Outcome::Rejected(Rejection::Busy(Quota::UncommittedBytes));
+                    self.refuse_proposals(Some(bytes_max), busy);
+                }
                 Route::To(leader) => self.forward_proposals(leader),
                 Route::Wait => self.refuse_proposals(Some(bytes_max), self.role.unserved()),
                 Route::Refuse => self.refuse_proposals(None, self.role.unserved()),
@@ -95,6 +101,8 @@ impl Node {
             .get_or_insert_default()
             .numbers
             .note_handed_in(term);
+        let follower = self.role.as_follower();
+        let after = follower.map_or(Index(0), |follower| follower.verified);
         while self.cold.outgoing.has_proposals() {
             let cold = self.cold.make_mut();
             let (tickets, commands) = cold.outgoing.pop_batch(self.options.append_bytes_max);
@@ -106,6 +114,7 @@ impl Node {
                 leader,
                 term,
                 tickets,
+                after,
                 control: None,
                 commands: cold.outgoing.commands_to_keep(&commands, kept_max),
             };
@@ -121,7 +130,10 @@ impl Node {
             .get_or_insert_default()
             .numbers
             .next(kind, self.boot);
-        let session = ForwardSession::new(self.hard_state.term, self.boot, number);
+        let mut session = ForwardSession::new(sent.term, self.boot, number);
+        if kind == Kind::Proposals {
+            session = session.in_sequence(self.cold.outgoing.sequence_of(number, sent.term));
+        }
         self.send(sent.leader, session.encode(), body);
         let outgoing = &mut self.cold.make_mut().outgoing;
         outgoing.watch(kind, number, self.now + self.options.overdue_after());
@@ -151,6 +163,9 @@ impl Node {
         outcomes: &[ForwardOutcome],
     ) {
         let session = envelope.session;
+        if ForwardSession::decode(session).mark == Mark::Receipt {
+            return on_receipt(self, envelope);
+        }
         let outgoing = &self.cold.outgoing;
         // Leaders of earlier releases also answer a gap probe.
         if outcomes.is_empty()
@@ -165,6 +180,8 @@ impl Node {
             return;
         };
         let term = sent.term;
+        let passes = &mut self.cold.make_mut().outgoing.passes;
+        passes.note_accepted(session.counter);
         // The order is kept only if no later proposal was sent to a newer leader.
         let numbers = &self.counters.get_or_insert_default().numbers;
         let takes_back =
@@ -240,12 +257,12 @@ impl Node {
         }
         let term = self.hard_state.term;
         let interval = self.options.overdue_after();
-        let numbers = &mut self.counters.get_or_insert_default().numbers;
-        let latest = numbers.last(Kind::Proposals, self.boot);
         let outgoing = &mut self.cold.make_mut().outgoing;
-        if let Some(leader) = outgoing.check_replies(latest, term, self.now, interval) {
+        if let Some(leader) = outgoing.check_replies(term, self.now, interval) {
+            let numbers = &mut self.counters.get_or_insert_default().numbers;
             let number = numbers.next(Kind::Proposals, self.boot);
             let session = ForwardSession::new(term, self.boot, number);
+            let session = session.in_sequence(outgoing.sequence_of(number, term));
             self.send(leader, session.encode(), Forwarded::GAP_PROBE);
         }
     }
@@ -253,7 +270,9 @@ impl Node {
     /// Holds requests back from an unreachable leader until its next message or a new leader.
     pub(in crate::node) fn on_leader_unreachable(&mut self, leader: Member) {
         let term = self.hard_state.term;
-        self.cold.make_mut().outgoing.look_soon(self.now);
+        let outgoing = &mut self.cold.make_mut().outgoing;
+        outgoing.look_soon(self.now);
+        outgoing.check_soon(self.now + self.options.heartbeat_interval);
         // The leader may have received the proposals, and its reply may still arrive.
         self.shorten(Kind::Proposals, term.next(), self.options.election_timeout);
         self.hold_back_from(leader, term, Kind::Proposals);
@@ -297,6 +316,32 @@ impl Node {
                 self.resolve(ticket, Outcome::Unknown);
             }
         }
+    }
+}
+
+/// Repeats the messages whose proposals or reply were lost, as a leader's receipt shows.
+#[cold]
+fn on_receipt(node: &mut Node, envelope: &Envelope) {
+    let leader = envelope.from.member;
+    let term = envelope.session.term;
+    let sequence = ForwardSession::decode(envelope.session).sequence;
+    let is_current = node.hard_state.term == term && node.leader() == Some(leader);
+    let (Some(sequence), Some(cold)) = (sequence.filter(|_| is_current), node.cold.existing_mut())
+    else {
+        return;
+    };
+    let repeated = cold.outgoing.repeat_after(Receipt {
+        leader,
+        term,
+        number: envelope.session.counter,
+        pass: sequence.pass,
+        accepted: sequence.bound.unwrap_or(0),
+    });
+    for (number, commands) in repeated {
+        let session = ForwardSession::new(term, node.boot, number).marked(Mark::Repeated);
+        let session = session.in_sequence(node.cold.outgoing.sequence_of(number, term));
+        let body = Body::ForwardProposals { commands };
+        node.send(leader, session.encode(), body);
     }
 }
 

@@ -1,6 +1,7 @@
 //! The leader's side of forwarding: the messages that it has accepted, answered, or holds.
 //!
-//! Invariant: a forwarded message is accepted at most once.
+//! Invariant: a forwarded message is accepted at most once. Proposals in a sequence are accepted
+//! only in the order of their numbers.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -10,13 +11,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::outline;
 use crate::entry::OVERHEAD_BYTES;
-use crate::message::{ControlOutcome, Envelope, Session};
+use crate::message::{ControlOutcome, Envelope, ForwardOutcome, Session};
 use crate::node::parts::by_member::ByMember;
 use crate::node::parts::forward_window::ForwardWindow;
+use crate::node::parts::reserved::{ForwardSession, Mark, Sequence};
 use crate::options::Options;
 use crate::types::{Boot, Member, Term};
 
 use super::outgoing::bytes_of;
+use super::replies::Replies;
+
+/// The boot of a record that belongs to whichever boot sends the next message.
+const NO_BOOT: Boot = Boot(0);
 
 /// The messages that others have forwarded to this node in its latest leadership.
 ///
@@ -26,10 +32,61 @@ use super::outgoing::bytes_of;
 pub(in crate::node) struct Incoming {
     /// The term of that leadership, once it has ended.
     led: Option<Term>,
-    proposals: ForwardWindows,
-    controls: ForwardWindows,
+    proposals: Senders<Proposer>,
+    controls: Senders<ForwardWindow>,
+    replies: ByMember<Replies>,
     /// The latest reply to a control request of each node, kept in case it is lost.
     answers: ByMember<(Session, ControlOutcome)>,
+}
+
+/// The decision on a message with proposals.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Arrival {
+    /// It is accepted: no copy of it has arrived before, and it is in order.
+    New,
+    /// It may have been accepted before, or a later one was.
+    Old,
+    /// It is dropped, because an earlier message is missing. The sender repeats both.
+    Early {
+        /// The number of the last accepted message.
+        accepted: u64,
+    },
+}
+
+/// The accepted proposals of one member.
+#[derive(Clone, Copy, Debug, Default, Hash, Serialize, Deserialize)]
+struct Proposer {
+    /// The messages of a release before 0.1.2, which repeats none. They may come in any order.
+    window: ForwardWindow,
+    /// The last message of a sequence.
+    accepted: u64,
+    /// The last pass in which a probe has shown a gap, until another message is accepted.
+    lossy_pass: Option<u8>,
+    /// Whether `accepted` was lost with a rollback of the sender, until its next new message.
+    is_forgotten: bool,
+}
+
+impl Proposer {
+    fn accept(&mut self, session: Session, awaits_gaps: bool) -> Arrival {
+        let number = session.counter;
+        let ForwardSession { mark, sequence, .. } = ForwardSession::decode(session);
+        let Some(Sequence { previous, .. }) = sequence else {
+            let is_new = self.window.accept(number);
+            return if is_new { Arrival::New } else { Arrival::Old };
+        };
+        let accepted = self.accepted;
+        // What looks like a gap may have been accepted before the rollback.
+        if number <= accepted || (self.is_forgotten && mark == Mark::Repeated) {
+            return Arrival::Old;
+        }
+        if awaits_gaps && !self.is_forgotten && previous > Some(accepted) {
+            return Arrival::Early { accepted };
+        }
+        self.accepted = number;
+        self.lossy_pass = None;
+        self.is_forgotten = false;
+        Arrival::New
+    }
 }
 
 impl Incoming {
@@ -46,32 +103,69 @@ impl Incoming {
     /// boots and numbers again.
     #[cold]
     pub(in crate::node) fn forget(&mut self, member: Member) {
-        self.proposals.0.remove(member);
+        let forgotten = Proposer {
+            is_forgotten: true,
+            ..Proposer::default()
+        };
+        *self.proposals.0.get_or_insert(member, Default::default()) = (NO_BOOT, forgotten);
         self.controls.0.remove(member);
+        self.replies.remove(member);
         self.answers.remove(member);
     }
 
-    /// Returns whether it is certain that no copy of this message with proposals has arrived
-    /// before.
+    /// Returns whether a leader would accept this message with proposals.
     pub(super) fn are_proposals_new(&self, envelope: &Envelope) -> bool {
-        self.proposals.clone().accept(envelope)
+        let mut senders = self.proposals.clone();
+        let proposer = senders.of(envelope);
+        proposer.is_some_and(|proposer| proposer.accept(envelope.session, true) == Arrival::New)
     }
 
-    /// Records a message with proposals, and returns whether it is certainly new.
-    pub(super) fn accept_proposals(&mut self, envelope: &Envelope) -> bool {
-        self.proposals.accept(envelope)
+    /// Decides on a message with proposals, and records it if it is new.
+    pub(super) fn accept_proposals(&mut self, envelope: &Envelope) -> Arrival {
+        // After its leadership, a node appends nothing, so no gap can be filled later.
+        let awaits_gaps = self.led.is_none();
+        match self.proposals.of(envelope) {
+            Some(proposer) => proposer.accept(envelope.session, awaits_gaps),
+            None => Arrival::Old,
+        }
     }
 
-    /// Returns whether the message before the latest one with proposals of a member has not
-    /// arrived.
-    pub(super) fn has_gap(&self, origin: Member) -> bool {
-        let seen = self.proposals.0.get(origin);
-        seen.is_some_and(|(_, window)| window.has_gap())
+    /// Returns whether a gap probe, which has just had this arrival, shows another loss.
+    pub(super) fn shows_loss(&mut self, probe: &Envelope, arrival: Arrival) -> bool {
+        let Some(proposer) = self.proposals.of(probe) else {
+            return false;
+        };
+        let Some(Sequence { pass, .. }) = ForwardSession::decode(probe.session).sequence else {
+            return arrival == Arrival::New && proposer.window.has_gap();
+        };
+        // On a slow link, several probes arrive before the repetition that the first has caused.
+        matches!(arrival, Arrival::Early { .. }) && proposer.lossy_pass.replace(pass) != Some(pass)
+    }
+
+    /// Keeps the reply to a message with proposals, if its sender can ask for it again.
+    pub(in crate::node) fn note_reply(
+        &mut self,
+        to: Member,
+        session: Session,
+        outcomes: &[ForwardOutcome],
+        options: &Options,
+    ) {
+        if ForwardSession::decode(session).sequence.is_some() {
+            let replies = self.replies.get_or_insert(to, Replies::default());
+            replies.keep(session, outcomes, options.requests_max as usize);
+        }
+    }
+
+    /// Returns the reply that a message with proposals has had, if it is still known.
+    pub(super) fn reply_to(&self, envelope: &Envelope) -> Option<(Session, Vec<ForwardOutcome>)> {
+        let replies = self.replies.get(envelope.from.member)?;
+        replies.get(envelope.session.counter).cloned()
     }
 
     /// Records a control request, and returns whether it is certainly new.
     pub(super) fn accept_control(&mut self, envelope: &Envelope) -> bool {
-        self.controls.accept(envelope)
+        let window = self.controls.of(envelope);
+        window.is_some_and(|window| window.accept(envelope.session.counter))
     }
 
     pub(super) fn note_answer(&mut self, to: Member, session: Session, outcome: ControlOutcome) {
@@ -85,25 +179,25 @@ impl Incoming {
     }
 }
 
-/// The numbers of the accepted messages of one kind, in the latest boot of each member.
+/// The accepted messages of one kind, in the latest boot of each member.
 #[derive(Clone, Debug, Hash, Default, Serialize, Deserialize)]
-struct ForwardWindows(ByMember<(Boot, ForwardWindow)>);
+struct Senders<T>(ByMember<(Boot, T)>);
 
-impl ForwardWindows {
-    /// Records a message, and returns whether it is certainly new. The numbers of an earlier boot
+impl<T: Default> Senders<T> {
+    /// Returns the record for the sender of a message; `None` for an earlier boot, whose numbers
     /// are not known any more.
-    fn accept(&mut self, envelope: &Envelope) -> bool {
+    fn of(&mut self, envelope: &Envelope) -> Option<&mut T> {
         let boot = envelope.boot;
-        let (known, window) = self
+        let (known, record) = self
             .0
             .get_or_insert(envelope.from.member, Default::default());
         if boot < *known {
-            return false;
+            return None;
         }
-        if core::mem::replace(known, boot) != boot {
-            *window = ForwardWindow::default();
+        if ![boot, NO_BOOT].contains(&core::mem::replace(known, boot)) {
+            *record = T::default();
         }
-        window.accept(envelope.session.counter)
+        Some(record)
     }
 }
 

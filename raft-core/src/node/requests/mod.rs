@@ -6,8 +6,8 @@
 //! | keeps the state, and decides | carries out |
 //! | --- | --- |
 //! | `table.rs` | `pending.rs` |
-//! | `outgoing.rs`, `numbers.rs`, `vacancy.rs`: forwarding, at the sender | `forwarding.rs` |
-//! | `incoming.rs`: forwarding, at the leader | `forwarded.rs` |
+//! | `outgoing.rs`, `numbers.rs`, `repetition.rs`, `vacancy.rs`: at the sender | `forwarding.rs` |
+//! | `incoming.rs`, `replies.rs`: at the leader | `forwarded.rs` |
 
 mod control;
 mod forwarded;
@@ -19,6 +19,8 @@ pub(super) mod outgoing;
 mod pending;
 pub(super) mod proposals;
 mod reads;
+mod repetition;
+mod replies;
 pub(super) mod staleness;
 pub(super) mod table;
 pub(super) mod vacancy;

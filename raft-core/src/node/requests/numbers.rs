@@ -23,15 +23,10 @@ pub(in crate::node) struct Numbers {
 }
 
 impl Numbers {
-    /// Returns the number of the last message of a kind.
-    pub(super) const fn last(&self, kind: Kind, boot: Boot) -> u64 {
-        boot.first_number() + self.used[kind as usize]
-    }
-
     /// Returns the number for a new message.
     pub(super) const fn next(&mut self, kind: Kind, boot: Boot) -> u64 {
         self.used[kind as usize] += 1;
-        self.last(kind, boot)
+        boot.first_number() + self.used[kind as usize]
     }
 
     /// Skips numbers, as if this node had forwarded so many messages of each kind.

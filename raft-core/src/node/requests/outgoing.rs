@@ -5,6 +5,7 @@
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
+use core::hash::{Hash, Hasher};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -13,8 +14,9 @@ use crate::codec::outline;
 use crate::entry::OVERHEAD_BYTES;
 use crate::event::Consistency;
 use crate::message::{Control, Session};
-use crate::types::{Member, Span, Term, Time};
+use crate::types::{Index, Member, Span, Term, Time};
 
+use super::repetition::Passes;
 use super::table::Ticket;
 
 /// The failed checks from one alarm to the next. Each costs the leader a heartbeat, and it may only
@@ -47,19 +49,36 @@ pub(in crate::node) enum Kind {
 }
 
 /// A message without a reply.
-#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Sent {
     /// The leader that it was sent to.
     pub(super) leader: Member,
     /// The term of that leader.
     pub(super) term: Term,
     pub(super) tickets: Vec<Ticket>,
-    /// The proposed commands, in case the leader returns them; empty if they would take too much
-    /// memory.
+    /// The proposed commands, in case they are lost or returned; empty if they would take too much
+    /// memory, or were lost too often.
     #[serde(with = "outline::commands")]
     pub(super) commands: Vec<Bytes>,
+    /// The last entry that the leader was known to have. It appends the proposals after that.
+    pub(super) after: Index,
     /// A control request, and when it is repeated.
     pub(super) control: Option<(Control, Time)>,
+}
+
+impl Hash for Sent {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        let Self {
+            leader,
+            term,
+            tickets,
+            commands,
+            // Only the replica reads it.
+            after: _,
+            control,
+        } = self;
+        (leader, term, tickets, commands, control).hash(state);
+    }
 }
 
 /// Requests that wait for a leader, and messages to one that have no reply yet.
@@ -76,9 +95,10 @@ pub(in crate::node) struct Outgoing {
     reads: Vec<(Ticket, Consistency)>,
     /// Requests for this node to lead that arrived while there was no leader.
     campaigns: Vec<Ticket>,
-    sent: BTreeMap<(Kind, u64), Sent>,
+    pub(super) sent: BTreeMap<(Kind, u64), Sent>,
     /// The bytes of all commands in `sent`.
-    kept_bytes: u64,
+    pub(super) kept_bytes: u64,
+    pub(super) passes: Passes,
     look: Option<Look>,
     check: Option<Box<Check>>,
 }
@@ -118,6 +138,7 @@ impl Outgoing {
             campaigns: Vec::new(),
             sent: BTreeMap::new(),
             kept_bytes: 0,
+            passes: Passes::NONE,
             look: None,
             check: None,
         }
@@ -249,8 +270,8 @@ impl Outgoing {
         self.proposals.rotate_right(self.returned);
     }
 
-    /// Returns the commands to keep for a message, in case the leader returns them: all of them, or
-    /// none if the kept ones would take more than `bytes_max`.
+    /// Returns the commands to keep for a message, in case they are lost or returned: all of them,
+    /// or none if the kept ones would take more than `bytes_max`.
     pub(super) fn commands_to_keep(&self, commands: &[Bytes], bytes_max: u64) -> Vec<Bytes> {
         if self.kept_bytes + bytes_of(commands) <= bytes_max {
             commands.to_vec()
@@ -282,7 +303,7 @@ impl Outgoing {
         self.check
             .as_ref()
             .filter(|_| !self.sent.is_empty())
-            .map(|check| check.alarm_ends.unwrap_or(check.at))
+            .map(|check| check.at.min(check.alarm_ends.unwrap_or(check.at)))
     }
 
     /// Returns whether a message to the leader of a term has had no reply since the last check.
@@ -323,18 +344,25 @@ impl Outgoing {
     }
 
     /// Checks for messages without a reply, which also decides whether this node withholds its
-    /// claim. Returns the leader to which a gap probe is due: a message is overdue, and the latest
-    /// proposals, which have the number `latest`, have no reply either.
-    pub(super) fn check_replies(
-        &mut self,
-        latest: u64,
-        term: Term,
-        now: Time,
-        interval: Span,
-    ) -> Option<Member> {
+    /// claim. Returns the leader to which a gap probe is due, because proposals are overdue.
+    pub(super) fn check_replies(&mut self, term: Term, now: Time, interval: Span) -> Option<Member> {
+        let check = self.check.as_ref()?;
+        let waited = (Kind::Proposals, 0)..=(Kind::Proposals, check.known[Kind::Proposals as usize]);
         let is_overdue = self.check(now, term, interval);
-        let sent = self.sent.get(&(Kind::Proposals, latest))?;
+        let (_, sent) = self.sent.range(waited).next_back()?;
         (is_overdue && sent.term == term).then_some(sent.leader)
+    }
+
+    /// Lets the next check come by `at`, and find all proposals, because the connection on which
+    /// they were sent has failed.
+    pub(super) fn check_soon(&mut self, at: Time) {
+        let proposals = (Kind::Proposals, 0)..=(Kind::Proposals, u64::MAX);
+        if let Some(check) = &mut self.check
+            && let Some(((_, newest), _)) = self.sent.range(proposals).next_back()
+        {
+            check.at = check.at.min(at);
+            check.known[Kind::Proposals as usize] = *newest;
+        }
     }
 
     /// Returns the message that a reply belongs to, if the reply comes from the leader that

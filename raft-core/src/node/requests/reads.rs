@@ -80,6 +80,7 @@ impl Node {
             term: self.hard_state.term,
             tickets,
             commands: Vec::new(),
+            after: self.log.commit_index,
             control: None,
         };
         let look_at = self.now + self.options.election_timeout;

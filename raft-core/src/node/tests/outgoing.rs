@@ -49,6 +49,7 @@ fn sent(term: u64) -> Sent {
         term: Term(term),
         tickets: vec![Ticket::of(term)],
         commands: vec![Bytes::from_static(&[0; 100])],
+        after: Index(0),
         control: None,
     }
 }

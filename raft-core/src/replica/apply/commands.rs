@@ -110,10 +110,16 @@ impl<S: StateMachine> Executor<S> {
 
     /// Returns the result for a request whose entry was applied before this node knew that it belonged to the request.
     pub(crate) fn late_answer(
-        &self,
+        &mut self,
         id: EntryId,
         request: Option<SessionRequest>,
     ) -> Executed<S::Reply> {
+        let unclaimed = self.unclaimed.as_mut();
+        match unclaimed.and_then(|unclaimed| unclaimed.claim(id)) {
+            // The machine's own store had the entry already, but its sessions may know the reply.
+            Some(Err(RequestError::ReplyLost(_))) | None => {}
+            Some(result) => return result,
+        }
         match request {
             Some(SessionRequest::Register(mark)) => {
                 Ok(Effect::Registered(SessionId::begun_by(id, mark)))

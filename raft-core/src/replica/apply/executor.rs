@@ -24,6 +24,7 @@ use super::frozen::Freezer;
 use super::origin::Origins;
 use super::replicated_clock::Elapsed;
 use super::stopwatch::{Method, Stopwatch};
+use super::unclaimed::Unclaimed;
 use crate::replica::machine::outbox::take_events;
 use crate::replica::machine::panics::{Caught, contain, named};
 use crate::replica::requests::encoding::commands_of;
@@ -48,6 +49,7 @@ pub(crate) struct Executor<S: StateMachine> {
     /// The versions on which the members have agreed.
     pub(crate) agreed: Versions,
     pub(crate) durable: Store,
+    pub(super) unclaimed: Option<Box<Unclaimed<S>>>,
     /// The cluster that the machine's own store has to name, if it has one.
     pub(crate) origins: Option<Box<Origins>>,
     /// The result of [`StateMachine::next_deadline`] in the present state.
@@ -93,6 +95,7 @@ impl<S: StateMachine> Executor<S> {
             outdated: None,
             elapsed: Elapsed::new(now),
             durable: opened.store,
+            unclaimed: None,
             origins: opened.origins,
             stopwatch: Stopwatch::default(),
             deadline,
@@ -106,17 +109,35 @@ impl<S: StateMachine> Executor<S> {
         }
     }
 
-    /// Applies the next entries, and answers the requests that wait for them.
+    /// Applies the next entries, and answers the requests that wait for them. Those after
+    /// `unanswered_after` may belong to requests that do not wait yet.
     pub(crate) fn apply(
         &mut self,
         entries: &[Entry],
+        unanswered_after: Option<Index>,
         waiting: &mut Waiting<S>,
         outputs: &mut Vec<Output<S>>,
     ) -> Progress {
         self.stopwatch.start();
         let mut progress = Progress::default();
-        self.change(|this| this.apply_and_settle(entries, &mut progress, waiting, outputs));
+        self.change(|this| {
+            if unanswered_after.is_some() || this.unclaimed.is_some() {
+                this.prepare_unclaimed(entries, unanswered_after);
+            }
+            this.apply_and_settle(entries, &mut progress, waiting, outputs);
+        });
         progress
+    }
+
+    /// Keeps the results of the entries after an index, and drops all others.
+    fn prepare_unclaimed(&mut self, entries: &[Entry], after: Option<Index>) {
+        let last = entries.last().map_or(self.applied, |entry| entry.id.index);
+        named("Reply::drop", Some(self.applied), || {
+            match after.filter(|after| *after < last) {
+                Some(after) => self.unclaimed.get_or_insert_default().advance(after),
+                None => self.unclaimed = None,
+            }
+        });
     }
 
     fn apply_and_settle(
@@ -204,6 +225,8 @@ impl<S: StateMachine> Executor<S> {
             self.machine.restore(image.machine);
         });
         self.stopwatch.ended(Method::Restore, id.index);
+        // The state from which they came may have been wrong.
+        named("Reply::drop", Some(id.index), || self.unclaimed = None);
         self.sessions = *image.sessions;
         self.agreed = image.agreed;
         tell_restored(&mut self.machine, id, image.agreed);
@@ -257,7 +280,11 @@ impl<S: StateMachine> Executor<S> {
             };
             outputs.push(Output::of(committed.request, result));
         }
-        named("Reply::drop", Some(self.applied), || drop(own));
+        named("Reply::drop", Some(self.applied), || {
+            if let (Some(unclaimed), Some((id, result))) = (&mut self.unclaimed, own) {
+                unclaimed.offer(id, result);
+            }
+        });
         if waiting.has_query(self.applied) {
             self.is_sound_after("StateMachine::apply");
             self.stopwatch.ended(Method::Apply, self.applied);

@@ -15,4 +15,5 @@ mod prefetch;
 mod replicated_clock;
 pub(crate) mod stopwatch;
 pub(crate) mod task;
+mod unclaimed;
 pub(crate) mod watchdog;

@@ -14,6 +14,7 @@ use core::mem::ManuallyDrop;
 
 use crate::entry::Entry;
 use crate::event::{Event, Input};
+use crate::node::unanswered_after;
 use crate::snapshot::SnapshotMeta;
 use crate::state::replica_image::ReplicaImage;
 use crate::types::{EntryId, Index, Time};
@@ -42,6 +43,8 @@ pub(crate) struct ImageCalls<S: StateMachine> {
 /// The requests that a task answers, and its outputs. Most tasks of followers have neither.
 pub(crate) struct Answers<S: StateMachine> {
     waiting: Waiting<S>,
+    /// The entries after this one may belong to forwarded requests that do not wait yet.
+    unanswered_after: Option<Index>,
     outputs: Vec<Output<S>>,
 }
 
@@ -58,6 +61,7 @@ impl<S: StateMachine> Default for Answers<S> {
     fn default() -> Self {
         Self {
             waiting: Waiting::default(),
+            unanswered_after: None,
             outputs: Vec::new(),
         }
     }
@@ -189,7 +193,7 @@ impl<S: StateMachine> Task<S> {
         } = calls;
         // It stays empty, so it has nothing to drop.
         let mut no_answers = ManuallyDrop::new(Answers::default());
-        let Answers { waiting, outputs } = answers.as_deref_mut().unwrap_or(&mut no_answers);
+        let Answers { waiting, unanswered_after, outputs } = answers.as_deref_mut().unwrap_or(&mut no_answers);
         executor.freeze_now();
         if let Some(images) = &mut images {
             images.run(&mut executor, outputs);
@@ -198,7 +202,7 @@ impl<S: StateMachine> Task<S> {
             executor.stopwatch.start();
             executor.answer_applied(None, waiting, outputs);
         }
-        let progress = entries.map(|entries| executor.apply(&entries, waiting, outputs));
+        let progress = entries.map(|entries| executor.apply(&entries, *unanswered_after, waiting, outputs));
         Done {
             executor,
             images,
@@ -226,6 +230,7 @@ impl<S: StateMachine> Done<S> {
         let Answers {
             mut waiting,
             mut outputs,
+            ..
         } = *self.answers.unwrap_or_default();
         waiting.fail(&mut outputs);
         outputs.retain(Output::ends_request);
@@ -306,8 +311,9 @@ impl<S: StateMachine> Replica<S> {
         self.machine_calls.copy_from(&executor.stopwatch.totals);
         let calls = core::mem::take(&mut self.calls);
         let reaches = calls.reaches(self.applied);
-        let has_answers = calls.images.is_some() || self.waiting.is_due(reaches);
-        let answers = has_answers.then(|| self.lend_requests(reaches));
+        let after = unanswered_after(&self.node).filter(|after| *after < reaches);
+        let has_answers = calls.images.is_some() || self.waiting.is_due(reaches) || after.is_some();
+        let answers = has_answers.then(|| self.lend_requests(reaches, after));
         Some(Task {
             executor,
             calls,
@@ -316,8 +322,9 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// Takes the requests that a task answers if it reaches this index. Outputs that wait for a drain stay.
-    fn lend_requests(&mut self, reaches: Index) -> Box<Answers<S>> {
+    fn lend_requests(&mut self, reaches: Index, unanswered_after: Option<Index>) -> Box<Answers<S>> {
         let mut answers = self.spare_answers.take().unwrap_or_default();
+        answers.unanswered_after = unanswered_after;
         self.waiting.split_to(reaches, &mut answers.waiting);
         if self.results.is_empty() {
             core::mem::swap(&mut self.results, &mut answers.outputs);
