@@ -241,7 +241,8 @@ pub enum Input {
         /// The initial voters.
         voters: Vec<Member>,
     },
-    /// Handle an election timeout that is due without a campaign, because too many other groups campaign.
+    /// Handle an election timeout that is due without a campaign, because too many other groups
+    /// campaign. A leader with a slow disk waits a heartbeat interval before it hands over.
     PostponeCampaign,
     /// Start or stop to refuse entries as at `Options::undurable_bytes_max`, because too many of other groups wait for the disk.
     Throttle {

@@ -79,6 +79,7 @@ use crate::types::{Boot, Identity, Index, Member, Span, Time};
 use self::election::Campaign;
 pub(crate) use self::follower::Acknowledgement;
 use self::follower::Follower;
+pub(crate) use self::health::handover::wants_to_hand_over;
 use self::health::own_health::SkippedElections;
 pub(crate) use self::health::readiness::is_loading;
 pub(crate) use self::health::successors::Ranking;

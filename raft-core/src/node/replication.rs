@@ -20,6 +20,7 @@ use crate::node::parts::raft_log::RaftLog;
 use crate::quorum;
 use crate::types::{EntryId, Index, Member, Round, Span};
 
+use super::health::handover::watch_disk;
 use super::hosting::heartbeats::PacedRound;
 use super::reports::leader_change::LeaderLoss;
 use super::state::leader::Leader;
@@ -89,6 +90,8 @@ impl Node {
         if self.step_down_if_stuck() {
             return;
         }
+        // A majority may also store entries much sooner than we do, which delays our own callers.
+        watch_disk(self);
         // Free unused memory on the timer, to keep that work off the path of requests.
         self.free_unused_memory();
         // Stale reads need the age of our state. A round that a majority has confirmed proves it.

@@ -21,7 +21,7 @@ use crate::groups::protocol::link::Link;
 use crate::groups::protocol::packet::Content;
 use crate::groups::replicas::slot::SlotIndex;
 use crate::message::Envelope;
-use crate::node::Candidacy;
+use crate::node::{Candidacy, wants_to_hand_over};
 use crate::quorum::Tally;
 use crate::replica::StateMachine;
 use crate::types::collections::IdMap;
@@ -37,6 +37,10 @@ const PAUSE_TIMEOUTS_MAX: u64 = 6;
 const PERMIT_TIMEOUTS: u64 = 4;
 /// The permits for groups without links to a majority. They can win only if messages arrive where pulses do not.
 const UNLINKED_PERMITS: u32 = 4;
+
+/// The leaders that may begin to hand over between two pulses because the disk is slow. All leaders
+/// of a host find that out at once, and each transfer is an election for the other hosts.
+const HANDOVERS_MAX: u32 = 16;
 
 /// The queues, in the order in which they are served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +65,8 @@ pub(in crate::groups) struct Campaigns {
     open: [u32; 3],
     /// The number of permits since this host last sent its pulses, which `campaigns_max` limits.
     pub(in crate::groups) granted_since_pulse: u32,
+    /// The same for transfers of leaders with a slow disk.
+    pub(in crate::groups) handovers_since_pulse: u32,
     /// The random number of the latest ping, which its answer repeats.
     ping_call: u64,
     /// When the latest ping was sent.
@@ -128,6 +134,7 @@ impl Campaigns {
             last_number: 0,
             open: [0; 3],
             granted_since_pulse: 0,
+            handovers_since_pulse: 0,
             ping_call: 0,
             ping_sent: Time(0),
         }
@@ -231,6 +238,19 @@ impl<S: StateMachine> Groups<S> {
             self.campaigns.last_number += 1;
             self.enqueue_campaign(slot_index, self.campaigns.last_number);
         }
+    }
+
+    /// Gives its `Tick` to a leader that wants to hand over. It has to wait if too many others
+    /// have begun since the last pulse.
+    #[cold]
+    pub(in crate::groups) fn tick_slow_leader(&mut self, slot_index: SlotIndex) {
+        let slot = &mut self.slots[slot_index];
+        let begun = &mut self.campaigns.handovers_since_pulse;
+        if *begun >= HANDOVERS_MAX.min(self.options.campaigns_max) {
+            slot.give(self.now, Input::PostponeCampaign);
+        }
+        slot.give(self.now, Input::Tick);
+        *begun += u32::from(!wants_to_hand_over(slot.replica.node()));
     }
 
     /// Records that the campaign of a replica from `queue` has expired without any ballot.

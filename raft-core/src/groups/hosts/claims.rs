@@ -110,6 +110,7 @@ impl<S: StateMachine> Groups<S> {
     /// Does the work that has no timer of its own, once in each `pulse_interval`.
     fn do_periodic_work(&mut self) {
         self.campaigns.granted_since_pulse = 0;
+        self.campaigns.handovers_since_pulse = 0;
         self.tickets.retain(|_, ticket| self.now < ticket.until);
         self.look_for_twins();
         self.repeat_address();

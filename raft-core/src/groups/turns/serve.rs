@@ -21,6 +21,7 @@ use crate::groups::replicas::permits::SnapshotNeeds;
 use crate::groups::replicas::slot::{Slot, SlotIndex};
 use crate::groups::{Groups, GroupsOutput, Packet, ReplicaId};
 use crate::message::Envelope;
+use crate::node::wants_to_hand_over;
 use crate::replica::{Output, PassOn, SnapshotJob, StateMachine};
 use crate::types::{NodeId, Time};
 
@@ -207,8 +208,12 @@ impl<S: StateMachine> Groups<S> {
             self.on_campaign_due(slot_index);
         }
 
+        if wants_to_hand_over(self.slots[slot_index].replica.node()) {
+            self.tick_slow_leader(slot_index);
+        } else {
+            self.slots[slot_index].give(now, Input::Tick);
+        }
         let slot = &mut self.slots[slot_index];
-        slot.give(now, Input::Tick);
         slot.backoff.poll(&mut slot.replica, now);
     }
 

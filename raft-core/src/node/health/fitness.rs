@@ -18,7 +18,8 @@ const REPORTS_MAX: u8 = 20;
 #[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::node) struct Fitness {
     pub(in crate::node) priority: u32,
-    /// Whether its state machine keeps up with the log, and is not known to be wrong.
+    /// Whether its state machine keeps up with the log and is not known to be wrong, and its disk
+    /// is not known to be slow.
     pub(in crate::node) is_healthy: bool,
 }
 

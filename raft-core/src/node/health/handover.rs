@@ -1,9 +1,9 @@
 //! Changes of leader without a request: carries out the decisions on health and priority.
 //!
 //! Without a request, a leader transfers leadership to a voter that asked for it and has a higher
-//! priority. While its own disk stalls or is full, its state machine is wrong or hangs, or
-//! proposals do not reach it, it transfers leadership to the best voter that is caught up and
-//! healthy. Neither can go on forever:
+//! priority. While its own disk stalls, is full or is much slower than a majority, its state
+//! machine is wrong or hangs, or proposals do not reach it, it transfers leadership to the best
+//! voter that is caught up and healthy. Neither can go on forever:
 //!
 //! - Priorities do not change while a node runs, and a leader yields only to a higher one. So each
 //!   of these transfers leads to a higher priority, and nodes of equal priority never ask each
@@ -18,6 +18,8 @@
 //!   an election timeout, asks only after `RECOVERY_TIMEOUTS` without such trouble, and after twice
 //!   as long each time that it recurs. Otherwise a process that pauses again and again, or has a
 //!   slow disk, would depose every leader.
+//! - A node that has handed over because of its slow disk also reports itself as unfit for that
+//!   time, so that no balancing returns its leadership. Each further slow write restarts the time.
 //! - A leader whose disk stalls still commits through the disks of the other voters, and one whose
 //!   disk is full still answers reads. So it transfers leadership only if the others can elect a
 //!   leader and commit without it: a majority of every set of voters, not counting itself, is live
@@ -34,6 +36,7 @@ use crate::node::Node;
 use crate::node::reports::leader_change::{LeaderChangeReason, TransferCause};
 use crate::types::Member;
 
+use super::disk_lag::DiskLag;
 use super::fitness::{Fitness, LeadershipRequest};
 use super::obstacles::{StepDown, Symptoms};
 use super::own_health::OwnHealth;
@@ -67,9 +70,15 @@ impl Node {
         let misses_proposals = leader
             .obstacles
             .misses_proposals(self.log.configuration(), self.now);
-        let unfitness = self.cold.health.unfitness(disk, misses_proposals);
-        if let Some(cause) = unfitness.or(loads_long(self).then_some(TransferCause::Loading))
-            && let Some(successor) = self.ranking().and_then(|ranking| ranking.replacement(disk))
+        let is_slow = self
+            .leader_view()
+            .is_some_and(|view| leader.disk_lag.is_handover_due(view));
+        let cause = (self.cold.health.unfitness(disk, misses_proposals))
+            .or(loads_long(self).then_some(TransferCause::Loading))
+            .or(is_slow.then_some(TransferCause::SlowDisk));
+        let blames_disk = disk != DiskHealth::Healthy || cause == Some(TransferCause::SlowDisk);
+        if let Some(cause) = cause
+            && let Some(successor) = self.ranking().and_then(|ranking| ranking.replacement(blames_disk))
         {
             // This keeps a node of a high priority from asking for the leadership again at once.
             self.note_health_issue();
@@ -139,6 +148,9 @@ impl Node {
         // Entries that only this heartbeat makes known do not count. Otherwise most followers would
         // report a trouble after their start.
         let is_loading = applied < applicable && is_loading(self);
+        let slow_write = DiskLag::slow_write(&self.options);
+        let waits_since = self.persistence.waits_since();
+        let has_slow_write = waits_since.is_some_and(|since| since + slow_write <= now);
         let is_healthy = self
             .cold
             .make_mut_if(applied < applicable)
@@ -146,7 +158,8 @@ impl Node {
                 let keeps_up = cold
                     .health
                     .track_apply_lag(applied, applicable, now, timeout);
-                keeps_up && !is_loading && cold.health.is_machine_sound()
+                let is_disk_slow = cold.health.track_slow_disk(has_slow_write, now, timeout);
+                keeps_up && !is_loading && !is_disk_slow && cold.health.is_machine_sound()
             });
         // A node of a higher priority asks for leadership anyway, so it only has to stand out from
         // those of priority 0.
@@ -252,5 +265,33 @@ impl Node {
             self.outbox.push(Action::Observed(begins));
         }
         self.begin_transfer(to, None, Otherwise::Lead, cause);
+    }
+}
+
+/// Compares a leader's disk with the commits, at each heartbeat tick.
+pub(in crate::node) fn watch_disk(node: &mut Node) {
+    let Some(leader) = node.role.as_leader_mut() else {
+        return;
+    };
+    let mut lag = core::mem::take(&mut leader.disk_lag);
+    if let Some(view) = node.leader_view() {
+        lag.observe(view);
+    }
+    if let Some(leader) = node.role.as_leader_mut() {
+        leader.disk_lag = lag;
+    }
+}
+
+/// Returns whether a leader has found its disk slow, so that its next tick may start a transfer.
+pub(crate) fn wants_to_hand_over(node: &Node) -> bool {
+    let leader = node.role.as_leader();
+    leader.is_some_and(|leader| leader.disk_lag.is_slow()) && !node.role.hands_over()
+}
+
+/// Lets such a leader wait for a heartbeat interval, because other groups of its host hand over.
+pub(in crate::node) fn postpone_handover(node: &mut Node) {
+    if let Some(leader) = node.role.as_leader_mut() {
+        let until = node.now + node.options.heartbeat_interval;
+        leader.disk_lag.postpone(until);
     }
 }

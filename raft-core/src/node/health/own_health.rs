@@ -86,7 +86,7 @@ impl OwnHealth {
     pub(in crate::node) fn is_unused(&self, now: Time) -> bool {
         let Self {
             request_backoff,
-            // It only selects the pause.
+            // It only has an effect during one of the pauses.
             handover_cause: _,
             handover_backoff,
             unapplied,
@@ -151,6 +151,22 @@ impl OwnHealth {
             since: now,
         });
         true
+    }
+
+    /// Returns whether this follower has handed over because of its slow disk, and that may not
+    /// have recovered. Its pause starts again while it `has_slow_write`.
+    pub(super) fn track_slow_disk(
+        &mut self,
+        has_slow_write: bool,
+        now: Time,
+        election_timeout: Span,
+    ) -> bool {
+        let is_slow =
+            self.handover_cause == TransferCause::SlowDisk && !self.request_backoff.allows(now);
+        if is_slow && has_slow_write {
+            self.note_issue(now, election_timeout);
+        }
+        is_slow
     }
 
     /// Stops watching the state machine, because only a follower reports its lag.

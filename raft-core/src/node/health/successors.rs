@@ -169,11 +169,12 @@ impl<'a> Ranking<'a> {
         best.map(|rank| rank.member())
     }
 
-    /// Returns the best voter that can take over at once from an unfit leader with this disk.
-    pub(super) fn replacement(self, disk: DiskHealth) -> Option<Member> {
+    /// Returns the best voter that can take over at once from an unfit leader, which may
+    /// blame its disk.
+    pub(super) fn replacement(self, blames_disk: bool) -> Option<Member> {
         // A new leader is no better off if it has to wait for the old one's disk.
         let helps = |rank: &Rank| {
-            disk == DiskHealth::Healthy || self.can_commit_without_leader(rank.member())
+            !blames_disk || self.can_commit_without_leader(rank.member())
         };
         let best = self.ready().filter(helps).max();
         best.map(|rank| rank.member())

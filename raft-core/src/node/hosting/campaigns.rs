@@ -3,6 +3,7 @@
 //! Read first: `groups/campaigns/admission.rs`, which decides when a node may campaign.
 
 use crate::message::{Body, Envelope};
+use crate::node::health::handover::postpone_handover;
 use crate::node::{Node, Role};
 use crate::types::{Member, Time};
 
@@ -69,5 +70,6 @@ impl Node {
         if self.is_campaign_due(self.now) {
             self.on_election_timeout(false);
         }
+        postpone_handover(self);
     }
 }

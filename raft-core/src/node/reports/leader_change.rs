@@ -82,6 +82,8 @@ pub enum TransferCause {
     LostMessages,
     /// The leader had a long backlog to apply, as after a start, while another voter could serve.
     Loading,
+    /// The leader's writes kept taking several times as long as those of a majority.
+    SlowDisk,
 }
 
 /// Not part of a node's hash, because it does not affect its behavior.

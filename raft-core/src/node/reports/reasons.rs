@@ -64,6 +64,9 @@ fn transferred(cause: TransferCause, from: NodeId) -> String {
             format!("a call of the state machine of node {from} did not return")
         }
         TransferCause::Loading => format!("node {from} was still replaying its log"),
+        TransferCause::SlowDisk => {
+            format!("the disk of node {from} is much slower than those of a majority")
+        }
         TransferCause::LostMessages => format!(
             "the links of node {from} carry heartbeats but lose commands; check their maximum packet size"
         ),

@@ -7,6 +7,7 @@ use alloc::boxed::Box;
 
 use serde::{Deserialize, Serialize};
 
+use crate::node::health::disk_lag::DiskLag;
 use crate::node::health::obstacles::Obstacles;
 use crate::node::health::successors::Successors;
 use crate::node::health::transfer::{Leaving, Transfer};
@@ -67,6 +68,7 @@ pub(in crate::node) struct Leader {
     pub(in crate::node) heartbeat_commits: HeartbeatCommits,
     pub(in crate::node) successors: Successors,
     pub(in crate::node) obstacles: LazyBox<Obstacles>,
+    pub(in crate::node) disk_lag: DiskLag,
     /// Set once this leader is not a voter any more, until it steps down.
     pub(in crate::node) leaving: Option<Box<Leaving>>,
 }

@@ -328,6 +328,7 @@ const fn kind(reason: &LeaderChangeReason) -> &'static str {
             TransferCause::WrongState => "wrong_state",
             TransferCause::MachineHangs | TransferCause::Loading => "machine",
             TransferCause::LostMessages => "lost_messages",
+            TransferCause::SlowDisk => "disk_slow",
             TransferCause::Unknown => "transferred",
             _ => "other",
         },
