@@ -138,7 +138,7 @@ pub struct ReadLog {
     pub ticket: ReadTicket,
     /// The first requested entry.
     pub from: Index,
-    /// The last requested entry.
+    /// The last requested entry. It is durable.
     pub to: Index,
     /// The limit of payload bytes. The first entry is returned even if it is larger.
     pub bytes_max: u64,

@@ -174,7 +174,8 @@ impl Meaning {
                 | Cause::WrongState
                 | Cause::MachineHangs
                 | Cause::LostMessages
-                | Cause::Loading,
+                | Cause::Loading
+                | Cause::SlowDisk,
             ) => Self::INCIDENT,
             Reason::LaterTerm(_) | Reason::Transferred(Cause::Unknown) => Self::UNKNOWN,
             Reason::Transferred(Cause::Requested(_) | Cause::StepDown(_) | Cause::Removed)
@@ -535,6 +536,7 @@ mod tests {
         for (cause, is_incident) in [
             (TransferCause::MachineHangs, true),
             (TransferCause::LostMessages, true),
+            (TransferCause::SlowDisk, true),
             (TransferCause::WrongState, true),
             (TransferCause::Requested(NodeId(1)), false),
             (TransferCause::HandOver(HandOverReason::Priority), false),

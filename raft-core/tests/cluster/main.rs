@@ -11,6 +11,7 @@ mod histories;
 mod processors;
 #[cfg(test)]
 mod remote;
+mod servers;
 mod sessions;
 #[path = "../sizes/mod.rs"]
 mod sizes;

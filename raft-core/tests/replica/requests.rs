@@ -112,13 +112,12 @@ fn each_command_gets_its_own_reply_in_any_order_of_acknowledgements() {
 }
 
 #[test]
-fn a_command_applied_before_its_acknowledgement_loses_its_reply() {
+fn a_command_applied_before_its_acknowledgement_keeps_its_reply() {
     let mut subject = follower(3);
     let exchange = propose(&mut subject, 3);
     let applied = subject.receive(2, LEADS, append(id(1, 2), 3, vec![command(3)]));
     assert_eq!(replies(&applied), []);
-    let lost = Err(RequestError::ReplyLost(id(1, 3)));
-    assert_eq!(replies(&appended(&mut subject, exchange, 3)), [(3, lost)]);
+    assert_eq!(replies(&appended(&mut subject, exchange, 3)), [(3, Ok(3))]);
 }
 
 #[test]

@@ -81,6 +81,8 @@ impl Collector for Metrics {
             ("lagging_replicas", "Leaders with a member that does not keep up", Some(status.lagging as u64)),
             ("halted_replicas", "Replicas that have halted", Some(status.halted as u64)),
             ("failing_snapshot_replicas", "Replicas that could not take their latest snapshot", Some(status.failing_snapshots as u64)),
+            ("slow_link_replicas", "Leaders whose majority answers late", Some(status.slow_links as u64)),
+            ("slow_machine_replicas", "Replicas whose state machine answers slowly", Some(status.slow_machines as u64)),
             ("unavailable_replicas", "Replicas with a trouble that prevents service", Some(status.unavailable as u64)),
             ("troubled_replicas", "Replicas with any trouble", Some(status.troubled as u64)),
             ("pending_requests", "Requests without an outcome", Some(status.pending_requests)),

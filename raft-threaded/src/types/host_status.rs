@@ -33,6 +33,10 @@ pub struct HostStatus {
     pub halted: usize,
     /// The number of those with [`HealthIssue::SnapshotsFail`] or [`HealthIssue::RestoreFails`].
     pub failing_snapshots: usize,
+    /// The number of those with [`HealthIssue::SlowLinks`].
+    pub slow_links: usize,
+    /// The number of those with [`HealthIssue::SlowMachine`].
+    pub slow_machines: usize,
     /// The number of those with a trouble that [prevents service](HealthIssue::prevents_service).
     pub unavailable: usize,
     /// The links to other hosts.
@@ -142,6 +146,8 @@ impl HostStatus {
                     self.failing_snapshots += 1
                 }
                 HealthIssue::Lagging(_) => has_lagging_member = true,
+                HealthIssue::SlowLinks => self.slow_links += 1,
+                HealthIssue::SlowMachine(_) => self.slow_machines += 1,
                 HealthIssue::WrongState
                 | HealthIssue::Twin(_)
                 | HealthIssue::MachineHangs

@@ -98,6 +98,16 @@ pub enum HealthIssue {
     /// disk, also that of the state machine's own store.
     #[error("it cannot restore its snapshot, and tries again: {0}")]
     RestoreFails(String),
+    /// It leads, and the voters that it needs keep answering late. Check the links and the load of
+    /// both ends. If only this node is affected, transfer leadership.
+    #[error(
+        "it leads over slow links: heartbeats to a majority take more than half an election timeout"
+    )]
+    SlowLinks,
+    /// Hosts only: the calls of its state machine keep taking longer than a heartbeat interval, for
+    /// this reason.
+    #[error("its state machine answers slowly: {0}")]
+    SlowMachine(String),
 }
 
 /// The texts for those troubles of a replica that come without one.
@@ -138,6 +148,8 @@ impl HealthIssue {
             | Self::RefusesClients => true,
             // It answers reads, and no other replica is known to be better.
             Self::WritesFail(_) | Self::StatesDiffer(_) => false,
+            // It serves, and nothing shows that another replica would be faster.
+            Self::SlowLinks | Self::SlowMachine(_) => false,
             // Clients notice nothing yet.
             Self::SnapshotsFail(_)
             | Self::DiskAlmostFull
@@ -169,7 +181,8 @@ impl HealthIssue {
             Self::SnapshotsFail(_) => 17,
             Self::DiskAlmostFull => 18,
             Self::CannotRestart(_) => 19,
-            Self::Lagging(_) => 20,
+            Self::SlowLinks | Self::SlowMachine(_) => 20,
+            Self::Lagging(_) => 21,
         }
     }
 }
@@ -202,6 +215,7 @@ impl Troubles {
                 ReplicaIssue::SnapshotsFail => {
                     HealthIssue::SnapshotsFail(text(causes.snapshot_failure.as_deref()))
                 }
+                ReplicaIssue::SlowLinks => HealthIssue::SlowLinks,
                 ReplicaIssue::Loading => HealthIssue::Loading,
                 ReplicaIssue::RestoreFails => {
                     HealthIssue::RestoreFails(text(causes.snapshot_failure.as_deref()))

@@ -83,6 +83,24 @@ impl Sample {
     }
 }
 
+impl Evidence {
+    /// Counts the sample, whose write was slow, and begins the next one.
+    fn count_slow_write(&mut self, view: LeaderView<'_>) {
+        self.slow_writes = self.slow_writes.saturating_add(1);
+        self.slow_ticks = self.slow_ticks.saturating_add(self.sample.ticks);
+        self.sample = Sample::next(view);
+
+        let options = view.options;
+        let lasted = options.heartbeat_interval.times(self.slow_ticks.into());
+        let has_lasted = lasted >= options.election_timeout.times(LASTING_TIMEOUTS);
+        if !self.is_slow && self.slow_writes >= WRITES_MIN && has_lasted {
+            self.is_slow = true;
+            // A host has to see the verdict before the tick that acts on it.
+            self.postponed_until = view.now + options.heartbeat_interval;
+        }
+    }
+}
+
 impl DiskLag {
     /// Returns the time from which a pending write shows that a slow disk has not recovered.
     pub(super) fn slow_write(options: &Options) -> Span {
@@ -120,19 +138,11 @@ impl DiskLag {
             });
             return;
         };
-        // The verdict follows its evidence by a tick, so that a host sees it before the transfer.
-        let options = view.options;
-        let lasted = options.heartbeat_interval.times(evidence.slow_ticks.into());
-        evidence.is_slow = evidence.slow_writes >= WRITES_MIN
-            && lasted >= options.election_timeout.times(LASTING_TIMEOUTS);
-
         let sample = &mut evidence.sample;
         if view.log.durable() < sample.index {
             sample.count_tick(view);
         } else if sample.was_slow() {
-            evidence.slow_writes = evidence.slow_writes.saturating_add(1);
-            evidence.slow_ticks = evidence.slow_ticks.saturating_add(sample.ticks);
-            *sample = Sample::next(view);
+            evidence.count_slow_write(view);
         } else {
             self.0 = None;
         }

@@ -78,7 +78,9 @@ impl Node {
             .or(is_slow.then_some(TransferCause::SlowDisk));
         let blames_disk = disk != DiskHealth::Healthy || cause == Some(TransferCause::SlowDisk);
         if let Some(cause) = cause
-            && let Some(successor) = self.ranking().and_then(|ranking| ranking.replacement(blames_disk))
+            && let Some(successor) = self
+                .ranking()
+                .and_then(|ranking| ranking.replacement(blames_disk))
         {
             // This keeps a node of a high priority from asking for the leadership again at once.
             self.note_health_issue();

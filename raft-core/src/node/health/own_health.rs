@@ -19,6 +19,10 @@ use crate::types::{Index, Member, Span, Term, Time};
 /// starts without a request.
 pub(super) const HANDOVER_TIMEOUTS: u64 = 4;
 
+/// Election timeouts between two transfers of a node because of its slow disk. Leading itself may be
+/// what makes a disk slow, and then no transfer helps.
+const SLOW_DISK_TIMEOUTS: u64 = 240;
+
 /// Election timeouts without trouble before a node asks for leadership again.
 const RECOVERY_TIMEOUTS: u64 = 40;
 
@@ -38,6 +42,8 @@ pub(crate) struct OwnHealth {
     handover_cause: TransferCause,
     /// The pause before the next transfer with that cause.
     handover_backoff: Backoff,
+    /// Whether it has handed over because of its slow disk, until `request_backoff` has ended.
+    has_slow_disk: bool,
     unapplied: Option<Unapplied>,
     /// Whether the state machine is known to have a wrong state.
     is_wrong: bool,
@@ -75,6 +81,7 @@ impl OwnHealth {
         request_backoff: Backoff::NONE,
         handover_cause: TransferCause::Unknown,
         handover_backoff: Backoff::NONE,
+        has_slow_disk: false,
         unapplied: None,
         is_wrong: false,
         machine_hangs: false,
@@ -86,9 +93,11 @@ impl OwnHealth {
     pub(in crate::node) fn is_unused(&self, now: Time) -> bool {
         let Self {
             request_backoff,
-            // It only has an effect during one of the pauses.
+            // It only selects the pause.
             handover_cause: _,
             handover_backoff,
+            // It only has an effect during the first pause.
+            has_slow_disk: _,
             unapplied,
             is_wrong,
             machine_hangs,
@@ -161,12 +170,18 @@ impl OwnHealth {
         now: Time,
         election_timeout: Span,
     ) -> bool {
-        let is_slow =
-            self.handover_cause == TransferCause::SlowDisk && !self.request_backoff.allows(now);
-        if is_slow && has_slow_write {
+        self.has_slow_disk &= !self.request_backoff.allows(now);
+        if self.has_slow_disk && has_slow_write {
             self.note_issue(now, election_timeout);
         }
-        is_slow
+        self.has_slow_disk
+    }
+
+    /// Records that a transfer has failed. The pause for its target then limits the attempts.
+    pub(super) fn note_failed_handover(&mut self) {
+        if self.handover_cause == TransferCause::SlowDisk {
+            self.handover_backoff = Backoff::NONE;
+        }
     }
 
     /// Stops watching the state machine, because only a follower reports its lag.
@@ -204,8 +219,15 @@ impl OwnHealth {
         } else if !self.handover_backoff.allows(now) {
             return false;
         }
-        let pause = election_timeout.times(HANDOVER_TIMEOUTS);
-        self.handover_backoff.fail(now, pause);
+        let is_slow = cause == TransferCause::SlowDisk;
+        self.has_slow_disk |= is_slow;
+        let timeouts = if is_slow {
+            SLOW_DISK_TIMEOUTS
+        } else {
+            HANDOVER_TIMEOUTS
+        };
+        self.handover_backoff
+            .fail(now, election_timeout.times(timeouts));
         true
     }
 

@@ -173,9 +173,7 @@ impl<'a> Ranking<'a> {
     /// blame its disk.
     pub(super) fn replacement(self, blames_disk: bool) -> Option<Member> {
         // A new leader is no better off if it has to wait for the old one's disk.
-        let helps = |rank: &Rank| {
-            !blames_disk || self.can_commit_without_leader(rank.member())
-        };
+        let helps = |rank: &Rank| !blames_disk || self.can_commit_without_leader(rank.member());
         let best = self.ready().filter(helps).max();
         best.map(|rank| rank.member())
     }

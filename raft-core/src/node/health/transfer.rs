@@ -187,6 +187,9 @@ impl Node {
                 .successors
                 .note_failed_transfer(transfer.to, self.now, timeout);
         }
+        if let Some(cold) = self.cold.existing_mut() {
+            cold.health.note_failed_handover();
+        }
         let refusal = why(transfer.to.node);
         self.finish_control(transfer.asker, ControlOutcome::TransferRefused(refusal));
         if transfer.notified {

@@ -127,9 +127,8 @@ impl PacedRound {
         // A follower withdraws its claim for a moment to wake its leader.
         let recently = Time(view.now.0.saturating_sub(timeout.0));
         let has_claimed = |member| {
-            view.peer(member).is_none_or(|peer| {
-                peer.has_claimed_since(recently) && !peer.pace.is_silent()
-            })
+            view.peer(member)
+                .is_none_or(|peer| peer.has_claimed_since(recently) && !peer.pace.is_silent())
         };
         Self {
             now: view.now,

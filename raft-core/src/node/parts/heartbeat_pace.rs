@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn lost_heartbeats_do_not_slow_the_later_ones_down() {
-        let sent = heartbeats(|round| (round > 9).then_some(0));
+        let sent = heartbeats(|round| (round > 6).then_some(0));
         assert_eq!(sent, Vec::from_iter((3..100).step_by(3)));
     }
 

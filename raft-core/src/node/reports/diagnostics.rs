@@ -1,4 +1,5 @@
-//! Facts that a node keeps only for its operators: refusals, changes of leader and full disks.
+//! Facts that a node keeps only for its operators: refusals, changes of leader, full disks and
+//! slow links.
 //!
 //! Invariant: nothing here affects consensus, so none of it is part of a node's hash.
 
@@ -13,6 +14,7 @@ use crate::types::{Index, Member, NodeId, Span, Term, Time};
 
 use super::leader_change::{LeaderChange, LeaderChangeReason};
 use super::refused::Refused;
+use super::slow_links::SlowLinks;
 
 /// How long the refusal of a proposal shows that the leader's disk is full. Clients usually try
 /// again within this time.
@@ -36,6 +38,7 @@ pub(in crate::node) struct Diagnostics {
     delay: Option<Box<Delay>>,
     /// Members that have reported a full disk, and until when that counts.
     full_disks: Vec<(Member, Time)>,
+    pub(in crate::node) slow_links: SlowLinks,
 }
 
 /// The last proposal that the leader refused because its disk is full.
@@ -62,6 +65,7 @@ impl Initial for Diagnostics {
         leader_full: None,
         delay: None,
         full_disks: Vec::new(),
+        slow_links: SlowLinks::NONE,
     };
 }
 
@@ -161,12 +165,14 @@ impl Diagnostics {
             leader_full,
             delay,
             full_disks,
+            slow_links,
         } = self;
         delay.take_if(|delay| delay.until <= now);
         leader_full.take_if(|full| full.until <= now);
         full_disks.retain(|(_, until)| now < *until);
 
-        refused.is_none()
+        slow_links.expire(now)
+            && refused.is_none()
             && leader_change.is_none()
             && leader_lost.is_none()
             && leader_full.is_none()

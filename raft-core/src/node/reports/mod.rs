@@ -8,4 +8,5 @@ pub(super) mod leadership;
 pub(super) mod pending;
 mod reasons;
 pub(super) mod refused;
+pub(super) mod slow_links;
 pub(super) mod status;

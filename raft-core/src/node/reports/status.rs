@@ -141,6 +141,14 @@ impl<'a> Status<'a> {
         found.chain(reported.map(|(member, _)| *member))
     }
 
+    /// Returns whether this node leads, and needs voters that keep answering its heartbeats late.
+    pub(crate) fn has_slow_links(&self, now: Time) -> bool {
+        let node = self.node.0;
+        let links = &node.diagnostics.slow_links;
+        node.leader_view()
+            .is_some_and(|view| links.delay_commits(view, now))
+    }
+
     fn progress(&self) -> impl Iterator<Item = (Member, &'a Progress)> + 'a {
         let leader = self.role_state.as_leader();
         leader.into_iter().flat_map(|leader| leader.peers.iter())

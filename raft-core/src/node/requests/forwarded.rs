@@ -59,10 +59,7 @@ impl Node {
         let incoming = &mut self.counters.get_or_insert_default().incoming;
         let arrival = incoming.accept_proposals(envelope);
         if arrival == Arrival::Old {
-            // The network may duplicate messages, too. Their senders lack no reply.
-            if ForwardSession::decode(session).mark == Mark::Repeated
-                && let Some((session, outcomes)) = incoming.reply_to(envelope)
-            {
+            if let Some((session, outcomes)) = incoming.reply_again(envelope) {
                 self.send(origin, session, Body::ForwardProposalsReply { outcomes });
             }
             return;

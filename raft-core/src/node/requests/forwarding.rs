@@ -167,15 +167,13 @@ impl Node {
             return on_receipt(self, envelope);
         }
         let outgoing = &self.cold.outgoing;
+        let asked = outgoing.asked(Kind::Proposals, envelope.from.member, session);
         // Leaders of earlier releases also answer a gap probe.
-        if outcomes.is_empty()
-            && outgoing
-                .asked(Kind::Proposals, envelope.from.member, session)
-                .is_none()
-        {
+        if outcomes.is_empty() && asked.is_none() {
             return;
         }
-        let fits = |count| count == outcomes.len() && are_ascending(outcomes);
+        let after = asked.map_or(Index(0), |sent| sent.after);
+        let fits = |count| count == outcomes.len() && are_ascending(after, outcomes);
         let Some(sent) = self.take_answered(Kind::Proposals, envelope, fits) else {
             return;
         };
@@ -345,9 +343,9 @@ fn on_receipt(node: &mut Node, envelope: &Envelope) {
     }
 }
 
-/// Returns whether the indexes of the appended entries ascend. Two proposals never share an entry.
-fn are_ascending(outcomes: &[ForwardOutcome]) -> bool {
-    let mut last = Index(0);
+/// Returns whether the indexes of the appended entries ascend from above `last`. Two proposals never
+/// share an entry, and none gets an entry that existed before it.
+fn are_ascending(mut last: Index, outcomes: &[ForwardOutcome]) -> bool {
     outcomes.iter().all(|outcome| match outcome {
         ForwardOutcome::Appended(index) => *index > core::mem::replace(&mut last, *index),
         ForwardOutcome::NotLeader

@@ -109,8 +109,14 @@ impl Incoming {
         };
         *self.proposals.0.get_or_insert(member, Default::default()) = (NO_BOOT, forgotten);
         self.controls.0.remove(member);
-        self.replies.remove(member);
         self.answers.remove(member);
+        self.forget_replies(member);
+    }
+
+    /// Forgets the replies to a member that has lost entries. After a rollback, it may use their
+    /// sessions for other proposals.
+    pub(in crate::node) fn forget_replies(&mut self, member: Member) {
+        self.replies.remove(member);
     }
 
     /// Returns whether a leader would accept this message with proposals.
@@ -156,10 +162,20 @@ impl Incoming {
         }
     }
 
-    /// Returns the reply that a message with proposals has had, if it is still known.
-    pub(super) fn reply_to(&self, envelope: &Envelope) -> Option<(Session, Vec<ForwardOutcome>)> {
-        let replies = self.replies.get(envelope.from.member)?;
-        replies.get(envelope.session.counter).cloned()
+    /// Returns the reply to send again for an old message, if its sender has repeated it.
+    pub(super) fn reply_again(
+        &mut self,
+        envelope: &Envelope,
+    ) -> Option<(Session, Vec<ForwardOutcome>)> {
+        let replies = self.replies.get_mut(envelope.from.member)?;
+        let number = envelope.session.counter;
+        if ForwardSession::decode(envelope.session).mark == Mark::Repeated {
+            return replies.get(number).cloned();
+        }
+        // The network has duplicated it, or its sender was rolled back and has other proposals with
+        // this number. The kept reply must not answer those.
+        replies.discard(number);
+        None
     }
 
     /// Records a control request, and returns whether it is certainly new.

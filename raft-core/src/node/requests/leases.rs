@@ -42,6 +42,7 @@ use crate::node::Node;
 use crate::node::parts::leader_view::LeaderView;
 use crate::node::parts::lease_promise::worth;
 use crate::node::reports::leader_change::{LeaderChangeReason, TransferCause};
+use crate::node::reports::slow_links::SlowLinks;
 use crate::types::{Member, Round, Span, Time};
 
 impl LeaderView<'_> {
@@ -123,11 +124,19 @@ impl Node {
         let worth = worth(promised, self.options.clock_drift_per_mille);
         if let Some(leader) = self.role.as_leader_mut()
             && round <= leader.round
-            && let Some(begun) = leader.rounds.begun_at(round)
             && let Some(peer) = leader.peers.get_mut(member)
         {
-            peer.confirmed = peer.confirmed.max(Some(begun));
-            peer.promised_until = peer.promised_until.max(begun + worth);
+            let begun = leader.rounds.begun_at(round);
+            if let Some(begun) = begun {
+                peer.confirmed = peer.confirmed.max(Some(begun));
+                peer.promised_until = peer.promised_until.max(begun + worth);
+            }
+            let timeout = self.options.election_timeout;
+            let is_late = SlowLinks::is_late(begun, self.now, timeout);
+            if let Some(diagnostics) = self.diagnostics.make_mut_if(is_late) {
+                let links = &mut diagnostics.slow_links;
+                links.note_answer(member, is_late, self.now, timeout);
+            }
         }
         self.note_confirmed();
     }

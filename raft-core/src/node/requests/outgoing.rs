@@ -73,7 +73,7 @@ impl Hash for Sent {
             term,
             tickets,
             commands,
-            // Only the replica reads it.
+            // It only exposes replies that no correct run has.
             after: _,
             control,
         } = self;
@@ -345,9 +345,15 @@ impl Outgoing {
 
     /// Checks for messages without a reply, which also decides whether this node withholds its
     /// claim. Returns the leader to which a gap probe is due, because proposals are overdue.
-    pub(super) fn check_replies(&mut self, term: Term, now: Time, interval: Span) -> Option<Member> {
+    pub(super) fn check_replies(
+        &mut self,
+        term: Term,
+        now: Time,
+        interval: Span,
+    ) -> Option<Member> {
         let check = self.check.as_ref()?;
-        let waited = (Kind::Proposals, 0)..=(Kind::Proposals, check.known[Kind::Proposals as usize]);
+        let waited =
+            (Kind::Proposals, 0)..=(Kind::Proposals, check.known[Kind::Proposals as usize]);
         let is_overdue = self.check(now, term, interval);
         let (_, sent) = self.sent.range(waited).next_back()?;
         (is_overdue && sent.term == term).then_some(sent.leader)

@@ -119,7 +119,10 @@ impl Outgoing {
         }
 
         // Without a gap, the later messages are still on their way.
-        if let Some(&(first, _)) = missing.first().filter(|(first, _)| *first <= receipt.number) {
+        if let Some(&(first, _)) = missing
+            .first()
+            .filter(|(first, _)| *first <= receipt.number)
+        {
             if !self.begin_pass(first) {
                 missing.remove(0);
             }

@@ -1,6 +1,7 @@
 //! A leader's replies to the proposals of one member, kept in case they are lost.
 //!
-//! Invariant: a reply keeps its own session, so it never answers a message of another boot.
+//! Invariant: a reply keeps its own session, so it never answers a message of another boot. It is
+//! dropped at any sign that a rollback lets its receiver use that session again.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -45,13 +46,24 @@ impl Replies {
         self.sent.push_back((session, outcomes.to_vec()));
     }
 
+    /// Drops the reply to the message with this number.
+    pub(super) fn discard(&mut self, number: u64) {
+        if let Some((_, outcomes)) = self.place(number).and_then(|place| self.sent.remove(place)) {
+            self.outcomes -= outcomes.len();
+        }
+    }
+
     /// Returns the reply to the message with this number.
     pub(super) fn get(&self, number: u64) -> Option<&(Session, Vec<ForwardOutcome>)> {
+        self.sent.get(self.place(number)?)
+    }
+
+    fn place(&self, number: u64) -> Option<usize> {
         // The numbers ascend, except behind a transfer that has held messages. The binary search
         // then misses some, whose outcome stays unknown.
         let place = self
             .sent
             .binary_search_by_key(&number, |(session, _)| session.counter);
-        self.sent.get(place.ok()?)
+        place.ok()
     }
 }

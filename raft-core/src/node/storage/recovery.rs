@@ -96,6 +96,9 @@ impl Node {
             && let Some(alert) = rollback::peer_lacks(member, peer, lacks, next)
         {
             self.outbox.push(Action::Alert(alert));
+            if let Some(counters) = &mut self.counters {
+                counters.incoming.forget_replies(member);
+            }
         }
     }
 

@@ -64,6 +64,9 @@ pub enum HealthIssue {
     /// An attempt to restore a snapshot has failed, and is [repeated](Replica::retry_restore). Only
     /// the driver knows the cause.
     RestoreFails,
+    /// It leads, and has no majority without voters whose answers have taken at least half an
+    /// election timeout for eight of them. It still serves, so this is only a warning.
+    SlowLinks,
 }
 
 impl<S: StateMachine> Replica<S> {
@@ -111,6 +114,7 @@ impl<S: StateMachine> Replica<S> {
             self.snapshots
                 .has_failed()
                 .then_some(HealthIssue::SnapshotsFail),
+            status.has_slow_links(now).then_some(HealthIssue::SlowLinks),
         ];
         troubles.extend(others.into_iter().flatten());
         for node in lagging(&status, self.options.election_timeout) {

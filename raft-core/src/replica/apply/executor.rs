@@ -129,6 +129,13 @@ impl<S: StateMachine> Executor<S> {
         progress
     }
 
+    /// Drops the results that no request can claim any more.
+    pub(crate) fn drop_unclaimed(&mut self) {
+        if self.unclaimed.is_some() {
+            self.change(|this| this.prepare_unclaimed(&[], None));
+        }
+    }
+
     /// Keeps the results of the entries after an index, and drops all others.
     fn prepare_unclaimed(&mut self, entries: &[Entry], after: Option<Index>) {
         let last = entries.last().map_or(self.applied, |entry| entry.id.index);

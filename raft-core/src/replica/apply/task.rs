@@ -193,7 +193,11 @@ impl<S: StateMachine> Task<S> {
         } = calls;
         // It stays empty, so it has nothing to drop.
         let mut no_answers = ManuallyDrop::new(Answers::default());
-        let Answers { waiting, unanswered_after, outputs } = answers.as_deref_mut().unwrap_or(&mut no_answers);
+        let Answers {
+            waiting,
+            unanswered_after,
+            outputs,
+        } = answers.as_deref_mut().unwrap_or(&mut no_answers);
         executor.freeze_now();
         if let Some(images) = &mut images {
             images.run(&mut executor, outputs);
@@ -202,7 +206,8 @@ impl<S: StateMachine> Task<S> {
             executor.stopwatch.start();
             executor.answer_applied(None, waiting, outputs);
         }
-        let progress = entries.map(|entries| executor.apply(&entries, *unanswered_after, waiting, outputs));
+        let progress =
+            entries.map(|entries| executor.apply(&entries, *unanswered_after, waiting, outputs));
         Done {
             executor,
             images,
@@ -322,7 +327,11 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// Takes the requests that a task answers if it reaches this index. Outputs that wait for a drain stay.
-    fn lend_requests(&mut self, reaches: Index, unanswered_after: Option<Index>) -> Box<Answers<S>> {
+    fn lend_requests(
+        &mut self,
+        reaches: Index,
+        unanswered_after: Option<Index>,
+    ) -> Box<Answers<S>> {
         let mut answers = self.spare_answers.take().unwrap_or_default();
         answers.unanswered_after = unanswered_after;
         self.waiting.split_to(reaches, &mut answers.waiting);

@@ -3,6 +3,8 @@
 use raft_core::groups::{GroupsError, GroupsOutput};
 use raft_core::replica::{Replica, SnapshotJob};
 use raft_core::{Body, Index, Quota, Rejection, RequestId, Span};
+use rand_chacha::ChaCha8Rng;
+use rand_core::{Rng, SeedableRng};
 
 use super::scenarios;
 use super::world::{Fate, Work, World};
@@ -275,4 +277,54 @@ fn a_leader_with_a_bare_majority_survives_a_few_lost_heartbeats() {
         world.run(5_000);
         assert_eq!(world.status(1, 1).term, term, "{losses} losses");
     }
+}
+
+/// Regression: lost heartbeats counted as a slow peer, so few were sent to repair lost appends. A
+/// tenth of the commands failed.
+#[test]
+fn linked_hosts_repair_losses_soon() {
+    let mut world = World::new(3).with_groups(1, ALL);
+    let mut random = ChaCha8Rng::seed_from_u64(1);
+    world.set_rule(move |work| {
+        let is_lost = work.packet().is_some() && random.next_u64() % 5 == 0;
+        Fate::After(if is_lost { vec![] } else { vec![1] })
+    });
+    let mut requests = Vec::new();
+    let mut late = 0;
+    for value in 0..1_000 {
+        let leader = world.leaders(1).first().copied().unwrap_or(1);
+        requests.push(world.propose(leader, 1, value));
+        world.run(20);
+        // This one is a second old.
+        if let Some(request) = requests.iter().rev().nth(50) {
+            late += u64::from(!matches!(world.replies.get(request), Some(Ok(_))));
+        }
+    }
+    assert!(late <= 10, "{late} commands failed or took over a second");
+}
+
+#[test]
+fn a_host_with_a_slow_disk_hands_its_groups_over_at_a_limited_pace() {
+    const GROUPS: u64 = 48;
+    let mut world = World::new(3).with_groups(GROUPS, ALL);
+    world.set_rule(|work| {
+        let is_slow = work.host == 1 && work.writes().is_some();
+        Fate::After(vec![if is_slow { 900 } else { 1 }])
+    });
+    let led = |world: &World| {
+        (1..=GROUPS)
+            .filter(|group| world.leaders(*group) == [1])
+            .count()
+    };
+    let mut before = led(&world);
+    for step in 0..400 {
+        if step % 20 == 0 {
+            (1..=GROUPS).for_each(|group| _ = world.propose(2, group, step));
+        }
+        world.run(25);
+        let now = led(&world);
+        assert!(before <= now + 16, "from {before} groups to {now}");
+        before = now;
+    }
+    assert_eq!(before, 0);
 }

@@ -18,6 +18,7 @@ use raft_core::{Span, Time};
 use super::call_budget::{CallBudget, QUICK};
 use super::clients::Activated;
 use super::direct_job::{DirectJob, Finished, Running, Tasks, Waiting};
+use super::slow_machines::EndedCall;
 use super::{Entry, Replicas, Step};
 use crate::base::clock;
 use crate::runtime::group::machine_calls::{MachineJob, report_overdue_deadline};
@@ -121,7 +122,7 @@ impl<S: SendMachine> Replicas<S> {
 
         // The host has gone on without this job, so its replica may have halted or been deleted meanwhile.
         for Finished { id, done, took } in tasks.finished.drain(..) {
-            let is_running = self.end_call(id, took);
+            let is_running = self.end_call(io.now, id, took);
             if is_running {
                 self.put_back(io, id, done);
             } else {
@@ -137,7 +138,7 @@ impl<S: SendMachine> Replicas<S> {
             // A quick call costs neither budget nor debt, which saves the lookup of its entry.
             if took > QUICK {
                 self.direct.budget.note(io.now, took);
-                self.end_call(id, took);
+                self.end_call(io.now, id, took);
             }
             self.put_back(io, id, done);
         }
@@ -195,7 +196,7 @@ impl<S: SendMachine> Replicas<S> {
     /// Returns a state machine from the pool to its replica, with the results. If the replica has halted or is gone meanwhile, the
     /// pool drops the state machine instead.
     fn take_pooled_job(&mut self, io: &Io, id: ReplicaId, mut job: Box<MachineJob<S>>, took: Span) {
-        let is_running = self.end_call(id, took);
+        let is_running = self.end_call(io.now, id, took);
         if is_running && let Some(mut group) = self.group_for_input(io.now, id) {
             group.finish_calls(io, &mut job);
             // Subscribers at the followers would otherwise get new events only with the next heartbeat.
@@ -216,15 +217,21 @@ impl<S: SendMachine> Replicas<S> {
     /// Notes the end of a call, and adds its duration to the debt of the state machine. Returns whether the replica still runs: false
     /// if it has halted or is gone.
     #[inline]
-    fn end_call(&mut self, id: ReplicaId, took: Span) -> bool {
+    fn end_call(&mut self, now: Time, id: ReplicaId, took: Span) -> bool {
         let Some(entry) = self.entries.get_mut(&id.group) else {
             return false;
         };
         if !entry.is_running_as(id) {
             return false;
         }
-        entry.calling_since = None;
+        let waited = entry.calling_since.take().map_or(took, |since| now - since);
         entry.call_debt.end_call(took);
+        // Calls with images are not measured.
+        if took > Span(0) {
+            let limit = self.setup.options.heartbeat_interval;
+            let call = EndedCall { waited, took };
+            self.slow_machines.note(id.group, call, limit, now);
+        }
         true
     }
 }

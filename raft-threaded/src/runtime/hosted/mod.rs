@@ -25,6 +25,7 @@ mod machines;
 mod prefetch;
 mod procedures;
 mod round;
+mod slow_machines;
 mod snapshots;
 mod status;
 mod stores;
@@ -53,6 +54,7 @@ use self::group_table::GroupTable;
 use self::machines::DirectCalls;
 use self::procedures::Procedures;
 use self::round::Round;
+use self::slow_machines::SlowMachines;
 pub(crate) use self::stores::Setup;
 use self::stores::{Deletion, NotCreated, Opening};
 use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
@@ -175,6 +177,7 @@ pub(crate) struct Replicas<S: StateMachine> {
     entries: GroupTable<Entry<S>>,
     round: Round<S>,
     direct: DirectCalls<S>,
+    slow_machines: SlowMachines,
     /// Stores that are being created, and have no entry yet.
     opening: IdMap<GroupId, Opening<S>>,
     /// Stores that are being deleted, and have no entry any more.
@@ -246,6 +249,7 @@ impl<S: SendMachine> Replicas<S> {
             entries: GroupTable::default(),
             round: Round::default(),
             direct: DirectCalls::default(),
+            slow_machines: SlowMachines::default(),
             opening: IdMap::new(),
             deleting: IdMap::new(),
             directory: Directory::default(),

@@ -202,6 +202,9 @@ impl<S: SendMachine> Replicas<S> {
         {
             troubles.add(HealthIssue::MachineHangs);
         }
+        if let Some(cause) = self.slow_machines.cause(group, now) {
+            troubles.add(HealthIssue::SlowMachine(cause.to_string()));
+        }
         // An idle leader expects no messages, so only the link shows that a member is gone.
         for (peer, ..) in status.contacts() {
             if hosts_down.contains(&peer.node) {

@@ -501,6 +501,7 @@ impl<S: SendMachine> Replicas<S> {
     fn remove_entry(&mut self, group: GroupId) {
         lock(&self.directory).remove(&group);
         self.snapshot_failures.remove(&group);
+        self.slow_machines.forget(group);
         if let Some(entry) = self.entries.remove(&group) {
             discard(entry.active);
         }

@@ -190,6 +190,8 @@ fn cause_of_outage(troubles: Vec<HealthIssue>, view: &View<'_>) -> Option<String
             | HealthIssue::SnapshotsFail(_)
             | HealthIssue::DiskAlmostFull
             | HealthIssue::CannotRestart(_)
+            | HealthIssue::SlowLinks
+            | HealthIssue::SlowMachine(_)
             | HealthIssue::Lagging(_) => {}
         }
     }

@@ -113,6 +113,7 @@ struct Flags {
     writes_fail: bool,
     states_differ: bool,
     snapshots_fail: bool,
+    slow_links: bool,
 }
 
 impl Flags {
@@ -146,8 +147,9 @@ impl Flags {
                 | HealthIssue::MachineHangs
                 | HealthIssue::Loading
                 | HealthIssue::MissingEntry(_) => {}
-                // Only hosts have twins.
-                HealthIssue::Twin(_) => {}
+                HealthIssue::SlowLinks => flags.slow_links = true,
+                // Only hosts have these.
+                HealthIssue::Twin(_) | HealthIssue::SlowMachine(_) => {}
             }
         }
         // A node answers a write only when the entry is on its own disk.
@@ -157,7 +159,7 @@ impl Flags {
 }
 
 #[rustfmt::skip]
-fn gauges(status: &ServerStatus) -> [Plain; 39] {
+fn gauges(status: &ServerStatus) -> [Plain; 40] {
     let flag = |holds: bool| Some(u64::from(holds));
     let space = status.space.as_ref();
     let certificates = status.certificates.as_ref();
@@ -192,6 +194,7 @@ fn gauges(status: &ServerStatus) -> [Plain; 39] {
         ("disk_full", "Whether the log's disk is full", flag(troubles.disk_full)),
         ("disk_stalled", "Whether a write of the log exceeds the disk stall timeout", flag(troubles.disk_stalled)),
         ("snapshots_fail", "Whether this node could not take its latest snapshot", flag(troubles.snapshots_fail)),
+        ("slow_links", "Whether this node leads, and a majority answers it late", flag(troubles.slow_links)),
         ("recovering", "Whether this node lacks entries that it had acknowledged", flag(troubles.recovering)),
         ("disk_free_bytes", "Free space on the disk of the data folder", space.map(|space| space.free_bytes)),
         ("disk_total_bytes", "Size of the disk of the data folder", space.map(|space| space.total_bytes)),

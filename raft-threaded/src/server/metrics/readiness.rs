@@ -53,6 +53,8 @@ pub(crate) fn caveat(troubles: &[HealthIssue]) -> Option<&HealthIssue> {
         HealthIssue::SnapshotsFail(_)
         | HealthIssue::DiskAlmostFull
         | HealthIssue::CannotRestart(_)
+        | HealthIssue::SlowLinks
+        | HealthIssue::SlowMachine(_)
         | HealthIssue::Lagging(_) => false,
         // It is ready with a full disk only while writes fail, which says more.
         HealthIssue::DiskFull => false,
@@ -120,6 +122,8 @@ fn explain(trouble: &HealthIssue, status: &ServerStatus) -> String {
         | HealthIssue::SnapshotsFail(_)
         | HealthIssue::DiskAlmostFull
         | HealthIssue::CannotRestart(_)
+        | HealthIssue::SlowLinks
+        | HealthIssue::SlowMachine(_)
         | HealthIssue::Lagging(_) => trouble.to_string(),
     }
 }

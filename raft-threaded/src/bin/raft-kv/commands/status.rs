@@ -145,6 +145,9 @@ fn details(status: &Value, now: u64) -> Vec<(&'static str, String)> {
     let snapshots =
         text("snapshot_failure").map(|why| format!("fail, so that the log grows: {why}"));
     rows.extend(snapshots.map(|trouble| ("snapshots", trouble)));
+    let troubles = status["troubles"].as_array().into_iter().flatten();
+    let slow_links = troubles.filter(|trouble| trouble["kind"] == "slow_links");
+    rows.extend(slow_links.map(|trouble| ("warning", shown(&trouble["text"], "slow links"))));
     rows.extend(space(&status["space"]).map(|space| ("disk space", space)));
     if let Some(memory) = number("memory_bytes") {
         let limit = number("memory_limit_bytes");

@@ -68,6 +68,8 @@ fn listed(trouble: &HealthIssue, status: &ServerStatus) -> Listed {
         HealthIssue::SnapshotsFail(_) => ("snapshots_fail", true),
         HealthIssue::DiskAlmostFull => ("disk_almost_full", true),
         HealthIssue::CannotRestart(_) => ("cannot_restart", true),
+        HealthIssue::SlowLinks => ("slow_links", false),
+        HealthIssue::SlowMachine(_) => ("slow_machine", false),
         // `check` asks each voter itself, and a learner counts only if the operator names it.
         HealthIssue::Lagging(_) => ("lagging", false),
     };
