@@ -5,8 +5,8 @@
 use raft_core::replica::{Output, RequestError, SnapshotJob};
 use raft_core::wal::{LogTask, SharedTask};
 use raft_core::{
-    Action, Alert, ChangeRefusal, ClusterId, HaltReason, NodeId, Observation, Persist, Rejection,
-    RoleKind, Span,
+    Action, Alert, ChangeRefusal, ClusterId, HaltReason, NodeId, Observation, Persist, ReadLog,
+    Rejection, RoleKind, Span,
 };
 
 use super::state::{ORDERS, World};
@@ -153,6 +153,7 @@ impl<S: Machine> World<S> {
             }
             Output::Action(Action::Persist(persist)) => self.persist(node, persist),
             Output::Action(Action::ReadLog(request)) => {
+                self.check_read(node, &request);
                 if self.shared_options().is_some() {
                     self.push_shared(node, SharedTask::Read(request));
                 } else if let Some(process) = self.process_mut(node) {
@@ -241,6 +242,17 @@ impl<S: Machine> World<S> {
             self.push_shared(node, task);
         } else if let Some(process) = self.process_mut(node) {
             process.lane_push(task);
+        }
+    }
+
+    /// Checks that a node reads only durable entries. Beyond them, its disk may have replaced ones.
+    fn check_read(&mut self, node: NodeId, read: &ReadLog) {
+        let durable = self.status(node).map(|status| status.durable);
+        if let Some(durable) = durable.filter(|durable| read.to > *durable) {
+            let last = read.to;
+            let text = format!("it reads its log up to {last}, but only {durable} is durable");
+            self.judge
+                .report(Some(node), Invariant::CountedIsDurable, text);
         }
     }
 

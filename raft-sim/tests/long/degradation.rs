@@ -31,6 +31,13 @@ fn a_leader_that_loses_large_packets_in_either_direction_gives_way() {
 }
 
 #[test]
+fn a_leader_with_slow_syncs_hands_over() {
+    let checks = checks(Options::default(), "heartbeats, active, 3 servers");
+    assert_eq!(checks.cases().len(), 2);
+    checks.check(0..1);
+}
+
+#[test]
 fn a_run_repeats_whether_or_not_other_cases_share_its_dead_run() {
     let alone = checks(Options::default(), HANG).run(3);
     let both = checks(Options::default(), "leader")

@@ -21,6 +21,8 @@ pub(crate) const SEGMENT_SUFFIX: &str = ".wal";
 
 /// The default unit that the device writes atomically.
 const SECTOR_BYTES: u64 = 512;
+/// The free space that a disk with a quota reports.
+const FREE_BYTES_BESIDE_QUOTA: u64 = 1 << 40;
 /// The content of a destroyed block.
 const GARBAGE: u8 = 0xa5;
 /// The message of a read that meets lost bytes.
@@ -45,6 +47,8 @@ pub(crate) struct DiskTraits {
     pub(crate) guarded: bool,
     /// Writes sync themselves where those of a server do.
     pub(crate) syncs_writes: bool,
+    /// The capacity is a quota, so the disk reports free space even when it is full.
+    pub(crate) has_quota: bool,
 }
 
 /// An open file of a [`MemoryDisk`].
@@ -262,6 +266,9 @@ impl MemoryDisk {
         disk.set_late(traits.late);
         disk.contents().guarded = traits.guarded;
         disk.set_syncing_writes(traits.syncs_writes);
+        if traits.has_quota {
+            disk.set_reported_free(Some(FREE_BYTES_BESIDE_QUOTA));
+        }
         disk
     }
 

@@ -3,15 +3,16 @@
 //! Invariant: a full disk is no dead end. Nodes start, elect a leader and answer queries, hosts delete replicas, and commands
 //! are committed again once there is space.
 
-use raft_core::{DiskHealth, GroupId, Index, NodeId, Span};
+use raft_core::{ClusterId, DiskHealth, GroupId, Index, NodeId, RoleKind, Span};
 
+use super::{COMMAND_OVERHEAD_BYTES, REQUESTS_SEARCHED};
 use crate::base::draw::Draw;
 use crate::events::order::AdminCommand;
 use crate::judge::Invariant;
 use crate::simulation::plan::FULL_DISKS;
 use crate::simulation::run::Run;
 use crate::workload::Request;
-use crate::workload::machine::Machine;
+use crate::workload::machine::{Machine, padded_op};
 use crate::world::Deletion;
 
 /// The commands after which a run goes on, even if some log still has space in its files.
@@ -19,6 +20,18 @@ const COMMANDS_MAX: u64 = 300;
 
 /// The most free bytes at the moment when a disk gets its limit.
 const ROOM_BYTES_MAX: u64 = 40_000;
+
+/// The least size of a file of the reserve. Otherwise it is as large as a segment of these runs.
+const RESERVE_FILE_BYTES_MIN: u64 = 8 << 10;
+
+/// The commands of half such a file that exceed two segments and the files that commands may take.
+const BACKLOG_COMMANDS: u64 = 12;
+
+/// The files of the reserve for which a single command is too large.
+const LARGE_COMMAND_FILES: u64 = 3;
+
+/// Large commands take at most this part of an election timeout on the network, all together.
+const TRANSMISSION_DIVISOR: u64 = 4;
 
 /// The longest election timeouts until a query is answered. Several leaders in a row may have logs that the others cannot store.
 const QUERY_TIMEOUTS: u64 = 60;
@@ -34,7 +47,15 @@ impl<S: Machine + 'static> Run<S> {
         }
         self.note("all disks fill up");
         self.hit("all-disks-full");
-        self.fill_disks(&mut draw);
+        match draw.below(6) {
+            _ if self.takes_large_commands() && self.applies_from_disk() => {
+                self.fill_behind_state_machine(&mut draw);
+            }
+            0 | 1 if self.takes_large_commands() => self.fill_under_backlog(&mut draw),
+            2 if self.takes_large_commands() => self.fill_during_election(),
+            3 if self.takes_large_commands() => self.fill_after_start(),
+            _ => self.fill_disks(&mut draw),
+        }
         for _ in 0..draw.between(1, 3) {
             self.disturb(&mut draw);
             self.in_each_group(Self::answer_a_query);
@@ -93,11 +114,149 @@ impl<S: Machine + 'static> Run<S> {
         }
     }
 
-    /// Restarts all nodes, lets the leaders step down, or does nothing.
+    fn reserve_file_bytes(&self) -> u64 {
+        RESERVE_FILE_BYTES_MIN.max(self.plan.wal_options.segment_bytes)
+    }
+
+    /// Returns whether this is a cluster of servers whose options and network allow commands above
+    /// the size of the reserve.
+    fn takes_large_commands(&self) -> bool {
+        let options = &self.plan.options;
+        let bytes = BACKLOG_COMMANDS * self.reserve_file_bytes() / 2;
+        let takes = bytes * self.plan.network.nanos_per_byte * self.plan.servers();
+        // Under a quota, the reserve does not cover a write above the size of a segment.
+        !self.cluster.world.is_hosted()
+            && !self.plan.disk_traits().has_quota
+            && bytes + COMMAND_OVERHEAD_BYTES <= options.command_bytes_max
+            && takes <= options.election_timeout.0 / TRANSMISSION_DIVISOR
+    }
+
+    /// Sends a command of the workload that takes so many more bytes.
+    fn ask_large(&mut self, node: NodeId, padding_bytes: u64) {
+        let numbers = self.last_op + 1..=self.last_op + REQUESTS_SEARCHED;
+        let mut ops = numbers.map(|number| (number, padded_op(number, padding_bytes)));
+        if let Some((number, op)) = ops.find(|(_, op)| self.is_acceptable(&self.request(*op))) {
+            self.last_op = number;
+            self.ask(node, op);
+        }
+    }
+
+    fn take_all_room(&mut self) {
+        for node in self.cluster.nodes() {
+            self.set_room(node, Some(0));
+        }
+    }
+
+    /// Gives the leader more commands at once than the reserves can take. Then an operator may add
+    /// a member, whose entry waits behind them.
+    fn fill_under_backlog(&mut self, draw: &mut Draw) {
+        let Some(leader) = self.cluster.leader() else {
+            return;
+        };
+        self.hit("backlog-above-reserve");
+        self.take_all_room();
+        for _ in 0..BACKLOG_COMMANDS {
+            self.ask_large(leader, self.reserve_file_bytes() / 2);
+        }
+        self.wait(2, |_| false);
+
+        let is_blank = |node: &NodeId| {
+            let status = self.cluster.world.status(*node);
+            status.is_some_and(|status| status.identity.cluster == ClusterId::NONE)
+        };
+        let spare = self.cluster.nodes().into_iter().find(is_blank);
+        if let Some(node) = spare.filter(|_| draw.percent(70)) {
+            self.hit("change-on-full-disks");
+            self.upgrade_joiner(node);
+            self.cluster.order(leader, AdminCommand::Learner { node });
+            self.wait(2, |_| false);
+        }
+    }
+
+    /// Returns whether state machines fall behind, and then get their entries from the disk.
+    fn applies_from_disk(&self) -> bool {
+        let tail_bytes_max = self.plan.options.tail_bytes_max;
+        self.plan.slow_calls() > Span(0) && tail_bytes_max < self.reserve_file_bytes()
+    }
+
+    /// Fills the disk of a follower while the others commit. It then has to apply stored entries,
+    /// and later ones without space.
+    fn fill_behind_state_machine(&mut self, draw: &mut Draw) {
+        let Some((leader, follower, _)) = self.cast() else {
+            return;
+        };
+        self.hit("full-behind-state-machine");
+        let calls = &mut self.cluster.world.setup.slow_calls;
+        let quick_calls = core::mem::replace(calls, self.plan.options.election_timeout);
+        self.set_room(follower, Some(0));
+        for _ in 0..BACKLOG_COMMANDS {
+            self.ask_large(leader, self.reserve_file_bytes() / 2);
+            let pause = draw.below(self.plan.options.heartbeat_interval.0);
+            self.run_until(self.cluster.now() + Span(pause), |_| false);
+        }
+        self.wait(2, |_| false);
+        self.cluster.world.setup.slow_calls = quick_calls;
+        self.take_all_room();
+    }
+
+    /// Lets a command wait at a candidate, so that it follows the first entry of the next leader.
+    /// Only the former leader can store it, so no shorter log wins against them.
+    fn fill_during_election(&mut self) {
+        let Some(leader) = self.cluster.leader() else {
+            return;
+        };
+        self.take_all_room();
+        self.set_room(leader, None);
+        self.cluster.order(leader, AdminCommand::StepDown);
+        self.wait(4, |run| run.candidate().is_some());
+        if let Some(candidate) = self.candidate() {
+            self.hit("large-command-at-candidate");
+            self.ask_large(candidate, LARGE_COMMAND_FILES * self.reserve_file_bytes());
+            self.wait(2, |_| false);
+        }
+    }
+
+    fn candidate(&self) -> Option<NodeId> {
+        self.cluster.nodes().into_iter().find(|node| {
+            let status = self.cluster.world.status(*node);
+            status.is_some_and(|status| status.role == RoleKind::Candidate)
+        })
+    }
+
+    /// Restarts all nodes after a command above the size of a segment, which their starts copy. The
+    /// disks fill up before the next election.
+    fn fill_after_start(&mut self) {
+        let Some(leader) = self.cluster.leader() else {
+            return;
+        };
+        self.hit("start-after-large-command");
+        let before = self.cluster.status(leader).last.index;
+        self.ask_large(leader, self.reserve_file_bytes());
+        // An idle log soon notes that its last write is synced, and a start copies nothing then.
+        let mut killed = Vec::new();
+        self.wait(2, |run| {
+            for node in run.cluster.nodes() {
+                let status = run.cluster.world.status(node);
+                if status.is_some_and(|status| status.durable > before) {
+                    run.cluster.kill(node);
+                    killed.push(node);
+                }
+            }
+            false
+        });
+        for node in killed {
+            self.start(node);
+        }
+        self.take_all_room();
+    }
+
+    /// Restarts all nodes or one, lets the leaders step down, or does nothing.
     fn disturb(&mut self, draw: &mut Draw) {
-        match draw.below(3) {
-            0 => self.restart_on_full_disks(draw),
-            1 => self.in_each_group(|run| {
+        match draw.below(5) {
+            0 => self.restart_on_full_disks(self.cluster.nodes(), draw),
+            1 => self.restart_on_full_disks(vec![self.any_node(draw)], draw),
+            2 => self.restart_on_full_disks(Vec::from_iter(self.cluster.leader()), draw),
+            3 => self.in_each_group(|run| {
                 if let Some(leader) = run.cluster.leader() {
                     run.cluster.order(leader, AdminCommand::StepDown);
                 }
@@ -106,8 +265,7 @@ impl<S: Machine + 'static> Run<S> {
         }
     }
 
-    fn restart_on_full_disks(&mut self, draw: &mut Draw) {
-        let mut running = self.cluster.nodes();
+    fn restart_on_full_disks(&mut self, mut running: Vec<NodeId>, draw: &mut Draw) {
         running.retain(|node| self.cluster.is_up(*node));
         for node in &running {
             if draw.percent(50) {

@@ -6,7 +6,7 @@
 
 use raft_core::collections::map_of;
 use raft_core::groups::{GroupHosts, Procedure};
-use raft_core::replica::Admin;
+use raft_core::replica::{Admin, HealthIssue};
 use raft_core::{NodeId, RequestId, Span};
 
 use super::Electorate;
@@ -125,7 +125,8 @@ impl<S: Machine + 'static> Run<S> {
         let is_well = |node| {
             let replica = self.cluster.world.replica(node);
             let now = self.cluster.local(node);
-            replica.is_some_and(|replica| replica.troubles(now, Span(0)).is_empty())
+            let is_warning = |trouble: &HealthIssue| *trouble == HealthIssue::SlowLinks;
+            replica.is_some_and(|replica| replica.troubles(now, Span(0)).iter().all(is_warning))
         };
         voters.is_some_and(|voters| voters.iter().all(|voter| is_well(voter.node)))
     }

@@ -293,6 +293,7 @@ impl Plan {
             refusing: draw.percent(50).then(|| draw.below(12)),
             guarded: draw.percent(50),
             syncs_writes: draw.percent(50),
+            has_quota: draw.percent(30),
         }
     }
 

@@ -45,6 +45,8 @@ pub(super) enum Sickness {
     SnapshotsHang,
     Unreadable,
     SlowDisk,
+    /// Each sync of a leader takes this many heartbeat intervals.
+    SlowSyncs(u64),
     SlowLink,
     SlowProcessor,
 }
@@ -132,7 +134,10 @@ impl Trouble {
 }
 
 impl Sickness {
-    pub(super) const ALL: [Self; 15] = [
+    /// With the default options, this is 300 ms.
+    const SHORT_SYNC_HEARTBEATS: u64 = 6;
+
+    pub(super) const ALL: [Self; 17] = [
         Self::Paused,
         Self::DiskFull,
         Self::Inbound(Loss::All),
@@ -146,6 +151,8 @@ impl Sickness {
         Self::SnapshotsHang,
         Self::Unreadable,
         Self::SlowDisk,
+        Self::SlowSyncs(Self::SHORT_SYNC_HEARTBEATS),
+        Self::SlowSyncs(3 * Self::SHORT_SYNC_HEARTBEATS),
         Self::SlowLink,
         Self::SlowProcessor,
     ];
@@ -155,10 +162,11 @@ impl Sickness {
             Self::Inbound(Loss::AllButPulses) | Self::Outbound(Loss::AllButPulses) => is_hosted,
             // Without a shared log to clean, only a leader reads old records.
             Self::Unreadable => is_hosted || role == Role::Leader,
+            // A leader notices only a disk that is clearly slow, so it has cases of its own.
+            Self::SlowDisk => role != Role::Leader,
+            Self::SlowSyncs(_) => role == Role::Leader,
             // For a leader, these are exceptions from the promise.
-            Self::SnapshotsHang | Self::SlowDisk | Self::SlowLink | Self::SlowProcessor => {
-                role != Role::Leader
-            }
+            Self::SnapshotsHang | Self::SlowLink | Self::SlowProcessor => role != Role::Leader,
             Self::Paused
             | Self::DiskFull
             | Self::Inbound(_)
@@ -169,7 +177,7 @@ impl Sickness {
     }
 
     /// Returns the time in which the nodes have to notice it.
-    pub(super) const fn detection(self, options: &Options) -> Span {
+    pub(super) fn detection(self, options: &Options) -> Span {
         match self {
             Self::Paused
             | Self::DiskFull
@@ -180,6 +188,11 @@ impl Sickness {
             | Self::SlowLink
             | Self::SlowProcessor => Span(0),
             Self::Inbound(_) | Self::Outbound(_) => options.election_timeout.times(6),
+            // The leader waits for several slow writes, and for some time.
+            Self::SlowSyncs(_) => {
+                let writes = options.heartbeat_interval.times(150);
+                writes.max(options.election_timeout.times(30))
+            }
             Self::DiskStalls => options.disk_stall_timeout,
             Self::MachineHangs => options.request_timeout,
             // The log repeats a read at intervals that no option changes.
@@ -202,6 +215,8 @@ impl Sickness {
             Self::SnapshotsHang => "snapshot jobs hang",
             Self::Unreadable => "records unreadable",
             Self::SlowDisk => "slow disk",
+            Self::SlowSyncs(Self::SHORT_SYNC_HEARTBEATS) => "syncs of 6 heartbeats",
+            Self::SlowSyncs(_) => "syncs of 18 heartbeats",
             Self::SlowLink => "slow link",
             Self::SlowProcessor => "slow processor",
         }

@@ -25,6 +25,10 @@ pub(super) const GRACE_TIMEOUTS: u64 = 10;
 const HANDOVER_TIMEOUTS: u64 = 4;
 /// The lost commands of a follower that lead to three reports. Those that follow each other closely share one.
 const REPORTED_COMMANDS: usize = 5;
+/// The commands from which a leader notices slow syncs, if they are too rare to share them.
+const SLOW_COMMANDS: usize = 24;
+/// The median latency after such a leader has handed over, as a multiple of the dead run's.
+const LATENCY_FACTOR: u64 = 2;
 /// The shortest observation, in election timeouts.
 const OBSERVED_TIMEOUTS: u64 = 40;
 /// The longest wait for logs to fill up, in election timeouts. It suffices if one request of twenty is a command.
@@ -172,6 +176,9 @@ pub(super) fn check<S: Machine>(
     for group in (0..sick.clients.groups).map(GroupId) {
         compare(group, &period, &sick, &dead.testbed)?;
     }
+    if let Sickness::SlowSyncs(_) = sickness {
+        compare_latencies(&period, &sick, &dead.testbed)?;
+    }
     if sickness == Sickness::Unreadable && scene.shape.is_hosted {
         check_containment(&mut sick, victim)?;
     }
@@ -201,6 +208,8 @@ pub(super) fn check<S: Machine>(
 fn wait_for_commands<S: Machine>(testbed: &mut Testbed<S>, sickness: Sickness) -> Checked<Time> {
     let begin = testbed.now();
     let needs_reports = sickness == Sickness::Inbound(Loss::Large);
+    let is_slow = matches!(sickness, Sickness::SlowSyncs(_));
+    let commands_min = if is_slow { SLOW_COMMANDS } else { 1 };
     testbed.wait_at_most(
         testbed.timeouts(FILLING_TIMEOUTS),
         "commands of the workload in each group",
@@ -220,12 +229,12 @@ fn wait_for_commands<S: Machine>(testbed: &mut Testbed<S>, sickness: Sickness) -
                 if needs_reports {
                     clients.nodes.iter().all(has_reported)
                 } else {
-                    commands().next().is_some()
+                    commands().count() >= commands_min
                 }
             })
         },
     )?;
-    let detection = if needs_reports {
+    let detection = if needs_reports || is_slow {
         Span(0)
     } else {
         sickness.detection(&testbed.options)
@@ -237,6 +246,7 @@ fn afflict<S: Machine>(testbed: &mut Testbed<S>, node: NodeId, sickness: Sicknes
     // From a node that almost keeps up to one that hardly moves.
     let slowdown = testbed.draw.pick(&[4, 8, 16, 64, 256]);
     let lag = Span(testbed.options.disk_stall_timeout.0 / 100 * testbed.draw.between(10, 95));
+    let heartbeat = testbed.options.heartbeat_interval;
     testbed.take_traffic(&[node]);
     let cluster = &mut testbed.cluster;
     cluster.world.counts.full = 0;
@@ -254,6 +264,7 @@ fn afflict<S: Machine>(testbed: &mut Testbed<S>, node: NodeId, sickness: Sicknes
         Sickness::SnapshotsHang => cluster.hangs(node).snapshots = FOREVER,
         Sickness::Unreadable => cluster.log_disk(node).make_unreadable(),
         Sickness::SlowDisk => cluster.set_disk_lag(node, lag),
+        Sickness::SlowSyncs(heartbeats) => cluster.set_disk_lag(node, heartbeat.times(heartbeats)),
         Sickness::SlowLink => {
             let capacity = cluster.capacity(node);
             capacity.uplink_time = capacity.uplink_time.times(4 * slowdown);
@@ -284,7 +295,9 @@ fn has_effect<S: Machine>(testbed: &mut Testbed<S>, node: NodeId, sickness: Sick
         }
         Sickness::Inbound(_) | Sickness::Outbound(_) => cluster.capacity(node).lost > 0,
         Sickness::Unreadable => cluster.log_disk(node).failed_reads() > 0,
-        Sickness::SlowDisk => cluster.status(node).durable < cluster.commit_index(),
+        Sickness::SlowDisk | Sickness::SlowSyncs(_) => {
+            cluster.status(node).durable < cluster.commit_index()
+        }
         Sickness::SlowLink | Sickness::SlowProcessor => cluster.capacity(node).traffic.inputs > 0,
     }
 }
@@ -358,6 +371,28 @@ fn compare<S: Machine>(
     {
         return Err(format!(
             "no request of group {group} succeeds for more than T"
+        ));
+    }
+    Ok(())
+}
+
+/// Checks the median latency. A failed request counts as slower than all others.
+fn compare_latencies<S: Machine>(
+    period: &Range<Time>,
+    sick: &Testbed<S>,
+    dead: &Testbed<S>,
+) -> Checked {
+    let median = |testbed: &Testbed<S>| {
+        let latency = |asked: &Asked| asked.succeeded.unwrap_or(FOREVER) - asked.at;
+        let mut latencies = Vec::from_iter(testbed.clients.during(period).iter().map(latency));
+        sort(&mut latencies);
+        latencies[latencies.len() / 2].0
+    };
+    let found = median(sick);
+    let expected = median(dead);
+    if found > expected.saturating_mul(LATENCY_FACTOR) {
+        return Err(format!(
+            "the median latency is {found} ns, and {expected} ns beside a dead node"
         ));
     }
     Ok(())
