@@ -86,6 +86,9 @@ pub struct Options {
     pub request_timeout: Span,
     /// The seed of the election jitter, which also depends on group, node, term and attempt.
     ///
+    /// Draw it at each start, as the servers and hosts of `raft-threaded` do. With a fixed seed, a
+    /// node whose disk was rolled back can take the reply to an earlier proposal for a new one's.
+    ///
     /// Default 0; any value; may differ between nodes.
     pub seed: u64,
     /// The largest command, including the header that a replica adds: 1 byte, or 26 bytes in a session.

@@ -15,6 +15,7 @@ use crate::node::health::readiness::{answer_readiness, on_carrier};
 use crate::node::parts::number_limits::check_numbers;
 use crate::node::parts::reserved::{DiskReport, Forwarded};
 use crate::node::parts::spare_envelopes;
+use crate::node::requests::forwarding::forwarder;
 use crate::types::{Identity, Member};
 
 use super::Node;
@@ -271,7 +272,7 @@ impl Node {
     pub(super) fn on_receive(&mut self, envelope: &Envelope) {
         let checked = self.check_identity(envelope);
         let checked =
-            checked.and_then(|()| check_numbers(envelope, self.hard_state.term, self.boot));
+            checked.and_then(|()| check_numbers(envelope, self.hard_state.term, forwarder(self)));
         if let Err(refusal) = checked {
             self.refuse(envelope.from.member, refusal);
             return;

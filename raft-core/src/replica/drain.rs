@@ -89,6 +89,7 @@ impl<S: StateMachine> Replica<S> {
             self.expire_held(outputs);
         }
         self.expire_waiting(outputs);
+        self.expire_unclaimed();
         self.reads.end_drain();
         if self.may_have_rare_work {
             self.end_rare_work(outputs, first);
@@ -98,6 +99,20 @@ impl<S: StateMachine> Replica<S> {
         }
         if self.options.check_invariants {
             self.check_skipped_work();
+        }
+    }
+
+    /// Drops the results that were kept for forwarded proposals, once none can claim them.
+    #[inline]
+    fn expire_unclaimed(&mut self) {
+        if let Some(executor) = &mut self.executor
+            && executor.has_unclaimed()
+            && unanswered_after(&self.node).is_none()
+            && !self.waiting.is_due(executor.applied)
+        {
+            executor.drop_unclaimed();
+            // A reply may have panicked when it was dropped.
+            self.expect_rare_work();
         }
     }
 

@@ -19,7 +19,8 @@
 //!   as long each time that it recurs. Otherwise a process that pauses again and again, or has a
 //!   slow disk, would depose every leader.
 //! - A node that has handed over because of its slow disk also reports itself as unfit for that
-//!   time, so that no balancing returns its leadership. Each further slow write restarts the time.
+//!   time, and until it could hand over again, so that no balancing returns its leadership. Each
+//!   further slow write restarts the time.
 //! - A leader whose disk stalls still commits through the disks of the other voters, and one whose
 //!   disk is full still answers reads. So it transfers leadership only if the others can elect a
 //!   leader and commit without it: a majority of every set of voters, not counting itself, is live

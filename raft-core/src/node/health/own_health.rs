@@ -42,7 +42,7 @@ pub(crate) struct OwnHealth {
     handover_cause: TransferCause,
     /// The pause before the next transfer with that cause.
     handover_backoff: Backoff,
-    /// Whether it has handed over because of its slow disk, until `request_backoff` has ended.
+    /// Whether it has handed over because of its slow disk, until both pauses have ended.
     has_slow_disk: bool,
     unapplied: Option<Unapplied>,
     /// Whether the state machine is known to have a wrong state.
@@ -96,7 +96,7 @@ impl OwnHealth {
             // It only selects the pause.
             handover_cause: _,
             handover_backoff,
-            // It only has an effect during the first pause.
+            // It only has an effect during the pauses.
             has_slow_disk: _,
             unapplied,
             is_wrong,
@@ -170,16 +170,23 @@ impl OwnHealth {
         now: Time,
         election_timeout: Span,
     ) -> bool {
-        self.has_slow_disk &= !self.request_backoff.allows(now);
+        self.has_slow_disk &= !self.request_backoff.allows(now) || self.is_in_slow_disk_pause(now);
         if self.has_slow_disk && has_slow_write {
             self.note_issue(now, election_timeout);
         }
         self.has_slow_disk
     }
 
-    /// Records that a transfer has failed. The pause for its target then limits the attempts.
-    pub(super) fn note_failed_handover(&mut self) {
-        if self.handover_cause == TransferCause::SlowDisk {
+    /// Returns whether this node could not hand over because of its slow disk. It must not become
+    /// leader by choice then: a time without writes shows no recovery.
+    fn is_in_slow_disk_pause(&self, now: Time) -> bool {
+        self.has_slow_disk && !self.handover_backoff.allows(now)
+    }
+
+    /// Records that a transfer has failed. The pause for its target then limits the attempts to
+    /// leave a slow disk.
+    pub(super) fn note_failed_transfer(&mut self, cause: TransferCause) {
+        if cause == TransferCause::SlowDisk {
             self.handover_backoff = Backoff::NONE;
         }
     }
@@ -239,7 +246,9 @@ impl OwnHealth {
 
     /// Returns whether this node is sound, and has had no trouble recently.
     pub(super) fn may_request_leadership(&self, now: Time) -> bool {
-        self.request_backoff.allows(now) && self.is_machine_sound()
+        self.request_backoff.allows(now)
+            && !self.is_in_slow_disk_pause(now)
+            && self.is_machine_sound()
     }
 
     /// Leaves the next elections to the other voters.

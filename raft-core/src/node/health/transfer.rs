@@ -188,7 +188,7 @@ impl Node {
                 .note_failed_transfer(transfer.to, self.now, timeout);
         }
         if let Some(cold) = self.cold.existing_mut() {
-            cold.health.note_failed_handover();
+            cold.health.note_failed_transfer(transfer.cause);
         }
         let refusal = why(transfer.to.node);
         self.finish_control(transfer.asker, ControlOutcome::TransferRefused(refusal));

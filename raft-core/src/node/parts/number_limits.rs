@@ -4,8 +4,8 @@
 
 use crate::action::Refusal;
 use crate::message::{Body, Envelope};
-use crate::node::parts::reserved::ForwardSession;
-use crate::types::{Boot, Term};
+use crate::node::parts::reserved::{ForwardSession, Forwarder};
+use crate::types::Term;
 
 /// Largest accepted jump of the term. No correct node misses so many terms, and larger jumps could
 /// exhaust them.
@@ -15,10 +15,14 @@ const TERMS_MISSED_MAX: u64 = 1 << 32;
 /// node counts so far.
 pub(crate) const NUMBER_MAX: u64 = 1 << 62;
 
-/// Checks the numbers in a message to a node with this term and boot. A reply must not be for an
-/// earlier boot.
+/// Checks the numbers in a message to a node with this term. A reply must not be for an earlier
+/// run of it.
 #[inline(always)]
-pub(crate) fn check_numbers(envelope: &Envelope, term: Term, boot: Boot) -> Result<(), Refusal> {
+pub(crate) fn check_numbers(
+    envelope: &Envelope,
+    term: Term,
+    receiver: Forwarder,
+) -> Result<(), Refusal> {
     let body = &envelope.body;
     let last_round = matches!(
         body,
@@ -39,7 +43,7 @@ pub(crate) fn check_numbers(envelope: &Envelope, term: Term, boot: Boot) -> Resu
             | Body::ForwardReadReply { .. }
             | Body::ForwardControlReply { .. }
     );
-    if replies && !ForwardSession::decode(envelope.session).is_of(boot) {
+    if replies && !ForwardSession::decode(envelope.session).is_of(receiver) {
         return Err(Refusal::StaleSession);
     }
     Ok(())

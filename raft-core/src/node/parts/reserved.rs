@@ -41,11 +41,20 @@ impl DiskReport {
     }
 }
 
+/// One run of a node that forwards messages.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Forwarder {
+    pub(crate) boot: Boot,
+    /// Its `Options::seed`. A disk that was rolled back repeats a boot, but a driver that draws the
+    /// seed at each start does not repeat that.
+    pub(crate) seed: u64,
+}
+
 /// The session of a message that a node forwards to its leader, and of the reply.
 ///
 /// The numbers of a boot begin 2^32 above those of the boot before. A long boot reaches the numbers
-/// of later ones, so the epoch counts how often it has used 2^32 of them. The mark, the epoch and
-/// the sequence share [`Session::added`].
+/// of later ones, so the epoch counts how often it has used 2^32 of them, starting from the seed.
+/// The mark, the epoch and the sequence share [`Session::added`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ForwardSession {
     /// The term of the leader.
@@ -106,11 +115,12 @@ const fn take_bits(word: &mut u64, bits: u32) -> u64 {
 }
 
 impl ForwardSession {
-    /// Returns the session of the message with this number, which the sender used in `boot`.
-    pub(crate) const fn new(term: Term, boot: Boot, number: u64) -> Self {
+    /// Returns the session of the message with this number.
+    pub(crate) const fn new(term: Term, sender: Forwarder, number: u64) -> Self {
+        let epochs = number.saturating_sub(sender.boot.first_number()) >> 32;
         Self {
             term,
-            epoch: number.saturating_sub(boot.first_number()) >> 32,
+            epoch: epochs.wrapping_add(sender.seed) & ones(EPOCH_BITS),
             number,
             mark: Mark::None,
             sequence: None,
@@ -182,9 +192,9 @@ impl ForwardSession {
         Self { mark, ..self }
     }
 
-    /// Returns whether this boot of the sender has made the session, and no earlier one.
-    pub(crate) const fn is_of(self, boot: Boot) -> bool {
-        self.epoch == Self::new(self.term, boot, self.number).epoch
+    /// Returns whether this run of the sender has made the session, and no earlier one.
+    pub(crate) const fn is_of(self, sender: Forwarder) -> bool {
+        self.epoch == Self::new(self.term, sender, self.number).epoch
     }
 }
 
@@ -215,15 +225,20 @@ impl<'a> Forwarded<'a> {
 mod tests {
     use super::*;
 
+    const fn sender(boot: Boot, seed: u64) -> Forwarder {
+        Forwarder { boot, seed }
+    }
+
     #[test]
     fn the_epoch_and_the_mark_share_a_field_without_mixing() {
         let boot = Boot(7);
         let number = boot.first_number() + (5 << 32) + 9;
         for (mark, added) in [(Mark::None, 20), (Mark::Repeated, 21), (Mark::UnderWay, 22)] {
-            let session = ForwardSession::new(Term(3), boot, number).marked(mark);
+            let session = ForwardSession::new(Term(3), sender(boot, 0), number).marked(mark);
             assert_eq!(session.encode().added, Index(added));
             assert_eq!(ForwardSession::decode(session.encode()), session);
-            assert!(session.is_of(boot) && !session.is_of(Boot(8)));
+            assert!(session.is_of(sender(boot, 0)));
+            assert!(!session.is_of(sender(Boot(8), 0)) && !session.is_of(sender(boot, 1)));
         }
     }
 
@@ -237,9 +252,10 @@ mod tests {
             bound: bound.map(|distance| number - distance),
         };
         let sent = |sequence| {
-            let session = ForwardSession::new(Term(3), boot, number).in_sequence(sequence);
+            let session = ForwardSession::new(Term(3), sender(boot, u64::MAX), number);
+            let session = session.in_sequence(sequence);
             let decoded = ForwardSession::decode(session.marked(Mark::Receipt).encode());
-            assert!(decoded.is_of(boot) && decoded.mark == Mark::Receipt);
+            assert!(decoded.is_of(sender(boot, u64::MAX)) && decoded.mark == Mark::Receipt);
             decoded.sequence
         };
         for kept in [

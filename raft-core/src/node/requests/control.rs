@@ -16,6 +16,7 @@ use crate::node::Node;
 use crate::node::parts::reserved::{ForwardSession, Mark};
 use crate::types::{Member, RequestId};
 
+use super::forwarding::forwarder;
 use super::outgoing::{Kind, Sent};
 use super::table::{Asker, Standing, Ticket};
 use super::vacancy::Route;
@@ -84,7 +85,7 @@ impl Node {
             return;
         };
         for (leader, number, control) in cold.outgoing.repetitions((leader, term), self.now, next) {
-            let session = ForwardSession::new(term, self.boot, number).marked(Mark::Repeated);
+            let session = ForwardSession::new(term, forwarder(self), number).marked(Mark::Repeated);
             self.send(leader, session.encode(), Body::ForwardControl { control });
         }
     }

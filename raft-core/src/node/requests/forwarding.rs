@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use crate::action::{Outcome, Quota, Refusal, Rejection};
 use crate::message::{Body, Envelope, ForwardOutcome};
 use crate::node::Node;
-use crate::node::parts::reserved::{ForwardSession, Forwarded, Mark};
+use crate::node::parts::reserved::{ForwardSession, Forwarded, Forwarder, Mark};
 use crate::types::{EntryId, Index, Member, Span, Term};
 
 use super::outgoing::{Kind, Sent, Unsent};
@@ -130,7 +130,7 @@ impl Node {
             .get_or_insert_default()
             .numbers
             .next(kind, self.boot);
-        let mut session = ForwardSession::new(sent.term, self.boot, number);
+        let mut session = ForwardSession::new(sent.term, forwarder(self), number);
         if kind == Kind::Proposals {
             session = session.in_sequence(self.cold.outgoing.sequence_of(number, sent.term));
         }
@@ -255,11 +255,12 @@ impl Node {
         }
         let term = self.hard_state.term;
         let interval = self.options.overdue_after();
+        let sender = forwarder(self);
         let outgoing = &mut self.cold.make_mut().outgoing;
         if let Some(leader) = outgoing.check_replies(term, self.now, interval) {
             let numbers = &mut self.counters.get_or_insert_default().numbers;
             let number = numbers.next(Kind::Proposals, self.boot);
-            let session = ForwardSession::new(term, self.boot, number);
+            let session = ForwardSession::new(term, sender, number);
             let session = session.in_sequence(outgoing.sequence_of(number, term));
             self.send(leader, session.encode(), Forwarded::GAP_PROBE);
         }
@@ -317,6 +318,15 @@ impl Node {
     }
 }
 
+/// Returns what tells the sessions of this run of a node from those of its earlier runs.
+#[inline]
+pub(in crate::node) fn forwarder(node: &Node) -> Forwarder {
+    Forwarder {
+        boot: node.boot,
+        seed: node.options.seed,
+    }
+}
+
 /// Repeats the messages whose proposals or reply were lost, as a leader's receipt shows.
 #[cold]
 fn on_receipt(node: &mut Node, envelope: &Envelope) {
@@ -336,7 +346,7 @@ fn on_receipt(node: &mut Node, envelope: &Envelope) {
         accepted: sequence.bound.unwrap_or(0),
     });
     for (number, commands) in repeated {
-        let session = ForwardSession::new(term, node.boot, number).marked(Mark::Repeated);
+        let session = ForwardSession::new(term, forwarder(node), number).marked(Mark::Repeated);
         let session = session.in_sequence(node.cold.outgoing.sequence_of(number, term));
         let body = Body::ForwardProposals { commands };
         node.send(leader, session.encode(), body);

@@ -11,7 +11,7 @@
 
 mod control;
 mod forwarded;
-mod forwarding;
+pub(super) mod forwarding;
 pub(super) mod incoming;
 mod leases;
 pub(super) mod numbers;

@@ -1,7 +1,7 @@
 //! A leader's replies to the proposals of one member, kept in case they are lost.
 //!
-//! Invariant: a reply keeps its own session, so it never answers a message of another boot. It is
-//! dropped at any sign that a rollback lets its receiver use that session again.
+//! Invariant: a reply keeps its own session, so it never answers a message of another boot or seed.
+//! It is dropped at any sign that a rollback lets its receiver use that session again.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;

@@ -129,11 +129,14 @@ impl<S: StateMachine> Executor<S> {
         progress
     }
 
+    pub(crate) const fn has_unclaimed(&self) -> bool {
+        self.unclaimed.is_some()
+    }
+
     /// Drops the results that no request can claim any more.
+    #[cold]
     pub(crate) fn drop_unclaimed(&mut self) {
-        if self.unclaimed.is_some() {
-            self.change(|this| this.prepare_unclaimed(&[], None));
-        }
+        self.change(|this| this.prepare_unclaimed(&[], None));
     }
 
     /// Keeps the results of the entries after an index, and drops all others.

@@ -3,7 +3,7 @@
 use alloc::collections::BTreeMap;
 
 use crate::event::{Event, Input};
-use crate::node::{Node, unanswered_after};
+use crate::node::Node;
 use crate::record::RecordedNode;
 use crate::replica::{Replica, StateMachine};
 use crate::types::Time;
@@ -55,12 +55,6 @@ impl<S: StateMachine> Replica<S> {
         self.handle(Event { at, input });
         self.arena = Arena::default();
         self.spare_answers = None;
-        if let Some(executor) = &mut self.executor
-            && unanswered_after(&self.node).is_none()
-            && !self.waiting.is_due(executor.applied)
-        {
-            executor.drop_unclaimed();
-        }
         self.waiting.shrink_to_fit();
         self.held.shrink_to_fit();
         self.reads.shrink_to_fit();

@@ -10,7 +10,7 @@ use crate::message::{Body, ForwardOutcome, Session};
 use crate::node::tests::{first_of, from_node_2};
 use crate::options::Options;
 use crate::replica::{Applied, Output, Replica, RequestError, Serde, StateMachine};
-use crate::types::{EntryId, Index, RequestId, Span, Term, Time};
+use crate::types::{EntryId, RequestId, Span, Term, Time};
 
 pub(crate) struct Counter(pub(crate) u64);
 
@@ -130,29 +130,34 @@ fn requests_waiting_for_one_entry_have_separate_deadlines() {
         term: Term(1),
         ..Session::default()
     };
-    let id = EntryId::of(1, 1);
-    let payload = Payload::Noop;
-    let append = Body::AppendEntries {
-        previous: EntryId::default(),
-        commit: Index(1),
-        entries: vec![Entry { id, payload }].into(),
+    let append = |previous: EntryId, id: EntryId| Body::AppendEntries {
+        previous,
+        commit: id.index,
+        entries: vec![Entry {
+            id,
+            payload: Payload::Noop,
+        }]
+        .into(),
     };
-    assert_eq!(driver.receive(leads, append), []);
+    let first = EntryId::of(1, 1);
+    let id = EntryId::of(1, 2);
+    assert_eq!(driver.receive(leads, append(EntryId::default(), first)), []);
     let timeout = Options::default().request_timeout;
 
     driver.replica.query(driver.now, RequestId(1), ());
     assert_eq!(driver.drain(), []);
     let asked = driver.asked(|body| matches!(body, Body::ForwardRead { .. }));
-    let index = Some(Index(1));
+    let index = Some(id.index);
     assert_eq!(driver.receive(asked, Body::ForwardReadReply { index }), []);
 
     driver.now = driver.now + Span(timeout.0 - 1);
     driver.replica.propose(driver.now, RequestId(2), &Serde(7));
     assert_eq!(driver.drain(), []);
     let asked = driver.asked(|body| matches!(body, Body::ForwardProposals { .. }));
-    let outcomes = vec![ForwardOutcome::Appended(Index(1))];
+    let outcomes = vec![ForwardOutcome::Appended(id.index)];
     let reply = Body::ForwardProposalsReply { outcomes };
     assert_eq!(driver.receive(asked, reply), []);
+    assert_eq!(driver.receive(leads, append(first, id)), []);
 
     driver.now = driver.now + Span(1);
     let late = Err(RequestError::Rejected(Rejection::NoQuorum));

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use raft_core::replica::RequestError;
 use raft_core::{Body, Envelope, Input, RequestId, Span};
@@ -151,4 +152,44 @@ fn a_rolled_back_follower_gets_no_reply_to_an_earlier_command() {
         assert_eq!(world.replica(0).machine().count, 1);
         assert_eq!(world.replies[&request].1, Err(RequestError::Unknown));
     }
+}
+
+/// Regression: the leader saw no sign of the rollback, because the first message was lost.
+#[test]
+fn another_seed_tells_the_commands_after_a_rollback_from_those_before() {
+    let mut world = World::new(3);
+    world.kill(FOLLOWER);
+    let image = world.servers[FOLLOWER].disk.image();
+    world.start(FOLLOWER);
+    world.run(300);
+    pipeline(&mut world, 1, 100);
+    world.kill(FOLLOWER);
+    world.servers[FOLLOWER].disk.become_image(&image);
+    world.servers[FOLLOWER].options.seed += 1;
+    world.start(FOLLOWER);
+
+    world.lose(|envelope| envelope.from.member == member(FOLLOWER));
+    world.write(0, 10);
+    world.run(1);
+    let requests = pipeline(&mut world, 1, 249);
+    world.lose(|_| false);
+    world.run(6_000);
+    assert_eq!(world.replica(0).machine().count, 2);
+    assert_eq!(world.replies[&requests[0]].1, Err(RequestError::Unknown));
+}
+
+/// Regression: an idle follower kept the results of all commands since its lost one.
+#[test]
+fn results_of_other_commands_are_dropped_when_the_lost_one_has_expired() {
+    let mut world = World::new(3);
+    let kept = |world: &World| Arc::strong_count(&world.replica(FOLLOWER).machine().token) - 1;
+    world.lose(|envelope| matches!(envelope.body, Body::ForwardProposals { .. }));
+    pipeline(&mut world, 1, 0);
+    for _ in 0..20 {
+        world.write(0, 10);
+    }
+    world.run(200);
+    assert_eq!(kept(&world), 20);
+    world.run(6_000);
+    assert_eq!(kept(&world), 0);
 }

@@ -1,7 +1,7 @@
 //! A leader with a slow disk hands over, but only if that helps. Slow links are reported.
 
 use raft_core::replica::HealthIssue;
-use raft_core::{LeaderChangeReason, Span, TransferCause};
+use raft_core::{Body, Input, LeaderChangeReason, NodeId, Span, TransferCause};
 
 use super::world::World;
 use crate::sizes::sized;
@@ -61,6 +61,48 @@ fn a_high_priority_returns_the_leadership_only_after_the_disk_has_recovered() {
     assert_eq!(world.leaders.len(), terms + 1);
     world.servers[0].sync = Span::from_millis(1);
     write_for(&mut world, 15, 1_000);
+    assert_eq!(world.leader(), 0);
+}
+
+/// Regression: it took the leadership back, and then could not hand over for minutes.
+#[test]
+fn a_time_without_writes_does_not_bring_a_slow_leader_back_for_long() {
+    let mut world = World::new(3);
+    world.servers[0].options.priority = 9;
+    world.start(0);
+    world.run(5_000);
+    world.servers[0].sync = Span::from_millis(300);
+    for quiet_seconds in [0, 15, 70, 15] {
+        world.run(quiet_seconds * 1_000);
+        write_for(&mut world, 10, 100);
+        assert_ne!(world.leader(), 0, "after {quiet_seconds} s without writes");
+    }
+}
+
+/// Regression: it ended the pause after the leader's last transfer because of its disk.
+#[test]
+fn a_failed_transfer_of_an_operator_does_not_let_a_slow_leader_hand_over_sooner() {
+    let transfer = |world: &mut World, node| {
+        let to = Some(NodeId(node));
+        world.tell(world.leader(), |request| Input::TransferLeadership {
+            request,
+            to,
+        });
+        world.run(1_000);
+    };
+    let mut world = World::new(3);
+    world.servers[0].sync = Span::from_millis(300);
+    write_for(&mut world, 6, 100);
+    assert_ne!(world.leader(), 0);
+    world.servers[0].sync = Span::from_millis(1);
+    world.run(1_000);
+    transfer(&mut world, 1);
+
+    world.lose(|envelope| matches!(envelope.body, Body::TimeoutNow { .. }));
+    transfer(&mut world, 3);
+    world.lose(|_| false);
+    world.servers[0].sync = Span::from_millis(300);
+    write_for(&mut world, 15, 100);
     assert_eq!(world.leader(), 0);
 }
 

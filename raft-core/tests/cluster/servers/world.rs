@@ -1,6 +1,7 @@
 //! Servers on simulated time. Messages on one link keep their order, as on a connection.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use raft_core::replica::{
     Applied, Output, Replica, RequestError, Serde, SnapshotBackoff, StateMachine,
@@ -18,22 +19,24 @@ const RETRY: Span = Span::from_millis(200);
 /// Counts its commands, and replies with the count. Its image has `padding` further bytes.
 pub(super) struct Tally {
     pub(super) count: u64,
+    /// Each reply holds a copy, so that a test can count those that exist.
+    pub(super) token: Arc<()>,
     padding: usize,
 }
 
 impl StateMachine for Tally {
     type Command = Bytes;
     type Query = ();
-    type Reply = u64;
+    type Reply = (u64, Arc<()>);
     type Image = Serde<(u64, String)>;
 
-    fn apply(&mut self, _: Applied<Bytes>) -> u64 {
+    fn apply(&mut self, _: Applied<Bytes>) -> Self::Reply {
         self.count += 1;
-        self.count
+        self.query(&())
     }
 
-    fn query(&self, (): &()) -> u64 {
-        self.count
+    fn query(&self, (): &()) -> Self::Reply {
+        (self.count, self.token.clone())
     }
 
     fn image(&self) -> Self::Image {
@@ -202,6 +205,7 @@ impl World {
         let (wal, restored) = Wal::recover(disk.clone(), self.wal).unwrap();
         let machine = Tally {
             count: 0,
+            token: Arc::default(),
             padding: self.image_padding,
         };
         let mut replica = Replica::new(self.now, *options, restored, machine).unwrap();
@@ -346,7 +350,10 @@ impl World {
                 role: RoleKind::Leader,
             })) => assert_eq!(self.leaders.insert(term, server), None),
             Output::Action(Action::Halt(reason)) => panic!("server {server} halts: {reason}"),
-            Output::Reply { request, result } => _ = self.replies.insert(request, (at, result)),
+            Output::Reply { request, result } => {
+                let count = result.map(|(count, _)| count);
+                self.replies.insert(request, (at, count));
+            }
             other => {
                 if let Some(job) = other.into_snapshot_job() {
                     let done = job.run(&mut process.snapshots);
