@@ -90,6 +90,10 @@ fn simulation(bug: Bug) -> Simulation<RegisterWorkload> {
             simulation
         };
     }
+    // These show only when the disks of a healed cluster fill up, so long faults add nothing.
+    if matches!(bug, Bug::F06 | Bug::F07 | Bug::F08 | Bug::F09) {
+        return simulation.time(Span::from_millis(1_000));
+    }
     simulation
 }
 

@@ -27,6 +27,9 @@ const RESERVE_FILE_BYTES_MIN: u64 = 8 << 10;
 /// The commands of half such a file that exceed two segments and the files that commands may take.
 const BACKLOG_COMMANDS: u64 = 12;
 
+/// The commands that a follower stores before its disk is full. Its state machine hangs in the first.
+const STORED_COMMANDS: u64 = 4;
+
 /// The files of the reserve for which a single command is too large.
 const LARGE_COMMAND_FILES: u64 = 3;
 
@@ -40,22 +43,25 @@ impl<S: Machine + 'static> Run<S> {
     /// In some runs, fills all disks of a healed cluster, and checks the way out. Returns whether it did.
     pub(super) fn outlast_full_disks(&mut self) -> bool {
         let mut draw = Draw::new(self.plan.seed, FULL_DISKS);
-        let mut is_whole = self.plan.profile.is_swarm() && draw.percent(20);
+        let is_large = self.takes_large_commands();
+        let percent = if is_large { 50 } else { 20 };
+        let mut is_whole = self.plan.profile.is_swarm() && draw.percent(percent);
         self.in_each_group(|run| is_whole &= run.is_whole());
         if !is_whole {
             return false;
         }
         self.note("all disks fill up");
         self.hit("all-disks-full");
-        match draw.below(6) {
-            _ if self.takes_large_commands() && self.applies_from_disk() => {
-                self.fill_behind_state_machine(&mut draw);
-            }
-            0 | 1 if self.takes_large_commands() => self.fill_under_backlog(&mut draw),
-            2 if self.takes_large_commands() => self.fill_during_election(),
-            3 if self.takes_large_commands() => self.fill_after_start(),
+        match draw.below(5) {
+            _ if !is_large => self.fill_disks(&mut draw),
+            _ if self.applies_from_disk() => self.fill_behind_state_machine(&mut draw),
+            0 => self.fill_under_backlog(&mut draw),
+            1 => self.fill_during_election(),
+            2 => self.fill_after_start(),
             _ => self.fill_disks(&mut draw),
         }
+        // The restarts and elections below may hide a dead end.
+        self.in_each_group(Self::answer_a_query);
         for _ in 0..draw.between(1, 3) {
             self.disturb(&mut draw);
             self.in_each_group(Self::answer_a_query);
@@ -186,16 +192,18 @@ impl<S: Machine + 'static> Run<S> {
             return;
         };
         self.hit("full-behind-state-machine");
-        let calls = &mut self.cluster.world.setup.slow_calls;
-        let quick_calls = core::mem::replace(calls, self.plan.options.election_timeout);
-        self.set_room(follower, Some(0));
-        for _ in 0..BACKLOG_COMMANDS {
+        let timeout = self.plan.options.election_timeout;
+        let resumes = self.cluster.now() + timeout.times(STORED_COMMANDS + BACKLOG_COMMANDS);
+        self.cluster.hangs(follower).calls = resumes;
+        for sent in 0..STORED_COMMANDS + BACKLOG_COMMANDS {
+            if sent == STORED_COMMANDS {
+                self.set_room(follower, Some(0));
+            }
             self.ask_large(leader, self.reserve_file_bytes() / 2);
-            let pause = draw.below(self.plan.options.heartbeat_interval.0);
-            self.run_until(self.cluster.now() + Span(pause), |_| false);
+            self.run_until(self.cluster.now() + Span(draw.below(timeout.0)), |_| false);
         }
+        self.run_until(resumes, |_| false);
         self.wait(2, |_| false);
-        self.cluster.world.setup.slow_calls = quick_calls;
         self.take_all_room();
     }
 
