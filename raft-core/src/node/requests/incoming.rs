@@ -75,7 +75,7 @@ impl Proposer {
             return if is_new { Arrival::New } else { Arrival::Old };
         };
         let accepted = self.accepted;
-        // What looks like a gap may have been accepted before the rollback.
+        // A message that seems to be missing may have been accepted before the rollback.
         if number <= accepted || (self.is_forgotten && mark == Mark::Repeated) {
             return Arrival::Old;
         }
