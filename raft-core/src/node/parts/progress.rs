@@ -88,6 +88,9 @@ pub(crate) struct Progress {
     /// Whether the peer's answer to the latest regular heartbeats shows that it knows the whole log
     /// to be committed.
     knows_commit: bool,
+    /// Whether the peer has reported that it lacks entries that it had acknowledged. The report may
+    /// be a late answer.
+    pub(crate) forgot: bool,
     /// The state of the peer's disk in its last answer to a heartbeat.
     pub(crate) disk: DiskHealth,
     /// The boot of the peer in its last answer.
@@ -116,9 +119,6 @@ pub(crate) struct Progress {
     /// The offered snapshot, in the state `Snapshot`.
     pub(crate) offer: Option<Box<Offer>>,
     pub(crate) pace: HeartbeatPace,
-    /// Whether the peer has reported that it lacks entries that it had acknowledged. The report may
-    /// be a late answer.
-    pub(crate) forgot: bool,
 }
 
 impl Progress {

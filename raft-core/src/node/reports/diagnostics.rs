@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::action::Refusal;
-use crate::node::parts::lazy_box::Initial;
+use crate::node::parts::lazy_box::{Initial, LazyBox};
 use crate::types::{Index, Member, NodeId, Span, Term, Time};
 
 use super::leader_change::{LeaderChange, LeaderChangeReason};
@@ -34,11 +34,11 @@ pub(in crate::node) struct Diagnostics {
     leader_change: Option<Box<LeaderChange>>,
     /// The change in progress, while no new leader is known.
     leader_lost: Option<Box<LeaderChange>>,
-    leader_full: Option<LeaderFull>,
+    leader_full: Option<Box<LeaderFull>>,
     delay: Option<Box<Delay>>,
     /// Members that have reported a full disk, and until when that counts.
     full_disks: Vec<(Member, Time)>,
-    pub(in crate::node) slow_links: SlowLinks,
+    pub(in crate::node) slow_links: LazyBox<SlowLinks>,
 }
 
 /// The last proposal that the leader refused because its disk is full.
@@ -65,7 +65,7 @@ impl Initial for Diagnostics {
         leader_full: None,
         delay: None,
         full_disks: Vec::new(),
-        slow_links: SlowLinks::NONE,
+        slow_links: LazyBox::new(),
     };
 }
 
@@ -127,11 +127,12 @@ impl Diagnostics {
     /// `last`.
     pub(in crate::node) fn note_leader_full(&mut self, now: Time, last: Index) {
         let until = now + LEADER_FULL_KNOWN;
-        self.leader_full = Some(LeaderFull { until, last });
+        self.leader_full = Some(Box::new(LeaderFull { until, last }));
     }
 
     pub(super) fn is_leader_full(&self, now: Time, last: Index) -> bool {
         self.leader_full
+            .as_ref()
             .is_some_and(|full| now < full.until && last <= full.last)
     }
 
@@ -170,8 +171,9 @@ impl Diagnostics {
         delay.take_if(|delay| delay.until <= now);
         leader_full.take_if(|full| full.until <= now);
         full_disks.retain(|(_, until)| now < *until);
+        slow_links.free_if(|links| links.expire(now));
 
-        slow_links.expire(now)
+        slow_links.existing().is_none()
             && refused.is_none()
             && leader_change.is_none()
             && leader_lost.is_none()

@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
+use crate::node::parts::lazy_box::Initial;
 use crate::node::parts::leader_view::{LeaderView, is_majority};
 use crate::types::{Member, Span, Time};
 
@@ -30,9 +31,11 @@ struct LatePeer {
     until: Time,
 }
 
-impl SlowLinks {
-    pub(super) const NONE: Self = Self(Vec::new());
+impl Initial for SlowLinks {
+    const INITIAL: &'static Self = &Self(Vec::new());
+}
 
+impl SlowLinks {
     /// Returns whether an answer is late. `begun` is the start of its round, unless that is too long
     /// ago to be known.
     pub(in crate::node) fn is_late(begun: Option<Time>, now: Time, election_timeout: Span) -> bool {

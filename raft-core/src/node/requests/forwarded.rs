@@ -13,6 +13,7 @@ use crate::action::{Refusal, Rejection};
 use crate::entry::Payload;
 use crate::message::{Body, Envelope, ForwardOutcome, Session};
 use crate::node::Node;
+use crate::node::parts::lazy_box::LazyBox;
 use crate::node::parts::reserved::{ForwardSession, Forwarded, Mark, Sequence};
 use crate::types::Member;
 
@@ -91,7 +92,7 @@ impl Node {
                 session,
                 commands: commands.to_vec(),
             };
-            if hands_over && leader.held.push(held(), &self.options) {
+            if hands_over && leader.held.make_mut().push(held(), &self.options) {
                 return;
             }
         }
@@ -111,8 +112,8 @@ impl Node {
     }
 
     /// Answers held messages. After the end of the leadership, that returns them to their senders.
-    pub(in crate::node) fn answer_held(&mut self, mut held: HeldForwards) {
-        while let Some(held) = held.pop() {
+    pub(in crate::node) fn answer_held(&mut self, mut held: LazyBox<HeldForwards>) {
+        while let Some(held) = held.existing_mut().and_then(HeldForwards::pop) {
             self.answer_forwarded(held.origin, held.session, &held.commands);
         }
     }

@@ -3,6 +3,7 @@
 //! Invariant: a forwarded message is accepted at most once. Proposals in a sequence are accepted
 //! only in the order of their numbers.
 
+use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
@@ -14,6 +15,7 @@ use crate::entry::OVERHEAD_BYTES;
 use crate::message::{ControlOutcome, Envelope, ForwardOutcome, Session};
 use crate::node::parts::by_member::ByMember;
 use crate::node::parts::forward_window::ForwardWindow;
+use crate::node::parts::lazy_box::Initial;
 use crate::node::parts::reserved::{ForwardSession, Mark, Sequence};
 use crate::options::Options;
 use crate::types::{Boot, Member, Term};
@@ -34,7 +36,6 @@ pub(in crate::node) struct Incoming {
     led: Option<Term>,
     proposals: Senders<Proposer>,
     controls: Senders<ForwardWindow>,
-    replies: ByMember<Replies>,
     /// The latest reply to a control request of each node, kept in case it is lost.
     answers: ByMember<(Session, ControlOutcome)>,
 }
@@ -53,11 +54,18 @@ pub(super) enum Arrival {
     },
 }
 
-/// The accepted proposals of one member.
-#[derive(Clone, Copy, Debug, Default, Hash, Serialize, Deserialize)]
+/// The accepted proposals of one member, and the replies to them.
+#[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
 struct Proposer {
+    order: Order,
+    replies: Replies,
+}
+
+/// The numbers of the messages that were accepted from one member.
+#[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
+struct Order {
     /// The messages of a release before 0.1.2, which repeats none. They may come in any order.
-    window: ForwardWindow,
+    window: Option<Box<ForwardWindow>>,
     /// The last message of a sequence.
     accepted: u64,
     /// The last pass in which a probe has shown a gap, until another message is accepted.
@@ -66,12 +74,12 @@ struct Proposer {
     is_forgotten: bool,
 }
 
-impl Proposer {
+impl Order {
     fn accept(&mut self, session: Session, awaits_gaps: bool) -> Arrival {
         let number = session.counter;
         let ForwardSession { mark, sequence, .. } = ForwardSession::decode(session);
         let Some(Sequence { previous, .. }) = sequence else {
-            let is_new = self.window.accept(number);
+            let is_new = self.window.get_or_insert_default().accept(number);
             return if is_new { Arrival::New } else { Arrival::Old };
         };
         let accepted = self.accepted;
@@ -103,27 +111,37 @@ impl Incoming {
     /// boots and numbers again.
     #[cold]
     pub(in crate::node) fn forget(&mut self, member: Member) {
-        let forgotten = Proposer {
-            is_forgotten: true,
-            ..Proposer::default()
-        };
+        let mut forgotten = Proposer::default();
+        forgotten.order.is_forgotten = true;
         *self.proposals.0.get_or_insert(member, Default::default()) = (NO_BOOT, forgotten);
         self.controls.0.remove(member);
         self.answers.remove(member);
-        self.forget_replies(member);
     }
 
     /// Forgets the replies to a member that has lost entries. After a rollback, it may use their
     /// sessions for other proposals.
     pub(in crate::node) fn forget_replies(&mut self, member: Member) {
-        self.replies.remove(member);
+        if let Some((_, proposer)) = self.proposals.0.get_mut(member) {
+            proposer.replies = Replies::default();
+        }
+    }
+
+    pub(in crate::node) fn release_memory(&mut self) {
+        for (_, proposer) in self.proposals.0.values_mut() {
+            proposer.replies.release_memory();
+        }
     }
 
     /// Returns whether a leader would accept this message with proposals.
     pub(super) fn are_proposals_new(&self, envelope: &Envelope) -> bool {
-        let mut senders = self.proposals.clone();
-        let proposer = senders.of(envelope);
-        proposer.is_some_and(|proposer| proposer.accept(envelope.session, true) == Arrival::New)
+        let member = envelope.from.member;
+        let mut copy = Senders::<Order>::default();
+        if let Some((boot, proposer)) = self.proposals.0.get(member) {
+            copy.0
+                .get_or_insert(member, (*boot, proposer.order.clone()));
+        }
+        let order = copy.of(envelope);
+        order.is_some_and(|order| order.accept(envelope.session, true) == Arrival::New)
     }
 
     /// Decides on a message with proposals, and records it if it is new.
@@ -131,21 +149,22 @@ impl Incoming {
         // After its leadership, a node appends nothing, so no gap can be filled later.
         let awaits_gaps = self.led.is_none();
         match self.proposals.of(envelope) {
-            Some(proposer) => proposer.accept(envelope.session, awaits_gaps),
+            Some(proposer) => proposer.order.accept(envelope.session, awaits_gaps),
             None => Arrival::Old,
         }
     }
 
     /// Returns whether a gap probe, which has just had this arrival, shows another loss.
     pub(super) fn shows_loss(&mut self, probe: &Envelope, arrival: Arrival) -> bool {
-        let Some(proposer) = self.proposals.of(probe) else {
+        let Some(Proposer { order, .. }) = self.proposals.of(probe) else {
             return false;
         };
         let Some(Sequence { pass, .. }) = ForwardSession::decode(probe.session).sequence else {
-            return arrival == Arrival::New && proposer.window.has_gap();
+            let window = order.window.as_deref();
+            return arrival == Arrival::New && window.is_some_and(ForwardWindow::has_gap);
         };
         // On a slow link, several probes arrive before the repetition that the first has caused.
-        matches!(arrival, Arrival::Early { .. }) && proposer.lossy_pass.replace(pass) != Some(pass)
+        matches!(arrival, Arrival::Early { .. }) && order.lossy_pass.replace(pass) != Some(pass)
     }
 
     /// Keeps the reply to a message with proposals, if its sender can ask for it again.
@@ -156,8 +175,9 @@ impl Incoming {
         outcomes: &[ForwardOutcome],
         options: &Options,
     ) {
-        if ForwardSession::decode(session).sequence.is_some() {
-            let replies = self.replies.get_or_insert(to, Replies::default());
+        if ForwardSession::decode(session).sequence.is_some()
+            && let Some((_, Proposer { replies, .. })) = self.proposals.0.get_mut(to)
+        {
             replies.keep(session, outcomes, options.requests_max as usize);
         }
     }
@@ -167,10 +187,10 @@ impl Incoming {
         &mut self,
         envelope: &Envelope,
     ) -> Option<(Session, Vec<ForwardOutcome>)> {
-        let replies = self.replies.get_mut(envelope.from.member)?;
+        let replies = &mut self.proposals.of(envelope)?.replies;
         let number = envelope.session.counter;
         if ForwardSession::decode(envelope.session).mark == Mark::Repeated {
-            return replies.get(number).cloned();
+            return replies.get(number);
         }
         // The network has duplicated it, or its sender was rolled back and has other proposals with
         // this number. The kept reply must not answer those.
@@ -237,6 +257,13 @@ impl Held {
     fn bytes(&self) -> u64 {
         OVERHEAD_BYTES + bytes_of(&self.commands)
     }
+}
+
+impl Initial for HeldForwards {
+    const INITIAL: &'static Self = &Self {
+        messages: VecDeque::new(),
+        bytes: 0,
+    };
 }
 
 impl HeldForwards {

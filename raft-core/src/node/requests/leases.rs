@@ -133,8 +133,9 @@ impl Node {
             }
             let timeout = self.options.election_timeout;
             let is_late = SlowLinks::is_late(begun, self.now, timeout);
-            if let Some(diagnostics) = self.diagnostics.make_mut_if(is_late) {
-                let links = &mut diagnostics.slow_links;
+            if let Some(diagnostics) = self.diagnostics.make_mut_if(is_late)
+                && let Some(links) = diagnostics.slow_links.make_mut_if(is_late)
+            {
                 links.note_answer(member, is_late, self.now, timeout);
             }
         }

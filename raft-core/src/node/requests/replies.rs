@@ -10,14 +10,63 @@ use serde::{Deserialize, Serialize};
 
 use crate::message::{ForwardOutcome, Session};
 use crate::node::parts::reserved::ForwardSession;
+use crate::types::Index;
 
 /// The capacity in replies that stays after a burst.
 const CAPACITY_KEPT: usize = 64;
 
+/// The replies that an idle leader keeps. No later message tells it that the last ones have arrived.
+const IDLE_REPLIES_MAX: usize = 8;
+
+/// The outcomes of one reply.
+#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
+enum Outcomes {
+    /// All proposals were appended, at consecutive indexes. This usual case needs no allocation.
+    Appended {
+        first: Index,
+        count: usize,
+    },
+    Listed(Vec<ForwardOutcome>),
+}
+
+impl Outcomes {
+    fn new(outcomes: &[ForwardOutcome]) -> Self {
+        let count = outcomes.len();
+        match outcomes.first() {
+            Some(&ForwardOutcome::Appended(first))
+                if appended_from(first)
+                    .zip(outcomes)
+                    .all(|(usual, found)| usual == *found) =>
+            {
+                Self::Appended { first, count }
+            }
+            Some(_) | None => Self::Listed(outcomes.to_vec()),
+        }
+    }
+
+    const fn len(&self) -> usize {
+        match self {
+            Self::Appended { count, .. } => *count,
+            Self::Listed(outcomes) => outcomes.len(),
+        }
+    }
+
+    fn to_vec(&self) -> Vec<ForwardOutcome> {
+        match self {
+            Self::Appended { first, count } => appended_from(*first).take(*count).collect(),
+            Self::Listed(outcomes) => outcomes.clone(),
+        }
+    }
+}
+
+fn appended_from(first: Index) -> impl Iterator<Item = ForwardOutcome> {
+    (first.0..=u64::MAX).map(|index| ForwardOutcome::Appended(Index(index)))
+}
+
 /// The replies that their receiver may still lack, oldest first.
 #[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
 pub(super) struct Replies {
-    sent: VecDeque<(Session, Vec<ForwardOutcome>)>,
+    sent: VecDeque<(Session, Outcomes)>,
     /// The number of outcomes in all of them.
     outcomes: usize,
 }
@@ -43,7 +92,16 @@ impl Replies {
         if self.sent.is_empty() {
             self.sent.shrink_to(CAPACITY_KEPT);
         }
-        self.sent.push_back((session, outcomes.to_vec()));
+        self.sent.push_back((session, Outcomes::new(outcomes)));
+    }
+
+    /// Frees all memory but that of the latest replies.
+    pub(super) fn release_memory(&mut self) {
+        let excess = self.sent.len().saturating_sub(IDLE_REPLIES_MAX);
+        for (_, dropped) in self.sent.drain(..excess) {
+            self.outcomes -= dropped.len();
+        }
+        self.sent.shrink_to_fit();
     }
 
     /// Drops the reply to the message with this number.
@@ -54,8 +112,9 @@ impl Replies {
     }
 
     /// Returns the reply to the message with this number.
-    pub(super) fn get(&self, number: u64) -> Option<&(Session, Vec<ForwardOutcome>)> {
-        self.sent.get(self.place(number)?)
+    pub(super) fn get(&self, number: u64) -> Option<(Session, Vec<ForwardOutcome>)> {
+        let (session, outcomes) = self.sent.get(self.place(number)?)?;
+        Some((*session, outcomes.to_vec()))
     }
 
     fn place(&self, number: u64) -> Option<usize> {

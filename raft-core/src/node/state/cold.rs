@@ -217,6 +217,9 @@ impl Node {
         self.log.release();
         self.free_boxes();
         self.free_buffers();
+        if let Some(counters) = &mut self.counters {
+            counters.incoming.release_memory();
+        }
         // Another field may keep the box, while the buffers for requests are not needed.
         if let Some(cold) = self.cold.existing_mut()
             && cold.table.is_empty()

@@ -56,7 +56,7 @@ pub(in crate::node) struct Leader {
     pub(in crate::node) spares: SpareEnvelopes,
     pub(in crate::node) reads: ReadQueue<Ticket>,
     /// Forwarded proposals that wait for the end of a leadership transfer.
-    pub(in crate::node) held: HeldForwards,
+    pub(in crate::node) held: LazyBox<HeldForwards>,
     /// Latest round of heartbeats.
     pub(in crate::node) round: Round,
     pub(in crate::node) boot_watch: BootWatch,
@@ -118,9 +118,7 @@ impl Leader {
         if self.reads.is_empty() {
             self.reads = ReadQueue::default();
         }
-        if self.held.is_empty() {
-            self.held = HeldForwards::default();
-        }
+        self.held.free_if(|held| held.is_empty());
         for peer in self.peers.values_mut() {
             peer.inflight.shrink_to_fit();
         }

@@ -17,9 +17,9 @@ fn held() -> Held {
 #[test]
 fn a_leader_frees_held_messages_only_after_answering_them() {
     let mut leader = Leader::new(Time(0), Span(1), Index(1));
-    assert!(leader.held.push(held(), &Options::default()));
+    assert!(leader.held.make_mut().push(held(), &Options::default()));
     leader.shrink_to_fit();
-    assert!(leader.held.pop().is_some());
+    assert!(leader.held.make_mut().pop().is_some());
     leader.shrink_to_fit();
     assert_eq!(leader.held.messages.capacity(), 0);
 }
