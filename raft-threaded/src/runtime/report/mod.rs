@@ -52,6 +52,8 @@ pub(crate) struct Reporter {
     role: Option<RoleKind>,
     outage: Outage,
     flapping: Flapping,
+    /// Whether slow links were logged, and their end was not.
+    has_slow_links: bool,
     busy: Option<Busy>,
     /// No slow call of the state machine is logged before this time.
     quiet_until: Time,
@@ -104,6 +106,7 @@ impl Reporter {
         found: &[replica::HealthIssue],
         no_room: Option<&str>,
     ) {
+        self.note_slow_links(found.contains(&replica::HealthIssue::SlowLinks));
         let status = &view.status;
         let mut troubles = Troubles::of_replica(found, &Causes::default());
         if let Some(why) = self.why_writes_fail(status, no_room) {
@@ -114,6 +117,18 @@ impl Reporter {
         let reason = change.and_then(|change| self.leader_changes.reason_of(change));
         self.journal
             .observe(status, view.now, reason, cause.as_deref());
+    }
+
+    /// Logs the beginning and the end of the warning, which the status shows only while it lasts.
+    fn note_slow_links(&mut self, are_slow: bool) {
+        match (
+            core::mem::replace(&mut self.has_slow_links, are_slow),
+            are_slow,
+        ) {
+            (false, true) => warn!("{}", HealthIssue::SlowLinks),
+            (true, false) => info!("it no longer leads over slow links"),
+            (false, false) | (true, true) => {}
+        }
     }
 
     pub(crate) fn note_order(&mut self, now: Time, text: Option<String>) {

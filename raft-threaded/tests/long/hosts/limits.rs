@@ -6,6 +6,9 @@ use super::*;
 const UNREADABLE: u64 = 1 << 40;
 /// The state whose image waits for the gate when it is written.
 const UNWRITABLE: u64 = 1 << 41;
+/// The command that takes [`SLOW_CALL`], which is several heartbeat intervals.
+const SLOW: u64 = 1 << 42;
+const SLOW_CALL: Duration = Duration::from_millis(150);
 static READING: Mutex<()> = Mutex::new(());
 
 /// A sum with large commands. If the probe is faulty, its image fails. [`HANG`] waits for the gate. If it refuses, its drop panics.
@@ -39,6 +42,13 @@ impl SimpleMachine for Bulky {
 
     fn apply(&mut self, entry: Applied<(u64, String)>) -> u64 {
         drop((entry.command.0 == HANG).then(|| self.1.gate.lock()));
+        if entry.command.0 == SLOW {
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "the state machine has to be slow"
+            )]
+            std::thread::sleep(SLOW_CALL);
+        }
         self.0 += entry.command.0;
         self.0
     }
@@ -123,6 +133,23 @@ fn a_full_group_writes_again_after_a_restart(count: u64) {
     set_faulty(false);
     let running = Vec::from_iter((1..=count).map(|id| hosts.start_bulky(id)));
     add_bulky(&running[0], 0, 1).unwrap();
+}
+
+#[test]
+fn state_machines_that_stay_slow_are_a_warning_with_its_cause() {
+    let hosts = Hosts::new(1);
+    let host = hosts.start_bulky(1);
+    host.create_all((0..2).map(|group| (GroupId(group), ALL[..1].to_vec())))
+        .unwrap();
+    let trouble = |group| host.groups().nth(group).unwrap().trouble;
+    let warning = eventually("a warning", || {
+        add_bulky(&host, 0, SLOW).unwrap();
+        trouble(0).filter(|trouble| matches!(trouble, HealthIssue::SlowMachine(_)))
+    });
+    let cause = "its calls take longer than a heartbeat interval".to_string();
+    assert_eq!(warning, HealthIssue::SlowMachine(cause));
+    assert_eq!(trouble(1), None);
+    assert_eq!(host.status().unwrap().slow_machines, 1);
 }
 
 /// Regression: replicas whose state machines hung filled the log, and their host refused half of the writes of healthy groups. From
