@@ -37,10 +37,10 @@ fn a_seed_gives_the_same_run_everywhere() {
 
 const COURSES: [&str; 5] = [
     "quiet 1159ccffaa632136",
-    "tolerated 4fd73a2935350f70",
-    "detected b1257644bb7686a1",
-    "outside 97df4fde8decadce",
-    "reference 64bcf6c2eba26c72",
+    "tolerated 85137876a7087f21",
+    "detected 09c5be5451d838b7",
+    "outside 318002b212f2958d",
+    "reference 8796fbf263dc0044",
 ];
 
 #[test]

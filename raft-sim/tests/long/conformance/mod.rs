@@ -164,7 +164,7 @@ fn mistakes_in_encodings_are_named() {
         (Bug::LittleEndianKeys, "sort their keys as numbers"),
         (Bug::DecimalKeys, "sort their keys as numbers"),
         (Bug::CommandsAsText, "a command is any bytes"),
-        (Bug::EmptyIsNoop, "of any length, even none"),
+        (Bug::EmptyIsNoop, "even an empty one"),
         (Bug::LengthInOneByte, "of any length"),
         (Bug::LengthInTwoBytes, "of any length"),
         (Bug::TermIn32Bits, "`Persist::hard_state`"),
