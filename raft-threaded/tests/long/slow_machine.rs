@@ -144,11 +144,14 @@ fn cluster(folder: &Path, gate: &Arc<Gate>, request_timeout: Span) -> [Server<Sl
     seats(folder, [1, 2, 3]).map(|seat| start(gate, &seat, request_timeout).unwrap())
 }
 
-/// Waits for a leader that has carried out a command.
+/// Waits for a leader that has carried out a command and a query.
 fn leader(servers: &[Server<Slow>; 3]) -> &Server<Slow> {
     let leads = |server: &&Server<Slow>| server.status().is_some_and(|status| status.is_leader());
     let leader = eventually("a leader", || servers.iter().find(leads));
     eventually("a first command", || leader.client().propose(Serde(1)).ok());
+    // A query shows the leader that its state is up to date. Until it knows that, a slow call counts
+    // as the replay after a start, and it hands over.
+    eventually("a first query", || leader.client().query(()).ok());
     leader
 }
 

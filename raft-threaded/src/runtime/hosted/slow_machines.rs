@@ -4,13 +4,13 @@
 //! pool. Many slow state machines therefore slow the quick ones down, and the cause tells them
 //! apart.
 //!
-//! Invariant: only groups whose last call was slow have a record, and it ends with the group.
+//! Invariant: only groups with a series of slow calls have a record, and it ends with the group.
 
 use raft_core::collections::IdMap;
 use raft_core::{GroupId, Span, Time};
 use tracing::warn;
 
-/// The slow calls in a row that make a warning.
+/// The slow calls of one series that make a warning.
 const CALLS_MIN: u8 = 3;
 /// How long a warning lasts after the last slow call, and the interval between lines in the log.
 const MEMORY: Span = Span::from_millis(10_000);
@@ -24,7 +24,7 @@ pub(super) struct EndedCall {
     pub(super) took: Span,
 }
 
-/// The groups whose last call was slow.
+/// The groups with a series of slow calls.
 #[derive(Debug, Default)]
 pub(super) struct SlowMachines {
     groups: IdMap<GroupId, SlowCalls>,
@@ -34,7 +34,7 @@ pub(super) struct SlowMachines {
 
 #[derive(Clone, Copy, Debug)]
 struct SlowCalls {
-    in_a_row: u8,
+    count: u8,
     last: EndedCall,
     ended: Time,
 }
@@ -47,7 +47,7 @@ impl SlowCalls {
         } else {
             "its calls wait for a thread, because the state machines of many groups are slow"
         };
-        (self.in_a_row >= CALLS_MIN && now < self.ended + MEMORY).then_some(cause)
+        (self.count >= CALLS_MIN && now < self.ended + MEMORY).then_some(cause)
     }
 }
 
@@ -55,11 +55,17 @@ impl SlowMachines {
     /// Records a call. It is slow from `limit` on.
     pub(super) fn note(&mut self, group: GroupId, call: EndedCall, limit: Span, now: Time) {
         if call.waited < limit {
-            return self.forget(group);
+            // Quick calls, such as those of sessions, come between the slow ones. They end the
+            // series only after a quiet time as long as its last call.
+            let is_over = |calls: &SlowCalls| now >= calls.ended + calls.last.waited;
+            if self.groups.get(&group).is_some_and(is_over) {
+                self.forget(group);
+            }
+            return;
         }
-        let earlier = self.groups.get(&group).map_or(0, |calls| calls.in_a_row);
+        let earlier = self.groups.get(&group).map_or(0, |calls| calls.count);
         let calls = SlowCalls {
-            in_a_row: earlier.saturating_add(1),
+            count: earlier.saturating_add(1),
             last: call,
             ended: now,
         };
@@ -94,30 +100,37 @@ mod tests {
 
     const GROUP: GroupId = GroupId(7);
 
-    /// Returns the cause after calls that have waited and run for so many milliseconds.
-    fn cause_after(calls: &[(u64, u64)], now: Time) -> Option<&'static str> {
+    /// Returns the cause at some time after consecutive calls, which have waited and run for so many
+    /// milliseconds.
+    fn cause_after(calls: &[(u64, u64)], pause: Span) -> Option<&'static str> {
         let mut machines = SlowMachines::default();
+        let mut now = Time(0);
         for (waited, took) in calls {
             let call = EndedCall {
                 waited: Span::from_millis(*waited),
                 took: Span::from_millis(*took),
             };
-            machines.note(GROUP, call, Span::from_millis(50), Time(0));
+            now = now + call.waited;
+            machines.note(GROUP, call, Span::from_millis(50), now);
         }
-        machines.cause(GROUP, now)
+        machines.cause(GROUP, now + pause)
     }
 
     #[test]
-    fn only_recent_slow_calls_in_a_row_make_a_warning() {
+    fn only_a_recent_series_of_slow_calls_makes_a_warning() {
         let slow = (60, 60);
-        assert!(cause_after(&[slow; 3], Time(0)).is_some());
-        assert_eq!(cause_after(&[slow; 3], Time(0) + MEMORY), None);
-        assert_eq!(cause_after(&[slow, slow, (1, 1), slow], Time(0)), None);
+        let quick = (30, 30);
+        assert!(cause_after(&[slow, quick, slow, quick, slow], Span(0)).is_some());
+        assert_eq!(cause_after(&[slow; 3], MEMORY), None);
+        assert_eq!(
+            cause_after(&[slow, slow, quick, quick, slow], Span(0)),
+            None
+        );
     }
 
     #[test]
     fn a_quick_state_machine_that_waits_for_a_thread_is_not_blamed() {
-        let cause = cause_after(&[(60, 1); 3], Time(0));
+        let cause = cause_after(&[(60, 1); 3], Span(0));
         assert!(cause.is_some_and(|cause| cause.contains("wait for a thread")));
     }
 }
