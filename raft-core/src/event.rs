@@ -268,6 +268,14 @@ pub enum Input {
     /// a state machine without a store of its own, and a log that reports `PersistedAhead`. A replica reports this itself: see
     /// [`Replica::apply_from_memory`](crate::replica::Replica::apply_from_memory).
     ApplyFromMemory,
+    /// Evict the oldest durable entries while those in memory take more than this, even if they are
+    /// not committed. A leader ignores it: it limits its uncommitted entries by refusing commands.
+    EvictEntries {
+        /// The size that may stay in memory.
+        bytes_max: u64,
+    },
+    /// Write the hard state again. The completion shows that the disk of an idle node still works.
+    RewriteHardState,
 }
 
 /// The state of the link to the host of a peer.

@@ -212,6 +212,7 @@ pub use self::snapshot::{SnapshotMark, SnapshotMeta};
 pub use self::store::StoreState;
 #[doc(hidden)]
 pub use self::types::collections;
+pub use self::types::connectivity::Connectivity;
 pub use self::types::{
     Boot, ClusterId, EntryId, GroupId, HardState, Identity, IdentityError, Index, Member, NodeId,
     PersistId, ReadTicket, RequestId, Round, SnapshotTicket, Span, StorageId, Term, Time,

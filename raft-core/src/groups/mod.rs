@@ -46,6 +46,7 @@ use crate::message::{Body, Envelope};
 use crate::replica::Headroom;
 use crate::replica::{Notification, Replica, SnapshotDone, StateMachine};
 use crate::types::collections::{IdMap, VecMap};
+use crate::types::connectivity::Connectivity;
 use crate::types::{GroupId, NodeId, RequestId, Time};
 
 use self::campaigns::admission::Campaigns;
@@ -123,6 +124,10 @@ pub struct Groups<S: StateMachine> {
     procedures: Procedures,
     /// The address of this host's client port.
     address: Option<String>,
+    /// The state of the links when the driver was last told of a change.
+    connectivity: Connectivity,
+    /// Whether it refuses new stores: see [`Groups::set_closed`].
+    is_closed: bool,
     /// Messages of this host to itself.
     loopback: Vec<HostMessage>,
     /// The outputs that the next drain returns.
@@ -173,6 +178,8 @@ impl<S: StateMachine> Groups<S> {
             twins: Twins::default(),
             procedures: Procedures::default(),
             address: None,
+            connectivity: Connectivity::default(),
+            is_closed: false,
             loopback: Vec::new(),
             outbox: Vec::new(),
             scratch: Default::default(),
@@ -337,6 +344,9 @@ impl<S: StateMachine> Groups<S> {
         self.serve_ready_replicas(steps_max);
         // This comes after the turns, in which campaigns return their permits.
         self.grant_campaigns();
+        if self.procedures.is_probing_disk() {
+            self.follow_disk_probe();
+        }
         self.end_outputs(outputs);
     }
 

@@ -56,8 +56,10 @@ pub struct GroupsOptions {
     ///
     /// Default 4.
     pub snapshots_received_max: u32,
-    /// The size of all entries in memory above which active replicas evict those that are committed and durable. It is also the
-    /// budget for the uncommitted entries of leaders, unless `undurable_bytes_max` is larger, and is shared like that.
+    /// The size of all entries in memory above which active replicas evict those that are committed
+    /// and durable. Followers then also evict uncommitted ones, down to an equal share each. It is
+    /// also the budget for the uncommitted entries of leaders, unless `undurable_bytes_max` is
+    /// larger, and is shared like that.
     ///
     /// Default 256 MiB.
     pub tail_bytes_max: u64,

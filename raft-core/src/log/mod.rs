@@ -1,7 +1,7 @@
 //! The log as consensus sees it: the terms of all entries, and the newest entries themselves.
 //!
-//! Invariant: entries that are not durable or not committed are in memory. Evicted entries can be read back from the
-//! disk and are never truncated.
+//! Invariant: entries that are not durable are in memory, and so are a leader's uncommitted entries of
+//! its own term. All others can be read back from the disk.
 //!
 //! `durable` may lie below the start of the log after a snapshot was installed, until the snapshot is durable.
 
@@ -227,7 +227,7 @@ impl Log {
             self.pop();
         }
         if self.last().index >= from {
-            // Older entries were not loaded after a restart.
+            // Older entries were evicted, or were not loaded after a restart.
             self.sizes.truncated(from);
             self.terms.truncate(from);
             self.first = from;
@@ -340,17 +340,17 @@ impl Log {
     }
 
     /// Evicts the oldest entries while those in memory take more than `bytes_max`. Entries that are not durable or
-    /// above `committed` stay.
+    /// above `last` stay.
     #[inline]
-    pub(crate) fn evict(&mut self, committed: Index, bytes_max: u64) {
+    pub(crate) fn evict(&mut self, last: Index, bytes_max: u64) {
         if self.tail_bytes > bytes_max {
-            self.evict_oldest(committed, bytes_max);
+            self.evict_oldest(last, bytes_max);
         }
     }
 
     #[cold]
-    fn evict_oldest(&mut self, committed: Index, bytes_max: u64) {
-        let limit = self.durable.min(committed);
+    fn evict_oldest(&mut self, last: Index, bytes_max: u64) {
+        let limit = self.durable.min(last);
         self.close_up_to(limit);
         let mut to = self.first;
         let mut left = self.tail_bytes;

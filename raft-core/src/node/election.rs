@@ -287,6 +287,7 @@ impl Node {
         if !granted {
             // A removed node that has missed its removal would otherwise campaign forever.
             self.notify_non_member(envelope, last);
+            self.wake_for_unlinked(envelope.from.member);
         }
     }
 

@@ -162,6 +162,8 @@ impl Node {
             Input::ReleaseMemory => self.release_memory(),
             Input::PersistedAhead { store, boot, id } => self.on_persisted_ahead(store, boot, id),
             Input::ApplyFromMemory => self.on_apply_from_memory(),
+            Input::EvictEntries { bytes_max } => self.on_evict_entries(bytes_max),
+            Input::RewriteHardState => self.persistence.hard_state_changed(),
         }
     }
 

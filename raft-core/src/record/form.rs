@@ -262,6 +262,10 @@ enum InputForm {
         id: PersistId,
     },
     ApplyFromMemory,
+    EvictEntries {
+        bytes_max: u64,
+    },
+    RewriteHardState,
 }
 
 /// The form of [`LogReadOutcome`].

@@ -94,6 +94,7 @@ pub use self::{AdminRequest as Order, MemberList as Roster};
 /// Rules that the other ports and clients of `raft-threaded` share. They are no part of the public API.
 #[doc(hidden)]
 pub mod internal {
+    pub use super::client::job::{JOB_GROUP, JobFollower, JobState, JobStep};
     pub use super::format::frame::{
         FRAME_HEADER_BYTES, FrameError, ROOM_BYTES_MAX, first_length, take_frame,
     };

@@ -106,6 +106,8 @@ mod tests {
             let reply = Reply {
                 bytes: encode_events(answer),
                 has_effect: false,
+                host: None,
+                has_better_host: false,
             };
             assert_eq!(subscriber.advance(reply), Ok(gap.clone()));
         }

@@ -4,6 +4,7 @@
 
 #[doc(hidden)]
 pub mod collections;
+pub(crate) mod connectivity;
 pub(crate) mod group_map;
 
 use core::fmt;

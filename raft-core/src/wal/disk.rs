@@ -52,6 +52,13 @@ pub trait Disk {
         false
     }
 
+    /// Returns whether an error says that the process or the system lacks descriptors or memory.
+    ///
+    /// Such a shortage passes by itself, so a log waits for its end without a time limit.
+    fn is_shortage(&self, _error: &DiskError) -> bool {
+        false
+    }
+
     /// Writes all bytes at an offset, growing the file if needed.
     ///
     /// # Errors

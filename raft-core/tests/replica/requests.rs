@@ -164,6 +164,25 @@ fn a_leader_refuses_forwarded_commands_that_it_does_not_know() {
     assert_eq!(subject.replica.machine().0, [7]);
 }
 
+/// The refusal of a follower's first message was not kept, so its loss left the outcome unknown.
+#[test]
+fn a_leader_repeats_its_refusal_of_the_first_forwarded_message() {
+    let first = propose(&mut follower(2), 3);
+    // The lowest bit marks a repetition.
+    let added = Index(first.added.0 | 1);
+    let mut subject = Subject::leader(Options::default(), Journal::default());
+    for exchange in [first, Session { added, ..first }] {
+        let commands = vec![Bytes::from_static(&[0, 251])];
+        let outputs = subject.receive(2, exchange, Body::ForwardProposals { commands });
+        let outcomes = vec![ForwardOutcome::CommandUnknown];
+        let refusal = Body::ForwardProposalsReply { outcomes };
+        assert!(
+            sent(&outputs).iter().any(|(.., body)| *body == refusal),
+            "{exchange:?}"
+        );
+    }
+}
+
 /// Regression: `agree_version(0)` during an upgrade logged an agreement that allowed nothing new. Members of the earlier
 /// release forget an agreement on version 0 when they restart from a durable store, and can then attach no node.
 #[test]

@@ -19,16 +19,18 @@ use self::renamed::{TypePaths, with_first_name};
 /// Enums that may not gain variants although they are `non_exhaustive`: a program must handle every action of a node.
 const CLOSED_ENUMS: [&str; 2] = ["raft_core::Action", "raft_core::Input"];
 /// Inputs that were added although the enum is closed, because no driver has to give them.
-const OPTIONAL_INPUTS: [&str; 11] = [
+const OPTIONAL_INPUTS: [&str; 13] = [
     "raft_core::Input::ApplyFromMemory",
     "raft_core::Input::Bootstrap",
     "raft_core::Input::CommitAwaited",
+    "raft_core::Input::EvictEntries",
     "raft_core::Input::Init",
     "raft_core::Input::Link",
     "raft_core::Input::PersistedAhead",
     "raft_core::Input::PostponeCampaign",
     "raft_core::Input::ProposeInTerm",
     "raft_core::Input::ReleaseMemory",
+    "raft_core::Input::RewriteHardState",
     "raft_core::Input::StateJudged",
     "raft_core::Input::Throttle",
 ];

@@ -564,6 +564,7 @@ impl<S: StateMachine> Groups<S> {
             // The disk was not the cause, so the original error stands.
             (Purpose::Explain(error), _) => self.end_call(number, Err(error)),
             (_, Err(NoStore::Refused)) => self.end_call(number, Err(GroupsError::Refused(host))),
+            (_, Err(NoStore::Closed)) => self.end_call(number, Err(GroupsError::Closed(host))),
             (_, Err(NoStore::Full)) => self.end_call(number, Err(GroupsError::Full(host))),
             // The call is over, and its request goes on as a change of membership.
             (Purpose::Attach(id), Ok(store)) => {

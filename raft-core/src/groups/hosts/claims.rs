@@ -114,6 +114,7 @@ impl<S: StateMachine> Groups<S> {
         self.tickets.retain(|_, ticket| self.now < ticket.until);
         self.look_for_twins();
         self.repeat_address();
+        self.follow_connectivity();
         self.balance_if_due();
     }
 

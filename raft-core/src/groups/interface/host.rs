@@ -149,7 +149,8 @@ pub enum GroupsOutput<S: StateMachine> {
         /// The present id of the store, as in the replica's identity.
         store: StorageId,
     },
-    /// [`Groups::client_addresses`] may have changed. It comes only after [`Groups::advertise`].
+    /// [`Groups::client_addresses`] or [`Groups::connectivity`] may have changed. It comes only after
+    /// [`Groups::advertise`].
     AddressesChanged,
 }
 
@@ -241,6 +242,9 @@ pub enum GroupsError {
         "the disk of host {0} is full, or its log has reached `log_bytes_max`; free space or delete replicas there, and repeat the request"
     )]
     NoSpace(NodeId),
+    /// A host is [closed](Groups::set_closed) to new replicas.
+    #[error("host {0} is closed to new replicas; open it, or choose another host")]
+    Closed(NodeId),
 }
 
 /// The counters of a host. Those of its budgets are exact after a drain.

@@ -27,11 +27,13 @@ pub enum Procedure {
     SetHosts(BTreeMap<GroupId, GroupHosts>),
     /// Deletes all stores of these groups.
     Remove(BTreeSet<GroupId>),
-    /// Moves all replicas off a host, and deletes its stores.
+    /// Moves all replicas off a host, and deletes its stores. That includes the replicas which the
+    /// host gets meanwhile: it succeeds only if a last inventory finds the host empty.
     Drain {
         /// The host to empty.
         from: NodeId,
-        /// The hosts that may take its replicas. A group takes the one that has the fewest, unless one is its learner.
+        /// The hosts that may take its replicas. A group takes the one that has the fewest,
+        /// unless one is its learner, and the next one if that fails.
         to: Vec<NodeId>,
     },
     /// Gives a host the places of one whose disk is lost.
@@ -81,7 +83,7 @@ pub struct GroupInfo {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Report {
-    /// The number of groups that it works on; 0 until it has found them.
+    /// The number of groups that it works on; 0 until it has found them. It grows if it finds more.
     pub total: usize,
     /// The number of those that are done.
     pub finished: usize,
@@ -93,6 +95,10 @@ pub struct Report {
     pub answered: BTreeSet<NodeId>,
     /// The result of [`Procedure::List`].
     pub groups: Vec<GroupInfo>,
+    /// The host that has run the procedure, if that is incomplete and the host reaches no majority
+    /// of the hosts. The silent hosts may then be healthy.
+    #[serde(default)]
+    pub cut_off: Option<NodeId>,
 }
 
 /// The reason why a procedure, or its work on one group, has failed. It can be repeated once the cause is gone.
@@ -186,6 +192,33 @@ pub enum ProcedureError {
         "the voter on host {0} does not answer, lags, loads its state or is in trouble, so the group can spare no other; look at that host and its disk"
     )]
     Unfit(NodeId),
+    /// The host that runs the procedure reaches too few hosts to judge the others.
+    #[error(
+        "host {0}, which ran the call, reaches no majority of the hosts, so the others may be healthy; check its network, and repeat the call at another host; hosts that are lost for good have to leave its list of hosts first"
+    )]
+    CutOff(NodeId),
+    /// A host is [closed](crate::groups::Groups::set_closed) to new replicas.
+    #[error("host {0} is closed to new replicas; open it, or choose another host")]
+    Closed(NodeId),
+    /// The host that is to be emptied gets new replicas as fast as they are moved.
+    #[error("host {0} keeps getting new replicas; close it, and repeat the call")]
+    Refilled(NodeId),
+}
+
+impl ProcedureError {
+    /// Returns whether the cause may be the links of the host that ran the procedure.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn may_depend_on_host(self) -> bool {
+        matches!(
+            self,
+            Self::NoAnswer(_)
+                | Self::CutOff(_)
+                | Self::NoMajority
+                | Self::Unfit(_)
+                | Self::Needed(_)
+        )
+    }
 }
 
 impl GroupHosts {
@@ -216,16 +249,33 @@ impl Report {
     pub fn is_complete(&self) -> bool {
         self.finished == self.total && self.unfinished.is_empty() && self.silent.is_empty()
     }
+
+    /// Returns whether a host with better links may complete the procedure. One that was superseded
+    /// must not be repeated unasked: it would take the work back from the later call.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_depend_on_host(&self) -> bool {
+        let mut errors = self.unfinished.iter().map(|(_, error)| *error);
+        let is_superseded = errors
+            .clone()
+            .any(|error| error == ProcedureError::Superseded);
+        let lacks_answers =
+            !self.silent.is_empty() || errors.any(ProcedureError::may_depend_on_host);
+        lacks_answers && !is_superseded
+    }
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} of {} groups are done", self.finished, self.total)?;
+        if let Some(host) = self.cut_off {
+            write!(f, "; {}", ProcedureError::CutOff(host))?;
+        }
         for host in &self.silent {
-            write!(
-                f,
-                "; host {host} did not answer: start it, or remove it from the list of hosts"
-            )?;
+            write!(f, "; host {host} did not answer")?;
+            if self.cut_off.is_none() {
+                f.write_str(": start it, or remove it from the list of hosts")?;
+            }
         }
         for (group, obstacle) in self.unfinished.iter().take(NAMED_MAX) {
             write!(f, "; group {group}: {obstacle}")?;

@@ -23,6 +23,8 @@ pub(super) struct Context<'a> {
     pub(super) now: Time,
     /// When the procedure that is being continued has begun.
     pub(super) begun: Time,
+    /// The host that this procedure replaces, and that need not answer.
+    pub(super) lost: Option<NodeId>,
     pub(super) options: &'a GroupsOptions,
     pub(super) links: &'a VecMap<NodeId, Link>,
     pub(super) random: &'a mut ChaCha8Rng,
@@ -51,6 +53,20 @@ impl Context<'_> {
         }
         let link = self.links.get(&host);
         link.is_none_or(|link| !link.is_listed() && !link.is_up())
+    }
+
+    /// Returns whether these hosts are no majority of all. Hosts that have left or are lost do not
+    /// count, because nobody expects their answers.
+    pub(super) fn is_minority(&self, is_among: impl Fn(NodeId) -> bool) -> bool {
+        let counts = |host: &NodeId| !self.has_left(*host) && Some(*host) != self.lost;
+        let all = self.hosts().filter(counts).count();
+        let among = self.hosts().filter(counts).filter(|host| is_among(*host));
+        2 * among.count() <= all
+    }
+
+    /// Returns whether a host is this one, or its link is up.
+    pub(super) fn reaches(&self, host: NodeId) -> bool {
+        host == self.node || self.links.get(&host).is_some_and(Link::is_up)
     }
 
     /// Fails unless a host is this one, or has a link to it. The link may be down.

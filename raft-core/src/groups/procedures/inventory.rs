@@ -63,6 +63,8 @@ pub(super) struct Inventory {
     pub(super) full: BTreeSet<NodeId>,
     /// Whether a host has kept it waiting for a link timeout, in which the answers of the others have aged.
     pub(super) has_aged: bool,
+    /// This host, if those that have answered are no majority of the hosts.
+    pub(super) cut_off: Option<NodeId>,
 }
 
 /// The stores of one group, by their hosts. Each was looked at at another moment.
@@ -203,6 +205,9 @@ impl Collector {
         for (group, stores) in core::mem::take(&mut self.earlier) {
             found.groups.get_or_insert_with(group, || stores);
         }
+        if context.is_minority(|host| found.has_answered(host)) {
+            found.cut_off = Some(context.node);
+        }
         Ok(Some(found))
     }
 
@@ -268,7 +273,21 @@ impl Inventory {
     /// Returns whether a host was not asked although it runs, as the link of another host shows. The lists of hosts differ then.
     pub(super) fn has_overlooked(&self, host: NodeId) -> bool {
         let was_asked = self.has_answered(host) || self.silent.contains(&host);
-        !was_asked && self.answered.values().any(|linked| linked.contains(&host))
+        !was_asked && self.is_reached_by_others(host)
+    }
+
+    /// Returns whether a host runs, as the link of one that has answered shows.
+    pub(super) fn is_reached_by_others(&self, host: NodeId) -> bool {
+        self.answered.values().any(|linked| linked.contains(&host))
+    }
+
+    /// Marks all replicas of a host as unfit, whatever they know themselves.
+    pub(super) fn mark_unfit(&mut self, host: NodeId) {
+        for stores in self.groups.values_mut() {
+            if let Some(view) = stores.views.get_mut(&host) {
+                view.is_fit = false;
+            }
+        }
     }
 }
 

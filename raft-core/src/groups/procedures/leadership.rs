@@ -17,6 +17,7 @@ use crate::types::{GroupId, Member, NodeId, Time};
 
 use super::balance::{self, Targets};
 use super::context::Context;
+use super::disk_probe::Probes;
 use super::inventory::{ALL_GROUPS, Collector, Inventory, Leader, Stores};
 use super::transfers::{Transfer, Transfers};
 
@@ -52,10 +53,14 @@ pub(super) struct Passes {
     fruitless: u32,
     /// The inventories of this pass that were dropped, because their answers had aged.
     aged: u32,
+    /// The hosts whose disks have not passed the latest probe.
+    unproven: Vec<NodeId>,
 }
 
 #[derive(Debug)]
 enum Stage {
+    /// A pass probes the disks, before it takes the inventory of `hosts`.
+    Probing { probes: Probes, hosts: Vec<NodeId> },
     /// A pass takes its inventory.
     Collecting(Collector),
     /// The next pass begins when the transfers have ended, but not before `pause_ends`.
@@ -88,6 +93,7 @@ impl Passes {
             least_work: usize::MAX,
             fruitless: 0,
             aged: 0,
+            unproven: Vec::new(),
         }
     }
 
@@ -95,14 +101,16 @@ impl Passes {
     pub(super) const fn collector_mut(&mut self) -> Option<&mut Collector> {
         match &mut self.stage {
             Stage::Collecting(collector) => Some(collector),
-            Stage::Transferring { .. } => None,
+            Stage::Probing { .. } | Stage::Transferring { .. } => None,
         }
     }
 
-    /// Handles the end of a transfer, which may be that of another procedure.
-    pub(super) fn on_transferred(&mut self, call: u64) {
-        if let Stage::Transferring { transfers, .. } = &mut self.stage {
-            transfers.on_ended(call);
+    /// Handles the end of a transfer or a probe at a host. It may be that of another procedure.
+    pub(super) fn on_ended(&mut self, host: NodeId, call: u64) {
+        match &mut self.stage {
+            Stage::Probing { probes, .. } => probes.on_ended(host, call),
+            Stage::Transferring { transfers, .. } => transfers.on_ended(call),
+            Stage::Collecting(_) => {}
         }
     }
 
@@ -127,10 +135,18 @@ impl Passes {
                         return Ok(false);
                     }
                     self.aged = 0;
-                    self.stage = Stage::Collecting(self.purpose.begin_inventory(context));
+                    let hosts = self.purpose.hosts_to_ask(context);
+                    self.begin_probes(context, hosts);
+                }
+                Stage::Probing { probes, hosts } => {
+                    let Some(unproven) = probes.poll(context) else {
+                        return Ok(false);
+                    };
+                    self.unproven = unproven;
+                    self.stage = Stage::Collecting(Collector::new(context, hosts, ALL_GROUPS));
                 }
                 Stage::Collecting(collector) => {
-                    let Some(inventory) = collector.poll(context)? else {
+                    let Some(mut inventory) = collector.poll(context)? else {
                         return Ok(false);
                     };
                     if self.needs_fresher(&inventory) {
@@ -138,6 +154,9 @@ impl Passes {
                         continue;
                     }
 
+                    for host in &self.unproven {
+                        inventory.mark_unfit(*host);
+                    }
                     let verdict = self.purpose.evaluate(&inventory, report)?;
                     self.count_progress(&verdict, report);
                     if self.is_last_pass(context.now, &verdict) {
@@ -160,7 +179,21 @@ impl Passes {
     fn ask_again(&mut self, context: &mut Context<'_>, aged: Inventory) {
         self.aged += 1;
         let answering = Vec::from_iter(aged.answered.keys().copied());
-        self.stage = Stage::Collecting(Collector::new(context, &answering, ALL_GROUPS));
+        self.begin_probes(context, answering);
+    }
+
+    /// Probes the disks on which the result depends, before an inventory of these hosts.
+    fn begin_probes(&mut self, context: &mut Context<'_>, hosts: Vec<NodeId>) {
+        let mut probed = hosts.clone();
+        match self.purpose {
+            Purpose::Balance => {}
+            // The host that is to stop may be the one whose disk stalls.
+            Purpose::CheckStop { host, .. } => probed.retain(|other| *other != host),
+            // It has little time, and a transfer that fails shows its leader the stalled disk.
+            Purpose::HandOver { .. } => probed.clear(),
+        }
+        let probes = Probes::send(context, &probed);
+        self.stage = Stage::Probing { probes, hosts };
     }
 
     /// Updates the numbers in the report, and counts the pass as fruitless unless it has left less work than all before it.
@@ -222,12 +255,12 @@ impl Purpose {
         }
     }
 
-    /// Begins the inventory of a pass.
-    fn begin_inventory(&self, context: &mut Context<'_>) -> Collector {
+    /// Returns the hosts for the inventory of a pass.
+    fn hosts_to_ask(&self, context: &Context<'_>) -> Vec<NodeId> {
         match self {
             // It needs no other host, so it also works beside earlier releases.
-            Self::HandOver { .. } => Collector::new(context, &[context.node], ALL_GROUPS),
-            Self::Balance | Self::CheckStop { .. } => Collector::of_all_hosts(context, ALL_GROUPS),
+            Self::HandOver { .. } => Vec::from([context.node]),
+            Self::Balance | Self::CheckStop { .. } => context.hosts().collect(),
         }
     }
 

@@ -12,12 +12,15 @@
 mod automatic;
 mod balance;
 mod context;
+mod disk_probe;
+mod exchange;
 mod inventory;
 mod leadership;
 mod orders;
 mod placement;
 mod relocation;
 mod relocations;
+mod targets;
 mod transfers;
 
 use alloc::boxed::Box;
@@ -31,11 +34,14 @@ use crate::types::{GroupId, NodeId, RequestId, Span, Time};
 
 use self::automatic::Automatic;
 use self::context::{Context, Message};
+use self::disk_probe::ProbeWrite;
+use self::exchange::Exchange;
 use self::inventory::{Collector, Inventory};
 use self::leadership::{Passes, Purpose};
 use self::placement::Goal;
 use self::relocation::Relocation;
-use self::relocations::{Relocations, exchanges};
+use self::relocations::Relocations;
+use self::targets::Targets;
 use super::interface::procedures::{GroupHosts, Procedure, ProcedureError, Report};
 use super::protocol::messages::{Answer, Claim, Page};
 use super::protocol::packet::{NoStore, Packet};
@@ -57,6 +63,7 @@ pub(super) struct Procedures {
     leaves_until: Time,
     /// The last report of the driver: see [`Groups::set_disk_full`].
     is_disk_full: bool,
+    probe_write: Option<ProbeWrite>,
 }
 
 /// A procedure in progress.
@@ -67,11 +74,14 @@ struct Running {
     begun: Time,
     /// Whether it is a [`Procedure::HandOver`].
     hands_over: bool,
+    /// The state of a drain or a replacement, which outlasts its stages.
+    exchange: Option<Exchange>,
     report: Report,
     stage: Stage,
 }
 
-/// The present work of a procedure. Each begins as `New`. `Planning` leads to `Relocating`, and the other stages are last ones.
+/// The present work of a procedure. Each begins as `New`. An exchange alternates between `Planning`
+/// and `Relocating`, and other procedures have one further stage.
 #[derive(Debug)]
 enum Stage {
     /// Its arguments have not been checked yet.
@@ -79,29 +89,11 @@ enum Stage {
     /// Takes the inventory for a list.
     Listing(Collector),
     /// Looks for the groups of a drain or a replacement.
-    Planning {
-        collector: Collector,
-        exchange: Exchange,
-    },
+    Planning(Collector),
     /// Moves or removes groups.
     Relocating(Relocations),
     /// Balances or hands over leadership, or checks a stop.
     Passes(Passes),
-}
-
-/// A drain or a replacement that does not know its groups yet.
-#[derive(Debug)]
-struct Exchange {
-    /// The host that gives up its replicas.
-    from: NodeId,
-    /// The hosts that may take them.
-    to: Vec<NodeId>,
-    /// A host that need not answer, because another one replaces it.
-    lost: Option<NodeId>,
-    /// The goals that the operator has given for some groups. They override the exchange.
-    wanted: IdMap<GroupId, Goal>,
-    /// The claims of later procedures that arrive before this one knows its groups.
-    claims: BTreeSet<Claim>,
 }
 
 /// A procedure that has ended, and whose result has to be reported.
@@ -118,11 +110,17 @@ impl Default for Procedures {
             automatic: Automatic::default(),
             leaves_until: Time(0),
             is_disk_full: false,
+            probe_write: None,
         }
     }
 }
 
 impl Procedures {
+    /// Returns whether probes of other procedures wait for a write of this host.
+    pub(super) const fn is_probing_disk(&self) -> bool {
+        self.probe_write.is_some()
+    }
+
     /// Returns the group for which a call still needs a new store on a host. That host asks before it creates the store, and
     /// creates none if nothing needs it.
     pub(super) fn wanted_store(&mut self, host: NodeId, call: u64) -> Option<GroupId> {
@@ -151,8 +149,8 @@ impl Procedures {
             Answer::Page(page) => self.on_page(now, host, page),
             Answer::Ended { call, result } => match self.relocation(call) {
                 Some(relocation) => relocation.on_reconfigured(now, result),
-                // Only a transfer has the same kind of answer.
-                None => self.on_transferred(call),
+                // Transfers and probes have the same kind of answer.
+                None => self.on_ended(host, call),
             },
         }
     }
@@ -173,11 +171,11 @@ impl Procedures {
         }
     }
 
-    /// Tells all procedures about leadership that a transfer has ended. Each knows its own calls.
-    fn on_transferred(&mut self, call: u64) {
+    /// Tells all procedures about leadership that a transfer or a probe has ended. Each knows its own calls.
+    fn on_ended(&mut self, host: NodeId, call: u64) {
         for running in &mut self.running {
             if let Stage::Passes(passes) = &mut running.stage {
-                passes.on_transferred(call);
+                passes.on_ended(host, call);
             }
         }
     }
@@ -203,26 +201,16 @@ impl Procedures {
     fn supersede(&mut self, now: Time, call: u64, claim: Claim, age: Span) {
         for running in &mut self.running {
             let is_older = running.begun + age < now;
-            if !is_older {
+            // A procedure also gets its own claims, which look younger than it if they are late.
+            if !is_older || running.stage.owns(call) {
                 continue;
             }
-            // A procedure also gets its own claims, which look younger than it if they are late. It knows them by their call.
-            match &mut running.stage {
-                Stage::Planning {
-                    collector,
-                    exchange,
-                } => {
-                    if collector.call() != call {
-                        exchange.claims.insert(claim);
-                    }
-                }
-                Stage::Relocating(relocations) => {
-                    if relocations.owner_of(call).is_none() {
-                        relocations.give_up(claim, &mut running.report);
-                        self.due = now;
-                    }
-                }
-                Stage::New(_) | Stage::Listing(_) | Stage::Passes(_) => {}
+            if let Some(exchange) = &mut running.exchange {
+                exchange.claims.insert(claim);
+            }
+            if let Stage::Relocating(relocations) = &mut running.stage {
+                relocations.give_up(claim, &mut running.report);
+                self.due = now;
             }
         }
     }
@@ -234,8 +222,11 @@ impl Running {
         let report = &mut self.report;
         context.begun = self.begun;
         loop {
+            context.lost = self.exchange.as_ref().and_then(|exchange| exchange.lost);
             match &mut self.stage {
-                Stage::New(procedure) => self.stage = first_stage(context, procedure, report)?,
+                Stage::New(procedure) => {
+                    self.stage = first_stage(context, procedure, &mut self.exchange, report)?;
+                }
                 Stage::Listing(collector) => {
                     let Some(inventory) = collector.poll(context)? else {
                         return Ok(false);
@@ -243,16 +234,27 @@ impl Running {
                     *report = list(inventory);
                     return Ok(true);
                 }
-                Stage::Planning {
-                    collector,
-                    exchange,
-                } => {
+                Stage::Planning(collector) => {
                     let Some(inventory) = collector.poll(context)? else {
                         return Ok(false);
                     };
-                    self.stage = Stage::Relocating(exchange.plan(inventory, report));
+                    let exchange = self.exchange.as_mut();
+                    match exchange.and_then(|exchange| exchange.plan(&inventory, report)) {
+                        Some(relocations) => self.stage = Stage::Relocating(relocations),
+                        None => return Ok(true),
+                    }
                 }
-                Stage::Relocating(relocations) => return Ok(relocations.poll(context, report)),
+                Stage::Relocating(relocations) => {
+                    if !relocations.poll(context, report) {
+                        return Ok(false);
+                    }
+                    match &self.exchange {
+                        Some(exchange) => {
+                            self.stage = Stage::Planning(exchange.begin_round(context)?)
+                        }
+                        None => return Ok(true),
+                    }
+                }
                 Stage::Passes(passes) => return passes.poll(context, report),
             }
         }
@@ -260,79 +262,30 @@ impl Running {
 }
 
 impl Stage {
+    /// Returns whether an inventory or an order with this number belongs to this stage.
+    fn owns(&mut self, call: u64) -> bool {
+        if let Self::Relocating(relocations) = self {
+            return relocations.owner_of(call).is_some();
+        }
+        self.collector_mut()
+            .is_some_and(|collector| collector.call() == call)
+    }
+
     /// Returns the inventory that the whole procedure waits for. Relocations have one each, and are not meant here.
     const fn collector_mut(&mut self) -> Option<&mut Collector> {
         match self {
-            Self::Listing(collector) | Self::Planning { collector, .. } => Some(collector),
+            Self::Listing(collector) | Self::Planning(collector) => Some(collector),
             Self::Passes(passes) => passes.collector_mut(),
             Self::New(_) | Self::Relocating(_) => None,
         }
     }
 }
 
-impl Exchange {
-    /// Returns the exchange that moves all replicas off `from`. Fails if that host is unknown, or `to` names no other one.
-    fn drain(context: &Context<'_>, from: NodeId, to: &[NodeId]) -> Result<Self, ProcedureError> {
-        context.check_known(from)?;
-        let others = set_of(to.iter().copied().filter(|host| *host != from));
-        if others.is_empty() {
-            return Err(ProcedureError::InvalidHosts);
-        }
-        Ok(Self {
-            from,
-            to: others.into_iter().collect(),
-            lost: None,
-            wanted: IdMap::new(),
-            claims: BTreeSet::new(),
-        })
-    }
-
-    /// Returns the exchange that gives `new` the places of `old`, apart from the groups with a `wanted` goal.
-    fn replacement(old: NodeId, new: NodeId, wanted: IdMap<GroupId, Goal>) -> Self {
-        Self {
-            from: old,
-            to: Vec::from([new]),
-            // A successor with the same id has to answer like any other host.
-            lost: (old != new).then_some(old),
-            wanted,
-            claims: BTreeSet::new(),
-        }
-    }
-
-    /// Checks that the hosts which may take replicas are known, and begins to look for the groups.
-    fn begin(self, context: &mut Context<'_>) -> Result<Stage, ProcedureError> {
-        for host in &self.to {
-            context.check_known(*host)?;
-        }
-        // An older procedure may move groups until the claim reaches it. The second round sees the result.
-        let collector = Collector::claiming(context, Claim::Host(self.from)).twice();
-        Ok(Stage::Planning {
-            collector,
-            exchange: self,
-        })
-    }
-
-    /// Returns the relocations of the groups that the exchange concerns, without those that later procedures have claimed meanwhile.
-    fn plan(&mut self, inventory: Inventory, report: &mut Report) -> Relocations {
-        let mut goals = exchanges(&inventory, self.from, &self.to);
-        goals.append(&mut self.wanted);
-
-        // A silent host may have further groups.
-        report.silent = inventory.silent;
-        report.silent.retain(|host| Some(*host) != self.lost);
-
-        let mut relocations = Relocations::new(goals, self.lost, report);
-        for claim in &self.claims {
-            relocations.give_up(*claim, report);
-        }
-        relocations
-    }
-}
-
-/// Checks the arguments of a procedure, and begins it.
+/// Checks the arguments of a procedure, and begins it. A drain or a replacement sets `exchange`.
 fn first_stage(
     context: &mut Context<'_>,
     procedure: &Procedure,
+    exchange: &mut Option<Exchange>,
     report: &mut Report,
 ) -> Result<Stage, ProcedureError> {
     // Only a hand-over sends no orders to other hosts, so it works beside any release.
@@ -352,16 +305,28 @@ fn first_stage(
         }
         Procedure::SetHosts(wanted) => {
             let goals = goals_of(context, wanted)?;
-            Ok(Stage::Relocating(Relocations::new(goals, None, report)))
+            Ok(Stage::Relocating(Relocations::new(
+                goals,
+                Targets::default(),
+                report,
+            )))
         }
         Procedure::Remove(groups) => {
             let goals = groups.iter().map(|group| (*group, Goal::Removed)).collect();
-            Ok(Stage::Relocating(Relocations::new(goals, None, report)))
+            Ok(Stage::Relocating(Relocations::new(
+                goals,
+                Targets::default(),
+                report,
+            )))
         }
-        Procedure::Drain { from, to } => Exchange::drain(context, *from, to)?.begin(context),
+        Procedure::Drain { from, to } => {
+            let exchange = exchange.insert(Exchange::drain(context, *from, to)?);
+            Ok(Stage::Planning(exchange.begin_round(context)?))
+        }
         Procedure::Replace { old, new, wanted } => {
             let goals = goals_of(context, wanted)?;
-            Exchange::replacement(*old, *new, goals).begin(context)
+            let exchange = exchange.insert(Exchange::replacement(*old, *new, goals));
+            Ok(Stage::Planning(exchange.begin_round(context)?))
         }
         Procedure::Balance => Ok(passes(Purpose::Balance)),
         Procedure::CheckStop(host) => {
@@ -405,6 +370,29 @@ fn list(inventory: Inventory) -> Report {
         groups: groups.map(|(group, stores)| stores.info(*group)).collect(),
         answered: set_of(inventory.answered.keys().copied()),
         silent: inventory.silent,
+        cut_off: None,
+    }
+}
+
+/// Names this host in a failure that may be due to its own links: it reaches no majority of the hosts.
+fn note_cut_off(context: &Context<'_>, result: &mut Result<Report, ProcedureError>) {
+    if !context.is_minority(|host| context.reaches(host)) {
+        return;
+    }
+    // Of two hosts, either may have failed.
+    let misses_several = context
+        .hosts()
+        .filter(|host| !context.reaches(*host))
+        .count()
+        > 1;
+    match result {
+        Ok(report) if !report.is_complete() && misses_several => {
+            report.cut_off = Some(context.node)
+        }
+        Err(error @ ProcedureError::NoAnswer(_)) if misses_several => {
+            *error = ProcedureError::CutOff(context.node)
+        }
+        Ok(_) | Err(_) => {}
     }
 }
 
@@ -444,6 +432,7 @@ impl<S: StateMachine> Groups<S> {
             request,
             begun: self.now,
             hands_over,
+            exchange: None,
             report: Report::default(),
             stage: Stage::New(procedure),
         });
@@ -479,6 +468,7 @@ impl<S: StateMachine> Groups<S> {
             node: self.node,
             now: self.now,
             begun: self.now,
+            lost: None,
             options: &self.options,
             links: &self.links,
             random: &mut self.random,
@@ -493,12 +483,13 @@ impl<S: StateMachine> Groups<S> {
                 let span = context.link_timeouts(LEAVING_TIMEOUTS);
                 self.procedures.leaves_until = context.now + span;
             }
-            let result = match running.poll(&mut context) {
+            let mut result = match running.poll(&mut context) {
                 // It has not ended, so it stays in the list.
                 Ok(false) => return true,
                 Ok(true) => Ok(core::mem::take(&mut running.report)),
                 Err(obstacle) => Err(obstacle),
             };
+            note_cut_off(&context, &mut result);
             let request = running.request;
             ended.push(Ended { request, result });
             false

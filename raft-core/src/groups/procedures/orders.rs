@@ -63,10 +63,11 @@ impl<S: StateMachine> Groups<S> {
                 to,
             } => self.on_transfer_order((from, call), group, leader, term, to),
             Order::Discard { group, store } => self.on_discard_order(group, store),
+            Order::ProbeDisk { call } => self.on_probe_order((from, call)),
         }
     }
 
-    /// Tells the host of a procedure that a change or a transfer has ended.
+    /// Tells the host of a procedure that a change, a transfer or a probe has ended.
     pub(in crate::groups) fn answer_order(
         &mut self,
         (host, call): Caller,

@@ -31,9 +31,22 @@ pub(super) enum Goal {
     Hosts(GroupHosts),
     /// The member on `from` gives its place to the first suitable host. This goal is relative to the present members, so two
     /// calls that prefer different hosts do not undo each other's work.
-    Exchange { from: NodeId, to: Vec<NodeId> },
+    Exchange {
+        from: NodeId,
+        to: Vec<NodeId>,
+        /// The hosts of `to` that have failed to take the replica.
+        passed_over: Vec<PassedOver>,
+    },
     /// No host has a store of the group.
     Removed,
+}
+
+/// A host that an exchange has given up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct PassedOver {
+    pub(super) host: NodeId,
+    /// Whether it had a member before the exchange. Otherwise its learner is removed again.
+    pub(super) was_member: bool,
 }
 
 /// The next thing to do for a group.
@@ -72,7 +85,7 @@ impl Goal {
     pub(super) fn involves(&self, host: NodeId) -> bool {
         match self {
             Self::Hosts(hosts) => hosts.iter().any(|wanted| wanted == host),
-            Self::Exchange { from, to } => *from == host || to.contains(&host),
+            Self::Exchange { from, to, .. } => *from == host || to.contains(&host),
             Self::Removed => false,
         }
     }
@@ -80,9 +93,20 @@ impl Goal {
     /// Returns the next step towards this goal for the group with these `stores`. The `inventory` tells the state of the hosts.
     pub(super) fn next_step(&self, stores: &Stores, inventory: &Inventory) -> Step {
         let planned = match self {
-            Self::Hosts(hosts) => place(stores, inventory, |_present| Ok(hosts.clone())),
-            Self::Exchange { from, to } => place(stores, inventory, |present| {
-                exchange_preferring_space(present, *from, to, inventory)
+            Self::Hosts(hosts) => place(stores, inventory, &[], |_present| Ok(hosts.clone())),
+            Self::Exchange {
+                from,
+                to,
+                passed_over,
+            } => place(stores, inventory, passed_over, |mut present| {
+                let mut to = to.clone();
+                for failed in passed_over {
+                    to.retain(|host| *host != failed.host);
+                    present
+                        .learners
+                        .retain(|host| *host != failed.host || failed.was_member);
+                }
+                exchange_preferring_space(present, *from, &to, inventory)
             }),
             Self::Removed => remove(stores, inventory),
         };
@@ -151,6 +175,7 @@ fn exchange(
 fn place(
     stores: &Stores,
     inventory: &Inventory,
+    passed_over: &[PassedOver],
     wanted: impl FnOnce(GroupHosts) -> Result<GroupHosts, ProcedureError>,
 ) -> Result<Step, ProcedureError> {
     // The stores of one twin would look like leftovers of the other.
@@ -173,7 +198,7 @@ fn place(
     }
 
     let wanted = wanted(hosts_of(&leader.view.configuration))?;
-    step_towards(stores, inventory, leader, &wanted)
+    step_towards(stores, inventory, leader, &wanted, passed_over)
 }
 
 /// Returns the next step from the committed configuration of `leader` to the `wanted` hosts: create stores, change the members, or
@@ -183,6 +208,7 @@ fn step_towards(
     inventory: &Inventory,
     leader: Leader<'_>,
     wanted: &GroupHosts,
+    passed_over: &[PassedOver],
 ) -> Result<Step, ProcedureError> {
     let present = &leader.view.configuration;
     // A new store on the host of a member is not that member.
@@ -224,13 +250,18 @@ fn step_towards(
         return Ok(Step::CreateStores(missing));
     }
 
+    // A host that was passed over may never finish its work on a store. A later call deletes that.
+    let is_stuck = |host| {
+        let is_passed_over = passed_over.iter().any(|failed| failed.host == host);
+        is_passed_over && stores.has_at(host, |view| view.store.is_none())
+    };
     let has_wanted_members = target.voters == present.voters && target.learners == present.learners;
     let step = if !has_wanted_members {
         reconfigure(stores, leader, &target)
-    } else if let Some(step) = discard(stores, |host| !is_member(host)) {
+    } else if let Some(step) = discard(stores, |host| !is_member(host) && !is_stuck(host)) {
         step
     } else {
-        return check_members(stores);
+        return check_members(stores, is_member);
     };
 
     // The replicas that the step gives up may be the only usable ones.
@@ -313,10 +344,21 @@ fn check_election(stores: &Stores, inventory: &Inventory) -> Result<(), Procedur
         .iter()
         .any(|(_, view)| can_elect(&view.configuration))
     {
-        Ok(())
-    } else {
-        Err(ProcedureError::NoMajority)
+        return Ok(());
     }
+
+    // `NoMajority` advises `solo`, which splits a group whose other voters still run.
+    if let Some(host) = inventory.cut_off {
+        return Err(ProcedureError::CutOff(host));
+    }
+    let mut hosts = latest.configuration.voters.iter().map(|voter| voter.node);
+    let runs_unheard =
+        |host: &NodeId| !inventory.has_answered(*host) && inventory.is_reached_by_others(*host);
+    Err(match hosts.find(runs_unheard) {
+        Some(host) if inventory.has_overlooked(host) => ProcedureError::UnknownHost(host),
+        Some(host) => ProcedureError::NoAnswer(host),
+        None => ProcedureError::NoMajority,
+    })
 }
 
 /// Returns the step that asks the leader for the change from its configuration to `target`.
@@ -395,11 +437,15 @@ fn discard(stores: &Stores, is_chosen: impl Fn(NodeId) -> bool) -> Option<Step> 
 
 /// Returns the last step, when only members have stores: it is done once all of them run, and none is blank. A change does not
 /// ensure that, because it waits neither for learners nor for voters that it keeps.
-fn check_members(stores: &Stores) -> Result<Step, ProcedureError> {
-    if let Some((host, _)) = stores.iter().find(|(_, view)| !view.is_running()) {
+fn check_members(
+    stores: &Stores,
+    is_member: impl Fn(NodeId) -> bool,
+) -> Result<Step, ProcedureError> {
+    let members = || stores.iter().filter(|(host, _)| is_member(*host));
+    if let Some((host, _)) = members().find(|(_, view)| !view.is_running()) {
         return Err(ProcedureError::Halted(host));
     }
-    let blank = stores.iter().find(|(_, view)| view.cluster().is_none());
+    let blank = members().find(|(_, view)| view.cluster().is_none());
     Ok(match blank {
         Some((host, view)) if view.is_disk_full => Step::Wait(ProcedureError::NoSpace(host)),
         Some((host, _)) => Step::Wait(ProcedureError::Slow(host)),

@@ -6,25 +6,30 @@
 //! a *claim*, which takes the group from older procedures. An *exchange* is the goal of a drain or a replacement: one host
 //! gives its place to one of several others.
 //!
-//! Invariant: it ends after `call_timeout` without progress. Only a catch-up, which the leader limits, counts as progress.
+//! Invariant: it ends after `call_timeout` without progress. Only a catch-up, which the leader
+//! limits, and the change to another target of an exchange count as progress.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use crate::groups::interface::procedures::ProcedureError;
+use crate::groups::interface::procedures::{GroupHosts, ProcedureError};
 use crate::groups::protocol::messages::{Claim, Order, Page};
 use crate::groups::protocol::packet::NoStore;
 use crate::membership::change::ChangeRefusal;
 use crate::types::{EntryId, GroupId, NodeId, Span, Time};
 
 use super::context::Context;
-use super::inventory::{Collector, Inventory, Stores};
-use super::placement::{Goal, Step, Unwanted};
+use super::inventory::{Collector, Inventory, Stores, hosts_of};
+use super::placement::{Goal, PassedOver, Step, Unwanted};
+use super::targets::Targets;
 
 /// The configurations after which it gives up. An undisturbed change has four, and each new attempt adds as many.
 const CONFIGURATIONS_MAX: u32 = 32;
 /// The first pause between two inventories is this part of the pulse interval. A deletion takes only a sync.
 const FIRST_PAUSE_DIVISOR: u64 = 4;
+/// Link timeouts for which it waits for a group that has only blank stores. A creation that is
+/// still going on usually ends sooner.
+const CREATION_TIMEOUTS: u64 = 4;
 
 /// The work on one group.
 #[derive(Debug)]
@@ -52,10 +57,18 @@ pub(super) struct Relocation {
     configured: EntryId,
     /// The number of such configurations.
     configurations: u32,
-    /// An answer that ends it with the next poll.
+    /// An answer that ends it with the next poll, unless an exchange has another target.
     refusal: Option<ProcedureError>,
     /// The reason why an exchange has last passed over one of its hosts.
     passed_over: Option<ProcedureError>,
+    /// The members in the first inventory that has shown any.
+    first_members: Option<GroupHosts>,
+    /// The voters in the latest one.
+    voters: Vec<NodeId>,
+    /// Whether an exchange has sorted its hosts since it last passed one over.
+    has_chosen: bool,
+    /// The host at which it has reserved a replica.
+    reserved: Option<NodeId>,
 }
 
 /// The hosts that were silent in the last inventory of a relocation that has succeeded.
@@ -73,7 +86,11 @@ enum AfterStep {
 
 impl Relocation {
     /// Begins the work on a group. The first [`Relocation::poll`] asks the hosts.
-    pub(super) fn new(context: &mut Context<'_>, group: GroupId, goal: Goal) -> Self {
+    pub(super) fn new(context: &mut Context<'_>, group: GroupId, mut goal: Goal) -> Self {
+        // A further attempt may try all hosts again.
+        if let Goal::Exchange { passed_over, .. } = &mut goal {
+            passed_over.clear();
+        }
         Self {
             group,
             goal,
@@ -90,6 +107,10 @@ impl Relocation {
             configurations: 0,
             refusal: None,
             passed_over: None,
+            first_members: None,
+            voters: Vec::new(),
+            has_chosen: false,
+            reserved: None,
         }
     }
 
@@ -121,9 +142,10 @@ impl Relocation {
             // The next step needs the stores of all hosts.
             Ok(()) if self.creating.is_empty() => self.end_pause(now),
             Ok(()) => {}
-            Err(NoStore::Refused) => self.on_no_room(now, host, ProcedureError::Refused(host)),
-            Err(NoStore::Full) => self.on_no_room(now, host, ProcedureError::Full(host)),
-            Err(NoStore::NoSpace) => self.on_no_room(now, host, ProcedureError::NoSpace(host)),
+            Err(NoStore::Refused) => self.refusal = Some(ProcedureError::Refused(host)),
+            Err(NoStore::Full) => self.refusal = Some(ProcedureError::Full(host)),
+            Err(NoStore::NoSpace) => self.refusal = Some(ProcedureError::NoSpace(host)),
+            Err(NoStore::Closed) => self.refusal = Some(ProcedureError::Closed(host)),
         }
     }
 
@@ -136,7 +158,7 @@ impl Relocation {
             Err(None | Some(InProgress | TooEarly | Stale { .. })) => {}
             // The full disk explains why the new replica has not caught up.
             Err(Some(NotCaughtUp(host))) if self.full_disks.contains(&host) => {
-                self.on_no_room(now, host, ProcedureError::NoSpace(host));
+                self.refusal = Some(ProcedureError::NoSpace(host));
             }
             Err(Some(refusal)) => self.refusal = Some(ProcedureError::Change(refusal)),
         }
@@ -150,15 +172,40 @@ impl Relocation {
     pub(super) fn poll(
         &mut self,
         context: &mut Context<'_>,
+        targets: &mut Targets,
     ) -> Result<Option<Silent>, ProcedureError> {
-        if let Some(refusal) = self.refusal {
+        loop {
+            let obstacle = match self.advance(context, targets) {
+                Ok(None) => return Ok(None),
+                Ok(Some(silent)) => {
+                    if let Some(host) = self.reserved {
+                        targets.note_success(host);
+                    }
+                    return Ok(Some(silent));
+                }
+                Err(obstacle) => obstacle,
+            };
+            if let Some(host) = self.reserved.take() {
+                targets.release(host);
+            }
+            self.pass_over(context, targets, obstacle)?;
+        }
+    }
+
+    /// Does the work of [`Relocation::poll`] with the present target.
+    fn advance(
+        &mut self,
+        context: &mut Context<'_>,
+        targets: &mut Targets,
+    ) -> Result<Option<Silent>, ProcedureError> {
+        if let Some(refusal) = self.refusal.take() {
             return Err(refusal);
         }
         let Some(mut inventory) = self.poll_inventory(context)? else {
             return Ok(None);
         };
 
-        let step = self.decide(&mut inventory);
+        let step = self.decide(context, targets, &mut inventory);
         match self.take_step(context, step)? {
             AfterStep::Done => Ok(Some(inventory.silent)),
             AfterStep::Pending { error_at_deadline } => {
@@ -171,15 +218,79 @@ impl Relocation {
         }
     }
 
-    /// Handles a host that cannot take a replica. An exchange tries its next host, if it has one. Otherwise the relocation fails.
-    fn on_no_room(&mut self, now: Time, host: NodeId, obstacle: ProcedureError) {
-        match &mut self.goal {
-            Goal::Exchange { to, .. } if to.len() > 1 && to.contains(&host) => {
-                to.retain(|other| *other != host);
-                self.passed_over = Some(obstacle);
-                self.end_pause(now);
-            }
-            Goal::Exchange { .. } | Goal::Hosts(_) | Goal::Removed => self.refusal = Some(obstacle),
+    /// Lets an exchange go on without the target that has caused an error.
+    ///
+    /// # Errors
+    ///
+    /// That error, if no target has caused it.
+    fn pass_over(
+        &mut self,
+        context: &Context<'_>,
+        targets: &mut Targets,
+        obstacle: ProcedureError,
+    ) -> Result<(), ProcedureError> {
+        let Goal::Exchange {
+            to, passed_over, ..
+        } = &mut self.goal
+        else {
+            return Err(obstacle);
+        };
+        // A host that has a voter stays in the group, whichever other host takes the replica.
+        let is_target = |host: &NodeId| {
+            let is_passed_over = passed_over.iter().any(|failed| failed.host == *host);
+            to.contains(host) && !is_passed_over && !self.voters.contains(host)
+        };
+        let host = blamed_host(obstacle).filter(is_target).ok_or(obstacle)?;
+
+        let mut first_members = self.first_members.iter().flat_map(GroupHosts::iter);
+        let was_member = first_members.any(|member| member == host);
+        drop(first_members);
+        passed_over.push(PassedOver { host, was_member });
+        // A program may refuse some groups and take others.
+        if obstacle != ProcedureError::Refused(host) {
+            targets.note_failure(host);
+        }
+
+        self.passed_over = Some(obstacle);
+        self.has_chosen = false;
+        self.creating.clear();
+        self.deadline = context.now + context.options.call_timeout;
+        self.end_pause(context.now);
+        Ok(())
+    }
+
+    /// Sorts the hosts of an exchange, and reserves a replica at the one that will probably get it.
+    fn choose_target(&mut self, targets: &mut Targets, stores: &Stores, inventory: &Inventory) {
+        let Some(latest) = stores.latest().filter(|view| view.cluster().is_some()) else {
+            return;
+        };
+        let members = hosts_of(&latest.configuration);
+        self.voters.clone_from(&members.voters);
+        self.first_members.get_or_insert_with(|| members.clone());
+
+        let Goal::Exchange {
+            from,
+            to,
+            passed_over,
+        } = &mut self.goal
+        else {
+            return;
+        };
+        if core::mem::replace(&mut self.has_chosen, true) {
+            return;
+        }
+        targets.sort(to, stores, inventory);
+
+        let is_member = |host: NodeId| members.iter().any(|member| member == host);
+        let is_free = |host: &NodeId| {
+            !is_member(*host) && passed_over.iter().all(|failed| failed.host != *host)
+        };
+        if is_member(*from)
+            && let Some(successor) = to.iter().copied().find(is_free)
+            && stores.at(successor).is_none()
+        {
+            targets.reserve(successor);
+            self.reserved = Some(successor);
         }
     }
 
@@ -225,9 +336,15 @@ impl Relocation {
     }
 
     /// Takes the stores of the group out of an inventory, and returns the next step for them.
-    fn decide(&mut self, inventory: &mut Inventory) -> Step {
+    fn decide(
+        &mut self,
+        context: &Context<'_>,
+        targets: &mut Targets,
+        inventory: &mut Inventory,
+    ) -> Step {
         let stores = inventory.groups.remove(&self.group).unwrap_or_default();
         self.note_full_disks(&stores, inventory);
+        self.choose_target(targets, &stores, inventory);
 
         if let Some(leader) = stores.leader()
             && leader.view.configured() > self.configured
@@ -239,7 +356,14 @@ impl Relocation {
         if self.configurations > CONFIGURATIONS_MAX {
             return Step::Fail(ProcedureError::Contended);
         }
-        self.goal.next_step(&stores, inventory)
+
+        let step = self.goal.next_step(&stores, inventory);
+        let may_be_created = stores.iter().next().is_some()
+            && context.now < self.begun + context.link_timeouts(CREATION_TIMEOUTS);
+        if step == Step::Fail(ProcedureError::NoGroup) && may_be_created {
+            return Step::Wait(ProcedureError::NoGroup);
+        }
+        step
     }
 
     /// Remembers the hosts whose disks are full, according to their replicas of the group or to their drivers.
@@ -271,7 +395,7 @@ impl Relocation {
                 self.deadline = context.now + context.options.call_timeout;
                 ProcedureError::NoLeader
             }
-            Step::CreateStores(hosts) => return Ok(self.create_stores(context, hosts)),
+            Step::CreateStores(hosts) => return self.create_stores(context, hosts),
             Step::Reconfigure {
                 leader,
                 change,
@@ -292,19 +416,21 @@ impl Relocation {
         Ok(AfterStep::Pending { error_at_deadline })
     }
 
-    /// Asks each host for a blank store. If one of them has a full disk, it asks none, and treats that host as having refused.
-    fn create_stores(&mut self, context: &mut Context<'_>, hosts: Vec<NodeId>) -> AfterStep {
+    /// Asks each host for a blank store. If one of them has a full disk, it asks none, and fails.
+    fn create_stores(
+        &mut self,
+        context: &mut Context<'_>,
+        hosts: Vec<NodeId>,
+    ) -> Result<AfterStep, ProcedureError> {
         if let Some(&full) = hosts.iter().find(|host| self.full_disks.contains(host)) {
-            let error_at_deadline = ProcedureError::NoSpace(full);
-            self.on_no_room(context.now, full, error_at_deadline);
-            return AfterStep::Pending { error_at_deadline };
+            return Err(ProcedureError::NoSpace(full));
         }
 
         for host in &hosts {
             context.ask_for_store(*host, self.call, self.group);
         }
         self.creating = hosts;
-        AfterStep::waiting_for(self.creating.first().copied())
+        Ok(AfterStep::waiting_for(self.creating.first().copied()))
     }
 
     /// Orders the deletion of stores. The hosts do not answer, so only the next inventory shows the result.
@@ -314,6 +440,28 @@ impl Relocation {
             context.send(host, Order::Discard { group, store });
         }
         AfterStep::waiting_for(stores.first().map(|unwanted| unwanted.host))
+    }
+}
+
+/// Returns the host whose failure an error reports.
+const fn blamed_host(obstacle: ProcedureError) -> Option<NodeId> {
+    use ProcedureError::{
+        Change, Closed, Full, Halted, NoAnswer, NoSpace, Refused, Slow, Unfit, Unsound,
+    };
+    if let NoAnswer(host)
+    | Halted(host)
+    | Refused(host)
+    | Full(host)
+    | NoSpace(host)
+    | Closed(host)
+    | Slow(host)
+    | Unsound(host)
+    | Unfit(host)
+    | Change(ChangeRefusal::NotCaughtUp(host)) = obstacle
+    {
+        Some(host)
+    } else {
+        None
     }
 }
 

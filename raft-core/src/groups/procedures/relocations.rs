@@ -1,4 +1,4 @@
-//! Relocates many groups, a few at a time, and finds those that a drain or a replacement concerns.
+//! Relocates many groups, a few at a time.
 //!
 //! A `Relocation` brings one group to its `Goal`. The procedure calls `poll` after each answer and at the times that it has
 //! scheduled in the `Context`. The `Report` is its progress and its result. A later procedure *supersedes* this one with a
@@ -14,13 +14,13 @@ use rand_core::Rng;
 use crate::groups::interface::procedures::{ProcedureError, Report};
 use crate::groups::protocol::messages::Claim;
 use crate::membership::change::ChangeRefusal;
-use crate::types::collections::{IdMap, VecMap, sort_by_key};
+use crate::types::collections::{IdMap, VecMap};
 use crate::types::{GroupId, NodeId, Span, Time};
 
 use super::context::Context;
-use super::inventory::{Inventory, Stores};
 use super::placement::Goal;
 use super::relocation::{Relocation, Silent};
+use super::targets::Targets;
 
 /// The fewest and the most open relocations, as multiples of the snapshots that a host receives at once. One that waits too long
 /// for its turn fails, so there are many only while they are quick.
@@ -49,8 +49,7 @@ pub(super) struct Relocations {
     lone_failures: VecMap<NodeId, u32>,
     /// When it may end, once it has been superseded.
     ends_at: Option<Time>,
-    /// A host whose silence leaves nothing to do, because its disk is lost.
-    lost: Option<NodeId>,
+    targets: Targets,
 }
 
 /// A group that waits for a lone attempt.
@@ -63,13 +62,9 @@ struct CrowdedOut {
 }
 
 impl Relocations {
-    /// Prepares the work on these groups, and enters their number in the report.
-    pub(super) fn new(
-        goals: IdMap<GroupId, Goal>,
-        lost: Option<NodeId>,
-        report: &mut Report,
-    ) -> Self {
-        report.total = goals.len();
+    /// Prepares the work on these groups, and adds their number to the report.
+    pub(super) fn new(goals: IdMap<GroupId, Goal>, targets: Targets, report: &mut Report) -> Self {
+        report.total += goals.len();
         Self {
             waiting: goals,
             open: Vec::new(),
@@ -78,7 +73,7 @@ impl Relocations {
             is_retrying: false,
             lone_failures: VecMap::new(),
             ends_at: None,
-            lost,
+            targets,
         }
     }
 
@@ -129,7 +124,7 @@ impl Relocations {
                 return self.open.is_empty() && self.may_end(context, report);
             };
 
-            let result = relocation.poll(context);
+            let result = relocation.poll(context, &mut self.targets);
             let is_quick = context.now <= relocation.begun + context.link_timeouts(QUICK_TIMEOUTS);
             if !is_quick {
                 // The hosts may be busy with snapshots, and further relocations would wait too long for their turn.
@@ -140,7 +135,7 @@ impl Relocations {
                 Ok(None) => position += 1,
                 Ok(Some(silent)) => {
                     self.open.swap_remove(position);
-                    self.on_success(silent, report);
+                    self.on_success(context, silent, report);
                     if is_quick {
                         self.widen_window(context);
                     }
@@ -177,8 +172,8 @@ impl Relocations {
     }
 
     /// Counts a group as finished. The `silent` hosts are reported, because they may still have stores of it.
-    fn on_success(&mut self, mut silent: Silent, report: &mut Report) {
-        silent.retain(|host| Some(*host) != self.lost);
+    fn on_success(&mut self, context: &Context<'_>, mut silent: Silent, report: &mut Report) {
+        silent.retain(|host| Some(*host) != context.lost);
         report.silent.append(&mut silent);
         report.finished += 1;
         self.lone_failures.clear();
@@ -254,58 +249,4 @@ const fn slow_host(obstacle: ProcedureError) -> Option<NodeId> {
     } else {
         None
     }
-}
-
-/// Returns a goal for each group that has to give up `from`, or in which an earlier attempt has left a store on one of `to`.
-/// Each goal lists the hosts of `to` in the order in which its group prefers them.
-pub(super) fn exchanges(
-    inventory: &Inventory,
-    from: NodeId,
-    to: &[NodeId],
-) -> IdMap<GroupId, Goal> {
-    // The number of replicas on each host, including those that the goals so far will add.
-    let mut replicas: VecMap<NodeId, usize> = VecMap::new();
-    for (host, _) in inventory.groups.values().flat_map(Stores::iter) {
-        *replicas.get_or_default(host) += 1;
-    }
-
-    let mut goals = IdMap::new();
-    for (group, stores) in &inventory.groups {
-        // A replica may have an old configuration, or one that is lost. The relocation finds out from the leader.
-        let mut configurations = stores.iter().map(|(_, view)| &view.configuration);
-        let names_host = configurations.any(|known| known.member_of(from).is_some());
-        if !names_host && stores.at(from).is_none() && !has_leftover(stores, to) {
-            continue;
-        }
-
-        // Hosts that answer come first, then those that already have a store, then those with the fewest replicas.
-        let mut to = to.to_vec();
-        sort_by_key(&mut to, |host| {
-            let is_silent = !inventory.has_answered(*host);
-            let lacks_store = stores.at(*host).is_none();
-            (is_silent, lacks_store, replicas.get(host).copied())
-        });
-        // Count the new replica of the likely successor, or all groups would choose the same host.
-        if names_host
-            && let Some(&successor) = to.iter().find(|host| !is_member(stores, **host))
-            && stores.at(successor).is_none()
-        {
-            *replicas.get_or_default(successor) += 1;
-        }
-        goals.insert(*group, Goal::Exchange { from, to });
-    }
-    goals
-}
-
-/// Returns whether the latest configuration of a group has a member on a host.
-fn is_member(stores: &Stores, host: NodeId) -> bool {
-    let latest = stores.latest();
-    latest.is_some_and(|view| view.configuration.member_of(host).is_some())
-}
-
-/// Returns whether one of `hosts` has a store of the group although it has no member, as after an interrupted attempt.
-fn has_leftover(stores: &Stores, hosts: &[NodeId]) -> bool {
-    let is_left_over = |host: &NodeId| stores.at(*host).is_some() && !is_member(stores, *host);
-    // A group that has only blank stores is being created.
-    stores.has_cluster() && hosts.iter().any(is_left_over)
 }

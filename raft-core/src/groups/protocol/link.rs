@@ -24,9 +24,11 @@ const CHANGES_MAX: usize = 900;
 const CLAIMS_MAX: u64 = 2 * REPLICAS_MAX;
 
 /// The version of the messages between hosts.
-const VERSION: u64 = 2;
+const VERSION: u64 = 3;
 /// The version from which hosts carry out the orders of procedures, and tell each other their client ports.
 const PROCEDURES_VERSION: u64 = 2;
+/// The version from which hosts probe their disks on request, and know that a host can be closed.
+const PROBES_VERSION: u64 = 3;
 
 /// The receiver of a claim: its group and its store.
 pub(in crate::groups) type Receiver = (GroupId, StorageId);
@@ -147,6 +149,8 @@ pub(in crate::groups) struct Link {
     echo: Option<Stamp>,
     /// The arrival of the newest echo.
     pub(in crate::groups) heard: Time,
+    /// When the link last came up.
+    pub(in crate::groups) up_since: Time,
     /// When the link is removed: never for a listed host. The link to any other one lasts while its peer lists this host.
     pub(in crate::groups) ends: Time,
     /// `None` while the link is down.
@@ -181,6 +185,7 @@ impl Link {
             sent: Stamp { session, number: 0 },
             echo: None,
             heard: Time(0),
+            up_since: Time(0),
             ends,
             up: None,
         }
@@ -204,6 +209,11 @@ impl Link {
     /// Returns whether the other host carries out the orders of procedures, and exchanges the addresses of client ports.
     pub(in crate::groups) const fn has_procedures(&self) -> bool {
         self.version_number >= PROCEDURES_VERSION
+    }
+
+    /// Returns whether the other host knows `Order::ProbeDisk` and `NoStore::Closed`.
+    pub(in crate::groups) const fn has_probes(&self) -> bool {
+        self.version_number >= PROBES_VERSION
     }
 
     /// Returns when the link goes down or ends, unless pulses arrive.
@@ -290,6 +300,9 @@ impl Link {
         let Some(echoed) = echoed else {
             return;
         };
+        if !self.is_up() {
+            self.up_since = now;
+        }
         let up = self.up.get_or_insert_default();
         // A repeated echo does not keep the link up: the other end may no longer hear this one.
         if echoed > up.echoed {

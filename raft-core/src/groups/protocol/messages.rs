@@ -42,6 +42,8 @@ pub(crate) enum Order {
     },
     /// Deletes a store if it is still in this state.
     Discard { group: GroupId, store: StoreState },
+    /// Asks for an answer once a write has reached the disk. It exists since version 3.
+    ProbeDisk { call: u64 },
 }
 
 /// The work that a procedure takes from older ones. It has nothing to do with the claims on links.
@@ -58,7 +60,7 @@ pub(crate) enum Claim {
 pub(crate) enum Answer {
     /// The answer to [`Order::Inspect`].
     Page(Page),
-    /// A change or a transfer has ended. Without a refusal, an error may pass by itself.
+    /// A change, a transfer or a probe has ended. Without a refusal, an error may pass by itself.
     Ended {
         call: u64,
         result: Result<(), Option<ChangeRefusal>>,

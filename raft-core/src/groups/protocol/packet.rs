@@ -107,6 +107,8 @@ pub(in crate::groups) enum NoStore {
     Full,
     /// Its disk is full. This reason exists since version 1.
     NoSpace,
+    /// It is closed to new replicas. This reason exists since version 3.
+    Closed,
 }
 
 impl From<HostMessage> for Packet {

@@ -7,8 +7,8 @@
 //! lasted as long, unless it takes the image. An *offer* is the leader's `InstallSnapshot`, which names the member to fetch the
 //! snapshot from.
 //!
-//! Invariant: a hanging state machine or a silent source keeps a permit only for a bounded time. Slow state machines leave one
-//! permit to the others, unless there is only one.
+//! Invariant: a hanging state machine, a hanging store or a silent source keeps a permit only for a
+//! bounded time. Slow state machines leave one permit to the others, unless there is only one.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -236,8 +236,8 @@ impl<S: StateMachine> Groups<S> {
             Some(source) if !wanted_to_receive => {
                 let granted = self.receiving.request(slot_index, source.node, Pace::Quick);
                 let replica = &mut self.slots[slot_index].replica;
-                // A replica whose restore keeps failing fetches without an offer. It asks again
-                // after its next attempt.
+                // A replica fetches without a permit if its restore keeps failing, or if its store
+                // has answered late. It asks again after its next attempt, or with the next offer.
                 if replica.fetch_source().is_some() && !self.receiving.is_held(slot_index) {
                     replica.fail_fetch();
                     self.schedule.mark_ready(slot_index);

@@ -139,10 +139,10 @@ impl<S: StateMachine> Slot<S> {
             idle_at: _,
             steady_claims: _,
             usage: _,
-            replica: _,
             partners: _,
             slow_until: _,
             // These do.
+            replica,
             has_link_changes,
             is_throttled,
             is_uncommitted_limited,
@@ -161,7 +161,8 @@ impl<S: StateMachine> Slot<S> {
             || *wants_to_receive
             || *permit_ends != Time::NEVER
             || late_image.is_some()
-            || offer.is_some();
+            || offer.is_some()
+            || replica.fetch_source().is_some();
         *has_link_changes
             || is_limited
             || uses_permit
@@ -177,13 +178,19 @@ impl<S: StateMachine> Slot<S> {
         present.eq(self.partners.iter().copied())
     }
 
-    /// Returns the earliest deadline of the replica, its changes of membership, its delayed reports and its permit.
+    /// Returns the earliest deadline of the replica, its changes of membership, its delayed reports and its permits.
     pub(in crate::groups) fn next_deadline(&self) -> Time {
         let changes = self.changes.as_deref().and_then(Changes::next_deadline);
         let changes = changes.unwrap_or(Time::NEVER);
         let backoff = self.backoff.next_deadline().unwrap_or(Time::NEVER);
         let replica = self.replica.next_deadline().unwrap_or(Time::NEVER);
-        replica.min(changes).min(backoff).min(self.permit_ends)
+        let store = if self.wants_to_receive {
+            self.replica.fetch_store_due()
+        } else {
+            Time::NEVER
+        };
+        let permits = self.permit_ends.min(store);
+        replica.min(changes).min(backoff).min(permits)
     }
 }
 

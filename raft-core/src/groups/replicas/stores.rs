@@ -20,7 +20,7 @@ use rand_core::Rng;
 use crate::event::Input;
 use crate::groups::creation::calls::cluster_of;
 use crate::groups::options::REPLICAS_MAX;
-use crate::groups::protocol::link::PeerVersion;
+use crate::groups::protocol::link::{Link, PeerVersion};
 use crate::groups::protocol::packet::{Content, NoStore, Store};
 use crate::groups::{Groups, GroupsError, GroupsOutput, ReplicaId, draw_id};
 use crate::message::DiskHealth;
@@ -101,6 +101,20 @@ impl<S: StateMachine> Groups<S> {
             self.compare_cluster(group);
         }
         Ok(id)
+    }
+
+    /// Closes this host to new replicas, or opens it again. A closed host keeps its replicas, and
+    /// refuses each request for a new store, so drains pass it over.
+    ///
+    /// The driver has to store this, and to repeat it after a restart before the first packet.
+    pub const fn set_closed(&mut self, is_closed: bool) {
+        self.is_closed = is_closed;
+    }
+
+    /// Returns whether this host is [closed](Groups::set_closed) to new replicas.
+    #[must_use]
+    pub const fn is_closed(&self) -> bool {
+        self.is_closed
     }
 
     /// Checks that a replica belongs to this host, has no voters while it is blank, and counts time in the unit of the host.
@@ -217,13 +231,16 @@ impl<S: StateMachine> Groups<S> {
         }
     }
 
-    /// Asks the driver for a blank store of a group that has no replica here. The caller is refused if the host is full.
+    /// Asks the driver for a blank store of a group that has no replica here. The caller is refused if the host is closed or full.
     fn create_store(&mut self, caller: Caller, group: GroupId) {
         // A ticket counts once, so a repeated confirmation creates nothing.
         self.tickets.remove(&group);
         // The driver works on a store of the group. The caller asks again.
         if self.stores.contains_key(&group) {
             return;
+        }
+        if self.is_closed {
+            return self.reply(caller, Err(NoStore::Closed));
         }
         if self.is_full() {
             return self.reply(caller, Err(NoStore::Full));
@@ -305,6 +322,10 @@ impl<S: StateMachine> Groups<S> {
                 // The caller asks again.
                 PeerVersion::Unknown => return,
             }
+        }
+        let knows_closed = host == self.node || self.links.get(&host).is_some_and(Link::has_probes);
+        if store == Err(NoStore::Closed) && !knows_closed {
+            store = Err(NoStore::Refused);
         }
         self.send(host, Content::Prepared { call, store });
     }

@@ -186,6 +186,16 @@ impl<S: StateMachine> Groups<S> {
         } else if self.exceeds_tail_budget() {
             self.slots[slot_index].give(self.now, Input::ReleaseMemory);
         }
+
+        // A follower that refused entries would prevent the commits that free the memory. So it
+        // evicts the uncommitted ones beyond its share, and reads them again once they are committed.
+        if self.exceeds_tail_budget() {
+            let bytes_max = self.options.tail_bytes_max / self.slots.len() as u64;
+            let slot = &mut self.slots[slot_index];
+            if slot.usage.tail_bytes > bytes_max {
+                slot.give(self.now, Input::EvictEntries { bytes_max });
+            }
+        }
     }
 
     /// Runs the timers of a replica and of its slot, if one of them has expired.
@@ -297,9 +307,11 @@ impl<S: StateMachine> Groups<S> {
         slot.deadline = slot.next_deadline();
         slot.steady_claims = slot.replica.node().claims().steady();
 
+        // A fetch whose store hangs needs no permit until the store has answered.
+        let is_store_overdue = slot.replica.fetch_store_due() <= self.now;
         let needs = SnapshotNeeds {
             takes: slot.replica.is_taking(),
-            source: slot.snapshot_source(),
+            source: slot.snapshot_source().filter(|_| !is_store_overdue),
         };
         self.update_permits(slot_index, needs);
         if needs.takes {

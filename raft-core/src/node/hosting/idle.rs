@@ -160,6 +160,15 @@ impl Node {
         }
     }
 
+    /// Sends heartbeats if a peer looks for a leader although the link to its host is down. Its
+    /// messages arrive, but the pulses do not, so an idle leader would never tell it of itself.
+    pub(in crate::node) fn wake_for_unlinked(&mut self, member: Member) {
+        let peer = self.role.peer_mut(member);
+        if peer.is_some_and(|peer| peer.link == LinkState::Down) {
+            self.send_heartbeats(None);
+        }
+    }
+
     /// Evicts from memory the entries that are applied and that every peer has. Each drain calls it
     /// while the claim is in force. With the tails of thousands of groups in memory, each new entry
     /// would take a page that is in no cache.

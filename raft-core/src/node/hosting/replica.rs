@@ -173,6 +173,11 @@ impl Node {
         self.send(to, session, body);
     }
 
+    /// Returns whether the latest term and vote are durable.
+    pub(crate) fn is_hard_state_durable(&self) -> bool {
+        self.persistence.hard_state_is_durable()
+    }
+
     /// Returns the identity of this node. A driver asks for it after every drain, and a whole
     /// status would take longer.
     pub(crate) const fn identity(&self) -> Identity {

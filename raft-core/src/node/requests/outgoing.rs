@@ -351,23 +351,23 @@ impl Outgoing {
         now: Time,
         interval: Span,
     ) -> Option<Member> {
-        let check = self.check.as_ref()?;
-        let waited =
-            (Kind::Proposals, 0)..=(Kind::Proposals, check.known[Kind::Proposals as usize]);
+        let newest = self.check.as_ref()?.known[Kind::Proposals as usize];
         let is_overdue = self.check(now, term, interval);
-        let (_, sent) = self.sent.range(waited).next_back()?;
+        let (_, sent) = self
+            .proposals_before(newest.saturating_add(1))
+            .next_back()?;
         (is_overdue && sent.term == term).then_some(sent.leader)
     }
 
     /// Lets the next check come by `at`, and find all proposals, because the connection on which
     /// they were sent has failed.
     pub(super) fn check_soon(&mut self, at: Time) {
-        let proposals = (Kind::Proposals, 0)..=(Kind::Proposals, u64::MAX);
-        if let Some(check) = &mut self.check
-            && let Some(((_, newest), _)) = self.sent.range(proposals).next_back()
+        let newest = self.proposals_before(u64::MAX).next_back();
+        if let Some(newest) = newest.map(|(number, _)| number)
+            && let Some(check) = &mut self.check
         {
             check.at = check.at.min(at);
-            check.known[Kind::Proposals as usize] = *newest;
+            check.known[Kind::Proposals as usize] = newest;
         }
     }
 

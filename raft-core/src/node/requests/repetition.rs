@@ -62,7 +62,10 @@ pub(super) struct Receipt {
 
 impl Outgoing {
     /// Returns the messages with proposals before this number, oldest first.
-    fn proposals_before(&self, number: u64) -> impl DoubleEndedIterator<Item = (u64, &Sent)> {
+    pub(super) fn proposals_before(
+        &self,
+        number: u64,
+    ) -> impl DoubleEndedIterator<Item = (u64, &Sent)> {
         let sent = self
             .sent
             .range((Kind::Proposals, 0)..(Kind::Proposals, number));

@@ -107,6 +107,15 @@ impl CurrentLog {
 }
 
 impl Node {
+    /// Evicts durable entries, committed or not, unless this node leads. A leader needs the sizes
+    /// of its own entries for its quota.
+    pub(in crate::node) fn on_evict_entries(&mut self, bytes_max: u64) {
+        if self.role.as_leader().is_none() {
+            let last = self.log.last().index;
+            self.log.0.entries.evict(last, bytes_max);
+        }
+    }
+
     /// Appends an entry. A configuration takes effect at once, before it is committed (S25).
     #[inline(always)]
     pub(in crate::node) fn append(&mut self, entry: Entry) {

@@ -19,6 +19,8 @@ use rand_core::Rng;
 use super::error::{Cause, Failed, TaskError, Weight};
 use super::interface::ClientOutput;
 use super::link::Attempt;
+use super::links::Host;
+use super::ranking::Rank;
 use super::servers::Server;
 use super::sessions::Place;
 use super::task::{Kind, Reply, Task};
@@ -49,8 +51,8 @@ impl Client {
         owner: Owner,
     ) -> RequestId {
         let id = RequestId(self.next_number());
-        let group = group_of(&mut self.groups, key);
-        group.asks += 1;
+        group_of(&mut self.groups, key).asks += 1;
+        let route = task.route();
         let ask = Ask {
             attempts: task.kind.attempts(self.now + timeout),
             kind: task.kind,
@@ -64,7 +66,8 @@ impl Client {
             lost: None,
             has_hung: false,
             stage: Stage::Paused,
-            server: group.server,
+            route,
+            server: self.first_server(key, route),
             tried: BTreeSet::new(),
             may_succeed: false,
             refusal: None,
@@ -96,6 +99,11 @@ impl Client {
         }
 
         let server = ask.server;
+        if key.is_some()
+            && let Some(node) = ask.route.rules_out(&self.hosts[server])
+        {
+            return self.failed(id, Failed::new(Failure::NotHere, Cause::OtherNode(node)));
+        }
         let link = self.enqueue(id, key, server);
         self.set_stage(id, Stage::Queued(link), self.now + self.options.patience);
     }
@@ -146,10 +154,16 @@ impl Client {
         // A port answers polls for the members by itself, so such a reply does not show that the server's last error has passed.
         let is_roster = self.asks.get(&id).is_some_and(|ask| ask.kind.is_roster());
         if !is_roster {
-            group_of(&mut self.groups, attempt.group).servers[server].failed = None;
+            let group = group_of(&mut self.groups, attempt.group);
+            group.servers[server].failed = None;
+            group.has_reply = true;
         }
         // This also learns from the reply, and may start a search for a server that has a leader.
         self.screen(server, id, &reply)?;
+        if let Some(ask) = self.asks.get_mut(&id) {
+            // The result names the server that has answered.
+            ask.server = server;
+        }
         self.end(id, Ok(reply));
         Ok(())
     }
@@ -181,6 +195,7 @@ impl Client {
     /// A request that could not be sent at all fails here, too.
     pub(super) fn failed(&mut self, id: RequestId, failed: Failed) {
         self.dequeue(id);
+        let failed = self.qualify_absence(id, failed);
         let Some(ask) = self.asks.get_mut(&id) else {
             return;
         };
@@ -224,7 +239,7 @@ impl Client {
             }
             Failure::NotDone | Failure::NotHere | Failure::Unknown | Failure::Stopped => {
                 let server = ask.server;
-                ask.turn_to_next(group, &failed);
+                ask.turn_to_next(group, &self.hosts, &failed);
                 ask.keep_error(&mut group.servers[server], failed, why);
                 if ask.has_lasting_gap(self.options.patience, self.now) {
                     // No server has the events of this poll. It ends with that gap as its reply.
@@ -236,6 +251,22 @@ impl Client {
                 self.end_unless_again(id, failure, None);
             }
         }
+    }
+
+    /// Lets the failure at a host that lacks the group, or is not the wanted one, count as passing if
+    /// that host has not learned all ports yet. Returns other failures as they are.
+    fn qualify_absence(&self, id: RequestId, mut failed: Failed) -> Failed {
+        if matches!(failed.cause, Cause::NoReplica(_) | Cause::OtherNode(_))
+            && let Some(ask) = self.asks.get(&id)
+            && ask.group.is_some()
+            && let Some(node) = self.unnamed_host(ask.server, ask.route)
+        {
+            failed.failure = Failure::NotDone;
+            if let Cause::NoReplica(text) = &mut failed.cause {
+                *text = format!("{text}; host {node} may be one, but has not told its port yet");
+            }
+        }
+        failed
     }
 
     /// Ends a request after a failed attempt, or pauses it until the next one. `why` is the text of its error. Without one, the
@@ -297,14 +328,17 @@ impl Client {
         match ask.owner {
             Owner::Caller => {
                 self.awaited -= 1;
-                let has_effect = ask.kind.has_effect();
+                let is_job = ask.group.is_some() && ask.route.is_call;
+                let reply = |bytes| Reply {
+                    bytes,
+                    has_effect: ask.kind.has_effect(),
+                    host: is_job.then(|| self.hosts[ask.server].node()).flatten(),
+                    has_better_host: is_job && self.has_better_host(ask.server),
+                };
                 let result = match (result, ask.gap) {
-                    (Ok(bytes), _) => Ok(Reply { bytes, has_effect }),
+                    (Ok(bytes), _) => Ok(reply(bytes)),
                     // If a server has reported a gap to a poll and no other has filled it, the subscriber gets the gap.
-                    (Err(_), Some(gap)) => Ok(Reply {
-                        bytes: gap.reply,
-                        has_effect,
-                    }),
+                    (Err(_), Some(gap)) => Ok(reply(gap.reply)),
                     (Err(error), None) => Err(error),
                 };
                 self.outputs.push(ClientOutput::Done(id, result));
@@ -320,7 +354,7 @@ impl Client {
     }
 
     /// Removes a request from the queue of its link, if it waits in one.
-    fn dequeue(&mut self, id: RequestId) {
+    pub(super) fn dequeue(&mut self, id: RequestId) {
         if let Some(ask) = self.asks.get(&id)
             && let Stage::Queued(link) = ask.stage
             && let Some(link) = self.links.get_mut(&link)
@@ -359,7 +393,7 @@ impl Ask {
 
     /// Chooses the next server after the present one has failed. New requests of the group move there, too, if they went to the
     /// failed server.
-    fn turn_to_next(&mut self, group: &mut Group, failed: &Failed) {
+    fn turn_to_next(&mut self, group: &mut Group, hosts: &[Host], failed: &Failed) {
         let server = self.server;
         let is_new_round = self.tried.is_empty();
         if failed.failure != Failure::NotHere {
@@ -367,7 +401,8 @@ impl Ask {
         } else if is_new_round {
             self.may_succeed = false;
         }
-        self.server = group.servers.next(server, &mut self.tried);
+        let ranks = self.ranks(hosts);
+        self.server = group.servers.next(server, &mut self.tried, ranks);
         // The client may have learned or forgotten servers since the last attempt.
         self.attempts.nodes = group.servers.after(server).count();
 
@@ -375,9 +410,17 @@ impl Ask {
         let is_lost = !matches!(failed.cause, Cause::Refusal(_) | Cause::NoReplica(_));
         let moves_others =
             !self.kind.is_roster() || (is_lost && !group.servers[self.server].is_unreachable);
-        if group.server == server && moves_others {
+        // The order of a request for one host says nothing about the best host for others.
+        let is_for_one_host = self.group.is_some() && self.route.node.is_some();
+        if group.server == server && moves_others && !is_for_one_host {
             group.server = self.server;
         }
+    }
+
+    /// Returns the rank of each server for this request. Those of a cluster of servers are equal.
+    pub(super) fn ranks<'a>(&self, hosts: &'a [Host]) -> impl Fn(usize) -> Rank + use<'a> {
+        let route = self.group.map(|_| self.route);
+        move |index| route.map_or_else(Rank::default, |route| route.rank(&hosts[index]))
     }
 
     /// Keeps the error of a failed attempt for [`Ask::cause`]: in this request if it concerns only this one, and otherwise in the

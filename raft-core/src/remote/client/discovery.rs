@@ -17,20 +17,33 @@ use super::Client;
 use super::links::{Host, NamedPort};
 use super::servers::is_loopback;
 use crate::NodeId;
-use crate::remote::format::calls::take;
+use crate::remote::format::calls::{take, take_connectivity};
+use crate::remote::link_id::LinkId;
+use crate::types::collections::map_of;
 
 impl Client {
-    /// Handles the list of ports that the host with the index `sender` has sent. Adds the hosts that are new, and forgets the learned
-    /// ones that no host names any more.
-    pub(super) fn learn_hosts(&mut self, sender: usize, mut list: Bytes) {
-        if !self.options.follows_members {
-            return;
-        }
+    /// Handles the message that a host sends unasked: the list of ports, and the report of its links.
+    pub(super) fn learn_hosts(&mut self, link: LinkId, mut message: Bytes) {
         // A mere sign of life has no list.
-        let Some(list) = take::<Vec<(NodeId, String)>>(&mut list) else {
+        let Some(list) = take::<Vec<(NodeId, String)>>(&mut message) else {
             return;
         };
+        let ids = map_of(list.iter().map(|(node, address)| (address.clone(), *node)));
+        if self.options.follows_members {
+            self.learn_ports(self.links[&link].server, list);
+        }
+        for host in &mut self.hosts {
+            host.named_as = ids.get(&host.address).copied().or(host.named_as);
+        }
+        // A host of an earlier release sends no report.
+        if let Some(report) = take_connectivity(&mut message) {
+            self.learn_connectivity(link, report);
+        }
+    }
 
+    /// Takes the list of ports of the host with the index `sender`. Adds the hosts that are new, and
+    /// forgets the learned ones that no host names any more.
+    fn learn_ports(&mut self, sender: usize, list: Vec<(NodeId, String)>) {
         // The loopback address of another machine would lead to some program on this one, which would get the password.
         let allows_loopback = self.options.nodes.iter().any(|given| is_loopback(given));
         self.hosts[sender].named = list

@@ -19,6 +19,7 @@ use super::error::{Cause, Failed};
 use super::interface::{ClientOutput, LinkError};
 use super::link::Link;
 use super::polls::NO_CHECKSUM;
+use super::ranking::Standing;
 use super::servers::Reach;
 use super::{Client, group_of};
 use crate::remote::format::calls::MemberList;
@@ -29,12 +30,10 @@ use crate::remote::format::messages::{
 use crate::remote::format::reason::Reason;
 use crate::remote::link_id::LinkId;
 use crate::remote::retry::Failure;
-use crate::{ClusterId, GroupId, NodeId, RequestId, Span, Time};
+use crate::{ClusterId, Connectivity, GroupId, NodeId, RequestId, Span};
 
 /// The number of silent links of a group to one server that are kept for late replies.
 const SILENT_MAX: usize = 4;
-/// The multiple of the patience for which new requests avoid a host that could not be reached.
-const AVOIDED_FOR: u64 = 15;
 /// The longest text at the start of a stream that says nothing: the length of a welcome that was cut short may look like letters.
 const ACCIDENTAL_TEXT_BYTES_MAX: usize = 2;
 
@@ -44,16 +43,23 @@ pub(super) struct Host {
     pub(super) address: String,
     /// The id in its last welcome, unless a connection has failed since.
     pub(super) id: Option<NodeId>,
+    /// The id under which other hosts have last named its address.
+    pub(super) named_as: Option<NodeId>,
     /// The ports that it has last named.
     pub(super) named: Vec<NamedPort>,
     /// Whether it was learned, and no host names it any more.
     pub(super) is_forgotten: bool,
     /// The link that all groups use. An old host has none.
-    shared: Option<LinkId>,
+    pub(super) shared: Option<LinkId>,
     /// Whether its last answer to a hello had a format before 1.4.
-    is_old: bool,
-    /// The time until which new requests prefer other hosts, because this one could not be reached.
-    avoided_until: Time,
+    pub(super) is_old: bool,
+    /// Whether it could not be reached, and has answered no hello since.
+    pub(super) is_silent: bool,
+    /// Its last report of its links, while the shared link lasts.
+    pub(super) connectivity: Option<Connectivity>,
+    pub(super) standing: Standing,
+    /// The number of hosts that it does not reach, as reported or estimated.
+    pub(super) unreached: usize,
 }
 
 /// An entry in a host's list of the client ports of all hosts.
@@ -71,6 +77,18 @@ impl Host {
         }
     }
 
+    /// Returns its id, as far as it is known.
+    pub(super) fn node(&self) -> Option<NodeId> {
+        self.id.or(self.named_as)
+    }
+
+    /// Returns whether it says that it is cut off.
+    pub(super) fn is_cut_off(&self) -> bool {
+        self.connectivity
+            .as_ref()
+            .is_some_and(Connectivity::is_cut_off)
+    }
+
     /// Returns whether the groups share a link to this host. That link may still be connecting.
     pub(super) const fn has_link(&self) -> bool {
         self.shared.is_some()
@@ -78,24 +96,6 @@ impl Host {
 }
 
 impl Client {
-    /// Moves the new requests of a group on from a host that any group has found dead, or that has left. They stay if all hosts are so.
-    /// Runs before each request of the caller, and changes only the group's choice for new requests.
-    pub(super) fn avoid_dead_host(&mut self, key: Option<GroupId>) {
-        // A cluster of servers has no hosts.
-        if key.is_none() {
-            return;
-        }
-        let group = group_of(&mut self.groups, key);
-        let present = group.server;
-        for index in (present..self.hosts.len()).chain(0..present) {
-            let host = &self.hosts[index];
-            if !host.is_forgotten && host.avoided_until <= self.now {
-                group.server = index;
-                return;
-            }
-        }
-    }
-
     /// Queues a request for a server, and returns the link. Opens one if necessary.
     pub(super) fn enqueue(
         &mut self,
@@ -255,7 +255,7 @@ impl Client {
     }
 
     /// Adds a link to a server of a group, and asks the driver to connect it.
-    fn open(&mut self, group: Option<GroupId>, server: usize) -> LinkId {
+    pub(super) fn open(&mut self, group: Option<GroupId>, server: usize) -> LinkId {
         self.last_link += 1;
         let id = LinkId(self.last_link);
         let servers = &group_of(&mut self.groups, group).servers;
@@ -290,7 +290,7 @@ impl Client {
         };
         let host = &mut self.hosts[link.server];
         host.is_old = minor < WITHDRAW_MINOR;
-        host.avoided_until = Time(0);
+        host.is_silent = false;
 
         let moved = if host.is_old {
             // The link serves only the group in its hello.
@@ -307,6 +307,7 @@ impl Client {
             host.shared = Some(id);
             Vec::new()
         };
+        self.rate_hosts();
         for request in moved {
             self.advance(request);
         }
@@ -440,13 +441,17 @@ impl Client {
             let host = &mut self.hosts[link.server];
             if host.shared == Some(id) {
                 host.shared = None;
+                host.connectivity = None;
             }
             // A host that refuses a client, or closes a connection that has worked, may well be alive.
             let cannot_connect = !was_welcomed && matches!(failed.cause, Cause::Broken(_));
-            if failed.cause == Cause::Silence || cannot_connect {
-                host.avoided_until = self.now + self.options.patience.times(AVOIDED_FOR);
-                self.look_elsewhere(link.server);
+            // A probe may fail for another reason, and then has to be repeated, too.
+            if failed.cause == Cause::Silence || cannot_connect || host.is_silent {
+                let index = link.server;
+                self.note_silent(index);
+                self.look_elsewhere(index);
             }
+            self.rate_hosts();
         }
 
         let queued = self.detach(id, |_| true);

@@ -1,7 +1,8 @@
 //! A client: sends requests to one server after another until they are answered.
 //!
 //! Read first: [`attempts`] for the course of a request. [`links`] opens and closes connections, [`traffic`] uses them,
-//! [`overdue`] decides about requests without an answer, and [`polls`] has what is special about events and members.
+//! [`overdue`] decides about requests without an answer, [`ranking`] chooses among hosts, and
+//! [`polls`] has what is special about events and members.
 //!
 //! A *server* is a node with one replica, and a *host* has replicas of many groups. Fields named `server` are indexes into the list of a
 //! group, whichever kind it has. A *poll* is a request for events or members, which the server keeps until it has news.
@@ -14,11 +15,13 @@ mod discovery;
 pub(super) mod error;
 mod identity;
 pub(super) mod interface;
+pub(super) mod job;
 mod link;
 mod links;
 mod overdue;
 mod pacing;
 mod polls;
+mod ranking;
 mod servers;
 mod sessions;
 pub(super) mod task;
@@ -38,6 +41,7 @@ use self::link::Link;
 use self::links::Host;
 use self::pacing::Pacing;
 use self::polls::Gap;
+use self::ranking::Route;
 use self::servers::Servers;
 use self::sessions::{SessionKey, Sessions};
 use self::task::{Kind, Task};
@@ -67,6 +71,8 @@ pub struct Client {
     forget_at: Time,
     /// The host at each address in the options, and then those that were learned.
     hosts: Vec<Host>,
+    /// The earliest time of the next probes of silent hosts.
+    probe_at: Time,
     /// The cluster of these hosts, once the options or a welcome have named it.
     host_cluster: Option<ClusterId>,
     links: BTreeMap<LinkId, Box<Link>>,
@@ -100,6 +106,8 @@ struct Group {
     servers: Servers,
     /// The index of the server for new requests.
     server: usize,
+    /// Whether any server has replied to a request.
+    has_reply: bool,
     sessions: Sessions,
     /// Commands that wait for a session with room for them.
     without_session: VecDeque<RequestId>,
@@ -134,6 +142,7 @@ struct Ask {
     /// Whether it is a query that a withdrawal has found executing. That attempt is its last one.
     has_hung: bool,
     stage: Stage,
+    route: Route,
     /// The index of the server to ask.
     server: usize,
     /// The servers that have failed in this round.
@@ -204,6 +213,7 @@ impl Client {
         }
         Ok(Self {
             hosts: options.nodes.iter().cloned().map(Host::at).collect(),
+            probe_at: Time::NEVER,
             host_cluster: options.host_cluster,
             options,
             now: Time(0),
@@ -241,7 +251,11 @@ impl Client {
             *wait = self.half_patience().min(WAIT_MAX);
         }
         self.add_group(group);
-        self.avoid_dead_host(group);
+        // A cluster of servers has no hosts.
+        if group.is_some() {
+            self.probe_silent_hosts(group);
+            self.choose_host(group);
+        }
         self.awaited += 1;
         self.begin(group, task, timeout, Owner::Caller)
     }
@@ -357,7 +371,7 @@ impl Client {
                 servers.set_host(index, &host.address, host.is_forgotten);
             }
         }
-        // This may choose a forgotten or dead host. `avoid_dead_host` moves on from it before the request begins.
+        // This may choose a forgotten or dead host. `choose_host` moves on from it before the request begins.
         let first_server = match key {
             Some(group) if self.options.spreads_groups => group.0 % servers.len() as u64,
             Some(_) | None => 0,
@@ -366,6 +380,7 @@ impl Client {
         let group = Group {
             server: usize::try_from(first_server).unwrap_or(0),
             servers,
+            has_reply: false,
             sessions: Sessions::default(),
             without_session: VecDeque::new(),
             is_following: false,

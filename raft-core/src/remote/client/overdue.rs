@@ -165,7 +165,9 @@ impl Client {
         if group.server == ask.server {
             // The request itself stays, so its own round must not change.
             let mut tried = ask.tried.clone();
-            group.server = group.servers.next(ask.server, &mut tried);
+            group.server = group
+                .servers
+                .next(ask.server, &mut tried, ask.ranks(&self.hosts));
         }
     }
 }

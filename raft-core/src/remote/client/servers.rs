@@ -15,6 +15,7 @@ use core::net::SocketAddr;
 use core::ops::{Deref, DerefMut};
 
 use super::error::{Cause, Failed};
+use super::ranking::Rank;
 use crate::remote::format::calls::MemberList;
 use crate::remote::link_id::LinkId;
 use crate::remote::retry::Failure;
@@ -100,31 +101,32 @@ impl Servers {
         all.filter(|server| self.is_in_use(*server))
     }
 
-    /// Returns the server for the next attempt at a request, after `failed`. Each has its turn once in a round. Those that were
-    /// unreachable or have left the cluster come last.
+    /// Returns the server for the next attempt at a request, after `failed`. Each has its turn once in a round, in the
+    /// order of `rank`. Among equals, those that were unreachable or have left the cluster come last.
     ///
     /// Adds `failed` to `tried`, and empties that set when the round is complete.
     /// The result may be `failed` itself in the new round.
-    pub(super) fn next(&self, failed: usize, tried: &mut BTreeSet<usize>) -> usize {
+    pub(super) fn next(
+        &self,
+        failed: usize,
+        tried: &mut BTreeSet<usize>,
+        rank: impl Fn(usize) -> Rank,
+    ) -> usize {
         tried.insert(failed);
         if self.after(failed).all(|server| tried.contains(&server)) {
             tried.clear();
         }
 
-        let mut first_doubtful = None;
-        for server in self.after(failed).filter(|server| !tried.contains(server)) {
-            if !self.is_doubtful(server) {
-                return server;
-            }
-            first_doubtful = first_doubtful.or(Some(server));
-        }
-        first_doubtful.unwrap_or(0)
+        let untried = self.after(failed).filter(|server| !tried.contains(server));
+        let best = untried.min_by_key(|server| (rank(*server), self.is_doubtful(*server)));
+        best.unwrap_or(0)
     }
 
     /// Returns whether a server was unreachable, or has told an id that is not in the roster.
     fn is_doubtful(&self, server: usize) -> bool {
         let server = &self[server];
-        let has_left = |id| self.roster.members.iter().all(|(member, _)| *member != id);
+        let members = &self.roster.members;
+        let has_left = |id| !members.is_empty() && members.iter().all(|(member, _)| *member != id);
         server.is_unreachable || server.id.is_some_and(has_left)
     }
 

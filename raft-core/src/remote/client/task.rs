@@ -8,6 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::error::TaskError;
+use super::ranking::Route;
 use crate::codec::typed::refusal_in;
 use crate::remote::format::calls::{AdminRequest, Call, take};
 use crate::remote::retry::Attempts;
@@ -22,6 +23,8 @@ pub struct Task {
     pub(super) kind: Kind,
     /// The only cluster that may get it; [`ClusterId::NONE`] for any.
     pub(super) cluster: ClusterId,
+    /// The host to ask first, if the request names none.
+    pub(super) preferred: Option<NodeId>,
 }
 
 /// The content of a request, already encoded.
@@ -43,6 +46,10 @@ pub struct Reply {
     pub(in crate::remote) bytes: Bytes,
     /// Whether its request has taken effect, which holds even if the reply cannot be read.
     pub(in crate::remote) has_effect: bool,
+    /// For the request of a job: the host that has answered.
+    pub(in crate::remote) host: Option<NodeId>,
+    /// For the request of a job: whether another host has better links.
+    pub(in crate::remote) has_better_host: bool,
 }
 
 impl Task {
@@ -89,6 +96,19 @@ impl Task {
         Self {
             kind,
             cluster: ClusterId::NONE,
+            preferred: None,
+        }
+    }
+
+    /// Returns what the request needs of its host.
+    pub(super) fn route(&self) -> Route {
+        let Kind::Call(Call::Order(node, order), _) = &self.kind else {
+            return Route::default();
+        };
+        Route {
+            node: node.or(self.preferred),
+            is_exclusive: node.is_some(),
+            is_call: matches!(order, AdminRequest::Host(_)),
         }
     }
 }

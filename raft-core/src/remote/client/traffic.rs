@@ -184,7 +184,7 @@ impl Client {
             && link.group.is_some()
             && let Answer::Reply(list) = answer
         {
-            return self.learn_hosts(server, list);
+            return self.learn_hosts(id, list);
         }
 
         let Some(attempt) = link.end_attempt(number, &answer, self.now) else {

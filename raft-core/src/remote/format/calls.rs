@@ -23,7 +23,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::replica::{Batch, Emitted, Position, WatchRefusal};
-use crate::{ClusterId, EntryId, Index, MembershipChange, NodeId, Span};
+use crate::{ClusterId, Connectivity, EntryId, Index, MembershipChange, NodeId, Span};
 
 /// The minor version of the format that has calls.
 pub(crate) const CALLS_MINOR: u16 = 2;
@@ -177,6 +177,21 @@ pub(crate) fn take<T: DeserializeOwned>(message: &mut Bytes) -> Option<T> {
     let (value, length) = bincode::serde::decode_from_slice(message, config).ok()?;
     message.advance(length);
     Some(value)
+}
+
+/// Returns the encoding of a host's report of its links.
+pub(crate) fn encode_connectivity(report: &Connectivity) -> Bytes {
+    encode(&(report.reached, &report.unreached, &report.unnamed), &[])
+}
+
+/// Removes a host's report of its links from the start of a message, if it has one.
+pub(crate) fn take_connectivity(message: &mut Bytes) -> Option<Connectivity> {
+    let (reached, unreached, unnamed) = take(message)?;
+    Some(Connectivity {
+        reached,
+        unreached,
+        unnamed,
+    })
 }
 
 /// Returns the reply to [`Call::Events`]: the end of the batch and its events, or only the refusal.

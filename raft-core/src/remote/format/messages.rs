@@ -177,6 +177,10 @@ pub(crate) enum Refusal {
     LeftCluster,
     #[error("the server is full: its limit for clients is {0}")]
     Full(usize),
+    #[error(
+        "the server is full: with {0} clients, it has too few open files left; raise its limit (`ulimit -n`, or LimitNOFILE= of systemd)"
+    )]
+    NoDescriptors(usize),
     /// The port's memory budget ends the connection: its answers stay unread, or others need its memory. This is no breach of the
     /// [`Terms`]. A request that is too long gets `Frame`, and with too many requests the port only stops reading.
     #[error("{0}")]
@@ -222,6 +226,7 @@ impl Refusal {
             }
             // A later connection to this server may succeed.
             Self::Full(_)
+            | Self::NoDescriptors(_)
             | Self::LeftCluster
             | Self::Frame(_)
             | Self::Malformed

@@ -35,7 +35,9 @@
 //!
 //! The id 0 belongs to no request. A client withdraws it to learn whether a port of any version is alive, and a port that cannot
 //! read on answers it unasked, with an empty reply. Since 1.4, a host also sends the client ports of all hosts with this id, after
-//! its welcome and whenever they change: a reply whose value is the list of their ids and addresses.
+//! its welcome and whenever they change: a reply whose value is the list of their ids and addresses. A
+//! second value may follow, which older clients ignore: the number of hosts that it reaches, the ids
+//! of those that it does not, and the ids of those whose ports it has not learned yet.
 //!
 //! Another major version is refused. In a later minor version, a hello or welcome may be longer, and there may be more
 //! kinds of requests and answers. A server uses only the answers of the client's minor version.

@@ -52,6 +52,10 @@ impl Connection {
         if shared.clients >= places {
             return Err(Refusal::Full(clients_max));
         }
+        let may_use_reserve = access == Access::Admin && shared.clients_on_reserve < ADMINS_MAX;
+        if self.is_on_reserve && !may_use_reserve {
+            return Err(Refusal::NoDescriptors(shared.clients));
+        }
         let roster = self.first_roster(shared, backend)?;
 
         if access == Access::Open && !self.password.is_empty() {
@@ -61,6 +65,7 @@ impl Connection {
         self.cluster = roster.cluster;
         self.check_password_at = next_check(shared.now);
         shared.clients += 1;
+        shared.clients_on_reserve += usize::from(self.is_on_reserve);
 
         let options = &shared.options;
         let welcome = Welcome::Accepted(Terms {
@@ -85,7 +90,8 @@ impl Connection {
         let can_learn = self.stage == Stage::Client && self.minor >= WITHDRAW_MINOR;
         if can_learn && !shared.hosts.is_empty() && !self.knows_hosts {
             self.knows_hosts = true;
-            self.answer(PING, &Answer::Reply(shared.hosts.clone()));
+            let message = [&shared.hosts[..], &shared.connectivity].concat();
+            self.answer(PING, &Answer::Reply(message.into()));
         }
     }
 
@@ -128,6 +134,7 @@ impl Connection {
     pub(super) fn abandon(&mut self, shared: &mut Shared) {
         if self.stage == Stage::Client {
             shared.clients -= 1;
+            shared.clients_on_reserve -= usize::from(self.is_on_reserve);
         }
         shared.set_lack(self.link, None);
         if self.poll_bytes > 0 {

@@ -49,6 +49,8 @@ pub(super) struct Connection {
     pub(super) check_password_at: Time,
     /// Whether the client was sent the present list of hosts.
     pub(super) knows_hosts: bool,
+    /// Whether its descriptor is one of those that the process keeps for its files and peers.
+    pub(super) is_on_reserve: bool,
     /// The group of the requests that name none.
     pub(super) group: Option<GroupId>,
     /// The cluster that the client was told, in the welcome or in its first position or roster. No other cluster gets these requests.
@@ -120,6 +122,7 @@ impl Connection {
             password: Bytes::new(),
             check_password_at: Time::NEVER,
             knows_hosts: false,
+            is_on_reserve: false,
             group: None,
             cluster: ClusterId::NONE,
             pending: BTreeMap::new(),

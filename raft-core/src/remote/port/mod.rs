@@ -32,15 +32,17 @@ use self::connection::{Connection, INPUT_BYTES, Stage};
 use self::encoding::Encoding;
 use self::interface::{Backend, PortInput, PortOptions, PortOutput};
 use self::polls::Topics;
-use crate::remote::format::calls::encode;
+use crate::remote::format::calls::{encode, encode_connectivity};
 use crate::remote::format::messages::Refusal;
 use crate::remote::link_id::LinkId;
 use crate::types::collections::IdMap;
-use crate::{NodeId, Time};
+use crate::{Connectivity, NodeId, Time};
 
 /// The number of connections beside those of clients, for strangers: these have not sent a valid hello, or were refused. The oldest of
 /// them makes room for another.
 const STRANGERS_MAX: usize = 256;
+/// The most connections on the reserve of descriptors. Administrators keep at most half of them.
+const ON_RESERVE_MAX: usize = 16;
 /// The largest limit for requests. No larger command can be replicated.
 const REQUEST_BYTES_MAX: u64 = 256 << 20;
 
@@ -72,8 +74,12 @@ struct Shared {
     encoding: Encoding,
     /// The encoded list of the client ports of all hosts; empty on a server.
     hosts: Bytes,
+    /// The encoded report of this host's links, if the driver has given one.
+    connectivity: Bytes,
     /// The number of connections that were welcomed, and not refused since.
     clients: usize,
+    /// The number of those on the reserve of descriptors, all of which are administrators.
+    clients_on_reserve: usize,
     /// The number of requests so far, without polls and withdrawals.
     requests: u64,
     outputs: Vec<PortOutput>,
@@ -112,7 +118,9 @@ impl Port {
                 topics: Topics::default(),
                 encoding: Encoding::Unproven(IdMap::new()),
                 hosts: Bytes::new(),
+                connectivity: Bytes::new(),
                 clients: 0,
+                clients_on_reserve: 0,
                 requests: 0,
                 outputs: Vec::new(),
             },
@@ -123,10 +131,26 @@ impl Port {
     /// clients of this host learn them with the next drain.
     pub fn set_hosts(&mut self, hosts: &[(NodeId, String)]) {
         let hosts = encode(&hosts, &[]);
-        if hosts == self.shared.hosts {
-            return;
+        if hosts != self.shared.hosts {
+            self.shared.hosts = hosts;
+            self.tell_all_of_hosts();
         }
-        self.shared.hosts = hosts;
+    }
+
+    /// Sets which hosts this one reaches, as [`Groups::connectivity`](crate::groups::Groups::connectivity)
+    /// returns it. Clients learn it together with [the ports](Port::set_hosts). They avoid a host
+    /// that is cut off, and do not give up a group while a host's port is not known yet.
+    ///
+    /// Call both methods before the first [`Port::accept`].
+    pub fn set_connectivity(&mut self, connectivity: &Connectivity) {
+        let connectivity = encode_connectivity(connectivity);
+        if connectivity != self.shared.connectivity {
+            self.shared.connectivity = connectivity;
+            self.tell_all_of_hosts();
+        }
+    }
+
+    fn tell_all_of_hosts(&mut self) {
         for (link, connection) in &mut self.connections {
             connection.knows_hosts = false;
             self.ready.insert(*link);
@@ -142,6 +166,27 @@ impl Port {
         self.connections
             .insert(link, Box::new(Connection::new(link, &self.shared)));
         self.ready.insert(link);
+        link
+    }
+
+    /// Adds a connection whose descriptor is one of the last of the process, which its files and
+    /// peers need. Only an administrator is admitted on it, and any other client is told the reason.
+    ///
+    /// The port keeps at most 16 such connections. Drain it after every few calls, so that it can
+    /// close the oldest.
+    pub fn accept_on_reserve(&mut self, at: Time) -> LinkId {
+        let on_reserve = || {
+            self.connections
+                .values()
+                .filter(|connection| connection.is_on_reserve)
+        };
+        if on_reserve().count() >= ON_RESERVE_MAX
+            && let Some(oldest) = on_reserve().find(|connection| connection.stage != Stage::Client)
+        {
+            self.close(oldest.link);
+        }
+        let link = self.accept(at);
+        self.change(link, |connection, _| connection.is_on_reserve = true);
         link
     }
 

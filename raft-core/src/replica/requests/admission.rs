@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use crate::action::{Quota, Rejection};
+use crate::event::Input;
 use crate::message::{Body, Envelope, ForwardOutcome};
 use crate::replica::machine::panics::{contain, named};
 use crate::replica::{Command, Replica, RequestError, StateMachine};
@@ -62,33 +63,37 @@ impl<S: StateMachine> Replica<S> {
 
     /// Checks the proposals of another node, and returns the message for this leader's node.
     ///
-    /// If one of them must not be appended, all are refused. The others may be sent again.
-    pub(crate) fn check_forwarded(&mut self, mut envelope: Box<Envelope>) -> Box<Envelope> {
+    /// If one of them must not be appended, all are refused here. The others may be sent again.
+    pub(crate) fn check_forwarded(&mut self, mut envelope: Box<Envelope>) -> Option<Box<Envelope>> {
         let Body::ForwardProposals { commands } = &envelope.body else {
-            return envelope;
+            return Some(envelope);
         };
         let verdicts = commands
             .iter()
             .map(|command| self.admits_forwarded(command));
         if verdicts.clone().all(|is_admitted| is_admitted) {
-            return envelope;
+            return Some(envelope);
         }
 
         // The verdicts change with an agreement, so only the first copy of a message is answered.
-        if self.node.is_new_forward(&envelope) {
-            let outcome = |is_admitted| match is_admitted {
-                true => ForwardOutcome::Busy,
-                false => ForwardOutcome::CommandUnknown,
-            };
-            let outcomes = verdicts.map(outcome).collect();
-            let answer = Body::ForwardProposalsReply { outcomes };
-            self.node
-                .say(envelope.from.member, envelope.session, answer);
-        }
-        // The node notes the number of the message, and then ignores later copies.
+        let outcome = |is_admitted| match is_admitted {
+            true => ForwardOutcome::Busy,
+            false => ForwardOutcome::CommandUnknown,
+        };
+        let is_new = self.node.is_new_forward(&envelope);
+        let outcomes = is_new.then(|| verdicts.map(outcome).collect());
+
+        // The node notes the number of the message, and then ignores later copies. That comes first,
+        // because it keeps replies only for the senders and boots that it knows.
+        let (sender, session) = (envelope.from.member, envelope.session);
         let commands = Vec::new();
         envelope.body = Body::ForwardProposals { commands };
-        envelope
+        self.tell(Input::Receive(envelope));
+        if let Some(outcomes) = outcomes {
+            self.node
+                .say(sender, session, Body::ForwardProposalsReply { outcomes });
+        }
+        None
     }
 
     /// Proposes a request, unless it has to wait or is refused. `refusal` gets its encoding.

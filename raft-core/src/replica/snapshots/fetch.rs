@@ -19,6 +19,9 @@ use crate::replica::{Output, StateMachine};
 
 /// How often a part is awaited in vain before its source is given up.
 const SILENT_TIMEOUTS: u64 = 4;
+/// Request timeouts after which a store that owes an answer counts as hanging. A disk that is only
+/// busy must not reach that, or its host would start further transfers.
+const STORE_TIMEOUTS: u64 = 3;
 /// Limit for the length of a part; no node sends longer ones.
 const PART_BYTES_MAX: u64 = 8 << 20;
 /// The most requests to a source of an earlier version. With its default options, it drops further
@@ -49,7 +52,17 @@ pub(crate) struct Fetch {
     pace: Pace,
     /// Progress that was last reported to the leader, which need not be the source.
     reported: Option<(EntryId, u64)>,
+    /// The oldest job that the store has not answered, and since when it is the oldest.
+    store_job: Option<(StoreJob, Time)>,
     stage: Stage,
+}
+
+/// A job of the store for a fetch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum StoreJob {
+    Begin,
+    Write { offset: u64 },
+    Finish,
 }
 
 #[derive(Clone, Debug)]
@@ -166,6 +179,7 @@ impl Fetch {
             flow: Flow::new(),
             pace: Pace::default(),
             reported: None,
+            store_job: None,
             stage: Stage::Asking { due: now },
         }
     }
@@ -408,6 +422,32 @@ impl Fetch {
         {
             parts.written = parts.written.max(end.min(parts.handed));
         }
+    }
+
+    /// Notes for which job of the store the fetch waits. Each drain calls it after `write`.
+    pub(super) fn follow_store(&mut self, now: Time) {
+        let job = self.oldest_store_job();
+        if job != self.store_job.map(|(known, _)| known) {
+            self.store_job = job.map(|job| (job, now));
+        }
+    }
+
+    fn oldest_store_job(&self) -> Option<StoreJob> {
+        match &self.stage {
+            Stage::Asking { .. } => None,
+            Stage::Beginning(_) => Some(StoreJob::Begin),
+            Stage::Receiving(parts) => {
+                let offset = parts.written;
+                (offset < parts.handed).then_some(StoreJob::Write { offset })
+            }
+            Stage::Finishing { .. } => Some(StoreJob::Finish),
+        }
+    }
+
+    /// Returns from when the store counts as hanging, unless it answers.
+    pub(super) fn store_due(&self, options: &Options) -> Option<Time> {
+        let (_, since) = self.store_job?;
+        Some(since + options.request_timeout.times(STORE_TIMEOUTS))
     }
 
     /// Returns whether the source has been silent for too long.

@@ -332,6 +332,13 @@ impl<S: StateMachine> Replica<S> {
             || self.snapshots.is_postponed
     }
 
+    /// Returns from when the store counts as hanging in a job for the snapshot that is fetched.
+    pub(crate) fn fetch_store_due(&self) -> Time {
+        let fetch = self.transfer.fetch.as_ref();
+        let due = fetch.and_then(|fetch| fetch.store_due(self.node.options()));
+        due.unwrap_or(Time::NEVER)
+    }
+
     /// Returns the member whose snapshot the node waits for.
     pub(crate) fn fetch_source(&self) -> Option<Member> {
         let fetch = self.transfer.fetch.as_ref()?;

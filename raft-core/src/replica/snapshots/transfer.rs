@@ -114,7 +114,7 @@ impl<S: StateMachine> Replica<S> {
         } else if let Body::ClientAddress { address, is_reply } = &envelope.body {
             self.receive_address(&envelope, address, *is_reply);
         } else if proposes {
-            return Some(self.check_forwarded(envelope));
+            return self.check_forwarded(envelope);
         } else if ProgressReport::decode(exchange, &envelope.body).is_some() {
             self.node.note_fetching(from);
         } else if let Body::FetchSnapshot {
@@ -356,6 +356,7 @@ impl<S: StateMachine> Replica<S> {
         };
         let now = self.now;
         outputs.extend(core::iter::from_fn(|| fetch.write()));
+        fetch.follow_store(now);
         let committed = self.node.log().commit_index;
         let is_replacement = self.snapshots.has_restore_failed();
         if fetch.id().is_some_and(|id| id.index <= committed) && !is_replacement {

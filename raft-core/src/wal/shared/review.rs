@@ -3,9 +3,10 @@
 //! Read first: "Errors of the disk" in `docs/shared-log-format.md`.
 //!
 //! A round is one `sync` and one `maintain`. A record that is *given up* counts as damaged, because the medium does not return it.
-//! A full disk is not among these errors: replicas wait for space without a timeout.
+//! A full disk is not among these errors: replicas wait for space without a timeout. They also wait for
+//! the end of a shortage of descriptors.
 //!
-//! Invariant: no task waits for a failing operation for longer than [`RETRY_TIMEOUT`].
+//! Invariant: no task waits for longer than [`RETRY_TIMEOUT`] for an operation that fails otherwise.
 
 use alloc::vec::Vec;
 
@@ -52,7 +53,7 @@ impl<D: Disk> SharedWal<D> {
     /// # Errors
     ///
     /// The cause for which the host has to stop: the log has failed, or tasks wait for an operation that has failed for
-    /// nine seconds.
+    /// nine seconds, and not for a [shortage](Disk::is_shortage).
     pub fn review(&mut self, now: Time) -> Result<SharedReview, DiskError> {
         self.files.check_failed()?;
         let affected = self.files.unreadable.end_round(now);
@@ -82,6 +83,7 @@ impl<D: Disk> SharedWal<D> {
 
         // Passing a bad area is progress, however large it is.
         let has_progressed = !review.unreadable.is_empty();
+        let is_shortage = self.files.is_shortage(&error);
         match self.errors.since {
             // The first error of a series.
             None => {
@@ -89,7 +91,9 @@ impl<D: Disk> SharedWal<D> {
                 review.new_error = Some(error);
             }
             // The timeout counts only the time in which tasks wait in vain.
-            Some(_) if !do_tasks_wait || has_progressed => self.errors.since = Some(now),
+            Some(_) if !do_tasks_wait || has_progressed || is_shortage => {
+                self.errors.since = Some(now)
+            }
             Some(since) if now >= since + RETRY_TIMEOUT => return Err(error),
             Some(_) => {}
         }

@@ -230,6 +230,7 @@ impl Host {
                 assert_eq!(stores.remove(&id.group).unwrap().opened, Some(id));
                 Some(GroupsInput::StoreDeleted(id))
             }
+            GroupsOutput::AddressesChanged => None,
             other => panic!("this is no work: {other:?}"),
         };
         let input = match input {

@@ -15,6 +15,7 @@ mod extensions;
 mod host;
 mod idle;
 mod links;
+mod live_procedures;
 mod membership;
 mod nodes;
 mod notifications;

@@ -24,7 +24,7 @@ pub(super) fn drain(from: u64, to: &[u64]) -> Procedure {
     }
 }
 
-fn replace(old: u64, new: u64) -> Procedure {
+pub(super) fn replace(old: u64, new: u64) -> Procedure {
     Procedure::Replace {
         old: NodeId(old),
         new: NodeId(new),

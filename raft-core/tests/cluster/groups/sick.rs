@@ -1,6 +1,6 @@
 //! Hosts and replicas that are half alive, and work that comes in bulk: neither stops the healthy groups.
 
-use raft_core::groups::{GroupsError, GroupsOutput};
+use raft_core::groups::{GroupsError, GroupsOutput, Packet};
 use raft_core::replica::{Replica, SnapshotJob};
 use raft_core::{Body, Index, Quota, Rejection, RequestId, Span};
 use rand_chacha::ChaCha8Rng;
@@ -327,4 +327,66 @@ fn a_host_with_a_slow_disk_hands_its_groups_over_at_a_limited_pace() {
         before = now;
     }
     assert_eq!(before, 0);
+}
+
+/// Only the pulses of one host were lost. Its replicas never learned of their idle leaders.
+#[test]
+fn a_follower_without_pulses_finds_its_idle_leader() {
+    let mut world = World::new(3).with_groups(1, ALL);
+    world.crash(3);
+    world.run(2_000);
+    world.lose(|work| work.packet().is_some_and(Packet::is_pulse) && work.touches(3));
+    world.restart(3);
+    world.run(5_000);
+    assert_eq!(world.read(3, 1), Ok(0));
+}
+
+/// A host that only followed kept all uncommitted entries in memory, whatever its budget was.
+#[test]
+fn uncommitted_entries_stay_within_the_budget_of_a_following_host() {
+    const GROUPS: u64 = 4;
+    const BUDGET: u64 = 2_000;
+    let world = World::with(5, |host, program| {
+        if host == 2 {
+            program.host.tail_bytes_max = BUDGET;
+        }
+    });
+    let mut world = world.with_groups(GROUPS, &[1, 2, 3, 4, 5]);
+    world.crash(4);
+    world.crash(5);
+    world.hold(|work| work.host == 3 && work.writes().is_some());
+    for value in 0..100 {
+        (1..=GROUPS).for_each(|group| _ = world.propose(1, group, value));
+        world.run(5);
+        assert!(world.groups(2).status().tail_bytes <= 2 * BUDGET);
+    }
+    assert!(world.groups(1).status().tail_bytes > 4 * BUDGET);
+
+    world.release();
+    world.run(2_000);
+    assert!((1..=GROUPS).all(|group| world.values(2, group) == Vec::from_iter(0..100)));
+}
+
+/// A few stores whose jobs hung kept all permits, so their host received no further snapshot.
+#[test]
+fn snapshot_jobs_that_hang_keep_no_permit_to_receive() {
+    const HANGING: u64 = 6;
+    let world = World::with(4, |_, program| {
+        program.host.snapshots_received_max = 1;
+        program.replica.request_timeout = Span::from_millis(2_000);
+    });
+    let mut world = world.with_groups(HANGING + 1, ALL);
+    world.hold(|work| {
+        work.host == 4
+            && matches!(work.output, GroupsOutput::Snapshot(id, _) if id.group.0 <= HANGING)
+    });
+    (1..=HANGING).for_each(|group| _ = world.begin_attach(1, group, 4));
+    world.run(1_000);
+    assert_eq!(world.attach(1, HANGING + 1, 4), Ok(()));
+
+    world.release();
+    world.run(5_000);
+    for group in 1..=HANGING {
+        assert_eq!(world.attach(1, group, 4), Ok(()));
+    }
 }

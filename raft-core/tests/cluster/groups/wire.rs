@@ -19,7 +19,7 @@ pub(super) fn check_round_trip(packet: &Packet) {
 
 /// The end of each pulse: the withdrawal of a claim on the highest store, with the version in place of a group.
 fn version() -> Vec<u8> {
-    [&[2, 254][..], &[255; 16], &[0]].concat()
+    [&[3, 254][..], &[255; 16], &[0]].concat()
 }
 
 /// Returns a packet from or to a host of version 0: a pulse loses its version, and later kinds must not occur.

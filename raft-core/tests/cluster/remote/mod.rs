@@ -3,6 +3,7 @@
 mod client_links;
 mod client_outcomes;
 mod clusters;
+mod host_choice;
 mod host_clusters;
 mod network;
 mod port;

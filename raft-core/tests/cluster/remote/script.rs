@@ -19,6 +19,7 @@ pub(super) const OTHER: ClusterId = ClusterId(2);
 pub(super) const REPLY: u8 = 0;
 pub(super) const REGISTERED: u8 = 1;
 pub(super) const NOT_DONE: u8 = 2;
+pub(super) const NOT_HERE: u8 = 3;
 
 /// The kind of a request that names its group, and the length of that group and its cluster.
 const IN_GROUP: u8 = 6;
@@ -35,6 +36,8 @@ pub(super) struct Script {
     /// The latest link to each address.
     links: BTreeMap<String, LinkId>,
     now: Time,
+    /// Whether received bytes are followed by more before the next drain.
+    is_batching: bool,
 }
 
 /// A request as its server receives it.
@@ -104,6 +107,7 @@ impl Script {
             requests_max: 100,
             links: BTreeMap::new(),
             now: Time(0),
+            is_batching: false,
         }
     }
 
@@ -155,6 +159,40 @@ impl Script {
     pub(super) fn name_hosts(&mut self, node: u64, hosts: &[u64]) {
         let ports = Vec::from_iter(hosts.iter().map(|host| (NodeId(*host), address(*host))));
         self.answer(node, 0, REPLY, &encode(&ports));
+    }
+
+    /// Lets a host accept the link whose hello names group 0, and tell in the same bytes of the
+    /// `hosts`: it does not reach the `unreached`, and lacks the ports of the `unnamed`.
+    pub(super) fn welcome_with_links(
+        &mut self,
+        node: u64,
+        hosts: &[u64],
+        unreached: &[u64],
+        unnamed: &[u64],
+    ) {
+        self.is_batching = true;
+        self.welcome_as(node, node, None);
+        self.is_batching = false;
+        self.report_links(node, hosts, unreached, unnamed);
+    }
+
+    /// Lets a host tell of its links, as after [`Script::welcome_with_links`].
+    pub(super) fn report_links(
+        &mut self,
+        node: u64,
+        hosts: &[u64],
+        unreached: &[u64],
+        unnamed: &[u64],
+    ) {
+        let named = hosts.iter().filter(|host| !unnamed.contains(host));
+        let ports = Vec::from_iter(named.map(|host| (*host, address(*host))));
+        let reached = hosts.len() - 1 - unreached.len();
+        self.answer(
+            node,
+            0,
+            REPLY,
+            &encode(&(ports, reached, unreached, unnamed)),
+        );
     }
 
     /// Fails the link to a node, whether it is open or not.
@@ -231,8 +269,11 @@ impl Script {
     }
 
     fn handle(&mut self, input: ClientInput<'_>) {
+        let is_batched = self.is_batching && matches!(input, ClientInput::Received(..));
         self.client.handle(self.now, input);
-        self.drain();
+        if !is_batched {
+            self.drain();
+        }
     }
 
     fn drain(&mut self) {

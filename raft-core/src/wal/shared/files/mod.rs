@@ -507,6 +507,10 @@ impl<D: Disk> Files<D> {
         result
     }
 
+    pub(super) fn is_shortage(&self, error: &DiskError) -> bool {
+        self.disk.is_shortage(error)
+    }
+
     /// Returns the first error that has made the log fail, if there is one.
     pub(super) fn check_failed(&self) -> Result<(), DiskError> {
         match &self.failed {

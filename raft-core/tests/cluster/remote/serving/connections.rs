@@ -61,3 +61,20 @@ fn a_connection_gives_up_the_buffer_of_a_large_reply_once_that_is_written() {
     let present = driver.port.unsent(link).as_ptr();
     assert!(!(large.start..=large.end).contains(&present));
 }
+
+#[test]
+fn connections_on_the_reserve_are_few_and_serve_only_eight_administrators() {
+    let mut driver = Driver::new(|_| {});
+    let mut closed = 0;
+    for _ in 0..100 {
+        let link = driver.port.accept_on_reserve(driver.now);
+        driver.upload(link, &wire::hello(None));
+        for output in driver.outputs.drain(..) {
+            closed += usize::from(matches!(output, PortOutput::Close(_)));
+            if let PortOutput::Refused(_, why) = output {
+                assert!(why.contains("open files"), "{why}");
+            }
+        }
+    }
+    assert_eq!((driver.port.clients(), 100 - closed), (8, 16));
+}
