@@ -79,7 +79,13 @@ fn profile(bug: Bug) -> Profile {
 fn simulation(bug: Bug) -> Simulation<RegisterWorkload> {
     let simulation = Simulation::new(RegisterWorkload).profile(profile(bug));
     if is_of_hosts(bug) {
-        let simulation = simulation.groups(2..=30).time(Span::from_millis(20_000));
+        // These show only in a remote call on healed hosts, so long faults add nothing.
+        let is_after_healing = matches!(
+            bug,
+            Bug::O11 | Bug::O12 | Bug::O13 | Bug::O14 | Bug::O15 | Bug::O16
+        );
+        let millis = if is_after_healing { 100 } else { 20_000 };
+        let simulation = simulation.groups(2..=30).time(Span::from_millis(millis));
         if is_of_procedures(bug) {
             return simulation.procedures();
         }

@@ -238,6 +238,16 @@ impl<S: Machine + 'static> Run<S> {
         self.cluster.is_up(node) && !self.cluster.is_paused(node)
     }
 
+    /// Returns the hosts on which a group is created. They depend only on the seed and the group, so
+    /// every attempt names the same ones.
+    pub(super) fn first_hosts(&self, group: GroupId) -> Vec<NodeId> {
+        let nodes = self.plan.nodes;
+        let mut draw = Draw::new(self.plan.seed ^ group.0, GROUPS);
+        let first = draw.below(nodes);
+        let size = draw.pick(&[1, 2, 3, 3, 3, 3, 5]).min(nodes);
+        Vec::from_iter((first..first + size).map(|host| NodeId(1 + host % nodes)))
+    }
+
     /// Asks a host to create the selected group, and repeats that until the group has committed an entry.
     pub(super) fn create(&mut self) {
         let group = self.cluster.world.group;
@@ -245,17 +255,10 @@ impl<S: Machine + 'static> Run<S> {
             return;
         }
 
-        // The hosts depend only on the seed and the group, so every attempt names the same ones.
-        let nodes = self.plan.nodes;
-        let mut draw = Draw::new(self.plan.seed ^ group.0, GROUPS);
-        let first = draw.below(nodes);
-        let size = draw.pick(&[1, 2, 3, 3, 3, 3, 5]).min(nodes);
-        let hosts = (first..first + size).map(|host| NodeId(1 + host % nodes));
-
         // Any host can be asked, even one that gets no replica.
-        let node = NodeId(1 + self.cluster.draw(nodes));
+        let node = NodeId(1 + self.cluster.draw(self.plan.nodes));
         if self.is_awake(node) {
-            self.cluster.create_group(node, hosts.collect());
+            self.cluster.create_group(node, self.first_hosts(group));
         }
         self.after(OPERATOR_DELAY, Act::Create(group));
     }

@@ -163,7 +163,7 @@ impl<S: Machine> World<S> {
         Some(&self.hosts.get(place(node))?.as_ref()?.groups)
     }
 
-    pub(super) fn host_mut(&mut self, node: NodeId) -> Option<&mut Groups<Watched<S>>> {
+    pub(crate) fn host_mut(&mut self, node: NodeId) -> Option<&mut Groups<Watched<S>>> {
         Some(&mut self.hosts.get_mut(place(node))?.as_mut()?.groups)
     }
 
@@ -433,6 +433,8 @@ impl<S: Machine> Cluster<S> {
                 }
             }
             GroupsOutput::Ended { request, result } => self.end_procedure(node, request, *result),
+            // The ports of a remote operator look for changes themselves.
+            GroupsOutput::AddressesChanged => {}
             GroupsOutput::Discard { group, store } => round.discarded.push((group, store)),
             request => self.on_store_request(node, request),
         }

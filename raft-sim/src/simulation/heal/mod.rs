@@ -10,6 +10,8 @@ mod leaders;
 mod majority;
 mod members;
 mod procedures;
+mod remote_operator;
+mod sick_hosts;
 mod times;
 
 use raft_core::replica::Command as _;

@@ -21,7 +21,7 @@ const ATTEMPTS: u64 = 4;
 /// The number of other changes of a group for which a procedure may wait.
 const RIVALS: u64 = 16;
 /// The fewest voters that survive the loss of a host.
-const TOLERANT: u64 = 3;
+pub(super) const TOLERANT: u64 = 3;
 
 /// The latest committed configuration of a group.
 pub(super) struct Committed {
@@ -82,7 +82,7 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     /// Returns the time in which a procedure can handle all groups one after the other, each behind the changes of other procedures.
-    fn procedure_timeout(&self) -> Span {
+    pub(super) fn procedure_timeout(&self) -> Span {
         let options = &self.plan.options;
         let catch_up = u64::from(options.catch_up_rounds) * options.catch_up_timeout.0;
         let each = RIVALS * (catch_up + self.patience().0) + 2 * self.call_timeout().0;
@@ -120,6 +120,7 @@ impl<S: Machine + 'static> Run<S> {
             self.in_group(GroupId(0), Self::operate_large_group);
             self.settle_groups();
         }
+        self.operate_beside_sick_host();
     }
 
     /// Checks that every group converges, and is then led by a node of the highest priority.
@@ -417,7 +418,7 @@ pub(super) fn hosts_of(configuration: &Configuration) -> GroupHosts {
 }
 
 /// Whether a configuration has exactly the wanted voters and learners, in any order.
-fn same_hosts(configuration: &Configuration, wanted: &GroupHosts) -> bool {
+pub(super) fn same_hosts(configuration: &Configuration, wanted: &GroupHosts) -> bool {
     let mut sorted = wanted.clone();
     sort(&mut sorted.voters);
     sort(&mut sorted.learners);

@@ -115,6 +115,7 @@ pub(super) const PROCEDURES: u64 = u64::MAX - 25;
 pub(super) const OPERATION: u64 = u64::MAX - 26;
 pub(super) const STATE_SIZE: u64 = u64::MAX - 27;
 pub(super) const LARGE_STATE: u64 = u64::MAX - 28;
+pub(super) const SICK_HOSTS: u64 = u64::MAX - 29;
 
 /// The time by which the cluster of a plain plan has a leader, and has agreed on the version of its commands.
 pub(crate) const READY: Time = Time(1_100 * MILLI);
