@@ -234,7 +234,7 @@ pub use self::types::address::{
 pub use self::types::admin_error::AdminError;
 pub use self::types::error::{ClientError, JoinerError, SalvageError, StartError, StopError};
 pub use self::types::host_error::HostError;
-pub use self::types::host_status::{GroupStatus, HostStatus, LinkStatus};
+pub use self::types::host_status::{GroupStatus, GroupTroubles, HostStatus, LinkStatus};
 pub use self::types::log_stats::SyncTimes;
 pub use self::types::membership::MoveError;
 pub use self::types::membership::{Force, Joiner, MemberRole, SoloOutcome};

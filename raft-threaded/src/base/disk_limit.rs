@@ -1,4 +1,4 @@
-//! Limits for which a disk refuses writes although it has free space.
+//! Limits for which a disk refuses writes or new files although it has free space.
 //!
 //! The log treats a lack of inodes or quota as a full disk, and the errors for that carry no cause.
 //! So the process remembers its recent refusals here, for messages only.
@@ -8,9 +8,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use raft_core::{Span, Time};
+use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
 
 use crate::base::clock;
+use crate::base::descriptors;
 use crate::base::mutex::lock;
 
 /// How long a refusal counts. A full log tries again more often.
@@ -43,6 +45,11 @@ pub(crate) enum DiskLimit {
          of systemd)"
     )]
     FileSize(u64),
+    #[error(
+        "this process has reached its limit of {0} open files; close unused connections, or raise \
+         it (`ulimit -n`, or LimitNOFILE= of systemd)"
+    )]
+    OpenFiles(u64),
 }
 
 impl DiskLimit {
@@ -53,6 +60,8 @@ impl DiskLimit {
             Self::of_inodes(path)
         } else if kind == ErrorKind::FileTooLarge {
             Self::of_file_size()
+        } else if Errno::from_io_error(error) == Some(Errno::MFILE) {
+            Some(Self::OpenFiles(descriptors::limit()))
         } else {
             (kind == ErrorKind::QuotaExceeded).then_some(Self::Quota)
         }
@@ -76,7 +85,7 @@ impl DiskLimit {
         getrlimit(Resource::Fsize).current.map(Self::FileSize)
     }
 
-    /// Remembers why a data folder was full. `None` stands for a lack of space.
+    /// Remembers why a data folder has refused a write. `None` stands for a lack of space.
     pub(crate) fn remember(folder: &Path, limit: Option<Self>) {
         let now = clock::now();
         let mut refusals = lock(&REFUSALS);

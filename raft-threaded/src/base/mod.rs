@@ -3,6 +3,7 @@
 pub(crate) mod advice;
 pub(crate) mod channel;
 pub(crate) mod clock;
+pub(crate) mod descriptors;
 pub(crate) mod disk_limit;
 #[cfg(test)]
 pub(crate) mod fixtures;

@@ -54,9 +54,10 @@ impl HostAdmin {
             return Ok(Some(found));
         }
         // A host that has not answered may have the group.
-        match report.silent.first() {
-            Some(host) => Err(ProcedureError::NoAnswer(*host).into()),
-            None => Ok(None),
+        match (report.cut_off, report.silent.first()) {
+            (Some(own), _) => Err(ProcedureError::CutOff(own).into()),
+            (None, Some(host)) => Err(ProcedureError::NoAnswer(*host).into()),
+            (None, None) => Ok(None),
         }
     }
 
@@ -80,7 +81,11 @@ impl HostAdmin {
         self.run_without_report(Procedure::Remove(set_of([group])))
     }
 
-    /// Moves all replicas off a host that runs. Each goes to the host in `to` that has the fewest and is no member of its group.
+    /// Moves all replicas off a host that runs. Each goes to the host in `to` that has the fewest and
+    /// is no member of its group, or to the next one if that fails.
+    ///
+    /// It succeeds only if the host is empty at the end. [Close](crate::Host::set_closed) the host
+    /// first to keep it so.
     pub fn drain(
         &self,
         host: NodeId,

@@ -8,7 +8,7 @@
 
 use std::ops::Bound;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use raft_core::groups::ReplicaId;
 use raft_core::replica::StateMachine;
@@ -41,6 +41,8 @@ pub(crate) struct HostHandle<S: StateMachine> {
     pub(crate) boot: Boot,
     /// The data folder.
     pub(crate) data: Arc<Path>,
+    /// Held while the host is closed or opened, so that its folder and its memory agree.
+    pub(super) closing: Arc<Mutex<()>>,
     /// Sends functions to the driving thread.
     pub(super) steps: Outlet<Step<S>>,
     /// Sends the calls of clients to their replicas.
@@ -59,6 +61,7 @@ impl<S: StateMachine> Clone for HostHandle<S> {
             cluster: self.cluster,
             boot: self.boot,
             data: Arc::clone(&self.data),
+            closing: Arc::clone(&self.closing),
             steps: self.steps.clone(),
             calls: self.calls.clone(),
             directory: Arc::clone(&self.directory),
@@ -82,6 +85,7 @@ impl<S: SendMachine> HostHandle<S> {
             cluster: own.identity.cluster,
             boot: own.boot,
             data: data.into(),
+            closing: Arc::default(),
             steps: replicas.steps.outlet.clone(),
             calls: replicas.calls.outlet.clone(),
             directory: Arc::clone(&replicas.directory),
@@ -170,7 +174,7 @@ impl<S: SendMachine> HostHandle<S> {
     }
 
     /// Returns the status of all replicas, or `None` once the host has stopped.
-    pub(super) fn groups(&self) -> Option<Vec<GroupStatus>> {
+    pub(crate) fn groups(&self) -> Option<Vec<GroupStatus>> {
         let mut groups: Vec<GroupStatus> = Vec::new();
         loop {
             // Each page is a step of its own, so that a long list does not delay the groups.

@@ -110,6 +110,18 @@ where
         self.handle.set_hosts(hosts)
     }
 
+    /// Closes this host to new replicas, or opens it again. The setting lasts across restarts.
+    ///
+    /// A closed host keeps and serves its replicas. Creations, moves and restores that need a new one
+    /// there fail, and drains choose other hosts.
+    ///
+    /// # Errors
+    ///
+    /// If the host has stopped, or its data folder cannot be written.
+    pub fn set_closed(&self, is_closed: bool) -> Result<(), HostError> {
+        self.handle.set_closed(is_closed)
+    }
+
     /// Creates a group with a voter on each of these hosts, which need not include this one. It returns once the group is
     /// durable on all of them. The group has a leader one or two election timeouts later.
     ///

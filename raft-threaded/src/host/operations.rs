@@ -19,11 +19,13 @@ use super::options::{HostList, collect_hosts};
 use super::start::parse_hosts;
 use crate::base::channel::{RecvTimeoutError, bounded};
 use crate::base::clock;
+use crate::base::mutex::lock;
 use crate::base::random::random;
 use crate::runtime::group::SendMachine;
 use crate::runtime::hosted::addresses::Listener;
 use crate::server::GOODBYE;
 use crate::storage::folder::backup::restore_snapshot;
+use crate::storage::folder::closed_mark::set_mark;
 use crate::types::admin_error::AdminError;
 use crate::types::error::ClientError;
 use crate::types::host_error::HostError;
@@ -58,6 +60,17 @@ impl<S: SendMachine> HostHandle<S> {
         let hosts =
             parse_hosts(&hosts, repeated).map_err(|error| HostError::Hosts(error.to_string()))?;
         self.call(|replicas, io| replicas.set_hosts(io, hosts))?;
+        Ok(())
+    }
+
+    /// Durably closes the host to new replicas, or opens it.
+    pub(crate) fn set_closed(&self, is_closed: bool) -> Result<(), HostError> {
+        // A host that has stopped no longer owns its folder, and its own threads must not wait here.
+        self.call(|_, _| ())?;
+        let _closing = lock(&self.closing);
+        set_mark(&self.data, is_closed).map_err(|error| HostError::Closing(error.to_string()))?;
+        self.call(move |replicas, _| replicas.set_closed(is_closed))?;
+        info!(is_closed, "changed whether this host takes new replicas");
         Ok(())
     }
 

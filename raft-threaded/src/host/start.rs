@@ -34,6 +34,7 @@ use crate::server::frame_bytes_max;
 use crate::server::ports::Ports;
 use crate::server::start::{LOG_EVENTS_WAITING, poller};
 use crate::storage::disk::file::FileDisk;
+use crate::storage::folder::closed_mark::is_marked;
 use crate::storage::folder::snapshot_folders::{SNAPSHOTS, remove_leftovers};
 use crate::storage::folder::{check_unused, open, recovery};
 use crate::storage::log::writer::LogEvent;
@@ -111,8 +112,9 @@ where
         let stored_groups = set_of(stores.iter().map(|store| store.identity.group));
         remove_leftovers(&disk, &stored_groups);
         admit_stored_replicas(&mut options.groups, stores.len());
-        let groups = Groups::new(clock::now(), node, options.groups, random()?)
+        let mut groups = Groups::new(clock::now(), node, options.groups, random()?)
             .map_err(RestoreError::from)?;
+        groups.set_closed(is_closed(data)?);
 
         let (poll, registry, wakeup) = poller()?;
         let own = Introduction {
@@ -178,6 +180,15 @@ where
             running,
         })
     }
+}
+
+/// Returns whether the host was closed to new replicas before this start.
+fn is_closed(data: &Path) -> Result<bool, StartError> {
+    let is_closed = is_marked(data).map_err(|error| StartError::data(data, error))?;
+    if is_closed {
+        info!("this host is closed to new replicas");
+    }
+    Ok(is_closed)
 }
 
 /// Returns the settings and resources with which the host makes its replicas.

@@ -12,8 +12,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::groups::{Procedure, ProcedureError, Report};
+use raft_core::remote::internal::JobState;
 use raft_core::{ClusterId, GroupId, NodeId};
 use serde::{Deserialize, Serialize};
+
+use crate::types::host_status::GroupTroubles;
+
+/// The version of these messages. Clients of version 0 cannot decode the errors `CutOff`, `Closed`
+/// and `Refilled`.
+pub(super) const VERSION: u32 = 1;
 
 /// A message of the client: it announces a job, or asks for its state.
 #[derive(Debug, Serialize, Deserialize)]
@@ -24,6 +31,9 @@ pub(super) struct Request {
     pub(super) job: Option<Job>,
     /// The position of the bytes after this request in the upload of the job.
     pub(super) offset: u64,
+    /// The client's [`VERSION`]. Releases before 0.1.2 send none.
+    #[serde(default)]
+    pub(super) version: u32,
 }
 
 /// The work that an administrator asks of a host.
@@ -35,6 +45,10 @@ pub(super) enum Job {
     /// Replaces the host's list of the ids and addresses of all hosts.
     SetHosts(Vec<(NodeId, String)>),
     Status,
+    /// Lists the replicas that have troubles.
+    Troubles,
+    /// Closes the host to new replicas, or opens it.
+    SetClosed(bool),
     /// Transfers the leadership of the host's groups for at most `limit`, and stops the host. A repetition must not stop the next
     /// process of the host, so it names the boot: the number of the host's start.
     Stop {
@@ -68,6 +82,7 @@ pub(super) enum Outcome {
     Done,
     Report(Report),
     Status { boot: u64, json: String },
+    Troubles(Vec<GroupTroubles>),
 }
 
 /// The reason why a job has failed.
@@ -82,8 +97,65 @@ impl Job {
     pub(super) const fn has_effect(&self) -> bool {
         !matches!(
             self,
-            Self::Status | Self::Run(Procedure::List(_) | Procedure::CheckStop(_))
+            Self::Status | Self::Troubles | Self::Run(Procedure::List(_) | Procedure::CheckStop(_))
         )
+    }
+}
+
+impl State {
+    /// Returns what the client's next step depends on.
+    pub(super) fn summary(&self) -> JobState {
+        let may_depend_on_host = match self {
+            // A host also gives a job up, and cancels it, while the client's process is paused.
+            Self::Unknown | Self::Ended(Err(JobError::Obstacle(ProcedureError::Cancelled))) => {
+                return JobState::Unknown;
+            }
+            Self::Running { received, .. } => {
+                return JobState::Running {
+                    received: *received,
+                };
+            }
+            Self::Ended(Ok(Outcome::Report(report))) => report.may_depend_on_host(),
+            Self::Ended(Ok(_)) => false,
+            Self::Ended(Err(JobError::Obstacle(error))) => error.may_depend_on_host(),
+            // A creation reports a silent host only as text.
+            Self::Ended(Err(JobError::Other(_))) => true,
+        };
+        JobState::Ended { may_depend_on_host }
+    }
+
+    /// Replaces the errors that a client of version 0 cannot decode by the nearest ones that it can.
+    pub(super) fn for_version_0(mut self) -> Self {
+        match &mut self {
+            Self::Running {
+                progress: Some(report),
+                ..
+            }
+            | Self::Ended(Ok(Outcome::Report(report))) => {
+                let silent = report.silent.first().copied();
+                for (_, error) in &mut report.unfinished {
+                    *error = known_in_version_0(*error, silent);
+                }
+            }
+            Self::Ended(Err(JobError::Obstacle(error)))
+                if known_in_version_0(*error, None) != *error =>
+            {
+                return Self::Ended(Err(JobError::Other(error.to_string())));
+            }
+            Self::Unknown | Self::Running { .. } | Self::Ended(_) => {}
+        }
+        self
+    }
+}
+
+/// Returns an error that a client of version 0 knows. `silent` is a host that has not answered.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the enum is open")]
+fn known_in_version_0(error: ProcedureError, silent: Option<NodeId>) -> ProcedureError {
+    match error {
+        ProcedureError::CutOff(own) => ProcedureError::NoAnswer(silent.unwrap_or(own)),
+        ProcedureError::Closed(host) => ProcedureError::Refused(host),
+        ProcedureError::Refilled(_) => ProcedureError::Contended,
+        known => known,
     }
 }
 

@@ -50,7 +50,11 @@ pub struct ClientPort {
     pub advertise: Option<String>,
     /// The maximum number of clients. Another one is refused, and tries the next server. Administrators have eight more places.
     ///
-    /// Default: 1,024. Each client needs a file descriptor.
+    /// Each client needs a file descriptor. The port also refuses clients that would take one of the
+    /// last 64 that the process may open, and on a host two more for each other host. These are left
+    /// to files, peers and administrators.
+    ///
+    /// Default: 1,024.
     pub clients_max: usize,
     /// The size of the largest command or query.
     ///

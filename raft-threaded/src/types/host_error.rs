@@ -32,4 +32,7 @@ pub enum HostError {
     /// A recording could not be saved.
     #[error("no recording was saved: {0}")]
     Recording(String),
+    /// The data folder could not record whether the host is closed. The call can be repeated.
+    #[error("cannot store whether the host is closed: {0}")]
+    Closing(String),
 }

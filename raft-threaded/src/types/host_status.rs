@@ -1,7 +1,7 @@
 //! The status of a host, and that of each of its replicas.
 
 use raft_core::{ClusterId, GroupId, NodeId, RoleKind, Term};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::types::log_stats::SyncTimes;
 use crate::types::status::{CertificateStatus, SpaceStatus};
@@ -41,6 +41,10 @@ pub struct HostStatus {
     pub unavailable: usize,
     /// The links to other hosts.
     pub links: Vec<LinkStatus>,
+    /// Whether it misses more of the listed hosts than it reaches. Remote clients then avoid it.
+    pub cut_off: bool,
+    /// Whether it is [closed](crate::Host::set_closed) to new replicas.
+    pub closed: bool,
     /// The size of all entries in memory.
     pub tail_bytes: u64,
     /// The size of those that are not durable yet.
@@ -73,7 +77,7 @@ pub struct HostStatus {
     /// `almost_full` is set earlier than on a server, see [the guide](crate::guide::hosts#disk-space).
     pub space: Option<SpaceStatus>,
     /// The limit other than free space that the disk has reached within the last seconds, with its
-    /// remedy: no free inodes, or a disk quota.
+    /// remedy: no free inodes, a disk quota, or the limit of open files.
     pub disk_limit: Option<String>,
     /// The certificates, if connections are encrypted.
     pub certificates: Option<CertificateStatus>,
@@ -126,6 +130,30 @@ pub struct GroupStatus {
     pub trouble: Option<HealthIssue>,
     /// All reasons why it needs attention, the most serious first.
     pub troubles: Vec<HealthIssue>,
+}
+
+/// The troubles of one replica, as [`RemoteHosts::troubles`](crate::RemoteHosts::troubles) returns them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct GroupTroubles {
+    /// The group.
+    pub group: GroupId,
+    /// The text of each [`HealthIssue`], the most serious first.
+    pub troubles: Vec<String>,
+    /// Whether one of them [prevents service](HealthIssue::prevents_service).
+    pub prevents_service: bool,
+}
+
+impl GroupTroubles {
+    /// Returns the troubles of a replica, if it has any.
+    pub(crate) fn of(replica: &GroupStatus) -> Option<Self> {
+        let troubles = &replica.troubles;
+        (!troubles.is_empty()).then(|| Self {
+            group: replica.group,
+            troubles: troubles.iter().map(HealthIssue::to_string).collect(),
+            prevents_service: troubles.iter().any(HealthIssue::prevents_service),
+        })
+    }
 }
 
 impl HostStatus {

@@ -35,12 +35,14 @@ use crate::types::host_error::HostError;
 
 const MANIFEST: &str = "groups.json";
 const PARTIAL_MANIFEST: &str = "groups.partial.json";
-/// The name of a list that is about to replace the partial one.
+/// The name of a list that is about to replace another one.
 const NEXT_MANIFEST: &str = "groups.next.json";
 /// The version of the list's format.
 const FORMAT: u32 = 1;
 /// The number of groups that are copied at the same time. A host takes only a few snapshots at once.
 const WORKERS: usize = 8;
+/// The most times that a call lists the groups, and tries those that have changed.
+const ROUNDS_MAX: u32 = 4;
 /// The upper half of the id of a restored cluster is that of its backup, and the lower half is random. So a repeated restore
 /// recognizes its groups, and no two restores make the same cluster.
 const RANDOM_BITS: u32 = 64;
@@ -69,51 +71,56 @@ struct Results {
 
 impl RemoteHosts {
     /// Writes a backup of each group into a new folder on this machine. Each has all writes that were acknowledged before the
-    /// call, but the groups are not copied at one instant. It calls `progress` after each group.
+    /// call, but the groups are not copied at one instant. A group that is removed before its turn
+    /// is left out. It calls `progress` after each group.
     ///
     /// # Errors
     ///
     /// If a group has no leader, or a host does not answer and may have further groups. The files of the other groups are usable.
     /// A repetition adds the missing files, so those in the folder count from the first call. It refuses a folder without any
-    /// missing file, and fails for a group that has another cluster than in the first call.
+    /// missing file, and fails for a group that has become another cluster since its file was written.
     pub fn backup_all(
         &self,
         folder: &Path,
-        progress: impl FnMut(&Report),
+        mut progress: impl FnMut(&Report),
     ) -> Result<Report, AdminError> {
-        let listed = self.admin().list()?;
-        let found = IdMap::from_iter(listed.groups.iter().map(|info| (info.group, info)));
-        // A complete list stays as it is. A partial one is made again, because the silent hosts may answer now.
+        let mut listed = self.admin().list()?;
+        let silent = listed.silent.clone();
+        let cut_off = listed.cut_off;
+        // A complete list gets no further groups. A partial one is made again, because the silent
+        // hosts may answer now.
         let has_all_groups = folder.join(MANIFEST).exists();
-        let manifest = if has_all_groups {
+        let mut manifest = if has_all_groups {
             Manifest::resume(folder)?
         } else {
             Manifest::begin(folder, &listed)?
         };
 
-        let save = |group| {
-            let info = found.get(&group);
-            if let Some(info) = info {
-                manifest.check_cluster(info)?;
+        let mut rounds = 1;
+        let mut report = loop {
+            manifest.follow_removals(folder, &listed)?;
+            let Results { report, failed } =
+                self.save_groups(folder, &manifest, &listed, &mut progress);
+            if failed.is_empty() {
+                break report;
             }
-            let file = file_of(folder, group);
-            // An earlier call has saved this group.
-            if file.exists() {
-                return Ok(());
+            // The groups may have been moved or removed since they were listed.
+            let again = self.admin().list().ok().filter(|_| rounds < ROUNDS_MAX);
+            let has_changed = |again: &Report| {
+                let differs = |group| info_of(again, group) != info_of(&listed, group);
+                failed.iter().any(|(group, _)| differs(*group))
+            };
+            match again.filter(has_changed) {
+                Some(again) => listed = again,
+                None => return Err(AdminError::Groups(failed)),
             }
-            let info = info.ok_or(
-                "no host that answers has the group; if it was removed, choose a new folder",
-            )?;
-            self.back_up(info, &file)
+            rounds += 1;
         };
-        let Results { mut report, failed } =
-            in_parallel(manifest.groups.keys().copied(), save, progress);
-        if !failed.is_empty() {
-            return Err(AdminError::Groups(failed));
-        }
+
         // Silent hosts matter only for a list that this call has made: they may have further groups.
         if !has_all_groups {
-            report.silent = listed.silent;
+            report.silent = silent;
+            report.cut_off = cut_off;
         }
         require_complete(report)
     }
@@ -188,6 +195,30 @@ impl RemoteHosts {
         Err(AdminError::Groups(failed))
     }
 
+    /// Saves each group of a list that has no file yet, from the hosts on which it was `listed`.
+    fn save_groups(
+        &self,
+        folder: &Path,
+        manifest: &Manifest,
+        listed: &Report,
+        progress: impl FnMut(&Report),
+    ) -> Results {
+        let save = |group| {
+            let info = info_of(listed, group);
+            if let Some(info) = info {
+                manifest.check_cluster(info)?;
+            }
+            let file = file_of(folder, group);
+            // An earlier call or round has saved this group.
+            if file.exists() {
+                return Ok(());
+            }
+            let info = info.ok_or("no host that answers has the group, but a silent one may")?;
+            self.back_up(info, &file)
+        };
+        in_parallel(manifest.groups.keys().copied(), save, progress)
+    }
+
     /// Takes the backup of one group from its leader, or else from one other voter that has a store. If both fail, returns the error of the
     /// leader.
     fn back_up(&self, info: &GroupInfo, file: &Path) -> Result<(), String> {
@@ -228,10 +259,7 @@ impl RemoteHosts {
             bytes,
         };
         let upload = Upload { file: &file, bytes };
-        match self
-            .jobs()
-            .follow(Some(host), &job, Some(upload), &mut |_| {})
-        {
+        match self.jobs().upload(host, &job, upload) {
             Ok(_) => Ok(()),
             Err(error) => Err(unusable(path, format_args!("on host {host}: {error}"))),
         }
@@ -266,9 +294,7 @@ impl Manifest {
         for info in &listed.groups {
             // A group with only blank stores has no contents yet.
             if info.cluster != ClusterId::NONE {
-                let cluster = short_id(info.cluster.0);
-                manifest.groups.insert(info.group, info.hosts.clone());
-                manifest.clusters.insert(info.group, cluster);
+                manifest.add(info);
             }
         }
         if has_begun {
@@ -276,19 +302,8 @@ impl Manifest {
         }
 
         let write = || {
-            // An interrupted call may have left this file.
-            let next = folder.join(NEXT_MANIFEST);
-            if next.exists() {
-                fs::remove_file(&next)?;
-            }
-            // The list has the partial name at any moment before it has the final one. A new file cannot replace an earlier list, so
-            // it is then written under another name first.
-            let mut file = NewFile::create(if has_begun { &next } else { &partial })?;
-            file.append(&serde_json::to_vec(&manifest)?)?;
-            file.publish()?;
-            if has_begun {
-                fs::rename(&next, &partial)?;
-            }
+            // The list has the partial name at any moment before it has the final one.
+            manifest.write(folder, &partial)?;
             if listed.silent.is_empty() {
                 fs::rename(&partial, folder.join(MANIFEST))?;
             }
@@ -296,6 +311,65 @@ impl Manifest {
         };
         write().map_err(|error| unusable(&partial, error))?;
         Ok(manifest)
+    }
+
+    /// Creates or replaces the list at a path in the folder. The caller syncs the folder.
+    fn write(&self, folder: &Path, path: &Path) -> io::Result<()> {
+        // An interrupted call may have left this file.
+        let next = folder.join(NEXT_MANIFEST);
+        if next.exists() {
+            fs::remove_file(&next)?;
+        }
+        // A new file cannot replace an earlier list, so it is then written under another name first.
+        let replaces = path.exists();
+        let mut file = NewFile::create(if replaces { &next } else { path })?;
+        file.append(&serde_json::to_vec(self)?)?;
+        file.publish()?;
+        if replaces {
+            fs::rename(&next, path)?;
+        }
+        Ok(())
+    }
+
+    /// Updates the groups that have no file yet, and whose cluster is gone: drops those that were
+    /// removed, and follows those that were created again. Stores the list if it has changed.
+    fn follow_removals(&mut self, folder: &Path, listed: &Report) -> Result<(), AdminError> {
+        // A silent host may still have the cluster.
+        if !listed.silent.is_empty() {
+            return Ok(());
+        }
+        let mut has_changed = false;
+        for group in Vec::from_iter(self.groups.keys().copied()) {
+            // Blank stores are what an interrupted removal or a new creation leaves.
+            let info = info_of(listed, group).filter(|info| info.cluster != ClusterId::NONE);
+            let is_same = info.is_some_and(|info| self.check_cluster(info).is_ok());
+            if is_same || file_of(folder, group).exists() {
+                continue;
+            }
+            has_changed = true;
+            self.groups.remove(&group);
+            self.clusters.remove(&group);
+            if let Some(info) = info {
+                self.add(info);
+            }
+        }
+        if !has_changed {
+            return Ok(());
+        }
+
+        let mut path = folder.join(MANIFEST);
+        if !path.exists() {
+            path = folder.join(PARTIAL_MANIFEST);
+        }
+        let stored = self
+            .write(folder, &path)
+            .and_then(|()| File::open(folder)?.sync_all());
+        stored.map_err(|error| unusable(&path, error))
+    }
+
+    fn add(&mut self, info: &GroupInfo) {
+        self.groups.insert(info.group, info.hosts.clone());
+        self.clusters.insert(info.group, short_id(info.cluster.0));
     }
 
     /// Takes over the groups of an earlier list whose files are in the folder.
@@ -411,6 +485,14 @@ fn in_parallel(
     });
     sort(&mut failed);
     Results { report, failed }
+}
+
+/// Returns a group of a listing, which is in the order of the groups.
+fn info_of(listed: &Report, group: GroupId) -> Option<&GroupInfo> {
+    let position = listed
+        .groups
+        .binary_search_by_key(&group, |info| info.group);
+    position.ok().map(|position| &listed.groups[position])
 }
 
 /// Returns the voter that gets the file of a group. Each attempt chooses the same one, so two cannot both succeed.

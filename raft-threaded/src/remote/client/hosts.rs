@@ -15,6 +15,7 @@ use crate::host::admin::HostAdmin;
 use crate::remote::jobs::{Job, Outcome};
 use crate::remote::options::RemoteOptions;
 use crate::types::admin_error::AdminError;
+use crate::types::host_status::GroupTroubles;
 use crate::types::remote_error::RemoteError;
 
 /// A client of all groups of some hosts, with one thread and one connection to each host. A host that runs 0.1.0 needs one
@@ -58,8 +59,8 @@ impl RemoteHosts {
         }
     }
 
-    /// Returns an administrator of all groups. Its procedures run on any of the hosts, and begin again on another one if that
-    /// fails. A host gives a procedure up ten seconds after this process has ended.
+    /// Returns an administrator of all groups. Each procedure runs on a host that reaches the most
+    /// others, and begins again on another one if that fails or is cut off. A host gives a procedure up ten seconds after this process has ended.
     #[must_use]
     pub fn admin(&self) -> HostAdmin {
         HostAdmin(Arc::new(self.jobs()))
@@ -72,6 +73,31 @@ impl RemoteHosts {
     /// If that host does not answer, or this client has not learned its address.
     pub fn status(&self, host: NodeId) -> Result<String, AdminError> {
         Ok(self.ask_status(host)?.json)
+    }
+
+    /// Returns the replicas of a host that need attention, in the order of their groups.
+    ///
+    /// # Errors
+    ///
+    /// As [`RemoteHosts::status`], or if the host runs release 0.1.1 or an earlier one.
+    pub fn troubles(&self, host: NodeId) -> Result<Vec<GroupTroubles>, AdminError> {
+        match self.jobs().run_on(Some(host), &Job::Troubles)? {
+            Outcome::Troubles(troubles) => Ok(troubles),
+            Outcome::Done | Outcome::Report(_) | Outcome::Status { .. } => {
+                Err(unexpected("troubles"))
+            }
+        }
+    }
+
+    /// Closes a host to new replicas or opens it again, as [`Host::set_closed`](crate::Host::set_closed) does.
+    ///
+    /// # Errors
+    ///
+    /// As [`RemoteHosts::troubles`], or if the host cannot write to its data folder.
+    pub fn set_closed(&self, host: NodeId, is_closed: bool) -> Result<(), AdminError> {
+        self.jobs()
+            .run_on(Some(host), &Job::SetClosed(is_closed))
+            .map(drop)
     }
 
     /// Replaces a host's list of hosts until its next start, as [`Host::set_hosts`](crate::Host::set_hosts) does.
@@ -106,7 +132,9 @@ impl RemoteHosts {
     fn ask_status(&self, host: NodeId) -> Result<Status, AdminError> {
         match self.jobs().run_on(Some(host), &Job::Status)? {
             Outcome::Status { boot, json } => Ok(Status { boot, json }),
-            Outcome::Done | Outcome::Report(_) => Err(unexpected("a status")),
+            Outcome::Done | Outcome::Report(_) | Outcome::Troubles(_) => {
+                Err(unexpected("a status"))
+            }
         }
     }
 

@@ -1,40 +1,36 @@
 //! Runs a [job](crate::remote::jobs) on a host in another process, and asks for its state until it has ended.
 //!
-//! This code runs on the caller's thread, including `progress`, and blocks. The thread of the client repeats each single request,
-//! and may send it to another host unless it names one. A host has lost a job if it does not know its ticket, or has cancelled it.
+//! Read first: `JobFollower` in `raft-core`, which decides each step. This code encodes the requests,
+//! and blocks until their answers have arrived. The thread of the client repeats each single request.
 //!
-//! Invariant: a job that its host has lost is begun again, a limited number of times.
+//! Invariant: the program's callback never delays a request, however long it takes.
 
 use std::fs::File;
+use std::ops::ControlFlow;
 use std::os::unix::fs::FileExt;
+use std::thread;
 use std::time::Duration;
 
 use raft_core::groups::{Procedure, ProcedureError, Report};
-use raft_core::remote::{AdminRequest, Task};
+use raft_core::remote::Reply;
+use raft_core::remote::internal::{JOB_GROUP, JobFollower, JobStep};
 use raft_core::{GroupId, NodeId};
 
 use super::RemoteClient;
+use crate::base::channel::unbounded;
 use crate::base::clock;
 use crate::base::random::random;
 use crate::host::admin::Operator;
-use crate::remote::jobs::{Job, JobError, Outcome, Request, State};
+use crate::remote::jobs::{Job, JobError, Outcome, Request, State, VERSION};
 use crate::types::admin_error::AdminError;
 use crate::types::error::ClientError;
 use crate::types::host_error::HostError;
 use crate::types::remote_error::RemoteError;
 
-/// Each request to a host names a group. Those for the host itself name this one, whether or not it exists.
-const NO_GROUP: GroupId = GroupId(u64::MAX);
-/// The first pause between two requests, so that a short job ends soon. It doubles while the job goes on.
-const PAUSE_MIN: Duration = Duration::from_millis(1);
-/// The longest pause. A host gives a job up if its client does not ask for ten seconds.
-const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// The size of a part of an upload. It is halved while the port refuses it, whose `request_bytes_max` may be lower.
 const PART_BYTES_MAX: u64 = 256 << 10;
 /// The size at which the halving ends, and a refusal counts as the result.
 const PART_BYTES_MIN: usize = 1 << 10;
-/// The number of times that a job is begun. It may be the cause for which its hosts fail.
-const BEGINNINGS_MAX: u32 = 16;
 
 /// A client for the jobs of hosts.
 #[derive(Clone, Debug)]
@@ -49,8 +45,7 @@ pub(super) struct Upload<'a> {
 
 /// A job that the client follows, however often it has to be begun.
 struct FollowedJob<'a> {
-    /// The host that has to run it; `None` for any.
-    host: Option<NodeId>,
+    follower: JobFollower,
     job: &'a Job,
     upload: Option<Upload<'a>>,
     /// The present size of the parts of the upload.
@@ -63,7 +58,7 @@ impl JobClient {
     /// Creates a client for jobs, which shares the connections of `client` and has its own limit for requests.
     pub(super) fn new(client: &RemoteClient<()>) -> Self {
         Self(RemoteClient {
-            group: Some(NO_GROUP),
+            group: Some(JOB_GROUP),
             waiting: Default::default(),
             ..client.clone()
         })
@@ -71,78 +66,97 @@ impl JobClient {
 
     /// Runs a job on this host, or on any.
     pub(super) fn run_on(&self, host: Option<NodeId>, job: &Job) -> Result<Outcome, AdminError> {
-        self.follow(host, job, None, &mut |_| {})
+        self.follow(host, job, None, &mut |_| ControlFlow::Continue(()))
     }
 
-    /// Runs a job on this host or on any, sends its upload, and reports its progress. Begins it again if the host loses it, up to
-    /// [`BEGINNINGS_MAX`] times in all.
-    pub(super) fn follow(
+    /// Runs a job on this host, and sends it a file.
+    pub(super) fn upload(
+        &self,
+        host: NodeId,
+        job: &Job,
+        upload: Upload<'_>,
+    ) -> Result<Outcome, AdminError> {
+        self.follow(Some(host), job, Some(upload), &mut |_| {
+            ControlFlow::Continue(())
+        })
+    }
+
+    /// Runs a job on any host, and calls `progress` on this thread.
+    ///
+    /// Another thread sends the requests. The host would give the job up while `progress` waits,
+    /// for example for the status of a dead host.
+    fn run_with_progress(
+        &self,
+        job: &Job,
+        progress: &mut dyn FnMut(&Report),
+    ) -> Result<Outcome, AdminError> {
+        if self.0.driver.service().would_deadlock() {
+            // The first request fails, and names the cause.
+            return self.run_on(None, job);
+        }
+        thread::scope(|scope| {
+            let (sender, reports) = unbounded();
+            // The sending fails only if `progress` has panicked.
+            let mut pass_on = move |report| match sender.send(report) {
+                Ok(()) => ControlFlow::Continue(()),
+                Err(_) => ControlFlow::Break(()),
+            };
+            let polling = thread::Builder::new()
+                .name("raft-job".to_string())
+                .spawn_scoped(scope, move || self.follow(None, job, None, &mut pass_on))
+                .map_err(|error| AdminError::Failed(format!("cannot start a thread: {error}")))?;
+
+            for report in reports.iter() {
+                progress(&reports.try_iter().last().unwrap_or(report));
+            }
+            polling
+                .join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })
+    }
+
+    /// Runs a job on this host or on any, sends its upload, and reports its progress. It gives the
+    /// job up if `progress` breaks.
+    fn follow(
         &self,
         host: Option<NodeId>,
         job: &Job,
         upload: Option<Upload<'_>>,
-        progress: &mut dyn FnMut(&Report),
+        progress: &mut dyn FnMut(Report) -> ControlFlow<()>,
     ) -> Result<Outcome, AdminError> {
         let mut followed = FollowedJob {
-            host,
+            follower: JobFollower::new(host),
             job,
             upload,
             part_bytes: PART_BYTES_MAX,
             is_announced: false,
         };
-        for _ in 0..BEGINNINGS_MAX {
-            if let Some(outcome) = self.run_once(&mut followed, progress)? {
-                return Ok(outcome);
-            }
-        }
-        Err(AdminError::Failed(format!(
-            "the hosts have lost the call {BEGINNINGS_MAX} times; check whether they keep restarting"
-        )))
-    }
-
-    /// Begins a job under a new ticket, and asks for its state until it has ended. Returns `None` if its host has lost it.
-    fn run_once(
-        &self,
-        followed: &mut FollowedJob<'_>,
-        progress: &mut dyn FnMut(&Report),
-    ) -> Result<Option<Outcome>, AdminError> {
-        let mut request = Request {
-            ticket: random().map_err(|_| HostError::from(ClientError::NoRandomness))?,
-            job: Some(followed.job.clone()),
-            offset: 0,
-        };
-        let mut pause = PAUSE_MIN;
+        let mut request = announcement(job)?;
         loop {
-            let state = self.ask_with_part(followed, &request);
-            match state.map_err(|error| followed.error_after(error))? {
-                // A host also gives a job up, and cancels it, while this process is paused.
-                State::Unknown
-                | State::Ended(Err(JobError::Obstacle(ProcedureError::Cancelled))) => {
-                    return Ok(None);
-                }
-                State::Ended(Ok(outcome)) => return Ok(Some(outcome)),
-                State::Ended(Err(JobError::Obstacle(obstacle))) => return Err(obstacle.into()),
-                State::Ended(Err(JobError::Other(cause))) => return Err(AdminError::Failed(cause)),
-                State::Running {
-                    progress: report,
-                    received,
-                } => {
-                    if let Some(report) = &report {
-                        progress(report);
+            let answer = self.ask_with_part(&mut followed, &request);
+            let (reply, state) = answer.map_err(|error| followed.error_after(error))?;
+            match followed.follower.next(&reply, state.summary()) {
+                JobStep::Announce => request = announcement(job)?,
+                JobStep::Poll { pause, offset } => {
+                    if let State::Running {
+                        progress: Some(report),
+                        ..
+                    } = state
+                        && progress(report).is_break()
+                    {
+                        return Err(ProcedureError::Cancelled.into());
                     }
                     // Only the first request has the job.
                     request.job = None;
+                    request.offset = offset;
                     followed.is_announced = true;
-
-                    // While the host takes parts of the upload, the next one follows at once.
-                    let has_taken_part = request.offset < received;
-                    request.offset = received;
-                    if has_taken_part {
-                        pause = PAUSE_MIN;
-                    } else {
-                        clock::sleep(pause);
-                        pause = PAUSE_MAX.min(2 * pause);
-                    }
+                    clock::sleep(Duration::from(pause));
+                }
+                JobStep::Finish => return state.into_result(),
+                JobStep::GiveUp { beginnings } => {
+                    return Err(AdminError::Failed(format!(
+                        "the hosts have lost the call {beginnings} times; check whether they keep restarting"
+                    )));
                 }
             }
         }
@@ -154,7 +168,7 @@ impl JobClient {
         &self,
         followed: &mut FollowedJob<'_>,
         request: &Request,
-    ) -> Result<State, AdminError> {
+    ) -> Result<(Reply, State), AdminError> {
         loop {
             // The first request only announces the job, which takes no upload before it has begun.
             let part = match followed.upload {
@@ -163,7 +177,7 @@ impl JobClient {
                 }
                 Some(_) | None => Vec::new(),
             };
-            let state = self.ask(followed.host, request, &part);
+            let state = self.ask(&followed.follower, request, &part);
             let is_refused = matches!(state, Err(AdminError::Remote(RemoteError::Refused(_))));
             if !is_refused || part.len() <= PART_BYTES_MIN {
                 return state;
@@ -175,20 +189,40 @@ impl JobClient {
     /// Sends one request with a part of the upload, and waits for the state of the job.
     fn ask(
         &self,
-        host: Option<NodeId>,
+        follower: &JobFollower,
         request: &Request,
         part: &[u8],
-    ) -> Result<State, AdminError> {
-        let task = Task::order(host, AdminRequest::Host(request.encode(part)));
-        let reply = self
-            .0
-            .wait(task, |reply| Ok(reply.into_bytes()))
-            .map_err(explain)?;
-        serde_json::from_slice(&reply).map_err(|error| {
+    ) -> Result<(Reply, State), AdminError> {
+        let task = follower.task(request.encode(part));
+        let reply = self.0.wait(task, Ok).map_err(explain)?;
+        let state = serde_json::from_slice(&reply.clone().into_bytes()).map_err(|error| {
             AdminError::Failed(format!(
                 "cannot read the answer of the host: {error}; run the same version on both"
             ))
-        })
+        })?;
+        Ok((reply, state))
+    }
+}
+
+/// Returns the first request for a job, with a new ticket.
+fn announcement(job: &Job) -> Result<Request, HostError> {
+    Ok(Request {
+        ticket: random().map_err(|_| ClientError::NoRandomness)?,
+        job: Some(job.clone()),
+        offset: 0,
+        version: VERSION,
+    })
+}
+
+impl State {
+    /// Returns the result of a job that has ended.
+    fn into_result(self) -> Result<Outcome, AdminError> {
+        match self {
+            Self::Ended(Ok(outcome)) => Ok(outcome),
+            Self::Ended(Err(JobError::Obstacle(obstacle))) => Err(obstacle.into()),
+            Self::Ended(Err(JobError::Other(cause))) => Err(AdminError::Failed(cause)),
+            Self::Unknown | Self::Running { .. } => Err(unexpected("a result")),
+        }
     }
 }
 
@@ -198,7 +232,7 @@ impl Operator for JobClient {
         procedure: Procedure,
         progress: &mut dyn FnMut(&Report),
     ) -> Result<Report, AdminError> {
-        self.follow(None, &Job::Run(procedure), None, progress)?
+        self.run_with_progress(&Job::Run(procedure), progress)?
             .into_report()
     }
 
@@ -232,7 +266,7 @@ impl Outcome {
     pub(super) fn into_report(self) -> Result<Report, AdminError> {
         match self {
             Self::Report(report) => Ok(report),
-            Self::Done | Self::Status { .. } => Err(unexpected("a report")),
+            Self::Done | Self::Status { .. } | Self::Troubles(_) => Err(unexpected("a report")),
         }
     }
 }
@@ -256,11 +290,13 @@ impl Upload<'_> {
     }
 }
 
-/// Replaces a refusal that names [`NO_GROUP`] by advice, and returns any other error as it is. Release 0.1.0 refuses the connection
-/// for lack of that group, which the caller has never named. Its refusal has no code, so only the text shows this.
+/// Replaces the refusal of an earlier release by advice, and returns any other error as it is.
+///
+/// Release 0.1.0 refuses the connection for lack of [`JOB_GROUP`], which the caller has never named.
+/// Later ones cannot decode the jobs that they lack. Neither has a code, so only the text shows it.
 fn explain(error: RemoteError) -> RemoteError {
     if let RemoteError::Refused(why) = &error
-        && why.contains(&NO_GROUP.to_string())
+        && (why.contains(&JOB_GROUP.to_string()) || why.contains("unknown variant"))
     {
         return RemoteError::Refused(
             "the host runs an earlier release, which lacks this call; upgrade it first".into(),
@@ -287,7 +323,7 @@ mod tests {
         ];
         for job in &jobs {
             let followed = FollowedJob {
-                host: None,
+                follower: JobFollower::new(None),
                 job,
                 upload: None,
                 part_bytes: PART_BYTES_MAX,

@@ -26,6 +26,7 @@ use super::backend::{Owner, Replicas};
 use super::jobs::Jobs;
 use crate::base::channel;
 use crate::base::clock;
+use crate::base::descriptors;
 use crate::base::inbox::Wakeup;
 use crate::base::log_limit::LogLimit;
 use crate::base::threads::spawn;
@@ -36,6 +37,7 @@ use crate::remote::options::ClientPort;
 use crate::remote::socket::{LISTENER, READ_BYTES, Socket, WAKER, links_of};
 use crate::remote::waiting::{EVENTS_MAX, wait};
 use crate::runtime::group::SendMachine;
+use crate::runtime::hosted::addresses::HostNews;
 use crate::server::client::futures::AsyncClient;
 use crate::server::ports::{Counts, Open, Ports};
 use crate::types::error::StartError;
@@ -44,6 +46,10 @@ use crate::types::error::StartError;
 const PAUSE: Span = Span::from_millis(200);
 /// The unsent output that the kernel takes. It would take megabytes, which the replies of other groups cannot pass.
 const UNSENT_BYTES: u32 = 128 << 10;
+
+/// The most connections that a turn accepts on the reserve of descriptors. Only its drain closes
+/// older ones.
+const ON_RESERVE_PER_TURN: usize = 4;
 
 /// The drains in one turn of the loop. Writes and refusals are inputs of the port, whose drain would otherwise cost another poll.
 const DRAINS: usize = 2;
@@ -80,8 +86,11 @@ pub(super) struct Driver<S: StateMachine> {
     pub(super) to_results: Sender<Done>,
     /// The replicas whose roster or events have changed. `None` is the replica of a server.
     changes: Receiver<Option<GroupId>>,
-    /// On a host: each new list of the client ports of all hosts.
-    hosts: channel::Receiver<Vec<(NodeId, String)>>,
+    /// On a host: each change of the ports of all hosts, or of its links.
+    hosts: channel::Receiver<HostNews>,
+    /// The number of other hosts; 0 on a server, whose few peers the reserve of descriptors covers.
+    /// It is `None` until a host has told it, and no client is accepted until then.
+    other_hosts: Option<usize>,
     /// On a host: the jobs of administrators.
     pub(super) jobs: Jobs,
     /// A client whose server has to be woken for requests. One wake-up serves all replicas of a host.
@@ -118,6 +127,7 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
             .map_err(system)?;
         let address = listener.local_addr().map_err(system)?;
 
+        warn_of_low_limit(options.clients_max);
         let mut limits = options.limits(node);
         if let Owner::Host(host) = &owner {
             limits.is_host = true;
@@ -137,6 +147,7 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
         Self::announce(&mut replicas, address, to_hosts).map_err(system)?;
 
         let driver = Self {
+            other_hosts: (!limits.is_host).then_some(0),
             port: Port::new(limits),
             replicas,
             security: ports.security.clone(),
@@ -171,7 +182,7 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
     fn announce(
         replicas: &mut Replicas<S>,
         address: SocketAddr,
-        to_hosts: channel::Sender<Vec<(NodeId, String)>>,
+        to_hosts: channel::Sender<HostNews>,
     ) -> io::Result<()> {
         let advertised = replicas.options.advertised(address);
         match &replicas.owner {
@@ -228,7 +239,8 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
     /// Returns when the next turn has to begin even without an event. That is now if a socket may have more input.
     fn next_deadline(&self) -> Option<Time> {
         let read_at = (!self.ready.is_empty()).then_some(self.now);
-        let deadlines = [self.port.next_deadline(), self.accept_at, read_at];
+        let accept_at = self.other_hosts.and(self.accept_at);
+        let deadlines = [self.port.next_deadline(), accept_at, read_at];
         deadlines.into_iter().flatten().min()
     }
 
@@ -248,8 +260,14 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
             }
         }
         // Each list replaces the earlier ones.
-        if let Some(hosts) = self.hosts.try_iter().last() {
-            self.port.set_hosts(&hosts);
+        if let Some(HostNews {
+            ports,
+            connectivity,
+        }) = self.hosts.try_iter().last()
+        {
+            self.port.set_hosts(&ports);
+            self.port.set_connectivity(&connectivity);
+            self.other_hosts = Some(connectivity.reached + connectivity.unreached.len());
         }
         self.accept();
         for link in core::mem::take(&mut self.ready) {
@@ -326,10 +344,19 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
 
     /// Accepts all waiting connections, unless the pause after an error lasts.
     fn accept(&mut self) {
-        while self.accept_at.is_some_and(|at| at <= self.now) {
+        let Some(peers) = self.other_hosts else {
+            return;
+        };
+        let mut on_reserve = 0;
+        while self.accept_at.is_some_and(|at| at <= self.now) && on_reserve < ON_RESERVE_PER_TURN {
             match accept(&self.listener) {
                 Ok(Some((socket, from))) => {
-                    let link = self.port.accept(self.now);
+                    let link = if descriptors::is_reserved(&socket, peers) {
+                        on_reserve += 1;
+                        self.port.accept_on_reserve(self.now)
+                    } else {
+                        self.port.accept(self.now)
+                    };
                     if let Err(error) = self.set_up(link, socket, from) {
                         warn!(client = %from, %error, "cannot set up a client connection");
                         self.close(link);
@@ -424,6 +451,17 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
         if let Some(peer) = self.peers.remove(&link) {
             peer.socket.close(self.poll.registry());
         }
+    }
+}
+
+/// Tells the operator if the limit of open files allows fewer clients than the options do.
+fn warn_of_low_limit(clients_max: usize) {
+    if descriptors::unreserved(0) < clients_max as u64 {
+        warn!(
+            clients_max,
+            open_files = descriptors::limit(),
+            "the limit of open files allows fewer clients than `clients_max`; raise it (`ulimit -n`, or LimitNOFILE= of systemd)"
+        );
     }
 }
 

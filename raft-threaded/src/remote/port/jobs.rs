@@ -27,6 +27,7 @@ use crate::runtime::group::SendMachine;
 use crate::storage::disk::new_file::NewFile;
 use crate::types::admin_error::AdminError;
 use crate::types::error::ClientError;
+use crate::types::host_status::GroupTroubles;
 
 /// The most jobs of one port that run, or whose results wait.
 const JOBS_MAX: usize = 64;
@@ -99,6 +100,7 @@ impl Jobs {
             ticket,
             job,
             offset,
+            version: _,
         } = request;
 
         // The first request has the job. A late repetition of it must not begin a running job again.
@@ -210,6 +212,8 @@ impl<S: SendMachine> Worker<S> {
             Job::Create(groups) => done(self.host.create_groups(groups)),
             Job::SetHosts(hosts) => done(self.host.set_hosts(hosts)),
             Job::Status => self.status(),
+            Job::Troubles => self.troubles(),
+            Job::SetClosed(is_closed) => done(self.host.set_closed(is_closed)),
             // It stores its result itself, before the host stops.
             Job::Stop { boot, limit } => return self.stop(boot, limit),
             Job::Restore {
@@ -245,6 +249,17 @@ impl<S: SendMachine> Worker<S> {
             boot: status.boot,
             json: serde_json::to_string(&status).map_err(other)?,
         })
+    }
+
+    /// Returns the troubles of the host's replicas.
+    fn troubles(&self) -> Result<Outcome, JobError> {
+        let groups = self
+            .host
+            .groups()
+            .ok_or_else(|| other(ClientError::Stopped))?;
+        Ok(Outcome::Troubles(
+            groups.iter().filter_map(GroupTroubles::of).collect(),
+        ))
     }
 
     /// Hands the host's leadership over for at most `limit`, stores the result, and stops the host. Refuses if `boot` names another process
@@ -300,7 +315,12 @@ pub(super) fn log(job: &Job, client: SocketAddr) {
         }
         Job::Run(procedure) => format!("{procedure:?}"),
         Job::Create(groups) => format!("create {}", named(groups.iter().map(|(group, _)| group))),
-        Job::SetHosts(_) | Job::Status | Job::Stop { .. } | Job::Restore { .. } => {
+        Job::SetHosts(_)
+        | Job::Status
+        | Job::Troubles
+        | Job::SetClosed(_)
+        | Job::Stop { .. }
+        | Job::Restore { .. } => {
             format!("{job:?}")
         }
     };

@@ -1,18 +1,25 @@
 //! Tells the client ports of this host the addresses of those of all hosts.
 //!
 //! This code, including the listeners, runs on the driving thread: whenever the list of hosts is set, or `Groups` reports that an
-//! advertised address may have changed. The ports pass the list on to their clients.
+//! advertised address or a link may have changed. The ports pass the list on to their clients.
 
 use std::collections::BTreeMap;
 
-use raft_core::NodeId;
+use raft_core::{Connectivity, NodeId};
 
 use super::Replicas;
 use crate::runtime::group::SendMachine;
 use crate::types::address::complete_address;
 
-/// A function of a client port of this host. It gets each new list of the client ports of all hosts.
-pub(crate) type Listener = Box<dyn Fn(Vec<(NodeId, String)>) + Send>;
+/// A function of a client port of this host. It gets the news after each change.
+pub(crate) type Listener = Box<dyn Fn(HostNews) + Send>;
+
+/// The state of the hosts that a client port passes on to its clients.
+pub(crate) struct HostNews {
+    /// The client ports of all hosts.
+    pub(crate) ports: Vec<(NodeId, String)>,
+    pub(crate) connectivity: Connectivity,
+}
 
 /// The addresses of the hosts, and the client ports that follow them.
 #[derive(Default)]
@@ -33,7 +40,10 @@ impl<S: SendMachine> Replicas<S> {
     /// Passes the present addresses of all client ports to each listener.
     pub(super) fn publish_addresses(&self) {
         for listener in &self.addresses.listeners {
-            listener(self.client_addresses());
+            listener(HostNews {
+                ports: self.client_addresses(),
+                connectivity: self.groups.connectivity(),
+            });
         }
     }
 

@@ -144,7 +144,7 @@ fn lacks_space<I>(done: &SnapshotDone<I>) -> bool {
     )
 }
 
-/// Opens the snapshots of a replica. It repeats the attempt for a while after an error that may pass, unless `ending` is set. It
+/// Opens the snapshots of a replica. It repeats the attempt after an error that may pass, unless `ending` is set. It
 /// blocks, so it runs in the pool.
 fn open_store(disk: &AbortableDisk<FileDisk>, ending: &AtomicBool) -> Result<Store, DiskError> {
     let mut failing_since = None;

@@ -38,6 +38,8 @@ impl<S: SendMachine> Replicas<S> {
             version: env!("CARGO_PKG_VERSION"),
             boot: self.setup.boot.0,
             links: self.link_statuses(io),
+            cut_off: self.groups.connectivity().is_cut_off(),
+            closed: self.groups.is_closed(),
             tail_bytes: groups.tail_bytes,
             undurable_bytes: groups.undurable_bytes,
             pending_requests: groups.requests,

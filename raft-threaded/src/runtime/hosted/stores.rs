@@ -298,6 +298,9 @@ impl<S: SendMachine> Replicas<S> {
         if self.has_store(identity.group) {
             return done(Err(GroupsError::Occupied(identity.group).into()));
         }
+        if self.groups.is_closed() {
+            return done(Err(GroupsError::Closed(identity.member.node).into()));
+        }
         // `Groups` would refuse the replica only once its store is durable.
         let stores = self.entries.len() + self.opening.len() + self.deleting.len();
         if stores >= self.setup.replicas_max {
@@ -311,6 +314,11 @@ impl<S: SendMachine> Replicas<S> {
                 .map_err(|error| BackupError::Snapshot(error.into()))?;
             fill(folder.disk().in_steps())
         });
+    }
+
+    /// Closes the host to new stores, or opens it.
+    pub(crate) const fn set_closed(&mut self, is_closed: bool) {
+        self.groups.set_closed(is_closed);
     }
 
     /// Returns whether a group has a store here, including one that is being created or deleted.
@@ -386,7 +394,10 @@ impl<S: SendMachine> Replicas<S> {
         let Some(done) = done else {
             return;
         };
-        match inserted {
+        // No inventory shows a restore in progress, so a drain may have found this closed host empty.
+        let closed = GroupsError::Closed(self.setup.host.member.node);
+        let is_open = !self.groups.is_closed();
+        match inserted.and(is_open.then_some(()).ok_or(closed)) {
             Ok(()) => done(Ok(())),
             // `Groups` reserves no place for a restore, so a creation may have taken the last one. No procedure would find this
             // store, and the next start would exceed `replicas_max`.

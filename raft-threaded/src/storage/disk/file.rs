@@ -40,6 +40,18 @@ const LOST_DATA: &[Errno] = &[
     Errno::UCLEAN,
 ];
 
+/// The errors of a process or a system without descriptors or memory.
+const SHORTAGES: [Errno; 3] = [Errno::MFILE, Errno::NFILE, Errno::NOMEM];
+
+/// Returns whether an error of a [`FileDisk`] is a [shortage](Disk::is_shortage).
+pub(crate) fn is_shortage(error: &DiskError) -> bool {
+    // A `DiskError` keeps only the text, which includes the number.
+    let mut texts = SHORTAGES
+        .iter()
+        .map(|errno| io::Error::from(*errno).to_string());
+    matches!(error, DiskError::Failed { message, .. } if texts.any(|text| message.starts_with(&text)))
+}
+
 /// A directory that is usually locked against other processes until this value and all its clones are dropped.
 ///
 /// The log and the snapshots share a directory. Each of their threads uses its own clone.
@@ -288,11 +300,17 @@ impl FileDisk {
     fn failed(&self, operation: &'static str, name: &str, error: &io::Error) -> DiskError {
         let name = name.to_string();
         let limit = DiskLimit::behind(error, &self.directory);
+        let is_full = matches!(
+            error.kind(),
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded
+        );
+        if let Some(lock) = &self.lock
+            && (is_full || matches!(limit, Some(DiskLimit::OpenFiles(_))))
+        {
+            DiskLimit::remember(lock.0.directory(), limit);
+        }
         match error.kind() {
-            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
-                if let Some(lock) = &self.lock {
-                    DiskLimit::remember(lock.0.directory(), limit);
-                }
+            _ if is_full => {
                 // The variant has no other field for the cause.
                 let cause = limit.map(|limit| format!(" [{limit}]"));
                 DiskError::Full {
@@ -463,6 +481,10 @@ impl Disk for FileDisk {
             .iter()
             .map(|errno| io::Error::from(*errno).to_string());
         matches!(error, DiskError::Failed { operation: "reading", message, .. } if texts.any(|text| text == *message))
+    }
+
+    fn is_shortage(&self, error: &DiskError) -> bool {
+        is_shortage(error)
     }
 
     fn write_at(&mut self, file: &NamedFile, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {

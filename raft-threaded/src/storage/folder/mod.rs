@@ -1,6 +1,7 @@
 //! Data folders: creating them, and reading the identity in them.
 
 pub(crate) mod backup;
+pub(crate) mod closed_mark;
 pub(crate) mod history;
 pub(crate) mod host_files;
 mod listing;

@@ -19,6 +19,7 @@ use tracing::{error, info, warn};
 use crate::base::channel;
 use crate::base::clock;
 use crate::base::inbox::Outlet;
+use crate::storage::disk::file::is_shortage;
 use crate::storage::log::read_ahead::ReadAhead;
 use crate::types::log_stats::{LogStats, SyncTimes};
 
@@ -58,7 +59,7 @@ pub(crate) struct SharedResults {
 
 /// Pause before an operation of the disk is retried.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// How long operations are retried after errors other than a full disk, such as too many open files.
+/// How long operations are retried after errors other than a full disk or a shortage of descriptors.
 pub(crate) const RETRY_TIMEOUT: Span = Span::from_millis(10_000);
 /// Number of record bytes after which the next segment is prepared even if the log is busy.
 const PREPARE_AFTER_BYTES: u64 = 256 << 10;
@@ -102,11 +103,19 @@ pub(crate) fn run<D: Disk>(mut thread: LogWork<D>, jobs: &Receiver<LogJob>) {
 
 /// Returns whether to try again after an error that left the log intact. `failing` is the time of the first one in a row.
 pub(crate) fn may_retry(failing: &mut Option<Time>, failure: &DiskError) -> bool {
-    let now = clock::now();
+    may_retry_at(clock::now(), failing, failure)
+}
+
+fn may_retry_at(now: Time, failing: &mut Option<Time>, failure: &DiskError) -> bool {
     let since = *failing.get_or_insert_with(|| {
         warn!(%failure, "an operation of the log failed; the log is intact, trying again");
         now
     });
+    if is_shortage(failure) {
+        // It passes by itself, however long it lasts. A halt would outlast it.
+        *failing = Some(now);
+        return true;
+    }
     now < since + RETRY_TIMEOUT
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use raft_core::wal::{RecoveryError, WalOptions};
 use raft_core::{CompactLog, Configuration, Persist, SnapshotMark, SnapshotMeta, Term};
+use rustix::io::Errno;
 
 use super::*;
 use crate::base::fixtures::{empty_write, entry_id, noop};
@@ -83,5 +84,26 @@ fn damage_to_a_compaction_is_detected_in_an_idle_log() {
         Err(RecoveryError::Damaged { .. }) => {}
         Err(other) => panic!("expected an error about damage, got: {other}"),
         Ok(_) => panic!("damage to an idle log was taken for a torn tail"),
+    }
+}
+
+/// A server stopped after ten seconds without descriptors, if its log had to read an old segment.
+#[test]
+fn only_a_shortage_is_retried_without_a_time_limit() {
+    for (errno, expected) in [
+        (Errno::MFILE, true),
+        (Errno::NFILE, true),
+        (Errno::ACCESS, false),
+    ] {
+        let failure = DiskError::Failed {
+            operation: "opening",
+            name: "a segment".to_string(),
+            message: std::io::Error::from(errno).to_string(),
+        };
+        let since = clock::now();
+        assert_eq!(
+            may_retry_at(since + RETRY_TIMEOUT, &mut Some(since), &failure),
+            expected
+        );
     }
 }

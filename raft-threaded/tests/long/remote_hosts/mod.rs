@@ -3,6 +3,8 @@
 #![cfg(feature = "raft-kv")]
 
 mod all_groups;
+mod descriptors;
 #[path = "../../server/host_remote/fixture.rs"]
 mod fixture;
+mod live;
 mod operating;
