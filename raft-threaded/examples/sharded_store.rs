@@ -7,19 +7,23 @@
 //! The program starts itself as four hosts, creates the shards on three of them and stores keys. Then it moves all replicas off
 //! the first host, balances the leaders, and reads all keys again.
 //!
+//! With arguments, it does one of these steps, so that you can operate the hosts with `raft-hosts`:
+//! see `docs/operating-hosts.md`. All steps read the password from `$RAFT_HOSTS_PASSWORD_FILE`.
+//!
 //! The library replicates and moves the groups. The program decides which group has a key, and where a group begins.
 
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::io::{self, Read};
+use std::io;
 use std::net::TcpListener;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use raft_core::replica::{Applied, Described, Simple, SimpleMachine};
 use raft_core::{ClusterId, GroupId, NodeId};
 use raft_threaded::{
-    ClientPort, Host, HostAdmin, HostOptions, Password, RemoteHosts, RemoteOptions, init_host,
+    ClientPort, Host, HostAdmin, HostOptions, Password, RemoteClient, RemoteHosts, RemoteOptions,
+    init_host, parse_nodes,
 };
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
@@ -27,9 +31,10 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 /// Groups are never split, so a store begins with many more shards than hosts.
 const SHARDS: u64 = 24;
 const KEYS: u64 = 200;
-/// A real deployment draws the id of its cluster at random, and reads its password from a file.
+/// A real deployment draws the id of its cluster at random.
 const CLUSTER: ClusterId = ClusterId(0x5eed);
-const ADMIN_PASSWORD: &str = "example";
+const PASSWORD_FILE: &str = "RAFT_HOSTS_PASSWORD_FILE";
+const USAGE: &str = "expected no arguments, or one of: init ID DATA; host ID DATA PORT HOSTS; fill PORT; verify PORT";
 
 /// The state of one shard. It is an ordinary state machine, and knows nothing of the other shards.
 #[derive(Default)]
@@ -64,20 +69,54 @@ fn shard_of(key: &str) -> GroupId {
     GroupId(u64::from(crc32fast::hash(key.as_bytes())) % SHARDS)
 }
 
-/// The program of a child process: runs a host until the parent closes its input.
-fn serve(number: usize, data: &Path, port: &str, peers: &[String]) -> Result<()> {
-    init_host(NodeId(number as u64), CLUSTER, data)?;
-    let hosts = (1..).map(NodeId).zip(peers.to_vec());
-    let mut options = HostOptions::new(data, peers[number - 1].parse()?, hosts);
+/// Returns the client of the shard that has a key.
+fn shard(hosts: &RemoteHosts, key: &str) -> RemoteClient<Simple<Shard>> {
+    hosts.group(shard_of(key))
+}
+
+/// Runs a host until an administrator stops it. `hosts` has the ids and addresses of all.
+fn serve(id: NodeId, data: &Path, port: &str, hosts: &str, password: Password) -> Result<()> {
+    let hosts = BTreeMap::from_iter(parse_nodes(hosts)?);
+    let listen = hosts
+        .get(&id)
+        .ok_or("the list of hosts lacks this one")?
+        .parse()?;
+    let mut options = HostOptions::new(data, listen, hosts);
     // The larger a shard, the longer its log between two snapshots.
     options.groups.snapshot_distance_factor = 2;
     // The host calls this for each replica that it creates or opens. `None` would refuse the group.
     let host = Host::start(options, |_group| Some(Simple(Shard::default())))?;
     let mut port = ClientPort::new(port.parse()?);
-    port.admin_password = Some(Password::from_secret(ADMIN_PASSWORD)?);
+    port.admin_password = Some(password);
     host.serve_clients(port)?;
-    io::stdin().read_to_end(&mut Vec::new())?;
-    Ok(host.shutdown()?)
+    Ok(host.wait()?)
+}
+
+/// Returns a client that learns the ports of the other hosts from this one.
+fn connect(port: &str, password: Password) -> Result<RemoteHosts> {
+    let mut options = RemoteOptions::new([port]);
+    options.password = Some(password);
+    Ok(RemoteHosts::new(options)?)
+}
+
+fn pairs() -> impl Iterator<Item = (String, String)> {
+    (1..=KEYS).map(|number| (format!("key-{number}"), format!("value-{number}")))
+}
+
+fn fill(hosts: &RemoteHosts) -> Result<()> {
+    for (key, value) in pairs() {
+        shard(hosts, &key).propose(&Described((key, value)))?;
+    }
+    println!("stored {KEYS} keys");
+    Ok(())
+}
+
+fn verify(hosts: &RemoteHosts) -> Result<()> {
+    for (key, value) in pairs() {
+        assert_eq!(shard(hosts, &key).query(&Described(key))?, Some(value));
+    }
+    println!("all {KEYS} keys are still there");
+    Ok(())
 }
 
 fn print(title: &str, admin: &HostAdmin) -> Result<()> {
@@ -97,37 +136,21 @@ fn print(title: &str, admin: &HostAdmin) -> Result<()> {
     Ok(())
 }
 
-fn use_store(ports: &[String]) -> Result<()> {
-    // The client learns the ports of the other hosts from the first.
-    let mut options = RemoteOptions::new([&ports[0]]);
-    options.password = Some(Password::from_secret(ADMIN_PASSWORD)?);
-    let hosts = RemoteHosts::new(options)?;
+fn use_store(hosts: &RemoteHosts) -> Result<()> {
     let admin = hosts.admin();
-    let shard = |key: &str| hosts.group::<Simple<Shard>>(shard_of(key));
-
     admin.create_all((0..SHARDS).map(|shard| (GroupId(shard), [1, 2, 3].map(NodeId).to_vec())))?;
-    let pairs = (1..=KEYS).map(|number| (format!("key-{number}"), format!("value-{number}")));
-    for (key, value) in pairs.clone() {
-        shard(&key).propose(&Described((key, value)))?;
-    }
-    print(&format!("{KEYS} keys in {SHARDS} shards"), &admin)?;
+    fill(hosts)?;
+    print(&format!("{SHARDS} shards"), &admin)?;
 
     admin.drain(NodeId(1), &[NodeId(4)], |report| println!("{report}"))?;
     print("after draining host 1", &admin)?;
     admin.balance_leaders()?;
     print("after balancing the leaders", &admin)?;
-
-    for (key, value) in pairs {
-        assert_eq!(shard(&key).query(&Described(key))?, Some(value));
-    }
-    println!("all {KEYS} keys are still there");
-    Ok(())
+    verify(hosts)
 }
 
-fn main() -> Result<()> {
-    if let [_, number, data, port, peers @ ..] = &std::env::args().collect::<Vec<_>>()[..] {
-        return serve(number.parse()?, Path::new(data), port, peers);
-    }
+/// Starts four hosts as child processes, and uses them.
+fn demonstrate() -> Result<()> {
     // All listeners are open at once, so their addresses differ.
     let listeners: io::Result<Vec<_>> = (0..8).map(|_| TcpListener::bind("127.0.0.1:0")).collect();
     let addresses = listeners?
@@ -136,25 +159,50 @@ fn main() -> Result<()> {
     let addresses = addresses.collect::<Result<Vec<_>>>()?;
     let (peers, ports) = addresses.split_at(4);
 
+    let list = (1..).zip(peers).map(|(id, peer)| format!("{id}={peer}"));
+    let list = Vec::from_iter(list).join(",");
+
     let folder = tempfile::tempdir()?;
+    let password_file = folder.path().join("password");
+    std::fs::write(&password_file, "example")?;
     let mut children = Vec::new();
-    for (number, port) in (1..).zip(ports) {
+    for (id, port) in (1..).zip(ports) {
+        let data = folder.path().join(format!("host-{id}"));
+        init_host(NodeId(id), CLUSTER, &data)?;
         let mut command = Command::new(std::env::current_exe()?);
         command
-            .arg(format!("{number}"))
-            .arg(folder.path().join(format!("host-{number}")));
-        children.push(
-            command
-                .arg(port)
-                .args(peers)
-                .stdin(Stdio::piped())
-                .spawn()?,
-        );
+            .args(["host", &id.to_string()])
+            .arg(data)
+            .args([port, &list]);
+        children.push(command.env(PASSWORD_FILE, &password_file).spawn()?);
     }
-    let result = use_store(ports);
+    let result =
+        connect(&ports[0], Password::from_file(password_file)?).and_then(|hosts| use_store(&hosts));
     for mut child in children {
-        // This closes its input first.
+        child.kill()?;
         child.wait()?;
     }
     result
+}
+
+fn main() -> Result<()> {
+    let password = || -> Result<Password> {
+        let file = std::env::var_os(PASSWORD_FILE).ok_or("set RAFT_HOSTS_PASSWORD_FILE")?;
+        Ok(Password::from_file(file)?)
+    };
+    let arguments = Vec::from_iter(std::env::args().skip(1));
+    match Vec::from_iter(arguments.iter().map(String::as_str))[..] {
+        [] => demonstrate(),
+        ["init", id, data] => Ok(init_host(NodeId(id.parse()?), CLUSTER, Path::new(data))?),
+        ["host", id, data, port, hosts] => serve(
+            NodeId(id.parse()?),
+            Path::new(data),
+            port,
+            hosts,
+            password()?,
+        ),
+        ["fill", port] => fill(&connect(port, password()?)?),
+        ["verify", port] => verify(&connect(port, password()?)?),
+        _ => Err(USAGE.into()),
+    }
 }

@@ -1,0 +1,129 @@
+//! The command `raft-hosts`, as scripts use it: TLS, JSON and exit codes. `.ci/host-procedures`
+//! types the commands of the guide.
+
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
+
+#[path = "../server/host_remote/fixture.rs"]
+mod fixture;
+#[path = "../support/mod.rs"]
+mod support;
+
+use std::fs::{self, File};
+use std::process::Command;
+
+use raft_core::GroupId;
+use serde_json::{Value, json};
+
+use self::fixture::{Hosts, push};
+
+/// Returns the command with the options for these hosts, and further arguments.
+fn command(hosts: &Hosts, arguments: &str) -> Command {
+    let password_file = hosts.folder.path().join("password");
+    // As an editor on Windows saves it.
+    fs::write(&password_file, "\u{feff}admin\r\n").unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_raft-hosts"));
+    command.current_dir(hosts.folder.path());
+    command.args(["--to", &hosts.options.nodes[0]]);
+    command.arg("--password-file").arg(password_file);
+    if let Some(authority) = &hosts.options.tls_ca {
+        command.arg("--tls-ca").arg(authority);
+    }
+    command.args(arguments.split(' '));
+    command
+}
+
+/// Runs the command with `--json`, checks its exit code, and returns its output.
+#[track_caller]
+fn run(hosts: &Hosts, arguments: &str, code: i32) -> Value {
+    let output = command(hosts, arguments).arg("--json").output().unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(code), "{arguments}: {errors}");
+    let found: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!(found["error"].is_null(), code == 0, "{found}");
+    found
+}
+
+#[test]
+fn a_script_operates_encrypted_hosts_through_json() {
+    let hosts = Hosts::start(4, true);
+    run(&hosts, "create 0-2,7 --voters 1,2,3", 0);
+    push(&hosts.client(7), 5);
+    run(&hosts, "check --wait 1m", 0);
+
+    run(&hosts, "close 4", 0);
+    assert_eq!(run(&hosts, "status 4", 0)["hosts"][0]["closed"], true);
+    let refused = run(&hosts, "drain 1", 1);
+    assert_eq!(
+        (&refused["finished"], &refused["total"]),
+        (&json!(0), &json!(4))
+    );
+    let cause = refused["unfinished"][0]["error"].as_str().unwrap();
+    assert!(cause.contains("host 4 is closed"), "{cause}");
+
+    run(&hosts, "open 4", 0);
+    assert_eq!(run(&hosts, "drain 1", 0)["finished"], 4);
+    assert_eq!(
+        run(&hosts, "list", 0)["groups"][3]["stores"],
+        json!([2, 3, 4])
+    );
+    assert_eq!(run(&hosts, "list 7", 0)["replicas"][2]["host"], 4);
+
+    run(&hosts, "backup saved", 0);
+    run(&hosts, "remove 0-2,7", 2);
+    run(&hosts, "remove 0-2,7 --yes", 0);
+    run(&hosts, "restore saved --map 4=1", 0);
+    assert_eq!(run(&hosts, "list 7", 0)["voters"], json!([1, 2, 3]));
+    assert_eq!(push(&hosts.client(7), 6), [5, 6]);
+}
+
+#[test]
+fn a_dead_host_fails_the_checks_and_keeps_others_from_stopping() {
+    let mut hosts = Hosts::with_short_timeout(3);
+    hosts.fill(1);
+    hosts.stop_last();
+
+    let status = run(&hosts, "status --timeout 3", 1);
+    assert_eq!(status["hosts"].as_array().unwrap().len(), 2);
+    assert_eq!(run(&hosts, "list", 1)["silent"], json!([3]));
+    run(&hosts, "check", 1);
+    assert_eq!(run(&hosts, "stop 2", 1)["unfinished"][0]["group"], 0);
+    assert!(hosts.hosts[1].client(GroupId(0)).is_ok() && hosts.hosts[1].status().is_some());
+}
+
+#[test]
+fn troubles_name_the_host_and_the_group() {
+    let hosts = Hosts::start(3, false);
+    let remote = hosts.fill(2);
+    push(&remote.group(GroupId(1)), fixture::POISON);
+    let halted = support::eventually("a halt", || {
+        let replicas = run(&hosts, "troubles 1", 0)["replicas"].take();
+        let is_halted =
+            |replica: &&Value| replica["troubles"][0].to_string().contains("planned panic");
+        replicas.as_array().unwrap().iter().find(is_halted).cloned()
+    });
+    assert_eq!((&halted["host"], &halted["group"]), (&json!(1), &json!(1)));
+    run(&hosts, "check", 1);
+}
+
+#[test]
+fn mistakes_and_lost_output_have_the_exit_codes_of_raft_kv() {
+    let hosts = Hosts::start(1, false);
+    let code = |mut command: Command| command.output().unwrap().status.code();
+    for mistake in [
+        "move 3-1 --voters 1",
+        "drain one",
+        "list --timeout 0",
+        "list --to nowhere",
+    ] {
+        assert_eq!(code(command(&hosts, mistake)), Some(2), "{mistake}");
+    }
+    run(&hosts, "move 1 --voters 1,1", 2);
+    run(&hosts, "list 9", 1);
+
+    // Not all systems have this device.
+    if let Ok(full) = File::options().write(true).open("/dev/full") {
+        let mut status = command(&hosts, "status");
+        status.stdout(full);
+        assert_eq!(code(status), Some(4));
+    }
+}
