@@ -208,6 +208,7 @@ pub mod monitoring {}
 /// [disk-space]: crate::guide::hosts#disk-space
 /// [hosts]: crate::guide::hosts
 /// [the-cluster-of-hosts]: crate::guide::remote_clients#the-cluster-of-hosts
+/// [troubles]: crate::guide::monitoring#troubles
 /// [upgrades-with-new-commands]: crate::guide::upgrades#upgrades-with-new-commands
 /// [`HostAdmin`]: crate::HostAdmin
 #[doc = ""]
