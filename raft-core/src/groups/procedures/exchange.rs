@@ -100,6 +100,10 @@ impl Exchange {
     ) -> Option<Relocations> {
         // A silent host may have further groups.
         let mut silent = inventory.silent.clone();
+        // A host that no list names any more is not waited for, but may still have its stores.
+        if !inventory.has_answered(self.from) {
+            silent.insert(self.from);
+        }
         silent.retain(|host| Some(*host) != self.lost);
         if silent.is_empty() {
             self.finish_removed_groups(inventory, report);
@@ -132,7 +136,10 @@ impl Exchange {
         let before = report.unfinished.len();
         report.unfinished.retain(|(group, error)| {
             let is_gone = !inventory.groups.contains_key(group) && !self.wanted.contains_key(group);
-            !(is_gone && matches!(error, ProcedureError::Superseded | ProcedureError::NoGroup))
+            // Without a claim, a group may be missing because the lost host had its only replica.
+            let was_removed = *error == ProcedureError::Superseded
+                || (*error == ProcedureError::NoGroup && self.lost.is_none());
+            !(is_gone && was_removed)
         });
         report.finished += before - report.unfinished.len();
     }
@@ -146,7 +153,7 @@ impl Exchange {
             let has_work = if is_first {
                 self.may_concern(stores)
             } else {
-                self.is_left(stores)
+                self.is_left(stores, inventory)
                     && !given_up.contains(group)
                     && !self.wanted.contains_key(group)
             };
@@ -179,13 +186,14 @@ impl Exchange {
 
     /// Returns whether a group still needs the exchange, according to its latest configuration.
     /// Followers may not have heard of the change that an earlier round has made.
-    fn is_left(&self, stores: &Stores) -> bool {
+    fn is_left(&self, stores: &Stores, inventory: &Inventory) -> bool {
         let latest = stores.latest();
         let member = latest.and_then(|view| view.configuration.member_of(self.from));
         let view = stores.at(self.from);
         if self.to.contains(&self.from) {
             // The host keeps its id, so only a member without its store needs a successor.
-            member.is_some() && member != view.and_then(|view| view.member(self.from))
+            let present = view.and_then(|view| view.member(self.from));
+            inventory.has_answered(self.from) && member.is_some() && member != present
         } else {
             member.is_some() || view.is_some()
         }

@@ -61,6 +61,8 @@ pub(super) struct Inventory {
     pub(super) silent: BTreeSet<NodeId>,
     /// The hosts whose disks are full, whether or not a replica has noticed it.
     pub(super) full: BTreeSet<NodeId>,
+    /// The hosts that are closed to new replicas.
+    pub(super) closed: BTreeSet<NodeId>,
     /// Whether a host has kept it waiting for a link timeout, in which the answers of the others have aged.
     pub(super) has_aged: bool,
     /// This host, if those that have answered are no majority of the hosts.
@@ -168,6 +170,9 @@ impl Collector {
 
         if page.is_disk_full {
             self.found.full.insert(host);
+        }
+        if page.is_closed {
+            self.found.closed.insert(host);
         }
         for (group, view) in page.views {
             let stores = self.found.groups.get_or_default(group);

@@ -147,6 +147,10 @@ impl Procedures {
         self.due = now;
         match answer {
             Answer::Page(page) => self.on_page(now, host, page),
+            Answer::PageOfClosedHost(page) => {
+                let is_closed = true;
+                self.on_page(now, host, Page { is_closed, ..page });
+            }
             Answer::Ended { call, result } => match self.relocation(call) {
                 Some(relocation) => relocation.on_reconfigured(now, result),
                 // Transfers and probes have the same kind of answer.

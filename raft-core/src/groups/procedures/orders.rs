@@ -46,7 +46,12 @@ impl<S: StateMachine> Groups<S> {
                     self.procedures.supersede(self.now, call, claim, age);
                 }
                 let page = self.page(call, first, last);
-                self.send(from, Content::Answer(Box::new(Answer::Page(page))));
+                let answer = if self.is_closed && self.knows_closing(from) {
+                    Answer::PageOfClosedHost(page)
+                } else {
+                    Answer::Page(page)
+                };
+                self.send(from, Content::Answer(Box::new(answer)));
             }
             Order::Reconfigure {
                 call,
@@ -163,6 +168,7 @@ impl<S: StateMachine> Groups<S> {
             views,
             next: groups.first().copied(),
             is_disk_full: self.procedures.is_disk_full,
+            is_closed: false,
             linked: linked.map(|(host, _)| host).collect(),
         }
     }

@@ -45,8 +45,18 @@ pub(super) enum Goal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PassedOver {
     pub(super) host: NodeId,
-    /// Whether it had a member before the exchange. Otherwise its learner is removed again.
-    pub(super) was_member: bool,
+    pub(super) learner: Learner,
+}
+
+/// The future of a learner on a host that an exchange has given up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Learner {
+    /// It was a member before the exchange.
+    Stays,
+    /// It was to become a voter.
+    IsRemoved,
+    /// It succeeds a learner. A change does not wait for learners, so its predecessor may be gone.
+    IsExchanged,
 }
 
 /// The next thing to do for a group.
@@ -98,15 +108,8 @@ impl Goal {
                 from,
                 to,
                 passed_over,
-            } => place(stores, inventory, passed_over, |mut present| {
-                let mut to = to.clone();
-                for failed in passed_over {
-                    to.retain(|host| *host != failed.host);
-                    present
-                        .learners
-                        .retain(|host| *host != failed.host || failed.was_member);
-                }
-                exchange_preferring_space(present, *from, &to, inventory)
+            } => place(stores, inventory, passed_over, |present| {
+                exchange_passing_over(present, *from, to, passed_over, inventory)
             }),
             Self::Removed => remove(stores, inventory),
         };
@@ -126,6 +129,29 @@ fn remove(stores: &Stores, inventory: &Inventory) -> Result<Step, ProcedureError
         }
     }
     Ok(discard(stores, |_host| true).unwrap_or(Step::Done))
+}
+
+/// Does the same as [`exchange_preferring_space`], without the hosts that have failed.
+fn exchange_passing_over(
+    mut present: GroupHosts,
+    mut from: NodeId,
+    to: &[NodeId],
+    passed_over: &[PassedOver],
+    inventory: &Inventory,
+) -> Result<GroupHosts, ProcedureError> {
+    let mut to = to.to_vec();
+    for &PassedOver { host, learner } in passed_over {
+        to.retain(|other| *other != host);
+        let is_exchanged = present.iter().all(|member| member != from);
+        match learner {
+            Learner::Stays => {}
+            Learner::IsExchanged if is_exchanged && present.learners.contains(&host) => from = host,
+            Learner::IsExchanged | Learner::IsRemoved => {
+                present.learners.retain(|other| *other != host)
+            }
+        }
+    }
+    exchange_preferring_space(present, from, &to, inventory)
 }
 
 /// Does the same as [`exchange`], but chooses a host with a full disk only if no other one is suitable.
@@ -221,6 +247,10 @@ fn step_towards(
     let mut missing = Vec::new();
     let mut target = Configuration::default();
     for host in wanted.iter() {
+        // A closed host refuses only new stores, and an interrupted call may have left one there.
+        if inventory.closed.contains(&host) && !is_member(host) {
+            return Err(ProcedureError::Closed(host));
+        }
         let member = match stores.at(host).and_then(|view| view.store) {
             // A store that has halted before it became a member has to make way for a new one.
             Some(store) if !store.is_running && !is_member(host) => {

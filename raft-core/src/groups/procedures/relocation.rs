@@ -20,7 +20,7 @@ use crate::types::{EntryId, GroupId, NodeId, Span, Time};
 
 use super::context::Context;
 use super::inventory::{Collector, Inventory, Stores, hosts_of};
-use super::placement::{Goal, PassedOver, Step, Unwanted};
+use super::placement::{Goal, Learner, PassedOver, Step, Unwanted};
 use super::targets::Targets;
 
 /// The configurations after which it gives up. An undisturbed change has four, and each new attempt adds as many.
@@ -230,7 +230,9 @@ impl Relocation {
         obstacle: ProcedureError,
     ) -> Result<(), ProcedureError> {
         let Goal::Exchange {
-            to, passed_over, ..
+            from,
+            to,
+            passed_over,
         } = &mut self.goal
         else {
             return Err(obstacle);
@@ -242,10 +244,12 @@ impl Relocation {
         };
         let host = blamed_host(obstacle).filter(is_target).ok_or(obstacle)?;
 
-        let mut first_members = self.first_members.iter().flat_map(GroupHosts::iter);
-        let was_member = first_members.any(|member| member == host);
-        drop(first_members);
-        passed_over.push(PassedOver { host, was_member });
+        let learner = match &self.first_members {
+            Some(first) if first.iter().any(|member| member == host) => Learner::Stays,
+            Some(first) if first.learners.contains(from) => Learner::IsExchanged,
+            Some(_) | None => Learner::IsRemoved,
+        };
+        passed_over.push(PassedOver { host, learner });
         // A program may refuse some groups and take others.
         if obstacle != ProcedureError::Refused(host) {
             targets.note_failure(host);

@@ -31,14 +31,19 @@ impl Targets {
         targets
     }
 
-    /// Sorts hosts in the order in which a group prefers them: those that answer, have not failed,
-    /// already have its store, and have the fewest replicas.
+    /// Sorts hosts in the order in which a group prefers them: those that answer and are open, have
+    /// not failed, already have its store, and have the fewest replicas.
     pub(super) fn sort(&self, hosts: &mut [NodeId], stores: &Stores, inventory: &Inventory) {
         sort_by_key(hosts, |host| {
-            let is_silent = !inventory.has_answered(*host);
+            let is_unusable = !inventory.has_answered(*host) || inventory.closed.contains(host);
             let lacks_store = !stores.has_at(*host, |view| view.store.is_some());
             let replicas = self.replicas.get(host).copied();
-            (is_silent, self.failed.contains(host), lacks_store, replicas)
+            (
+                is_unusable,
+                self.failed.contains(host),
+                lacks_store,
+                replicas,
+            )
         });
     }
 

@@ -211,7 +211,7 @@ impl Link {
         self.version_number >= PROCEDURES_VERSION
     }
 
-    /// Returns whether the other host knows `Order::ProbeDisk` and `NoStore::Closed`.
+    /// Returns whether the other host knows `Order::ProbeDisk`, and the answers of a closed host.
     pub(in crate::groups) const fn has_probes(&self) -> bool {
         self.version_number >= PROBES_VERSION
     }

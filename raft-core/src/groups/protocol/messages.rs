@@ -65,6 +65,8 @@ pub(crate) enum Answer {
         call: u64,
         result: Result<(), Option<ChangeRefusal>>,
     },
+    /// The answer to [`Order::Inspect`] of a host that is closed. It exists since version 3.
+    PageOfClosedHost(Page),
 }
 
 /// Some of the stores of one host.
@@ -80,6 +82,9 @@ pub(crate) struct Page {
     pub(in crate::groups) linked: Vec<NodeId>,
     /// Whether its driver has reported a full disk.
     pub(in crate::groups) is_disk_full: bool,
+    /// Whether it is closed to new replicas. The kind of the answer carries this.
+    #[serde(skip)]
+    pub(in crate::groups) is_closed: bool,
 }
 
 /// The state of one group on a host.

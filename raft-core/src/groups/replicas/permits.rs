@@ -3,7 +3,8 @@
 //! A host has one set of [`Permits`] for each of the two. Taking a snapshot has two steps: the state machine produces an *image*,
 //! and a job of the driver writes it.
 //!
-//! An image *pauses* while its job has written nothing for an election timeout. A call of a state machine is *slow* once it has
+//! An image *pauses* while its job has written nothing for an election timeout, and a fetch while
+//! its store hangs. A call of a state machine is *slow* once it has
 //! lasted as long, unless it takes the image. An *offer* is the leader's `InstallSnapshot`, which names the member to fetch the
 //! snapshot from.
 //!
@@ -22,15 +23,21 @@ use crate::types::{Member, NodeId, Time};
 
 use super::slot::{Slot, SlotIndex};
 
-/// The most holders for each permit, including those whose images pause. A pause may be the computation of a large image, so
-/// without a limit, a busy processor would cause more and more of them.
-const HOLDERS_PER_PERMIT: usize = 4;
+/// The most holders for each permit to take a snapshot, including those whose images pause. A pause
+/// may be the computation of a large image, so without a limit, a busy processor would cause more
+/// and more of them.
+const TAKERS_PER_PERMIT: usize = 4;
+/// The same for each permit to receive one. On a disk that stalls, all fetches pause, and each keeps
+/// its parts in memory and a thread of the driver.
+const RECEIVERS_PER_PERMIT: usize = 8;
 
 /// A limited number of permits. Replicas get them in the order of their requests, but first those whose source has none.
 #[derive(Debug)]
 pub(in crate::groups) struct Permits {
     /// The number of permits, which limits the holders that do not pause.
     working_max: usize,
+    /// The most holders, including those that pause.
+    holders_max: usize,
     held: Vec<Request>,
     /// The oldest request comes first.
     waiting: VecDeque<Request>,
@@ -43,7 +50,7 @@ struct Request {
     /// The host that the snapshot comes from. That is this host for a snapshot that is taken here.
     source: NodeId,
     pace: Pace,
-    /// Whether its image writes nothing at present. Another replica may use the permit meanwhile.
+    /// Whether its image or its fetch pauses. Another replica may use the permit meanwhile.
     is_paused: bool,
 }
 
@@ -71,9 +78,18 @@ impl SnapshotNeeds {
 }
 
 impl Permits {
-    pub(in crate::groups) const fn new(permits: u32) -> Self {
+    pub(in crate::groups) const fn for_taking(permits: u32) -> Self {
+        Self::new(permits, TAKERS_PER_PERMIT)
+    }
+
+    pub(in crate::groups) const fn for_receiving(permits: u32) -> Self {
+        Self::new(permits, RECEIVERS_PER_PERMIT)
+    }
+
+    const fn new(permits: u32, holders_per_permit: usize) -> Self {
         Self {
             working_max: permits as usize,
+            holders_max: (permits as usize).saturating_mul(holders_per_permit),
             held: Vec::new(),
             waiting: VecDeque::new(),
         }
@@ -110,7 +126,7 @@ impl Permits {
         self.grant_next()
     }
 
-    /// Records whether the image of a holder pauses. Returns the replica that gets a permit because a pause has begun.
+    /// Records whether a holder pauses. Returns the replica that gets a permit because a pause has begun.
     fn set_paused(&mut self, slot_index: SlotIndex, is_paused: bool) -> Option<SlotIndex> {
         let holder = self
             .held
@@ -126,8 +142,7 @@ impl Permits {
 
     /// Gives a free permit to the next waiting replica, and returns that replica. Grants at most one.
     fn grant_next(&mut self) -> Option<SlotIndex> {
-        let holders_max = self.working_max.saturating_mul(HOLDERS_PER_PERMIT);
-        if self.working().count() >= self.working_max || self.held.len() >= holders_max {
+        if self.working().count() >= self.working_max || self.held.len() >= self.holders_max {
             return None;
         }
 
@@ -236,8 +251,8 @@ impl<S: StateMachine> Groups<S> {
             Some(source) if !wanted_to_receive => {
                 let granted = self.receiving.request(slot_index, source.node, Pace::Quick);
                 let replica = &mut self.slots[slot_index].replica;
-                // A replica fetches without a permit if its restore keeps failing, or if its store
-                // has answered late. It asks again after its next attempt, or with the next offer.
+                // A replica whose restore keeps failing fetches without an offer. It asks again
+                // after its next attempt.
                 if replica.fetch_source().is_some() && !self.receiving.is_held(slot_index) {
                     replica.fail_fetch();
                     self.schedule.mark_ready(slot_index);
@@ -291,6 +306,17 @@ impl<S: StateMachine> Groups<S> {
         let is_paused = self.slots[slot_index].replica.is_image_paused();
         if let Some(granted) = self.taking.set_paused(slot_index, is_paused) {
             self.allow_snapshot(granted);
+        }
+    }
+
+    /// Records whether the store of a fetch hangs. Another replica may receive a snapshot meanwhile.
+    #[cold]
+    pub(in crate::groups) fn follow_fetch(&mut self, slot_index: SlotIndex) {
+        let slot = &mut self.slots[slot_index];
+        slot.is_fetch_paused = slot.replica.fetch_store_due() <= self.now;
+        slot.deadline = slot.next_deadline();
+        if let Some(granted) = self.receiving.set_paused(slot_index, slot.is_fetch_paused) {
+            self.schedule.mark_ready(granted);
         }
     }
 

@@ -39,6 +39,8 @@ pub(in crate::groups) struct Slot<S: StateMachine> {
     pub(in crate::groups) wants_to_take: bool,
     /// Whether it has or awaits the permit to receive a snapshot.
     pub(in crate::groups) wants_to_receive: bool,
+    /// Whether its store had not answered a job of the fetch in time, at the end of its last turn.
+    pub(in crate::groups) is_fetch_paused: bool,
     /// The result of [`Slot::next_deadline`] at the end of its last turn.
     pub(in crate::groups) deadline: Time,
     /// When to free its buffers, unless it gets another input.
@@ -87,6 +89,7 @@ impl<S: StateMachine> Slot<S> {
             is_uncommitted_limited: false,
             wants_to_take: false,
             wants_to_receive: false,
+            is_fetch_paused: false,
             late_image: None,
             permit_ends: Time::NEVER,
             slow_until: Time(0),
@@ -139,10 +142,11 @@ impl<S: StateMachine> Slot<S> {
             idle_at: _,
             steady_claims: _,
             usage: _,
+            replica: _,
+            is_fetch_paused: _,
             partners: _,
             slow_until: _,
             // These do.
-            replica,
             has_link_changes,
             is_throttled,
             is_uncommitted_limited,
@@ -161,8 +165,7 @@ impl<S: StateMachine> Slot<S> {
             || *wants_to_receive
             || *permit_ends != Time::NEVER
             || late_image.is_some()
-            || offer.is_some()
-            || replica.fetch_source().is_some();
+            || offer.is_some();
         *has_link_changes
             || is_limited
             || uses_permit
@@ -184,7 +187,7 @@ impl<S: StateMachine> Slot<S> {
         let changes = changes.unwrap_or(Time::NEVER);
         let backoff = self.backoff.next_deadline().unwrap_or(Time::NEVER);
         let replica = self.replica.next_deadline().unwrap_or(Time::NEVER);
-        let store = if self.wants_to_receive {
+        let store = if self.wants_to_receive && !self.is_fetch_paused {
             self.replica.fetch_store_due()
         } else {
             Time::NEVER

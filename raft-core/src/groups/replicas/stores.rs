@@ -169,6 +169,11 @@ impl<S: StateMachine> Groups<S> {
     pub(in crate::groups) fn on_prepare(&mut self, caller: Caller, group: GroupId) {
         // An existing replica answers at the end of a full turn: see `answer_caller`.
         if let Some(slot_index) = self.slots.of_group(group) {
+            // A blank store that an interrupted call has left would become a new replica.
+            let is_blank = self.slots[slot_index].replica.identity().cluster == ClusterId::NONE;
+            if self.is_closed && is_blank {
+                return self.reply(caller, Err(NoStore::Closed));
+            }
             self.slots[slot_index].needs_full_turn = true;
             self.set_caller(slot_index, caller);
             self.schedule.mark_ready(slot_index);
@@ -193,6 +198,11 @@ impl<S: StateMachine> Groups<S> {
                 }
             }
         }
+    }
+
+    /// Returns whether a host, which may be this one, can be told that this one is closed.
+    pub(in crate::groups) fn knows_closing(&self, host: NodeId) -> bool {
+        host == self.node || self.links.get(&host).is_some_and(Link::has_probes)
     }
 
     /// Returns which messages a host knows, which may be this one.
@@ -323,8 +333,7 @@ impl<S: StateMachine> Groups<S> {
                 PeerVersion::Unknown => return,
             }
         }
-        let knows_closed = host == self.node || self.links.get(&host).is_some_and(Link::has_probes);
-        if store == Err(NoStore::Closed) && !knows_closed {
+        if store == Err(NoStore::Closed) && !self.knows_closing(host) {
             store = Err(NoStore::Refused);
         }
         self.send(host, Content::Prepared { call, store });

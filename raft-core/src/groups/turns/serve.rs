@@ -307,15 +307,16 @@ impl<S: StateMachine> Groups<S> {
         slot.deadline = slot.next_deadline();
         slot.steady_claims = slot.replica.node().claims().steady();
 
-        // A fetch whose store hangs needs no permit until the store has answered.
-        let is_store_overdue = slot.replica.fetch_store_due() <= self.now;
         let needs = SnapshotNeeds {
             takes: slot.replica.is_taking(),
-            source: slot.snapshot_source().filter(|_| !is_store_overdue),
+            source: slot.snapshot_source(),
         };
         self.update_permits(slot_index, needs);
         if needs.takes {
             self.follow_image(slot_index);
+        }
+        if needs.source.is_some() {
+            self.follow_fetch(slot_index);
         }
         if self.slots[slot_index].replica.is_in_slow_call() {
             self.note_slow_call(slot_index);

@@ -99,10 +99,8 @@ impl Client {
         }
 
         let server = ask.server;
-        if key.is_some()
-            && let Some(node) = ask.route.rules_out(&self.hosts[server])
-        {
-            return self.failed(id, Failed::new(Failure::NotHere, Cause::OtherNode(node)));
+        if let Some(failed) = self.skip_silent_host(id) {
+            return self.failed(id, failed);
         }
         let link = self.enqueue(id, key, server);
         self.set_stage(id, Stage::Queued(link), self.now + self.options.patience);

@@ -4,14 +4,16 @@
 //! which needs a host that reaches all others. A request to a group only needs one that is not cut
 //! off. A *probe* is a connection without a request, which finds out whether a host answers.
 //!
-//! Invariant: the rank only sets the order of the attempts. Each host has its turn in each round.
+//! Invariant: each host that may serve a request gets an attempt or a probe in each round.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use super::error::{Cause, Failed};
 use super::links::Host;
 use super::{Client, Stage, group_of};
 use crate::remote::link_id::LinkId;
+use crate::remote::retry::Failure;
 use crate::{Connectivity, GroupId, NodeId, RequestId, Time};
 
 /// The multiple of the patience between two probes of a silent host.
@@ -45,7 +47,16 @@ pub(super) struct Route {
 pub(super) struct Rank {
     is_other_node: bool,
     standing: Standing,
-    /// For a call: the number of hosts that it does not reach.
+    /// It counts only for a call.
+    gaps: Gaps,
+}
+
+/// The hosts to which a host has no working link.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Gaps {
+    /// The number of hosts by which it falls short of the longest list. A call there misses their groups.
+    missed: usize,
+    /// The number of those in its own list. A call there fails for their silence.
     unreached: usize,
 }
 
@@ -54,16 +65,12 @@ impl Route {
         Rank {
             is_other_node: self.node.is_some() && host.node() != self.node,
             standing: host.standing,
-            unreached: if self.is_call { host.unreached } else { 0 },
+            gaps: if self.is_call {
+                host.gaps
+            } else {
+                Gaps::default()
+            },
         }
-    }
-
-    /// Returns the only host that may serve the request, if `host` is another one and is silent.
-    /// Waiting for its welcome would only show that again.
-    pub(super) fn rules_out(self, host: &Host) -> Option<NodeId> {
-        let is_other = host.node().is_some() && host.node() != self.node;
-        self.node
-            .filter(|_| self.is_exclusive && host.is_silent && is_other)
     }
 
     /// Returns the index of the best host. Among equals, that is `present` or the next after it.
@@ -144,6 +151,37 @@ impl Client {
         }
     }
 
+    /// Returns why a request skips its next host in this round, if it does.
+    ///
+    /// A silent host is not worth the patience if another one may serve the request soon, as after an
+    /// election. A probe takes the place of the attempt.
+    pub(super) fn skip_silent_host(&mut self, id: RequestId) -> Option<Failed> {
+        let ask = &self.asks[&id];
+        let (key, index) = (ask.group, ask.server);
+        let host = self
+            .hosts
+            .get(index)
+            .filter(|host| key.is_some() && host.is_silent)?;
+        // Waiting for the welcome would only show again that it is another host.
+        if let Some(node) = ask.route.node
+            && ask.route.is_exclusive
+            && host.node().is_some_and(|other| other != node)
+        {
+            return Some(Failed::new(Failure::NotHere, Cause::OtherNode(node)));
+        }
+        if ask.tried.is_empty() || !ask.may_succeed || ask.route.node.is_some() || host.is_old {
+            return None;
+        }
+
+        if !host.has_link() {
+            self.open(key, index);
+        }
+        // The error of its last attempt says more than "no answer".
+        let last = self.groups[&key].servers[index].failed.as_ref();
+        let cause = last.map_or(Cause::Silence, |failed| failed.cause.clone());
+        Some(Failed::new(Failure::NotDone, cause))
+    }
+
     /// Connects to the chosen hosts, unless they have a link.
     fn probe(&mut self, key: Option<GroupId>, is_chosen: fn(&Host) -> bool) {
         for index in 0..self.hosts.len() {
@@ -174,6 +212,10 @@ impl Client {
                 || hosts.any(|host| host.is_silent || host.is_cut_off())
         };
         let expected = suspects.iter().filter(is_down).count();
+        let listed = trusted
+            .iter()
+            .map(|report| report.reached.saturating_add(report.unreached.len()));
+        let listed_max = listed.max().unwrap_or(0);
 
         for host in &mut self.hosts {
             let is_doubtful = match &host.connectivity {
@@ -187,10 +229,16 @@ impl Client {
             } else {
                 Standing::Good
             };
-            host.unreached = host
-                .connectivity
-                .as_ref()
-                .map_or(expected, |report| report.unreached.len());
+            host.gaps = match &host.connectivity {
+                Some(report) => Gaps {
+                    missed: listed_max.saturating_sub(report.reached),
+                    unreached: report.unreached.len(),
+                },
+                None => Gaps {
+                    missed: expected,
+                    unreached: expected,
+                },
+            };
         }
     }
 

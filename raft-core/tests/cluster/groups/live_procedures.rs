@@ -3,7 +3,7 @@
 use raft_core::groups::{GroupsError, GroupsOutput, Procedure, ProcedureError, Report};
 use raft_core::{GroupId, NodeId};
 
-use super::procedures::{LIST, drain, remove, replace, set_hosts};
+use super::procedures::{LIST, drain, remove, replace, set_hosts, with_learners};
 use super::world::{Work, World, nodes};
 
 const ALL: &[u64] = &[1, 2, 3];
@@ -14,6 +14,10 @@ fn errors(report: &Report) -> Vec<ProcedureError> {
 
 const fn creates_store_on(host: u64, work: &Work) -> bool {
     work.host == host && matches!(work.output, GroupsOutput::CreateStore(_))
+}
+
+const fn has_snapshot_job_on(host: u64, work: &Work) -> bool {
+    work.host == host && matches!(work.output, GroupsOutput::Snapshot(..))
 }
 
 impl World {
@@ -91,7 +95,7 @@ fn a_drain_passes_over_a_target_that_stalls_at_any_step() {
     let stalls: [fn(&Work) -> bool; 3] = [
         |work| creates_store_on(4, work),
         |work| work.host == 4 && work.writes().is_some(),
-        |work| work.host == 4 && matches!(work.output, GroupsOutput::Snapshot(..)),
+        |work| has_snapshot_job_on(4, work),
     ];
     for stall in stalls {
         let mut world = World::new(5).with_groups(4, ALL);
@@ -104,6 +108,84 @@ fn a_drain_passes_over_a_target_that_stalls_at_any_step() {
             assert_eq!(world.voters(5, group), [2, 3, 5]);
         }
     }
+}
+
+/// A change does not wait for learners, so the old one is gone when its successor fails.
+#[test]
+fn a_learner_whose_successor_stalls_goes_to_the_next_target_or_is_reported() {
+    for (to, learner, expected) in [
+        (&[4, 5][..], 5, &[][..]),
+        (&[4], 4, &[ProcedureError::Slow(NodeId(4))]),
+    ] {
+        let mut world = World::new(5).with_groups(1, &[1, 2]);
+        world.complete(1, with_learners(&[1, 2], &[3]));
+        world.hold(|work| has_snapshot_job_on(4, work));
+        assert_eq!(errors(&world.call(1, drain(3, to)).unwrap()), expected);
+        let learners = world.status(1, 1).configuration.learners.iter();
+        assert_eq!(
+            Vec::from_iter(learners.map(|member| member.node.0)),
+            [learner]
+        );
+    }
+}
+
+#[test]
+fn a_drain_passes_over_a_target_that_dies_while_it_catches_up() {
+    let mut world = World::new(5).with_groups(1, ALL);
+    world.hold(|work| has_snapshot_job_on(4, work));
+    let request = world.begin(2, drain(1, &[4, 5]));
+    world.run(500);
+    world.crash(4);
+    assert_eq!(errors(&world.ending(request).unwrap()), []);
+    assert_eq!(world.voters(2, 1), [2, 3, 5]);
+}
+
+/// No host waits for one that no list names, so its groups look as if they were removed.
+#[test]
+fn a_drain_fails_if_its_unlisted_host_stops_with_the_only_copies() {
+    let mut world = World::new(3).with_groups(20, &[3]);
+    for host in [1, 2] {
+        world.groups_mut(host).set_hosts(&nodes(&[1, 2]));
+    }
+    world.run(1_000);
+    let request = world.begin(1, drain(3, &[1, 2]));
+    let has_planned = |world: &World| {
+        world
+            .groups(1)
+            .progress(request)
+            .is_some_and(|report| report.total > 0)
+    };
+    assert!(world.run_until(1_000, has_planned));
+    world.crash(3);
+    let report = world.ending(request).unwrap();
+    assert_eq!((report.finished, report.silent), (0, [NodeId(3)].into()));
+}
+
+#[test]
+fn a_replacement_under_the_same_id_only_reports_that_the_host_is_silent() {
+    let mut world = World::new(3).with_groups(2, ALL);
+    world.crash(3);
+    world.run(3_000);
+    let report = world.call(1, replace(3, 3)).unwrap();
+    assert_eq!((report.total, errors(&report)), (2, vec![]));
+    assert_eq!(report.silent, [NodeId(3)].into());
+}
+
+#[test]
+fn a_blank_store_on_a_closed_host_becomes_no_member() {
+    let mut world = World::new(5).with_groups(1, ALL);
+    world.hold(|work| creates_store_on(4, work));
+    world.begin(2, drain(1, &[4]));
+    world.run(100);
+    world.restart(2);
+    world.release();
+    world.run(3_000);
+    assert_eq!(world.stores_on(4), 1);
+
+    world.groups_mut(4).set_closed(true);
+    assert_eq!(world.attach(1, 1, 4), Err(GroupsError::Closed(NodeId(4))));
+    world.complete(2, drain(1, &[4, 5]));
+    assert_eq!(world.hosts_with(1), [2, 3, 5]);
 }
 
 #[test]

@@ -390,3 +390,42 @@ fn snapshot_jobs_that_hang_keep_no_permit_to_receive() {
         assert_eq!(world.attach(1, group, 4), Ok(()));
     }
 }
+
+#[test]
+fn a_host_whose_snapshot_disk_stalls_begins_a_limited_number_of_transfers() {
+    const GROUPS: u64 = 12;
+    let world = World::with(2, |_, program| {
+        program.host.snapshots_received_max = 1;
+        program.replica.request_timeout = Span::from_millis(1_000);
+    });
+    let mut world = world.with_groups(GROUPS, &[1]);
+    world.hold(|work| work.host == 2 && matches!(work.output, GroupsOutput::Snapshot(..)));
+    (1..=GROUPS).for_each(|group| _ = world.begin_attach(1, group, 2));
+    world.run(40_000);
+    assert_eq!(world.held.len(), 8);
+}
+
+#[test]
+fn uncommitted_entries_that_were_evicted_can_be_replaced_or_committed() {
+    for are_replaced in [false, true] {
+        let world = World::with(5, |_, program| program.host.tail_bytes_max = 500);
+        let mut world = world.with_groups(1, &[1, 2, 3, 4, 5]);
+        world.lose(|work| (3..=5).any(|host| work.touches(host)));
+        for value in 0..50 {
+            world.propose(1, 1, value);
+            world.run(2);
+        }
+        world.crash(1);
+        if are_replaced {
+            world.lose(|work| work.touches(2));
+            world.run(5_000);
+            world.write(3, 1, 99).unwrap();
+        }
+        world.heal();
+        world.tell(2, 1, raft_core::Input::Campaign);
+        world.run(5_000);
+        world.write(2, 1, 100).unwrap();
+        world.run(1_000);
+        assert_eq!(world.values(2, 1), world.values(3, 1));
+    }
+}

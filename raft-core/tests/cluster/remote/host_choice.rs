@@ -5,7 +5,7 @@ use raft_core::remote::{Absence, Task, TaskError};
 use raft_core::{Bytes, GroupId, NodeId, RequestId, Span};
 
 use super::network::query;
-use super::script::{Kind, NOT_HERE, REPLY, Script, TIMEOUT};
+use super::script::{Kind, NOT_DONE, NOT_HERE, REPLY, Script, TIMEOUT};
 
 const HOSTS: &[u64] = &[1, 2, 3];
 const PATIENCE: Span = Span::from_millis(2_000);
@@ -238,4 +238,41 @@ fn a_job_for_a_host_that_has_just_started_waits_for_its_port() {
     }
     script.welcome_with_links(2, &[1, 2], &[], &[]);
     script.receive(2, Kind::Order);
+}
+
+#[test]
+fn a_call_avoids_a_host_whose_list_lacks_the_others() {
+    let mut script = Script::new(2);
+    let mut job = JobFollower::new(Some(NodeId(1)));
+    let request = script.poll(&job);
+    script.welcome_with_links(1, &[1], &[], &[]);
+    script.step_at(1, request, &mut job, RUNNING);
+    let mut job = JobFollower::new(Some(NodeId(2)));
+    let request = script.poll(&job);
+    script.welcome_with_links(2, &[2, 3, 4], &[4], &[3, 4]);
+    script.step_at(2, request, &mut job, RUNNING);
+
+    script.poll(&JobFollower::new(None));
+    script.receive(2, Kind::Order);
+}
+
+#[test]
+fn a_group_in_an_election_waits_only_once_for_a_silent_host() {
+    let mut script = Script::new(2);
+    script.ask(Some(0), query(1));
+    script.welcome_with_links(1, &[1, 2], &[2], &[]);
+    for pauses in [
+        [PATIENCE, Span::from_millis(300)],
+        [Span::from_millis(300); 2],
+    ] {
+        let attempt = script.receive(1, Kind::Query);
+        script.answer(1, attempt, NOT_DONE, b"no leader");
+        pauses.into_iter().for_each(|pause| script.pass(pause));
+    }
+    script.receive(1, Kind::Query);
+    assert_eq!(
+        script.dialed,
+        ["db1", "db2", "db2"],
+        "a probe replaces the attempt"
+    );
 }

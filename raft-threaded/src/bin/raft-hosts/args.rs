@@ -80,7 +80,7 @@ pub(crate) enum Command {
         #[arg(value_parser = host, value_delimiter = ',')]
         hosts: Vec<NodeId>,
     },
-    /// Check that all hosts answer and all groups serve, or that a host may stop.
+    /// Check that all hosts answer and all groups have a leader, or that a host may stop.
     Check {
         /// The host that is to stop.
         #[arg(value_parser = host)]

@@ -206,7 +206,7 @@ pub(crate) fn troubles(hosts: &Connection, chosen: &[NodeId]) -> Result<Outcome,
     Outcome { lines, fields }.unless(&problems)
 }
 
-/// Checks that all hosts answer and reach each other, and that all groups serve on all their members.
+/// Checks that all hosts answer and reach each other, and that all groups have a leader and all their replicas.
 pub(crate) fn check_cluster(hosts: &Connection) -> Result<Outcome, Failure> {
     let report = hosts.remote.admin().list()?;
     let mut problems = silence(&report);
@@ -255,7 +255,7 @@ pub(crate) fn check_cluster(hosts: &Connection) -> Result<Outcome, Failure> {
     if problems.is_empty() {
         let (hosts, groups) = (report.answered.len(), report.groups.len());
         let lines = vec![format!(
-            "all {hosts} hosts answer, and all {groups} groups serve"
+            "all {hosts} hosts answer, and all {groups} groups have a leader"
         )];
         return Ok(Outcome { lines, fields });
     }

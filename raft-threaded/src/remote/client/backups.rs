@@ -22,11 +22,11 @@ use serde::{Deserialize, Serialize};
 
 use super::admin::RemoteAdmin;
 use super::hosts::RemoteHosts;
-use super::jobs::{Upload, after_effects};
+use super::jobs::{Upload, after_effects, unexpected};
 use crate::base::channel::unbounded;
 use crate::base::random::random;
 use crate::host::admin::{Operator, require_complete};
-use crate::remote::jobs::Job;
+use crate::remote::jobs::{Job, Outcome};
 use crate::storage::disk::file::FileDisk;
 use crate::storage::disk::new_file::NewFile;
 use crate::types::admin_error::AdminError;
@@ -59,6 +59,15 @@ struct Manifest {
     /// The [`short_id`] of each group's cluster, by which a repeated backup recognizes the group. A restore does not need them.
     #[serde(default)]
     clusters: BTreeMap<GroupId, u64>,
+    /// The [`short_id`] of the cluster of hosts. Lists of release 0.1.1 have none.
+    #[serde(default)]
+    host_cluster: Option<u64>,
+}
+
+/// The only field of a host's status that a backup needs.
+#[derive(Deserialize)]
+struct HostCluster {
+    cluster: ClusterId,
 }
 
 /// The result of some work for each of many groups.
@@ -87,13 +96,14 @@ impl RemoteHosts {
         let mut listed = self.admin().list()?;
         let silent = listed.silent.clone();
         let cut_off = listed.cut_off;
+        let host_cluster = self.host_cluster()?;
         // A complete list gets no further groups. A partial one is made again, because the silent
         // hosts may answer now.
         let has_all_groups = folder.join(MANIFEST).exists();
         let mut manifest = if has_all_groups {
-            Manifest::resume(folder)?
+            Manifest::resume(folder, host_cluster)?
         } else {
-            Manifest::begin(folder, &listed)?
+            Manifest::begin(folder, &listed, host_cluster)?
         };
 
         let mut rounds = 1;
@@ -195,6 +205,16 @@ impl RemoteHosts {
         Err(AdminError::Groups(failed))
     }
 
+    /// Returns the [`short_id`] of the cluster of hosts, as any host names it.
+    fn host_cluster(&self) -> Result<u64, AdminError> {
+        let Outcome::Status { json, .. } = self.jobs().run_on(None, &Job::Status)? else {
+            return Err(unexpected("a status"));
+        };
+        let status: HostCluster =
+            serde_json::from_str(&json).map_err(|_| unexpected("a status"))?;
+        Ok(short_id(status.cluster.0))
+    }
+
     /// Saves each group of a list that has no file yet, from the hosts on which it was `listed`.
     fn save_groups(
         &self,
@@ -213,7 +233,9 @@ impl RemoteHosts {
             if file.exists() {
                 return Ok(());
             }
-            let info = info.ok_or("no host that answers has the group, but a silent one may")?;
+            let info = info.ok_or(
+                "no host that answers has the group; start its hosts, or choose a new folder",
+            )?;
             self.back_up(info, &file)
         };
         in_parallel(manifest.groups.keys().copied(), save, progress)
@@ -269,7 +291,7 @@ impl RemoteHosts {
 impl Manifest {
     /// Writes the list of the groups into a folder that is new or empty, or has only a partial list. The list is partial again if a
     /// host was silent.
-    fn begin(folder: &Path, listed: &Report) -> Result<Self, AdminError> {
+    fn begin(folder: &Path, listed: &Report, host_cluster: u64) -> Result<Self, AdminError> {
         FileDisk::create_directory(folder).map_err(|error| unusable(folder, error))?;
         let mut entries = fs::read_dir(folder).map_err(|error| unusable(folder, error))?;
         let partial = folder.join(PARTIAL_MANIFEST);
@@ -290,6 +312,7 @@ impl Manifest {
             id: short_id(draw()?).max(1),
             groups: BTreeMap::new(),
             clusters: BTreeMap::new(),
+            host_cluster: Some(host_cluster),
         };
         for info in &listed.groups {
             // A group with only blank stores has no contents yet.
@@ -298,7 +321,9 @@ impl Manifest {
             }
         }
         if has_begun {
-            manifest.keep_saved_groups(folder, Self::parse(&partial)?);
+            let earlier = Self::parse(&partial)?;
+            earlier.check_hosts(folder, host_cluster)?;
+            manifest.keep_saved_groups(folder, earlier);
         }
 
         let write = || {
@@ -343,7 +368,11 @@ impl Manifest {
             // Blank stores are what an interrupted removal or a new creation leaves.
             let info = info_of(listed, group).filter(|info| info.cluster != ClusterId::NONE);
             let is_same = info.is_some_and(|info| self.check_cluster(info).is_ok());
-            if is_same || file_of(folder, group).exists() {
+            // Hosts that no list names any more are not asked, and may still have the group.
+            let was_asked = self.groups[&group]
+                .iter()
+                .any(|host| listed.answered.contains(&host));
+            if is_same || !was_asked || file_of(folder, group).exists() {
                 continue;
             }
             has_changed = true;
@@ -387,6 +416,16 @@ impl Manifest {
         }
     }
 
+    /// Checks that this list is of the cluster of hosts that answers. The groups of another one would
+    /// look removed or created again.
+    fn check_hosts(&self, folder: &Path, host_cluster: u64) -> Result<(), AdminError> {
+        if self.host_cluster.is_some_and(|own| own != host_cluster) {
+            let cause = "it holds a backup of another cluster of hosts; choose another folder";
+            return Err(unusable(folder, cause));
+        }
+        Ok(())
+    }
+
     /// Checks that a group is still the one in this list. Otherwise the file of the one would pass for a backup of the other.
     fn check_cluster(&self, info: &GroupInfo) -> Result<(), &'static str> {
         // Blank stores show no cluster, and the members may be on silent hosts.
@@ -402,8 +441,9 @@ impl Manifest {
     }
 
     /// Reads the list of a backup that was interrupted. A complete one may be old, so it must not pass for the result of this call.
-    fn resume(folder: &Path) -> Result<Self, AdminError> {
+    fn resume(folder: &Path, host_cluster: u64) -> Result<Self, AdminError> {
         let manifest = Self::read(folder)?;
+        manifest.check_hosts(folder, host_cluster)?;
         let is_saved = |group: &GroupId| file_of(folder, *group).exists();
         if manifest.groups.keys().all(is_saved) {
             return Err(unusable(

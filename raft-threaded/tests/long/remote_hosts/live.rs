@@ -126,6 +126,22 @@ fn a_repeated_backup_leaves_out_a_group_that_was_removed_since() {
     assert_eq!(push(&remote.group(GroupId(2)), 1), [9, 1]);
 }
 
+#[test]
+fn a_backup_is_not_completed_with_the_groups_of_another_cluster() {
+    let hosts = Hosts::start(3, false);
+    let folder = hosts.folder.path().join("backup");
+    hosts.fill(2).backup_all(&folder, |_| {}).unwrap();
+    std::fs::remove_file(folder.join("1.backup")).unwrap();
+
+    let others = Hosts::start_in(raft_core::ClusterId(8), 3, false, |_| {});
+    let refused = others.fill(2).backup_all(&folder, |_| {}).unwrap_err();
+    assert!(
+        refused.to_string().contains("another cluster of hosts"),
+        "{refused}"
+    );
+    assert!(!folder.join("1.backup").exists());
+}
+
 /// Its client got a final refusal, because the host had not learned the other ports yet.
 #[test]
 fn a_host_that_has_just_started_does_not_deny_a_group() {
