@@ -115,6 +115,7 @@ impl<S: StateMachine> Groups<S> {
         self.look_for_twins();
         self.repeat_address();
         self.follow_connectivity();
+        self.check_snapshot_sources();
         self.balance_if_due();
     }
 
@@ -163,6 +164,9 @@ impl<S: StateMachine> Groups<S> {
     /// Handles `GroupsInput::HostDown`, the driver's optional and possibly false report that a host's process has ended. The followers
     /// of its leaders get `PeerDown`, so they campaign without waiting for a whole election timeout.
     pub(in crate::groups) fn on_host_down(&mut self, host: NodeId) {
+        if let Some(link) = self.links.get_mut(&host) {
+            link.note_ended();
+        }
         // A repeated report wakes nobody. Without a link that is up, no claim is in force, so the election timeouts already run.
         if !self.links.get(&host).is_some_and(Link::is_up) {
             return;
@@ -193,11 +197,6 @@ impl<S: StateMachine> Groups<S> {
         let is_up = self.links.get(&host).is_some_and(Link::is_up);
         if is_up {
             self.campaigns.link_came_up();
-        }
-
-        // A replica that receives a snapshot checks in its turn whether the link to its source is down.
-        for slot_index in self.receiving.holders() {
-            self.schedule.mark_ready(slot_index);
         }
 
         // The index may name too many slots. So it is emptied, and only the replicas that the link still concerns return to it.

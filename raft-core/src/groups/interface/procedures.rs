@@ -274,7 +274,7 @@ impl fmt::Display for Report {
         for host in &self.silent {
             write!(f, "; host {host} did not answer")?;
             if self.cut_off.is_none() {
-                f.write_str(": start it, or remove it from the list of hosts")?;
+                f.write_str(": start it or mend its network, or remove it from the list of hosts")?;
             }
         }
         for (group, obstacle) in self.unfinished.iter().take(NAMED_MAX) {

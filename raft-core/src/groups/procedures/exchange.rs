@@ -35,6 +35,9 @@ pub(super) struct Exchange {
     wanted: IdMap<GroupId, Goal>,
     /// The claims of later procedures. They also hold for groups that a later round finds.
     pub(super) claims: BTreeSet<Claim>,
+    /// The groups on which other procedures have worked, of any age. Only such a group counts as
+    /// removed if it is gone. Any other was lost.
+    pub(super) shared: BTreeSet<GroupId>,
     /// The number of rounds that were planned.
     rounds: u32,
 }
@@ -58,6 +61,7 @@ impl Exchange {
             lost: None,
             wanted: IdMap::new(),
             claims: BTreeSet::new(),
+            shared: BTreeSet::new(),
             rounds: 0,
         })
     }
@@ -72,6 +76,7 @@ impl Exchange {
             lost: (old != new).then_some(old),
             wanted,
             claims: BTreeSet::new(),
+            shared: BTreeSet::new(),
             rounds: 0,
         }
     }
@@ -136,10 +141,9 @@ impl Exchange {
         let before = report.unfinished.len();
         report.unfinished.retain(|(group, error)| {
             let is_gone = !inventory.groups.contains_key(group) && !self.wanted.contains_key(group);
-            // Without a claim, a group may be missing because the lost host had its only replica.
-            let was_removed = *error == ProcedureError::Superseded
-                || (*error == ProcedureError::NoGroup && self.lost.is_none());
-            !(is_gone && was_removed)
+            let may_be_removal =
+                matches!(error, ProcedureError::Superseded | ProcedureError::NoGroup);
+            !(is_gone && may_be_removal && self.shared.contains(group))
         });
         report.finished += before - report.unfinished.len();
     }

@@ -206,7 +206,13 @@ impl Procedures {
         for running in &mut self.running {
             let is_older = running.begun + age < now;
             // A procedure also gets its own claims, which look younger than it if they are late.
-            if !is_older || running.stage.owns(call) {
+            if running.stage.owns(call) {
+                continue;
+            }
+            if let (Some(exchange), Claim::Group(group)) = (&mut running.exchange, claim) {
+                exchange.shared.insert(group);
+            }
+            if !is_older {
                 continue;
             }
             if let Some(exchange) = &mut running.exchange {

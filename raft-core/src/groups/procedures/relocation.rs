@@ -59,12 +59,14 @@ pub(super) struct Relocation {
     configurations: u32,
     /// An answer that ends it with the next poll, unless an exchange has another target.
     refusal: Option<ProcedureError>,
-    /// The reason why an exchange has last passed over one of its hosts.
+    /// The error for the case that an exchange passes over all of its hosts.
     passed_over: Option<ProcedureError>,
     /// The members in the first inventory that has shown any.
     first_members: Option<GroupHosts>,
     /// The voters in the latest one.
     voters: Vec<NodeId>,
+    /// Whether the member that an exchange replaces was a learner when it was last seen.
+    replaces_learner: bool,
     /// Whether an exchange has sorted its hosts since it last passed one over.
     has_chosen: bool,
     /// The host at which it has reserved a replica.
@@ -109,6 +111,7 @@ impl Relocation {
             passed_over: None,
             first_members: None,
             voters: Vec::new(),
+            replaces_learner: false,
             has_chosen: false,
             reserved: None,
         }
@@ -230,9 +233,7 @@ impl Relocation {
         obstacle: ProcedureError,
     ) -> Result<(), ProcedureError> {
         let Goal::Exchange {
-            from,
-            to,
-            passed_over,
+            to, passed_over, ..
         } = &mut self.goal
         else {
             return Err(obstacle);
@@ -246,7 +247,7 @@ impl Relocation {
 
         let learner = match &self.first_members {
             Some(first) if first.iter().any(|member| member == host) => Learner::Stays,
-            Some(first) if first.learners.contains(from) => Learner::IsExchanged,
+            Some(_) if self.replaces_learner => Learner::IsExchanged,
             Some(_) | None => Learner::IsRemoved,
         };
         passed_over.push(PassedOver { host, learner });
@@ -255,7 +256,10 @@ impl Relocation {
             targets.note_failure(host);
         }
 
-        self.passed_over = Some(obstacle);
+        // A slow host may only have waited for its turn, which earns the group another attempt.
+        if self.passed_over.and_then(slow_host).is_none() {
+            self.passed_over = Some(obstacle);
+        }
         self.has_chosen = false;
         self.creating.clear();
         self.deadline = context.now + context.options.call_timeout;
@@ -280,6 +284,9 @@ impl Relocation {
         else {
             return;
         };
+        if members.iter().any(|member| member == *from) {
+            self.replaces_learner = members.learners.contains(from);
+        }
         if core::mem::replace(&mut self.has_chosen, true) {
             return;
         }
@@ -359,6 +366,14 @@ impl Relocation {
         // Each catch-up moves the deadline. Without this limit, two calls that want different hosts could go on forever.
         if self.configurations > CONFIGURATIONS_MAX {
             return Step::Fail(ProcedureError::Contended);
+        }
+
+        // No change waits for a learner, so only this notices that a new one has failed.
+        if let Some(successor) = self.reserved
+            && self.replaces_learner
+            && !inventory.has_answered(successor)
+        {
+            return Step::Fail(ProcedureError::NoAnswer(successor));
         }
 
         let step = self.goal.next_step(&stores, inventory);
@@ -444,6 +459,17 @@ impl Relocation {
             context.send(host, Order::Discard { group, store });
         }
         AfterStep::waiting_for(stores.first().map(|unwanted| unwanted.host))
+    }
+}
+
+/// Returns the host that has not created, filled or deleted a store in time, if that is the obstacle.
+pub(super) const fn slow_host(obstacle: ProcedureError) -> Option<NodeId> {
+    if let ProcedureError::Change(ChangeRefusal::NotCaughtUp(host)) | ProcedureError::Slow(host) =
+        obstacle
+    {
+        Some(host)
+    } else {
+        None
     }
 }
 

@@ -13,13 +13,12 @@ use rand_core::Rng;
 
 use crate::groups::interface::procedures::{ProcedureError, Report};
 use crate::groups::protocol::messages::Claim;
-use crate::membership::change::ChangeRefusal;
 use crate::types::collections::{IdMap, VecMap};
 use crate::types::{GroupId, NodeId, Span, Time};
 
 use super::context::Context;
 use super::placement::Goal;
-use super::relocation::{Relocation, Silent};
+use super::relocation::{Relocation, Silent, slow_host};
 use super::targets::Targets;
 
 /// The fewest and the most open relocations, as multiples of the snapshots that a host receives at once. One that waits too long
@@ -238,15 +237,4 @@ impl Relocations {
 /// Returns the size of a window: `factor` times the snapshots that a host receives at once.
 const fn window(context: &Context<'_>, factor: usize) -> usize {
     (context.options.snapshots_received_max as usize).saturating_mul(factor)
-}
-
-/// Returns the host that has not created, filled or deleted a store in time, if that is the obstacle.
-const fn slow_host(obstacle: ProcedureError) -> Option<NodeId> {
-    if let ProcedureError::Change(ChangeRefusal::NotCaughtUp(host)) | ProcedureError::Slow(host) =
-        obstacle
-    {
-        Some(host)
-    } else {
-        None
-    }
 }

@@ -149,6 +149,8 @@ pub(in crate::groups) struct Link {
     echo: Option<Stamp>,
     /// The arrival of the newest echo.
     pub(in crate::groups) heard: Time,
+    /// The arrival of the newest pulse, with or without a new echo.
+    received: Option<Time>,
     /// When the link last came up.
     pub(in crate::groups) up_since: Time,
     /// When the link is removed: never for a listed host. The link to any other one lasts while its peer lists this host.
@@ -185,6 +187,7 @@ impl Link {
             sent: Stamp { session, number: 0 },
             echo: None,
             heard: Time(0),
+            received: None,
             up_since: Time(0),
             ends,
             up: None,
@@ -198,6 +201,20 @@ impl Link {
 
     pub(in crate::groups) const fn is_up(&self) -> bool {
         self.up.is_some()
+    }
+
+    /// Notes that the process of the other host has ended, so that no late pulse is expected.
+    pub(in crate::groups) const fn note_ended(&mut self) {
+        self.received = None;
+    }
+
+    /// Returns whether the link is down, and no pulse has arrived for a timeout. A link that is
+    /// congested goes down, too, but its pulses keep arriving.
+    pub(in crate::groups) fn is_silent(&self, now: Time, timeout: Span) -> bool {
+        !self.is_up()
+            && self
+                .received
+                .is_none_or(|received| now >= received + timeout)
     }
 
     /// Returns whether the link is up, and the other host knows `AskClusters` and `Confirm`. One of version 0 creates a store
@@ -270,6 +287,7 @@ impl Link {
         next_session: impl FnOnce() -> u64,
         claim_changed: impl FnMut(GroupId),
     ) {
+        self.received = Some(now);
         let echoed = self.echoed_number(pulse);
 
         // A link that is up accepts only the later pulses of one session of the other end.

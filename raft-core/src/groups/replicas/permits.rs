@@ -31,6 +31,10 @@ const TAKERS_PER_PERMIT: usize = 4;
 /// its parts in memory and a thread of the driver.
 const RECEIVERS_PER_PERMIT: usize = 8;
 
+/// Link timeouts without a pulse after which a source counts as silent. On a slow link, a pulse waits
+/// behind the parts that the kernel has already taken.
+const SILENCE_TIMEOUTS: u64 = 4;
+
 /// A limited number of permits. Replicas get them in the order of their requests, but first those whose source has none.
 #[derive(Debug)]
 pub(in crate::groups) struct Permits {
@@ -320,6 +324,16 @@ impl<S: StateMachine> Groups<S> {
         }
     }
 
+    /// Queues the replicas that receive snapshots if others wait and a link is down, so that they
+    /// check their sources. It is called once in each `pulse_interval`.
+    pub(in crate::groups) fn check_snapshot_sources(&mut self) {
+        if !self.receiving.waiting.is_empty() && self.links.values().any(|link| !link.is_up()) {
+            for slot_index in self.receiving.holders() {
+                self.schedule.mark_ready(slot_index);
+            }
+        }
+    }
+
     /// Keeps a replica from beginning a snapshot, and stops the timer of its permit.
     fn forbid_snapshot(&mut self, slot_index: SlotIndex) {
         let slot = &mut self.slots[slot_index];
@@ -359,7 +373,8 @@ impl<S: StateMachine> Groups<S> {
     /// Gives a replica with a permit the offer that was kept for it, so that it fetches the snapshot. It is called before each
     /// drain of a replica that has or awaits that permit.
     ///
-    /// If the link to its source is down and other replicas wait, it gives the source up instead, which frees the permit.
+    /// If its source is silent and other replicas wait, it gives the source up instead, which frees
+    /// the permit. A source behind a congested link is kept: each new fetch would add to the queue.
     #[cold]
     pub(in crate::groups) fn use_receiving_permit(&mut self, slot_index: SlotIndex) {
         if !self.receiving.is_held(slot_index) {
@@ -370,13 +385,14 @@ impl<S: StateMachine> Groups<S> {
         let source = slot.snapshot_source();
         let offer = slot.offer.take();
         // While nobody waits, the fetch may as well stay: its source may soon go on.
+        let silence = self.options.link_timeout.times(SILENCE_TIMEOUTS);
         let others_wait = !self.receiving.waiting.is_empty();
         if others_wait
             && let Some(source) = source
             && self
                 .links
                 .get(&source.node)
-                .is_some_and(|link| !link.is_up())
+                .is_some_and(|link| link.is_silent(self.now, silence))
         {
             slot.replica.lose_source(source);
         } else if let Some(offer) = offer {

@@ -169,9 +169,9 @@ impl<S: StateMachine> Groups<S> {
     pub(in crate::groups) fn on_prepare(&mut self, caller: Caller, group: GroupId) {
         // An existing replica answers at the end of a full turn: see `answer_caller`.
         if let Some(slot_index) = self.slots.of_group(group) {
-            // A blank store that an interrupted call has left would become a new replica.
-            let is_blank = self.slots[slot_index].replica.identity().cluster == ClusterId::NONE;
-            if self.is_closed && is_blank {
+            // A store that is blank or was detached would become a new replica.
+            let status = self.slots[slot_index].replica.status();
+            if self.is_closed && !status.configuration.contains(status.identity.member) {
                 return self.reply(caller, Err(NoStore::Closed));
             }
             self.slots[slot_index].needs_full_turn = true;

@@ -238,7 +238,15 @@ impl Client {
             Failure::NotDone | Failure::NotHere | Failure::Unknown | Failure::Stopped => {
                 let server = ask.server;
                 ask.turn_to_next(group, &self.hosts, &failed);
-                ask.keep_error(&mut group.servers[server], failed, why);
+                let is_only_host = ask.group.is_some()
+                    && ask.route.is_exclusive
+                    && self.hosts[server].node() == ask.route.node;
+                if is_only_host {
+                    // The errors of other hosts do not explain this request.
+                    ask.refusal = Some(why);
+                } else {
+                    ask.keep_error(&mut group.servers[server], failed, why);
+                }
                 if ask.has_lasting_gap(self.options.patience, self.now) {
                     // No server has the events of this poll. It ends with that gap as its reply.
                     failure = Failure::Refused;

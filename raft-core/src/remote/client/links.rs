@@ -19,7 +19,7 @@ use super::error::{Cause, Failed};
 use super::interface::{ClientOutput, LinkError};
 use super::link::Link;
 use super::polls::NO_CHECKSUM;
-use super::ranking::{Gaps, Standing};
+use super::ranking::Standing;
 use super::servers::Reach;
 use super::{Client, group_of};
 use crate::remote::format::calls::MemberList;
@@ -58,8 +58,8 @@ pub(super) struct Host {
     /// Its last report of its links, while the shared link lasts.
     pub(super) connectivity: Option<Connectivity>,
     pub(super) standing: Standing,
-    /// As reported, or as estimated from the reports of others.
-    pub(super) gaps: Gaps,
+    /// The number of hosts that it misses, as reported, or as estimated from the reports of others.
+    pub(super) missed: usize,
 }
 
 /// An entry in a host's list of the client ports of all hosts.

@@ -47,17 +47,8 @@ pub(super) struct Route {
 pub(super) struct Rank {
     is_other_node: bool,
     standing: Standing,
-    /// It counts only for a call.
-    gaps: Gaps,
-}
-
-/// The hosts to which a host has no working link.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Gaps {
-    /// The number of hosts by which it falls short of the longest list. A call there misses their groups.
+    /// For a call: the number of hosts that it misses, of the longest list that any host has.
     missed: usize,
-    /// The number of those in its own list. A call there fails for their silence.
-    unreached: usize,
 }
 
 impl Route {
@@ -65,11 +56,7 @@ impl Route {
         Rank {
             is_other_node: self.node.is_some() && host.node() != self.node,
             standing: host.standing,
-            gaps: if self.is_call {
-                host.gaps
-            } else {
-                Gaps::default()
-            },
+            missed: if self.is_call { host.missed } else { 0 },
         }
     }
 
@@ -169,7 +156,16 @@ impl Client {
         {
             return Some(Failed::new(Failure::NotHere, Cause::OtherNode(node)));
         }
-        if ask.tried.is_empty() || !ask.may_succeed || ask.route.node.is_some() || host.is_old {
+        let is_any_alive = self
+            .hosts
+            .iter()
+            .any(|host| !host.is_silent && !host.is_forgotten);
+        if !is_any_alive
+            || ask.tried.is_empty()
+            || !ask.may_succeed
+            || ask.route.node.is_some()
+            || host.is_old
+        {
             return None;
         }
 
@@ -211,11 +207,15 @@ impl Client {
             (trusted.len() > 1 && is_missed_by_all)
                 || hosts.any(|host| host.is_silent || host.is_cut_off())
         };
-        let expected = suspects.iter().filter(is_down).count();
-        let listed = trusted
-            .iter()
-            .map(|report| report.reached.saturating_add(report.unreached.len()));
-        let listed_max = listed.max().unwrap_or(0);
+        let listed = |report: &&Connectivity| report.reached.saturating_add(report.unreached.len());
+        let listed_max = trusted.iter().map(listed).max().unwrap_or(0);
+        let missed = |report: &Connectivity| listed_max.saturating_sub(report.reached);
+        // While the lists differ, no host may reach all of the longest one.
+        let expected = if trusted.iter().all(|report| listed(report) == listed_max) {
+            suspects.iter().filter(is_down).count()
+        } else {
+            trusted.iter().copied().map(missed).min().unwrap_or(0)
+        };
 
         for host in &mut self.hosts {
             let is_doubtful = match &host.connectivity {
@@ -229,16 +229,7 @@ impl Client {
             } else {
                 Standing::Good
             };
-            host.gaps = match &host.connectivity {
-                Some(report) => Gaps {
-                    missed: listed_max.saturating_sub(report.reached),
-                    unreached: report.unreached.len(),
-                },
-                None => Gaps {
-                    missed: expected,
-                    unreached: expected,
-                },
-            };
+            host.missed = host.connectivity.as_ref().map_or(expected, missed);
         }
     }
 

@@ -1,7 +1,7 @@
 //! Procedures while groups come and go, and while a host is closed, cut off or stalled.
 
 use raft_core::groups::{GroupsError, GroupsOutput, Procedure, ProcedureError, Report};
-use raft_core::{GroupId, NodeId};
+use raft_core::{GroupId, NodeId, RequestId};
 
 use super::procedures::{LIST, drain, remove, replace, set_hosts, with_learners};
 use super::world::{Work, World, nodes};
@@ -21,6 +21,19 @@ const fn has_snapshot_job_on(host: u64, work: &Work) -> bool {
 }
 
 impl World {
+    /// Returns the learners of group 1, as host 1 knows them.
+    fn learners(&self) -> Vec<u64> {
+        let learners = self.status(1, 1).configuration.learners.iter();
+        Vec::from_iter(learners.map(|member| member.node.0))
+    }
+
+    fn run_until_planned(&mut self, host: u64, request: RequestId) {
+        assert!(self.run_until(1_000, |world| {
+            let progress = world.groups(host).progress(request);
+            progress.is_some_and(|report| report.total > 0)
+        }));
+    }
+
     fn stores_on(&mut self, host: u64) -> usize {
         self.host(host).stores.len()
     }
@@ -121,11 +134,7 @@ fn a_learner_whose_successor_stalls_goes_to_the_next_target_or_is_reported() {
         world.complete(1, with_learners(&[1, 2], &[3]));
         world.hold(|work| has_snapshot_job_on(4, work));
         assert_eq!(errors(&world.call(1, drain(3, to)).unwrap()), expected);
-        let learners = world.status(1, 1).configuration.learners.iter();
-        assert_eq!(
-            Vec::from_iter(learners.map(|member| member.node.0)),
-            [learner]
-        );
+        assert_eq!(world.learners(), [learner]);
     }
 }
 
@@ -149,13 +158,7 @@ fn a_drain_fails_if_its_unlisted_host_stops_with_the_only_copies() {
     }
     world.run(1_000);
     let request = world.begin(1, drain(3, &[1, 2]));
-    let has_planned = |world: &World| {
-        world
-            .groups(1)
-            .progress(request)
-            .is_some_and(|report| report.total > 0)
-    };
-    assert!(world.run_until(1_000, has_planned));
+    world.run_until_planned(1, request);
     world.crash(3);
     let report = world.ending(request).unwrap();
     assert_eq!((report.finished, report.silent), (0, [NodeId(3)].into()));
@@ -186,6 +189,67 @@ fn a_blank_store_on_a_closed_host_becomes_no_member() {
     assert_eq!(world.attach(1, 1, 4), Err(GroupsError::Closed(NodeId(4))));
     world.complete(2, drain(1, &[4, 5]));
     assert_eq!(world.hosts_with(1), [2, 3, 5]);
+}
+
+#[test]
+fn a_drain_fails_if_its_host_returns_without_the_only_copies() {
+    let mut world = World::new(3).with_groups(20, &[3]);
+    let request = world.begin(1, drain(3, &[1, 2]));
+    world.run_until_planned(1, request);
+    world.crash(3);
+    world.host(3).stores.clear();
+    world.restart(3);
+    assert_eq!(
+        errors(&world.ending(request).unwrap()),
+        [ProcedureError::NoGroup; 20]
+    );
+}
+
+#[test]
+fn a_slow_target_gets_a_further_attempt_beside_a_closed_one() {
+    let mut world = World::new(5).with_groups(2, ALL);
+    world.groups_mut(5).set_closed(true);
+    world.hold(|work| has_snapshot_job_on(4, work));
+    let request = world.begin(2, drain(1, &[4, 5]));
+    // Longer than `catch_up_timeout`.
+    world.run(13_000);
+    world.release();
+    assert_eq!(errors(&world.ending(request).unwrap()), []);
+}
+
+#[test]
+fn a_learner_whose_successor_dies_goes_to_the_next_target() {
+    let mut world = World::new(5).with_groups(1, &[1, 2]);
+    world.complete(1, with_learners(&[1, 2], &[3]));
+    world.hold(|work| has_snapshot_job_on(4, work));
+    let request = world.begin(1, drain(3, &[4, 5]));
+    world.run(500);
+    world.crash(4);
+    assert_eq!(errors(&world.ending(request).unwrap()), []);
+    assert_eq!(world.learners(), [5]);
+}
+
+#[test]
+fn a_drain_keeps_a_learner_that_was_still_a_voter_at_its_start() {
+    let mut world = World::new(6).with_groups(1, ALL);
+    world.hold(|work| has_snapshot_job_on(6, work));
+    world.begin(1, with_learners(&[1, 2, 6], &[3]));
+    world.run(500);
+    let request = world.begin(1, drain(3, &[4, 5]));
+    world.run(500);
+    world.release();
+    world.hold(|work| has_snapshot_job_on(4, work));
+    assert!(world.ending(request).unwrap().is_complete());
+    assert_eq!(world.learners(), [5]);
+}
+
+#[test]
+fn a_detached_store_on_a_closed_host_becomes_no_member() {
+    let mut world = World::new(3).with_groups(1, ALL);
+    world.detach(1, 1, 3).unwrap();
+    world.settle();
+    world.groups_mut(3).set_closed(true);
+    assert_eq!(world.attach(1, 1, 3), Err(GroupsError::Closed(NodeId(3))));
 }
 
 #[test]

@@ -1,11 +1,11 @@
 //! The permits for snapshots: the replica that gets one, and the source from which it then fetches.
 
-use raft_core::groups::GroupsOutput;
+use raft_core::groups::{GroupsOutput, Packet};
 use raft_core::replica::Replica;
 use raft_core::{Body, Envelope};
 
 use super::budgets::{takes, waiting};
-use super::world::World;
+use super::world::{Fate, Work, World};
 
 #[test]
 fn slow_state_machines_leave_one_permit_to_the_others() {
@@ -55,4 +55,36 @@ fn a_replica_that_has_waited_fetches_from_the_leader_although_the_last_offer_nam
         is_fetch && envelope.from.group.0 == 2 && envelope.to.node.0 == 2
     };
     assert!(!world.envelopes().any(asks_follower));
+}
+
+/// On a slow link, the parts of snapshots delayed the pulses. Each fetch was given up for the next
+/// one, whose parts delayed them further, so none ever ended.
+#[test]
+fn a_fetch_keeps_its_source_while_late_pulses_arrive() {
+    let world = World::with(2, |_, program| program.host.snapshots_received_max = 1);
+    let mut world = world.with_groups(3, &[1]);
+    let is_part = |work: &Work| matches!(work.body(), Some(Body::SnapshotChunk { total: 1.., .. }));
+    world.hold(is_part);
+    (1..=3).for_each(|group| _ = world.begin_attach(1, group, 2));
+    world.run(100);
+    // No echo arrives in time, so the link goes down.
+    world.set_rule(move |work| {
+        if is_part(work) {
+            Fate::Held
+        } else if work.host == 2 && work.packet().is_some_and(Packet::is_pulse) {
+            Fate::After(Vec::new())
+        } else {
+            Fate::After(vec![1])
+        }
+    });
+    world.run(600);
+    assert!(world.linked(2).is_empty());
+    let fetching = (1..=3).filter(|group| {
+        let is_request = |envelope: &&Envelope| matches!(envelope.body, Body::FetchSnapshot { .. });
+        world
+            .envelopes()
+            .filter(is_request)
+            .any(|request| request.from.group.0 == *group)
+    });
+    assert_eq!(fetching.count(), 1);
 }

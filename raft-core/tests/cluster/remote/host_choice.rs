@@ -37,6 +37,20 @@ impl Script {
         self.ask(Some(0), job.task(Bytes::new()))
     }
 
+    /// Connects to a host through a job for it, and lets it report its links.
+    fn meet(&mut self, node: u64, hosts: &[u64], unreached: &[u64]) {
+        let mut job = JobFollower::new(Some(NodeId(node)));
+        let request = self.poll(&job);
+        let unnamed = Vec::from_iter(
+            hosts
+                .iter()
+                .copied()
+                .filter(|host| *host > 3 || unreached.contains(host)),
+        );
+        self.welcome_with_links(node, hosts, unreached, &unnamed);
+        self.step_at(node, request, &mut job, RUNNING);
+    }
+
     /// Returns a client of three healthy hosts, and a job that the first one has accepted.
     fn with_job() -> (Self, JobFollower) {
         let mut script = Self::new(3);
@@ -243,15 +257,8 @@ fn a_job_for_a_host_that_has_just_started_waits_for_its_port() {
 #[test]
 fn a_call_avoids_a_host_whose_list_lacks_the_others() {
     let mut script = Script::new(2);
-    let mut job = JobFollower::new(Some(NodeId(1)));
-    let request = script.poll(&job);
-    script.welcome_with_links(1, &[1], &[], &[]);
-    script.step_at(1, request, &mut job, RUNNING);
-    let mut job = JobFollower::new(Some(NodeId(2)));
-    let request = script.poll(&job);
-    script.welcome_with_links(2, &[2, 3, 4], &[4], &[3, 4]);
-    script.step_at(2, request, &mut job, RUNNING);
-
+    script.meet(1, &[1], &[]);
+    script.meet(2, &[2, 4, 5], &[5]);
     script.poll(&JobFollower::new(None));
     script.receive(2, Kind::Order);
 }
@@ -275,4 +282,38 @@ fn a_group_in_an_election_waits_only_once_for_a_silent_host() {
         ["db1", "db2", "db2"],
         "a probe replaces the attempt"
     );
+}
+
+/// The other host would report a success without the groups of the silent one.
+#[test]
+fn a_call_that_misses_a_silent_host_is_not_repeated_where_that_host_is_unknown() {
+    let (mut script, mut job) = Script::with_job();
+    script.meet(2, HOSTS, &[]);
+    script.report_links(1, &[1, 2, 3, 4], &[4], &[4]);
+    let request = script.poll(&job);
+    let ended = JobState::Ended {
+        may_depend_on_host: true,
+    };
+    assert_eq!(script.step_at(1, request, &mut job, ended), JobStep::Finish);
+}
+
+#[test]
+fn a_stale_list_does_not_send_calls_to_a_host_without_a_report() {
+    let mut script = Script::new(3);
+    script.meet(1, HOSTS, &[]);
+    script.meet(2, &[1, 2, 3, 9], &[9]);
+    script.poll(&JobFollower::new(None));
+    assert_eq!(script.dialed, ["db1", "db2"]);
+}
+
+#[test]
+fn no_host_is_skipped_while_all_count_as_silent() {
+    let mut script = Script::new(2);
+    script.ask(Some(0), query(1));
+    script.fail(1);
+    script.fail(2);
+    script.pass(Span::from_millis(500));
+    script.fail(1);
+    script.welcome_with_links(2, &[1, 2], &[1], &[]);
+    script.receive(2, Kind::Query);
 }

@@ -1,6 +1,8 @@
 //! The commands that change hosts or groups, and those for backups.
+//!
+//! A command may repeat an interrupted one, so its summary tells the resulting state, not its work.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
@@ -19,10 +21,11 @@ pub(crate) fn create(
     groups: &Groups,
     voters: &[NodeId],
 ) -> Result<Outcome, Failure> {
+    check_distinct(voters.iter().copied())?;
     let placed = groups.0.iter().map(|group| (*group, voters.to_vec()));
     hosts.remote.admin().create_all(placed)?;
     Ok(Outcome::said(format!(
-        "created {}",
+        "created or found {}",
         counted(groups.0.len())
     )))
 }
@@ -35,12 +38,15 @@ pub(crate) fn move_groups(
 ) -> Result<Outcome, Failure> {
     let mut wanted = GroupHosts::of_voters(voters);
     wanted.learners = learners;
+    check_distinct(wanted.iter())?;
     let placed = groups.0.iter().map(|group| (*group, wanted.clone()));
     let report = hosts
         .remote
         .admin()
         .run(Procedure::SetHosts(placed.collect()), bar("moving"))?;
-    Ok(done(&report, |groups| format!("moved {groups}")))
+    Ok(done(&report, |groups| {
+        format!("these are the hosts of {groups}")
+    }))
 }
 
 pub(crate) fn remove(
@@ -58,15 +64,20 @@ pub(crate) fn remove(
         .remote
         .admin()
         .run(Procedure::Remove(groups.0.clone()), bar("removing"))?;
-    Ok(done(&report, |groups| format!("removed {groups}")))
+    Ok(done(&report, |groups| {
+        format!("no replica is left of {groups}")
+    }))
 }
 
 pub(crate) fn drain(hosts: &Connection, host: NodeId, onto: &[NodeId]) -> Result<Outcome, Failure> {
+    if onto == [host] {
+        return Err(Failure::usage(format_args!(
+            "expected another host than {host} in --onto"
+        )));
+    }
     let onto = Vec::from_iter(hosts.hosts_or_all(onto)?);
     let report = hosts.remote.admin().drain(host, &onto, bar("draining"))?;
-    Ok(done(&report, |groups| {
-        format!("moved {groups}; host {host} is empty")
-    }))
+    Ok(done(&report, |_| format!("host {host} is empty")))
 }
 
 pub(crate) fn replace(
@@ -84,7 +95,7 @@ pub(crate) fn replace(
         .admin()
         .replace(old, new, placed, bar("replacing"))?;
     Ok(done(&report, |groups| {
-        format!("host {new} has replaced host {old} in {groups}")
+        format!("host {new} has the place of host {old} in {groups}")
     }))
 }
 
@@ -114,6 +125,7 @@ pub(crate) fn set_hosts(
     list: &[(NodeId, String)],
     at: &[NodeId],
 ) -> Result<Outcome, Failure> {
+    check_distinct(list.iter().map(|(host, _)| *host))?;
     let mut receivers = at.to_vec();
     if receivers.is_empty() {
         receivers.extend(list.iter().map(|(host, _)| *host));
@@ -181,6 +193,17 @@ pub(crate) fn restore(
     };
     let report = hosts.remote.restore_all(folder, place, bar("restoring"))?;
     Ok(done(&report, |groups| format!("restored {groups}")))
+}
+
+/// Fails if a host is named twice.
+fn check_distinct(hosts: impl IntoIterator<Item = NodeId>) -> Result<(), Failure> {
+    let mut seen = BTreeSet::new();
+    match hosts.into_iter().find(|host| !seen.insert(*host)) {
+        Some(host) => Err(Failure::usage(format_args!(
+            "expected each host once, found host {host} twice"
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Returns the outcome of a complete procedure. `summary` gets the number of its groups in words.

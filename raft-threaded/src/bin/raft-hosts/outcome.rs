@@ -116,10 +116,7 @@ impl From<AdminError> for Failure {
                 (summary.to_string(), Outcome::of_report(report, None))
             }
             AdminError::Groups(failed) => (
-                format!(
-                    "{} groups have failed, and the others are done",
-                    failed.len()
-                ),
+                format!("{} groups have failed; any others are done", failed.len()),
                 Outcome::of_groups(failed.iter().map(|(group, cause)| (group.0, cause))),
             ),
             AdminError::Obstacle(ProcedureError::InvalidHosts) => return Self::usage(error),

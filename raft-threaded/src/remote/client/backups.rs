@@ -19,6 +19,7 @@ use raft_core::collections::{IdMap, sort};
 use raft_core::groups::{GroupHosts, GroupInfo, Procedure, ProcedureError, Report};
 use raft_core::{ClusterId, GroupId, NodeId};
 use serde::{Deserialize, Serialize};
+use tracing::warn;
 
 use super::admin::RemoteAdmin;
 use super::hosts::RemoteHosts;
@@ -141,6 +142,8 @@ impl RemoteHosts {
     ///
     /// # Errors
     ///
+    /// If a host does not answer; nothing is restored then.
+    ///
     /// If a file is missing or damaged, or a group exists; remove it first. A group that was restored from this folder before is
     /// kept with any later writes, and with its hosts once it has several voters. So the call can be repeated.
     pub fn restore_all(
@@ -156,7 +159,14 @@ impl RemoteHosts {
         }
 
         // A silent host may have a group of an earlier attempt, which would get a twin.
-        let listed = require_complete(self.admin().list()?)?;
+        let listed = self.admin().list()?;
+        if !listed.silent.is_empty() {
+            let mut untouched = Report::default();
+            untouched.total = wanted.len();
+            untouched.silent = listed.silent;
+            untouched.cut_off = listed.cut_off;
+            return require_complete(untouched);
+        }
         let existing = IdMap::from_iter(listed.groups.iter().map(|info| (info.group, info)));
         let is_restored = |info: &GroupInfo| backup_of(info.cluster) == u128::from(id);
         for (group, hosts) in &mut wanted {
@@ -359,8 +369,12 @@ impl Manifest {
     /// Updates the groups that have no file yet, and whose cluster is gone: drops those that were
     /// removed, and follows those that were created again. Stores the list if it has changed.
     fn follow_removals(&mut self, folder: &Path, listed: &Report) -> Result<(), AdminError> {
-        // A silent host may still have the cluster.
-        if !listed.silent.is_empty() {
+        let is_listed = |group: &GroupId| {
+            let info = info_of(listed, *group).filter(|info| info.cluster != ClusterId::NONE);
+            info.is_some_and(|info| self.check_cluster(info).is_ok())
+        };
+        // A silent host may still have a group. If none at all is left, the hosts were rebuilt.
+        if !listed.silent.is_empty() || !self.groups.keys().any(is_listed) {
             return Ok(());
         }
         let mut has_changed = false;
@@ -376,6 +390,10 @@ impl Manifest {
                 continue;
             }
             has_changed = true;
+            warn!(
+                group = group.0,
+                "a group was removed or created again before its backup"
+            );
             self.groups.remove(&group);
             self.clusters.remove(&group);
             if let Some(info) = info {
