@@ -27,9 +27,9 @@ use super::targets::Targets;
 const CONFIGURATIONS_MAX: u32 = 32;
 /// The first pause between two inventories is this part of the pulse interval. A deletion takes only a sync.
 const FIRST_PAUSE_DIVISOR: u64 = 4;
-/// Link timeouts for which it waits for a group that has only blank stores. A creation that is
-/// still going on usually ends sooner.
-const CREATION_TIMEOUTS: u64 = 4;
+/// Link timeouts for which it waits for a creation or a deletion that may never end. One that goes
+/// on usually ends sooner.
+const STORE_TIMEOUTS: u64 = 4;
 
 /// The work on one group.
 #[derive(Debug)]
@@ -69,6 +69,8 @@ pub(super) struct Relocation {
     replaces_learner: bool,
     /// Whether an exchange has sorted its hosts since it last passed one over.
     has_chosen: bool,
+    /// Until when it waits for the hosts that it has passed over, once all else is done.
+    cleanup_ends: Option<Time>,
     /// The host at which it has reserved a replica.
     reserved: Option<NodeId>,
 }
@@ -113,6 +115,7 @@ impl Relocation {
             voters: Vec::new(),
             replaces_learner: false,
             has_chosen: false,
+            cleanup_ends: None,
             reserved: None,
         }
     }
@@ -377,8 +380,18 @@ impl Relocation {
         }
 
         let step = self.goal.next_step(&stores, inventory);
+        // A host that was passed over gets a moment to delete its store, but may never do so.
+        if step == Step::Done
+            && let Some((host, _)) = stores.iter().find(|(_, view)| view.store.is_none())
+        {
+            let wait = context.link_timeouts(STORE_TIMEOUTS);
+            if context.now < *self.cleanup_ends.get_or_insert(context.now + wait) {
+                self.deadline = self.deadline.max(context.now + wait);
+                return Step::Wait(ProcedureError::Slow(host));
+            }
+        }
         let may_be_created = stores.iter().next().is_some()
-            && context.now < self.begun + context.link_timeouts(CREATION_TIMEOUTS);
+            && context.now < self.begun + context.link_timeouts(STORE_TIMEOUTS);
         if step == Step::Fail(ProcedureError::NoGroup) && may_be_created {
             return Step::Wait(ProcedureError::NoGroup);
         }

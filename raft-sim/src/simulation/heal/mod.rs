@@ -511,8 +511,13 @@ impl<S: Machine + 'static> Run<S> {
             return;
         }
         // A node that had trouble waits before it asks for leadership again. Each repetition of the trouble adds all
-        // earlier pauses, which have passed during the faults.
-        let rest = Span(50 * self.plan.options.election_timeout.0 + self.plan.time.0);
+        // earlier pauses, which have passed during the faults. An operator causes faults until now.
+        let faults = if self.has_operator {
+            Span(self.cluster.now().0)
+        } else {
+            self.plan.time
+        };
+        let rest = Span(50 * self.plan.options.election_timeout.0 + faults.0);
         let end = self.cluster.now() + self.patience() + rest;
         let is_led = self.run_until(end, Self::is_led_by_the_most_willing);
         let text = "a healed cluster is not led by a node of the highest priority";

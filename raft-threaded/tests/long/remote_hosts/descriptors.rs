@@ -5,7 +5,7 @@
 use std::fs::File;
 use std::net::SocketAddr;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{env, thread};
 
 use raft_core::replica::{Described, Serde};
@@ -44,8 +44,8 @@ fn with_few_files(test: impl FnOnce()) {
 /// Takes all free descriptors for the length of a shortage, and calls `work` again and again.
 fn during_shortage(mut work: impl FnMut()) {
     let mut taken = Vec::new();
-    let begun = Instant::now();
-    while begun.elapsed() < SHORTAGE {
+    let ended = crossbeam_channel::after(SHORTAGE);
+    while ended.is_empty() {
         taken.extend(std::iter::from_fn(|| File::open("/dev/null").ok()));
         work();
         crossbeam_channel::after(Duration::from_millis(1))
