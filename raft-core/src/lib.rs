@@ -198,6 +198,7 @@ pub use self::membership::change::{
 };
 pub use self::membership::configuration::{Configuration, Configurations};
 pub use self::membership::members::Members;
+pub use self::membership::peer_list::{PeerList, PeerListError};
 pub use self::membership::versions::Versions;
 #[doc(hidden)]
 pub use self::node::parts::carrier::{Extension, Readiness};

@@ -4,4 +4,5 @@ pub(crate) mod change;
 pub(crate) mod configuration;
 pub(crate) mod hashing;
 pub(crate) mod members;
+pub(crate) mod peer_list;
 pub(crate) mod versions;

@@ -24,6 +24,7 @@
 //! | store snapshots in a database | [`SnapshotTable`], [`TableSnapshots`] |
 //! | compare the states of replicas | [`FrozenState`], [`StateHash`], [`Divergence`] |
 //! | change the members in several steps, and report health | [`Admin`], [`AdminStep`], [`Standing`], [`LeaveRefusal`], [`HealthIssue`] |
+//! | form a cluster from a list of peers, and replace lost disks | [`Formation`], [`FormationStep`], [`FormationWait`] |
 //! | read the entries of a log | [`ReplicatedRequest`], [`command_of`] |
 #![cfg_attr(
     feature = "described",
@@ -114,6 +115,8 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+pub use self::admin::formation::wait::FormationWait;
+pub use self::admin::formation::{Formation, FormationStep};
 pub use self::admin::standing::{LeaveRefusal, Standing};
 use self::admin::troubles::Gap;
 pub use self::admin::troubles::HealthIssue;

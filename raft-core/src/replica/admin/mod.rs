@@ -3,7 +3,9 @@
 //! Invariant: each request ends in one answer, and no repetition reverts another change.
 
 mod attach;
+pub(crate) mod formation;
 mod move_member;
+mod replace;
 pub(crate) mod standing;
 pub(crate) mod troubles;
 

@@ -5,6 +5,7 @@
 mod arrival;
 pub(super) mod error;
 pub(super) mod file;
+mod formation_file;
 pub(super) mod image;
 pub(super) mod name;
 pub(super) mod store;

@@ -1,0 +1,151 @@
+//! The decisions of a blank store: whether to create a cluster, and with whom.
+//!
+//! The first listed node proposes the seats once all nodes are blank and unbound. Each store binds
+//! itself durably to the first seats that include it. The cluster starts once every seat is bound
+//! or its disk is lost.
+//!
+//! Invariant: a store is bound to one set of seats at most, and no cluster starts without each
+//! store that still exists. So a store that lasts takes part in one cluster only, however old the
+//! answers are that led to a proposal.
+
+use alloc::vec::Vec;
+
+use crate::types::{ClusterId, NodeId};
+
+use super::Round;
+use super::format::{Report, Seats, cluster_of};
+use super::wait::FormationWait;
+
+/// The next step of a blank store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Creation {
+    Bind(Seats),
+    Start(Seats),
+    Wait(FormationWait),
+}
+
+impl Round<'_> {
+    /// Decides the next step of this node, which is blank.
+    pub(super) fn decide_creation(&self) -> Creation {
+        let mut members = self.reports.values().filter(|report| !report.is_blank());
+        if let Some(seats) = &self.own.seats
+            && members
+                .clone()
+                .any(|report| report.cluster == cluster_of(seats))
+        {
+            return Creation::Start(seats.clone());
+        }
+        if let Some(member) = members.next() {
+            return Creation::Wait(self.wait_for_cluster(member));
+        }
+        let decided = match &self.own.seats {
+            _ if !self.own.forms_cluster => Err(FormationWait::Attachment),
+            Some(seats) => self
+                .check_start(seats)
+                .map(|()| Creation::Start(seats.clone())),
+            None => self.choose_seats().map(Creation::Bind),
+        };
+        decided.unwrap_or_else(Creation::Wait)
+    }
+
+    /// Returns how this node can get into the cluster of a node that has answered.
+    fn wait_for_cluster(&self, report: &Report) -> FormationWait {
+        let own = self.own.member;
+        let cluster: ClusterId = report.cluster;
+        let mut members = report.members.iter();
+        if members.any(|member| member.node == own.node && *member != own) {
+            if report.replaces_lost {
+                FormationWait::AutomaticReplacement(cluster)
+            } else {
+                FormationWait::ManualReplacement(cluster)
+            }
+        } else if report.members.contains(&own) {
+            FormationWait::Admission(cluster)
+        } else if report.past_voters.contains(&own.node) {
+            FormationWait::Detached(cluster)
+        } else if !self.own.forms_cluster {
+            FormationWait::Attachment
+        } else {
+            FormationWait::Admission(cluster)
+        }
+    }
+
+    /// Returns the seats to which this unbound store binds itself.
+    fn choose_seats(&self) -> Result<Seats, FormationWait> {
+        let own = self.own.member;
+        let agreeing = self.reports.values().filter(|report| self.agrees(report));
+        let mut proposed = agreeing.filter_map(|report| report.seats.as_ref());
+        if let Some(seats) = proposed.find(|seats| seats.contains(&own)) {
+            return Ok(seats.clone());
+        }
+        self.check_answers()?;
+        self.check_agreement()?;
+        // These have a seat for an earlier disk of this node, and go on without it.
+        let bound = self.nodes_where(|report| report.seats.is_some());
+        if !bound.is_empty() {
+            return Err(FormationWait::Creation(bound));
+        }
+        // Proposals of several nodes could differ, if a disk is lost between them.
+        if let Some(first) = self.reports.keys().find(|node| **node < own.node) {
+            return Err(FormationWait::Creation(alloc::vec![*first]));
+        }
+        let others = self.reports.values().map(|report| report.member);
+        Ok([own].into_iter().chain(others).collect())
+    }
+
+    /// Checks that the cluster to which this store is bound may start.
+    fn check_start(&self, seats: &Seats) -> Result<(), FormationWait> {
+        self.check_answers()?;
+        let mut unbound = Vec::new();
+        let mut lost = Vec::new();
+        for seat in seats.iter().filter(|seat| **seat != self.own.member) {
+            // The list may have changed since the proposal.
+            let Some(report) = self.reports.get(&seat.node) else {
+                return Err(FormationWait::Answers(alloc::vec![seat.node]));
+            };
+            match &report.seats {
+                _ if report.member != *seat => lost.push(seat.node),
+                None => unbound.push(seat.node),
+                Some(theirs) if theirs == seats => {}
+                Some(_) => return Err(FormationWait::Interrupted(alloc::vec![seat.node])),
+            }
+        }
+        if 2 * lost.len() >= seats.len() {
+            return Err(FormationWait::Interrupted(lost));
+        }
+        if !unbound.is_empty() {
+            self.check_agreement()?;
+            return Err(FormationWait::Creation(unbound));
+        }
+        Ok(())
+    }
+
+    /// Checks that all listed nodes have answered. A silent one may have data.
+    fn check_answers(&self) -> Result<(), FormationWait> {
+        if let Some((node, found)) = self.misplaced {
+            return Err(FormationWait::OtherNode(node, found));
+        }
+        let listed = self.list.iter().map(|(node, _)| node);
+        let others = listed.filter(|node| *node != self.own.member.node);
+        let silent: Vec<_> = others
+            .filter(|node| !self.reports.contains_key(node))
+            .collect();
+        if silent.is_empty() {
+            return Ok(());
+        }
+        Err(FormationWait::Answers(silent))
+    }
+
+    fn check_agreement(&self) -> Result<(), FormationWait> {
+        let differing = self.nodes_where(|report| !self.agrees(report));
+        if differing.is_empty() {
+            return Ok(());
+        }
+        Err(FormationWait::Agreement(differing))
+    }
+
+    fn nodes_where(&self, holds: impl Fn(&Report) -> bool) -> Vec<NodeId> {
+        let found = self.reports.iter().filter(|(_, report)| holds(report));
+        found.map(|(node, _)| *node).collect()
+    }
+}

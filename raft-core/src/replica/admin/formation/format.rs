@@ -1,0 +1,148 @@
+//! What a node stores about its formation, and what it tells other nodes.
+//!
+//! Both are a byte with the version, the encoded fields, and a CRC-32 of these.
+
+use alloc::collections::BTreeSet;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::codec::{decode_value, encode_value, value_bytes};
+use crate::membership::versions::Versions;
+use crate::types::{ClusterId, Member, NodeId, StorageId};
+
+const VERSION: u8 = 1;
+
+/// The parameters of the hash function FNV-1a with 128 bits.
+const FNV_OFFSET_BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
+const FNV_PRIME: u128 = (1 << 88) + 0x13b;
+
+/// The stores that are to become the first voters of a cluster, in the order of their nodes.
+pub(super) type Seats = Vec<Member>;
+
+/// The durable state of a formation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Record {
+    /// The store that it belongs to. A reset leaves the record of the earlier one behind.
+    pub(super) store: StorageId,
+    /// Whether the store was blank when it got a list, and has not been a voter since.
+    pub(super) is_new: bool,
+    /// The only cluster that this store may help to create. It never changes once it is set.
+    pub(super) seats: Option<Seats>,
+    /// The listed nodes that are or have been voters of this store's cluster.
+    pub(super) past_voters: BTreeSet<NodeId>,
+}
+
+impl Record {
+    pub(super) const fn empty(store: StorageId) -> Self {
+        Self {
+            store,
+            is_new: false,
+            seats: None,
+            past_voters: BTreeSet::new(),
+        }
+    }
+}
+
+/// The answer of a node to the question of another one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Report {
+    pub(super) member: Member,
+    pub(super) cluster: ClusterId,
+    pub(super) versions: Versions,
+    /// The hash of the nodes and addresses in its list.
+    pub(super) list: u128,
+    /// Its own address in that list.
+    pub(super) address: String,
+    pub(super) forms_cluster: bool,
+    pub(super) replaces_lost: bool,
+    /// As in its durable record.
+    pub(super) is_new: bool,
+    /// As in its durable record, while it has no cluster.
+    pub(super) seats: Option<Seats>,
+    pub(super) past_voters: BTreeSet<NodeId>,
+    /// The members of its latest configuration.
+    pub(super) members: BTreeSet<Member>,
+}
+
+impl Report {
+    pub(super) fn is_blank(&self) -> bool {
+        self.cluster == ClusterId::NONE
+    }
+
+    /// Returns whether the store is free to take a place in this cluster. It is not blank any more
+    /// if an earlier attempt to add it was interrupted.
+    pub(super) fn is_newcomer_to(&self, cluster: ClusterId) -> bool {
+        self.is_new && (self.is_blank() || self.cluster == cluster)
+    }
+}
+
+pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
+    let mut bytes = alloc::vec![VERSION];
+    encode_value(value, &mut bytes);
+    let checksum = crc32fast::hash(&bytes);
+    bytes.extend_from_slice(&checksum.to_le_bytes());
+    bytes
+}
+
+/// Returns `None` if the bytes are damaged, or have another version.
+pub(super) fn decode<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    let (checked, checksum) = bytes.split_last_chunk()?;
+    if crc32fast::hash(checked) != u32::from_le_bytes(*checksum) {
+        return None;
+    }
+    decode_value(checked.strip_prefix(&[VERSION])?).ok()
+}
+
+/// Returns a hash that is the same on all platforms and in all releases.
+pub(super) fn hash(value: &impl Serialize) -> u128 {
+    let step = |hash: u128, byte| (hash ^ u128::from(byte)).wrapping_mul(FNV_PRIME);
+    value_bytes(value).into_iter().fold(FNV_OFFSET_BASIS, step)
+}
+
+/// Returns the id of the cluster with these first voters. Store ids are random, so no other
+/// cluster has it.
+pub(super) fn cluster_of(seats: &Seats) -> ClusterId {
+    // The lowest bit tells it from `ClusterId::NONE`.
+    ClusterId(hash(seats) | 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn record() -> Record {
+        Record {
+            store: StorageId(1),
+            is_new: true,
+            seats: Some([1, 2].map(Member::of).to_vec()),
+            past_voters: [NodeId(3)].into(),
+        }
+    }
+
+    /// Nodes of different releases must read each other's records, and derive the same cluster.
+    #[test]
+    fn version_1_keeps_its_bytes_and_its_cluster_ids() {
+        let bytes = encode(&record());
+        assert_eq!(bytes[..bytes.len() - 4], [1, 1, 1, 1, 2, 1, 1, 2, 2, 1, 3]);
+        assert_eq!(decode(&bytes), Some(record()));
+        let seats = record().seats.unwrap();
+        assert_eq!(
+            cluster_of(&seats),
+            ClusterId(0xb38_01df_1a83_d94f_7080_3f0a_1f15_b94f)
+        );
+    }
+
+    #[test]
+    fn a_damaged_or_truncated_record_is_refused() {
+        let bytes = encode(&record());
+        for place in 0..bytes.len() {
+            let mut damaged = bytes.clone();
+            damaged[place] ^= 1;
+            assert_eq!(decode::<Record>(&damaged), None);
+            assert_eq!(decode::<Record>(&bytes[..place]), None);
+        }
+    }
+}

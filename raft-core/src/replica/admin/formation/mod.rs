@@ -1,0 +1,468 @@
+//! Forms a cluster from a list of peers, and keeps its members and addresses in line with the list.
+//!
+//! A node works in rounds: it asks the listed nodes for their reports, and decides on the answers.
+//! Read first: `creation.rs` for a blank store, and `changes.rs` for a leader.
+//!
+//! Invariant: only the answers of one round count, and a report tells of no binding before it is
+//! durable.
+
+mod changes;
+mod creation;
+mod format;
+pub(crate) mod wait;
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use crate::action::RoleKind;
+use crate::event::Input;
+use crate::membership::change::{MemberChange, MembershipChange};
+use crate::membership::configuration::Configuration;
+use crate::membership::peer_list::{PeerList, PeerListError};
+use crate::membership::versions::Versions;
+use crate::node::Status;
+use crate::options::Options;
+use crate::types::{ClusterId, Member, NodeId, Span, Time};
+use crate::wal::DiskError;
+
+use self::changes::is_silent;
+use self::creation::Creation;
+use self::format::{Record, Report, cluster_of};
+use self::wait::FormationWait;
+
+/// The number of rounds without progress after which they become rarer.
+const QUICK_ROUNDS: u32 = 8;
+/// Election timeouts between the rarer rounds.
+const SLOW_ROUND_TIMEOUTS: u64 = 4;
+/// The pause after a failed change doubles this often: to 64 s with default options.
+const BACKOFF_DOUBLINGS_MAX: u32 = 8;
+
+/// Creates or joins a cluster, replaces lost disks and changes addresses, as a [`PeerList`] allows.
+///
+/// A driver keeps one beside its replica. [The guide](crate::guide::forming) lists its duties.
+#[derive(Debug)]
+pub struct Formation {
+    own_node: NodeId,
+    list: PeerList,
+    versions: Versions,
+    election_timeout: Span,
+    request_timeout: Span,
+    /// The record as this node knows it.
+    record: Record,
+    /// The record that is known to be durable.
+    durable: Record,
+    /// The record that is being stored.
+    storing: Option<Record>,
+    /// The time before which a failed write is not repeated.
+    store_at: Time,
+    /// The nodes whose listed address no committed configuration has had since the start.
+    unconfirmed: BTreeSet<NodeId>,
+    phase: Phase,
+    /// The number of rounds since the last one that led to a step.
+    idle_rounds: u32,
+    attempts: Attempts,
+    wait: Option<FormationWait>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Phase {
+    Pausing { until: Time },
+    Asking { since: Time },
+}
+
+/// A leader's attempts to change the members.
+#[derive(Clone, Debug, Default)]
+struct Attempts {
+    /// The change that was requested after the last round. If it is still due, it has failed.
+    last: Option<Vec<MemberChange>>,
+    /// The number of failures in a row.
+    failures: u32,
+}
+
+/// The reports of one round, on which a node decides.
+struct Round<'a> {
+    list: &'a PeerList,
+    own: Report,
+    /// The reports of the other listed nodes.
+    reports: BTreeMap<NodeId, Report>,
+    /// A listed node, and another one that has answered at its address.
+    misplaced: Option<(NodeId, NodeId)>,
+}
+
+impl Round<'_> {
+    /// Returns whether a node wants to be a voter in a cluster of the same list.
+    const fn agrees(&self, report: &Report) -> bool {
+        report.forms_cluster && report.list == self.own.list
+    }
+}
+
+/// Work for the driver of a [`Formation`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum FormationStep {
+    /// Ask these nodes for their [reports](Formation::report), all at once. Pass the answers to
+    /// [`Formation::answered`], once all have arrived or the time is up.
+    #[non_exhaustive]
+    Ask {
+        /// The nodes and their addresses.
+        nodes: Vec<(NodeId, String)>,
+        /// How long to wait for an answer.
+        timeout: Span,
+    },
+    /// Store this record durably in place of the last one, then call [`Formation::stored`].
+    Store(Vec<u8>),
+    /// Pass this input to the replica.
+    Input(Input),
+    /// [Introduce](crate::replica::Replica::introduce) the newcomers to the replica, then request
+    /// the change. Its outcome needs no report.
+    #[non_exhaustive]
+    Change {
+        /// The change.
+        change: MembershipChange,
+        /// The stores that it adds, and the versions that their programs know.
+        newcomers: Vec<(Member, Versions)>,
+    },
+}
+
+impl Formation {
+    /// Creates it for a replica, whose program knows these
+    /// [versions](crate::replica::Replica::known_versions). `stored` is the record of the last
+    /// [`FormationStep::Store`].
+    ///
+    /// # Errors
+    ///
+    /// If the list is invalid, or the record of a blank store is damaged.
+    pub fn new(
+        list: PeerList,
+        options: &Options,
+        status: &Status<'_>,
+        versions: Versions,
+        stored: Option<&[u8]>,
+    ) -> Result<Self, PeerListError> {
+        let own = status.identity.member;
+        list.check(own.node)?;
+        let decoded = stored.and_then(format::decode::<Record>);
+        // A member learns the past voters again from the others.
+        if stored.is_some() && decoded.is_none() && is_blank(status) {
+            return Err(PeerListError::DamagedRecord);
+        }
+        let durable = decoded.unwrap_or(Record::empty(own.store));
+        let mut formation = Self {
+            own_node: own.node,
+            unconfirmed: list.iter().map(|(node, _)| node).collect(),
+            list,
+            versions,
+            election_timeout: options.election_timeout,
+            request_timeout: options.request_timeout,
+            record: durable.clone(),
+            durable,
+            storing: None,
+            store_at: Time(0),
+            phase: Phase::Pausing { until: Time(0) },
+            idle_rounds: 0,
+            attempts: Attempts::default(),
+            wait: None,
+        };
+        formation.observe(status);
+        let others = formation.others().into_iter().map(|(node, _)| node);
+        formation.wait = Some(FormationWait::Answers(others.collect()));
+        Ok(formation)
+    }
+
+    /// Returns the present answer to the question of another node.
+    #[must_use]
+    pub fn report(&self, status: &Status<'_>) -> Vec<u8> {
+        format::encode(&self.own_report(status))
+    }
+
+    /// Returns the latest configuration with the addresses that the transport has to use: listed
+    /// ones take precedence until a committed configuration has them.
+    #[must_use]
+    pub fn addresses(&self, status: &Status<'_>) -> Configuration {
+        let mut configuration = status.configuration.clone();
+        let mut members = configuration.members();
+        // A node that is no member yet needs its address to get answers.
+        members.insert(status.identity.member);
+        for member in members {
+            let is_known = configuration.addresses.contains_key(&member);
+            if let Some(listed) = self.list.address(member.node)
+                && (!is_known || self.unconfirmed.contains(&member.node))
+            {
+                configuration.addresses.insert(member, listed.into());
+            }
+        }
+        configuration
+    }
+
+    /// Returns what the node waits for, while it has no cluster.
+    #[must_use]
+    pub fn waiting_for(&self, status: &Status<'_>) -> Option<&FormationWait> {
+        self.wait.as_ref().filter(|_| is_blank(status))
+    }
+
+    /// Returns the time at which [`Formation::poll`] is due.
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<Time> {
+        let round = match self.phase {
+            Phase::Pausing { until } => Some(until),
+            Phase::Asking { .. } => None,
+        };
+        let store = self.needs_store().then_some(self.store_at);
+        round.into_iter().chain(store).min()
+    }
+
+    /// Returns the next step that is due. Call it until it returns `None`.
+    pub fn poll(&mut self, now: Time, status: &Status<'_>) -> Option<FormationStep> {
+        self.observe(status);
+        if self.needs_store() && self.store_at <= now {
+            self.storing = Some(self.record.clone());
+            return Some(FormationStep::Store(format::encode(&self.record)));
+        }
+        if !matches!(self.phase, Phase::Pausing { until } if until <= now) {
+            return None;
+        }
+        if !self.has_questions(status) {
+            self.attempts = Attempts::default();
+            let until = now + self.election_timeout;
+            self.phase = Phase::Pausing { until };
+            return None;
+        }
+        self.phase = Phase::Asking { since: now };
+        Some(FormationStep::Ask {
+            nodes: self.others(),
+            // Answers stay valid for a `request_timeout`, and a driver may be late.
+            timeout: Span(self.request_timeout.0 / 2),
+        })
+    }
+
+    /// Takes the answers to [`FormationStep::Ask`]: each node that was asked, with the report that
+    /// came from its address. Returns the step that follows from them.
+    pub fn answered(
+        &mut self,
+        now: Time,
+        status: &Status<'_>,
+        answers: &[(NodeId, Vec<u8>)],
+    ) -> Option<FormationStep> {
+        let Phase::Asking { since } = self.phase else {
+            return None;
+        };
+        self.idle_rounds = self.idle_rounds.saturating_add(1);
+        let is_quick = self.idle_rounds <= QUICK_ROUNDS;
+        self.pause(now, if is_quick { 1 } else { SLOW_ROUND_TIMEOUTS });
+        if now > since + self.request_timeout {
+            return None;
+        }
+        let decoded = answers
+            .iter()
+            .map(|(node, bytes)| (*node, format::decode(bytes)));
+        let reports: Vec<(NodeId, Report)> = decoded
+            .filter_map(|(node, report)| Some((node, report?)))
+            .collect();
+        if is_blank(status) {
+            self.observe(status);
+            return self.create(status, reports);
+        }
+        self.learn_past_voters(status, &reports);
+        self.change_members(now, status, reports)
+    }
+
+    /// Takes the result of [`FormationStep::Store`].
+    pub fn stored(&mut self, now: Time, result: Result<(), DiskError>) {
+        let Some(record) = self.storing.take() else {
+            return;
+        };
+        match result {
+            Ok(()) => self.durable = record,
+            Err(error) => {
+                self.store_at = now + self.election_timeout.times(SLOW_ROUND_TIMEOUTS);
+                self.wait = Some(FormationWait::Disk(error));
+            }
+        }
+    }
+
+    /// Learns from the committed configurations of the log. Call it after each
+    /// `Observation::Configuration`, because the log may be compacted before the next poll.
+    pub fn observe(&mut self, status: &Status<'_>) {
+        let own = status.identity.member;
+        if self.record.store != own.store {
+            self.record = Record::empty(own.store);
+        }
+        self.record.is_new |= is_blank(status);
+        // Earlier ones may be those of another cluster, after `Solo` or the restore of a backup.
+        let committed = status.committed_configurations();
+        for configuration in committed.skip_while(|configuration| !configuration.contains(own)) {
+            let voters = configuration.voters.iter().map(|voter| voter.node);
+            self.record.past_voters.extend(voters);
+            self.record.is_new &= !configuration.is_voter(own);
+        }
+        let list = &self.list;
+        self.record
+            .past_voters
+            .retain(|node| list.address(*node).is_some());
+        if status.configured.index <= status.commit_index {
+            for (member, address) in &status.configuration.addresses {
+                let is_current = status.configuration.member_of(member.node) == Some(*member);
+                if is_current && list.address(member.node) == Some(address) {
+                    self.unconfirmed.remove(&member.node);
+                }
+            }
+        }
+    }
+
+    fn needs_store(&self) -> bool {
+        self.storing.is_none() && self.record != self.durable
+    }
+
+    fn pause(&mut self, now: Time, election_timeouts: u64) {
+        let until = now + self.election_timeout.times(election_timeouts);
+        self.phase = Phase::Pausing { until };
+    }
+
+    fn others(&self) -> Vec<(NodeId, String)> {
+        let others = self.list.iter().filter(|(node, _)| *node != self.own_node);
+        others
+            .map(|(node, address)| (node, address.into()))
+            .collect()
+    }
+
+    fn own_report(&self, status: &Status<'_>) -> Report {
+        let own = status.identity.member;
+        let empty = Record::empty(own.store);
+        let of_own_store = |record: &&Record| record.store == own.store;
+        let record = Some(&self.record).filter(of_own_store).unwrap_or(&empty);
+        let durable = Some(&self.durable).filter(of_own_store).unwrap_or(&empty);
+        Report {
+            member: own,
+            cluster: status.identity.cluster,
+            versions: self.versions,
+            list: format::hash(&self.list.nodes),
+            address: self.list.address(own.node).unwrap_or_default().into(),
+            forms_cluster: self.list.forms_cluster,
+            replaces_lost: self.list.replaces_lost,
+            is_new: record.is_new && durable.is_new,
+            seats: durable.seats.clone().filter(|_| is_blank(status)),
+            past_voters: record.past_voters.clone(),
+            members: status.configuration.members(),
+        }
+    }
+
+    fn round(&self, status: &Status<'_>, reports: Vec<(NodeId, Report)>) -> Round<'_> {
+        let is_expected = |(node, report): &(NodeId, Report)| report.member.node == *node;
+        let misplaced = reports.iter().find(|answer| !is_expected(answer));
+        Round {
+            list: &self.list,
+            own: self.own_report(status),
+            misplaced: misplaced.map(|(node, report)| (*node, report.member.node)),
+            reports: reports.into_iter().filter(is_expected).collect(),
+        }
+    }
+
+    /// Returns whether answers could lead to a step. A complete, healthy cluster asks nothing.
+    fn has_questions(&self, status: &Status<'_>) -> bool {
+        if is_blank(status) {
+            return true;
+        }
+        let configuration = status.configuration;
+        let mut listed = self.list.iter().map(|(node, _)| node);
+        let lacks_voters = listed.any(|node| !self.record.past_voters.contains(&node));
+        if status.role != RoleKind::Leader {
+            // As the next leader, it must know which of the missing nodes were detached.
+            return lacks_voters && configuration.contains(status.identity.member);
+        }
+        let needs_change = |member: &Member| {
+            let is_lost =
+                self.list.replaces_lost && is_silent(status, *member, self.request_timeout);
+            let has_address = configuration.addresses.contains_key(member);
+            let is_listed = self.list.address(member.node).is_some();
+            is_listed && (is_lost || !has_address || self.unconfirmed.contains(&member.node))
+        };
+        lacks_voters || configuration.members().iter().any(needs_change)
+    }
+
+    /// Takes the next step of a blank store.
+    fn create(
+        &mut self,
+        status: &Status<'_>,
+        reports: Vec<(NodeId, Report)>,
+    ) -> Option<FormationStep> {
+        // Until the record is durable, this node does not know which seats a restart would find.
+        if self.record != self.durable {
+            return None;
+        }
+        match self.round(status, reports).decide_creation() {
+            Creation::Wait(wait) => {
+                if self.wait.as_ref() != Some(&wait) {
+                    self.idle_rounds = 0;
+                }
+                self.wait = Some(wait);
+                None
+            }
+            Creation::Bind(seats) => {
+                self.idle_rounds = 0;
+                let others = seats.iter().map(|seat| seat.node);
+                let others = others.filter(|node| *node != self.own_node);
+                self.wait = Some(FormationWait::Creation(others.collect()));
+                self.record.seats = Some(seats);
+                None
+            }
+            Creation::Start(voters) => {
+                // A store that has heard from the leader ignores the input, and gets a snapshot.
+                let cluster = cluster_of(&voters);
+                self.wait = Some(FormationWait::Admission(cluster));
+                Some(FormationStep::Input(Input::Bootstrap { cluster, voters }))
+            }
+        }
+    }
+
+    fn learn_past_voters(&mut self, status: &Status<'_>, reports: &[(NodeId, Report)]) {
+        self.observe(status);
+        for (_, report) in reports {
+            if report.cluster == status.identity.cluster {
+                let voters = report.past_voters.iter().copied();
+                let listed = voters.filter(|node| self.list.address(*node).is_some());
+                self.record.past_voters.extend(listed);
+            }
+        }
+    }
+
+    /// Takes the next step of a leader. Changes that fail take turns, with growing pauses in which
+    /// operators can make theirs.
+    fn change_members(
+        &mut self,
+        now: Time,
+        status: &Status<'_>,
+        reports: Vec<(NodeId, Report)>,
+    ) -> Option<FormationStep> {
+        if status.role != RoleKind::Leader || status.change_to.is_some() {
+            return None;
+        }
+        let round = self.round(status, reports);
+        let mut possible = round.possible_changes(status, &self.unconfirmed, self.request_timeout);
+        let reports = round.reports;
+        let last = self.attempts.last.take();
+        if last.as_ref().is_some_and(|last| possible.contains(last)) {
+            self.attempts.failures = self.attempts.failures.saturating_add(1);
+            self.pause(now, 1 << self.attempts.failures.min(BACKOFF_DOUBLINGS_MAX));
+            return None;
+        }
+        if last.is_some() || possible.is_empty() {
+            self.attempts.failures = 0;
+        }
+        let turn = (self.attempts.failures as usize).checked_rem(possible.len())?;
+        let mut change = MembershipChange::new(possible.swap_remove(turn));
+        change.expect = Some(status.configured);
+        self.attempts.last = Some(change.changes.clone());
+        self.idle_rounds = 0;
+        self.pause(now, 1);
+        let newcomers = reports.values().filter(|report| change.adds(report.member));
+        let newcomers = newcomers
+            .map(|report| (report.member, report.versions))
+            .collect();
+        Some(FormationStep::Change { change, newcomers })
+    }
+}
+
+fn is_blank(status: &Status<'_>) -> bool {
+    status.identity.cluster == ClusterId::NONE
+}

@@ -1,0 +1,73 @@
+//! The reasons for which an empty node waits.
+
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use crate::types::{ClusterId, NodeId};
+use crate::wal::DiskError;
+
+/// What a node without a cluster waits for. Its text is meant for operators.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum FormationWait {
+    /// These nodes have not answered with a list of peers. One of them may have the data.
+    #[error(
+        "waiting for {} to answer: start all listed nodes with the list of peers, and check their \
+         addresses",
+        names(.0)
+    )]
+    Answers(Vec<NodeId>),
+    /// The second node has answered at the address of the first.
+    #[error("expected node {0} at its address, found node {1}: correct the list of peers")]
+    OtherNode(NodeId, NodeId),
+    /// These nodes have other nodes or addresses in their lists, or are not to form a cluster.
+    #[error(
+        "waiting for {} to agree: give all nodes the same list of peers, and let all of them form \
+         the cluster",
+        names(.0)
+    )]
+    Agreement(Vec<NodeId>),
+    /// These nodes have to take the next step in creating the cluster.
+    #[error("waiting for {} to go on with creating the cluster", names(.0))]
+    Creation(Vec<NodeId>),
+    /// Disks were lost while the cluster was being created, so it can never be completed.
+    #[error(
+        "{} lost a disk while the cluster was being created, or took part in another attempt; no \
+         listed node has data, so create the cluster by hand with `init` on one node",
+        names(.0)
+    )]
+    Interrupted(Vec<NodeId>),
+    /// This node is not to form a cluster, and is no member of one.
+    #[error("waiting to be attached: this node was not told to form or join a cluster by itself")]
+    Attachment,
+    /// The leader of this cluster has to add the node.
+    #[error(
+        "waiting for the leader of cluster {0} to add this node; it needs a majority, and the same \
+         list of peers"
+    )]
+    Admission(ClusterId),
+    /// An earlier store of this node is a member, and the leader has to replace it.
+    #[error(
+        "an earlier disk of this node is a member of cluster {0}; waiting for the leader to \
+         replace it, which needs a majority of the voters without this node"
+    )]
+    AutomaticReplacement(ClusterId),
+    /// An earlier store of this node is a member, and an operator has to replace it.
+    #[error(
+        "an earlier disk of this node is a member of cluster {0}: check that it is mounted; if it \
+         is lost, call `replace` on a member"
+    )]
+    ManualReplacement(ClusterId),
+    /// The node was a voter of this cluster, and was removed.
+    #[error("this node was detached from cluster {0}: call `attach` on a member to add it again")]
+    Detached(ClusterId),
+    /// The node cannot store its record.
+    #[error("cannot store the record of the formation; trying again: {0}")]
+    Disk(DiskError),
+}
+
+fn names(nodes: &[NodeId]) -> String {
+    let ids: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+    let noun = if nodes.len() == 1 { "node" } else { "nodes" };
+    alloc::format!("{noun} {}", ids.join(", "))
+}
