@@ -226,7 +226,9 @@ pub use self::storage::folder::offline::{
 pub use self::storage::folder::piped_backup::{stream_backup, stream_export};
 pub use self::storage::folder::recordings::{RecordError, save_recording};
 pub use self::storage::folder::salvage::salvage;
-pub use self::storage::folder::{InitialMember, identity_of, init, init_joiner, inspect};
+pub use self::storage::folder::{
+    InitialMember, identity_of, init, init_if_empty, init_joiner, inspect,
+};
 pub use self::types::address::{
     AddressError, InvalidAddress, InvalidNode, ListenAddressError, NodeIdError, check_address,
     parse_address, parse_listen_address, parse_node_id, parse_nodes,
@@ -238,6 +240,7 @@ pub use self::types::host_status::{GroupStatus, GroupTroubles, HostStatus, LinkS
 pub use self::types::log_stats::SyncTimes;
 pub use self::types::membership::MoveError;
 pub use self::types::membership::{Force, Joiner, MemberRole, SoloOutcome};
+pub use self::types::peers_error::PeersError;
 pub use self::types::retry::Retry;
 pub use self::types::status::{
     CertificateStatus, DivergenceStatus, FormatsStatus, LeaderChangeStatus, MachineCallsStatus,

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use raft_core::Identity;
+use raft_core::{Identity, PeerList};
 
 use crate::kv::port::connection::access::Access;
 use crate::kv::port::{ClientLimits, RespFront};
@@ -11,7 +11,7 @@ use crate::kv::store::{KvQuery, KvStore};
 use crate::net::listener::listen;
 use crate::types::error::{ClientError, StartError, StopError};
 use crate::types::status::ServerStatus;
-use crate::{Server, ServerOptions};
+use crate::{PeersError, Server, ServerOptions};
 
 /// The options of a key-value server.
 #[derive(Clone, Debug)]
@@ -87,6 +87,15 @@ impl KvServer {
     pub fn reader(&self) -> Box<dyn Fn() -> Result<(), ClientError> + Send> {
         let client = self.server.client();
         Box::new(move || client.query(KvQuery::DbSize).map(drop))
+    }
+
+    /// Gives the server the list of all nodes, as [`Server::set_peers`].
+    ///
+    /// # Errors
+    ///
+    /// If the list is invalid or lacks this node, or the server has one already.
+    pub fn set_peers(&self, peers: PeerList) -> Result<(), PeersError> {
+        self.server.set_peers(peers)
     }
 
     /// Records whole commands, as [`Server::record_commands`].

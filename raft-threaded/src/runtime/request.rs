@@ -78,6 +78,11 @@ pub(crate) enum MemberOp {
         expect: Option<EntryId>,
         force: Force,
     },
+    /// Ask a node for the id of its store, then put that store in the place of the member's.
+    Replace {
+        place: Move,
+        expect: Option<EntryId>,
+    },
     /// Change the membership.
     Change(MembershipChange),
 }
@@ -142,7 +147,9 @@ impl MemberOp {
     /// Returns the entry that must have created the current configuration, if the request requires one.
     pub(crate) const fn expected(&self) -> Option<EntryId> {
         match self {
-            Self::Attach { expect, .. } | Self::Move { expect, .. } => *expect,
+            Self::Attach { expect, .. }
+            | Self::Move { expect, .. }
+            | Self::Replace { expect, .. } => *expect,
             Self::Change(change) => change.expect,
         }
     }
@@ -154,7 +161,7 @@ impl MemberOp {
                 .iter_mut()
                 .map(|joiner| &mut joiner.address)
                 .collect(),
-            Self::Move { to, .. } => vec![&mut to.address],
+            Self::Move { to, .. } | Self::Replace { place: to, .. } => vec![&mut to.address],
             Self::Change(change) => change.changes.iter_mut().filter_map(address_mut).collect(),
         }
     }
@@ -162,7 +169,7 @@ impl MemberOp {
     /// Returns whether the request adds nodes to the cluster.
     pub(super) fn adds_nodes(&self) -> bool {
         match self {
-            Self::Attach { .. } => true,
+            Self::Attach { .. } | Self::Replace { .. } => true,
             Self::Move { .. } => false,
             Self::Change(change) => change.changes.iter().any(|change| change.added().is_some()),
         }

@@ -20,10 +20,10 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use mio::Registry;
-use raft_core::replica::{RequestError, StateMachine};
+use raft_core::replica::{FormationWait, RequestError, StateMachine};
 use raft_core::wal::{Wal, WalOptions};
 use raft_core::{
-    Configuration, Identity, Options, Rejection, RestoreError, Restored, TransferRefusal,
+    Configuration, Identity, Options, PeerList, Rejection, RestoreError, Restored, TransferRefusal,
 };
 use tracing::{info, warn};
 
@@ -36,7 +36,7 @@ use crate::net::stream::Security;
 #[cfg(feature = "tls")]
 use crate::net::tls::TlsOptions;
 use crate::runtime::front::{Front, NoFront};
-use crate::runtime::group::calls::Call;
+use crate::runtime::group::calls::{Call, FormationCall};
 use crate::runtime::leadership::LeadershipEvents;
 use crate::runtime::main_loop::io::Io;
 use crate::runtime::main_loop::threads::{self, CallLimits, Threads};
@@ -59,6 +59,7 @@ use crate::transport::tcp::Tcp;
 use crate::transport::tcp::heartbeat_repeater::Timing;
 use crate::transport::{Introduction, MESSAGE_OVERHEAD_BYTES, Mailbox, PeerTransport, Transport};
 use crate::types::error::{ClientError, StartError, StopError};
+use crate::types::peers_error::PeersError;
 use crate::types::status::ServerStatus;
 
 /// How long a leader that stops keeps running after it transferred leadership: a few heartbeats.
@@ -122,6 +123,7 @@ impl ServerOptions {
 /// | --- | --- |
 /// | start | [`init`](crate::init) or [`init_joiner`](crate::init_joiner) once, then [`Server::start`] |
 /// | start over a custom transport | [`Server::start_with_transport`], formerly [`Server::start_with_courier`] |
+/// | form a cluster, replace lost disks, change all addresses | [`init_if_empty`](crate::init_if_empty), [`Server::set_peers`], [`Server::waiting_for`] |
 /// | send commands and queries, change the members | [`Server::client`]; from other processes: [`Server::serve_clients`] |
 /// | act only while leading | [`Server::leadership`] |
 /// | change settings while it runs | [`Server::compare_states`], [`Server::keep_events`], [`Server::scale_snapshot_distance`] |
@@ -318,6 +320,45 @@ where
     #[must_use]
     pub fn status(&self) -> Option<ServerStatus> {
         self.client().status()
+    }
+
+    /// Gives the server the list of all nodes. Call it once after each start.
+    ///
+    /// The listed addresses take precedence until the configuration has them. If the list says so,
+    /// empty nodes form a cluster or join it, and a member that has lost its disk is replaced. The
+    /// call does not wait for that. [The guide](raft_core::guide::forming) has the rules.
+    ///
+    /// ```no_run
+    /// use raft_core::{NodeId, PeerList};
+    /// use raft_threaded::{Server, ServerOptions, init_if_empty, parse_nodes};
+    /// # use raft_core::replica::Serde;
+    /// # mod counter { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/server/counter.rs")); }
+    /// # use counter::Counter;
+    ///
+    /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let nodes = parse_nodes("1=db1:7101,2=db2:7101,3=db3:7101")?;
+    /// let options = ServerOptions::new("data", "0.0.0.0:7101".parse()?);
+    /// init_if_empty(NodeId(2), &options.data)?;
+    /// let server = Server::start(options, Counter::default())?;
+    /// server.set_peers(PeerList::new(nodes).form_cluster().replace_lost())?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// If the list is invalid or lacks this node, or the server has one already.
+    pub fn set_peers(&self, peers: PeerList) -> Result<(), PeersError> {
+        let begin = |done| FormationCall::Begin(peers, done);
+        self.client().requests.formation(begin).wait()?
+    }
+
+    /// Returns what this node waits for, if it has a [list of peers](Server::set_peers) and no
+    /// cluster yet. The log gets each new reason, too.
+    #[must_use]
+    pub fn waiting_for(&self) -> Option<FormationWait> {
+        let asked = self.client().requests.formation(FormationCall::WaitingFor);
+        asked.wait().ok()?
     }
 
     /// Saves the latest calls of the node to a new file for `raft-sim incident`, with its history and the recordings in its data

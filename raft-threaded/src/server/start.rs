@@ -80,15 +80,15 @@ pub(crate) fn start_replica<
     // Mix in randomness, so that nodes with the same seed do not time out in step.
     options.seed ^= u64::try_from(random()? >> 64).unwrap_or(0);
     report(&restored);
-    let verdict = store.stored_verdict(restored.identity.member.store);
-    let verdict = verdict.map_err(RecoveryError::from)?;
+    let stored = store.stored_beside(restored.identity.member.store);
+    let stored = stored.map_err(RecoveryError::from)?;
     let (snapshots, threads) = SnapshotWorkers::start(store, wakeup)
         .map_err(StartError::system("cannot start the snapshot threads"))?;
     // Servers that share a thread could not go on during a call.
     let has_threads = shared.is_none();
     let replica = || {
         Single::new(
-            (options, restored, verdict),
+            (options, restored, stored),
             served,
             snapshots,
             wakeup,

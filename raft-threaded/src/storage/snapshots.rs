@@ -41,6 +41,8 @@ pub(crate) enum Work<I> {
     Remove(EntryId),
     /// Store that the state of this store was found to be wrong, or that it no longer is.
     Verdict(StorageId, Option<Index>),
+    /// Store the record of the formation.
+    Formation(Vec<u8>),
 }
 
 impl<I> Work<I> {
@@ -63,6 +65,7 @@ pub(crate) enum SnapshotEvent<I> {
     Panicked(ImageUse, Box<MachineFailure>),
     /// The verdict about the state could not be stored.
     VerdictFailed(DiskError),
+    FormationStored(Result<(), DiskError>),
     /// The work has no result for the replica.
     Nothing,
 }
@@ -110,10 +113,22 @@ impl<D: Disk> AbortableStore<D> {
         Ok(Self { store, ending })
     }
 
-    /// As [`SnapshotStore::stored_verdict`].
-    pub(crate) fn stored_verdict(&mut self, id: StorageId) -> Result<Option<Index>, DiskError> {
-        self.store.stored_verdict(id)
+    /// Reads what the folder has for this store besides its log and its snapshots.
+    pub(crate) fn stored_beside(&mut self, id: StorageId) -> Result<StoredBeside, DiskError> {
+        Ok(StoredBeside {
+            verdict: self.store.stored_verdict(id)?,
+            formation: self.store.stored_formation()?,
+        })
     }
+}
+
+/// The small files of a server beside its snapshots.
+#[derive(Debug)]
+pub(crate) struct StoredBeside {
+    /// The entry at which the state was found to be wrong.
+    pub(crate) verdict: Option<Index>,
+    /// The record of the formation.
+    pub(crate) formation: Option<Vec<u8>>,
 }
 
 /// The handle to the snapshot threads, which end when it is dropped.
@@ -249,6 +264,7 @@ pub(crate) fn perform<I: Image, D: Disk>(
         | Work::Export(..)
         | Work::Check(_)
         | Work::Remove(_)
+        | Work::Formation(_)
         | Work::Verdict(..) => (ImageUse::None, ""),
     };
     let event = MachineFailure::catch(method, || carry_out(store, job, ending));
@@ -285,6 +301,11 @@ fn carry_out<I: Image, D: Disk>(
         }
         Work::Check(id) => return Some(SnapshotEvent::Checked(id, store.length(id).map(drop))),
         Work::Remove(id) => SnapshotDone::Retained(store.remove(id)),
+        Work::Formation(record) => {
+            return Some(SnapshotEvent::FormationStored(
+                store.store_formation(&record),
+            ));
+        }
         Work::Verdict(id, verdict) => {
             return Some(match store.store_verdict(id, verdict) {
                 Ok(()) => SnapshotEvent::Nothing,

@@ -19,7 +19,9 @@ use tracing::debug;
 
 use super::handshake::{Introduction, decode_with_more, encode};
 use super::tcp::who_is::AskError;
-use super::{Inquiry, LARGEST_WAITING, PeerTransport, RECEIVED_BYTES_MAX, TransportEvent};
+use super::{
+    Inquiry, LARGEST_WAITING, PeerTransport, RECEIVED_BYTES_MAX, REPORT_BYTES_MAX, TransportEvent,
+};
 use crate::base::channel::{self, Sender};
 use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
 use crate::base::mutex::lock;
@@ -105,6 +107,8 @@ pub(crate) struct CustomTransport {
     /// The address of this node in the configuration.
     address: String,
     addresses: VecMap<Member, Addresses>,
+    /// The frame that follows the identity in answers, or nothing. Earlier releases do not read it.
+    report: Bytes,
     transport: Box<dyn Transport>,
     letters: Inbox<Bytes>,
     /// The number of bytes in `letters`.
@@ -135,13 +139,17 @@ impl CustomTransport {
             own,
             address: String::new(),
             addresses: VecMap::new(),
+            report: Bytes::new(),
             transport: Box::new(connect(mailbox)?),
             letters,
             waiting,
             asked,
             questions: Questions {
                 asks,
-                open: Arc::default(),
+                open: Arc::new(Open {
+                    last: AtomicU64::new(getrandom::u64().map_err(io::Error::other)?),
+                    waiting: Mutex::default(),
+                }),
             },
             encoder: Encoder::default(),
             more: false,
@@ -165,11 +173,13 @@ impl CustomTransport {
             }
             Head::WhoAreYou(question, answer_to) => {
                 let answer = self.letter_of(&Head::Here(question, self.own));
-                self.transport.send(&answer_to, answer);
+                self.transport
+                    .send(&answer_to, [answer, self.report.clone()].concat().into());
             }
             Head::Here(question, who) => {
                 let who = Introduction { versions, ..who };
-                self.questions.answered(question, who);
+                let report = next(REPORT_BYTES_MAX).ok().map(Vec::from);
+                self.questions.answered(question, Answer { who, report });
             }
         }
         Ok(())
@@ -218,6 +228,10 @@ impl PeerTransport for CustomTransport {
 
     fn set_identity(&mut self, identity: Identity, _now: Time, _registry: &Registry) {
         self.own.identity = identity;
+    }
+
+    fn set_report(&mut self, report: Vec<u8>) {
+        self.report = small_frame(&report);
     }
 
     fn identity(&self) -> Identity {
@@ -284,24 +298,27 @@ struct Questions {
 }
 
 /// The requests that are not answered yet.
-#[derive(Default)]
 struct Open {
+    /// Starts at a random number, so that a late answer to an earlier process matches no request.
     last: AtomicU64,
-    waiting: Mutex<IdMap<u64, Sender<Introduction>>>,
+    waiting: Mutex<IdMap<u64, Sender<Answer>>>,
+}
+
+struct Answer {
+    who: Introduction,
+    report: Option<Vec<u8>>,
 }
 
 impl Questions {
-    fn answered(&self, question: u64, who: Introduction) {
+    fn answered(&self, question: u64, answer: Answer) {
         if let Some(waits) = lock(&self.open.waiting).remove(&question) {
             // The caller may have given up.
-            let _ = waits.try_send(who);
+            let _ = waits.try_send(answer);
         }
     }
-}
 
-impl Inquiry for Questions {
-    fn who_is(&self, address: &str, timeout: Duration) -> Result<Introduction, AskError> {
-        let question = self.open.last.fetch_add(1, Ordering::Relaxed) + 1;
+    fn ask(&self, address: &str, timeout: Duration) -> Result<Answer, AskError> {
+        let question = self.open.last.fetch_add(1, Ordering::Relaxed);
         let (answers, answered) = channel::bounded(1);
         lock(&self.open.waiting).insert(question, answers);
         let mut answer = Err(AskError::Io(ErrorKind::TimedOut.into()));
@@ -316,5 +333,15 @@ impl Inquiry for Questions {
         }
         lock(&self.open.waiting).remove(&question);
         answer
+    }
+}
+
+impl Inquiry for Questions {
+    fn who_is(&self, address: &str, timeout: Duration) -> Result<Introduction, AskError> {
+        Ok(self.ask(address, timeout)?.who)
+    }
+
+    fn report_of(&self, address: &str, timeout: Duration) -> Result<Option<Vec<u8>>, AskError> {
+        Ok(self.ask(address, timeout)?.report)
     }
 }

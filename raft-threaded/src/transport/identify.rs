@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_core::{ClusterId, Identity, Member, MemberChange, Versions};
+use raft_core::{ClusterId, Identity, Member, MemberChange, NodeId, Versions};
 
 use crate::base::clock;
 use crate::transport::tcp::who_is::AskError;
@@ -66,6 +66,50 @@ impl Move {
     }
 }
 
+/// Asks a node that is to become a member of the cluster `own` for its identity. Blocks while it
+/// waits for the answer.
+pub(crate) fn ask_newcomer(
+    inquiry: &dyn Inquiry,
+    node: NodeId,
+    address: &str,
+    own: ClusterId,
+) -> Result<Introduction, JoinerError> {
+    let address = address.to_string();
+    let until = clock::after(IDENTIFY_TIMEOUT);
+    let mut answer = inquiry.who_is(&address, IDENTIFY_TIMEOUT);
+    // The node may have been started a moment ago.
+    while matches!(answer, Err(AskError::Io(_))) && clock::now() < until {
+        clock::sleep(PAUSE);
+        answer = inquiry.who_is(&address, IDENTIFY_TIMEOUT);
+    }
+    Err(match answer {
+        Ok(found) if found.identity.member.node != node => JoinerError::OtherNode {
+            node,
+            address,
+            found: found.identity.member.node,
+        },
+        // A node of this cluster may be a former or a current member: the leader checks that.
+        Ok(found) if [ClusterId::NONE, own].contains(&found.identity.cluster) => {
+            return Ok(found);
+        }
+        Ok(found) => JoinerError::Occupied {
+            node,
+            address,
+            cluster: found.identity.cluster,
+        },
+        Err(AskError::Io(error)) => JoinerError::Silent {
+            node,
+            address,
+            error: error.to_string(),
+        },
+        Err(AskError::Strange(error) | AskError::Untrusted(error)) => JoinerError::NotAPeer {
+            node,
+            address,
+            error,
+        },
+    })
+}
+
 impl Joiner {
     /// Asks the node for its identity, and returns the change that adds it, with the versions that it knows. Blocks
     /// while it waits for the answer.
@@ -74,41 +118,8 @@ impl Joiner {
         inquiry: &dyn Inquiry,
         own: ClusterId,
     ) -> Result<(MemberChange, Versions), JoinerError> {
-        let node = self.node;
-        let address = self.address.clone();
-        let until = clock::after(IDENTIFY_TIMEOUT);
-        let mut answer = inquiry.who_is(&address, IDENTIFY_TIMEOUT);
-        // The node may have been started a moment ago.
-        while matches!(answer, Err(AskError::Io(_))) && clock::now() < until {
-            clock::sleep(PAUSE);
-            answer = inquiry.who_is(&address, IDENTIFY_TIMEOUT);
-        }
-        Err(match answer {
-            Ok(found) if found.identity.member.node != node => JoinerError::OtherNode {
-                node,
-                address,
-                found: found.identity.member.node,
-            },
-            // A node of this cluster may be a former or a current member: the leader checks that.
-            Ok(found) if [ClusterId::NONE, own].contains(&found.identity.cluster) => {
-                return Ok((self.change(found.identity.member), found.versions));
-            }
-            Ok(found) => JoinerError::Occupied {
-                node,
-                address,
-                cluster: found.identity.cluster,
-            },
-            Err(AskError::Io(error)) => JoinerError::Silent {
-                node,
-                address,
-                error: error.to_string(),
-            },
-            Err(AskError::Strange(error) | AskError::Untrusted(error)) => JoinerError::NotAPeer {
-                node,
-                address,
-                error,
-            },
-        })
+        let found = ask_newcomer(inquiry, self.node, &self.address, own)?;
+        Ok((self.change(found.identity.member), found.versions))
     }
 
     fn change(&self, member: Member) -> MemberChange {
@@ -122,8 +133,6 @@ impl Joiner {
 
 #[cfg(test)]
 mod tests {
-    use raft_core::NodeId;
-
     use super::*;
     use crate::base::fixtures::assert_contains;
     use crate::transport::fixtures::{identity_with, introduction};
@@ -132,6 +141,14 @@ mod tests {
     impl Inquiry for Introduction {
         fn who_is(&self, _address: &str, _timeout: Duration) -> Result<Self, AskError> {
             Ok(*self)
+        }
+
+        fn report_of(
+            &self,
+            _address: &str,
+            _timeout: Duration,
+        ) -> Result<Option<Vec<u8>>, AskError> {
+            Ok(None)
         }
     }
 

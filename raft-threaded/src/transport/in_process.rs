@@ -39,6 +39,8 @@ struct Mailboxes {
 /// The mailbox of a node.
 struct Mailbox {
     owner: Introduction,
+    /// The report of its formation.
+    report: Option<Vec<u8>>,
     waiting: VecDeque<Box<Envelope>>,
     /// Nodes that stopped since the owner last checked.
     left: Vec<Member>,
@@ -50,6 +52,16 @@ impl Mailboxes {
     fn reached(&mut self, from: NodeId, to: Member) -> Option<&mut Mailbox> {
         let cut_off = self.cut_off.contains(&from) || self.cut_off.contains(&to.node);
         self.mailboxes.get_mut(&to).filter(|_| !cut_off)
+    }
+
+    /// Returns the mailbox at an address, unless its node is disconnected.
+    fn answering(&self, address: &str) -> Result<&Mailbox, AskError> {
+        let is_connected =
+            |mailbox: &&Mailbox| !self.cut_off.contains(&mailbox.owner.identity.member.node);
+        self.at(address).filter(is_connected).ok_or_else(|| {
+            let nobody = "no server with this address runs in the network";
+            AskError::Io(io::Error::new(ErrorKind::NotFound, nobody))
+        })
     }
 
     /// Returns the mailbox of the node with an address from [`address_of`].
@@ -79,6 +91,7 @@ impl Exchange {
         }
         let mailbox = Mailbox {
             owner,
+            report: None,
             waiting: VecDeque::new(),
             left: Vec::new(),
             wakeup,
@@ -115,14 +128,11 @@ impl Exchange {
 
 impl Inquiry for Exchange {
     fn who_is(&self, address: &str, _patience: Duration) -> Result<Introduction, AskError> {
-        let mailboxes = self.mailboxes();
-        let mailbox = mailboxes.at(address);
-        let mailbox =
-            mailbox.filter(|d| !mailboxes.cut_off.contains(&d.owner.identity.member.node));
-        mailbox.map(|mailbox| mailbox.owner).ok_or_else(|| {
-            let nobody = "no server with this address runs in the network";
-            AskError::Io(io::Error::new(ErrorKind::NotFound, nobody))
-        })
+        Ok(self.mailboxes().answering(address)?.owner)
+    }
+
+    fn report_of(&self, address: &str, _timeout: Duration) -> Result<Option<Vec<u8>>, AskError> {
+        Ok(self.mailboxes().answering(address)?.report.clone())
     }
 }
 
@@ -178,6 +188,13 @@ impl PeerTransport for Port {
             }
             mailbox.owner = self.own;
             mailboxes.mailboxes.insert(identity.member, mailbox);
+        }
+    }
+
+    fn set_report(&mut self, report: Vec<u8>) {
+        let mut mailboxes = self.exchange.mailboxes();
+        if let Some(mailbox) = mailboxes.mailboxes.get_mut(&self.own.identity.member) {
+            mailbox.report = Some(report);
         }
     }
 

@@ -41,6 +41,9 @@ pub(crate) const MESSAGE_OVERHEAD_BYTES: u64 = 8 << 20;
 /// and a peer may have another value. Buffers grow only as the bytes arrive.
 const RECEIVED_BYTES_MAX: u64 = (256 << 20) + MESSAGE_OVERHEAD_BYTES;
 
+/// The length limit of the report of a formation. The largest cluster needs half of it.
+const REPORT_BYTES_MAX: u64 = 32 << 10;
+
 /// The byte limit of a queue, as a multiple of the largest message.
 const LARGEST_WAITING: u64 = 4;
 
@@ -89,6 +92,9 @@ pub(crate) trait PeerTransport: Send {
 
     /// Changes the identity of this node after it has joined or left a cluster.
     fn set_identity(&mut self, identity: Identity, now: Time, registry: &Registry);
+
+    /// Sets the report of this node's formation, which follows its identity in answers.
+    fn set_report(&mut self, report: Vec<u8>);
 
     /// Returns the identity of this node.
     fn identity(&self) -> Identity;
@@ -189,4 +195,7 @@ pub(crate) trait PeerTransport: Send {
 pub(crate) trait Inquiry: Send {
     /// Returns the identity of the node at an address. Blocks for about `timeout` at most.
     fn who_is(&self, address: &str, timeout: Duration) -> Result<Introduction, AskError>;
+
+    /// Returns the report of its formation in the same way, or `None` if it has no list of peers.
+    fn report_of(&self, address: &str, timeout: Duration) -> Result<Option<Vec<u8>>, AskError>;
 }

@@ -7,6 +7,7 @@ pub(crate) mod host_error;
 pub(crate) mod host_status;
 pub(crate) mod log_stats;
 pub(crate) mod membership;
+pub(crate) mod peers_error;
 pub(crate) mod remote_error;
 pub(crate) mod retry;
 pub(crate) mod standing;

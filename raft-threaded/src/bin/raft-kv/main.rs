@@ -98,6 +98,8 @@ enum Verb {
     Attach(cluster::Attach),
     /// Remove nodes from a cluster.
     Detach(cluster::Detach),
+    /// Replace a node that has lost its disk.
+    Replace(cluster::Replace),
     /// Make learners voters.
     #[command(
         mut_arg("timeout", as_long_as_it_takes),
@@ -244,6 +246,7 @@ fn main() -> ExitCode {
         Verb::Check(arguments) => check::run(&arguments),
         Verb::Members(arguments) => members::run(&arguments),
         Verb::Attach(arguments) => cluster::attach(arguments),
+        Verb::Replace(arguments) => cluster::replace(arguments),
         Verb::Detach(arguments) => cluster::detach(arguments),
         Verb::Promote(arguments) => cluster::promote(arguments),
         Verb::Demote(arguments) => cluster::demote(arguments),

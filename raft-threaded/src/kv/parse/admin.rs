@@ -74,6 +74,17 @@ pub(super) fn set_address(arguments: &[Bytes]) -> Result<Parsed, String> {
     })))
 }
 
+/// Parses `RAFT.REPLACE id host:port [EXPECT term.index]`.
+pub(super) fn replace(arguments: &[Bytes]) -> Result<Parsed, String> {
+    let usage = "RAFT.REPLACE id host:port [EXPECT term.index]";
+    let words = Words::new(arguments, &["EXPECT"], usage);
+    let (node, address) = words.one_address()?;
+    Ok(Parsed::Admin(AdminOp::Members(MemberOp::Replace {
+        place: Move { node, address },
+        expect: words.expected()?,
+    })))
+}
+
 /// Parses `RAFT.TRANSFER [id]`.
 pub(super) fn transfer(arguments: &[Bytes]) -> Result<Parsed, String> {
     let words = Words::new(arguments, &[], "RAFT.TRANSFER [id]");

@@ -114,6 +114,7 @@ const TABLE: &[Spec] = &[
     admin_op("RAFT.INIT", -2, admin::init),
     admin_op("RAFT.ATTACH", -2, admin::attach),
     admin_op("RAFT.DETACH", -2, admin::change_each),
+    admin_op("RAFT.REPLACE", -2, admin::replace),
     admin_op("RAFT.PROMOTE", -2, admin::change_each),
     admin_op("RAFT.DEMOTE", -2, admin::change_each),
     admin_op("RAFT.MOVE", -2, admin::set_address),

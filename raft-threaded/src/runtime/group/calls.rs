@@ -4,8 +4,8 @@ use bytes::Bytes;
 use crossbeam_channel::TrySendError;
 use raft_core::groups::ReplicaId;
 use raft_core::remote::{Response, Work};
-use raft_core::replica::StateMachine;
-use raft_core::{ClusterId, RequestId};
+use raft_core::replica::{FormationWait, StateMachine};
+use raft_core::{ClusterId, NodeId, PeerList, RequestId};
 
 use super::machine_calls::Inspect;
 use super::membership::Asked;
@@ -19,6 +19,7 @@ use crate::runtime::leadership::Subscriber;
 use crate::runtime::main_loop::io::Io;
 use crate::runtime::request::{AdminOutcome, Request};
 use crate::types::error::ClientError;
+use crate::types::peers_error::PeersError;
 use crate::types::status::ServerStatus;
 
 /// A call from another thread.
@@ -44,8 +45,20 @@ pub(crate) enum Call<S: StateMachine> {
     Publish(Completion<Update>),
     /// Tell the other members this address of a client port.
     Advertise(String),
+    /// Work with the list of peers, which only servers have.
+    Formation(FormationCall),
     /// Shut down cleanly.
     Shutdown,
+}
+
+/// A call about the list of peers.
+pub(crate) enum FormationCall {
+    /// Use this list from now on.
+    Begin(PeerList, Completion<Result<(), PeersError>>),
+    /// Continue with the reports of the listed nodes.
+    Answered(Vec<(NodeId, Vec<u8>)>),
+    /// Return what the node waits for.
+    WaitingFor(Completion<Option<FormationWait>>),
 }
 
 /// A call, and the replica that it is for.
@@ -112,6 +125,7 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
             Call::ReportLeadership(subscriber) => self.state.leadership.add(subscriber),
             Call::Publish(answer) => self.state.publisher.waiting = Some(answer),
             Call::Advertise(address) => self.replica.advertise(io.now, address),
+            Call::Formation(_) => unreachable!("a server takes these calls itself"),
             Call::Shutdown => io.stopping = Some(Ok(())),
         }
     }

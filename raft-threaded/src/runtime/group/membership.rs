@@ -1,12 +1,12 @@
-//! Creating a cluster and changing its members. [`Admin`](raft_core::replica::Admin) decides, and threads ask other nodes for
+//! Creating a cluster and changing its members. [`Admin`] decides, and threads ask other nodes for
 //! their identity.
 //!
 //! Invariant: a repeated request creates no second cluster.
 
-use raft_core::replica::{AdminStep, RequestError};
+use raft_core::replica::{Admin, AdminStep, RequestError};
 use raft_core::{
-    ClusterId, IdentityRefusal, Input, MembershipChange, Outcome, Quota, Rejection, RequestId,
-    Status, StorageId, Time, Versions,
+    ClusterId, EntryId, IdentityRefusal, Input, MembershipChange, Outcome, Quota, Rejection,
+    RequestId, Status, StorageId, Time, Versions,
 };
 use tracing::warn;
 
@@ -17,7 +17,8 @@ use crate::base::threads::spawn;
 use crate::runtime::front::Front;
 use crate::runtime::main_loop::io::Io;
 use crate::runtime::request::{AdminOutcome, MemberOp};
-use crate::transport::Inquiry;
+use crate::transport::identify::ask_newcomer;
+use crate::transport::{Inquiry, Introduction};
 use crate::types::address::is_one_place;
 use crate::types::error::{ClientError, JoinerError};
 use crate::types::membership::{Force, Move};
@@ -34,6 +35,12 @@ pub(crate) type Asked = Result<Verified, ClientError>;
 pub(crate) enum Verified {
     /// This change is right. The versions are those that its new members know, in order.
     Change(MembershipChange, Vec<Versions>),
+    /// This store is to replace that of its node.
+    Replacement {
+        found: Introduction,
+        address: String,
+        expect: Option<EntryId>,
+    },
     /// No other node answers at the address at which this one is to create a cluster.
     Init(Move),
 }
@@ -62,6 +69,18 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
                     let mut change = MembershipChange::new(changes);
                     change.expect = expect;
                     Ok(Verified::Change(change, versions))
+                });
+            }
+            MemberOp::Replace { place, expect } => {
+                let own = status.identity.cluster;
+                return self.ask_first(io, request, move |inquiry| {
+                    let found = ask_newcomer(inquiry, place.node, &place.address, own)?;
+                    let address = place.address;
+                    Ok(Verified::Replacement {
+                        found,
+                        address,
+                        expect,
+                    })
                 });
             }
             MemberOp::Move {
@@ -132,6 +151,19 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
                 Err(Rejection::Identity(IdentityRefusal::OtherCluster { expected, found }).into())
             }
             Verified::Init(place) => self.create_cluster(io, request, place, true),
+            Verified::Replacement {
+                found,
+                address,
+                expect,
+            } => {
+                let member = found.identity.member;
+                let change = Admin::replacement(&self.replica.status(), member, address);
+                let mut change = change.map_err(Rejection::Change)?;
+                change.expect = expect.or(change.expect);
+                self.replica.introduce(member, found.versions);
+                self.take_step(io, request, AdminStep::Change(change));
+                Ok(())
+            }
             Verified::Change(change, versions) => {
                 let joiners = change.changes.iter().filter_map(|step| step.added());
                 for (member, versions) in joiners.zip(versions) {

@@ -275,6 +275,7 @@ impl<S: SendMachine> Replicas<S> {
             return discard(event);
         };
         match event {
+            SnapshotEvent::FormationStored(_) => unreachable!("a host has no list of peers"),
             SnapshotEvent::VerdictFailed(error) => {
                 let cause = "replicas cannot store whether their state is wrong";
                 self.summary.warn(cause, id.group, &error);

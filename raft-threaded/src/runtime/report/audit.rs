@@ -265,6 +265,12 @@ fn describe(order: &AdminOp) -> Option<String> {
         AdminOp::Members(MemberOp::Move { to, .. }) => {
             format!("move node {} to {}", to.node, to.address)
         }
+        AdminOp::Members(MemberOp::Replace { place, .. }) => {
+            format!(
+                "replace node {} with the store at {}",
+                place.node, place.address
+            )
+        }
         AdminOp::Members(MemberOp::Change(change)) => {
             list(change.changes.iter().map(describe_change))
         }

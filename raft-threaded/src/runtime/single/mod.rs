@@ -2,6 +2,7 @@
 //!
 //! Read first: [`LocalReplicas`], through which the main loop drives it.
 
+mod formation;
 mod peers;
 mod snapshots;
 
@@ -16,15 +17,16 @@ use raft_core::replica::{
 };
 use raft_core::wal::{DiskError, LaneEvent, LogTask};
 use raft_core::{
-    Action, Body, Envelope, Index, Input, Member, Observation, Options, Refusal, RequestId,
-    RestoreError, Restored, Span, Time,
+    Action, Body, Envelope, Input, Member, Observation, Options, Refusal, RequestId, RestoreError,
+    Restored, Span, Time,
 };
 use tracing::{error, info};
 
+use self::formation::FormationDriver;
 use crate::base::clock;
 use crate::base::inbox::{Inbox, Wakeup, inbox};
 use crate::runtime::front::Front;
-use crate::runtime::group::calls::{Addressed, CallOutlet};
+use crate::runtime::group::calls::{Addressed, Call, CallOutlet};
 use crate::runtime::group::machine_calls::{MachineJob, report_overdue_deadline};
 use crate::runtime::group::{CALLS, Group, GroupState, SendMachine, id_of};
 use crate::runtime::main_loop::io::{Io, Job, LocalReplicas};
@@ -34,7 +36,7 @@ use crate::runtime::report::incidents::{self, MEMORY_BYTES};
 use crate::runtime::report::{links, recorder};
 use crate::runtime::request::Request;
 use crate::storage::log::writer::{LogEvent, LogJob};
-use crate::storage::snapshots::{SnapshotWorkers, Work};
+use crate::storage::snapshots::{SnapshotWorkers, StoredBeside, Work};
 use crate::storage::verdict::StoredVerdict;
 use crate::types::error::StopError;
 
@@ -59,6 +61,7 @@ pub(crate) struct Single<S: StateMachine, F> {
     pub(crate) refused_by_ports: Arc<AtomicU64>,
     noted_refusals: u64,
     stored_verdict: StoredVerdict,
+    peers: FormationDriver<S>,
     calls: Inbox<Addressed<S>>,
     /// Forwarded proposals that wait for the front. Each peer limits how many it has in flight.
     held: Vec<Input>,
@@ -70,12 +73,13 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
     /// Creates the replica, and the outlet for its clients. If the server has threads of its own, it goes on during calls of
     /// the state machine.
     pub(crate) fn new(
-        (options, restored, verdict): (Options, Restored, Option<Index>),
+        (options, restored, stored): (Options, Restored, StoredBeside),
         (machine, front): (S, F),
         snapshots: SnapshotWorkers<S::Image>,
         wakeup: &Arc<Wakeup>,
         has_threads: bool,
     ) -> Result<(Self, CallOutlet<S>), RestoreError> {
+        let StoredBeside { verdict, formation } = stored;
         let to = id_of(&restored);
         let mut replica = Replica::new(clock::now(), options, restored, machine)?;
         replica.contain_panics();
@@ -103,6 +107,7 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
             refused_by_ports: Arc::default(),
             noted_refusals: 0,
             stored_verdict: StoredVerdict::new(verdict.is_some()),
+            peers: FormationDriver::new(options, formation, outlet.clone()),
             calls,
             held: Vec::new(),
             outputs: Vec::new(),
@@ -154,11 +159,12 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
     }
 
     /// Updates the transport after the node has joined or left a cluster.
-    fn follow_identity(&self, io: &mut Io) {
+    fn follow_identity(&mut self, io: &mut Io) {
         let identity = self.replica.identity();
         if identity != io.transport.identity() {
             info!(cluster = %identity.cluster, store = %identity.member.store, "the node's identity has changed");
             io.transport.set_identity(identity, io.now, &io.registry);
+            self.follow_list(io);
         }
     }
 
@@ -201,7 +207,9 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
                 self.group().keep_history(io);
                 if let Observation::Configuration { id, configuration } = observation {
                     self.state.admin.configured(id, &configuration);
-                    io.transport.set_members(&configuration, io.now);
+                    if !self.follow_list(io) {
+                        io.transport.set_members(&configuration, io.now);
+                    }
                 }
             }
             Action::Alert(alert) => {
@@ -301,12 +309,19 @@ impl<S: SendMachine, F: Front<S>> LocalReplicas for Single<S, F> {
         while taken < CALLS
             && let Some((_, call)) = self.calls.take()
         {
-            self.group().on_call(io, call);
+            if let Call::Formation(call) = call {
+                self.on_formation_call(io, call);
+            } else {
+                self.group().on_call(io, call);
+            }
             taken += 1;
         }
         self.take_requests(io);
         if self.state.admin.next_deadline().is_some() {
             self.group().poll_admin(io);
+        }
+        if self.peers.next_deadline().is_some_and(|due| due <= io.now) {
+            self.poll_formation(io);
         }
         // Tick last, so that a message from the leader that has arrived prevents an election timeout.
         let deadline = self.replica.next_deadline();
@@ -418,6 +433,7 @@ impl<S: SendMachine, F: Front<S>> LocalReplicas for Single<S, F> {
             self.replica.next_deadline(),
             self.backoff.next_deadline(),
             self.check_snapshot_at,
+            self.peers.next_deadline(),
             self.state.next_deadline(),
             self.state
                 .reporter

@@ -78,6 +78,7 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
                 SnapshotEvent::VerdictFailed(_) => {
                     self.stored_verdict = StoredVerdict::Unknown(io.now)
                 }
+                SnapshotEvent::FormationStored(result) => self.on_formation_stored(io, result),
                 SnapshotEvent::Checked(id, result) => self.on_checked(io, id, result),
                 SnapshotEvent::Nothing => {}
             }

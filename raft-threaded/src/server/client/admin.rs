@@ -38,6 +38,22 @@ impl<S: StateMachine> Client<S> {
         self.requests.attach(joiners).wait()
     }
 
+    /// Replaces a member that has lost its disk with the empty node that runs at `address`. The
+    /// node keeps its id and its role. Call it on any other member; the others need a majority.
+    ///
+    /// The call can be repeated after any error, and has no effect once the node is replaced.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::attach`], or if the node is no member.
+    pub fn replace(
+        &self,
+        node: NodeId,
+        address: impl Into<String>,
+    ) -> Result<EntryId, ClientError> {
+        self.requests.replace(node, address).wait()
+    }
+
     /// Removes nodes from the cluster.
     ///
     /// # Errors

@@ -13,7 +13,7 @@ use raft_core::{
 };
 
 use crate::base::slot::Slot;
-use crate::runtime::group::calls::Call;
+use crate::runtime::group::calls::{Call, FormationCall};
 use crate::runtime::group::replies::{Completion, Waiter};
 use crate::runtime::leadership::{LeadershipEvents, reports};
 use crate::runtime::request::{
@@ -198,6 +198,16 @@ impl<S: StateMachine> AsyncClient<S> {
         self.order(AdminOp::Members(attach), CHANGED)
     }
 
+    /// Replaces the store of a member, as [`Client::replace`](crate::Client::replace).
+    pub fn replace(&self, node: NodeId, address: impl Into<String>) -> Pending<EntryId> {
+        let address = address.into();
+        let replace = MemberOp::Replace {
+            place: Move { node, address },
+            expect: None,
+        };
+        self.order(AdminOp::Members(replace), CHANGED)
+    }
+
     /// Removes nodes from the cluster, as [`Client::detach`](crate::Client::detach).
     pub fn detach(&self, nodes: &[NodeId]) -> Pending<EntryId> {
         let changes = nodes.iter().map(|&node| MemberChange::Remove { node });
@@ -316,6 +326,14 @@ impl<S: StateMachine> AsyncClient<S> {
     /// Tells the other members the address of a client port.
     pub(crate) fn advertise(&self, address: String) {
         self.handle.calls.send(Call::Advertise(address));
+    }
+
+    /// Makes a call about the list of peers.
+    pub(crate) fn formation<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(Completion<T>) -> FormationCall,
+    ) -> Pending<T> {
+        self.send(|done| Call::Formation(call(done)))
     }
 
     /// Changes a setting of the server.

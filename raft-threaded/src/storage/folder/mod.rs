@@ -175,6 +175,28 @@ pub fn init_joiner(node: NodeId, data: &Path) -> Result<Identity, StartError> {
     Ok(identity)
 }
 
+/// Creates the data folder of an empty node as [`init_joiner`] does, unless it exists. Returns the
+/// identity in it. A program that gives its server a [list of peers](crate::Server::set_peers) calls
+/// this before each start.
+///
+/// # Errors
+///
+/// If the folder belongs to another node, is in use, or has other files than those of a node.
+pub fn init_if_empty(node: NodeId, data: &Path) -> Result<Identity, StartError> {
+    let identity = match data.is_dir().then(|| identity_of(data)) {
+        None | Some(Err(StartError::NoLog { .. })) => return init_joiner(node, data),
+        Some(found) => found?,
+    };
+    if identity.member.node != node {
+        return Err(StartError::WrongNode {
+            directory: data.to_path_buf(),
+            found: identity.member.node.0,
+            asked: node.0,
+        });
+    }
+    Ok(identity)
+}
+
 fn create(
     data: &Path,
     identity: Identity,

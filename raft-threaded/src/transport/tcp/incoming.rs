@@ -382,6 +382,12 @@ impl Incoming {
         }
     }
 
+    /// Sends a further frame to a dialer that has asked for the identity. If the socket does not
+    /// take all of it, the dialer gets none.
+    pub(super) fn add_to_answer(&mut self, frame: &[u8]) {
+        let _ = self.stream.write(frame);
+    }
+
     /// Sends the reason to the dialer before the connection is closed.
     pub(super) fn refuse(&mut self, error: &IncomingError) {
         let sentence = error.to_string();

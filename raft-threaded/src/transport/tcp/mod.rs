@@ -24,6 +24,7 @@ pub(crate) mod who_is;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use mio::event::Event;
 use mio::{Interest, Registry, Token};
 use raft_core::collections::sort;
@@ -86,6 +87,8 @@ pub(crate) struct Tcp {
     scratch: Vec<u8>,
     /// When a member last looked for an earlier store of this node.
     wanted_at: Option<Time>,
+    /// The frame that follows the identity in answers. Earlier releases do not read it.
+    report: Option<Bytes>,
     /// Whether accepting a connection failed and has to be retried.
     accept_again: bool,
     /// Set if heartbeats are repeated. Hosts do without that: their pulses pass between fragments.
@@ -145,6 +148,7 @@ impl Tcp {
             spares: SpareEnvelopes::default(),
             scratch: vec![0; READ_BYTES],
             wanted_at: None,
+            report: None,
             accept_again: false,
             timing: None,
         })
@@ -188,6 +192,10 @@ impl PeerTransport for Tcp {
             }
         }
         self.peers.set_identity(identity);
+    }
+
+    fn set_report(&mut self, report: Vec<u8>) {
+        self.report = Some(small_frame(&report));
     }
 
     fn identity(&self) -> Identity {
@@ -606,6 +614,9 @@ impl Tcp {
             } else {
                 debug!(node, %error, "a peer's connection ended");
             }
+        }
+        if let (IncomingError::Told, Some(report)) = (error, &self.report) {
+            incoming.add_to_answer(report);
         }
         incoming.refuse(error);
         let _ = registry.deregister(incoming.stream());

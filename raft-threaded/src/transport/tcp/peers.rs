@@ -175,7 +175,8 @@ impl Peers {
             peer.set_endpoint(endpoint.filter(|_| is_member), now);
         }
         for (member, address) in &configuration.addresses {
-            if is_member && *member != own && !self.peers.contains_key(member) {
+            // Another store of this node has the same address, or is being replaced.
+            if is_member && member.node != own.node && !self.peers.contains_key(member) {
                 let guard = (member.node, self.security.clone());
                 let mut peer = Peer::new(address, token(), guard);
                 peer.configured = Some(address.clone());

@@ -4,14 +4,15 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
+use raft_core::Time;
 
 use crate::base::clock;
 use crate::net::dns::Names;
 use crate::net::frame::{FrameError, small_frame, take_frame};
-use crate::net::stream::Security;
-use crate::transport::Inquiry;
+use crate::net::stream::{Security, Stream};
 use crate::transport::handshake::{HelloError, Introduction, Opening};
+use crate::transport::{Inquiry, REPORT_BYTES_MAX};
 
 /// Maximum length of an answer, which may also be the text of an error.
 const ANSWER_BYTES_MAX: u64 = 4 << 10;
@@ -70,6 +71,25 @@ pub(super) struct AskOverTcp {
 
 impl Inquiry for AskOverTcp {
     fn who_is(&self, address: &str, timeout: Duration) -> Result<Introduction, AskError> {
+        self.ask_with(address, timeout, ask)
+    }
+
+    fn report_of(&self, address: &str, timeout: Duration) -> Result<Option<Vec<u8>>, AskError> {
+        self.ask_with(address, timeout, |stream, security, timeout| {
+            let mut answer = Answer::request(stream, security, timeout)?;
+            answer.introduction()?;
+            Ok(answer.frame(REPORT_BYTES_MAX)?.map(Vec::from))
+        })
+    }
+}
+
+impl AskOverTcp {
+    fn ask_with<T: Send + 'static>(
+        &self,
+        address: &str,
+        timeout: Duration,
+        ask: fn(TcpStream, &Security, Duration) -> Result<T, AskError>,
+    ) -> Result<T, AskError> {
         let security = self.security.clone();
         self.names
             .reach(address, timeout.into(), move |address, timeout| {
@@ -85,44 +105,76 @@ pub(crate) fn ask(
     security: &Security,
     timeout: Duration,
 ) -> Result<Introduction, AskError> {
-    let until = clock::after(timeout);
-    stream.set_write_timeout(Some(timeout))?;
-    let mut stream = security.inquire(stream)?;
-    stream.write_all(&small_frame(&Opening::WhoAreYou.encode()))?;
-    let mut buffer = BytesMut::new();
-    let mut chunk = [0; 512];
-    loop {
-        if let Some(answer) = take_frame(&mut buffer, ANSWER_BYTES_MAX)? {
-            return match Introduction::decode(&answer) {
-                Ok(introduction) => {
-                    let node = introduction.identity.member.node;
-                    let checked = stream.check_node(node);
-                    checked.map_err(|error| AskError::Untrusted(error.to_string()))?;
-                    Ok(introduction)
-                }
-                // The answer is a peer's reason for rejecting the request.
-                Err(HelloError::NotAPeer) => {
-                    let sentence = String::from_utf8_lossy(&answer).into_owned();
-                    Err(AskError::Strange(sentence))
-                }
-                Err(error) => Err(AskError::Strange(error.to_string())),
-            };
-        }
-        // Sockets do not accept a timeout of zero.
-        let left = clock::until(until).max(Duration::from_millis(1));
-        stream.socket().set_read_timeout(Some(left))?;
-        let read = stream.read(&mut chunk).map_err(|error| {
-            // A client port waits for the rest of a request that it does not understand. A node that is starting listens
-            // before it answers.
-            if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) {
-                AskError::Strange(silent())
-            } else {
-                error.into()
+    Answer::request(stream, security, timeout)?.introduction()
+}
+
+/// The answer of a node while it arrives: its introduction, and then its report, if it has one.
+struct Answer {
+    stream: Stream<TcpStream>,
+    buffer: BytesMut,
+    until: Time,
+}
+
+impl Answer {
+    fn request(
+        stream: TcpStream,
+        security: &Security,
+        timeout: Duration,
+    ) -> Result<Self, AskError> {
+        let until = clock::after(timeout);
+        stream.set_write_timeout(Some(timeout))?;
+        let mut stream = security.inquire(stream)?;
+        stream.write_all(&small_frame(&Opening::WhoAreYou.encode()))?;
+        let buffer = BytesMut::new();
+        Ok(Self {
+            stream,
+            buffer,
+            until,
+        })
+    }
+
+    fn introduction(&mut self) -> Result<Introduction, AskError> {
+        let answer = self.frame(ANSWER_BYTES_MAX)?;
+        let answer = answer.ok_or_else(|| io::Error::from(ErrorKind::UnexpectedEof))?;
+        match Introduction::decode(&answer) {
+            Ok(introduction) => {
+                let node = introduction.identity.member.node;
+                let checked = self.stream.check_node(node);
+                checked.map_err(|error| AskError::Untrusted(error.to_string()))?;
+                Ok(introduction)
             }
-        });
-        match read? {
-            0 => return Err(io::Error::from(ErrorKind::UnexpectedEof).into()),
-            count => buffer.extend_from_slice(&chunk[..count]),
+            // The answer is a peer's reason for rejecting the request.
+            Err(HelloError::NotAPeer) => {
+                let sentence = String::from_utf8_lossy(&answer).into_owned();
+                Err(AskError::Strange(sentence))
+            }
+            Err(error) => Err(AskError::Strange(error.to_string())),
+        }
+    }
+
+    /// Returns the next frame, or `None` at the end of the connection.
+    fn frame(&mut self, bytes_max: u64) -> Result<Option<Bytes>, AskError> {
+        let mut chunk = [0; 512];
+        loop {
+            if let Some(frame) = take_frame(&mut self.buffer, bytes_max)? {
+                return Ok(Some(frame));
+            }
+            // Sockets do not accept a timeout of zero.
+            let left = clock::until(self.until).max(Duration::from_millis(1));
+            self.stream.socket().set_read_timeout(Some(left))?;
+            let read = self.stream.read(&mut chunk).map_err(|error| {
+                // A client port waits for the rest of a request that it does not understand. A node that is starting listens
+                // before it answers.
+                if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) {
+                    AskError::Strange(silent())
+                } else {
+                    error.into()
+                }
+            });
+            match read? {
+                0 => return Ok(None),
+                count => self.buffer.extend_from_slice(&chunk[..count]),
+            }
         }
     }
 }

@@ -60,6 +60,25 @@ pub(crate) struct Detach {
     expect: Expect,
 }
 
+/// Arguments of `replace`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Start the node with its id and an empty folder first: `raft-kv serve --join --id 3 --data DIR ...`. It keeps its role.
+The other voters need a majority. The command can be repeated after any error, and has no effect once the node is
+replaced. `raft-kv serve --replace-lost` makes it unnecessary.
+
+Example:
+  raft-kv replace --to db1:6379 3=db3:7103")]
+pub(crate) struct Replace {
+    #[command(flatten)]
+    to: Target,
+    /// The node, and the address at which it listens for peers.
+    #[arg(value_name = "ID=HOST:PORT")]
+    place: NodeAddress,
+    #[command(flatten)]
+    expect: Expect,
+}
+
 /// Arguments of `promote` and `demote`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Nodes {
@@ -146,6 +165,13 @@ pub(crate) fn detach(arguments: Detach) -> Result<(), Failure> {
     each_once(arguments.nodes.iter().copied())?;
     let order = words("RAFT.DETACH", arguments.nodes.iter().map(u64::to_string));
     let done = format!("detached {}", list(arguments.nodes.iter().copied()));
+    arguments.to.change(order, arguments.expect, &done)
+}
+
+pub(crate) fn replace(arguments: Replace) -> Result<(), Failure> {
+    let NodeAddress { id, address } = arguments.place;
+    let done = format!("node {id} is a member with the store at {address}");
+    let order = words("RAFT.REPLACE", [id.to_string(), address]);
     arguments.to.change(order, arguments.expect, &done)
 }
 

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use raft_core::{ClusterId, HaltReason, NodeId};
+use raft_core::{ClusterId, HaltReason, NodeId, PeerList};
 use raft_threaded::kv::{KvOptions, KvServer, Password};
 use raft_threaded::{
     ClientError, ServerOptions, ServerStatus, StartError, StopError, identity_of, init_joiner,
@@ -49,6 +49,7 @@ To change them, restart one node at a time. Raise --election-timeout-ms on all n
 Examples:
   raft-kv serve --id 1 --data node-1 --peer-addr 0.0.0.0:7101 --client-addr 0.0.0.0:6379
   raft-kv serve --join --id 4 --data node-4 --peer-addr 0.0.0.0:7104 --client-addr 0.0.0.0:6379
+  raft-kv serve --id 2 --data node-2 --peer-addr 0.0.0.0:7101 --form-cluster --peers 1=db1:7101,2=db2:7101,3=db3:7101
   raft-kv serve --config /etc/raft-kv/node.toml --log debug"
 )]
 pub(crate) struct Arguments {
@@ -77,6 +78,7 @@ pub(crate) fn run(arguments: Box<Arguments>) -> Result<(), Failure> {
     settings.check_standard_input(arguments.config.as_ref())?;
     let node = settings.node_options()?;
     let tls = settings.tls()?;
+    let peers = settings.peer_list()?;
     let _log = logging::start(settings.log.as_deref(), settings.log_format)?;
     let access = settings.access()?;
     if let Some(count @ 2..) = access.password.as_ref().map(Password::count) {
@@ -90,7 +92,8 @@ pub(crate) fn run(arguments: Box<Arguments>) -> Result<(), Failure> {
     let clients = settings.client_addr;
     let clients = clients.unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], 6379)));
     let listened = [(peer_addr, "peers"), (clients, "clients")];
-    prepare(&data, settings.id, arguments.join, &listened)?;
+    let may_be_empty = arguments.join || settings.form_cluster;
+    prepare(&data, settings.id, may_be_empty, &listened)?;
     let mut server = ServerOptions::new(&data, peer_addr);
     server.node = node;
     server.tls = tls;
@@ -115,19 +118,23 @@ pub(crate) fn run(arguments: Box<Arguments>) -> Result<(), Failure> {
         let address = serve_metrics_with_reads(address, move || asked.ask(), move || read.read())?;
         tracing::info!(%address, "answering GET /metrics, /health and /ready");
     }
-    serve(&options, &settings, &stopper, &watched)
+    serve(&options, &settings, peers.as_ref(), &stopper, &watched)
 }
 
 /// Serves until it is told to stop. After a reset, the node starts again and waits to be attached.
 fn serve(
     options: &KvOptions,
     settings: &Settings,
+    peer_list: Option<&PeerList>,
     stopper: &Stopper,
     watched: &Watched,
 ) -> Result<(), Failure> {
     loop {
         let started = KvServer::start_with(options.clone(), &settings.limits())?;
         started.scale_snapshot_distance(settings.snapshot_distance_factor())?;
+        if let Some(list) = peer_list {
+            started.set_peers(list.clone())?;
+        }
         if settings.record_commands {
             started.record_commands()?;
         }
@@ -140,7 +147,8 @@ fn serve(
         let version = env!("CARGO_PKG_VERSION");
         tracing::info!(%clients, %peers, %data, %version, "serving");
         let identity = started.identity();
-        if identity.cluster == ClusterId::NONE {
+        // A node with a list of peers logs what it waits for.
+        if identity.cluster == ClusterId::NONE && peer_list.is_none() {
             let node = identity.member.node;
             let place = place_of(peers);
             tracing::info!(

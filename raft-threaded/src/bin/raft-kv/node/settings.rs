@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use raft_core::{Options, OptionsError, Span};
-use raft_threaded::TlsOptions;
+use raft_core::{NodeId, Options, OptionsError, PeerList, Span};
 use raft_threaded::kv::{Access, ClientLimits, Password, PasswordError, Scripts};
+use raft_threaded::{TlsOptions, parse_nodes};
 use serde::Deserialize;
 
 use crate::args::environment::read_text;
@@ -40,6 +40,11 @@ fn quota(text: &str) -> Result<u64, String> {
     args::mebibytes(0..=u64::MAX / MIB)(text)
 }
 
+fn peers(text: &str) -> Result<PeerList, String> {
+    let nodes = parse_nodes(text).map_err(|error| error.to_string())?;
+    Ok(PeerList::new(nodes))
+}
+
 /// The settings of one node.
 #[derive(Clone, Debug, Default, Deserialize, clap::Args)]
 #[serde(default, deny_unknown_fields)]
@@ -59,6 +64,21 @@ pub(super) struct Settings {
     #[arg(long, value_name = "IP:PORT", value_parser = args::ip_port)]
     #[serde(alias = "client-addr", deserialize_with = "written::address")]
     pub(super) client_addr: Option<SocketAddr>,
+    /// All nodes of the cluster, including this one, with the addresses at which peers reach them.
+    /// These addresses take precedence until the cluster has stored them, so all can change at once.
+    #[arg(long, value_name = "ID=HOST:PORT,...", value_parser = peers)]
+    #[serde(deserialize_with = "written::peers")]
+    peers: Option<PeerList>,
+    /// Become a voter without an operator: create the cluster if all of --peers are empty, and
+    /// otherwise join it. Creates the data folder, as --join does.
+    #[arg(long)]
+    #[serde(alias = "form-cluster")]
+    pub(super) form_cluster: bool,
+    /// Replace a member without an operator if it is silent, and an empty node with --peers answers
+    /// at its address. The leader's setting applies.
+    #[arg(long)]
+    #[serde(alias = "replace-lost")]
+    replace_lost: bool,
     /// The interval between a leader's heartbeats, in milliseconds; at most half of --election-timeout-ms [default:
     /// 50].
     #[arg(long, value_name = "MS", value_parser = args::millis)]
@@ -177,6 +197,7 @@ mod written {
     use std::net::SocketAddr;
 
     use clap::ValueEnum;
+    use raft_core::PeerList;
     use serde::de::{Deserialize, Deserializer, Error};
 
     use super::LogFormat;
@@ -207,6 +228,25 @@ mod written {
         mebibytes: u64 = super::mebibytes;
         quota: u64 = super::quota;
         log_format: LogFormat = |text| LogFormat::from_str(text, true).map_err(|_| "expected text or json".to_string());
+    }
+
+    /// Reads the peers from one text, or from a list of texts.
+    pub(super) fn peers<'de, D: Deserializer<'de>>(from: D) -> Result<Option<PeerList>, D::Error> {
+        #[derive(serde::Deserialize)]
+        #[serde(
+            untagged,
+            expecting = "expected a text such as \"1=db1:7101,2=db2:7101\", or a list of them"
+        )]
+        enum Peers {
+            Text(String),
+            List(Vec<String>),
+        }
+
+        let text = match Peers::deserialize(from)? {
+            Peers::Text(text) => text,
+            Peers::List(nodes) => nodes.join(","),
+        };
+        super::peers(&text).map(Some).map_err(Error::custom)
     }
 
     fn parsed<'de, D: Deserializer<'de>, T>(
@@ -250,6 +290,9 @@ impl Settings {
             data: self.data.or(other.data),
             peer_addr: self.peer_addr.or(other.peer_addr),
             client_addr: self.client_addr.or(other.client_addr),
+            peers: self.peers.or(other.peers),
+            form_cluster: self.form_cluster || other.form_cluster,
+            replace_lost: self.replace_lost || other.replace_lost,
             heartbeat_ms: self.heartbeat_ms.or(other.heartbeat_ms),
             election_timeout_ms: self.election_timeout_ms.or(other.election_timeout_ms),
             lease_ms: self.lease_ms.or(other.lease_ms),
@@ -307,6 +350,29 @@ impl Settings {
             password: self.require_pass_file.as_ref().map(read).transpose()?,
             open_orders: self.open_orders,
         })
+    }
+
+    /// Returns the list of peers, if there is one. It is checked before a data folder is created.
+    pub(super) fn peer_list(&self) -> Result<Option<PeerList>, Failure> {
+        let Some(mut list) = self.peers.clone() else {
+            if self.form_cluster || self.replace_lost {
+                return Err(not_understood(
+                    "which nodes? --form-cluster and --replace-lost need --peers ID=HOST:PORT,...",
+                ));
+            }
+            return Ok(None);
+        };
+        if let Some(id) = self.id {
+            let checked = list.check(NodeId(id));
+            checked.map_err(|error| not_understood(format!("--peers: {error}")))?;
+        }
+        if self.form_cluster {
+            list = list.form_cluster();
+        }
+        if self.replace_lost {
+            list = list.replace_lost();
+        }
+        Ok(Some(list))
     }
 
     /// Returns the limits for clients.

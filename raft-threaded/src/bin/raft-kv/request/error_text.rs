@@ -3,9 +3,10 @@
 use super::{PASSWORD, TLS_CA};
 
 /// RESP commands, and the `raft-kv` commands that send them.
-const VERBS: [(&str, &str); 17] = [
+const VERBS: [(&str, &str); 18] = [
     ("RAFT.INIT", "init"),
     ("RAFT.ATTACH", "attach"),
+    ("RAFT.REPLACE", "replace"),
     ("RAFT.DETACH", "detach"),
     ("RAFT.PROMOTE", "promote"),
     ("RAFT.DEMOTE", "demote"),

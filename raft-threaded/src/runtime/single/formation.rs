@@ -1,0 +1,218 @@
+//! Drives the [`Formation`] of a server that has a list of peers.
+//!
+//! Invariant: the transport answers questions with the report for the node's present identity.
+
+use std::thread;
+use std::time::Duration;
+
+use raft_core::replica::{Formation, FormationStep, FormationWait, StateMachine};
+use raft_core::wal::DiskError;
+use raft_core::{NodeId, Options, PeerList, Time};
+use tracing::{debug, info, warn};
+
+use super::Single;
+use crate::base::threads::spawn;
+use crate::runtime::front::Front;
+use crate::runtime::group::SendMachine;
+use crate::runtime::group::calls::{Call, CallOutlet, FormationCall};
+use crate::runtime::group::replies::{Completion, Waiter};
+use crate::runtime::main_loop::io::Io;
+use crate::runtime::request::{AdminOp, MemberOp, Request};
+use crate::storage::snapshots::Work;
+use crate::transport::Inquiry;
+use crate::types::peers_error::PeersError;
+
+/// The formation of a server, and what it needs to begin one.
+pub(super) struct FormationDriver<S: StateMachine> {
+    options: Options,
+    /// The record that the data folder had at the start.
+    stored: Option<Vec<u8>>,
+    outlet: CallOutlet<S>,
+    /// `None` until the program gives a list.
+    formation: Option<Formation>,
+    /// The last reason to wait that was logged.
+    logged: Option<FormationWait>,
+}
+
+impl<S: StateMachine> FormationDriver<S> {
+    pub(super) const fn new(
+        options: Options,
+        stored: Option<Vec<u8>>,
+        outlet: CallOutlet<S>,
+    ) -> Self {
+        Self {
+            options,
+            stored,
+            outlet,
+            formation: None,
+            logged: None,
+        }
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Time> {
+        self.formation.as_ref()?.next_deadline()
+    }
+}
+
+impl<S: SendMachine, F: Front<S>> Single<S, F> {
+    pub(super) fn on_formation_call(&mut self, io: &mut Io, call: FormationCall) {
+        match call {
+            FormationCall::Begin(list, done) => done.end(Ok(self.begin_formation(io, list))),
+            FormationCall::Answered(answers) => self.take_answers(io, &answers),
+            FormationCall::WaitingFor(done) => done.end(Ok(self.waiting_for())),
+        }
+    }
+
+    /// Takes the steps that are due.
+    pub(super) fn poll_formation(&mut self, io: &mut Io) {
+        while let Some(formation) = &mut self.peers.formation
+            && let Some(step) = formation.poll(io.now, &self.replica.status())
+        {
+            self.take_formation_step(io, step);
+        }
+        self.publish_report(io);
+    }
+
+    pub(super) fn on_formation_stored(&mut self, io: &mut Io, result: Result<(), DiskError>) {
+        if let Some(formation) = &mut self.peers.formation {
+            formation.stored(io.now, result);
+        }
+        self.publish_report(io);
+    }
+
+    /// Gives the transport the addresses and the report, after a change of the configuration or
+    /// the identity. Returns false if the server has no list.
+    pub(super) fn follow_list(&mut self, io: &mut Io) -> bool {
+        let Some(formation) = &mut self.peers.formation else {
+            return false;
+        };
+        let status = self.replica.status();
+        formation.observe(&status);
+        io.transport
+            .set_members(&formation.addresses(&status), io.now);
+        self.publish_report(io);
+        true
+    }
+
+    fn begin_formation(&mut self, io: &mut Io, mut list: PeerList) -> Result<(), PeersError> {
+        if self.peers.formation.is_some() {
+            return Err(PeersError::AlreadySet);
+        }
+        for address in list.addresses_mut() {
+            let parsed = io.transport.parse_address(address);
+            *address = parsed.map_err(|error| PeersError::Address {
+                address: address.clone(),
+                error,
+            })?;
+        }
+        self.peers.formation = Some(Formation::new(
+            list,
+            &self.peers.options,
+            &self.replica.status(),
+            self.replica.known_versions(),
+            self.peers.stored.as_deref(),
+        )?);
+        self.follow_list(io);
+        Ok(())
+    }
+
+    fn waiting_for(&self) -> Option<FormationWait> {
+        let formation = self.peers.formation.as_ref()?;
+        formation.waiting_for(&self.replica.status()).cloned()
+    }
+
+    fn publish_report(&self, io: &mut Io) {
+        if let Some(formation) = &self.peers.formation {
+            io.transport
+                .set_report(formation.report(&self.replica.status()));
+        }
+    }
+
+    fn take_answers(&mut self, io: &mut Io, answers: &[(NodeId, Vec<u8>)]) {
+        if let Some(formation) = &mut self.peers.formation
+            && let Some(step) = formation.answered(io.now, &self.replica.status(), answers)
+        {
+            self.take_formation_step(io, step);
+        }
+        let wait = self.waiting_for();
+        if let Some(wait) = wait.as_ref().filter(|_| wait != self.peers.logged) {
+            info!(%wait, "this node has no cluster yet");
+        }
+        self.peers.logged = wait;
+        self.publish_report(io);
+    }
+
+    fn take_formation_step(&mut self, io: &mut Io, step: FormationStep) {
+        match step {
+            FormationStep::Ask { nodes, timeout, .. } => {
+                let questions = nodes.into_iter().map(|(node, address)| Question {
+                    node,
+                    address,
+                    inquiry: io.transport.inquiry(),
+                });
+                let questions: Vec<Question> = questions.collect();
+                let outlet = self.peers.outlet.clone();
+                let asking = spawn("raft-formation", move || {
+                    let answers = ask_all(questions, timeout.into());
+                    outlet.send(Call::Formation(FormationCall::Answered(answers)));
+                });
+                if let Err(error) = asking {
+                    warn!(%error, "cannot start a thread to ask other nodes for their identity");
+                    self.take_answers(io, &[]);
+                }
+            }
+            FormationStep::Store(record) => self.queue_snapshot_work(io, Work::Formation(record)),
+            FormationStep::Input(input) => self.group().input(io.now, input),
+            FormationStep::Change {
+                change, newcomers, ..
+            } => {
+                for (member, versions) in newcomers {
+                    self.replica.introduce(member, versions);
+                }
+                // The log and the history get the change and its result, as those of an operator.
+                let request = self.group().wait_for(Waiter::Admin(Completion::call(drop)));
+                let order = AdminOp::Members(MemberOp::Change(change));
+                self.group().on_request(io, request, Request::Admin(order));
+            }
+            other => unreachable!("unknown step: {other:?}"),
+        }
+    }
+}
+
+/// The question to one listed node.
+struct Question {
+    node: NodeId,
+    address: String,
+    inquiry: Box<dyn Inquiry>,
+}
+
+impl Question {
+    fn ask(self, timeout: Duration) -> Option<(NodeId, Vec<u8>)> {
+        let node = self.node;
+        let address = self.address;
+        match self.inquiry.report_of(&address, timeout) {
+            Ok(report) => report.map(|report| (node, report)),
+            Err(error) => {
+                debug!(node = node.0, %address, %error, "a listed node does not answer");
+                None
+            }
+        }
+    }
+}
+
+/// Asks each node on a thread of its own, so that a silent one does not age the other answers.
+fn ask_all(questions: Vec<Question>, timeout: Duration) -> Vec<(NodeId, Vec<u8>)> {
+    thread::scope(|scope| {
+        let ask = |question: Question| {
+            let builder = thread::Builder::new().name("raft-asking".to_string());
+            builder
+                .spawn_scoped(scope, move || question.ask(timeout))
+                .ok()
+        };
+        let threads: Vec<_> = questions.into_iter().filter_map(ask).collect();
+        threads
+            .into_iter()
+            .filter_map(|thread| thread.join().ok()?)
+            .collect()
+    })
+}
