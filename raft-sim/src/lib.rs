@@ -85,7 +85,7 @@
 //! | `simulation/` | the plan of faults and requests for a seed, its execution, and the checks after faults end |
 //! | `analysis/` | failures: shrinking, schedule files, stories and timelines; [`sweep`] summarizes many runs |
 //! | [`client`] | the user's client code in the simulation |
-//! | `tools/` | [`scenario`]: text scenarios; [`explore`]: exhaustive exploration; [`graphs`]: liveness with links that stay cut; [`degradation`]: sick nodes and overload; [`incident`]: replays of recorded production nodes |
+//! | `tools/` | [`scenario`]: text scenarios; [`explore`]: exhaustive exploration; [`graphs`]: liveness with links that stay cut; [`degradation`]: sick nodes and overload; [`formation`]: clusters that form by themselves; [`incident`]: replays of recorded production nodes |
 //! | `bin/` | the command `raft-sim`, which uses only the public API |
 //!
 //! # Out of scope
@@ -118,7 +118,7 @@ pub use raft_core;
 #[doc(inline)]
 pub use self::analysis::sweep;
 #[doc(inline)]
-pub use self::tools::{degradation, explore, graphs, incident, scenario};
+pub use self::tools::{degradation, explore, formation, graphs, incident, scenario};
 #[doc(inline)]
 pub use self::workload::upgrade;
 

@@ -2,6 +2,7 @@
 
 pub mod degradation;
 pub mod explore;
+pub mod formation;
 pub mod graphs;
 pub mod incident;
 pub mod scenario;

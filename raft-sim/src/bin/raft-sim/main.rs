@@ -4,6 +4,7 @@ mod check;
 mod degradation;
 mod explore;
 mod files;
+mod formation;
 mod graphs;
 mod incident;
 mod memory;
@@ -64,6 +65,7 @@ enum Verb {
     Incident(incident::Arguments),
     Graphs(graphs::Arguments),
     Degradation(degradation::Arguments),
+    Formation(formation::Arguments),
     Explore(explore::Arguments),
     Play(play::Arguments),
     Completions(pages::Completions),
@@ -84,6 +86,7 @@ impl Verb {
             Self::Run(_)
             | Self::Graphs(_)
             | Self::Degradation(_)
+            | Self::Formation(_)
             | Self::Explore(_)
             | Self::Completions(_)
             | Self::Man(_) => false,
@@ -172,6 +175,7 @@ fn main() -> ExitCode {
         Verb::Incident(arguments) => incident::run(&arguments),
         Verb::Graphs(arguments) => graphs::run(&arguments),
         Verb::Degradation(arguments) => degradation::run(&arguments),
+        Verb::Formation(arguments) => formation::run(&arguments),
         Verb::Explore(arguments) => explore::run(&arguments),
         Verb::Play(arguments) => play::run(&arguments),
         Verb::Completions(arguments) => Ok(pages::completions(&arguments)),

@@ -1,0 +1,232 @@
+//! The plan of a seed, and its faults and requests.
+
+use raft_core::replica::Serde;
+use raft_core::{
+    Configuration, MemberChange, MembershipChange, NodeId, RequestId, RoleKind, Span, Time,
+};
+
+use super::seconds;
+use super::world::World;
+use crate::base::draw::Draw;
+
+/// What a seed does.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Plan {
+    node_count: u64,
+    /// The node that never loses its disk. All lists include it.
+    pub(super) keeper: NodeId,
+    /// Whether that node has a cluster from the start.
+    pub(super) is_imported: bool,
+    pub(super) replaces_lost: bool,
+    has_different_lists: bool,
+    /// Whether a disk is lost only while all other nodes are voters that have the data.
+    spares_majority: bool,
+    /// The probability of a fault right at a step of the formation.
+    strike_percent: u64,
+    /// The share of the faults of a machine that destroy its disk.
+    disk_percent: u64,
+    pub(super) loss_percent: u64,
+    /// The share of the questions and answers that are late.
+    pub(super) late_percent: u64,
+    duration: Span,
+}
+
+impl Plan {
+    pub(super) fn draw(draw: &mut Draw) -> Self {
+        let node_count = draw.pick(&[1, 2, 3, 3, 3, 3, 3, 4, 5, 5]);
+        Self {
+            node_count,
+            keeper: NodeId(draw.between(1, node_count)),
+            is_imported: draw.percent(20),
+            replaces_lost: draw.percent(75),
+            has_different_lists: draw.percent(25),
+            spares_majority: draw.percent(40),
+            strike_percent: draw.pick(&[0, 5, 15, 40]),
+            disk_percent: draw.pick(&[10, 30, 60]),
+            loss_percent: draw.pick(&[0, 0, 2, 10]),
+            late_percent: draw.pick(&[0, 10, 40]),
+            duration: seconds(draw.pick(&[3, 10, 20, 40])),
+        }
+    }
+
+    pub(super) fn nodes(self) -> impl Iterator<Item = NodeId> {
+        (1..=self.node_count).map(NodeId)
+    }
+}
+
+impl World {
+    pub(super) fn run_with_faults(&mut self) {
+        let until = Time(0) + self.plan.duration;
+        while self.now < until && !self.checker.has_failed() {
+            self.step();
+            let at = self.draw_machine();
+            // Each of these numbers comes about every 50 s.
+            match self.draw.below(1_000) {
+                0..8 => self.strike(at),
+                8..14 => self.cut_off(at),
+                14 => self.change_all_addresses(),
+                15..19 => self.detach(at),
+                19..40 => self.take_snapshot(at),
+                40..140 => self.write(at),
+                _ => {}
+            }
+        }
+    }
+
+    /// Returns the nodes of a list for this node.
+    pub(super) fn draw_list(&mut self, own: NodeId) -> Vec<NodeId> {
+        let differs = self.has_faults && self.plan.has_different_lists && self.draw.percent(60);
+        let keeper = self.plan.keeper;
+        let is_listed =
+            |node: &NodeId| !differs || [own, keeper].contains(node) || self.draw.percent(50);
+        self.plan.nodes().filter(is_listed).collect()
+    }
+
+    /// May strike a node that has just taken a step, or another one that relies on the step.
+    pub(super) fn strike_at_step(&mut self, at: usize) {
+        while self.has_faults && self.draw.percent(self.plan.strike_percent) {
+            let victim = if self.draw.percent(60) {
+                at
+            } else {
+                self.draw_machine()
+            };
+            self.strike(victim);
+        }
+    }
+
+    /// May strike a node whose answer is on its way, which makes the answer stale.
+    pub(super) fn strike_after_answer(&mut self, at: usize) {
+        if self.draw.percent(10) {
+            self.strike_at_step(at);
+        }
+    }
+
+    pub(super) fn crash(&mut self, at: usize) {
+        let longest = self.draw.pick(&[100, 1_000, 8_000]);
+        let downtime = Span::from_millis(self.draw.below(longest));
+        let listed = self.draw_list(self.machines[at].member.node);
+        let machine = &mut self.machines[at];
+        machine.server = None;
+        machine.disk.lose_power(self.draw.number());
+        machine.start_at = self.now + downtime;
+        machine.listed = listed;
+        self.tell(at, "crashes");
+    }
+
+    pub(super) fn write(&mut self, at: usize) {
+        let number = self.next_id();
+        if let Some(server) = &mut self.machines[at].server {
+            server
+                .replica
+                .propose(self.now, RequestId(number), &Serde(number));
+        }
+    }
+
+    pub(super) fn draw_machine(&mut self) -> usize {
+        usize::try_from(self.draw.below(self.plan.node_count)).expect("there are few machines")
+    }
+
+    fn strike(&mut self, at: usize) {
+        if self.draw.percent(self.plan.disk_percent) && self.may_lose_disk(at) {
+            self.crash(at);
+            let (member, disk) = self.new_store(self.machines[at].member.node, None);
+            self.machines[at].member = member;
+            self.machines[at].disk = disk;
+            self.lost_disks += 1;
+            self.tell(at, "loses its disk");
+        } else if self.draw.percent(50) && self.machines[at].server.is_some() {
+            // The power fails in the middle of one of the next writes.
+            let disk = &self.machines[at].disk;
+            disk.turn_off_after(disk.operations() + self.draw.below(5));
+        } else {
+            self.crash(at);
+        }
+    }
+
+    fn may_lose_disk(&self, at: usize) -> bool {
+        let is_spared = self.plan.spares_majority && !self.has_spare_voter();
+        self.machines[at].member.node != self.plan.keeper && !is_spared
+    }
+
+    fn has_spare_voter(&self) -> bool {
+        let is_complete = |configuration: &Configuration| {
+            let mut machines = self.machines.iter();
+            !configuration.is_joint() && machines.all(|peer| configuration.is_voter(peer.member))
+        };
+        let mut servers = self.machines.iter().map(|machine| machine.server.as_ref());
+        self.machines.len() >= 3
+            && servers.all(|server| {
+                server.is_some_and(|server| is_complete(server.replica.status().configuration))
+            })
+    }
+
+    fn cut_off(&mut self, at: usize) {
+        let millis = self.draw.below(8_000);
+        self.machines[at].cut_until = self.now + Span::from_millis(millis);
+        self.tell(at, format!("is cut off for {millis} ms"));
+    }
+
+    /// Restarts all nodes in another network, or each at the address of the next one.
+    fn change_all_addresses(&mut self) {
+        let network = self.next_id();
+        let mut addresses: Vec<String> = self
+            .machines
+            .iter()
+            .map(|old| old.address.clone())
+            .collect();
+        if self.draw.percent(50) {
+            addresses.rotate_left(1);
+        } else {
+            addresses = self
+                .plan
+                .nodes()
+                .map(|node| format!("net{network}-{node}"))
+                .collect();
+        }
+        for (at, address) in addresses.into_iter().enumerate() {
+            self.crash(at);
+            self.tell(at, format!("moves to {address}"));
+            self.machines[at].address = address;
+        }
+    }
+
+    /// Detaches one voter in a run, at the leader. A list that omits the node would forget it.
+    fn detach(&mut self, victim: usize) {
+        let node = self.machines[victim].member.node;
+        if self.detaching.is_some() || self.plan.has_different_lists || node == self.plan.keeper {
+            return;
+        }
+        for at in 0..self.machines.len() {
+            let Some(status) = self.machines[at]
+                .server
+                .as_ref()
+                .map(|server| server.replica.status())
+            else {
+                continue;
+            };
+            let present = status.configuration.member_of(node);
+            if status.role == RoleKind::Leader
+                && present.is_some_and(|old| status.configuration.is_voter(old))
+            {
+                let mut change = MembershipChange::new([MemberChange::Remove { node }]);
+                change.expect = Some(status.configured);
+                // An interrupted replacement has left a second store, which has to go, too.
+                let members = status.configuration.members();
+                if members.iter().filter(|member| member.node == node).count() > 1 {
+                    change.changes.push(MemberChange::Remove { node });
+                }
+                self.tell(at, format!("is asked to detach node {node}"));
+                self.detaching = Some((self.request_change(at, change), node));
+                return;
+            }
+        }
+    }
+
+    /// Compacts the log, so that old configurations are forgotten.
+    fn take_snapshot(&mut self, at: usize) {
+        let request = RequestId(self.next_id());
+        if let Some(server) = &mut self.machines[at].server {
+            server.replica.snapshot(self.now, request);
+        }
+    }
+}

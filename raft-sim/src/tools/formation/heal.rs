@@ -1,0 +1,227 @@
+//! The end of a run: faults stop, all nodes get the same list, and the cluster has to complete.
+//!
+//! An operator acts only where the lists allow no automatic step.
+
+use raft_core::replica::{Admin, FormationWait};
+use raft_core::{ClusterId, Input, NodeId, RequestId, RoleKind, Status, StorageId, Term};
+
+use super::world::{Machine, World};
+use super::{Outcome, Rule, seconds};
+
+/// Longer than the longest pause after a failed change, for each of two lost disks.
+const HEAL_SECONDS: u64 = 200;
+/// The time after which the lists and answers from before are outdated.
+const SETTLE_SECONDS: u64 = 8;
+
+impl Machine {
+    fn status(&self) -> Option<Status<'_>> {
+        Some(self.server.as_ref()?.replica.status())
+    }
+
+    fn waiting_for(&self) -> Option<&FormationWait> {
+        let server = self.server.as_ref()?;
+        server.formation.waiting_for(&server.replica.status())
+    }
+}
+
+impl World {
+    pub(super) fn heal(&mut self) -> Outcome {
+        self.end_faults();
+        let mut outcome = Outcome::Formed;
+        for second in 0..HEAL_SECONDS {
+            let until = self.now + seconds(1);
+            while self.now < until {
+                self.step();
+            }
+            if self.checker.has_failed() {
+                return outcome;
+            }
+            if let Some(leader) = self.leader_of_complete_cluster() {
+                self.check_writes(leader);
+                let is_replaced = outcome == Outcome::Formed && self.has_replaced;
+                return if is_replaced {
+                    Outcome::Replaced
+                } else {
+                    outcome
+                };
+            }
+            if second >= SETTLE_SECONDS {
+                if self.is_majority_lost() {
+                    return Outcome::MajorityLost;
+                }
+                outcome = outcome.max(self.operate());
+            }
+        }
+        let describe = |machine: &Machine| {
+            let members = machine
+                .status()
+                .map(|status| format!("{:?}", status.configuration));
+            format!(
+                "{:?}: {members:?}, {:?}",
+                machine.member,
+                machine.waiting_for()
+            )
+        };
+        let nodes: Vec<String> = self.machines.iter().map(describe).collect();
+        self.checker.fail(Rule::Completes, nodes.join("\n"));
+        outcome
+    }
+
+    fn end_faults(&mut self) {
+        self.has_faults = false;
+        let all: Vec<NodeId> = self.plan.nodes().collect();
+        for at in 0..self.machines.len() {
+            self.machines[at].disk.turn_off_after(u64::MAX);
+            if self.machines[at].listed != all {
+                self.crash(at);
+            }
+            self.machines[at].start_at = self.now;
+            self.machines[at].cut_until = self.now;
+        }
+    }
+
+    /// Returns the leader, if the listed nodes are its voters, and all of them know that.
+    fn leader_of_complete_cluster(&self) -> Option<usize> {
+        let leads = |machine: &Machine| {
+            machine
+                .status()
+                .is_some_and(|status| status.role == RoleKind::Leader)
+        };
+        let leader = self.machines.iter().position(leads)?;
+        let status = self.machines[leader].status()?;
+        let configuration = status.configuration;
+        let detached = self.detaching.map(|(_, node)| node);
+        let is_out = |machine: &&Machine| {
+            Some(machine.member.node) == detached
+                && configuration.member_of(machine.member.node).is_none()
+        };
+        let expected: Vec<&Machine> = self
+            .machines
+            .iter()
+            .filter(|machine| !is_out(machine))
+            .collect();
+        let is_in_place = |machine: &&Machine| {
+            configuration.voters.contains(&machine.member)
+                && configuration.addresses.get(&machine.member) == Some(&machine.address)
+                && machine
+                    .status()
+                    .is_some_and(|own| own.last_applied >= status.configured.index)
+        };
+        let is_complete = configuration.members().len() == expected.len()
+            && status.change_to.is_none()
+            && expected.iter().all(is_in_place);
+        is_complete.then_some(leader)
+    }
+
+    /// Checks that the cluster takes a further write, and that its voters have all of them.
+    fn check_writes(&mut self, leader: usize) {
+        let voters = self.machines[leader]
+            .status()
+            .map(|status| status.configuration.voters.clone());
+        let voters = voters.expect("the leader runs");
+        let before = self.checker.acknowledged.len();
+        let until = self.now + seconds(10);
+        while self.now < until {
+            if self.checker.acknowledged.len() == before {
+                self.write(leader);
+            }
+            self.step();
+            let acknowledged = &self.checker.acknowledged;
+            let has_all = |machine: &Machine| {
+                let server = machine.server.as_ref();
+                server.is_some_and(|server| acknowledged.is_subset(&server.replica.machine().0))
+            };
+            let mut members = self
+                .machines
+                .iter()
+                .filter(|machine| voters.contains(&machine.member));
+            if acknowledged.len() > before && members.all(has_all) {
+                return;
+            }
+        }
+        let text = "a voter lacks an acknowledged write, or a new one fails".to_string();
+        self.checker.fail(Rule::KeepsWrites, text);
+    }
+
+    /// Returns whether a cluster has existed, and no node of it can be elected any more.
+    fn is_majority_lost(&self) -> bool {
+        if self.checker.cluster.is_none() || self.lost_disks == 0 {
+            return false;
+        }
+        let statuses: Vec<Status<'_>> = self.machines.iter().filter_map(Machine::status).collect();
+        let can_win = |candidate: &Status<'_>| {
+            let ballot = |voter| {
+                let found = statuses
+                    .iter()
+                    .find(|status| status.identity.member == voter);
+                // A blank store that has heard from a leader has to wait for its snapshot.
+                found.is_some_and(|status| {
+                    let can_vote =
+                        status.identity.cluster != ClusterId::NONE || status.term == Term(0);
+                    can_vote && status.last <= candidate.last
+                })
+            };
+            let own = candidate.identity.member;
+            candidate.configuration.is_voter(own)
+                && candidate.configuration.reached(ballot) == Some(true)
+        };
+        !statuses.iter().any(can_win)
+    }
+
+    /// Creates the cluster if a node asks for that, or replaces a lost disk.
+    fn operate(&mut self) -> Outcome {
+        for at in 0..self.machines.len() {
+            let is_interrupted = matches!(
+                self.machines[at].waiting_for(),
+                Some(FormationWait::Interrupted(_))
+            );
+            if is_interrupted && self.lost_disks > 0 && self.checker.cluster.is_none() {
+                self.init(at);
+                return Outcome::CreatedByOperator;
+            }
+        }
+        if self.plan.replaces_lost {
+            return Outcome::Formed;
+        }
+        for at in 0..self.machines.len() {
+            if self.replace(at) {
+                return Outcome::ReplacedByOperator;
+            }
+        }
+        Outcome::Formed
+    }
+
+    fn init(&mut self, at: usize) {
+        let store = StorageId(self.draw_id());
+        let input = Input::Init {
+            request: RequestId(self.next_id()),
+            cluster: ClusterId(self.draw_id()),
+            store,
+            address: self.machines[at].address.clone(),
+        };
+        self.tell(at, "is told to create a cluster");
+        let machine = &mut self.machines[at];
+        machine.member.store = store;
+        machine
+            .server
+            .as_mut()
+            .expect("it waits")
+            .input(self.now, input);
+    }
+
+    /// Requests the replacement of a node at any other one that knows an earlier store of it.
+    fn replace(&mut self, lost: usize) -> bool {
+        let member = self.machines[lost].member;
+        let at = self.draw_machine();
+        let Some(status) = self.machines[at].status() else {
+            return false;
+        };
+        let old = status.configuration.member_of(member.node);
+        if old.is_none_or(|old| old == member || !status.configuration.is_voter(old)) {
+            return false;
+        }
+        let change = Admin::replacement(&status, member, self.machines[lost].address.clone());
+        self.request_change(at, change.expect("the node is a member"));
+        true
+    }
+}

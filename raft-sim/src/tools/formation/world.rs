@@ -1,0 +1,436 @@
+//! The machines of a run and the network between them, in steps of virtual time.
+//!
+//! Messages go to addresses, as on a real network. So they can reach nobody, or the wrong node.
+
+use std::collections::BTreeMap;
+
+use raft_core::replica::{FormationStep, Output};
+use raft_core::wal::Wal;
+use raft_core::{
+    Action, ClusterId, Configuration, Envelope, GroupId, Identity, Input, Member, MembershipChange,
+    NodeId, Observation, Outcome, PeerList, RequestId, Span, StorageId, Time,
+};
+
+use super::Rule;
+use super::checker::Checker;
+use super::faults::Plan;
+use super::server::{Crash, Numbers, OpenRound, Server};
+use crate::base::disk::MemoryDisk;
+use crate::base::draw::Draw;
+
+pub(super) const STEP: Span = Span::from_millis(50);
+
+pub(super) struct Machine {
+    /// The node, and the store that is on its disk now.
+    pub(super) member: Member,
+    pub(super) disk: MemoryDisk,
+    pub(super) address: String,
+    /// The nodes in its list at its next start.
+    pub(super) listed: Vec<NodeId>,
+    pub(super) server: Option<Server>,
+    /// The time of its next start, while it is down.
+    pub(super) start_at: Time,
+    /// The time until which no packet reaches or leaves it.
+    pub(super) cut_until: Time,
+}
+
+enum Packet {
+    /// A message, and the address that its sender gives as its own.
+    Message(Box<Envelope>, Option<String>),
+    Question {
+        round: u64,
+        asked: NodeId,
+        reply_to: String,
+    },
+    Answer {
+        round: u64,
+        asked: NodeId,
+        report: Vec<u8>,
+    },
+}
+
+pub(super) struct World {
+    pub(super) now: Time,
+    pub(super) draw: Draw,
+    pub(super) plan: Plan,
+    pub(super) machines: Vec<Machine>,
+    pub(super) checker: Checker,
+    pub(super) has_faults: bool,
+    pub(super) lost_disks: u64,
+    pub(super) has_replaced: bool,
+    /// The request that detaches a node. Its outcome may never be known.
+    pub(super) detaching: Option<(RequestId, NodeId)>,
+    /// Packets and their destinations, by their time of arrival.
+    packets: BTreeMap<(Time, u64), (String, Packet)>,
+    last_id: u64,
+}
+
+impl World {
+    pub(super) fn new(seed: u64) -> Self {
+        let mut draw = Draw::new(seed, 0);
+        let plan = Plan::draw(&mut draw);
+        let mut world = Self {
+            now: Time(0),
+            draw,
+            plan,
+            machines: Vec::new(),
+            checker: Checker::default(),
+            has_faults: true,
+            lost_disks: 0,
+            has_replaced: false,
+            detaching: None,
+            packets: BTreeMap::new(),
+            last_id: 0,
+        };
+        for node in plan.nodes() {
+            let is_imported = plan.is_imported && node == plan.keeper;
+            let address = format!("net0-{node}");
+            let (member, disk) = world.new_store(node, is_imported.then_some(&address));
+            let machine = Machine {
+                member,
+                disk,
+                address,
+                listed: world.draw_list(node),
+                server: None,
+                start_at: Time(0) + Span::from_millis(world.draw.below(1_500)),
+                cut_until: Time(0),
+            };
+            world.machines.push(machine);
+        }
+        world
+    }
+
+    pub(super) const fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
+    }
+
+    pub(super) fn draw_id(&mut self) -> u128 {
+        u128::from(self.draw.number()) << 64 | u128::from(self.next_id())
+    }
+
+    /// Creates a disk with a blank store. With an address, it is the only voter of a cluster, as
+    /// after an import.
+    pub(super) fn new_store(
+        &mut self,
+        node: NodeId,
+        voter_at: Option<&String>,
+    ) -> (Member, MemoryDisk) {
+        let store = StorageId(self.draw_id());
+        let member = Member { node, store };
+        let mut identity = Identity {
+            group: GroupId(0),
+            cluster: ClusterId::NONE,
+            member,
+        };
+        let mut configuration = Configuration::default();
+        if let Some(address) = voter_at {
+            identity.cluster = ClusterId(self.draw_id());
+            configuration.voters.insert(member);
+            configuration.addresses.insert(member, address.clone());
+            self.checker.check_cluster(node, identity.cluster);
+        }
+        let mut disk = MemoryDisk::new();
+        Wal::create(&mut disk, identity, &configuration).expect("a new disk works");
+        (member, disk)
+    }
+
+    pub(super) fn tell(&mut self, at: usize, event: impl std::fmt::Display) {
+        self.checker
+            .tell(self.now, self.machines[at].member.node, event);
+    }
+
+    /// Advances the time by one step.
+    pub(super) fn step(&mut self) {
+        self.now = self.now + STEP;
+        while let Some(packet) = self
+            .packets
+            .first_entry()
+            .filter(|next| next.key().0 <= self.now)
+        {
+            let (address, packet) = packet.remove();
+            let mut machines = self.machines.iter();
+            if let Some(at) =
+                machines.position(|to| to.address == address && to.cut_until <= self.now)
+            {
+                self.receive(at, packet);
+            }
+        }
+        for at in 0..self.machines.len() {
+            if self.machines[at].server.is_none() && self.machines[at].start_at <= self.now {
+                self.start(at);
+            }
+            if self.serve(at).is_err() {
+                self.crash(at);
+            }
+        }
+    }
+
+    /// Requests a change of the members at a node.
+    pub(super) fn request_change(&mut self, at: usize, change: MembershipChange) -> RequestId {
+        let request = RequestId(self.next_id());
+        if let Some(server) = &mut self.machines[at].server {
+            server.input(self.now, Input::ChangeMembership { request, change });
+        }
+        request
+    }
+
+    fn start(&mut self, at: usize) {
+        let machine = &self.machines[at];
+        let listed = self
+            .machines
+            .iter()
+            .filter(|peer| machine.listed.contains(&peer.member.node));
+        let list = PeerList::new(listed.map(|peer| (peer.member.node, peer.address.clone())));
+        let mut list = list.form_cluster();
+        if self.plan.replaces_lost {
+            list = list.replace_lost();
+        }
+        let node = machine.member.node;
+        self.checker.note_list(node, &list);
+        match Server::start(self.now, &machine.disk, list, self.draw.number()) {
+            Ok(server) => self.machines[at].server = Some(server),
+            Err(error) => self
+                .checker
+                .fail(Rule::NoPanic, format!("node {node} cannot start: {error}")),
+        }
+        let listed: Vec<u64> = self.machines[at].listed.iter().map(|node| node.0).collect();
+        self.tell(at, format!("starts with the list {listed:?}"));
+    }
+
+    fn send(&mut self, from: usize, address: String, packet: Packet) {
+        let mut delay = Span(0);
+        if self.has_faults {
+            if self.draw.percent(self.plan.loss_percent) {
+                return;
+            }
+            if !matches!(packet, Packet::Message(..)) && self.draw.percent(self.plan.late_percent) {
+                delay = Span::from_millis(self.draw.below(2_500));
+            }
+        }
+        if self.machines[from].cut_until <= self.now {
+            let key = (self.now + delay, self.next_id());
+            self.packets.insert(key, (address, packet));
+        }
+    }
+
+    fn receive(&mut self, at: usize, packet: Packet) {
+        let Some(server) = &mut self.machines[at].server else {
+            return;
+        };
+        match packet {
+            Packet::Message(envelope, address) => {
+                server
+                    .told
+                    .extend(address.map(|address| (envelope.from.member, address)));
+                server.input(self.now, Input::Receive(envelope));
+            }
+            Packet::Question {
+                round,
+                asked,
+                reply_to,
+            } => {
+                let report = server.formation.report(&server.replica.status());
+                self.send(
+                    at,
+                    reply_to,
+                    Packet::Answer {
+                        round,
+                        asked,
+                        report,
+                    },
+                );
+                self.strike_after_answer(at);
+            }
+            Packet::Answer {
+                round,
+                asked,
+                report,
+            } => {
+                if let Some(open) = server.round.as_mut().filter(|open| open.id == round) {
+                    open.answers.push((asked, report));
+                }
+            }
+        }
+    }
+
+    /// Lets a server do all that is due.
+    fn serve(&mut self, at: usize) -> Result<(), Crash> {
+        let now = self.now;
+        let Some(server) = &mut self.machines[at].server else {
+            return Ok(());
+        };
+        if server.replica.next_deadline().is_some_and(|due| due <= now) {
+            server.input(now, Input::Tick);
+        }
+        let mut is_at_step = false;
+        if let Some((_, record)) = server.storing.take_if(|(due, _)| *due <= now) {
+            server.snapshots.store_formation(&record)?;
+            server.formation.stored(now, Ok(()));
+            is_at_step = true;
+        }
+        let mut steps = Vec::new();
+        let status = server.replica.status();
+        let has_ended =
+            |open: &mut OpenRound| open.answers.len() == open.asked || open.until <= now;
+        if let Some(round) = server.round.take_if(has_ended) {
+            steps.extend(server.formation.answered(now, &status, &round.answers));
+        }
+        if server
+            .formation
+            .next_deadline()
+            .is_some_and(|due| due <= now)
+        {
+            steps.extend(std::iter::from_fn(|| server.formation.poll(now, &status)));
+        }
+        for step in steps {
+            is_at_step |= !matches!(step, FormationStep::Ask { .. });
+            self.take_step(at, step);
+        }
+        self.settle(at)?;
+        if is_at_step {
+            self.strike_at_step(at);
+        }
+        Ok(())
+    }
+
+    fn server(&mut self, at: usize) -> &mut Server {
+        self.machines[at].server.as_mut().expect("the server runs")
+    }
+
+    fn take_step(&mut self, at: usize, step: FormationStep) {
+        let now = self.now;
+        match step {
+            FormationStep::Ask { nodes, timeout, .. } => {
+                let round = self.next_id();
+                self.server(at).round = Some(OpenRound {
+                    id: round,
+                    asked: nodes.len(),
+                    answers: Vec::new(),
+                    // A shorter wait than a driver may take lets more rounds fit into a run.
+                    until: now + Span(self.draw.between(timeout.0 / 8, timeout.0)),
+                });
+                for (asked, address) in nodes {
+                    let reply_to = self.machines[at].address.clone();
+                    self.send(
+                        at,
+                        address,
+                        Packet::Question {
+                            round,
+                            asked,
+                            reply_to,
+                        },
+                    );
+                }
+            }
+            FormationStep::Store(record) => {
+                let due = now + Span::from_millis(self.draw.below(200));
+                self.server(at).storing = Some((due, record));
+            }
+            FormationStep::Input(input) => {
+                if let Input::Bootstrap { cluster, voters } = &input {
+                    self.tell(at, format!("starts cluster {cluster}"));
+                    self.checker.check_first_voters(voters);
+                }
+                self.server(at).input(now, input);
+            }
+            FormationStep::Change {
+                change, newcomers, ..
+            } => {
+                self.tell(at, format!("requests {:?}", change.changes));
+                self.check_removals(at, &change);
+                for (member, versions) in newcomers {
+                    self.server(at).replica.introduce(member, versions);
+                }
+                self.request_change(at, change);
+            }
+            other => unreachable!("unknown step: {other:?}"),
+        }
+    }
+
+    /// Checks that an automatic change removes no voter whose disk exists.
+    fn check_removals(&mut self, at: usize, change: &MembershipChange) {
+        let old = self.server(at).replica.status().configuration.clone();
+        let Ok(new) = old.changed(&change.changes) else {
+            return;
+        };
+        for removed in old.voters.difference(&new.voters) {
+            self.has_replaced = true;
+            let exists = self
+                .machines
+                .iter()
+                .any(|machine| machine.member == *removed);
+            if exists || !self.plan.replaces_lost {
+                let text = format!(
+                    "node {} is replaced; its disk exists: {exists}",
+                    removed.node
+                );
+                self.checker.fail(Rule::OnlyLostDisks, text);
+            }
+        }
+    }
+
+    fn settle(&mut self, at: usize) -> Result<(), Crash> {
+        let now = self.now;
+        let mut outputs = Vec::new();
+        let server = self.server(at);
+        let settled = server.settle(now, &mut outputs);
+        let identity = server.replica.identity();
+        self.checker
+            .check_cluster(identity.member.node, identity.cluster);
+        for output in outputs {
+            self.on_output(at, output);
+        }
+        settled
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the others change nothing")]
+    fn on_output(&mut self, at: usize, output: Output<Numbers>) {
+        let own = self.machines[at].member;
+        match output {
+            Output::Action(Action::Send(envelope)) => {
+                let server = self.server(at);
+                let own_address = server.addresses.get(&own).cloned();
+                let configured = server.addresses.get(&envelope.to).cloned();
+                let told = server.told.get(&envelope.to);
+                let told = told
+                    .filter(|told| Some(*told) != configured.as_ref())
+                    .cloned();
+                for address in configured.into_iter().chain(told) {
+                    self.send(
+                        at,
+                        address,
+                        Packet::Message(envelope.clone(), own_address.clone()),
+                    );
+                }
+            }
+            Output::Action(Action::Observed(Observation::Configuration { id, configuration })) => {
+                let server = self.server(at);
+                let status = server.replica.status();
+                server.formation.observe(&status);
+                server.addresses = server.formation.addresses(&status).addresses;
+                self.tell(at, format!("has {configuration} at {}", id.index));
+                self.checker.check_configuration(id, &configuration);
+            }
+            Output::Action(Action::Halt(reason)) => {
+                let text = format!("node {} halts: {reason}", own.node);
+                self.checker.fail(Rule::NoPanic, text);
+            }
+            Output::Reply {
+                result: Ok(number), ..
+            } => {
+                self.checker.acknowledged.insert(number);
+            }
+            Output::Done {
+                request,
+                outcome: Outcome::Changed(id),
+            } => {
+                if let Some((_, node)) = self.detaching.filter(|(sent, _)| *sent == request) {
+                    self.tell(at, format!("has detached node {node}"));
+                    self.checker.detached = Some((node, id));
+                }
+            }
+            _ => {}
+        }
+    }
+}
