@@ -311,13 +311,19 @@ impl Configuration {
                 self.addresses.remove(&member);
             }
             MemberChange::SetAddress { node, address } => {
-                self.set_address(self.known(*node)?, address)?;
+                self.known(*node)?;
+                // An interrupted replacement leaves a second store, which must not keep the old
+                // address occupied.
+                let members = self.members().into_iter();
+                for member in members.filter(|member| member.node == *node) {
+                    self.set_address(member, address)?;
+                }
             }
         }
         Ok(())
     }
 
-    /// Returns a member whose new address belongs to another member.
+    /// Returns a member whose new address belongs to another node.
     fn taken_address(&self, before: &Self) -> Option<Member> {
         let addresses = self.addresses.iter();
         let mut moved = addresses.filter(|(member, address)| {
@@ -325,7 +331,7 @@ impl Configuration {
         });
         let taken = moved.find(|(member, address)| {
             let mut others = self.addresses.iter();
-            others.any(|(other, theirs)| other != *member && theirs == *address)
+            others.any(|(other, theirs)| other.node != member.node && theirs == *address)
         });
         taken.map(|(member, _)| *member)
     }
