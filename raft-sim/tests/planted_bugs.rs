@@ -42,6 +42,7 @@ use raft_core::record::Recording;
 use raft_core::{Bytes, NodeId, Options, Span};
 use raft_sim::client::ClientSimulation;
 use raft_sim::degradation::Degradation;
+use raft_sim::formation;
 use raft_sim::graphs::{Course, Digraph};
 use raft_sim::incident::Incident;
 use raft_sim::scenario::{self, ScenarioError};
@@ -289,11 +290,6 @@ fn fails(case: &str, seed: u64) -> bool {
 /// The seeds of remote clients within which each of their bugs has to be caught.
 const REMOTE_SEEDS: u64 = 2_000;
 
-/// Whether a bug is in the remote client or its port.
-fn is_remote(bug: Bug) -> bool {
-    bug.id().starts_with('P')
-}
-
 /// Returns the code of the invariant that a run of remote clients breaks.
 fn remote_rule(seed: u64) -> &'static str {
     let failure = ClientSimulation::new(load::mixed_load).run(seed).err();
@@ -306,15 +302,44 @@ fn remote_clients_pass_without_a_bug() {
     ClientSimulation::new(load::mixed_load).check(0..2 * REMOTE_SEEDS);
 }
 
+/// Returns the rule that a run of `raft-sim formation` breaks.
+fn formation_rule(seed: u64) -> &'static str {
+    formation::run(seed).map_or_else(|failure| failure.rule.name(), |_| MISSED)
+}
+
+/// Runs of another kind than those of [`Simulation`].
+struct OwnRuns {
+    profile: &'static str,
+    seeds: u64,
+    rule_of: fn(u64) -> &'static str,
+}
+
+/// Returns the runs for a bug in the remote client or its port, or in the formation of clusters.
+fn own_runs(bug: Bug) -> Option<OwnRuns> {
+    match bug.id().chars().next()? {
+        'P' => Some(OwnRuns {
+            profile: "remote",
+            seeds: REMOTE_SEEDS,
+            rule_of: remote_rule,
+        }),
+        'B' => Some(OwnRuns {
+            profile: "formation",
+            seeds: SEEDS_MAX,
+            rule_of: formation_rule,
+        }),
+        _ => None,
+    }
+}
+
 fn search(bug: Bug) -> Row {
-    if is_remote(bug) {
-        let seed = (0..REMOTE_SEEDS)
-            .find(|seed| remote_rule(*seed) != MISSED)
+    if let Some(runs) = own_runs(bug) {
+        let seed = (0..runs.seeds)
+            .find(|seed| (runs.rule_of)(*seed) != MISSED)
             .unwrap_or(0);
         return Row {
             id: bug.id().to_string(),
-            profile: "remote".to_string(),
-            rule: remote_rule(seed).to_string(),
+            profile: runs.profile.to_string(),
+            rule: (runs.rule_of)(seed).to_string(),
             seed: seed.to_string(),
             events: 0,
             steps: 0,
@@ -465,10 +490,10 @@ fn said(row: &Row) -> (String, u64) {
 
 /// Runs a row's seed or scenario, and returns the invariant that it breaks and the number of events.
 fn found_again(bug: Bug, row: &Row) -> (String, u64) {
-    if is_remote(bug) {
+    if let Some(runs) = own_runs(bug) {
         // A row that says `missed` never holds.
         return (
-            remote_rule(row.seed.parse().unwrap()).replace(MISSED, "passed"),
+            (runs.rule_of)(row.seed.parse().unwrap()).replace(MISSED, "passed"),
             0,
         );
     }

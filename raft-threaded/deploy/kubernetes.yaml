@@ -1,16 +1,12 @@
-# A cluster of three nodes. Run `kubectl apply -f kubernetes.yaml`. The nodes start without a cluster, and wait. Once all
-# pods run, create the cluster with the first node, then attach the others:
+# A cluster of three nodes. Run `kubectl apply -f kubernetes.yaml`. The nodes form the cluster once all pods run.
 #
-#   kubectl exec raft-kv-0 -- raft-kv init --to 127.0.0.1:6379 1=raft-kv-0.raft-kv-peers:7101
-#   kubectl exec raft-kv-0 -- raft-kv attach 2=raft-kv-1.raft-kv-peers:7101 3=raft-kv-2.raft-kv-peers:7101
+# A volume holds all data of its node. If one is lost or deleted, the other two nodes refill its pod:
 #
-# Do this once. A volume holds all data of its node. Before you delete one, also that of the first node, detach the node.
-# Once its pod runs again, attach it:
-#
-#   kubectl exec raft-kv-1 -- raft-kv detach 1
 #   kubectl delete pvc data-raft-kv-0 --wait=false
 #   kubectl delete pod raft-kv-0
-#   kubectl exec raft-kv-1 -- raft-kv attach 1=raft-kv-0.raft-kv-peers:7101
+#
+# Wait until that pod is ready before you delete another volume. If all three are deleted, the nodes form a new, empty
+# cluster. For more nodes, extend --peers, wait until all pods have restarted, and raise `replicas`.
 #
 # These nodes have no password and no encryption: every pod that reaches port 6379 or 7101 can read and change all data.
 # A password protects only port 6379. Mount certificates and add the --tls-… flags, or restrict 7101 with a NetworkPolicy.
@@ -64,6 +60,10 @@ spec:
       containers:
         - name: raft-kv
           image: raft-kv
+          args:
+            - --form-cluster
+            - --replace-lost
+            - --peers=1=raft-kv-0.raft-kv-peers:7101,2=raft-kv-1.raft-kv-peers:7101,3=raft-kv-2.raft-kv-peers:7101
           ports:
             - {name: clients, containerPort: 6379}
             - {name: peers, containerPort: 7101}

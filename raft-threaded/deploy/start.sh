@@ -1,7 +1,6 @@
 #!/bin/sh
-# Starts the node for this host name: raft-kv-0 is node 1, raft-kv-1 is node 2, and so on. A node without data waits: it
-# may replace one whose volume is lost, so only an operator creates the cluster, with `raft-kv init --to`. Arguments are
-# passed to `raft-kv serve`.
+# Starts the node for this host name: raft-kv-0 is node 1, raft-kv-1 is node 2, and so on. Arguments are passed to
+# `raft-kv serve`. Without --form-cluster, a node without data waits for `raft-kv init --to` or `raft-kv attach`.
 #
 # DATA is the folder for the data.
 set -eu

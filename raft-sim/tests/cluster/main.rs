@@ -6,6 +6,7 @@ mod seeded;
 
 mod alone;
 mod courses;
+mod formation;
 mod incident_evidence;
 mod links;
 mod machine_types;

@@ -31,6 +31,7 @@ pub(crate) enum Advised {
     /// Attach this node, as told to an operator who has not done it before.
     AttachNode(NodeId),
     Detach,
+    Replace,
     Demote,
     Reset,
     Move,
@@ -64,6 +65,7 @@ impl Advised {
             Self::Init => "`raft-kv init --to`",
             Self::Attach => "`raft-kv attach`",
             Self::Detach => "`raft-kv detach`",
+            Self::Replace => "`raft-kv replace`",
             Self::Demote => "`raft-kv demote`",
             Self::Reset => "`raft-kv reset`",
             Self::Move => "`raft-kv move`",
@@ -83,6 +85,7 @@ impl Advised {
             Self::Attach => "`Client::attach`",
             Self::AttachNode(_) => "`Client::attach` on a member",
             Self::Detach => "`Client::detach`",
+            Self::Replace => "`Client::replace`",
             Self::Demote => "`Client::demote`",
             Self::Reset => "`Client::reset`",
             Self::Move | Self::MoveNode(_) => "`Client::set_address`",

@@ -354,11 +354,10 @@ where
     }
 
     /// Returns what this node waits for, if it has a [list of peers](Server::set_peers) and no
-    /// cluster yet. The log gets each new reason, too.
+    /// cluster yet. The status has it too, and the log gets each new reason.
     #[must_use]
     pub fn waiting_for(&self) -> Option<FormationWait> {
-        let asked = self.client().requests.formation(FormationCall::WaitingFor);
-        asked.wait().ok()?
+        self.status()?.node.waiting_for
     }
 
     /// Saves the latest calls of the node to a new file for `raft-sim incident`, with its history and the recordings in its data

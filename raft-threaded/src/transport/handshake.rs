@@ -152,10 +152,9 @@ fn misaddressed(wanted: Member, found: Member) -> String {
     }
     format!(
         "node {node} has other data than before (store {store}, expected {}): check that its disk is mounted; if the data is \
-         lost, remove the node with {}, and add it again with {}",
+         lost, use {}",
         wanted.store,
-        Advised::Detach,
-        Advised::Attach
+        Advised::Replace
     )
 }
 

@@ -428,10 +428,10 @@ pub enum ClientError {
     },
     /// The node was to create a cluster, but members of another one still connect to it: it has lost its data.
     #[error(
-        "the members of a cluster connect to node {node}, which is one of them and has lost its data: {detach} removes it \
-         there, and {attach} adds it again; for a cluster of its own, remove it there first, or stop the others",
-        detach = Advised::Detach,
-        attach = Advised::Attach
+        "the members of a cluster connect to node {node}, which is one of them and has lost its data: {replace} on a \
+         member refills it; for a cluster of its own, remove it there first with {detach}, or stop the others",
+        replace = Advised::Replace,
+        detach = Advised::Detach
     )]
     Wanted {
         /// The node.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 #[cfg(doc)]
 use raft_core::replica::StateMachine;
-use raft_core::replica::{self, Receiving};
+use raft_core::replica::{self, FormationWait, Receiving};
 use raft_core::{
     Configuration, DiskHealth, EntryId, HaltReason, Identity, Leadership, NodeId, RoleKind, Term,
 };
@@ -27,7 +27,7 @@ pub struct ServerStatus {
     /// The leader of that term, if this node knows it.
     pub leader: Option<u64>,
     /// The reason why this node knows no leader, as far as it can tell: the voters with which it cannot exchange
-    /// messages, if any.
+    /// messages, if any, or [what it waits for](NodeStatus::waiting_for) to get a cluster.
     pub no_leader: Option<String>,
     /// The reason why writes through this node fail although there is a leader, as far as the node knows.
     pub writes_fail: Option<String>,
@@ -186,6 +186,9 @@ pub struct NodeStatus {
     pub lost_snapshot: Option<String>,
     /// The cause of [`HealthIssue::LessRoom`](crate::HealthIssue::LessRoom).
     pub less_room: Option<String>,
+    /// What the node waits for, if it has a [list of peers](crate::Server::set_peers) and no
+    /// cluster yet.
+    pub waiting_for: Option<FormationWait>,
 }
 
 impl NodeStatus {

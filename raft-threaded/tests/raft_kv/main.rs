@@ -23,6 +23,7 @@ mod detached;
 mod disk_limits;
 mod expiry;
 mod folders;
+mod formation;
 mod init;
 mod limits;
 mod local;

@@ -5,6 +5,7 @@
 mod backups;
 mod embedded;
 mod following;
+mod formation;
 mod futures;
 mod host_folders;
 mod host_metrics;

@@ -68,6 +68,8 @@ impl World {
                 15..19 => self.detach(at),
                 19..40 => self.take_snapshot(at),
                 40..140 => self.write(at),
+                // Most other disks are lost before the cluster exists.
+                140..155 if self.has_spare_voter() && self.may_lose_disk(at) => self.lose_disk(at),
                 _ => {}
             }
         }
@@ -128,12 +130,7 @@ impl World {
 
     fn strike(&mut self, at: usize) {
         if self.draw.percent(self.plan.disk_percent) && self.may_lose_disk(at) {
-            self.crash(at);
-            let (member, disk) = self.new_store(self.machines[at].member.node, None);
-            self.machines[at].member = member;
-            self.machines[at].disk = disk;
-            self.lost_disks += 1;
-            self.tell(at, "loses its disk");
+            self.lose_disk(at);
         } else if self.draw.percent(50) && self.machines[at].server.is_some() {
             // The power fails in the middle of one of the next writes.
             let disk = &self.machines[at].disk;
@@ -141,6 +138,15 @@ impl World {
         } else {
             self.crash(at);
         }
+    }
+
+    fn lose_disk(&mut self, at: usize) {
+        self.crash(at);
+        let (member, disk) = self.new_store(self.machines[at].member.node, None);
+        self.machines[at].member = member;
+        self.machines[at].disk = disk;
+        self.lost_disks += 1;
+        self.tell(at, "loses its disk");
     }
 
     fn may_lose_disk(&self, at: usize) -> bool {

@@ -82,10 +82,11 @@ impl World {
 
     /// Returns the leader, if the listed nodes are its voters, and all of them know that.
     fn leader_of_complete_cluster(&self) -> Option<usize> {
+        // A leader that removes itself takes no further write.
         let leads = |machine: &Machine| {
-            machine
-                .status()
-                .is_some_and(|status| status.role == RoleKind::Leader)
+            machine.status().is_some_and(|status| {
+                status.role == RoleKind::Leader && status.configuration.is_voter(machine.member)
+            })
         };
         let leader = self.machines.iter().position(leads)?;
         let status = self.machines[leader].status()?;

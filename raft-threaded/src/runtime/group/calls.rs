@@ -4,7 +4,7 @@ use bytes::Bytes;
 use crossbeam_channel::TrySendError;
 use raft_core::groups::ReplicaId;
 use raft_core::remote::{Response, Work};
-use raft_core::replica::{FormationWait, StateMachine};
+use raft_core::replica::StateMachine;
 use raft_core::{ClusterId, NodeId, PeerList, RequestId};
 
 use super::machine_calls::Inspect;
@@ -57,8 +57,6 @@ pub(crate) enum FormationCall {
     Begin(PeerList, Completion<Result<(), PeersError>>),
     /// Continue with the reports of the listed nodes.
     Answered(Vec<(NodeId, Vec<u8>)>),
-    /// Return what the node waits for.
-    WaitingFor(Completion<Option<FormationWait>>),
 }
 
 /// A call, and the replica that it is for.

@@ -160,10 +160,10 @@ impl Audit {
             ));
         }
         if let ChangeRefusal::AlreadyAMember(node) = refusal {
-            let detach = Advised::Detach;
+            let replace = Advised::Replace;
             return Some(format!(
                 "node {node} is a member already, with another store: check first that its disk is mounted, and that it was \
-                 started with the right data folder; if its data is lost, remove the node with {detach}, and repeat this"
+                 started with the right data folder; if its data is lost, use {replace}"
             ));
         }
         if let ChangeRefusal::NotALearner(node) = refusal {

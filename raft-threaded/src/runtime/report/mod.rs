@@ -14,7 +14,7 @@ mod status;
 pub(crate) mod summary;
 
 use raft_core::record::{Journal, Kind};
-use raft_core::replica::{self, RequestError};
+use raft_core::replica::{self, FormationWait, RequestError};
 use raft_core::{ClusterId, RequestId, RoleKind, Span, Status, Time};
 use tracing::{info, warn};
 
@@ -66,6 +66,8 @@ pub(crate) struct Reporter {
     /// The last snapshot whose file was found missing or damaged. It counts while it is the latest one.
     pub(crate) lost_snapshot: Option<LostSnapshot>,
     pub(crate) link_reports: LinkReports,
+    /// What a server with a list of peers waited for after its last round of questions.
+    pub(crate) waiting_for: Option<Box<FormationWait>>,
 }
 
 impl Reporter {

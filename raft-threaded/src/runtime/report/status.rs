@@ -7,7 +7,9 @@ use raft_core::replica::{
     StateMachine,
 };
 use raft_core::wal::{LOG_VERSION, SNAPSHOT_VERSION, SnapshotError};
-use raft_core::{DiskHealth, EntryId, Index, Member, Members, ProgressState, Status, Time};
+use raft_core::{
+    ClusterId, DiskHealth, EntryId, Index, Member, Members, ProgressState, Status, Time,
+};
 use tracing::warn;
 
 use super::Reporter;
@@ -62,6 +64,7 @@ impl<'a, S: StateMachine> From<&'a Replica<S>> for ReplicaStatus<'a> {
             troubles: replica.troubles(clock::now(), standing::ABANDONED_AFTER),
             lost_snapshot: None,
             less_room: None,
+            waiting_for: None,
         };
         Self {
             status,
@@ -149,8 +152,11 @@ impl Reporter {
         let data_limit = served.data.map(|[_, limit]| limit);
         let lost_snapshot = self.lost_snapshot.as_ref();
         let lost_snapshot = lost_snapshot.filter(|lost| Some(lost.id) == status.snapshot);
+        let is_blank = status.identity.cluster == ClusterId::NONE;
+        let waiting_for = self.waiting_for.as_deref().filter(|_| is_blank);
         ServerStatus {
             node: NodeStatus {
+                waiting_for: waiting_for.cloned(),
                 lost_snapshot: lost_snapshot.map(|lost| lost.error.to_string()),
                 less_room: served.less_room.map(str::to_string),
                 disk_limit: measured.disk_limit.map(|limit| limit.to_string()),
@@ -161,7 +167,8 @@ impl Reporter {
             standing: standing::name(status, now),
             term: status.term.0,
             leader: status.leader.map(|leader| leader.node.0),
-            no_leader: why_no_leader(status, &troubles),
+            no_leader: (waiting_for.map(ToString::to_string))
+                .or_else(|| why_no_leader(status, &troubles)),
             writes_fail: self.why_writes_fail(status, served.no_room),
             leader_change: leader_change(status, &self.leader_changes),
             leader_changes: self.leader_changes.counts.clone(),

@@ -5,7 +5,7 @@
 use std::thread;
 use std::time::Duration;
 
-use raft_core::replica::{Formation, FormationStep, FormationWait, StateMachine};
+use raft_core::replica::{Formation, FormationStep, StateMachine};
 use raft_core::wal::DiskError;
 use raft_core::{NodeId, Options, PeerList, Time};
 use tracing::{debug, info, warn};
@@ -30,8 +30,6 @@ pub(super) struct FormationDriver<S: StateMachine> {
     outlet: CallOutlet<S>,
     /// `None` until the program gives a list.
     formation: Option<Formation>,
-    /// The last reason to wait that was logged.
-    logged: Option<FormationWait>,
 }
 
 impl<S: StateMachine> FormationDriver<S> {
@@ -45,7 +43,6 @@ impl<S: StateMachine> FormationDriver<S> {
             stored,
             outlet,
             formation: None,
-            logged: None,
         }
     }
 
@@ -59,7 +56,6 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
         match call {
             FormationCall::Begin(list, done) => done.end(Ok(self.begin_formation(io, list))),
             FormationCall::Answered(answers) => self.take_answers(io, &answers),
-            FormationCall::WaitingFor(done) => done.end(Ok(self.waiting_for())),
         }
     }
 
@@ -113,12 +109,19 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
             self.peers.stored.as_deref(),
         )?);
         self.follow_list(io);
+        self.report_wait();
         Ok(())
     }
 
-    fn waiting_for(&self) -> Option<FormationWait> {
-        let formation = self.peers.formation.as_ref()?;
-        formation.waiting_for(&self.replica.status()).cloned()
+    /// Puts the reason to wait into the status, and logs it if it is new.
+    fn report_wait(&mut self) {
+        let formation = self.peers.formation.as_ref();
+        let wait = formation.and_then(|formation| formation.waiting_for(&self.replica.status()));
+        let reported = &mut self.state.reporter.waiting_for;
+        if let Some(wait) = wait.filter(|_| wait != reported.as_deref()) {
+            info!(%wait, "this node has no cluster yet");
+        }
+        *reported = wait.cloned().map(Box::new);
     }
 
     fn publish_report(&self, io: &mut Io) {
@@ -134,11 +137,7 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
         {
             self.take_formation_step(io, step);
         }
-        let wait = self.waiting_for();
-        if let Some(wait) = wait.as_ref().filter(|_| wait != self.peers.logged) {
-            info!(%wait, "this node has no cluster yet");
-        }
-        self.peers.logged = wait;
+        self.report_wait();
         self.publish_report(io);
     }
 

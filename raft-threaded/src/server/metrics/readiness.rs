@@ -129,6 +129,9 @@ fn explain(trouble: &HealthIssue, status: &ServerStatus) -> String {
 }
 
 fn why_new(status: &ServerStatus) -> String {
+    if let Some(wait) = &status.node.waiting_for {
+        return format!("the node has no cluster yet: {wait}");
+    }
     if status.node.identity.cluster == ClusterId::NONE {
         return "the node waits to be attached to a cluster".to_string();
     }

@@ -23,7 +23,8 @@ pub(super) fn refusal(error: &IncomingError) -> Option<(Refusal, String)> {
         {
             let advice = format!(
                 "this node was reset or created again; its old cluster stops connecting automatically if the node \
-                 was detached there, and otherwise after {}",
+                 was detached there, and otherwise after {} or {}",
+                Advised::Replace,
                 Advised::Detach
             );
             return Some((Refusal::Misaddressed, advice));

@@ -1,0 +1,130 @@
+//! `serve --peers` with its flags, and `replace`.
+
+use std::fs;
+
+use raft_threaded::resp::Reply;
+
+use crate::support::{
+    Authority, Cluster, Node, check, done, eventually, free_port, get, run, set, wait_for_log,
+};
+
+/// Gives each node the list of all, in an order of its own.
+fn give_list(cluster: &mut Cluster, flags: &[&str]) {
+    let mut places: Vec<String> = cluster.nodes.iter().map(Node::place).collect();
+    for node in &mut cluster.nodes {
+        places.rotate_left(1);
+        node.flags.push(format!("--peers={}", places.join(",")));
+        node.flags.extend(flags.iter().map(ToString::to_string));
+    }
+}
+
+fn empty_nodes() -> Cluster {
+    let cluster = Cluster::new(3).with_short_timeout();
+    for node in &cluster.nodes {
+        fs::remove_dir_all(&node.data).unwrap();
+    }
+    cluster
+}
+
+fn wait_until_member(node: &Node) {
+    let is_member = |standing: &String| standing == "member";
+    eventually("a member", || node.status("standing").filter(is_member));
+}
+
+#[test]
+fn a_waiting_node_says_for_whom_and_the_cluster_forms_once_all_run() {
+    let mut cluster = empty_nodes();
+    give_list(&mut cluster, &["--form-cluster"]);
+    let metrics = free_port();
+    let first = &mut cluster.nodes[0];
+    first
+        .flags
+        .push(format!("--metrics-addr=127.0.0.1:{metrics}"));
+    first.start();
+    cluster.nodes[2].start();
+    let reason = "waiting for node 2 to answer";
+    wait_for_log(&cluster, 0, reason);
+    let status = run(&["status", "--to", &cluster.nodes[0].to()]).out;
+    assert!(status.contains(reason), "{status}");
+    eventually("the reason in /ready", || {
+        get(metrics, "/ready").filter(|(code, text)| code.contains("503") && text.contains(reason))
+    });
+
+    cluster.nodes[1].start();
+    cluster.nodes.iter().for_each(wait_until_member);
+    set(&cluster, 0, "formed");
+    check(&cluster, 1, "formed");
+}
+
+/// The answers to the questions of a formation also cross encrypted connections.
+#[test]
+fn nodes_with_certificates_form_a_cluster() {
+    let mut cluster = empty_nodes();
+    let authority = Authority::new(cluster.folder.path(), "ca");
+    for node in &mut cluster.nodes {
+        authority.equip(node, node.id);
+    }
+    give_list(&mut cluster, &["--form-cluster"]);
+    cluster.nodes.iter_mut().for_each(Node::start);
+    let mut client = authority.client(&cluster.nodes);
+    eventually("a write", || {
+        let reply = client.call(&["SET", "a", "1"]);
+        (reply == Ok(Reply::OK)).then_some(())
+    });
+}
+
+#[test]
+fn replace_refills_a_node_and_can_be_repeated() {
+    let mut cluster = Cluster::started(3);
+    set(&cluster, 0, "before");
+    let lost = &mut cluster.nodes[2];
+    lost.stop();
+    fs::remove_dir_all(&lost.data).unwrap();
+    lost.start();
+    lost.wait_until_it_answers();
+    let place = lost.place();
+    let replace = || done(&["replace", "--to", &cluster.nodes[1].to(), &place]);
+    let said = replace();
+    assert!(said.starts_with("node 3 is a member"), "{said}");
+    wait_until_member(&cluster.nodes[2]);
+    check(&cluster, 2, "before");
+    assert_eq!(replace(), said);
+}
+
+/// Regression: all nodes returned with their data at new addresses. `move` needs a leader, so only
+/// `solo` or a restore helped, each with two emptied nodes.
+#[test]
+fn all_nodes_can_return_at_new_addresses() {
+    let mut cluster = Cluster::started(3).with_short_timeout();
+    set(&cluster, 0, "before");
+    for node in &mut cluster.nodes {
+        node.stop();
+        node.peer = free_port();
+    }
+    give_list(&mut cluster, &[]);
+    cluster.start_all();
+    check(&cluster, 2, "before");
+    eventually("the new addresses in the configuration", || {
+        let members = run(&["members", "--to", &cluster.nodes[0].to()]).out;
+        let is_listed = |node: &Node| members.contains(&format!("127.0.0.1:{}", node.peer));
+        cluster.nodes.iter().all(is_listed).then_some(())
+    });
+}
+
+#[test]
+fn a_wrong_list_is_refused_before_a_folder_is_created() {
+    let folder = tempfile::tempdir().unwrap();
+    let data = format!("--data={}", folder.path().join("node").display());
+    for (flag, reason) in [
+        ("--replace-lost", "need --peers"),
+        ("--peers=2=db2:7101", "expected this node, 1,"),
+        ("--peers=1=db:7101,2=db:7101", "the same"),
+        ("--peers=1=db1", "port"),
+    ] {
+        let serve = ["serve", "--id=1", "--peer-addr=127.0.0.1:0", &data];
+        let ran = run(&[&serve[..], &["--form-cluster", flag]].concat());
+        assert_eq!(ran.code, Some(2), "{flag}: {}", ran.err);
+        assert!(ran.err.contains(reason), "{flag}: {}", ran.err);
+    }
+    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
+}

@@ -1,0 +1,260 @@
+//! Servers with a list of peers: forming a cluster, lost disks, and new addresses.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use raft_core::replica::{FormationWait, Serde};
+use raft_core::{Bytes, ChangeRefusal, NodeId, PeerList, PeerListError, Rejection, Span};
+use raft_threaded::{
+    ClientError, Mailbox, PeersError, Server, StartError, Transport, init_if_empty,
+};
+use tempfile::TempDir;
+
+use crate::support::{Counter, add, eventually, free_port, server_options, sum};
+
+const THREE: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
+
+/// A transport that passes messages to the mailbox at an address.
+#[derive(Clone, Default)]
+struct Switch(Arc<Mutex<BTreeMap<String, Mailbox>>>);
+
+impl Transport for Switch {
+    fn send(&mut self, address: &str, message: Bytes) {
+        if let Some(mailbox) = self.0.lock().unwrap().get(address) {
+            mailbox.deliver(message);
+        }
+    }
+}
+
+/// Three nodes over TCP, or over a custom transport.
+struct Nodes {
+    servers: BTreeMap<NodeId, Server<Counter>>,
+    addresses: Vec<String>,
+    switch: Option<Switch>,
+    replaces_lost: bool,
+    folder: TempDir,
+}
+
+fn new_address() -> String {
+    format!("127.0.0.1:{}", free_port())
+}
+
+impl Nodes {
+    fn new(switch: Option<Switch>) -> Self {
+        Self {
+            servers: BTreeMap::new(),
+            addresses: THREE.iter().map(|_| new_address()).collect(),
+            switch,
+            replaces_lost: false,
+            folder: tempfile::tempdir().unwrap(),
+        }
+    }
+
+    fn list(&self) -> PeerList {
+        let list = PeerList::new(THREE.into_iter().zip(&self.addresses)).form_cluster();
+        if self.replaces_lost {
+            list.replace_lost()
+        } else {
+            list
+        }
+    }
+
+    fn address(&self, node: NodeId) -> String {
+        self.list().address(node).unwrap().to_string()
+    }
+
+    fn data(&self, node: NodeId) -> PathBuf {
+        self.folder.path().join(format!("node-{node}"))
+    }
+
+    fn start_without_list(&mut self, node: NodeId) -> &Server<Counter> {
+        let address = self.address(node);
+        let mut options = server_options(&self.data(node), address.parse().unwrap());
+        // Rounds of questions follow the election timeout.
+        options.node.election_timeout = Span::from_millis(250);
+        options.node.request_timeout = Span::from_secs(2);
+        init_if_empty(node, &options.data).unwrap();
+        let server = match self.switch.clone() {
+            None => Server::start(options, Counter::default()),
+            Some(switch) => Server::start_with_transport(options, Counter::default(), |mailbox| {
+                switch.0.lock().unwrap().insert(address, mailbox);
+                Ok(switch)
+            }),
+        };
+        self.servers.entry(node).or_insert(server.unwrap())
+    }
+
+    fn start(&mut self, node: NodeId) {
+        let list = self.list();
+        self.start_without_list(node).set_peers(list).unwrap();
+    }
+
+    /// Starts all nodes, and adds 7 to the counter of their cluster.
+    fn form(mut self) -> Self {
+        for node in THREE.into_iter().rev() {
+            self.start(node);
+        }
+        self.wait_until_complete(0);
+        self.add_once(NodeId(1), 7);
+        self
+    }
+
+    fn add_once(&self, node: NodeId, amount: u64) {
+        let client = self.servers[&node].client();
+        let mut session = client.session(Duration::from_secs(60));
+        session.propose(&Serde(amount)).unwrap();
+    }
+
+    fn lose_disk(&mut self, node: NodeId) {
+        self.servers.remove(&node).unwrap().shutdown().unwrap();
+        fs::remove_dir_all(self.data(node)).unwrap();
+        self.start(node);
+    }
+
+    fn wait_for(&self, node: NodeId, is_reason: impl Fn(&FormationWait) -> bool) {
+        let server = &self.servers[&node];
+        eventually("the reason", || server.waiting_for().filter(&is_reason));
+    }
+
+    /// Waits until the running stores are the only members, at their listed addresses.
+    fn wait_until_complete(&self, expected_sum: u64) {
+        for server in self.servers.values() {
+            eventually("a complete cluster", || {
+                let configuration = server.status()?.node.configuration;
+                let is_in_place = |(node, peer): (&NodeId, &Server<Counter>)| {
+                    let member = peer.status().unwrap().node.identity.member;
+                    configuration.voters.contains(&member)
+                        && configuration.addresses.get(&member) == Some(&self.address(*node))
+                };
+                let is_complete = configuration.members().len() == self.servers.len();
+                (is_complete && self.servers.iter().all(is_in_place)).then_some(())
+            });
+            assert_eq!(sum(&server.client()).0, expected_sum);
+            assert_eq!(server.waiting_for(), None);
+        }
+    }
+}
+
+fn forms_replaces_and_moves(mut nodes: Nodes) {
+    nodes.replaces_lost = true;
+    let mut nodes = nodes.form();
+    // The node that proposed the cluster does not create another one.
+    nodes.lose_disk(NodeId(1));
+    nodes.wait_until_complete(7);
+
+    nodes.servers.clear();
+    nodes.addresses.rotate_left(1);
+    nodes.addresses[0] = new_address();
+    THREE.into_iter().for_each(|node| nodes.start(node));
+    nodes.wait_until_complete(7);
+
+    // The configuration has the new addresses.
+    nodes.servers.clear();
+    for node in THREE {
+        nodes.start_without_list(node);
+    }
+    nodes.wait_until_complete(7);
+}
+
+#[test]
+fn nodes_form_a_cluster_replace_a_lost_disk_and_change_all_addresses_over_tcp() {
+    forms_replaces_and_moves(Nodes::new(None));
+}
+
+#[test]
+fn nodes_form_a_cluster_replace_a_lost_disk_and_change_all_addresses_over_a_custom_transport() {
+    forms_replaces_and_moves(Nodes::new(Some(Switch::default())));
+}
+
+#[test]
+fn a_node_says_who_is_silent_and_who_has_another_list() {
+    let [one, two, three] = THREE;
+    let mut nodes = Nodes::new(None);
+    nodes.start(one);
+    nodes.start(two);
+    nodes.wait_for(one, |wait| *wait == FormationWait::Answers(vec![three]));
+    let without_two = [one, three].map(|node| (node, nodes.address(node)));
+    let other_list = PeerList::new(without_two).form_cluster();
+    let third = nodes.start_without_list(three);
+    third.set_peers(other_list).unwrap();
+    nodes.wait_for(one, |wait| *wait == FormationWait::Agreement(vec![three]));
+    nodes.wait_for(three, |wait| *wait == FormationWait::Agreement(vec![one]));
+    let refused = nodes.servers[&one].client().query(());
+    assert_eq!(refused, Err(ClientError::NoCluster { node: one }));
+
+    nodes.servers.remove(&three);
+    nodes.start(three);
+    nodes.wait_until_complete(0);
+}
+
+#[test]
+fn empty_nodes_join_the_one_that_has_data() {
+    let mut nodes = Nodes::new(None);
+    let address = nodes.address(NodeId(3));
+    let client = nodes.start_without_list(NodeId(3)).client();
+    client.init(NodeId(3), address).unwrap();
+    add(&client, 5);
+    nodes.servers.clear();
+    THREE.into_iter().for_each(|node| nodes.start(node));
+    nodes.wait_until_complete(5);
+}
+
+#[test]
+fn one_call_replaces_a_lost_disk_and_can_be_repeated() {
+    let [one, two, _] = THREE;
+    let mut nodes = Nodes::new(None).form();
+    nodes.lose_disk(two);
+    nodes.wait_for(two, |wait| {
+        matches!(wait, FormationWait::ManualReplacement(_))
+    });
+    let client = nodes.servers[&one].client();
+    let replace = || {
+        eventually("the change", || {
+            client.replace(two, nodes.address(two)).ok()
+        })
+    };
+    let changed = replace();
+    nodes.wait_until_complete(7);
+    assert_eq!(replace(), changed);
+}
+
+#[test]
+fn a_detached_node_does_not_return_with_an_empty_disk() {
+    let [one, _, three] = THREE;
+    let mut nodes = Nodes::new(None);
+    nodes.replaces_lost = true;
+    let mut nodes = nodes.form();
+    let client = nodes.servers[&one].client();
+    eventually("the removal", || {
+        let _ = client.detach(&[three]);
+        let configuration = client.status()?.node.configuration;
+        configuration.member_of(three).is_none().then_some(())
+    });
+    nodes.lose_disk(three);
+    nodes.wait_for(three, |wait| matches!(wait, FormationWait::Detached(_)));
+    let refused = client.replace(three, nodes.address(three));
+    let no_member = Rejection::Change(ChangeRefusal::NotAMember(three));
+    assert_eq!(refused, Err(no_member.into()));
+}
+
+#[test]
+fn a_wrong_list_or_folder_is_refused() {
+    let [one, two, _] = THREE;
+    let mut nodes = Nodes::new(None);
+    let list = nodes.list();
+    let data = nodes.data(one);
+    let server = nodes.start_without_list(one);
+    let lacks_own = server.set_peers(PeerList::new([(two, "db2:7101")]));
+    assert_eq!(lacks_own, Err(PeerListError::OwnNodeMissing(one).into()));
+    let lacks_port = server.set_peers(PeerList::new([(one, "db1")]));
+    assert!(matches!(lacks_port, Err(PeersError::Address { .. })));
+    server.set_peers(list.clone()).unwrap();
+    assert_eq!(server.set_peers(list), Err(PeersError::AlreadySet));
+
+    nodes.servers.clear();
+    let other_node = init_if_empty(two, &data);
+    assert!(matches!(other_node, Err(StartError::WrongNode { .. })));
+}
