@@ -107,6 +107,7 @@ pub mod commands {}
 /// [counter]: crate::guide::examples::counter
 /// [different-data-on-the-nodes]: crate::guide::operations#different-data-on-the-nodes
 /// [failures]: crate::guide::failures
+/// [host-transports]: crate::guide::hosts#custom-transports
 /// [http]: crate::guide::examples::http
 /// [job_queue]: crate::guide::examples::job_queue
 /// [leases]: ../../../raft_core/guide/reads/index.html#leases
@@ -144,6 +145,7 @@ pub mod failures {}
 
 /// [a-full-disk]: ../../../raft_core/guide/shared_log_format/index.html#a-full-disk
 /// [benchmarks-hosts]: crate::guide::benchmarks_hosts
+/// [custom-transports]: crate::guide::embedding#custom-transports
 /// [errors-of-the-disk]: ../../../raft_core/guide/shared_log_format/index.html#errors-of-the-disk
 #[doc = concat!("[host-threads]: data:image/svg+xml;base64,", include_str!("host-threads.svg.base64"))]
 /// [hosts]: crate::guide::monitoring#hosts
@@ -162,6 +164,7 @@ pub mod failures {}
 /// [`Host`]: crate::Host
 /// [`RemoteClient`]: crate::guide::remote_clients
 /// [`RemoteHosts`]: crate::RemoteHosts
+/// [`Transport`]: crate::Transport
 #[doc = ""]
 #[doc = include_str!("../../docs/hosts.md")]
 pub mod hosts {}

@@ -14,6 +14,7 @@ use raft_core::groups::ReplicaId;
 use raft_core::replica::StateMachine;
 use raft_core::{Boot, ClusterId, GroupId, NodeId};
 
+use super::options::AddressForm;
 use crate::base::inbox::Outlet;
 use crate::base::mutex::lock;
 use crate::base::slot::Slot;
@@ -41,6 +42,7 @@ pub(crate) struct HostHandle<S: StateMachine> {
     pub(crate) boot: Boot,
     /// The data folder.
     pub(crate) data: Arc<Path>,
+    pub(super) address_form: AddressForm,
     /// Held while the host is closed or opened, so that its folder and its memory agree.
     pub(super) closing: Arc<Mutex<()>>,
     /// Sends functions to the driving thread.
@@ -61,6 +63,7 @@ impl<S: StateMachine> Clone for HostHandle<S> {
             cluster: self.cluster,
             boot: self.boot,
             data: Arc::clone(&self.data),
+            address_form: self.address_form,
             closing: Arc::clone(&self.closing),
             steps: self.steps.clone(),
             calls: self.calls.clone(),
@@ -79,12 +82,18 @@ impl<S: StateMachine> HostHandle<S> {
 }
 
 impl<S: SendMachine> HostHandle<S> {
-    pub(super) fn new(replicas: &Replicas<S>, own: &Introduction, data: &Path) -> Self {
+    pub(super) fn new(
+        replicas: &Replicas<S>,
+        own: &Introduction,
+        data: &Path,
+        address_form: AddressForm,
+    ) -> Self {
         Self {
             node: own.identity.member.node,
             cluster: own.identity.cluster,
             boot: own.boot,
             data: data.into(),
+            address_form,
             closing: Arc::default(),
             steps: replicas.steps.outlet.clone(),
             calls: replicas.calls.outlet.clone(),

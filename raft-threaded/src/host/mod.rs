@@ -44,6 +44,7 @@ use crate::types::membership::Force;
 /// | task | methods |
 /// | --- | --- |
 /// | start | [`init_host`](crate::init_host) once, then [`Host::start`] |
+/// | start over a custom transport | [`Host::start_with_transport`] |
 /// | create groups | [`Host::create`], [`Host::create_all`]; from a backup: [`Host::restore`] |
 /// | send commands and queries | [`Host::client`]; from other processes: [`Host::serve_clients`] |
 /// | act only while leading a group | [`Host::leadership`] |

@@ -57,8 +57,8 @@ impl<S: SendMachine> HostHandle<S> {
         hosts: impl IntoIterator<Item = (NodeId, String)>,
     ) -> Result<(), HostError> {
         let HostList { hosts, repeated } = collect_hosts(hosts);
-        let hosts =
-            parse_hosts(&hosts, repeated).map_err(|error| HostError::Hosts(error.to_string()))?;
+        let hosts = parse_hosts(&hosts, repeated, self.address_form)
+            .map_err(|error| HostError::Hosts(error.to_string()))?;
         self.call(|replicas, io| replicas.set_hosts(io, hosts))?;
         Ok(())
     }

@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use raft_core::groups::GroupsOptions;
 use raft_core::wal::SharedWalOptions;
-use raft_core::{GroupId, NodeId, Options, Span};
+use raft_core::{ADDRESS_BYTES_MAX, GroupId, NodeId, Options, Span};
 
 #[cfg(feature = "tls")]
 use crate::net::tls::TlsOptions;
 use crate::runtime::hosted::DeletionHook;
+use crate::types::address::{is_one_place, parse_address};
 
 /// The data folder, addresses and tunables of a [`Host`](crate::Host).
 #[derive(Clone, Debug)]
@@ -23,7 +24,8 @@ pub struct HostOptions {
     pub data: PathBuf,
     /// The address to listen on for other hosts.
     pub listen: SocketAddr,
-    /// All hosts with their addresses, as `host:port`. Include this one: hosts that do not list it yet answer there.
+    /// All hosts with their addresses, as `host:port` or in the form of a custom transport. Include
+    /// this one: hosts that do not list it yet answer there.
     pub hosts: BTreeMap<NodeId, String>,
     /// Encryption of connections, and authentication of hosts.
     ///
@@ -87,6 +89,37 @@ impl HostOptions {
     /// A crash can come between the two, so also remove the files of unknown groups after a start.
     pub fn on_deleted(&mut self, remove_files: impl Fn(GroupId) + Send + Sync + 'static) {
         self.on_deleted = DeletionHook::new(remove_files);
+    }
+}
+
+/// The addresses that the transport of a host understands.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum AddressForm {
+    /// `host:port`, for TCP.
+    Socket,
+    /// Any text, for a custom transport.
+    Opaque,
+}
+
+impl AddressForm {
+    /// Returns an address in normal form, or the reason why the text is none.
+    pub(super) fn parse(self, text: &str) -> Result<String, String> {
+        match self {
+            Self::Socket => parse_address(text).map_err(|error| error.to_string()),
+            Self::Opaque if (1..=ADDRESS_BYTES_MAX).contains(&text.len()) => Ok(text.to_string()),
+            Self::Opaque => Err(format!(
+                "expected 1 to {ADDRESS_BYTES_MAX} bytes, found {}",
+                text.len()
+            )),
+        }
+    }
+
+    /// Returns whether two addresses are known to lead to the same host.
+    pub(super) fn is_same(self, one: &str, other: &str) -> bool {
+        match self {
+            Self::Socket => is_one_place(one, other),
+            Self::Opaque => one == other,
+        }
     }
 }
 

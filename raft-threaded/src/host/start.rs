@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mio::Registry;
 use raft_core::collections::set_of;
 use raft_core::groups::{Groups, GroupsOptions};
 use raft_core::replica::StateMachine;
@@ -17,14 +18,14 @@ use raft_core::{ClusterId, GroupId, NodeId, RestoreError, Versions};
 use tracing::{info, warn};
 
 use super::handle::HostHandle;
-use super::options::HostOptions;
+use super::options::{AddressForm, HostOptions};
 use super::{Host, Running};
 use crate::base::channel;
 use crate::base::clock;
-use crate::base::inbox::{Outlet, inbox};
+use crate::base::inbox::{Outlet, Wakeup, inbox};
 use crate::base::random::random;
 use crate::base::threads::spawn;
-use crate::net::listener::listen;
+use crate::net::listener::{Listener, listen};
 use crate::net::stream::Security;
 use crate::runtime::hosted::{Replicas, Setup, call_limits};
 use crate::runtime::main_loop::io::Io;
@@ -42,14 +43,75 @@ use crate::storage::log::{shared, writer};
 use crate::storage::usage::Changes;
 use crate::storage::usage::disk::DiskGauge;
 use crate::storage::usage::log::LogGauge;
-use crate::transport::Introduction;
+use crate::transport::custom::CustomTransport;
 use crate::transport::handshake::host_identity;
 use crate::transport::tcp::Tcp;
-use crate::types::address::{is_one_place, parse_address};
+use crate::transport::{Introduction, Mailbox, PeerTransport, Transport};
 use crate::types::error::StartError;
 
 /// The number of segments that must fit on the disk: the log begins one for entries only if two more fit.
 const SEGMENTS_NEEDED: u64 = 3;
+
+/// Sets up the transport of the program.
+type OpenCustom<'a> =
+    Box<dyn FnOnce(Introduction, &Arc<Wakeup>) -> io::Result<CustomTransport> + 'a>;
+
+/// How a host reaches the others.
+enum Medium<'a> {
+    Tcp,
+    Custom(OpenCustom<'a>),
+}
+
+/// A [`Medium`] whose port, if it has one, is bound.
+enum Endpoint<'a> {
+    Tcp(Listener, Security),
+    Custom(OpenCustom<'a>),
+}
+
+impl<'a> Medium<'a> {
+    const fn address_form(&self) -> AddressForm {
+        match self {
+            Self::Tcp => AddressForm::Socket,
+            Self::Custom(_) => AddressForm::Opaque,
+        }
+    }
+
+    /// Binds the port for other hosts, if there is one, and notes it in `ports`.
+    fn bind(self, options: &HostOptions, ports: &mut Ports) -> Result<Endpoint<'a>, StartError> {
+        match self {
+            Self::Tcp => {
+                let listener = listen(options.listen, "hosts")?;
+                ports.peers = listener.local_addr().ok();
+                Ok(Endpoint::Tcp(listener, ports.security.clone()))
+            }
+            Self::Custom(open) => Ok(Endpoint::Custom(open)),
+        }
+    }
+}
+
+impl Endpoint<'_> {
+    fn open(
+        self,
+        own: Introduction,
+        options: &HostOptions,
+        registry: &Registry,
+        wakeup: &Arc<Wakeup>,
+    ) -> Result<Box<dyn PeerTransport>, StartError> {
+        match self {
+            Self::Tcp(listener, security) => {
+                let bytes_max = frame_bytes_max(&options.node);
+                let tcp = Tcp::new(own, (listener, security), TCP_TOKENS, bytes_max, registry);
+                let tcp = tcp.map_err(StartError::system("cannot poll the port for hosts"))?;
+                Ok(Box::new(tcp))
+            }
+            Self::Custom(open) => {
+                let custom = open(own, wakeup);
+                let custom = custom.map_err(StartError::system("cannot set up the transport"))?;
+                Ok(Box::new(custom))
+            }
+        }
+    }
+}
 
 /// Creates the data folder of a [`Host`], without groups. All hosts that work together get the same `cluster`, such as a random
 /// number, and refuse other hosts. Remote clients tell clusters apart by it, too, so give each
@@ -87,12 +149,45 @@ where
     ///
     /// If the folder is in use or holds no usable log of a host, if the address is in use, or if an option is invalid.
     pub fn start(
+        options: HostOptions,
+        machine: impl Fn(GroupId) -> Option<S> + Send + Sync + 'static,
+    ) -> Result<Self, StartError> {
+        Self::start_over(options, machine, Medium::Tcp)
+    }
+
+    /// Starts a host over a custom transport, as
+    /// [`Server::start_with_transport`](crate::Server::start_with_transport) starts a server.
+    /// `connect` receives the mailbox for incoming messages, and returns the transport for outgoing
+    /// ones, which all groups share.
+    ///
+    /// The addresses in [`HostOptions::hosts`] can be any text of 1 to 1,024 bytes.
+    /// [`HostOptions::listen`] is ignored. The TLS options apply only to client ports: the
+    /// transport has to encrypt messages and authenticate hosts.
+    ///
+    /// # Errors
+    ///
+    /// As [`Host::start`], or the error that `connect` returned.
+    pub fn start_with_transport<T: Transport + 'static>(
+        options: HostOptions,
+        machine: impl Fn(GroupId) -> Option<S> + Send + Sync + 'static,
+        connect: impl FnOnce(Mailbox) -> io::Result<T>,
+    ) -> Result<Self, StartError> {
+        let letter_bytes_max = frame_bytes_max(&options.node);
+        let open = |own, wakeup: &Arc<Wakeup>| {
+            CustomTransport::open(own, letter_bytes_max, wakeup, connect)
+        };
+        Self::start_over(options, machine, Medium::Custom(Box::new(open)))
+    }
+
+    fn start_over(
         mut options: HostOptions,
         machine: impl Fn(GroupId) -> Option<S> + Send + Sync + 'static,
+        medium: Medium<'_>,
     ) -> Result<Self, StartError> {
         complete_options(&mut options)?;
         let data = &options.data;
-        let hosts = parse_hosts(&options.hosts, options.repeated)?;
+        let address_form = medium.address_form();
+        let hosts = parse_hosts(&options.hosts, options.repeated, address_form)?;
 
         // Only the identity is read at first, because the checks below need it.
         let mut disk = open_host(data)?;
@@ -101,9 +196,8 @@ where
         let security = security(&options, node)?;
 
         // Listen before opening the log: a start that fails because the port is in use must not consume a boot number.
-        let listener = listen(options.listen, "hosts")?;
         let mut ports = Ports::new(security.clone());
-        ports.peers = listener.local_addr().ok();
+        let endpoint = medium.bind(&options, &mut ports)?;
 
         FileDisk::log_sync_method();
         let (wal, stores) = SharedWal::recover(disk.clone(), options.log).map_err(unusable)?;
@@ -138,20 +232,13 @@ where
             replicas.start(store);
         }
 
-        let tcp = Tcp::new(
-            own,
-            (listener, security.clone()),
-            TCP_TOKENS,
-            frame_bytes_max(&options.node),
-            &registry,
-        );
-        let tcp = tcp.map_err(StartError::system("cannot poll the port for hosts"))?;
+        let transport = endpoint.open(own, &options, &registry, &wakeup)?;
         let (log_outlet, log_events) = inbox(LOG_EVENTS_WAITING, &wakeup);
         let log_gauge = LogGauge::new(Arc::clone(&changes), &options.log);
         let resources = watch_resources(&options, &disk, changes, security, log_outlet.clone());
-        let mut io = Io::new(registry, Box::new(tcp), resources);
+        let mut io = Io::new(registry, transport, resources);
         replicas.set_hosts(&mut io, hosts);
-        let handle = HostHandle::new(&replicas, &own, &options.data);
+        let handle = HostHandle::new(&replicas, &own, &options.data, address_form);
 
         // The log has a thread of its own, which takes its jobs from the main loop.
         let (jobs, taken) = writer::queue();
@@ -271,6 +358,7 @@ fn admit_stored_replicas(options: &mut GroupsOptions, stores: usize) {
 pub(super) fn parse_hosts(
     hosts: &BTreeMap<NodeId, String>,
     repeated: Option<NodeId>,
+    form: AddressForm,
 ) -> Result<BTreeMap<NodeId, String>, StartError> {
     if let Some(host) = repeated {
         let why = format!("expected one address for each host, found two for host {host}");
@@ -279,7 +367,7 @@ pub(super) fn parse_hosts(
 
     let mut parsed: BTreeMap<NodeId, String> = BTreeMap::new();
     for (&host, text) in hosts {
-        let address = match parse_address(text) {
+        let address = match form.parse(text) {
             Ok(address) => address,
             Err(error) => {
                 let why = format!("'{text}' of host {host} is no address: {error}");
@@ -287,7 +375,7 @@ pub(super) fn parse_hosts(
             }
         };
         for (&earlier_host, earlier_address) in &parsed {
-            if is_one_place(earlier_address, &address) {
+            if form.is_same(earlier_address, &address) {
                 return Err(StartError::SameAddress {
                     address,
                     first: earlier_host,

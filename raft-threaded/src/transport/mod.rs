@@ -10,6 +10,7 @@
 //! [`in_process`] passes messages between servers of one process without sockets. [`custom`] sends them over a
 //! transport that the program provides. [`identify`] checks which node answers at an address.
 
+mod batches;
 pub(crate) mod custom;
 #[cfg(test)]
 mod fixtures;

@@ -9,7 +9,7 @@ use raft_core::{Connectivity, NodeId};
 
 use super::Replicas;
 use crate::runtime::group::SendMachine;
-use crate::types::address::complete_address;
+use crate::types::address::{check_address, complete_address};
 
 /// A function of a client port of this host. It gets the news after each change.
 pub(crate) type Listener = Box<dyn Fn(HostNews) + Send>;
@@ -52,7 +52,9 @@ impl<S: SendMachine> Replicas<S> {
     fn client_addresses(&self) -> Vec<(NodeId, String)> {
         let mut addresses = Vec::new();
         for (host, advertised) in self.groups.client_addresses() {
+            // The address of a custom transport may contain no host name.
             let peer_address = self.addresses.of_peers.get(&host);
+            let peer_address = peer_address.filter(|address| check_address(address).is_ok());
             if let Some(address) = complete_address(advertised, peer_address) {
                 addresses.push((host, address));
             }
