@@ -11,12 +11,11 @@ use std::fmt::Display;
 use std::fs::File;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 use std::time::Duration;
 
 use raft_core::replica::{
-    Applied, Durable, Image, ImageError, Serde, Sink, Source, StateMachine, read_exact, read_part,
-    write_part,
+    Applied, Durable, Image, ImageContext, ImageError, Serde, Sink, Source, StateMachine,
+    read_exact, read_part, write_part,
 };
 use raft_core::{EntryId, Index, NodeId, Term};
 use raft_threaded::{InitialMember, Joiner, MemberRole, Server, ServerOptions, init, init_joiner};
@@ -34,9 +33,14 @@ const APPLIED: TableDefinition<'_, (), (u64, u64, &[u8])> = TableDefinition::new
 const SYNC_EVERY: u64 = 1_000;
 /// A replica whose store fails must stop, because its state would diverge from the others.
 const FAILED: &str = "the database works";
+/// The name of the database in its folder.
+const DATABASE: &str = "pairs.redb";
+/// The prefix of files with databases that are being received.
+const ARRIVING: &str = "arriving-";
 
 struct Store {
-    path: PathBuf,
+    /// Received databases are created here, too, so that they are on the same disk.
+    folder: PathBuf,
     database: Database,
     /// The file of a database that was received as a snapshot and has not replaced the old one yet.
     arrived: Option<TempPath>,
@@ -46,16 +50,23 @@ struct Store {
 }
 
 impl Store {
-    fn open(path: &Path) -> Result<Self, redb::Error> {
-        let database = Database::create(path)?;
+    fn open(folder: &Path) -> Result<Self, redb::Error> {
+        std::fs::create_dir_all(folder)?;
+        // Remove the files of interrupted restores.
+        for file in folder.read_dir()? {
+            let file = file?;
+            if file.file_name().to_string_lossy().starts_with(ARRIVING) {
+                std::fs::remove_file(file.path())?;
+            }
+        }
+        let database = Database::create(folder.join(DATABASE))?;
         let batch = database.begin_write()?;
         // Opening a table creates it.
         batch.open_table(PAIRS)?;
         batch.open_table(APPLIED)?;
         batch.commit()?;
-        FOLDER.get_or_init(|| folder_of(path));
         Ok(Self {
-            path: path.to_path_buf(),
+            folder: folder.to_path_buf(),
             database,
             arrived: None,
             batch: None,
@@ -129,8 +140,8 @@ impl StateMachine for Store {
         batch.commit().expect(FAILED);
         // Replace the old file only now: until this commit, a crash must leave the old state.
         if let Some(arrived) = self.arrived.take() {
-            arrived.persist(&self.path).expect(FAILED);
-            let folder = File::open(FOLDER.get().expect("a store was opened"));
+            arrived.persist(self.folder.join(DATABASE)).expect(FAILED);
+            let folder = File::open(&self.folder);
             folder.and_then(|folder| folder.sync_all()).expect(FAILED);
         }
     }
@@ -145,6 +156,10 @@ impl StateMachine for Store {
         Pairs::Frozen(self.database.begin_read().expect(FAILED))
     }
 
+    fn image_context(&self) -> Option<ImageContext> {
+        Some(ImageContext::new(self.folder.clone()))
+    }
+
     fn restore(&mut self, image: Pairs) {
         let Pairs::Arrived(database, file) = image else {
             unreachable!("only images that were read are restored");
@@ -152,24 +167,6 @@ impl StateMachine for Store {
         // The state machine is blocked only for this assignment, regardless of the size of the state.
         (self.batch, self.database, self.arrived) = (None, database, Some(file));
     }
-}
-
-/// The folder with all stores of this process. Received databases are created there, too, so that they are on the
-/// same disk.
-static FOLDER: OnceLock<PathBuf> = OnceLock::new();
-/// The prefix of files with databases that are being received.
-const ARRIVING: &str = "arriving-";
-
-/// Returns the folder of a store, after removing files of interrupted snapshot transfers.
-fn folder_of(store: &Path) -> PathBuf {
-    let folder = store.parent().filter(|folder| *folder != Path::new(""));
-    let folder = folder.unwrap_or(Path::new(".")).to_path_buf();
-    for file in folder.read_dir().into_iter().flatten().flatten() {
-        if file.file_name().to_string_lossy().starts_with(ARRIVING) {
-            std::fs::remove_file(file.path()).expect(FAILED);
-        }
-    }
-    folder
 }
 
 /// All pairs at one point in time.
@@ -201,10 +198,10 @@ impl Image for Pairs {
     }
 
     fn read(source: &mut dyn Source) -> Result<Self, ImageError> {
-        let folder = FOLDER.get().expect("a store was opened");
+        let folder = ImageContext::of::<PathBuf>(source)?;
         let file = tempfile::Builder::new()
             .prefix(ARRIVING)
-            .tempfile_in(folder);
+            .tempfile_in(&*folder);
         let (file, path) = file.map_err(failed)?.into_parts();
         let database = Database::builder().create_file(file).map_err(failed)?;
         let batch = database.begin_write().map_err(failed)?;
@@ -235,7 +232,7 @@ fn text(source: &mut dyn Source) -> Result<String, ImageError> {
 }
 
 fn start(folder: &Path, node: u64) -> Result<Server<Store>, Box<dyn Error>> {
-    let store = Store::open(&folder.join(format!("store-{node}.redb")))?;
+    let store = Store::open(&folder.join(format!("store-{node}")))?;
     let applied = store.durable().unwrap_or_default().applied;
     println!(
         "node {node} is starting; its store contains all entries up to {}",

@@ -12,7 +12,7 @@
 //! | --- | --- |
 //! | write a state machine | [`StateMachine`], [`Applied`]; [the guide](crate::guide::state_machine) |
 //! | encode its commands and replies | [`Command`], [`CommandError`], [`Serde`], [`encode_reply`], [`decode_reply`]; for clients in other processes: [`Interface`] |
-//! | write and read its state as an image | [`Image`], [`ImageError`], [`Sink`], [`Source`], [`Verified`], [`write_part`], [`read_part`], [`read_exact`] |
+//! | write and read its state as an image | [`Image`], [`ImageContext`], [`ImageError`], [`Sink`], [`Source`], [`Verified`], [`write_part`], [`read_part`], [`read_exact`] |
 //! | let it act at a certain time | [`Deadlines`], [`DeadlineQueue`], [`Deadline`] |
 //! | keep its state in a durable store of its own | [`Durable`] |
 //! | drive it | [`Replica`], [`Output`], [`Notification`], [`RequestError`]; [the guide](crate::guide::driving) |
@@ -169,6 +169,7 @@ pub use self::snapshots::table::{SnapshotTable, TableSnapshots};
 use self::snapshots::transfer::Transfer;
 
 use crate::action::{Action, Quota, Refusal, Rejection};
+pub use crate::state::context::ImageContext;
 pub use crate::state::image::{
     Image, ImageError, Sink, Source, Verified, read_exact, read_part, write_part,
 };
@@ -204,7 +205,7 @@ pub use self::HealthIssue as Trouble;
 /// | see its role and health | [`status`](Self::status), [`identity`](Self::identity), [`leadership`](Self::leadership), [`leads_until`](Self::leads_until), [`troubles`](Self::troubles), [`is_hanging`](Self::is_hanging), [`machine_failure`](Self::machine_failure), [`receiving`](Self::receiving) |
 /// | ask for a snapshot or a backup | [`snapshot`](Self::snapshot), [`export`](Self::export) |
 /// | take snapshots of a large state less often | [`scale_snapshot_distance`](Self::scale_snapshot_distance), [`set_free_disk_bytes`](Self::set_free_disk_bytes) |
-/// | report the work on snapshots | [`snapshot_done`](Self::snapshot_done) for a [`SnapshotJob`]; otherwise [`snapshot_failed`](Self::snapshot_failed), [`restored`](Self::restored), [`restore_failed`](Self::restore_failed), [`retry_restore`](Self::retry_restore), [`chunk_read`](Self::chunk_read), [`receive_begun`](Self::receive_begun), [`chunk_written`](Self::chunk_written), [`received`](Self::received), [`receive_failed`](Self::receive_failed). At any time: [`snapshot_damaged`](Self::snapshot_damaged), [`set_image_pause`](Self::set_image_pause) |
+/// | report the work on snapshots | [`snapshot_done`](Self::snapshot_done) for a [`SnapshotJob`]; otherwise [`snapshot_failed`](Self::snapshot_failed), [`restored`](Self::restored), [`restore_failed`](Self::restore_failed), [`retry_restore`](Self::retry_restore), [`chunk_read`](Self::chunk_read), [`receive_begun`](Self::receive_begun), [`chunk_written`](Self::chunk_written), [`received`](Self::received), [`receive_failed`](Self::receive_failed). At any time: [`snapshot_damaged`](Self::snapshot_damaged), [`set_image_pause`](Self::set_image_pause), [`image_context`](Self::image_context) |
 /// | go on with a full disk | [`make_room`](Self::make_room), [`apply_from_memory`](Self::apply_from_memory) |
 /// | upgrade the program | [`agree_version`](Self::agree_version), [`agreed_version`](Self::agreed_version), [`agreed_versions`](Self::agreed_versions), [`known_versions`](Self::known_versions), [`introduce`](Self::introduce) |
 /// | call the state machine on another thread | [`defer_calls`](Self::defer_calls), [`has_calls`](Self::has_calls), [`is_calling`](Self::is_calling), [`put_back`](Self::put_back) |
@@ -373,6 +374,9 @@ impl<S: StateMachine> Replica<S> {
         let canonical = named("StateMachine::canonical_image", None, || {
             machine.canonical_image()
         });
+        let image_context = named("StateMachine::image_context", None, || {
+            machine.image_context()
+        });
         let events = EventLog::of(
             &mut machine,
             Position::after(node.identity(), durable.holds()),
@@ -439,6 +443,16 @@ impl<S: StateMachine> Replica<S> {
     /// While a [`Task`] has the state machine.
     pub const fn machine(&self) -> &S {
         &self.executor().machine
+    }
+
+    /// Returns the result of [`StateMachine::image_context`]. Pass it to the store that reads the
+    /// snapshots of this replica: [`SnapshotStore::set_image_context`] or
+    /// [`TableSnapshots::set_image_context`].
+    ///
+    /// [`SnapshotStore::set_image_context`]: crate::wal::SnapshotStore::set_image_context
+    #[must_use]
+    pub fn image_context(&self) -> Option<ImageContext> {
+        self.image_context.clone()
     }
 
     /// Returns the status of the node.

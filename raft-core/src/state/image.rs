@@ -3,6 +3,8 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use crate::state::context::{ImageContext, read_in, write_in};
+
 /// The complete contents of a state machine at one moment.
 ///
 /// Writing and reading an image may take long, so both run in parallel with the state machine, on another thread if
@@ -15,7 +17,8 @@ pub trait Image: Sized + Send + 'static {
     /// The error of the sink.
     fn write(&self, sink: &mut dyn Sink) -> Result<(), ImageError>;
 
-    /// Reads the output of [`Image::write`].
+    /// Reads the output of [`Image::write`]. [`ImageContext::of`] gives access to the store of the
+    /// state machine. Leave the present state as it is: the image may never be restored.
     ///
     /// # Errors
     ///
@@ -37,6 +40,11 @@ pub trait Sink {
     fn is_stored(&self) -> bool {
         true
     }
+
+    /// Returns the context with which the image can be read back, as [`Source::context`].
+    fn context(&self) -> Option<&ImageContext> {
+        None
+    }
 }
 
 /// The source of an image.
@@ -48,6 +56,12 @@ pub trait Source {
     ///
     /// If the bytes cannot be read or are damaged.
     fn read(&mut self, buffer: &mut [u8]) -> Result<usize, ImageError>;
+
+    /// Returns the [context](crate::replica::StateMachine::image_context) of the state machine for
+    /// which the image is read. A source that wraps another one has to pass it on.
+    fn context(&self) -> Option<&ImageContext> {
+        None
+    }
 }
 
 /// Reason why an image could not be written or read.
@@ -152,10 +166,13 @@ pub struct Verified<I>(pub I);
 
 impl<I: Image> Image for Verified<I> {
     fn write(&self, sink: &mut dyn Sink) -> Result<(), ImageError> {
+        if !sink.is_stored() {
+            return self.0.write(sink);
+        }
         let mut bytes = Vec::new();
-        self.0.write(&mut bytes)?;
+        write_in(sink.context(), &self.0, &mut bytes)?;
         let mut rest = bytes.as_slice();
-        let cause = match I::read(&mut rest) {
+        let cause = match read_in::<I>(sink.context(), &mut rest) {
             Ok(_) if rest.is_empty() => return sink.write(&bytes),
             Ok(_) => alloc::format!("`read` leaves {} bytes", rest.len()),
             // That is no fault of the type.

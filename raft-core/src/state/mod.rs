@@ -2,6 +2,7 @@
 //!
 //! The replica keeps this state. The files of `wal` store it, and a restore from a backup rewrites it. So it is below both.
 
+pub(crate) mod context;
 pub(crate) mod image;
 pub(crate) mod replica_image;
 pub(crate) mod sessions;

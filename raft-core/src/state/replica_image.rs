@@ -10,6 +10,7 @@ use alloc::format;
 use alloc::vec;
 
 use crate::membership::versions::Versions;
+use crate::state::context::{ImageContext, write_in};
 use crate::state::image::{Image, ImageError, Sink, Source, read_exact};
 use crate::state::sessions::table::Sessions;
 use crate::types::Span;
@@ -28,6 +29,8 @@ pub struct ReplicaImage<I> {
     /// Boxed, because an image determines the size of every output.
     pub(crate) sessions: Box<Sessions>,
     pub(crate) machine: I,
+    /// The context of the state machine, for an image that is read back as a check.
+    pub(crate) context: Option<ImageContext>,
 }
 
 impl<I> ReplicaImage<I> {
@@ -88,7 +91,7 @@ impl<I: Image> Image for ReplicaImage<I> {
     fn write(&self, sink: &mut dyn Sink) -> Result<(), ImageError> {
         write_head(self.agreed, sink)?;
         self.sessions.write(sink)?;
-        self.machine.write(sink)
+        write_in(self.context.as_ref(), &self.machine, sink)
     }
 
     fn read(source: &mut dyn Source) -> Result<Self, ImageError> {
@@ -96,6 +99,7 @@ impl<I: Image> Image for ReplicaImage<I> {
             agreed: read_head(source)?,
             sessions: Sessions::read(source)?.into(),
             machine: I::read(source)?,
+            context: source.context().cloned(),
         };
         if source.read(&mut [0])? > 0 {
             return Err(ImageError::Malformed(
@@ -127,6 +131,7 @@ mod tests {
             agreed: AGREED,
             sessions: sessions.into(),
             machine: Serde(300),
+            context: None,
         }
     }
 

@@ -625,7 +625,7 @@ pub(super) fn restore<S: Machine>(
     id: EntryId,
     agreed: u32,
 ) -> Result<(), String> {
-    let image = read_image(bytes)?;
+    let image = read_image(machine, bytes)?;
     let was_sound = machine.fatal_error().is_none();
     naming(|| "`restore`".into(), || machine.restore(image));
     if let Some(error) = machine.fatal_error().filter(|_| was_sound) {

@@ -139,7 +139,7 @@ impl<S: Machine> GhostState<S> {
                 return false;
             };
             from = *at;
-            let Ok(image) = read_image(&image_bytes(&before.image())) else {
+            let Ok(image) = read_image(&state, &image_bytes(&before.image())) else {
                 return false;
             };
             state.restore(image);

@@ -5,8 +5,8 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use raft_core::replica::{
-    Applied, Command, CommandError, Durable, Image, ImageError, Outbox, Sink, Source, StateMachine,
-    command_of, read_exact,
+    Applied, Command, CommandError, Durable, Image, ImageContext, ImageError, Outbox, Sink, Source,
+    StateMachine, command_of, read_exact,
 };
 use raft_core::{Bytes, EntryId, Index, NodeId, Span};
 
@@ -93,9 +93,20 @@ pub(crate) fn image_bytes(image: &impl Image) -> Vec<u8> {
     bytes.0
 }
 
-/// Reads an image, which has to use all the bytes.
-pub(crate) fn read_image<I: Image>(mut bytes: &[u8]) -> Result<I, String> {
-    let image = I::read(&mut bytes).map_err(|error| error.to_string())?;
+/// Reads an image for a machine, with its context.
+fn read_for<S: StateMachine>(machine: &S, source: &mut dyn Source) -> Result<S::Image, ImageError> {
+    match machine.image_context() {
+        Some(context) => context.read(source),
+        None => S::Image::read(source),
+    }
+}
+
+/// Reads an image for a machine. It has to use all the bytes.
+pub(crate) fn read_image<S: StateMachine>(
+    machine: &S,
+    mut bytes: &[u8],
+) -> Result<S::Image, String> {
+    let image = read_for(machine, &mut bytes).map_err(|error| error.to_string())?;
     if !bytes.is_empty() {
         return Err(format!(
             "`read` leaves {} of the bytes that `write` wrote",
@@ -346,7 +357,7 @@ impl<S: Machine> Watched<S> {
         let mut watched = Self::new(machine);
         let (store, image) = MachineStore::open(disk);
         if let Some(image) = image {
-            watched.restore(Image::read(&mut &*image)?);
+            watched.restore(read_for(&watched, &mut &*image)?);
         }
         watched.store = Some(store);
         watched.owed.settle = false;
@@ -482,6 +493,10 @@ impl<S: Machine> StateMachine for Watched<S> {
 
     fn canonical_image(&self) -> Option<u32> {
         self.machine.canonical_image()
+    }
+
+    fn image_context(&self) -> Option<ImageContext> {
+        self.machine.image_context()
     }
 
     fn restore(&mut self, image: Self::Image) {
@@ -630,5 +645,9 @@ impl Source for Copying<'_> {
         let count = self.source.read(buffer)?;
         self.bytes.extend_from_slice(&buffer[..count]);
         Ok(count)
+    }
+
+    fn context(&self) -> Option<&ImageContext> {
+        self.source.context()
     }
 }

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use raft_core::groups::GroupsInput;
-use raft_core::replica::{ImageError, SnapshotBackoff, SnapshotDone, SnapshotJob};
+use raft_core::replica::{ImageError, Replica, SnapshotBackoff, SnapshotDone, SnapshotJob};
 use raft_core::wal::{DiskError, SnapshotStore};
 use raft_core::{Index, NodeId, Options, StorageId, Time};
 
@@ -109,11 +109,13 @@ impl<S: Machine> World<S> {
     fn end_job(&mut self, at: Time, node: NodeId, run: RunJob<ImageOf<S>>) {
         let hasher = self.judge.hasher;
         let committed = self.commit_index();
+        let context = self.replica(node).and_then(Replica::image_context);
         let Some(process) = self.process_mut(node) else {
             return;
         };
         process.inputs += 1;
         let lane = &mut process.snapshots;
+        lane.store.set_image_context(context);
         let Some(job) = lane.jobs.pop_front() else {
             return;
         };

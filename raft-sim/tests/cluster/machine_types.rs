@@ -6,8 +6,8 @@ use std::panic::catch_unwind;
 use std::rc::Rc;
 
 use raft_core::replica::{
-    Applied, Command, CommandError, Durable, Outbox, Serde, StateMachine, decode_reply,
-    encode_reply,
+    Applied, Command, CommandError, Durable, ImageContext, Outbox, Serde, StateMachine,
+    decode_reply, encode_reply,
 };
 use raft_core::{Bytes, EntryId, NodeId, Span};
 use raft_sim::client::{ClientSimulation, Environment};
@@ -130,6 +130,10 @@ impl StateMachine for Sum {
         called("canonical_image", Some(1))
     }
 
+    fn image_context(&self) -> Option<ImageContext> {
+        called("image_context", None)
+    }
+
     fn durable(&self) -> Option<Durable> {
         called("durable", None)
     }
@@ -200,7 +204,7 @@ fn a_run_calls_the_optional_methods_of_machine_and_workload() {
     assert_eq!(simulation.run(0).violation, None);
     let expected = "knows commands_version version_of version_agreed apply_encoded prepare query_at \
                     next_deadline elapsed outbox encode_reply decode_reply canonical_image durable \
-                    fatal_error machine_on has_old_program model request_after check sometimes";
+                    image_context fatal_error machine_on has_old_program model request_after check sometimes";
     assert_eq!(CALLED.take(), expected.split(' ').collect());
 }
 

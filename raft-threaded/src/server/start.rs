@@ -82,6 +82,8 @@ pub(crate) fn start_replica<
     report(&restored);
     let verdict = store.stored_verdict(restored.identity.member.store);
     let verdict = verdict.map_err(RecoveryError::from)?;
+    let ask = || served.0.image_context();
+    store.set_image_context(MachineFailure::catch("StateMachine::image_context", ask)?);
     let (snapshots, threads) = SnapshotWorkers::start(store, wakeup)
         .map_err(StartError::system("cannot start the snapshot threads"))?;
     // Servers that share a thread could not go on during a call.

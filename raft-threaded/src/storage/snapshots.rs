@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
-use raft_core::replica::{Image, MachineFailure, SnapshotDone, SnapshotJob};
+use raft_core::replica::{Image, ImageContext, MachineFailure, SnapshotDone, SnapshotJob};
 use raft_core::wal::{Chunk, Disk, DiskError, SnapshotError, SnapshotStore};
 use raft_core::{EntryId, Index, RequestId, StorageId, Time};
 use tracing::{debug, error, info, warn};
@@ -108,6 +108,11 @@ impl<D: Disk> AbortableStore<D> {
         let ending = Arc::default();
         let store = SnapshotStore::open(AbortableDisk::new(disk, Arc::clone(&ending)))?;
         Ok(Self { store, ending })
+    }
+
+    /// As [`SnapshotStore::set_image_context`].
+    pub(crate) fn set_image_context(&mut self, context: Option<ImageContext>) {
+        self.store.set_image_context(context);
     }
 
     /// As [`SnapshotStore::stored_verdict`].

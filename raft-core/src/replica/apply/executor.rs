@@ -257,18 +257,22 @@ impl<S: StateMachine> Executor<S> {
         self.stopwatch.start();
         self.stopwatch.count(Method::Image);
         let image = || {
-            named("StateMachine::image", Some(self.applied), || {
-                self.machine.image()
-            })
+            let entry = Some(self.applied);
+            let ask = || self.machine.image_context();
+            let context = named("StateMachine::image_context", entry, ask);
+            let image = named("StateMachine::image", entry, || self.machine.image());
+            (image, context)
         };
         let image = contain(self.failures.contains, image);
         self.stopwatch.ended(Method::Image, self.applied);
-        let machine = image.map_err(|failure| self.failures.image = Some(failure));
+        let image = image.map_err(|failure| self.failures.image = Some(failure));
         let is_sound = self.is_sound_after("StateMachine::image");
+        let (machine, context) = image.ok().filter(|_| is_sound)?;
         Some(ReplicaImage {
             agreed: self.agreed,
             sessions: self.sessions.clone().into(),
-            machine: machine.ok().filter(|_| is_sound)?,
+            machine,
+            context,
         })
     }
 

@@ -18,6 +18,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use crate::state::context::ImageContext;
 use crate::state::image::Image;
 use crate::types::{EntryId, Span};
 
@@ -230,6 +231,14 @@ pub trait StateMachine {
     ///
     /// [`Replica::compare_states`]: super::Replica::compare_states
     fn canonical_image(&self) -> Option<u32> {
+        None
+    }
+
+    /// Returns a value for [`Image::read`], which has no access to the machine: for example the
+    /// folder in which a received database is built. By default there is none.
+    ///
+    /// The replica asks when it starts, and with each image. The value should stay the same.
+    fn image_context(&self) -> Option<ImageContext> {
         None
     }
 

@@ -11,8 +11,9 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use crate::codec;
-use crate::replica::{Image, ReadChunk, ReplicaImage, SnapshotDone, SnapshotJob};
+use crate::replica::{Image, ImageContext, ReadChunk, ReplicaImage, SnapshotDone, SnapshotJob};
 use crate::snapshot::SnapshotMeta;
+use crate::state::context::read_in;
 use crate::types::EntryId;
 use crate::wal::{Chunk, SnapshotError};
 
@@ -51,9 +52,16 @@ pub struct TableSnapshots {
     receiving: Option<(EntryId, Vec<u8>)>,
     /// The verified value that a peer is fetching, so that it is not read again for each chunk.
     serving: Option<(EntryId, Bytes)>,
+    context: Option<ImageContext>,
 }
 
 impl TableSnapshots {
+    /// Sets the context with which images are read: the result of
+    /// [`Replica::image_context`](crate::replica::Replica::image_context).
+    pub fn set_image_context(&mut self, context: Option<ImageContext>) {
+        self.context = context;
+    }
+
     /// Does the work of a job. Pass the result to [`Replica::snapshot_done`](crate::replica::Replica::snapshot_done).
     ///
     /// # Errors
@@ -74,7 +82,8 @@ impl TableSnapshots {
             }
             SnapshotJob::Restore(id) => {
                 let value = table.get(id)?.ok_or_else(|| missing(id));
-                SnapshotDone::Restored(id, value.and_then(|value| decode(id, &value)))
+                let image = value.and_then(|value| decode(id, &value, self.context.as_ref()));
+                SnapshotDone::Restored(id, image)
             }
             SnapshotJob::Read(read) => SnapshotDone::Read(read, self.chunk(&read, table)?),
             SnapshotJob::BeginReceive(id, total) => {
@@ -150,7 +159,7 @@ fn encode<I: Image>(
     let checksum = crc32fast::hash(&value);
     value.extend_from_slice(&checksum.to_le_bytes());
     // The log is compacted once the snapshot is reported, so the image has to be readable.
-    decode::<I>(meta.id, &value)?;
+    decode::<I>(meta.id, &value, image.context.as_ref())?;
     Ok(value)
 }
 
@@ -160,9 +169,13 @@ fn verified(id: EntryId, value: Option<Bytes>) -> Result<Bytes, SnapshotError> {
     Ok(value)
 }
 
-fn decode<I: Image>(id: EntryId, value: &[u8]) -> Result<ReplicaImage<I>, SnapshotError> {
+fn decode<I: Image>(
+    id: EntryId,
+    value: &[u8],
+    context: Option<&ImageContext>,
+) -> Result<ReplicaImage<I>, SnapshotError> {
     let (_, mut image) = verify(id, value)?;
-    Ok(ReplicaImage::read(&mut image)?)
+    Ok(read_in(context, &mut image)?)
 }
 
 /// Checks a value, and returns its metadata and the bytes of its image.
@@ -211,9 +224,10 @@ mod tests {
             agreed: Versions::default(),
             sessions: Sessions::default().into(),
             machine: Serde(5_u8),
+            context: None,
         };
         let value = encode(&snapshot(7), &image).unwrap();
-        let read = |id, value: &[u8]| decode::<Serde<u8>>(id, value).ok();
+        let read = |id, value: &[u8]| decode::<Serde<u8>>(id, value, None).ok();
         assert_eq!(read(id, &value), Some(image));
         assert_eq!(read(EntryId::of(2, 7), &value), None);
         for place in 0..value.len() {

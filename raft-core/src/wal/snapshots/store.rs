@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use crate::snapshot::SnapshotMeta;
+use crate::state::context::{ImageContext, read_in};
 use crate::state::image::{Image, ImageError, Sink};
 use crate::types::EntryId;
 use crate::types::collections::sort;
@@ -55,6 +56,7 @@ pub struct SnapshotStore<D: Disk> {
     receiving: Option<Receiving>,
     /// The space that a new snapshot has to leave free.
     left_bytes: u64,
+    context: Option<ImageContext>,
 }
 
 /// A snapshot that is being received from another node.
@@ -85,6 +87,7 @@ impl<D: Disk> SnapshotStore<D> {
             disk,
             receiving: None,
             left_bytes: 0,
+            context: None,
         };
         store.remove_where(|id, stage| match stage {
             Stage::Whole => false,
@@ -98,6 +101,12 @@ impl<D: Disk> SnapshotStore<D> {
     /// refill its reserve.
     pub const fn leave_free(&mut self, bytes: u64) {
         self.left_bytes = bytes;
+    }
+
+    /// Sets the context with which [`SnapshotStore::image`] reads images: the result of
+    /// [`Replica::image_context`](crate::replica::Replica::image_context).
+    pub fn set_image_context(&mut self, context: Option<ImageContext>) {
+        self.context = context;
     }
 
     /// Returns whether this much more can be written.
@@ -169,8 +178,9 @@ impl<D: Disk> SnapshotStore<D> {
     /// [`SnapshotError::Missing`] if it does not exist, or the damage in any part of it. [`SnapshotError::Image`] only if
     /// the file is intact.
     pub fn image<I: Image>(&mut self, id: EntryId) -> Result<I, SnapshotError> {
+        let context = self.context.clone();
         let mut reader = self.read(id)?;
-        match I::read(&mut reader) {
+        match read_in(context.as_ref(), &mut reader) {
             Ok(image) => reader.finish().map(|()| image),
             Err(error) => Err(reader.into_failure().unwrap_or(error.into())),
         }

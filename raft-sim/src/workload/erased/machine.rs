@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::fmt::Debug;
 
-use raft_core::replica::{Applied, Durable, Outbox, StateMachine};
+use raft_core::replica::{Applied, Durable, ImageContext, Outbox, StateMachine};
 use raft_core::{Bytes, EntryId, Span};
 
 use super::ONE_TYPE;
@@ -29,6 +29,7 @@ trait AnyMachine: Any {
     fn elapsed(&mut self, id: EntryId, clock: Span);
     fn outbox(&mut self) -> Option<&mut Outbox>;
     fn canonical_image(&self) -> Option<u32>;
+    fn image_context(&self) -> Option<ImageContext>;
     fn durable(&self) -> Option<Durable>;
     fn settle(&mut self, durable: &Durable);
     fn fatal_error(&self) -> Option<String>;
@@ -114,6 +115,10 @@ impl StateMachine for ErasedMachine {
         self.0.canonical_image()
     }
 
+    fn image_context(&self) -> Option<ImageContext> {
+        self.0.image_context()
+    }
+
     fn durable(&self) -> Option<Durable> {
         self.0.durable()
     }
@@ -196,6 +201,10 @@ impl<S: StateMachine<Reply: PartialEq + Debug> + ?Sized + 'static> AnyMachine fo
 
     fn canonical_image(&self) -> Option<u32> {
         self.0.canonical_image()
+    }
+
+    fn image_context(&self) -> Option<ImageContext> {
+        self.0.image_context()
     }
 
     fn durable(&self) -> Option<Durable> {

@@ -201,7 +201,7 @@ impl<Old: RemoteMachine, New: RemoteMachine> StateMachine for VersionedMachine<O
     }
 
     fn restore(&mut self, image: ImageBytes) {
-        if let Err(error) = either!(&mut self.program, machine => read_image(&image.0).map(|image| machine.restore(image)))
+        if let Err(error) = either!(&mut self.program, machine => read_image(machine, &image.0).map(|image| machine.restore(image)))
         {
             let reader = if matches!(self.program, Program::Old(_)) {
                 "old"
