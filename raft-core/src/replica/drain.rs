@@ -160,17 +160,13 @@ impl<S: StateMachine> Replica<S> {
 
     /// Returns whether there is no rare work, and none becomes due with time.
     fn is_at_rest(&self) -> bool {
-        let has_failed = self.failures.fatal.is_some()
-            || self
-                .executor
-                .as_ref()
-                .is_some_and(|executor| executor.failures.fatal.is_some());
         let has_requests =
             !self.refused.is_empty() || !self.held.is_empty() || !self.agreed.requests.is_empty();
         // Even an append changes the cluster for which a blank store speaks.
         let is_blank = self.node.identity().cluster == ClusterId::NONE;
-        !has_failed
+        !self.has_failed()
             && !has_requests
+            && self.barriers.is_none()
             && !is_blank
             && !self.is_wrong
             && !self.has_foreign_events()
@@ -203,6 +199,7 @@ impl<S: StateMachine> Replica<S> {
     #[inline(never)]
     fn end_rare_work(&mut self, outputs: &mut Vec<Output<S>>, first: usize) {
         self.answer_agreed(outputs);
+        self.answer_barriers(outputs);
         self.begin_snapshot(outputs);
         self.settle_snapshots(outputs);
         if self.is_wrong {
@@ -378,9 +375,10 @@ impl<S: StateMachine> Replica<S> {
                 RequestError::Rejected(Rejection::OwnStorageFull)
             }
             Outcome::ReadReady(index) => {
-                match self.asked.remove(&request) {
-                    Some(query) => self.answer_from(index, request, query, outputs),
-                    None => outputs.push(Output::Done { request, outcome }),
+                if let Some(query) = self.asked.remove(&request) {
+                    self.answer_from(index, request, query, outputs);
+                } else if !self.waits_at_barrier(request, index) {
+                    outputs.push(Output::Done { request, outcome });
                 }
                 return;
             }
@@ -396,7 +394,7 @@ impl<S: StateMachine> Replica<S> {
             Outcome::Superseded(id) => RequestError::Superseded(id),
             Outcome::Unknown => RequestError::Unknown,
         };
-        if self.asked.remove(&request).is_some() {
+        if self.asked.remove(&request).is_some() || self.take_asked_barrier(request) {
             self.queries -= 1;
         }
         self.session_requests.remove(&request);
@@ -411,5 +409,6 @@ impl<S: StateMachine> Replica<S> {
         self.queries -= self.waiting.fail(outputs);
         self.note_answered();
         self.fail_held(outputs);
+        self.answer_barriers(outputs);
     }
 }

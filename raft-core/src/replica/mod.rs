@@ -153,6 +153,7 @@ pub use self::machine::{Applied, Durable, StateMachine};
 pub use self::notification::Notification;
 pub use self::output::{Output, ReadChunk, RequestError, SnapshotRefusal};
 use self::requests::arena::Arena;
+use self::requests::barriers::Barriers;
 pub(crate) use self::requests::cancellation::{CancelToken, Cancellable};
 pub use self::requests::encoding::{ReplicatedRequest, command_of};
 use self::requests::held_commands::Held;
@@ -200,7 +201,7 @@ pub use self::HealthIssue as Trouble;
 /// | create it, pass inputs and get outputs | [`new`](Self::new), [`handle`](Self::handle), [`next_deadline`](Self::next_deadline), [`drain`](Self::drain), [`poll_notification`](Self::poll_notification), [`count_refused`](Self::count_refused) |
 /// | replicate a command | [`propose`](Self::propose), [`propose_in_term`](Self::propose_in_term) |
 /// | replicate it in a session | [`register`](Self::register), [`propose_in`](Self::propose_in), [`propose_bytes_in`](Self::propose_bytes_in), [`end_session`](Self::end_session), [`sessions`](Self::sessions) |
-/// | read | [`query`](Self::query), [`query_with`](Self::query_with), [`read_index`](Self::read_index), [`query_stale`](Self::query_stale), [`staleness`](Self::staleness), [`machine`](Self::machine), [`clock`](Self::clock) |
+/// | read | [`query`](Self::query), [`query_with`](Self::query_with), [`read_barrier`](Self::read_barrier), [`read_index`](Self::read_index), [`query_stale`](Self::query_stale), [`staleness`](Self::staleness), [`machine`](Self::machine), [`clock`](Self::clock) |
 /// | serve subscribers | [`events`](Self::events), [`event_log`](Self::event_log), [`position_of`](Self::position_of), [`keep_events`](Self::keep_events), [`current_until`](Self::current_until) |
 /// | see its role and health | [`status`](Self::status), [`identity`](Self::identity), [`leadership`](Self::leadership), [`leads_until`](Self::leads_until), [`troubles`](Self::troubles), [`is_hanging`](Self::is_hanging), [`machine_failure`](Self::machine_failure), [`receiving`](Self::receiving) |
 /// | ask for a snapshot or a backup | [`snapshot`](Self::snapshot), [`export`](Self::export) |
@@ -325,7 +326,7 @@ pub struct Replica<S: StateMachine> {
     snapshots: Snapshots,
     /// Queries whose read index is not known yet.
     asked: BTreeMap<RequestId, Cancellable<S::Query>>,
-    /// Number of queries without a reply.
+    /// Number of queries and read barriers without a reply.
     queries: usize,
     /// Replies to requests that were refused immediately.
     refused: Vec<Output<S>>,
@@ -348,6 +349,8 @@ pub struct Replica<S: StateMachine> {
     gap: Option<Box<Gap>>,
     /// Results of the state machine that a task of the host would have taken along.
     kept_results: Option<Box<KeptResults<S>>>,
+    image_context: Option<ImageContext>,
+    barriers: Option<Box<Barriers>>,
 }
 
 impl<S: StateMachine> Replica<S> {
@@ -426,6 +429,8 @@ impl<S: StateMachine> Replica<S> {
             directory: None,
             gap: None,
             kept_results: None,
+            image_context,
+            barriers: None,
             allowance: u64::MAX,
         })
     }

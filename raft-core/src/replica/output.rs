@@ -28,7 +28,8 @@ pub enum Output<S: StateMachine> {
         result: Result<S::Reply, RequestError>,
     },
     /// A request to the node itself took effect: a change of membership, an agreement on a version, a leadership
-    /// transfer, solo, reset or [`Replica::read_index`]. If it fails, the output is a `Reply` with the error.
+    /// transfer, solo, reset, [`Replica::read_index`] or [`Replica::read_barrier`]. If it fails,
+    /// the output is a `Reply` with the error.
     Done {
         /// The request.
         request: RequestId,

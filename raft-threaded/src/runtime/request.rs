@@ -29,6 +29,8 @@ pub(crate) enum Request<S: StateMachine> {
     QueryStale(S::Query),
     /// Return a position at or after all acknowledged commands.
     Position,
+    /// Return such a position once the state machine has applied and settled it.
+    ReadBarrier,
     /// Carry out an administrative request.
     Admin(AdminOp),
 }
@@ -193,7 +195,7 @@ pub(crate) enum AdminOutcome {
     Part(Result<Chunk, SnapshotError>),
     /// The pieces of a recording.
     Recorded(Vec<Bytes>),
-    /// The answer to [`Request::Position`].
+    /// The answer to [`Request::Position`] or [`Request::ReadBarrier`].
     Position(Position),
     /// A setting of this server was changed.
     Set,

@@ -103,6 +103,13 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
+    /// Returns whether the state machine has failed, even if the node has not halted for it yet.
+    pub(crate) fn has_failed(&self) -> bool {
+        let executor = self.executor.as_ref();
+        self.failures.fatal.is_some()
+            || executor.is_some_and(|executor| executor.failures.fatal.is_some())
+    }
+
     /// Halts the node if the state machine has failed since the last call, and returns whether it has.
     #[inline(always)]
     pub(crate) fn halt_if_failed(&mut self) -> bool {

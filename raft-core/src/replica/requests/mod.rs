@@ -2,6 +2,7 @@
 
 mod admission;
 pub(crate) mod arena;
+pub(crate) mod barriers;
 pub(crate) mod cancellation;
 pub(crate) mod encoding;
 pub(crate) mod held_commands;

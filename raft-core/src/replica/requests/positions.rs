@@ -43,7 +43,8 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// Asks for an index that is at or after every command that was acknowledged before, without a query. A later
-    /// [`Replica::drain`] returns it as `Output::Done` with `Outcome::ReadReady`. This node may not have applied it yet.
+    /// [`Replica::drain`] returns it as `Output::Done` with `Outcome::ReadReady`. This node may not have applied it yet:
+    /// [`Replica::read_barrier`] waits for that.
     pub fn read_index(&mut self, at: Time, request: RequestId) {
         let consistency = Consistency::Linearizable;
         let input = Input::Read {

@@ -241,6 +241,7 @@ impl<S: StateMachine> Replica<S> {
         } else {
             Rejection::NoQuorum
         };
+        self.expire_barriers(index, rejection, outputs);
         let now = self.now;
         let Some(queries) = self.waiting.queries.get_mut(&index) else {
             return;

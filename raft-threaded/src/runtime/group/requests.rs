@@ -62,6 +62,7 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
                 self.fail(io, id, busy.into());
             }
             Request::Position => self.replica.read_index(now, id),
+            Request::ReadBarrier => self.replica.read_barrier(now, id),
             Request::Admin(order) => self.on_admin(io, id, order),
         }
     }
@@ -95,9 +96,10 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
             | Request::Register
             | Request::EndSession(_)
             | Request::ProposeIn(..) => self.client_refusal(io, true),
-            Request::Query(..) | Request::QueryStale(..) | Request::Position => {
-                self.client_refusal(io, false)
-            }
+            Request::Query(..)
+            | Request::QueryStale(..)
+            | Request::Position
+            | Request::ReadBarrier => self.client_refusal(io, false),
             Request::Admin(AdminOp::Local(_)) => None,
             Request::Admin(_) => standing::refusal(&self.replica.status(), io.now),
         }

@@ -42,6 +42,8 @@ macro_rules! reader {
 
 const CHANGED: fn(AdminOutcome) -> EntryId =
     reader!("`Changed`", AdminOutcome::Node(Outcome::Changed(id)) => id);
+const POSITION: fn(AdminOutcome) -> Position =
+    reader!("a position", AdminOutcome::Position(position) => position);
 const TRANSFERRED: fn(AdminOutcome) -> Term =
     reader!("`Transferred`", AdminOutcome::Node(Outcome::Transferred(term)) => term);
 
@@ -139,9 +141,15 @@ impl<S: StateMachine> AsyncClient<S> {
     }
 
     /// Returns the present position, as [`Client::position`](crate::Client::position).
+    /// This node may not have reached it: see [`AsyncClient::read_barrier`].
     pub fn position(&self) -> Pending<Position> {
-        let read = reader!("a position", AdminOutcome::Position(position) => position);
-        self.administer(Request::Position, read)
+        self.administer(Request::Position, POSITION)
+    }
+
+    /// Waits until the store of this node may be read directly, as
+    /// [`Client::read_barrier`](crate::Client::read_barrier).
+    pub fn read_barrier(&self) -> Pending<Position> {
+        self.administer(Request::ReadBarrier, POSITION)
     }
 
     /// Subscribes to events, as [`Client::watch`](crate::Client::watch).

@@ -222,11 +222,28 @@ impl<S: StateMachine> Client<S> {
 
     /// Returns the present position: after all commands that were acknowledged before, and before all that are sent later.
     ///
+    /// It is a place to [watch](Client::watch) from. This node may not have applied those commands
+    /// yet: before you read the store of its state machine, call [`Client::read_barrier`].
+    ///
     /// # Errors
     ///
     /// As [`Client::query`].
     pub fn position(&self) -> Result<Position, ClientError> {
         self.requests.position().wait()
+    }
+
+    /// Waits until every command that any node acknowledged before is applied on this node, and
+    /// [settled](StateMachine::settle). A read from the state machine's own store is then
+    /// linearizable. It works on every member, and writes nothing to the log.
+    ///
+    /// Returns a position that the store has reached. The store may contain later commands, too.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::query`]: also if this node does not catch up within the request timeout, has
+    /// halted, or has a state that is known to be wrong. Do not read the store then.
+    pub fn read_barrier(&self) -> Result<Position, ClientError> {
+        self.requests.read_barrier().wait()
     }
 
     /// Subscribes to the selected [events](crate::guide::watching) after a position, which may come from any node.

@@ -120,6 +120,7 @@ const fn command_of(request: &Request<KvStore>) -> Option<&KvCommand> {
         | Request::Query(..)
         | Request::QueryStale(_)
         | Request::Position
+        | Request::ReadBarrier
         | Request::Admin(_) => None,
     }
 }
