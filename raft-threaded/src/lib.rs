@@ -57,7 +57,7 @@
 //! | --- | --- |
 //! | create a cluster | [`init`], [`InitialMember`] |
 //! | run a node | [`Server`], [`ServerOptions`], [`ServerStatus`] |
-//! | send commands and queries | [`Client`], [`Session`], [`RemoteClient`], [`ClientError`] |
+//! | send commands and queries | [`Client`], [`Session`], [`AsyncSession`], [`RemoteClient`], [`ClientError`] |
 //! | learn of changes | [`Client::watch`], [`RemoteClient::watch`], [`Watch`] |
 //! | operate a cluster from another process | [`RemoteAdmin`] |
 //! | add a node | [`init_joiner`], [`Joiner`] |
@@ -206,7 +206,7 @@ pub use self::server::client::futures::AsyncClient;
 pub use self::server::client::pending::Pending;
 pub use self::server::client::processors::CallError;
 pub use self::server::client::queue::Queue;
-pub use self::server::client::session::Session;
+pub use self::server::client::session::{AsyncSession, Session};
 pub use self::server::client::watch::{Watch, WatchError};
 #[cfg(feature = "metrics")]
 pub use self::server::metrics::{serve_metrics, serve_metrics_with_reads};

@@ -25,5 +25,6 @@ pub(crate) mod slot;
 mod sync;
 pub(crate) mod text;
 pub(crate) mod threads;
+pub(crate) mod timer;
 pub(crate) mod tolerance;
 pub(crate) mod watched_file;

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use crossbeam_channel::TrySendError;
@@ -20,6 +21,7 @@ use crate::runtime::request::{
     AdminOp, AdminOutcome, LeaderOp, LocalOp, MemberOp, Request, Setting,
 };
 use crate::server::client::pending::Pending;
+use crate::server::client::session::AsyncSession;
 use crate::server::client::watch::{Local, Source, Watch, WatchError};
 use crate::server::feed::Subscription;
 use crate::server::ports::Counts;
@@ -102,6 +104,13 @@ impl<S: StateMachine> AsyncClient<S> {
     /// Replicates a command in one term, as [`Client::propose_in_term`](crate::Client::propose_in_term).
     pub fn propose_in_term(&self, term: Term, command: S::Command) -> Pending<S::Reply> {
         self.request(Request::ProposeInTerm(term, command), Waiter::Reply)
+    }
+
+    /// Creates a client for any number of tasks that retries each command until it is answered or
+    /// `timeout` has passed, and applies it at most once.
+    #[must_use]
+    pub fn session(&self, timeout: Duration) -> AsyncSession<S> {
+        AsyncSession::new(self, timeout)
     }
 
     /// Opens a session, as [`Client::register`](crate::Client::register).
@@ -359,6 +368,14 @@ impl<S: StateMachine> AsyncClient<S> {
 
     /// Sends a call to the server.
     pub(crate) fn send<T>(&self, call: impl FnOnce(Completion<T>) -> Call<S>) -> Pending<T> {
+        self.send_with(|answer| self.put(call(answer)))
+    }
+
+    /// Makes a request whose answer comes from the server. `put` queues it, without waking that.
+    pub(super) fn send_with<T>(
+        &self,
+        put: impl FnOnce(Completion<T>) -> Result<(), ClientError>,
+    ) -> Pending<T> {
         let outcome = Arc::new(Slot::new(None));
         let answer = Completion::pending(Arc::clone(&outcome));
         let service = self.handle.calls.service();
@@ -366,7 +383,7 @@ impl<S: StateMachine> AsyncClient<S> {
             drop(answer);
             Err(ClientError::WouldDeadlock { sent: false })
         } else {
-            self.put(call(answer))
+            put(answer)
         };
         let shared = match put {
             Ok(()) if self.handle.shared.is_none() => {

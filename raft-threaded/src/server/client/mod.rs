@@ -6,6 +6,7 @@ pub(crate) mod pending;
 pub(crate) mod processors;
 pub(crate) mod queue;
 pub(crate) mod session;
+mod session_pool;
 pub(crate) mod watch;
 
 use std::fmt;
@@ -134,7 +135,7 @@ impl<S: StateMachine> Client<S> {
     /// most once.
     #[must_use]
     pub fn session(&self, timeout: Duration) -> Session<S> {
-        Session::new(self.clone(), timeout)
+        Session::new(self.clone().requests, timeout)
     }
 
     /// Opens a session, in which a retried command takes effect only once.

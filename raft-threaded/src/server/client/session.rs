@@ -1,13 +1,25 @@
 //! Commands that are retried until they are answered.
+//!
+//! The attempts are written once, as `async` methods of [`Session`]. With a blocking client they
+//! block instead of yielding, so that one poll completes them.
 
 use std::fmt;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use raft_core::Rejection;
-use raft_core::replica::{ClientSession, RequestError, Serial, StateMachine};
+use raft_core::replica::{Position, RequestError, StateMachine};
+use tracing::warn;
 
 use crate::base::clock::{self, after, sleep};
+use crate::base::timer::Timer;
+#[cfg(doc)]
 use crate::server::client::Client;
+use crate::server::client::futures::AsyncClient;
+use crate::server::client::pending::Pending;
+use crate::server::client::session_pool::{Place, SessionPool};
 use crate::types::error::ClientError;
 use crate::types::retry::{Attempts, Failure, Next, jitter};
 
@@ -33,26 +45,103 @@ use crate::types::retry::{Attempts, Failure, Next, jitter};
 /// # }
 /// ```
 pub struct Session<S: StateMachine> {
-    client: Client<S>,
+    client: AsyncClient<S>,
     timeout: Duration,
-    /// The open session; `None` before the first command and after expiry.
-    account: Option<ClientSession>,
+    pool: SessionPool,
 }
+
+/// A [`Session`] for async programs: each command is retried until it is answered or the timeout
+/// has passed, and takes effect at most once. Its futures run on any executor.
+///
+/// Created by [`AsyncClient::session`]. Any number of tasks can use it or its clones at once.
+/// Commands that are in flight together may be applied in any order. They share a pool of sessions,
+/// which are opened as needed, and [ended](Client::end_session) when the last clone is dropped.
+///
+/// A request is sent when its future is first polled. Dropping the future ends the retries, and
+/// leaves the outcome unknown: the command takes effect once or never.
+///
+/// ```
+/// # use raft_core::replica::{Serde, StateMachine};
+/// # use raft_threaded::{AsyncClient, ClientError};
+/// # use std::time::Duration;
+/// async fn add<S>(client: &AsyncClient<S>) -> Result<u64, ClientError>
+/// where
+///     S: StateMachine<Command = Serde<u64>, Reply = u64>,
+/// {
+///     // A service creates one, and gives each handler a clone.
+///     let session = client.session(Duration::from_secs(10));
+///     session.propose(&Serde(42)).await
+/// }
+/// ```
+pub struct AsyncSession<S: StateMachine>(Arc<Session<S>>);
 
 impl<S: StateMachine> fmt::Debug for Session<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Session")
-            .field("account", &self.account)
+            .field("open", &self.pool.ids())
             .finish_non_exhaustive()
     }
 }
 
+impl<S: StateMachine> fmt::Debug for AsyncSession<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("AsyncSession").field(&self.0).finish()
+    }
+}
+
+impl<S: StateMachine> Clone for AsyncSession<S> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<S: StateMachine> AsyncSession<S> {
+    pub(super) fn new(client: &AsyncClient<S>, timeout: Duration) -> Self {
+        Self(Arc::new(Session::new(client.clone(), timeout)))
+    }
+
+    /// Replicates a command and returns the state machine's reply.
+    ///
+    /// # Errors
+    ///
+    /// As [`Session::propose`], except that a command with an unknown outcome may take effect even
+    /// after later ones were answered.
+    pub async fn propose(&self, command: &S::Command) -> Result<S::Reply, ClientError>
+    where
+        S::Command: Clone,
+    {
+        self.0.retry_command(command).await
+    }
+
+    /// Answers a linearizable query.
+    ///
+    /// # Errors
+    ///
+    /// As [`Session::query`].
+    pub async fn query(&self, query: &S::Query) -> Result<S::Reply, ClientError>
+    where
+        S::Query: Clone,
+    {
+        let send = || self.0.client.query(query.clone());
+        self.0.retry_read(send).await
+    }
+
+    /// Waits until the store of this node may be read directly, as [`Client::read_barrier`].
+    ///
+    /// # Errors
+    ///
+    /// As [`Session::query`].
+    pub async fn read_barrier(&self) -> Result<Position, ClientError> {
+        self.0.retry_read(|| self.0.client.read_barrier()).await
+    }
+}
+
 impl<S: StateMachine> Session<S> {
-    pub(crate) const fn new(client: Client<S>, timeout: Duration) -> Self {
+    pub(super) fn new(client: AsyncClient<S>, timeout: Duration) -> Self {
         Self {
             client,
             timeout,
-            account: None,
+            pool: SessionPool::default(),
         }
     }
 
@@ -70,41 +159,7 @@ impl<S: StateMachine> Session<S> {
     where
         S::Command: Clone,
     {
-        let mut attempts = Attempts::at_command(1, after(self.timeout));
-        let mut serial = None;
-        let result = loop {
-            let attempt = match serial {
-                Some(serial) => self.client.propose_in(serial, command.clone()),
-                None => match self.begin() {
-                    Ok(begun) => {
-                        serial = Some(begun);
-                        continue;
-                    }
-                    // Only the opening of a session has an unknown outcome, not the command: an unused session is
-                    // harmless.
-                    Err(UNKNOWN) => Err(Rejection::NoQuorum.into()),
-                    Err(error) => Err(error),
-                },
-            };
-            let error = match attempt {
-                Ok(reply) => break Ok(reply),
-                Err(error) => error,
-            };
-            let failure = error.failure();
-            if failure == Failure::SessionEnded {
-                self.account = None;
-                serial = None;
-            }
-            match attempts.failed(failure, clock::now(), jitter()) {
-                Next::Again(pause) => sleep(Duration::from(pause)),
-                Next::Unknown if error != ClientError::Stopped => break Err(UNKNOWN),
-                Next::Unknown | Next::NotDone | Next::Fail => break Err(error),
-            }
-        };
-        if let (Some(account), Some(serial)) = (&mut self.account, serial) {
-            account.answered(serial.sequence);
-        }
-        result
+        complete(self.retry_command(command))
     }
 
     /// Answers a linearizable query: it sees every command that any node acknowledged before.
@@ -116,40 +171,127 @@ impl<S: StateMachine> Session<S> {
     where
         S::Query: Clone,
     {
-        let mut attempts = Attempts::at_query(1, after(self.timeout));
+        complete(self.retry_read(|| self.client.query(query.clone())))
+    }
+
+    /// Waits until the store of this node may be read directly, as [`Client::read_barrier`].
+    ///
+    /// # Errors
+    ///
+    /// As [`Session::query`].
+    pub fn read_barrier(&self) -> Result<Position, ClientError> {
+        complete(self.retry_read(|| self.client.read_barrier()))
+    }
+
+    async fn retry_command(&self, command: &S::Command) -> Result<S::Reply, ClientError>
+    where
+        S::Command: Clone,
+    {
+        let mut attempts = Attempts::at_command(1, after(self.timeout));
+        let mut place = None;
         loop {
-            let error = match self.client.query(query.clone()) {
+            let error = match self.attempt(&mut place, command).await {
                 Ok(reply) => return Ok(reply),
                 Err(error) => error,
             };
-            match attempts.failed(error.failure(), clock::now(), jitter()) {
-                Next::Again(pause) => sleep(Duration::from(pause)),
+            let failure = error.failure();
+            if let Some(place) = place.take_if(|_| failure == Failure::SessionEnded) {
+                place.forget_session();
+            }
+            match self.pause(&mut attempts, failure).await {
+                Next::Again(_) => {}
+                Next::Unknown if error != ClientError::Stopped => return Err(UNKNOWN),
+                Next::Unknown | Next::NotDone | Next::Fail => return Err(error),
+            }
+        }
+    }
+
+    /// Sends a command once, after it has taken a place in a session if it has none.
+    async fn attempt<'a>(
+        &'a self,
+        place: &mut Option<Place<'a>>,
+        command: &S::Command,
+    ) -> Result<S::Reply, ClientError>
+    where
+        S::Command: Clone,
+    {
+        let serial = loop {
+            if let Some(place) = place {
+                break place.serial();
+            }
+            match self.pool.enter(&self.client) {
+                Ok(entered) => *place = Some(entered),
+                Err(opening) => match self.answer(opening).await {
+                    // Only the opening of a session has an unknown outcome, not the command: an
+                    // unused session is harmless.
+                    Err(UNKNOWN) => return Err(Rejection::NoQuorum.into()),
+                    result => result?,
+                },
+            }
+        };
+        let pending = self.client.propose_in(serial, command.clone());
+        self.answer(pending).await
+    }
+
+    async fn retry_read<T>(&self, send: impl Fn() -> Pending<T>) -> Result<T, ClientError> {
+        let mut attempts = Attempts::at_query(1, after(self.timeout));
+        loop {
+            let error = match self.answer(send()).await {
+                Ok(reply) => return Ok(reply),
+                Err(error) => error,
+            };
+            match self.pause(&mut attempts, error.failure()).await {
+                Next::Again(_) => {}
                 Next::Fail | Next::NotDone | Next::Unknown => return Err(error),
             }
         }
     }
 
-    /// Returns the serial number of the next command, after opening a session if there is none.
-    fn begin(&mut self) -> Result<Serial, ClientError> {
-        let account = match &mut self.account {
-            Some(account) => account,
-            None => {
-                let session = self.client.register()?;
-                self.account.insert(ClientSession::new(session))
-            }
+    async fn answer<T>(&self, pending: Pending<T>) -> Result<T, ClientError> {
+        if self.client.blocks {
+            pending.wait()
+        } else {
+            pending.await
+        }
+    }
+
+    /// Decides what follows a failed attempt. If that is another one, waits until it is due.
+    async fn pause(&self, attempts: &mut Attempts, failure: Failure) -> Next {
+        let now = clock::now();
+        let next = attempts.failed(failure, now, jitter());
+        let Next::Again(pause) = next else {
+            return next;
         };
-        let serial = account.begin();
-        Ok(serial.unwrap_or_else(|| unreachable!("a window of one command cannot be full")))
+        if self.client.blocks {
+            sleep(Duration::from(pause));
+            return next;
+        }
+        match Timer::start(now + pause) {
+            Ok(timer) => timer.await,
+            Err(error) => {
+                warn!(%error, "cannot start the thread for timers; the request is not retried");
+                return attempts.failed(Failure::Refused, now, 0);
+            }
+        }
+        next
     }
 }
 
 impl<S: StateMachine> Drop for Session<S> {
     fn drop(&mut self) {
-        if let Some(account) = &self.account {
-            // If this fails, the session expires.
-            drop(self.client.to_async().end_session(account.id()));
+        for session in self.pool.ids() {
+            // A clone never blocks, so this works on any thread. If it fails, the session expires.
+            drop(self.client.clone().end_session(session));
         }
     }
 }
 
 const UNKNOWN: ClientError = ClientError::Request(RequestError::Unknown);
+
+/// Runs the attempts of a blocking client.
+fn complete<T>(attempts: impl Future<Output = T>) -> T {
+    match pin!(attempts).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(result) => result,
+        Poll::Pending => unreachable!("a blocking client does not yield"),
+    }
+}
