@@ -371,7 +371,11 @@ impl<S: StateMachine> Replica<S> {
         let opened = durable::open(&mut restored, own.as_ref())?;
         let durable = opened.store;
         let snapshot = restored.snapshot.as_ref().map(|snapshot| snapshot.id);
+        let members = apply::members::at_start(&restored, durable.holds());
         let mut node = Node::new(at, options.clone(), restored)?;
+        if let Some((id, configuration)) = members {
+            apply::members::tell(&mut machine, id, &configuration);
+        }
         let stored = own.map_or(EntryId::ZERO, |own| own.applied);
         let agreed = Agreed::restored(opened.agreed, stored, &mut machine, &mut node)?;
         let canonical = named("StateMachine::canonical_image", None, || {

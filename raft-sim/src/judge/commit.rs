@@ -2,6 +2,8 @@
 //!
 //! Read first: §5.4.2, and Figure 3 "Leader Completeness".
 
+use std::sync::Arc;
+
 use raft_core::replica::{Command as _, command_of};
 use raft_core::{
     Bytes, Configuration, EntryId, Index, Member, Members, NodeId, Payload, RoleKind, Span, Status,
@@ -151,6 +153,14 @@ impl<S: Machine> Judge<S> {
         self.check(node, result);
     }
 
+    /// Records the first voters, if no entry names them.
+    pub(crate) fn founded(&mut self, configuration: Configuration) {
+        let configuration = Arc::new(configuration);
+        self.state.founded(&configuration);
+        self.machines.founded(&configuration);
+        self.requests.founded(&configuration);
+    }
+
     /// Returns the effect of the next committed entry on clients and on the state.
     fn deed(&mut self, id: EntryId, payload: Option<Payload>) -> (Deed, Option<Change>) {
         match payload {
@@ -158,13 +168,19 @@ impl<S: Machine> Judge<S> {
                 self.state.misses();
                 self.machines.stop();
             }
-            Some(Payload::Configuration(new)) => self.state.configured(id.index, &new),
+            Some(Payload::Configuration(new)) => {
+                self.state.configured(id.index, &new);
+                self.requests.configurations.push_back(new.clone());
+                return (Deed::Configures, Some(Change::Members(new)));
+            }
             Some(Payload::Command(command)) => match self.sessions.committed(id, &command) {
                 deed @ Deed::Executes(_) => {
                     return (deed, command_of(&command).map(Change::Command));
                 }
                 deed @ Deed::Tells(clock) => return (deed, Some(Change::Time(clock))),
-                deed @ (Deed::Agrees(_) | Deed::Repeats { .. }) => return (deed, None),
+                deed @ (Deed::Agrees(_) | Deed::Configures | Deed::Repeats { .. }) => {
+                    return (deed, None);
+                }
                 Deed::Nothing => {
                     if let Some(Versions { commands, .. }) = Versions::of_command(&command)
                         && commands != self.state.agreed()

@@ -120,6 +120,7 @@ impl<S: Machine> MachineCheck<S> {
                 ),
             ));
         }
+        self.members.repeat(applied.index, &mut machine);
         if let Some((_, version)) = self
             .agreements
             .iter()
@@ -169,7 +170,7 @@ impl<S: Machine> MachineCheck<S> {
 
     fn pass_image(&self, from: &S, to: &mut S) -> Checked {
         let bytes = naming(|| "`image`".into(), || image_bytes(&from.image()));
-        restore(to, &bytes, self.last, self.agreed_version()).map_err(|error| {
+        restore(to, &bytes, self.last, &self.members, self.agreed_version()).map_err(|error| {
             (
                 Invariant::SnapshotsMatchLog,
                 format!(
@@ -213,6 +214,7 @@ fn replay<'a, S: Machine<Reply: 'a>>(
             }
             Change::Time(clock) => machine.elapsed(last, *clock),
             Change::Agreed(version) => machine.version_agreed(last, *version),
+            Change::Members(configuration) => machine.members_changed(last, configuration),
         }
         if let (Some(found), Some(expected)) = (machine.outbox().map(Outbox::take), &logged.events)
             && found != *expected

@@ -7,13 +7,15 @@
 //!
 //! Invariant: machines are compared by their replies and events, and by the bytes of their images only if those are canonical.
 
+use std::sync::Arc;
+
 use raft_core::replica::{Applied, Command, Outbox, StateMachine};
-use raft_core::{Bytes, EntryId, Index, NodeId, Span};
+use raft_core::{Bytes, Configuration, EntryId, Index, NodeId, Span};
 
 use super::invariant::{Invariant, OUTSIDE_THE_LOG, PART};
 use super::own_store::{OwnStore, settle};
 use super::requests::{Broken, Checked, Effects};
-use super::state::Change;
+use super::state::{Change, MemberHistory};
 use crate::base::hash::mix;
 use crate::base::panics::naming;
 use crate::base::text::{contrasted, one_line, shortened};
@@ -99,6 +101,8 @@ pub(crate) struct MachineCheck<S: Machine> {
     /// A deadline that has passed, and the calls of `elapsed` since.
     pub(super) overdue: (Option<Span>, u64),
     pub(super) agreements: Vec<(EntryId, u32)>,
+    pub(super) members: MemberHistory,
+    /// The number of changes, apart from those of the members.
     changes: u64,
     pub(crate) commands: u64,
     /// Whether the machine implements `apply_encoded`.
@@ -130,6 +134,7 @@ impl<S: Machine> MachineCheck<S> {
             clock: Span(0),
             overdue: (None, 0),
             agreements: Vec::new(),
+            members: MemberHistory::default(),
             commands: 0,
             changes: 0,
             has_encoded: false,
@@ -154,6 +159,14 @@ impl<S: Machine> MachineCheck<S> {
     /// Returns the state after all committed entries.
     pub(crate) fn original(&self) -> &S {
         &self.machines[Kind::Original as usize].1
+    }
+
+    /// Tells the machines the first voters, as a replica does at its first start.
+    pub(super) fn founded(&mut self, configuration: &Arc<Configuration>) {
+        self.members.push(EntryId::ZERO, configuration);
+        for (_, machine) in &mut self.machines {
+            self.members.repeat(Index(0), machine);
+        }
     }
 
     /// Ends the checks, because the content of a committed entry is unknown.
@@ -187,7 +200,7 @@ impl<S: Machine> MachineCheck<S> {
             );
         }
         self.check_invariant()?;
-        self.changes += 1;
+        self.changes += u64::from(!matches!(change, Change::Members(_)));
         let takes_images = self.checks_images
             && self
                 .changes
@@ -287,6 +300,13 @@ impl<S: Machine> MachineCheck<S> {
                 self.each(
                     || "`version_agreed`".into(),
                     |_, machine| machine.version_agreed(id, version),
+                )?;
+            }
+            Change::Members(ref configuration) => {
+                self.members.push(id, configuration);
+                self.each(
+                    || "`members_changed`".into(),
+                    |_, machine| machine.members_changed(id, configuration),
                 )?;
             }
         }
@@ -519,6 +539,7 @@ impl<S: Machine> MachineCheck<S> {
                 &mut self.machines[kind as usize].1,
                 &bytes[kind as usize],
                 self.last,
+                &self.members,
                 version,
             ) {
                 let index = self.last.index;
@@ -593,10 +614,29 @@ impl<S: Machine> MachineCheck<S> {
         } else {
             repeated
         };
+        let members = if self.changes_at_repeated_members() {
+            ", or `members_changed` changes it when it is repeated"
+        } else {
+            ""
+        };
         let text = format!(
-            "{cause}{agreed}: a {which} machine that restored the image of entry {at} {finding}{states}"
+            "{cause}{agreed}{members}: a {which} machine that restored the image of entry {at} {finding}{states}"
         );
         (Invariant::SnapshotsMatchLog, text)
+    }
+
+    /// Returns whether the image of a new machine changes when it is told the same members again.
+    fn changes_at_repeated_members(&self) -> bool {
+        let mut machine = self.hooks.fresh();
+        let mut id = self.last;
+        let [first, second] = [(); 2].map(|()| {
+            self.members.repeat(self.last.index, &mut machine);
+            // A store may refuse to settle an entry twice.
+            id.index = id.index.next();
+            settle(&mut machine, id);
+            unordered_hash(&image_bytes(&machine.image()))
+        });
+        first != second
     }
 
     /// Returns the states of the original and of another machine, if the workload describes them.
@@ -623,6 +663,7 @@ pub(super) fn restore<S: Machine>(
     machine: &mut S,
     bytes: &[u8],
     id: EntryId,
+    members: &MemberHistory,
     agreed: u32,
 ) -> Result<(), String> {
     let image = read_image(machine, bytes)?;
@@ -631,6 +672,7 @@ pub(super) fn restore<S: Machine>(
     if let Some(error) = machine.fatal_error().filter(|_| was_sound) {
         return Err(error);
     }
+    members.repeat(id.index, machine);
     if agreed > 0 {
         machine.version_agreed(id, agreed);
     }

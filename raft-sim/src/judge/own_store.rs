@@ -89,6 +89,7 @@ impl<R> OwnStore<R> {
         let key = match change {
             Change::Command(bytes) => mix_bytes(0, bytes),
             Change::Time(_) | Change::Agreed(_) => mix(1, changes),
+            Change::Members(_) => mix(2, changes),
         };
         let mut draw = Draw::new(key, 0);
         self.operations = self.disk.operations();

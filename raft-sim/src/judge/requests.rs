@@ -8,9 +8,10 @@
 //! reply is compared with the state at exactly its index.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use raft_core::replica::{Applied, Outbox, RequestError, StateMachine};
-use raft_core::{Bytes, EntryId, Index, NodeId, Span, Term, Time};
+use raft_core::{Bytes, Configuration, EntryId, Index, NodeId, Span, Term, Time};
 
 use super::invariant::Invariant;
 use super::remote::REMOTE;
@@ -97,6 +98,8 @@ pub(crate) struct Requests<S: Machine> {
     /// The last committed operation that is not a repetition.
     effective: Index,
     reference: Reference<S>,
+    /// The committed configurations that it has not reached yet.
+    pub(super) configurations: VecDeque<Arc<Configuration>>,
     /// Whether it has executed every command so far.
     is_model_whole: bool,
     /// The last entry that the reference machine executed.
@@ -130,6 +133,7 @@ impl<S: Machine> Requests<S> {
             floor: Index(0),
             effective: Index(0),
             reference,
+            configurations: VecDeque::new(),
             is_model_whole: true,
             executed: Index(0),
             commanded: Index(0),
@@ -141,6 +145,11 @@ impl<S: Machine> Requests<S> {
             written: 0,
             read: 0,
         }
+    }
+
+    /// Tells the model the first voters.
+    pub(super) fn founded(&mut self, configuration: &Configuration) {
+        self.reference.members_changed(EntryId::ZERO, configuration);
     }
 
     pub(super) fn proposed(&mut self, op: OpId, node: NodeId, asked: Time, command: S::Command) {
@@ -188,7 +197,7 @@ impl<S: Machine> Requests<S> {
         let op = match deed {
             Deed::Executes(op) => op,
             Deed::Repeats { op, first, at } => return self.repeated(op, first, at),
-            Deed::Nothing | Deed::Tells(_) | Deed::Agrees(_) => return Ok(()),
+            Deed::Nothing | Deed::Tells(_) | Deed::Agrees(_) | Deed::Configures => return Ok(()),
         };
         let index = self.last_index();
         self.effective = index;
@@ -255,7 +264,7 @@ impl<S: Machine> Requests<S> {
                     return Err((Invariant::AtMostOnce, text));
                 }
                 Deed::Executes(other) => format!("{text}, where request {other} is committed"),
-                Deed::Nothing | Deed::Tells(_) | Deed::Agrees(_) => {
+                Deed::Nothing | Deed::Tells(_) | Deed::Agrees(_) | Deed::Configures => {
                     text + ", where no request is committed"
                 }
             };
@@ -497,6 +506,12 @@ impl<S: Machine> Requests<S> {
             Deed::Executes(op) => self.execute(id, op)?,
             Deed::Agrees(version) => {
                 self.reference.version_agreed(id, version);
+                self.commanded = index;
+            }
+            Deed::Configures => {
+                let configuration = self.configurations.pop_front();
+                let configuration = configuration.expect("each such entry has queued one");
+                self.reference.members_changed(id, &configuration);
                 self.commanded = index;
             }
             Deed::Tells(clock) => {

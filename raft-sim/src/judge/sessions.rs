@@ -21,6 +21,8 @@ pub(super) enum Deed {
     Tells(Span),
     /// The members agree on this version of the commands.
     Agrees(u32),
+    /// A configuration is committed.
+    Configures,
     /// An operation is not executed, because it repeats an earlier one.
     Repeats { op: OpId, first: OpId, at: Index },
 }

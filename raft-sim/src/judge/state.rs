@@ -10,6 +10,7 @@ use raft_core::{Bytes, Configuration, EntryId, Index, Span};
 
 use super::own_store::settle;
 use super::snapshot::ImageHasher;
+use crate::base::panics::naming;
 use crate::workload::Hooks;
 use crate::workload::machine::{Machine, Tagged, Watched, image_bytes, read_image};
 
@@ -22,6 +23,32 @@ pub(super) enum Change {
     Time(Span),
     /// The members agree on this version of the commands.
     Agreed(u32),
+    /// This configuration is committed.
+    Members(Arc<Configuration>),
+}
+
+/// Configurations with the entries that made them, oldest first.
+#[derive(Default)]
+pub(super) struct MemberHistory(VecDeque<(EntryId, Arc<Configuration>)>);
+
+impl MemberHistory {
+    pub(super) fn push(&mut self, id: EntryId, configuration: &Arc<Configuration>) {
+        self.0.push_back((id, configuration.clone()));
+    }
+
+    /// Repeats the configuration at an index, as a replica does after a start or a snapshot.
+    pub(super) fn repeat(&self, index: Index, machine: &mut impl StateMachine) {
+        if let Some((id, configuration)) = self.0.iter().rfind(|(id, _)| id.index <= index) {
+            let name = || "a repeated `members_changed`".into();
+            naming(name, || machine.members_changed(*id, configuration));
+        }
+    }
+
+    /// Forgets the configurations that were replaced by this index.
+    fn forget_below(&mut self, index: Index) {
+        let past = self.0.partition_point(|(id, _)| id.index <= index);
+        self.0.drain(..past.saturating_sub(1));
+    }
 }
 
 /// The checker's own state machine.
@@ -36,6 +63,8 @@ pub(super) struct GhostState<S: Machine> {
     configurations: VecDeque<(Index, Arc<Configuration>)>,
     /// Agreements on versions of the commands: the latest one that may still be needed, and all after it.
     agreements: VecDeque<(EntryId, u32)>,
+    /// The members that a state machine is told, in the same way. They include the first voters.
+    members: MemberHistory,
     /// Whether the content of a committed entry is unknown, so that no state can be computed.
     has_gap: bool,
 }
@@ -51,6 +80,7 @@ impl<S: Machine> GhostState<S> {
             states: BTreeMap::new(),
             configurations: VecDeque::new(),
             agreements: VecDeque::new(),
+            members: MemberHistory(VecDeque::new()),
             has_gap: false,
         }
     }
@@ -59,8 +89,15 @@ impl<S: Machine> GhostState<S> {
     pub(super) fn happens(&mut self, id: EntryId, change: Change) {
         if let Change::Agreed(version) = change {
             self.agreements.push_back((id, version));
+        } else if let Change::Members(configuration) = &change {
+            self.members.push(id, configuration);
         }
         self.changes.push_back((id, change));
+    }
+
+    /// Records the first voters, whom no entry names.
+    pub(super) fn founded(&mut self, configuration: &Arc<Configuration>) {
+        self.members.push(EntryId::ZERO, configuration);
     }
 
     /// Records the next configuration.
@@ -143,12 +180,15 @@ impl<S: Machine> GhostState<S> {
                 return false;
             };
             state.restore(image);
+            self.members.repeat(from, &mut state);
             // As replicas do after a snapshot: the machine may behave differently after an agreement.
             if let Some((id, version)) = self.agreement_at(from) {
                 state.version_agreed(id, version);
             }
         } else if index > Index(0) && !self.make(Index(0)) {
             return false;
+        } else {
+            self.members.repeat(from, &mut state);
         }
         let first = self.changes.partition_point(|(id, _)| id.index <= from);
         let changes = self.changes.range(first..);
@@ -162,6 +202,7 @@ impl<S: Machine> GhostState<S> {
                 }
                 Change::Time(clock) => state.elapsed(*id, *clock),
                 Change::Agreed(version) => state.version_agreed(*id, *version),
+                Change::Members(configuration) => state.members_changed(*id, configuration),
             }
         }
         settle(
@@ -187,6 +228,7 @@ impl<S: Machine> GhostState<S> {
         self.configurations.drain(..past.saturating_sub(1));
         let past = self.agreements.partition_point(|(id, _)| id.index <= index);
         self.agreements.drain(..past.saturating_sub(1));
+        self.members.forget_below(index);
     }
 
     /// Returns the number of remembered facts, to test that it is bounded.

@@ -8,7 +8,7 @@ use raft_core::replica::{
     Applied, Command, CommandError, Durable, Image, ImageContext, ImageError, Outbox, Sink, Source,
     StateMachine, command_of, read_exact,
 };
-use raft_core::{Bytes, EntryId, Index, NodeId, Span};
+use raft_core::{Bytes, Configuration, EntryId, Index, NodeId, Span};
 
 use super::store::MachineStore;
 use crate::base::disk::MemoryDisk;
@@ -217,6 +217,8 @@ struct Owed {
     settle: bool,
     /// A state with an agreed version was restored.
     version_agreed: bool,
+    /// A state was restored.
+    members_changed: bool,
     /// The number of commands that `prepare` has announced, less those that were applied.
     prepared: Cell<usize>,
 }
@@ -280,6 +282,8 @@ impl<S: Machine> Watched<S> {
         self.require(id.index > self.at, "`apply` or `elapsed` out of order");
         let rule = "no `version_agreed` after a start or `restore`";
         self.require(!self.owed.version_agreed, rule);
+        let rule = "no `members_changed` after a start or `restore`";
+        self.require(!self.owed.members_changed, rule);
         self.at = id.index;
         self.owed.settle = true;
     }
@@ -431,6 +435,18 @@ impl<S: Machine> StateMachine for Watched<S> {
         );
     }
 
+    fn members_changed(&mut self, id: EntryId, configuration: &Configuration) {
+        self.owed.members_changed = false;
+        // Otherwise the call is repeated. A new configuration may change the state.
+        if id.index > self.at {
+            self.advance(id);
+        }
+        naming(
+            || format!("`members_changed` of entry {}", id.index),
+            || self.machine.members_changed(id, configuration),
+        );
+    }
+
     fn query(&self, query: &S::Query) -> Self::Reply {
         self.query_at(query, Span(0))
     }
@@ -501,6 +517,7 @@ impl<S: Machine> StateMachine for Watched<S> {
 
     fn restore(&mut self, image: Self::Image) {
         self.take_header(image.header);
+        self.owed.members_changed = true;
         self.owed.settle = true;
         self.machine.restore(image.image.image);
     }

@@ -126,6 +126,10 @@ impl<S: Machine> World<S> {
         if setup.checks_images {
             judge.machines.check_everything();
         }
+        // On hosts, the first entry names the voters.
+        if setup.hosting.is_none() {
+            judge.founded(configuration);
+        }
         Self {
             now: Time(1),
             servers,

@@ -9,7 +9,7 @@ use raft_core::replica::{
     Applied, Command, CommandError, Durable, ImageContext, Outbox, Serde, StateMachine,
     decode_reply, encode_reply,
 };
-use raft_core::{Bytes, EntryId, NodeId, Span};
+use raft_core::{Bytes, Configuration, EntryId, NodeId, Span};
 use raft_sim::client::{ClientSimulation, Environment};
 use raft_sim::{
     Answers, Draw, NodeContext, RegisterWorkload, Registers, Request, Simulation, Workload,
@@ -90,6 +90,10 @@ impl StateMachine for Sum {
 
     fn version_agreed(&mut self, _: EntryId, _: u32) {
         called("version_agreed", ());
+    }
+
+    fn members_changed(&mut self, _: EntryId, _: &Configuration) {
+        called("members_changed", ());
     }
 
     fn apply_encoded(&mut self, _: EntryId, _: &[u8]) -> Option<Rc<u64>> {
@@ -204,7 +208,8 @@ fn a_run_calls_the_optional_methods_of_machine_and_workload() {
     assert_eq!(simulation.run(0).violation, None);
     let expected = "knows commands_version version_of version_agreed apply_encoded prepare query_at \
                     next_deadline elapsed outbox encode_reply decode_reply canonical_image durable \
-                    image_context fatal_error machine_on has_old_program model request_after check sometimes";
+                    members_changed image_context fatal_error \
+                    machine_on has_old_program model request_after check sometimes";
     assert_eq!(CALLED.take(), expected.split(' ').collect());
 }
 

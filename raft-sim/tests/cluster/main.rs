@@ -10,6 +10,7 @@ mod incident_evidence;
 mod links;
 mod machine_types;
 mod mangled;
+mod members;
 mod old_names;
 mod registers;
 mod scenarios;

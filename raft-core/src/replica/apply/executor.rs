@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 use crate::entry::{Entry, Payload};
 use crate::membership::versions::Versions;
+use crate::snapshot::SnapshotMeta;
 use crate::state::replica_image::ReplicaImage;
 use crate::state::sessions::table::Sessions;
 use crate::types::{EntryId, Index, RequestId, Span, Time};
@@ -21,6 +22,7 @@ use super::durable::{Opened, Store};
 use super::export;
 use super::failure::Failures;
 use super::frozen::Freezer;
+use super::members;
 use super::origin::Origins;
 use super::replicated_clock::Elapsed;
 use super::stopwatch::{Method, Stopwatch};
@@ -66,6 +68,12 @@ pub(crate) struct Executor<S: StateMachine> {
     pub(crate) exported: Option<Box<export::Frozen<S>>>,
     /// The keys and values of the events that the replica has not taken yet, by entry.
     pub(crate) emitted: Vec<(Index, Vec<(Bytes, Bytes)>)>,
+}
+
+/// A snapshot whose image was read.
+pub(crate) struct Loaded<I> {
+    pub(crate) snapshot: SnapshotMeta,
+    pub(crate) image: ReplicaImage<I>,
 }
 
 /// The effects of calls of the state machine that concern the node.
@@ -214,6 +222,10 @@ impl<S: StateMachine> Executor<S> {
                 self.execute(entry.id, command)
             }
             Payload::Command(command) if !self.check_skipped(entry.id, command) => None,
+            Payload::Configuration(configuration) if entry.id.index > self.durable.holds() => {
+                members::tell(&mut self.machine, entry.id, configuration);
+                Some(Err(RequestError::ReplyLost(entry.id)))
+            }
             Payload::Command(_) | Payload::Noop | Payload::Configuration(_) => {
                 Some(Err(RequestError::ReplyLost(entry.id)))
             }
@@ -221,14 +233,15 @@ impl<S: StateMachine> Executor<S> {
     }
 
     /// Replaces the state by that of a snapshot, or keeps it if it already contains the snapshot's entries.
-    pub(crate) fn restore(&mut self, id: EntryId, image: Option<ReplicaImage<S::Image>>) {
+    pub(crate) fn restore(&mut self, id: EntryId, loaded: Option<Loaded<S::Image>>) {
         self.applied = id.index;
-        if let Some(image) = image {
-            self.change(|this| this.replace(id, image));
+        if let Some(loaded) = loaded {
+            self.change(|this| this.replace(loaded));
         }
     }
 
-    fn replace(&mut self, id: EntryId, image: ReplicaImage<S::Image>) {
+    fn replace(&mut self, Loaded { snapshot, image }: Loaded<S::Image>) {
+        let id = snapshot.id;
         self.stopwatch.start();
         self.stopwatch.count(Method::Restore);
         named("StateMachine::restore", Some(id.index), || {
@@ -239,6 +252,11 @@ impl<S: StateMachine> Executor<S> {
         named("Reply::drop", Some(id.index), || self.unclaimed = None);
         self.sessions = *image.sessions;
         self.agreed = image.agreed;
+        members::tell(
+            &mut self.machine,
+            snapshot.configured,
+            &snapshot.configuration,
+        );
         tell_restored(&mut self.machine, id, image.agreed);
         // Events of a restore belong to no entry.
         take_events(&mut self.machine, Some(id.index));

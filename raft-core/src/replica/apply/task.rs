@@ -16,10 +16,9 @@ use crate::entry::Entry;
 use crate::event::{Event, Input};
 use crate::node::unanswered_after;
 use crate::snapshot::SnapshotMeta;
-use crate::state::replica_image::ReplicaImage;
 use crate::types::{EntryId, Index, Time};
 
-use super::executor::{Executor, Progress};
+use super::executor::{Executor, Loaded, Progress};
 use super::failure::withhold;
 use crate::replica::requests::waiting::Waiting;
 use crate::replica::{MachineFailure, Output, Replica, StateMachine};
@@ -37,7 +36,7 @@ pub(crate) struct ImageCalls<S: StateMachine> {
     /// Whether to freeze the state for a backup.
     pub(crate) exports: bool,
     /// A snapshot to restore, without an image if the state machine has its entries already.
-    pub(crate) restore: Option<(EntryId, Option<ReplicaImage<S::Image>>)>,
+    pub(crate) restore: Option<(EntryId, Option<Loaded<S::Image>>)>,
 }
 
 /// The requests that a task answers, and its outputs. Most tasks of followers have neither.

@@ -18,6 +18,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use crate::membership::configuration::Configuration;
 use crate::state::context::ImageContext;
 use crate::state::image::Image;
 use crate::types::{EntryId, Span};
@@ -113,6 +114,21 @@ pub trait StateMachine {
         let _ = (id, version);
     }
 
+    /// Handles a committed configuration; `id` is the entry that made it. By default it does nothing.
+    ///
+    /// All replicas handle it at the same entry, so it may change the state, as deterministically
+    /// as [`StateMachine::apply`]. A change of members has several entries: new voters are learners
+    /// first, and old voters are `outgoing` before they leave.
+    ///
+    /// The call is repeated with the configuration in force when the replica starts, and after
+    /// `restore`. That is also how the machine learns of the first voters, and of the members after
+    /// a backup was restored. So keep the members in the state, and act only on the difference:
+    /// a repeated call must change nothing. The [guide](crate::guide::state_machine#members) has
+    /// an example.
+    fn members_changed(&mut self, id: EntryId, configuration: &Configuration) {
+        let _ = (id, configuration);
+    }
+
     /// Applies a committed command in its encoded form and returns its reply.
     ///
     /// If this returns `None`, it must have changed nothing; the command is then decoded and passed to
@@ -169,7 +185,8 @@ pub trait StateMachine {
     }
 
     /// Returns the field into which the machine emits events while it applies a command or handles
-    /// time or an agreement. The replica empties it after each entry. Events must be as deterministic as the state.
+    /// time, an agreement or a configuration. The replica empties it after each entry. Events must
+    /// be as deterministic as the state.
     ///
     /// Events from `restore` and `settle` are dropped. Return it always or never. By default the machine emits no events.
     /// The [guide](crate::guide::watching) describes their subscribers.
@@ -257,7 +274,8 @@ pub trait StateMachine {
     /// state.
     ///
     /// A machine with a durable store must make both durable together, in this call or a later one;
-    /// [`StateMachine::durable`] then returns them.
+    /// [`StateMachine::durable`] then returns them. If the program reads the store after a
+    /// [barrier](super::Replica::read_barrier), this call has to make the changes visible to it.
     ///
     /// Queries and `next_deadline` can come before this call, and must see all applied entries. `image` comes only after it.
     fn settle(&mut self, durable: &Durable) {

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
+use crate::membership::configuration::Configuration;
 use crate::types::{EntryId, Span};
 
 use super::{Applied, Outbox, StateMachine, described::Described};
@@ -38,6 +39,8 @@ pub trait SimpleMachine {
     }
     /// See [`StateMachine::version_agreed`].
     fn version_agreed(&mut self, _id: EntryId, _version: u32) {}
+    /// See [`StateMachine::members_changed`].
+    fn members_changed(&mut self, _id: EntryId, _configuration: &Configuration) {}
     /// See [`StateMachine::next_deadline`].
     fn next_deadline(&self) -> Option<Span> {
         None
@@ -95,6 +98,9 @@ impl<M: SimpleMachine> StateMachine for Simple<M> {
     }
     fn version_agreed(&mut self, id: EntryId, version: u32) {
         self.0.version_agreed(id, version);
+    }
+    fn members_changed(&mut self, id: EntryId, configuration: &Configuration) {
+        self.0.members_changed(id, configuration);
     }
     fn next_deadline(&self) -> Option<Span> {
         self.0.next_deadline()

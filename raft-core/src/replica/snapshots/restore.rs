@@ -7,6 +7,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use crate::event::Input;
+use crate::replica::apply::executor::Loaded;
 use crate::replica::{Output, Replica, StateMachine};
 use crate::snapshot::SnapshotMeta;
 use crate::state::replica_image::ReplicaImage;
@@ -46,15 +47,17 @@ impl<S: StateMachine> Replica<S> {
     /// and verified completely.
     pub fn restored(&mut self, at: Time, id: EntryId, image: ReplicaImage<S::Image>) {
         self.now = self.now.max(at);
-        if self.snapshots.restoring() != Some(id) {
+        let restore = self.snapshots.restore.as_deref();
+        let Some(restore) = restore.filter(|restore| restore.id() == id) else {
             return;
-        }
+        };
         assert!(
             id.index > self.applied,
             "a restored snapshot is newer than the state machine"
         );
         if self.known_versions().cover(image.agreed) {
-            self.restore(id, Some(image));
+            let snapshot = restore.snapshot.clone();
+            self.restore(id, Some(Loaded { snapshot, image }));
         } else {
             self.node.halt_as_outdated(image.agreed);
         }
@@ -166,14 +169,14 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// Restores a snapshot, now or with the next task.
-    fn restore(&mut self, id: EntryId, image: Option<ReplicaImage<S::Image>>) {
+    fn restore(&mut self, id: EntryId, loaded: Option<Loaded<S::Image>>) {
         let now = self.now;
         if let Some(executor) = self.at_hand() {
             executor.now = now;
-            executor.restore(id, image);
+            executor.restore(id, loaded);
             self.restored_to(id);
         } else {
-            self.calls.images().restore = Some((id, image));
+            self.calls.images().restore = Some((id, loaded));
         }
     }
 

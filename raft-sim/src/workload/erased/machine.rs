@@ -4,7 +4,7 @@ use std::any::Any;
 use std::fmt::Debug;
 
 use raft_core::replica::{Applied, Durable, ImageContext, Outbox, StateMachine};
-use raft_core::{Bytes, EntryId, Span};
+use raft_core::{Bytes, Configuration, EntryId, Span};
 
 use super::ONE_TYPE;
 use super::machine_type::current;
@@ -22,6 +22,7 @@ trait AnyMachine: Any {
     fn commands_version(&self) -> u32;
     fn version_of(&self, command: &ErasedCommand) -> u32;
     fn version_agreed(&mut self, id: EntryId, version: u32);
+    fn members_changed(&mut self, id: EntryId, configuration: &Configuration);
     fn apply_encoded(&mut self, id: EntryId, command: &[u8]) -> Option<ErasedReply>;
     fn query(&self, query: &ErasedQuery) -> ErasedReply;
     fn query_at(&self, query: &ErasedQuery, clock: Span) -> ErasedReply;
@@ -85,6 +86,10 @@ impl StateMachine for ErasedMachine {
 
     fn version_agreed(&mut self, id: EntryId, version: u32) {
         self.0.version_agreed(id, version);
+    }
+
+    fn members_changed(&mut self, id: EntryId, configuration: &Configuration) {
+        self.0.members_changed(id, configuration);
     }
 
     fn apply_encoded(&mut self, id: EntryId, command: &[u8]) -> Option<ErasedReply> {
@@ -173,6 +178,10 @@ impl<S: StateMachine<Reply: PartialEq + Debug> + ?Sized + 'static> AnyMachine fo
 
     fn version_agreed(&mut self, id: EntryId, version: u32) {
         self.0.version_agreed(id, version);
+    }
+
+    fn members_changed(&mut self, id: EntryId, configuration: &Configuration) {
+        self.0.members_changed(id, configuration);
     }
 
     fn apply_encoded(&mut self, id: EntryId, command: &[u8]) -> Option<ErasedReply> {

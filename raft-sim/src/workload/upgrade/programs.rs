@@ -11,7 +11,7 @@ use raft_core::replica::{
     Applied, Command, CommandError, Durable, Image, ImageError, Outbox, Sink, Source, StateMachine,
     decode_reply, encode_reply, read_part, write_part,
 };
-use raft_core::{Bytes, EntryId, Span};
+use raft_core::{Bytes, Configuration, EntryId, Span};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -155,6 +155,10 @@ impl<Old: RemoteMachine, New: RemoteMachine> StateMachine for VersionedMachine<O
 
     fn version_agreed(&mut self, id: EntryId, version: u32) {
         either!(&mut self.program, machine => machine.version_agreed(id, version));
+    }
+
+    fn members_changed(&mut self, id: EntryId, configuration: &Configuration) {
+        either!(&mut self.program, machine => machine.members_changed(id, configuration));
     }
 
     fn query(&self, query: &Self::Query) -> Self::Reply {
