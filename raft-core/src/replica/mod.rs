@@ -12,7 +12,7 @@
 //! | --- | --- |
 //! | write a state machine | [`StateMachine`], [`Applied`]; [the guide](crate::guide::state_machine) |
 //! | encode its commands and replies | [`Command`], [`CommandError`], [`Serde`], [`encode_reply`], [`decode_reply`]; for clients in other processes: [`Interface`] |
-//! | write and read its state as an image | [`Image`], [`ImageError`], [`Sink`], [`Source`], [`Verified`], [`write_part`], [`read_part`], [`read_exact`] |
+//! | write and read its state as an image | [`Image`], [`ImageContext`], [`ImageError`], [`Sink`], [`Source`], [`Verified`], [`write_part`], [`read_part`], [`read_exact`] |
 //! | let it act at a certain time | [`Deadlines`], [`DeadlineQueue`], [`Deadline`] |
 //! | keep its state in a durable store of its own | [`Durable`] |
 //! | drive it | [`Replica`], [`Output`], [`Notification`], [`RequestError`]; [the guide](crate::guide::driving) |
@@ -153,6 +153,7 @@ pub use self::machine::{Applied, Durable, StateMachine};
 pub use self::notification::Notification;
 pub use self::output::{Output, ReadChunk, RequestError, SnapshotRefusal};
 use self::requests::arena::Arena;
+use self::requests::barriers::Barriers;
 pub(crate) use self::requests::cancellation::{CancelToken, Cancellable};
 pub use self::requests::encoding::{ReplicatedRequest, command_of};
 use self::requests::held_commands::Held;
@@ -169,6 +170,7 @@ pub use self::snapshots::table::{SnapshotTable, TableSnapshots};
 use self::snapshots::transfer::Transfer;
 
 use crate::action::{Action, Quota, Refusal, Rejection};
+pub use crate::state::context::ImageContext;
 pub use crate::state::image::{
     Image, ImageError, Sink, Source, Verified, read_exact, read_part, write_part,
 };
@@ -199,12 +201,12 @@ pub use self::HealthIssue as Trouble;
 /// | create it, pass inputs and get outputs | [`new`](Self::new), [`handle`](Self::handle), [`next_deadline`](Self::next_deadline), [`drain`](Self::drain), [`poll_notification`](Self::poll_notification), [`count_refused`](Self::count_refused) |
 /// | replicate a command | [`propose`](Self::propose), [`propose_in_term`](Self::propose_in_term) |
 /// | replicate it in a session | [`register`](Self::register), [`propose_in`](Self::propose_in), [`propose_bytes_in`](Self::propose_bytes_in), [`end_session`](Self::end_session), [`sessions`](Self::sessions) |
-/// | read | [`query`](Self::query), [`query_with`](Self::query_with), [`read_index`](Self::read_index), [`query_stale`](Self::query_stale), [`staleness`](Self::staleness), [`machine`](Self::machine), [`clock`](Self::clock) |
+/// | read | [`query`](Self::query), [`query_with`](Self::query_with), [`read_barrier`](Self::read_barrier), [`read_index`](Self::read_index), [`query_stale`](Self::query_stale), [`staleness`](Self::staleness), [`machine`](Self::machine), [`clock`](Self::clock) |
 /// | serve subscribers | [`events`](Self::events), [`event_log`](Self::event_log), [`position_of`](Self::position_of), [`keep_events`](Self::keep_events), [`current_until`](Self::current_until) |
 /// | see its role and health | [`status`](Self::status), [`identity`](Self::identity), [`leadership`](Self::leadership), [`leads_until`](Self::leads_until), [`troubles`](Self::troubles), [`is_hanging`](Self::is_hanging), [`machine_failure`](Self::machine_failure), [`receiving`](Self::receiving) |
 /// | ask for a snapshot or a backup | [`snapshot`](Self::snapshot), [`export`](Self::export) |
 /// | take snapshots of a large state less often | [`scale_snapshot_distance`](Self::scale_snapshot_distance), [`set_free_disk_bytes`](Self::set_free_disk_bytes) |
-/// | report the work on snapshots | [`snapshot_done`](Self::snapshot_done) for a [`SnapshotJob`]; otherwise [`snapshot_failed`](Self::snapshot_failed), [`restored`](Self::restored), [`restore_failed`](Self::restore_failed), [`retry_restore`](Self::retry_restore), [`chunk_read`](Self::chunk_read), [`receive_begun`](Self::receive_begun), [`chunk_written`](Self::chunk_written), [`received`](Self::received), [`receive_failed`](Self::receive_failed). At any time: [`snapshot_damaged`](Self::snapshot_damaged), [`set_image_pause`](Self::set_image_pause) |
+/// | report the work on snapshots | [`snapshot_done`](Self::snapshot_done) for a [`SnapshotJob`]; otherwise [`snapshot_failed`](Self::snapshot_failed), [`restored`](Self::restored), [`restore_failed`](Self::restore_failed), [`retry_restore`](Self::retry_restore), [`chunk_read`](Self::chunk_read), [`receive_begun`](Self::receive_begun), [`chunk_written`](Self::chunk_written), [`received`](Self::received), [`receive_failed`](Self::receive_failed). At any time: [`snapshot_damaged`](Self::snapshot_damaged), [`set_image_pause`](Self::set_image_pause), [`image_context`](Self::image_context) |
 /// | go on with a full disk | [`make_room`](Self::make_room), [`apply_from_memory`](Self::apply_from_memory) |
 /// | upgrade the program | [`agree_version`](Self::agree_version), [`agreed_version`](Self::agreed_version), [`agreed_versions`](Self::agreed_versions), [`known_versions`](Self::known_versions), [`introduce`](Self::introduce) |
 /// | call the state machine on another thread | [`defer_calls`](Self::defer_calls), [`has_calls`](Self::has_calls), [`is_calling`](Self::is_calling), [`put_back`](Self::put_back) |
@@ -324,7 +326,7 @@ pub struct Replica<S: StateMachine> {
     snapshots: Snapshots,
     /// Queries whose read index is not known yet.
     asked: BTreeMap<RequestId, Cancellable<S::Query>>,
-    /// Number of queries without a reply.
+    /// Number of queries and read barriers without a reply.
     queries: usize,
     /// Replies to requests that were refused immediately.
     refused: Vec<Output<S>>,
@@ -347,6 +349,8 @@ pub struct Replica<S: StateMachine> {
     gap: Option<Box<Gap>>,
     /// Results of the state machine that a task of the host would have taken along.
     kept_results: Option<Box<KeptResults<S>>>,
+    image_context: Option<ImageContext>,
+    barriers: Option<Box<Barriers>>,
 }
 
 impl<S: StateMachine> Replica<S> {
@@ -367,11 +371,18 @@ impl<S: StateMachine> Replica<S> {
         let opened = durable::open(&mut restored, own.as_ref())?;
         let durable = opened.store;
         let snapshot = restored.snapshot.as_ref().map(|snapshot| snapshot.id);
+        let members = apply::members::at_start(&restored, durable.holds());
         let mut node = Node::new(at, options.clone(), restored)?;
+        if let Some((id, configuration)) = members {
+            apply::members::tell(&mut machine, id, &configuration);
+        }
         let stored = own.map_or(EntryId::ZERO, |own| own.applied);
         let agreed = Agreed::restored(opened.agreed, stored, &mut machine, &mut node)?;
         let canonical = named("StateMachine::canonical_image", None, || {
             machine.canonical_image()
+        });
+        let image_context = named("StateMachine::image_context", None, || {
+            machine.image_context()
         });
         let events = EventLog::of(
             &mut machine,
@@ -422,6 +433,8 @@ impl<S: StateMachine> Replica<S> {
             directory: None,
             gap: None,
             kept_results: None,
+            image_context,
+            barriers: None,
             allowance: u64::MAX,
         })
     }
@@ -439,6 +452,16 @@ impl<S: StateMachine> Replica<S> {
     /// While a [`Task`] has the state machine.
     pub const fn machine(&self) -> &S {
         &self.executor().machine
+    }
+
+    /// Returns the result of [`StateMachine::image_context`]. Pass it to the store that reads the
+    /// snapshots of this replica: [`SnapshotStore::set_image_context`] or
+    /// [`TableSnapshots::set_image_context`].
+    ///
+    /// [`SnapshotStore::set_image_context`]: crate::wal::SnapshotStore::set_image_context
+    #[must_use]
+    pub fn image_context(&self) -> Option<ImageContext> {
+        self.image_context.clone()
     }
 
     /// Returns the status of the node.

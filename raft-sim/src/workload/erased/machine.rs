@@ -3,8 +3,8 @@
 use std::any::Any;
 use std::fmt::Debug;
 
-use raft_core::replica::{Applied, Durable, Outbox, StateMachine};
-use raft_core::{Bytes, EntryId, Span};
+use raft_core::replica::{Applied, Durable, ImageContext, Outbox, StateMachine};
+use raft_core::{Bytes, Configuration, EntryId, Span};
 
 use super::ONE_TYPE;
 use super::machine_type::current;
@@ -22,6 +22,7 @@ trait AnyMachine: Any {
     fn commands_version(&self) -> u32;
     fn version_of(&self, command: &ErasedCommand) -> u32;
     fn version_agreed(&mut self, id: EntryId, version: u32);
+    fn members_changed(&mut self, id: EntryId, configuration: &Configuration);
     fn apply_encoded(&mut self, id: EntryId, command: &[u8]) -> Option<ErasedReply>;
     fn query(&self, query: &ErasedQuery) -> ErasedReply;
     fn query_at(&self, query: &ErasedQuery, clock: Span) -> ErasedReply;
@@ -29,6 +30,7 @@ trait AnyMachine: Any {
     fn elapsed(&mut self, id: EntryId, clock: Span);
     fn outbox(&mut self) -> Option<&mut Outbox>;
     fn canonical_image(&self) -> Option<u32>;
+    fn image_context(&self) -> Option<ImageContext>;
     fn durable(&self) -> Option<Durable>;
     fn settle(&mut self, durable: &Durable);
     fn fatal_error(&self) -> Option<String>;
@@ -86,6 +88,10 @@ impl StateMachine for ErasedMachine {
         self.0.version_agreed(id, version);
     }
 
+    fn members_changed(&mut self, id: EntryId, configuration: &Configuration) {
+        self.0.members_changed(id, configuration);
+    }
+
     fn apply_encoded(&mut self, id: EntryId, command: &[u8]) -> Option<ErasedReply> {
         self.0.apply_encoded(id, command)
     }
@@ -112,6 +118,10 @@ impl StateMachine for ErasedMachine {
 
     fn canonical_image(&self) -> Option<u32> {
         self.0.canonical_image()
+    }
+
+    fn image_context(&self) -> Option<ImageContext> {
+        self.0.image_context()
     }
 
     fn durable(&self) -> Option<Durable> {
@@ -170,6 +180,10 @@ impl<S: StateMachine<Reply: PartialEq + Debug> + ?Sized + 'static> AnyMachine fo
         self.0.version_agreed(id, version);
     }
 
+    fn members_changed(&mut self, id: EntryId, configuration: &Configuration) {
+        self.0.members_changed(id, configuration);
+    }
+
     fn apply_encoded(&mut self, id: EntryId, command: &[u8]) -> Option<ErasedReply> {
         self.0.apply_encoded(id, command).map(ErasedReply::new)
     }
@@ -196,6 +210,10 @@ impl<S: StateMachine<Reply: PartialEq + Debug> + ?Sized + 'static> AnyMachine fo
 
     fn canonical_image(&self) -> Option<u32> {
         self.0.canonical_image()
+    }
+
+    fn image_context(&self) -> Option<ImageContext> {
+        self.0.image_context()
     }
 
     fn durable(&self) -> Option<Durable> {
