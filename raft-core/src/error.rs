@@ -101,11 +101,8 @@ pub enum RestoreError {
         last: EntryId,
     },
     /// The state machine's own store is at an entry that the log does not contain, or names another cluster.
-    #[error(
-        "the state machine's own store is at {found:?}, the log goes from {base:?} to {last:?}, and they do not belong \
-         together: the store is that of another cluster, or the log was replaced; start the node with its own store and log, or \
-         erase the store if the node was reset or restored"
-    )]
+    /// If `found` is [`EntryId::ZERO`], the machine holds data that was never imported.
+    #[error(fmt = describe_mismatch)]
     StateMachine {
         /// The last entry in the state machine's store.
         found: EntryId,
@@ -156,4 +153,27 @@ pub enum RestoreError {
     /// An entry of the store does not continue the log.
     #[error("the restored entries do not form a log: {0}")]
     Entries(#[from] RunError),
+}
+
+/// Formats [`RestoreError::StateMachine`]. Data that was never imported may be the only copy, so
+/// that case must not advise erasing it.
+fn describe_mismatch(
+    found: &EntryId,
+    base: &EntryId,
+    last: &EntryId,
+    f: &mut fmt::Formatter<'_>,
+) -> fmt::Result {
+    if *found == EntryId::ZERO && *base == EntryId::ZERO {
+        return f.write_str(
+            "the state machine holds data that is in no log or snapshot, so other nodes would never get \
+             it; to keep the data, create a new cluster from it with `import` (`FirstSnapshot` in a custom \
+             runtime), and start all other nodes with an empty state machine",
+        );
+    }
+    write!(
+        f,
+        "the state machine's own store is at {found:?}, the log goes from {base:?} to {last:?}, and they do not belong \
+         together: the store is that of another cluster, or the log was replaced; start the node with its own store and log, or \
+         erase the store if the node was reset or restored"
+    )
 }

@@ -356,6 +356,7 @@ impl<S: StateMachine> Replica<S> {
     /// # Errors
     ///
     /// As [`Node::new`], or if the machine's own store contains entries that the log does not, or names another cluster.
+    /// Also if the machine [holds data](StateMachine::holds_data) that was never imported.
     pub fn new(
         at: Time,
         options: impl Into<Arc<Options>>,
@@ -364,6 +365,7 @@ impl<S: StateMachine> Replica<S> {
     ) -> Result<Self, RestoreError> {
         let options = options.into();
         let own = named("StateMachine::durable", None, || machine.durable());
+        durable::check_accounted(&restored, own.as_ref(), &machine)?;
         let opened = durable::open(&mut restored, own.as_ref())?;
         let durable = opened.store;
         let snapshot = restored.snapshot.as_ref().map(|snapshot| snapshot.id);

@@ -490,6 +490,10 @@ impl<S: Machine> StateMachine for Watched<S> {
         self.machine.restore(image.image.image);
     }
 
+    fn holds_data(&self) -> bool {
+        self.machine.holds_data()
+    }
+
     fn fatal_error(&self) -> Option<String> {
         self.machine.fatal_error()
     }

@@ -138,6 +138,10 @@ impl StateMachine for Sum {
         unreachable!("only a machine with a store is settled");
     }
 
+    fn holds_data(&self) -> bool {
+        called("holds_data", false)
+    }
+
     fn fatal_error(&self) -> Option<String> {
         called("fatal_error", None)
     }
@@ -200,7 +204,7 @@ fn a_run_calls_the_optional_methods_of_machine_and_workload() {
     assert_eq!(simulation.run(0).violation, None);
     let expected = "knows commands_version version_of version_agreed apply_encoded prepare query_at \
                     next_deadline elapsed outbox encode_reply decode_reply canonical_image durable \
-                    fatal_error machine_on has_old_program model request_after check sometimes";
+                    holds_data fatal_error machine_on has_old_program model request_after check sometimes";
     assert_eq!(CALLED.take(), expected.split(' ').collect());
 }
 

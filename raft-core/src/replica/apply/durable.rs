@@ -85,6 +85,27 @@ impl Kept {
     }
 }
 
+/// Refuses a machine with data that came from no entry, unless a snapshot is going to replace it.
+/// The other replicas would never get that data.
+pub(crate) fn check_accounted(
+    restored: &Restored,
+    durable: Option<&Durable>,
+    machine: &impl StateMachine,
+) -> Result<(), RestoreError> {
+    let has_position = durable.is_some_and(|durable| durable.applied.index > Index(0));
+    if has_position
+        || restored.snapshot.is_some()
+        || !named("StateMachine::holds_data", None, || machine.holds_data())
+    {
+        return Ok(());
+    }
+    Err(RestoreError::StateMachine {
+        found: EntryId::ZERO,
+        base: restored.terms.base(),
+        last: restored.terms.last(),
+    })
+}
+
 /// Reads the machine's store, and checks that it matches the log. Everything in the store is known to be committed, so
 /// this may raise the commit index.
 pub(crate) fn open(

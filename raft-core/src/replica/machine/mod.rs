@@ -244,6 +244,17 @@ pub trait StateMachine {
         None
     }
 
+    /// Returns whether the machine differs from an empty one, such as a database with rows. By default
+    /// it returns false, and nothing is checked.
+    ///
+    /// A replica asks at its start, if it has no snapshot and [`StateMachine::durable`] names no entry.
+    /// Such data would never reach the other replicas, so the start fails with
+    /// [`RestoreError::StateMachine`](crate::RestoreError::StateMachine).
+    /// [Import](super::FirstSnapshot) the data instead.
+    fn holds_data(&self) -> bool {
+        false
+    }
+
     /// Reports that all entries up to `durable.applied` are applied or restored, and passes the replica's part of the
     /// state.
     ///

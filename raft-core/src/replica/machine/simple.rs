@@ -49,6 +49,10 @@ pub trait SimpleMachine {
     fn canonical_image(&self) -> Option<u32> {
         None
     }
+    /// See [`StateMachine::holds_data`].
+    fn holds_data(&self) -> bool {
+        false
+    }
     /// See [`StateMachine::outbox`].
     fn outbox(&mut self) -> Option<&mut Outbox> {
         None
@@ -80,6 +84,9 @@ impl<M: SimpleMachine> StateMachine for Simple<M> {
     }
     fn canonical_image(&self) -> Option<u32> {
         self.0.canonical_image()
+    }
+    fn holds_data(&self) -> bool {
+        self.0.holds_data()
     }
     fn encode_reply(reply: &M::Reply) -> Option<Bytes> {
         Described::encode_reply(reply)

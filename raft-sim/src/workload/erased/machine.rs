@@ -30,6 +30,7 @@ trait AnyMachine: Any {
     fn outbox(&mut self) -> Option<&mut Outbox>;
     fn canonical_image(&self) -> Option<u32>;
     fn durable(&self) -> Option<Durable>;
+    fn holds_data(&self) -> bool;
     fn settle(&mut self, durable: &Durable);
     fn fatal_error(&self) -> Option<String>;
 }
@@ -122,6 +123,10 @@ impl StateMachine for ErasedMachine {
         self.0.settle(durable);
     }
 
+    fn holds_data(&self) -> bool {
+        self.0.holds_data()
+    }
+
     fn fatal_error(&self) -> Option<String> {
         self.0.fatal_error()
     }
@@ -204,6 +209,10 @@ impl<S: StateMachine<Reply: PartialEq + Debug> + ?Sized + 'static> AnyMachine fo
 
     fn settle(&mut self, durable: &Durable) {
         self.0.settle(durable);
+    }
+
+    fn holds_data(&self) -> bool {
+        self.0.holds_data()
     }
 
     fn fatal_error(&self) -> Option<String> {

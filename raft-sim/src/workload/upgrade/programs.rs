@@ -219,6 +219,10 @@ impl<Old: RemoteMachine, New: RemoteMachine> StateMachine for VersionedMachine<O
         either!(&self.program, machine => machine.durable())
     }
 
+    fn holds_data(&self) -> bool {
+        either!(&self.program, machine => machine.holds_data())
+    }
+
     fn settle(&mut self, durable: &Durable) {
         either!(&mut self.program, machine => machine.settle(durable));
     }
