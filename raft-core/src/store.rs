@@ -59,6 +59,15 @@ impl StoreState {
         }
     }
 
+    /// Returns the state of a new store whose log begins after a snapshot.
+    pub(crate) fn after(identity: Identity, snapshot: &SnapshotMeta) -> Self {
+        let mut state = Self::new(identity, snapshot.configuration.clone());
+        state.hard_state.term = snapshot.term;
+        state.begin_after(snapshot.id, snapshot.configured, &snapshot.configuration);
+        state.snapshot = Some(snapshot.clone());
+        state
+    }
+
     /// Returns the bytes to store. They begin with the version of their format, so later versions of this crate can decode
     /// them. The form that `Serialize` gives has no version.
     #[must_use]

@@ -15,6 +15,7 @@
 //! | write and read its state as an image | [`Image`], [`ImageError`], [`Sink`], [`Source`], [`Verified`], [`write_part`], [`read_part`], [`read_exact`] |
 //! | let it act at a certain time | [`Deadlines`], [`DeadlineQueue`], [`Deadline`] |
 //! | keep its state in a durable store of its own | [`Durable`] |
+//! | create a cluster from an existing state | [`FirstSnapshot`], [`ImportOptions`], [`FirstSnapshotError`] |
 //! | drive it | [`Replica`], [`Output`], [`Notification`], [`RequestError`]; [the guide](crate::guide::driving) |
 //! | call it on another thread, and measure the calls | [`Task`], [`Done`], [`MachineFailure`], [`MachineCall`], [`MachineCalls`], [`MethodCalls`] |
 //! | repeat commands without a second effect | [`ClientSession`], [`SessionId`], [`Serial`], [`Sequence`], [`SESSION_WINDOW`], [`Sessions`] |
@@ -164,6 +165,7 @@ use self::snapshots::Snapshots;
 pub use self::snapshots::backoff::SnapshotBackoff;
 pub(crate) use self::snapshots::distance::Headroom;
 pub use self::snapshots::fetch::Receiving;
+pub use self::snapshots::first::{FirstSnapshot, FirstSnapshotError, ImportOptions};
 pub use self::snapshots::jobs::{SnapshotDone, SnapshotJob};
 pub use self::snapshots::table::{SnapshotTable, TableSnapshots};
 use self::snapshots::transfer::Transfer;

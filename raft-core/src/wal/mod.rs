@@ -73,6 +73,7 @@ pub use self::snapshots::store::{Chunk, SnapshotStore};
 pub use self::tools::backup::{
     RESTORE_TERM_STEP, restore_backup, restore_backup_with, verify_backup,
 };
+pub(crate) use self::tools::backup::{create_store, first_meta};
 pub use self::tools::inspection::{
     InspectedFile, InspectedRecord, InspectedSegment, InspectedSnapshot, inspect,
 };

@@ -8,6 +8,7 @@
 pub(crate) mod backoff;
 pub(crate) mod distance;
 pub(crate) mod fetch;
+pub(super) mod first;
 pub(crate) mod jobs;
 mod part_request;
 mod progress_report;

@@ -8,7 +8,7 @@ use crate::snapshot::SnapshotMeta;
 use crate::state::image::{ImageError, Sink, Source};
 use crate::state::replica_image::copy_without_sessions;
 use crate::types::collections::map_of;
-use crate::types::{EntryId, Identity, Span, Term};
+use crate::types::{EntryId, Identity, Member, Span, Term};
 use crate::wal::disk::Disk;
 use crate::wal::single::options::WalOptions;
 use crate::wal::snapshots::error::SnapshotError;
@@ -83,21 +83,39 @@ pub fn restore_backup_with<D: Disk, E: Disk + Clone>(
     }
     // Also in the snapshot, which may be the next backup.
     let term = Term(term.0 + RESTORE_TERM_STEP);
+    let meta = first_meta(id, term, identity.member, address);
+    let mut reader = SnapshotReader::new(file, id)?;
+    let last = create_store(to, identity, &meta, options, &mut |sink| {
+        copy_without_sessions(&mut reader, sink, &mut rewrite)
+    })?;
+    reader.finish()?;
+    Ok(last)
+}
+
+/// Returns the metadata of the snapshot with which a cluster of one voter begins.
+pub(crate) fn first_meta(id: EntryId, term: Term, member: Member, address: &str) -> SnapshotMeta {
     let configuration = Configuration {
-        addresses: map_of([(identity.member, address.to_string())]),
-        ..Configuration::of_voters([identity.member])
+        addresses: map_of([(member, address.to_string())]),
+        ..Configuration::of_voters([member])
     };
-    let meta = SnapshotMeta {
+    SnapshotMeta {
         id,
         term,
         configured: id,
         configuration: Arc::new(configuration),
-    };
-    let mut store = Store::begin(to, identity, term, &meta, options)?;
-    let mut reader = SnapshotReader::new(file, id)?;
-    store.take(&meta, &mut |sink| {
-        copy_without_sessions(&mut reader, sink, &mut rewrite)
-    })?;
-    reader.finish()?;
+    }
+}
+
+/// Creates a store whose log begins after a snapshot, on a disk that holds no log. `write` writes
+/// the contents of that snapshot. Returns its last entry.
+pub(crate) fn create_store<D: Disk + Clone>(
+    disk: D,
+    identity: Identity,
+    meta: &SnapshotMeta,
+    options: WalOptions,
+    write: &mut dyn FnMut(&mut dyn Sink) -> Result<(), ImageError>,
+) -> Result<EntryId, SalvageError> {
+    let mut store = Store::begin(disk, identity, meta.term, meta, options)?;
+    store.take(meta, write)?;
     Ok(store.finish()?)
 }
