@@ -60,6 +60,7 @@
 //! | send commands and queries | [`Client`], [`Session`], [`RemoteClient`], [`ClientError`] |
 //! | learn of changes | [`Client::watch`], [`RemoteClient::watch`], [`Watch`] |
 //! | operate a cluster from another process | [`RemoteAdmin`] |
+//! | create a cluster from an existing state | [`import`], [`ImportOptions`], [`Imported`], [`ImportError`] |
 //! | add a node | [`init_joiner`], [`Joiner`] |
 //! | run many groups in one process | [`Host`], [`init_host`], [`HostOptions`], [`HostStatus`] |
 //! | use many groups from another process | [`RemoteHosts`] |
@@ -180,6 +181,8 @@ pub mod resp {
 /// The version of `raft-core` whose types appear in this API.
 #[doc(no_inline)]
 pub use raft_core;
+#[doc(no_inline)]
+pub use raft_core::replica::ImportOptions;
 
 #[doc(hidden)]
 pub use self::base::clock::stop_clock;
@@ -220,6 +223,7 @@ pub use self::storage::folder::backup::{
 };
 pub use self::storage::folder::history::collect_history;
 pub use self::storage::folder::host_files::inspect_host;
+pub use self::storage::folder::import::{ImportError, Imported, import};
 pub use self::storage::folder::offline::{
     StoppedError, reset_stopped, solo_stopped, solo_stopped_at,
 };

@@ -21,7 +21,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use raft_core::groups::GroupsInput;
-use raft_core::replica::StateMachine;
+use raft_core::replica::{ImportOptions, StateMachine};
 use raft_core::{ClusterId, GroupId, NodeId};
 
 use self::admin::HostAdmin;
@@ -44,7 +44,7 @@ use crate::types::membership::Force;
 /// | task | methods |
 /// | --- | --- |
 /// | start | [`init_host`](crate::init_host) once, then [`Host::start`] |
-/// | create groups | [`Host::create`], [`Host::create_all`]; from a backup: [`Host::restore`] |
+/// | create groups | [`Host::create`], [`Host::create_all`]; from a backup: [`Host::restore`]; from an existing state: [`Host::import`] |
 /// | send commands and queries | [`Host::client`]; from other processes: [`Host::serve_clients`] |
 /// | act only while leading a group | [`Host::leadership`] |
 /// | move groups, drain or replace hosts, balance leaders | [`Host::admin`] |
@@ -203,6 +203,26 @@ where
     pub fn restore(&self, group: GroupId, backup: &Path) -> Result<(), HostError> {
         let cluster = ClusterId(random().map_err(|_| ClientError::NoRandomness)?);
         self.handle.restore(group, cluster, backup)
+    }
+
+    /// Creates a group from the present state of a machine, as [`import`](crate::import) creates a
+    /// cluster, with this host as its only voter. [Attach](Host::attach) the others next.
+    ///
+    /// The host drops `machine` before it asks the program for the machine of the new replica, so both
+    /// may open the same store. After an error or a crash, the call can be repeated.
+    ///
+    /// # Errors
+    ///
+    /// As [`Host::restore`]: [`Occupied`](raft_core::groups::GroupsError::Occupied) if this host has
+    /// the group already. [`HostError::Store`] if an option is out of range, or if the machine or its
+    /// image fails.
+    pub fn import(
+        &self,
+        group: GroupId,
+        machine: S,
+        options: &ImportOptions,
+    ) -> Result<(), HostError> {
+        self.handle.import(group, machine, options.clone())
     }
 
     /// Returns a client of this host's replica of a group. The call is cheap, and allowed in callbacks.

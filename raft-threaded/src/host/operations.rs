@@ -7,10 +7,12 @@
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 use std::path::Path;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use raft_core::groups::{GroupsInput, Procedure, ProcedureError, Report};
-use raft_core::{ClusterId, GroupId, Identity, Member, NodeId, RequestId, StorageId};
+use raft_core::replica::{ImportOptions, MachineFailure};
+use raft_core::{ClusterId, GroupId, Identity, Member, NodeId, RequestId, Restored, StorageId};
 use tracing::info;
 
 use super::admin::Operator;
@@ -23,9 +25,12 @@ use crate::base::mutex::lock;
 use crate::base::random::random;
 use crate::runtime::group::SendMachine;
 use crate::runtime::hosted::addresses::Listener;
+use crate::runtime::hosted::stores::NotCreated;
 use crate::server::GOODBYE;
+use crate::storage::disk::file::FileDisk;
 use crate::storage::folder::backup::restore_snapshot;
 use crate::storage::folder::closed_mark::set_mark;
+use crate::storage::folder::import::import_snapshot;
 use crate::types::admin_error::AdminError;
 use crate::types::error::ClientError;
 use crate::types::host_error::HostError;
@@ -111,6 +116,44 @@ impl<S: SendMachine> HostHandle<S> {
         cluster: ClusterId,
         backup: &Path,
     ) -> Result<(), HostError> {
+        let backup = backup.to_path_buf();
+        self.create_from(group, cluster, move |identity, folder| {
+            Ok(restore_snapshot(&backup, identity, folder)?)
+        })
+    }
+
+    /// Creates a group from the state of a machine, as [`HostHandle::restore`] does from a backup.
+    pub(crate) fn import(
+        &self,
+        group: GroupId,
+        machine: S,
+        options: ImportOptions,
+    ) -> Result<(), HostError> {
+        let cluster = ClusterId(random().map_err(|_| ClientError::NoRandomness)?);
+        // The driving thread drops the closure if it refuses, and must not run the program's code. So
+        // this thread keeps the machine until the pool takes it.
+        let kept = Arc::new(Mutex::new(Some(machine)));
+        let machine = Arc::clone(&kept);
+        self.create_from(group, cluster, move |identity, folder| {
+            let Some(machine) = lock(&machine).take() else {
+                unreachable!("only the pool takes the machine, and only once");
+            };
+            let import = || import_snapshot(machine, identity, &options, folder);
+            match MachineFailure::catch("StateMachine::drop", import) {
+                Ok(imported) => Ok(imported?),
+                Err(panic) => Err(NotCreated::Failed(panic.to_string())),
+            }
+        })
+    }
+
+    /// Creates a group with this host as its only voter. A pool of the host calls `fill`, which writes
+    /// the first snapshot into the folder of the group.
+    fn create_from(
+        &self,
+        group: GroupId,
+        cluster: ClusterId,
+        fill: impl FnOnce(Identity, FileDisk) -> Result<Restored, NotCreated> + Send + 'static,
+    ) -> Result<(), HostError> {
         // Two groups with one id must not exist, so the linked hosts are asked first.
         self.request(move |replicas, io, done| replicas.check_unused(io, group, done))
             .wait()??;
@@ -125,9 +168,7 @@ impl<S: SendMachine> HostHandle<S> {
             },
         };
 
-        // A pool of the host calls `fill`, which copies the backup into the folder of the group.
-        let backup = backup.to_path_buf();
-        let fill = move |folder| Ok(restore_snapshot(&backup, identity, folder)?);
+        let fill = move |folder| fill(identity, folder);
         self.request(move |replicas, io, done| replicas.restore(io, identity, done, fill))
             .wait()?
     }

@@ -16,6 +16,9 @@ use crate::types::address::InvalidAddress;
 use crate::types::membership::MoveError;
 use crate::types::retry::{Failure, Retry};
 
+/// The temporary folder of an import, inside the data folder.
+pub(crate) const IMPORTING: &str = "unfinished-import";
+
 /// Reasons why a server cannot start; the operator must act.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -61,11 +64,8 @@ pub enum StartError {
         /// A file of the node.
         file: String,
     },
-    /// The folder for a new node is not empty.
-    #[error(
-        "the data folder {directory} contains {file}, but the folder of a new node must be empty; use another \
-         folder, or move its contents away"
-    )]
+    /// The folder for a new node is not empty, or a folder holds an unfinished [`import`](crate::import).
+    #[error("the data folder {directory} {}", not_empty(file))]
     NotEmpty {
         /// The folder.
         directory: PathBuf,
@@ -190,6 +190,17 @@ impl StartError {
         let directory = directory.to_path_buf();
         Self::Data { directory, error }
     }
+}
+
+fn not_empty(file: &str) -> String {
+    if file == IMPORTING {
+        return "holds an unfinished import; call `import` again, or empty the folder to give up the import"
+            .to_string();
+    }
+    format!(
+        "contains {file}, but the folder of a new node must be empty; use another folder, or move its \
+         contents away"
+    )
 }
 
 fn no_room(directory: &Path) -> String {

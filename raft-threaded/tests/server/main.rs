@@ -9,6 +9,7 @@ mod futures;
 mod host_folders;
 mod host_metrics;
 mod host_remote;
+mod imports;
 mod leadership;
 mod ledgers;
 mod mistakes;

@@ -28,7 +28,7 @@ mod round;
 mod slow_machines;
 mod snapshots;
 mod status;
-mod stores;
+pub(crate) mod stores;
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};

@@ -37,6 +37,7 @@ use crate::runtime::main_loop::io::Io;
 use crate::runtime::request::RequestIds;
 use crate::storage::disk::file::FileDisk;
 use crate::storage::folder::backup::BackupError;
+use crate::storage::folder::import::ImportError;
 use crate::storage::folder::snapshot_folders::SnapshotFolder;
 use crate::storage::usage::Changes;
 use crate::storage::verdict::StoredVerdict;
@@ -88,6 +89,16 @@ pub(crate) enum NotCreated {
 
 impl From<BackupError> for NotCreated {
     fn from(error: BackupError) -> Self {
+        if error.is_disk_full() {
+            Self::DiskFull
+        } else {
+            Self::Failed(error.to_string())
+        }
+    }
+}
+
+impl From<ImportError> for NotCreated {
+    fn from(error: ImportError) -> Self {
         if error.is_disk_full() {
             Self::DiskFull
         } else {
@@ -286,7 +297,7 @@ impl<S: SendMachine> Replicas<S> {
         });
     }
 
-    /// Creates a store from a backup, and passes the result to `done`. In the pool, `fill` writes the snapshot to the folder that it
+    /// Creates a store from a backup or an import, and passes the result to `done`. In the pool, `fill` writes the snapshot to the folder that it
     /// gets, and returns the contents of the store.
     pub(crate) fn restore(
         &mut self,
@@ -363,7 +374,7 @@ impl<S: SendMachine> Replicas<S> {
         self.log_tasks.push((id, SharedTask::Open(restored)));
     }
 
-    /// Starts the replica of a new store, once the log has made it durable. A store from a backup, the only kind with a snapshot,
+    /// Starts the replica of a new store, once the log has made it durable. A restored or imported store, the only kind with a snapshot,
     /// first loses the mark that makes its folder a leftover. `Restored` is the contents of any store, also of a blank one.
     pub(super) fn on_opened(&mut self, io: &Io, restored: &Restored) {
         let id = id_of(restored);

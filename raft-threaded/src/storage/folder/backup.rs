@@ -21,7 +21,7 @@ use crate::storage::disk::new_file::{NewFile, folder_of};
 use crate::storage::disk::stream::StreamDisk;
 use crate::storage::export::export_id;
 use crate::storage::folder::recovery;
-use crate::storage::folder::salvage::Target;
+use crate::storage::folder::target::Target;
 use crate::storage::identity::{identity_in, new_member};
 use crate::types::address::parse_address;
 use crate::types::error::{ClientError, StartError};
@@ -169,7 +169,7 @@ fn name_of(backup: &Path) -> String {
 }
 
 /// Returns the options for the log that a restore creates, if only the snapshot is needed.
-fn small_log() -> WalOptions {
+pub(super) fn small_log() -> WalOptions {
     WalOptions {
         segment_bytes: 64 << 10,
         ..WalOptions::default()
@@ -232,18 +232,25 @@ pub fn restore_backup_with(
 pub(crate) fn restore_snapshot(
     backup: &Path,
     identity: Identity,
-    mut folder: FileDisk,
+    folder: FileDisk,
 ) -> Result<Restored, BackupError> {
     let (mut disk, name) = opened(backup)?;
-    // The store is made with a small log of its own, which is then removed.
     let options = small_log();
     let restored = wal::restore_backup((&mut disk, &name), folder.clone(), identity, "", options);
     restored.map_err(|error| not_restored(folder.path(), error))?;
-    let recovered = Wal::recover(folder.clone(), options);
-    let (_, restored) = recovered.map_err(|error| recovery(folder.path(), error))?;
-    for name in folder.list().map_err(SnapshotError::from)? {
+    Ok(into_group_store(folder)?)
+}
+
+/// Returns the contents of a new store with a [`small_log`], and removes all but its snapshot: the
+/// shared log of a host takes the place of that log.
+pub(super) fn into_group_store(mut folder: FileDisk) -> Result<Restored, StartError> {
+    let path = folder.path().to_path_buf();
+    let failed = |error: DiskError| recovery(&path, error.into());
+    let recovered = Wal::recover(folder.clone(), small_log());
+    let (_, restored) = recovered.map_err(|error| recovery(&path, error))?;
+    for name in folder.list().map_err(failed)? {
         if !name.ends_with(".snap") {
-            folder.remove(&name).map_err(SnapshotError::from)?;
+            folder.remove(&name).map_err(failed)?;
         }
     }
     Ok(restored)

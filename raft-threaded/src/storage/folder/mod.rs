@@ -4,6 +4,7 @@ pub(crate) mod backup;
 pub(crate) mod closed_mark;
 pub(crate) mod history;
 pub(crate) mod host_files;
+pub(crate) mod import;
 mod listing;
 pub(crate) mod offline;
 pub(crate) mod piped_backup;
@@ -11,6 +12,7 @@ pub(crate) mod recordings;
 pub(crate) mod salvage;
 pub(crate) mod saved_recordings;
 pub(crate) mod snapshot_folders;
+mod target;
 
 use std::path::{Path, PathBuf};
 
@@ -21,10 +23,10 @@ use crate::base::disk_limit::DiskLimit;
 use crate::base::random::random;
 use crate::storage::disk::file::FileDisk;
 use crate::storage::disk::private;
-use crate::storage::folder::salvage::SALVAGING;
+use crate::storage::folder::target::{SALVAGING, has_interrupted_import};
 use crate::storage::identity::{identity_in, new_member};
 use crate::types::address::{is_one_place, parse_address};
-use crate::types::error::StartError;
+use crate::types::error::{IMPORTING, StartError};
 
 /// An initial member of a new cluster: its id, its data folder and its address.
 #[doc(alias("peer"))]
@@ -233,11 +235,23 @@ pub(crate) fn open_to_read(directory: &Path) -> Result<FileDisk, StartError> {
 }
 
 fn check_log(directory: &Path) -> Result<(), StartError> {
+    check_no_import(directory)?;
     let names = FileDisk::look_into(directory)?;
     if names.iter().any(|name| is_log(name)) {
         return Ok(());
     }
     Err(without_log(directory, &names).unwrap_or_else(|| recovery(directory, RecoveryError::Empty)))
+}
+
+/// Refuses the folder of an interrupted import. As an empty node, it could create an empty cluster.
+fn check_no_import(directory: &Path) -> Result<(), StartError> {
+    if has_interrupted_import(directory) {
+        return Err(StartError::NotEmpty {
+            directory: directory.to_path_buf(),
+            file: IMPORTING.to_string(),
+        });
+    }
+    Ok(())
 }
 
 /// Returns an error if a folder without a log belongs to a node: someone deleted or moved the log.
@@ -265,7 +279,12 @@ const NOBODYS: [&str; 3] = ["fresh", "lost+found", SALVAGING];
 
 /// Checks that a folder is free for a new log, which would overwrite files with the names that it uses.
 pub(crate) fn check_unused(directory: &Path) -> Result<(), StartError> {
-    let names = FileDisk::look_into(directory)?;
+    check_no_import(directory)?;
+    check_names(directory, FileDisk::look_into(directory)?)
+}
+
+/// Checks that a folder with these files is free for a new log.
+fn check_names(directory: &Path, names: Vec<String>) -> Result<(), StartError> {
     if let Some(file) = names.iter().find(|name| is_log(name)) {
         let file = file.clone();
         return Err(recovery(directory, RecoveryError::Exists { file }));

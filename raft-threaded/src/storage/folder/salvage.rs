@@ -1,23 +1,16 @@
 //! Salvaging a data folder from damaged ones.
-//!
-//! Invariant: the new log is written to a temporary folder inside the target folder until it is complete. So the
-//! target may be any folder, including the root of a file system. After a failure, the temporary folder is removed.
 
-use std::cmp::Reverse;
+use std::io;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
-use raft_core::collections::sort_by_key;
-use raft_core::wal::{self, Disk, RecoveryError, Salvaged, WalOptions};
+use raft_core::wal::{self, RecoveryError, Salvaged, WalOptions};
 use raft_core::{EntryId, NodeId};
 
 use crate::storage::disk::file::FileDisk;
-use crate::storage::folder::{check_unused, is_log, is_witness, open_to_read, recovery};
+use crate::storage::folder::target::Target;
+use crate::storage::folder::{open_to_read, recovery};
 use crate::storage::identity::new_member;
 use crate::types::error::{SalvageError, StartError};
-
-/// The name of the temporary folder.
-pub(crate) const SALVAGING: &str = "salvaging";
 
 /// Creates the data folder of a node from those of other nodes, which may be damaged and are not changed: see
 /// [`raft_core::wal::salvage`]. The nodes must not be running. The new node is a member of no cluster: start it and
@@ -80,71 +73,4 @@ fn nothing(folders: &[PathBuf], salvaged: &Salvaged) -> StartError {
     );
     let error = io::Error::new(io::ErrorKind::InvalidData, error);
     StartError::data(&folders[place], error)
-}
-
-/// The target folder. Dropping it removes the temporary folder.
-pub(crate) struct Target<'a> {
-    folder: &'a Path,
-    /// The temporary folder.
-    pub(crate) begun: PathBuf,
-    /// Whether the target folder was created here. It is removed again unless it is filled.
-    is_made: bool,
-    /// Keeps a node or a second attempt out of the target folder.
-    _lock: FileDisk,
-}
-
-impl<'a> Target<'a> {
-    pub(crate) fn claim(folder: &'a Path) -> Result<Self, StartError> {
-        let is_made = !folder.is_dir();
-        if !is_made {
-            check_unused(folder)?;
-        }
-        FileDisk::create_directory(folder).map_err(|error| StartError::data(folder, error))?;
-        let lock = FileDisk::open_to_read(folder)?;
-        // Another process may have filled the folder before it was locked.
-        check_unused(folder)?;
-        let begun = folder.join(SALVAGING);
-        // Remove the remains of an interrupted attempt.
-        if let Err(error) = fs::remove_dir_all(&begun)
-            && error.kind() != io::ErrorKind::NotFound
-        {
-            return Err(StartError::data(folder, error));
-        }
-        let target = Self {
-            folder,
-            begun,
-            is_made,
-            _lock: lock,
-        };
-        let made = FileDisk::create_directory(&target.begun);
-        made.map_err(|error| StartError::data(folder, error))?;
-        Ok(target)
-    }
-
-    /// Moves the complete new log into the target folder. The newest segment is moved before the older ones: if this
-    /// is interrupted, recovery rejects the newest segment without its predecessors, whereas older segments alone
-    /// would pass for a complete, shorter log. The file that names the newest segment is moved last: without
-    /// any segment, it would look like the remains of a node, and refuse the next attempt.
-    pub(crate) fn fill(mut self, mut new: FileDisk) -> io::Result<()> {
-        let mut names = new.list().map_err(io::Error::other)?;
-        sort_by_key(&mut names, |name| {
-            (is_witness(name), is_log(name), Reverse(name.clone()))
-        });
-        for name in names {
-            fs::rename(self.begun.join(&name), self.folder.join(&name))?;
-            fs::File::open(self.folder)?.sync_all()?;
-        }
-        self.is_made = false;
-        Ok(())
-    }
-}
-
-impl Drop for Target<'_> {
-    /// Removes the temporary folder. If that fails, the next attempt removes it.
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.begun);
-        if self.is_made {
-            let _ = fs::remove_dir(self.folder);
-        }
-    }
 }

@@ -1,0 +1,292 @@
+//! The data folder that an import, a restore or a salvage creates.
+//!
+//! The new store is written to a temporary folder inside the target folder, so the target may be
+//! any folder, including the root of a file system. Its files are then listed, and moved one by one.
+//! The removal of the list completes the store. Until then, the next attempt starts over.
+//!
+//! Invariant: a file is deleted from the target folder only while the list names all files there.
+//! A node adds a segment at each start, so the folder of a node that has run is never emptied.
+
+use std::cmp::Reverse;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use raft_core::collections::sort_by_key;
+use raft_core::wal::Disk;
+
+use crate::storage::disk::file::FileDisk;
+use crate::storage::disk::private;
+use crate::storage::folder::{NOBODYS, check_names, is_log, is_witness};
+use crate::types::error::{IMPORTING, StartError};
+
+/// The temporary folder of a salvage or a restore.
+pub(crate) const SALVAGING: &str = "salvaging";
+/// The list in a temporary folder: the names of the store's files, in the order of their moves.
+const MOVES: &str = "moves";
+
+/// The target folder. Dropping it before it is filled removes what was written.
+pub(crate) struct Target<'a> {
+    folder: &'a Path,
+    /// The temporary folder.
+    pub(crate) begun: PathBuf,
+    /// Whether the target folder was created here. It is removed again unless it is filled.
+    is_made: bool,
+    /// Whether the temporary folder has to stay, as the mark of an earlier, interrupted import.
+    keeps_mark: bool,
+    /// Keeps a node or a second attempt out of the target folder.
+    _lock: FileDisk,
+}
+
+impl<'a> Target<'a> {
+    /// Claims a folder for a salvage or a restore.
+    pub(crate) fn claim(folder: &'a Path) -> Result<Self, StartError> {
+        Self::claim_with(folder, SALVAGING)
+    }
+
+    /// Claims a folder for an import. No other node can be created there until it has ended.
+    pub(crate) fn claim_for_import(folder: &'a Path) -> Result<Self, StartError> {
+        Self::claim_with(folder, IMPORTING)
+    }
+
+    fn claim_with(folder: &'a Path, temporary: &str) -> Result<Self, StartError> {
+        let failed = |error| StartError::data(folder, error);
+        let is_made = !folder.is_dir();
+        if !is_made {
+            check_claimable(folder, temporary)?;
+        }
+        FileDisk::create_directory(folder).map_err(failed)?;
+        let lock = FileDisk::open_to_read(folder)?;
+        // Another process may have filled the folder before it was locked.
+        check_claimable(folder, temporary)?;
+
+        let begun = folder.join(temporary);
+        let target = Self {
+            folder,
+            keeps_mark: temporary == IMPORTING && begun.is_dir(),
+            begun,
+            is_made,
+            _lock: lock,
+        };
+        FileDisk::create_directory(&target.begun).map_err(failed)?;
+        target.clear(&mut || ()).map_err(failed)?;
+        Ok(target)
+    }
+
+    /// Moves the complete new store into the target folder.
+    pub(crate) fn fill(self, new: FileDisk) -> io::Result<()> {
+        self.fill_in_steps(new, &mut || ())
+    }
+
+    /// Fills the folder, and calls `after_step` in each state that a crash can leave.
+    ///
+    /// The newest segment is moved before the older ones: recovery rejects it without its
+    /// predecessors, whereas older segments alone would pass for a complete, shorter log.
+    fn fill_in_steps(mut self, mut new: FileDisk, after_step: &mut dyn FnMut()) -> io::Result<()> {
+        let mut names = new.list().map_err(io::Error::other)?;
+        sort_by_key(&mut names, |name| {
+            (is_witness(name), is_log(name), Reverse(name.clone()))
+        });
+        let mut list = private::create(&self.begun.join(MOVES))?;
+        after_step();
+        list.write_all(names.join("\n").as_bytes())?;
+        list.sync_all()?;
+        sync(&self.begun)?;
+        after_step();
+
+        for name in names {
+            fs::rename(self.begun.join(&name), self.folder.join(&name))?;
+            sync(self.folder)?;
+            after_step();
+        }
+
+        fs::remove_file(self.begun.join(MOVES))?;
+        self.is_made = false;
+        self.keeps_mark = false;
+        sync(&self.begun)?;
+        after_step();
+        Ok(())
+    }
+
+    /// Deletes the files of an unfinished attempt, and calls `after_step` after each. The temporary
+    /// folder stays.
+    fn clear(&self, after_step: &mut dyn FnMut()) -> io::Result<()> {
+        for name in moves(&self.begun)?.iter().rev() {
+            match fs::remove_file(self.folder.join(name)) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                removed => removed?,
+            }
+            sync(self.folder)?;
+            after_step();
+        }
+        for entry in fs::read_dir(&self.begun)? {
+            let entry = entry?;
+            if entry.file_type()?.is_dir() {
+                fs::remove_dir_all(entry.path())?;
+            } else {
+                fs::remove_file(entry.path())?;
+            }
+            after_step();
+        }
+        sync(&self.begun)
+    }
+}
+
+impl Drop for Target<'_> {
+    /// Removes the temporary folder. If that fails, the next attempt removes it.
+    fn drop(&mut self) {
+        if self.clear(&mut || ()).is_ok() && !self.keeps_mark {
+            let _ = fs::remove_dir(&self.begun);
+        }
+        if self.is_made {
+            let _ = fs::remove_dir(self.folder);
+        }
+    }
+}
+
+/// Returns whether a folder holds nothing but an import that was interrupted, or still runs. Such
+/// a folder is not that of an empty node: only another import may use it.
+pub(super) fn has_interrupted_import(folder: &Path) -> bool {
+    // Few folders have the mark, so look for it before listing anything.
+    folder.join(IMPORTING).is_dir()
+        && other_names(folder, IMPORTING)
+            .is_ok_and(|names| names.iter().all(|name| NOBODYS.contains(&name.as_str())))
+}
+
+/// Checks that a folder holds at most the remains of an attempt with this temporary folder.
+fn check_claimable(folder: &Path, temporary: &str) -> Result<(), StartError> {
+    check_names(folder, other_names(folder, temporary)?)
+}
+
+/// Returns the names in a folder, except those of an attempt with this temporary folder.
+fn other_names(folder: &Path, temporary: &str) -> Result<Vec<String>, StartError> {
+    let moved = moves(&folder.join(temporary)).map_err(|error| StartError::data(folder, error))?;
+    let mut names = FileDisk::look_into(folder)?;
+    names.retain(|name| name != temporary && !moved.contains(name));
+    Ok(names)
+}
+
+/// Reads the list in a temporary folder. It is empty if there is none.
+fn moves(begun: &Path) -> io::Result<Vec<String>> {
+    let list = match fs::read(begun.join(MOVES)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        list => list?,
+    };
+    // A crash may have left any bytes in a list that was not synced. No file was moved then.
+    let is_name = |line: &&str| {
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-.".contains(&byte);
+        line.starts_with(char::is_alphanumeric) && line.bytes().all(is_plain)
+    };
+    let list = String::from_utf8_lossy(&list);
+    Ok(list.lines().filter(is_name).map(String::from).collect())
+}
+
+fn sync(folder: &Path) -> io::Result<()> {
+    fs::File::open(folder)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_core::wal::Wal;
+    use raft_core::{Configuration, NodeId};
+
+    use super::*;
+    use crate::storage::folder::backup::small_log;
+    use crate::storage::folder::{identity_of, init_joiner, open};
+    use crate::storage::identity::{identity_in, new_member};
+
+    /// Copies of a folder, as crashes leave it.
+    struct Crashes {
+        root: tempfile::TempDir,
+        folders: Vec<PathBuf>,
+    }
+
+    impl Crashes {
+        fn new() -> Self {
+            Self {
+                root: tempfile::tempdir().unwrap(),
+                folders: Vec::new(),
+            }
+        }
+
+        fn add(&mut self, folder: &Path) {
+            let to = self.root.path().join(self.folders.len().to_string());
+            copy(folder, &to);
+            self.folders.push(to);
+        }
+    }
+
+    fn copy(from: &Path, to: &Path) {
+        fs::create_dir(to).unwrap();
+        for name in FileDisk::look_into(from).unwrap() {
+            if from.join(&name).is_dir() {
+                copy(&from.join(&name), &to.join(&name));
+            } else {
+                fs::copy(from.join(&name), to.join(&name)).unwrap();
+            }
+        }
+    }
+
+    /// Writes a store of several files to the temporary folder.
+    fn write_store(target: &Target<'_>, node: u64) -> FileDisk {
+        let identity = identity_in(raft_core::ClusterId(1), new_member(NodeId(node)).unwrap());
+        let mut disk = FileDisk::open(&target.begun).unwrap();
+        Wal::create(&mut disk, identity, &Configuration::default()).unwrap();
+        Wal::recover(disk.clone(), small_log()).unwrap();
+        fs::write(target.begun.join(format!("{node}.snap")), "").unwrap();
+        disk
+    }
+
+    /// Returns the states that a crash can leave while a folder is filled. The last one is complete.
+    fn crashes_of_fill(temporary: &str) -> Crashes {
+        let mut crashes = Crashes::new();
+        let folder = crashes.root.path().join("data");
+        let target = Target::claim_with(&folder, temporary).unwrap();
+        crashes.add(&folder);
+        let new = write_store(&target, 1);
+        let filled = target.fill_in_steps(new, &mut || crashes.add(&folder));
+        filled.unwrap();
+        crashes
+    }
+
+    #[test]
+    fn an_attempt_can_be_repeated_after_a_crash_at_each_step() {
+        for temporary in [IMPORTING, SALVAGING] {
+            let mut crashes = crashes_of_fill(temporary);
+            let complete = crashes.folders.pop().unwrap();
+            assert!(Target::claim_with(&complete, temporary).is_err());
+            assert_eq!(identity_of(&complete).unwrap().member.node, NodeId(1));
+
+            // The next attempt crashes too, while it deletes the files of the first.
+            let folder = crashes.root.path().join("again");
+            let target = Target::claim_with(&folder, temporary).unwrap();
+            fs::remove_dir_all(&folder).unwrap();
+            copy(crashes.folders.last().unwrap(), &folder);
+            target.clear(&mut || crashes.add(&folder)).unwrap();
+
+            for folder in &crashes.folders {
+                assert_eq!(has_interrupted_import(folder), temporary == IMPORTING);
+                if temporary == IMPORTING {
+                    open(folder).unwrap_err();
+                    init_joiner(NodeId(3), folder).unwrap_err();
+                }
+                let target = Target::claim_with(folder, temporary).unwrap();
+                let new = write_store(&target, 2);
+                target.fill(new).unwrap();
+                assert_eq!(identity_of(folder).unwrap().member.node, NodeId(2));
+                assert!(!folder.join("1.snap").exists() && !folder.join(temporary).exists());
+            }
+        }
+    }
+
+    /// An earlier release does not know the list, and starts once all files are moved.
+    #[test]
+    fn the_folder_of_a_node_that_has_run_is_kept_despite_a_list() {
+        let crashes = crashes_of_fill(IMPORTING);
+        let all_moved = &crashes.folders[crashes.folders.len() - 2];
+        Wal::recover(FileDisk::open(all_moved).unwrap(), small_log()).unwrap();
+        assert!(!has_interrupted_import(all_moved));
+        assert!(Target::claim_for_import(all_moved).is_err());
+        Wal::recover(open(all_moved).unwrap(), small_log()).unwrap();
+    }
+}
