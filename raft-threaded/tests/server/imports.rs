@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use raft_core::groups::GroupsError;
 use raft_core::replica::{
-    Applied, Durable, FirstSnapshotError, Image, ImageError, Serde, Sink, Source, StateMachine,
-    read_exact,
+    Applied, Durable, FirstSnapshotError, Image, ImageContext, ImageError, Serde, Sink, Source,
+    StateMachine, read_exact,
 };
 use raft_core::{ClusterId, EntryId, GroupId, Index, NodeId, RestoreError, Span, Term};
 use raft_threaded::{
@@ -88,6 +88,7 @@ impl Image for Sum {
     }
 
     fn read(source: &mut dyn Source) -> Result<Self, ImageError> {
+        ImageContext::of::<&str>(source)?;
         let mut bytes = [0; 8];
         read_exact(source, &mut bytes)?;
         Ok(Self::in_memory(u64::from_le_bytes(bytes)))
@@ -112,6 +113,10 @@ impl StateMachine for Sum {
     fn image(&self) -> Self {
         assert_ne!(self.fault, Fault::ImagePanics, "planned panic");
         self.clone()
+    }
+
+    fn image_context(&self) -> Option<ImageContext> {
+        Some(ImageContext::new("the folder of the store"))
     }
 
     fn canonical_image(&self) -> Option<u32> {

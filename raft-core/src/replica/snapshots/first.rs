@@ -124,6 +124,7 @@ impl<I: Image> FirstSnapshot<I> {
         let image = ReplicaImage {
             agreed: Versions::default(),
             sessions: Box::default(),
+            context: call(machine, "StateMachine::image_context", S::image_context)?,
             machine: call(machine, "StateMachine::image", S::image)?,
         };
         Ok(Self {
@@ -153,6 +154,7 @@ impl<I: Image> FirstSnapshot<I> {
             image,
         } = self;
         let to = disk.clone();
+        let context = image.context.clone();
         // The image is dropped before a second one is read.
         let write =
             move || create_store(to, identity, &meta, options, &mut |sink| image.write(sink));
@@ -164,9 +166,9 @@ impl<I: Image> FirstSnapshot<I> {
 
         // The first start replaces the machine's own store, which may be the only other copy.
         let read = || {
-            SnapshotStore::open(disk)?
-                .image::<ReplicaImage<I>>(id)
-                .map(drop)
+            let mut snapshots = SnapshotStore::open(disk)?;
+            snapshots.set_image_context(context);
+            snapshots.image::<ReplicaImage<I>>(id).map(drop)
         };
         MachineFailure::catch("Image::read", read)?.map_err(FirstSnapshotError::ReadBack)?;
         Ok(id)
