@@ -18,10 +18,12 @@
 //! [explorer]: ../../raft_sim/guide/explorer/index.html
 //! [failures]: ../../raft_threaded/guide/failures/index.html
 //! [from-consensual]: crate::guide::from_consensual
+//! [from-openraft]: crate::guide::from_openraft
 //! [from-raft-rs]: crate::guide::from_raft_rs
 //! [fuzzing]: ../../raft_sim/guide/fuzzing/index.html
 //! [glossary]: crate::guide::glossary
 //! [hosts]: ../../raft_threaded/guide/hosts/index.html
+//! [importing]: ../../raft_threaded/guide/importing/index.html
 //! [incidents]: ../../raft_threaded/guide/incidents/index.html
 //! [link-graphs]: ../../raft_sim/guide/link_graphs/index.html
 //! [log-messages]: ../../raft_threaded/guide/log_messages/index.html
@@ -100,6 +102,7 @@ pub mod benchmarks {}
 /// [benchmarks]: crate::guide::benchmarks
 /// [benchmarks-hosts]: ../../../raft_threaded/guide/benchmarks_hosts/index.html
 /// [benchmarks-kv]: ../../../raft_threaded/guide/benchmarks_kv/index.html
+/// [from-openraft]: crate::guide::from_openraft
 /// [from-raft-rs]: crate::guide::from_raft_rs
 /// [many-groups]: crate::guide::many_groups
 #[doc = ""]
@@ -162,8 +165,25 @@ pub mod driving {}
 pub mod from_consensual {}
 
 /// [comparison]: crate::guide::comparison
+/// [dependencies]: ../../../raft_threaded/guide/embedding/index.html#dependencies-from-git-or-packages
+/// [driving]: crate::guide::driving
+/// [importing]: ../../../raft_threaded/guide/importing/index.html
+/// [reads]: crate::guide::reads
+/// [snapshots]: crate::guide::snapshots
+/// [testing]: ../../../raft_sim/guide/testing/index.html
+/// [`Host`]: ../../../raft_threaded/guide/hosts/index.html
+/// [`Server`]: ../../../raft_threaded/guide/embedding/index.html
+/// [`StateMachine`]: crate::guide::state_machine
+/// [`StoreState`]: crate::guide::storing
+/// [`Transport`]: ../../../raft_threaded/guide/embedding/index.html#custom-transports
+#[doc = ""]
+#[doc = include_str!("../../docs/from-openraft.md")]
+pub mod from_openraft {}
+
+/// [comparison]: crate::guide::comparison
 /// [driving]: crate::guide::driving
 /// [`Action`]: crate::Action
+/// [`FirstSnapshot`]: crate::guide::storing#importing-an-existing-state
 /// [`Groups`]: crate::guide::many_groups
 /// [`Node`]: crate::Node
 /// [`Outcome`]: crate::Outcome
@@ -201,6 +221,7 @@ pub mod glossary {}
 pub mod many_groups {}
 
 /// [actions]: crate::guide::driving#actions
+/// [importing]: crate::guide::storing#importing-an-existing-state
 #[doc = concat!("[joint-change]: data:image/svg+xml;base64,", include_str!("joint-change.svg.base64"))]
 /// [older]: crate::guide::compatibility#notes-on-011-and-earlier
 /// [`Admin`]: crate::replica::Admin
@@ -272,6 +293,7 @@ pub mod shared_log_format {}
 #[doc = include_str!("../../docs/snapshots.md")]
 pub mod snapshots {}
 
+/// [importing]: ../../../raft_threaded/guide/importing/index.html
 /// [large-states]: crate::guide::snapshots#large-states
 /// [network]: crate::guide::driving#network
 /// [polling-a-replica]: crate::guide::driving#polling-a-replica
@@ -302,6 +324,8 @@ pub mod snapshots {}
 pub mod state_machine {}
 
 /// [`Disk`]: crate::wal::Disk
+/// [`FirstSnapshot`]: crate::replica::FirstSnapshot
+/// [`import`]: ../../../raft_threaded/guide/importing/index.html
 /// [`Persist`]: crate::Persist
 /// [`SnapshotTable`]: crate::replica::SnapshotTable
 /// [`StoreState`]: crate::StoreState

@@ -108,6 +108,7 @@ pub mod commands {}
 /// [different-data-on-the-nodes]: crate::guide::operations#different-data-on-the-nodes
 /// [failures]: crate::guide::failures
 /// [http]: crate::guide::examples::http
+/// [importing]: crate::guide::importing
 /// [job_queue]: crate::guide::examples::job_queue
 /// [leases]: ../../../raft_core/guide/reads/index.html#leases
 /// [lock_service]: crate::guide::examples::lock_service
@@ -148,6 +149,7 @@ pub mod failures {}
 #[doc = concat!("[host-threads]: data:image/svg+xml;base64,", include_str!("host-threads.svg.base64"))]
 /// [hosts]: crate::guide::monitoring#hosts
 /// [idle-groups]: ../../../raft_core/guide/many_groups/index.html#idle-groups
+/// [importing]: crate::guide::importing
 /// [incidents]: crate::guide::incidents
 /// [one-write]: ../../../raft_core/guide/architecture/index.html#one-write
 /// [operating-hosts]: crate::guide::operating_hosts
@@ -165,6 +167,17 @@ pub mod failures {}
 #[doc = ""]
 #[doc = include_str!("../../docs/hosts.md")]
 pub mod hosts {}
+
+/// [different-states]: crate::guide::embedding#different-states
+/// [images]: ../../../raft_core/guide/snapshots/index.html#images
+/// [starting-a-cluster]: crate::guide::embedding#starting-a-cluster
+/// [`FirstSnapshot`]: ../../../raft_core/guide/storing/index.html#importing-an-existing-state
+/// [`holds_data`]: raft_core::replica::StateMachine::holds_data
+/// [`Host::import`]: crate::Host::import
+/// [`import`]: crate::import
+#[doc = ""]
+#[doc = include_str!("../../docs/importing.md")]
+pub mod importing {}
 
 /// [record]: raft_core::record
 #[doc = ""]

@@ -125,6 +125,8 @@ where
     /// Creates a group with a voter on each of these hosts, which need not include this one. It returns once the group is
     /// durable on all of them. The group has a leader one or two election timeouts later.
     ///
+    /// The state machines must be empty. To begin with existing data, call [`Host::import`].
+    ///
     /// # Errors
     ///
     /// If a host is unknown, refuses, has a full disk, or does not answer within `call_timeout`. A repetition with the same hosts, at any host,

@@ -208,7 +208,7 @@ fn an_imported_state_reaches_a_new_member_and_survives_a_restart() {
         assert_eq!(read(&join(&server, &second, machine_with(0))), 1_001);
         drop(server);
 
-        // A program may import at every start. That neither calls the machine nor loses a write.
+        // A repeated import neither calls the machine nor loses a write.
         let unused = Sum {
             fault: Fault::ImagePanics,
             ..machine_with(5)

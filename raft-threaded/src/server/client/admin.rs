@@ -136,6 +136,8 @@ impl<S: StateMachine> Client<S> {
     /// `address` is where peers reach this node: `shared:port`. Returns false if the node already is a member at this
     /// address, so an interrupted call can be repeated.
     ///
+    /// The state machine must be empty. To begin with existing data, call [`import`](crate::import).
+    ///
     /// # Errors
     ///
     /// If this is another node than `node`, if it belongs to a cluster with another address, or if it is being attached

@@ -85,6 +85,9 @@ impl ImportError {
 /// but the first start restores it from that snapshot, so stop all other writes before the call.
 /// After an error or a crash, the call can be repeated. See the [guide](crate::guide::importing).
 ///
+/// Call it only when an operator says so: a program that imports because its folder is empty creates
+/// a second cluster after the loss of a disk.
+///
 /// # Errors
 ///
 /// [`ImportError::Exists`] if the folder belongs to a cluster already; the machine is not called then.

@@ -41,7 +41,7 @@ pub struct InitialMember {
 }
 
 /// Creates the data folders of a new cluster. Each gets its own store id, and all nodes are voters of the first
-/// configuration.
+/// configuration. Their state machines must start empty: [`import`](crate::import) existing data.
 ///
 /// # Errors
 ///
