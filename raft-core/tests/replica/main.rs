@@ -22,6 +22,7 @@ mod encoded;
 mod encodings;
 mod events;
 mod fetching;
+mod imports;
 mod journal;
 mod machines;
 mod notifications;
