@@ -15,6 +15,7 @@
 //! | write and read its state as an image | [`Image`], [`ImageContext`], [`ImageError`], [`Sink`], [`Source`], [`Verified`], [`write_part`], [`read_part`], [`read_exact`] |
 //! | let it act at a certain time | [`Deadlines`], [`DeadlineQueue`], [`Deadline`] |
 //! | keep its state in a durable store of its own | [`Durable`] |
+//! | create a cluster from an existing state | [`FirstSnapshot`], [`ImportOptions`], [`FirstSnapshotError`] |
 //! | drive it | [`Replica`], [`Output`], [`Notification`], [`RequestError`]; [the guide](crate::guide::driving) |
 //! | call it on another thread, and measure the calls | [`Task`], [`Done`], [`MachineFailure`], [`MachineCall`], [`MachineCalls`], [`MethodCalls`] |
 //! | repeat commands without a second effect | [`ClientSession`], [`SessionId`], [`Serial`], [`Sequence`], [`SESSION_WINDOW`], [`Sessions`] |
@@ -165,6 +166,7 @@ use self::snapshots::Snapshots;
 pub use self::snapshots::backoff::SnapshotBackoff;
 pub(crate) use self::snapshots::distance::Headroom;
 pub use self::snapshots::fetch::Receiving;
+pub use self::snapshots::first::{FirstSnapshot, FirstSnapshotError, ImportOptions};
 pub use self::snapshots::jobs::{SnapshotDone, SnapshotJob};
 pub use self::snapshots::table::{SnapshotTable, TableSnapshots};
 use self::snapshots::transfer::Transfer;
@@ -360,6 +362,7 @@ impl<S: StateMachine> Replica<S> {
     /// # Errors
     ///
     /// As [`Node::new`], or if the machine's own store contains entries that the log does not, or names another cluster.
+    /// Also if the machine [holds data](StateMachine::holds_data) that was never imported.
     pub fn new(
         at: Time,
         options: impl Into<Arc<Options>>,
@@ -368,6 +371,7 @@ impl<S: StateMachine> Replica<S> {
     ) -> Result<Self, RestoreError> {
         let options = options.into();
         let own = named("StateMachine::durable", None, || machine.durable());
+        durable::check_accounted(&restored, own.as_ref(), &machine)?;
         let opened = durable::open(&mut restored, own.as_ref())?;
         let durable = opened.store;
         let snapshot = restored.snapshot.as_ref().map(|snapshot| snapshot.id);

@@ -10,6 +10,7 @@ mod host_folders;
 mod host_metrics;
 mod host_remote;
 mod host_transports;
+mod imports;
 mod leadership;
 mod ledgers;
 mod mistakes;

@@ -32,6 +32,7 @@ trait AnyMachine: Any {
     fn canonical_image(&self) -> Option<u32>;
     fn image_context(&self) -> Option<ImageContext>;
     fn durable(&self) -> Option<Durable>;
+    fn holds_data(&self) -> bool;
     fn settle(&mut self, durable: &Durable);
     fn fatal_error(&self) -> Option<String>;
 }
@@ -132,6 +133,10 @@ impl StateMachine for ErasedMachine {
         self.0.settle(durable);
     }
 
+    fn holds_data(&self) -> bool {
+        self.0.holds_data()
+    }
+
     fn fatal_error(&self) -> Option<String> {
         self.0.fatal_error()
     }
@@ -222,6 +227,10 @@ impl<S: StateMachine<Reply: PartialEq + Debug> + ?Sized + 'static> AnyMachine fo
 
     fn settle(&mut self, durable: &Durable) {
         self.0.settle(durable);
+    }
+
+    fn holds_data(&self) -> bool {
+        self.0.holds_data()
     }
 
     fn fatal_error(&self) -> Option<String> {
