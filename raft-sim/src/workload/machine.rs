@@ -5,10 +5,10 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use raft_core::replica::{
-    Applied, Command, CommandError, Durable, Image, ImageError, Outbox, Sink, Source, StateMachine,
-    command_of, read_exact,
+    Applied, Command, CommandError, Durable, Image, ImageContext, ImageError, Outbox, Sink, Source,
+    StateMachine, command_of, read_exact,
 };
-use raft_core::{Bytes, EntryId, Index, NodeId, Span};
+use raft_core::{Bytes, Configuration, EntryId, Index, NodeId, Span};
 
 use super::store::MachineStore;
 use crate::base::disk::MemoryDisk;
@@ -93,9 +93,20 @@ pub(crate) fn image_bytes(image: &impl Image) -> Vec<u8> {
     bytes.0
 }
 
-/// Reads an image, which has to use all the bytes.
-pub(crate) fn read_image<I: Image>(mut bytes: &[u8]) -> Result<I, String> {
-    let image = I::read(&mut bytes).map_err(|error| error.to_string())?;
+/// Reads an image for a machine, with its context.
+fn read_for<S: StateMachine>(machine: &S, source: &mut dyn Source) -> Result<S::Image, ImageError> {
+    match machine.image_context() {
+        Some(context) => context.read(source),
+        None => S::Image::read(source),
+    }
+}
+
+/// Reads an image for a machine. It has to use all the bytes.
+pub(crate) fn read_image<S: StateMachine>(
+    machine: &S,
+    mut bytes: &[u8],
+) -> Result<S::Image, String> {
+    let image = read_for(machine, &mut bytes).map_err(|error| error.to_string())?;
     if !bytes.is_empty() {
         return Err(format!(
             "`read` leaves {} of the bytes that `write` wrote",
@@ -206,6 +217,8 @@ struct Owed {
     settle: bool,
     /// A state with an agreed version was restored.
     version_agreed: bool,
+    /// A state was restored.
+    members_changed: bool,
     /// The number of commands that `prepare` has announced, less those that were applied.
     prepared: Cell<usize>,
 }
@@ -269,6 +282,8 @@ impl<S: Machine> Watched<S> {
         self.require(id.index > self.at, "`apply` or `elapsed` out of order");
         let rule = "no `version_agreed` after a start or `restore`";
         self.require(!self.owed.version_agreed, rule);
+        let rule = "no `members_changed` after a start or `restore`";
+        self.require(!self.owed.members_changed, rule);
         self.at = id.index;
         self.owed.settle = true;
     }
@@ -346,7 +361,7 @@ impl<S: Machine> Watched<S> {
         let mut watched = Self::new(machine);
         let (store, image) = MachineStore::open(disk);
         if let Some(image) = image {
-            watched.restore(Image::read(&mut &*image)?);
+            watched.restore(read_for(&watched, &mut &*image)?);
         }
         watched.store = Some(store);
         watched.owed.settle = false;
@@ -420,6 +435,18 @@ impl<S: Machine> StateMachine for Watched<S> {
         );
     }
 
+    fn members_changed(&mut self, id: EntryId, configuration: &Configuration) {
+        self.owed.members_changed = false;
+        // Otherwise the call is repeated. A new configuration may change the state.
+        if id.index > self.at {
+            self.advance(id);
+        }
+        naming(
+            || format!("`members_changed` of entry {}", id.index),
+            || self.machine.members_changed(id, configuration),
+        );
+    }
+
     fn query(&self, query: &S::Query) -> Self::Reply {
         self.query_at(query, Span(0))
     }
@@ -484,10 +511,19 @@ impl<S: Machine> StateMachine for Watched<S> {
         self.machine.canonical_image()
     }
 
+    fn image_context(&self) -> Option<ImageContext> {
+        self.machine.image_context()
+    }
+
     fn restore(&mut self, image: Self::Image) {
         self.take_header(image.header);
+        self.owed.members_changed = true;
         self.owed.settle = true;
         self.machine.restore(image.image.image);
+    }
+
+    fn holds_data(&self) -> bool {
+        self.machine.holds_data()
     }
 
     fn fatal_error(&self) -> Option<String> {
@@ -630,5 +666,9 @@ impl Source for Copying<'_> {
         let count = self.source.read(buffer)?;
         self.bytes.extend_from_slice(&buffer[..count]);
         Ok(count)
+    }
+
+    fn context(&self) -> Option<&ImageContext> {
+        self.source.context()
     }
 }

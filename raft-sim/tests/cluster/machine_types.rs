@@ -6,10 +6,10 @@ use std::panic::catch_unwind;
 use std::rc::Rc;
 
 use raft_core::replica::{
-    Applied, Command, CommandError, Durable, Outbox, Serde, StateMachine, decode_reply,
-    encode_reply,
+    Applied, Command, CommandError, Durable, ImageContext, Outbox, Serde, StateMachine,
+    decode_reply, encode_reply,
 };
-use raft_core::{Bytes, EntryId, NodeId, Span};
+use raft_core::{Bytes, Configuration, EntryId, NodeId, Span};
 use raft_sim::client::{ClientSimulation, Environment};
 use raft_sim::{
     Answers, Draw, NodeContext, RegisterWorkload, Registers, Request, Simulation, Workload,
@@ -92,6 +92,10 @@ impl StateMachine for Sum {
         called("version_agreed", ());
     }
 
+    fn members_changed(&mut self, _: EntryId, _: &Configuration) {
+        called("members_changed", ());
+    }
+
     fn apply_encoded(&mut self, _: EntryId, _: &[u8]) -> Option<Rc<u64>> {
         called("apply_encoded", None)
     }
@@ -130,12 +134,20 @@ impl StateMachine for Sum {
         called("canonical_image", Some(1))
     }
 
+    fn image_context(&self) -> Option<ImageContext> {
+        called("image_context", None)
+    }
+
     fn durable(&self) -> Option<Durable> {
         called("durable", None)
     }
 
     fn settle(&mut self, _: &Durable) {
         unreachable!("only a machine with a store is settled");
+    }
+
+    fn holds_data(&self) -> bool {
+        called("holds_data", false)
     }
 
     fn fatal_error(&self) -> Option<String> {
@@ -200,7 +212,8 @@ fn a_run_calls_the_optional_methods_of_machine_and_workload() {
     assert_eq!(simulation.run(0).violation, None);
     let expected = "knows commands_version version_of version_agreed apply_encoded prepare query_at \
                     next_deadline elapsed outbox encode_reply decode_reply canonical_image durable \
-                    fatal_error machine_on has_old_program model request_after check sometimes";
+                    members_changed holds_data image_context fatal_error machine_on \
+                    has_old_program model request_after check sometimes";
     assert_eq!(CALLED.take(), expected.split(' ').collect());
 }
 

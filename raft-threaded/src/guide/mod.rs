@@ -107,7 +107,9 @@ pub mod commands {}
 /// [counter]: crate::guide::examples::counter
 /// [different-data-on-the-nodes]: crate::guide::operations#different-data-on-the-nodes
 /// [failures]: crate::guide::failures
+/// [host-transports]: crate::guide::hosts#custom-transports
 /// [http]: crate::guide::examples::http
+/// [importing]: crate::guide::importing
 /// [job_queue]: crate::guide::examples::job_queue
 /// [leases]: ../../../raft_core/guide/reads/index.html#leases
 /// [lock_service]: crate::guide::examples::lock_service
@@ -144,10 +146,12 @@ pub mod failures {}
 
 /// [a-full-disk]: ../../../raft_core/guide/shared_log_format/index.html#a-full-disk
 /// [benchmarks-hosts]: crate::guide::benchmarks_hosts
+/// [custom-transports]: crate::guide::embedding#custom-transports
 /// [errors-of-the-disk]: ../../../raft_core/guide/shared_log_format/index.html#errors-of-the-disk
 #[doc = concat!("[host-threads]: data:image/svg+xml;base64,", include_str!("host-threads.svg.base64"))]
 /// [hosts]: crate::guide::monitoring#hosts
 /// [idle-groups]: ../../../raft_core/guide/many_groups/index.html#idle-groups
+/// [importing]: crate::guide::importing
 /// [incidents]: crate::guide::incidents
 /// [one-write]: ../../../raft_core/guide/architecture/index.html#one-write
 /// [operating-hosts]: crate::guide::operating_hosts
@@ -162,9 +166,21 @@ pub mod failures {}
 /// [`Host`]: crate::Host
 /// [`RemoteClient`]: crate::guide::remote_clients
 /// [`RemoteHosts`]: crate::RemoteHosts
+/// [`Transport`]: crate::Transport
 #[doc = ""]
 #[doc = include_str!("../../docs/hosts.md")]
 pub mod hosts {}
+
+/// [different-states]: crate::guide::embedding#different-states
+/// [images]: ../../../raft_core/guide/snapshots/index.html#images
+/// [starting-a-cluster]: crate::guide::embedding#starting-a-cluster
+/// [`FirstSnapshot`]: ../../../raft_core/guide/storing/index.html#importing-an-existing-state
+/// [`holds_data`]: raft_core::replica::StateMachine::holds_data
+/// [`Host::import`]: crate::Host::import
+/// [`import`]: crate::import
+#[doc = ""]
+#[doc = include_str!("../../docs/importing.md")]
+pub mod importing {}
 
 /// [record]: raft_core::record
 #[doc = ""]

@@ -10,6 +10,8 @@ mod futures;
 mod host_folders;
 mod host_metrics;
 mod host_remote;
+mod host_transports;
+mod imports;
 mod leadership;
 mod ledgers;
 mod mistakes;

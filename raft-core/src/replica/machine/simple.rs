@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
+use crate::membership::configuration::Configuration;
 use crate::types::{EntryId, Span};
 
 use super::{Applied, Outbox, StateMachine, described::Described};
@@ -38,6 +39,8 @@ pub trait SimpleMachine {
     }
     /// See [`StateMachine::version_agreed`].
     fn version_agreed(&mut self, _id: EntryId, _version: u32) {}
+    /// See [`StateMachine::members_changed`].
+    fn members_changed(&mut self, _id: EntryId, _configuration: &Configuration) {}
     /// See [`StateMachine::next_deadline`].
     fn next_deadline(&self) -> Option<Span> {
         None
@@ -48,6 +51,10 @@ pub trait SimpleMachine {
     /// or `HashSet` in the image. See [`StateMachine::canonical_image`].
     fn canonical_image(&self) -> Option<u32> {
         None
+    }
+    /// See [`StateMachine::holds_data`].
+    fn holds_data(&self) -> bool {
+        false
     }
     /// See [`StateMachine::outbox`].
     fn outbox(&mut self) -> Option<&mut Outbox> {
@@ -81,6 +88,9 @@ impl<M: SimpleMachine> StateMachine for Simple<M> {
     fn canonical_image(&self) -> Option<u32> {
         self.0.canonical_image()
     }
+    fn holds_data(&self) -> bool {
+        self.0.holds_data()
+    }
     fn encode_reply(reply: &M::Reply) -> Option<Bytes> {
         Described::encode_reply(reply)
     }
@@ -95,6 +105,9 @@ impl<M: SimpleMachine> StateMachine for Simple<M> {
     }
     fn version_agreed(&mut self, id: EntryId, version: u32) {
         self.0.version_agreed(id, version);
+    }
+    fn members_changed(&mut self, id: EntryId, configuration: &Configuration) {
+        self.0.members_changed(id, configuration);
     }
     fn next_deadline(&self) -> Option<Span> {
         self.0.next_deadline()

@@ -3,8 +3,8 @@
 use std::any::Any;
 use std::fmt::Debug;
 
-use raft_core::replica::{Applied, Durable, Outbox, StateMachine};
-use raft_core::{Bytes, EntryId, Span};
+use raft_core::replica::{Applied, Durable, ImageContext, Outbox, StateMachine};
+use raft_core::{Bytes, Configuration, EntryId, Span};
 
 use super::ONE_TYPE;
 use super::machine_type::current;
@@ -22,6 +22,7 @@ trait AnyMachine: Any {
     fn commands_version(&self) -> u32;
     fn version_of(&self, command: &ErasedCommand) -> u32;
     fn version_agreed(&mut self, id: EntryId, version: u32);
+    fn members_changed(&mut self, id: EntryId, configuration: &Configuration);
     fn apply_encoded(&mut self, id: EntryId, command: &[u8]) -> Option<ErasedReply>;
     fn query(&self, query: &ErasedQuery) -> ErasedReply;
     fn query_at(&self, query: &ErasedQuery, clock: Span) -> ErasedReply;
@@ -29,7 +30,9 @@ trait AnyMachine: Any {
     fn elapsed(&mut self, id: EntryId, clock: Span);
     fn outbox(&mut self) -> Option<&mut Outbox>;
     fn canonical_image(&self) -> Option<u32>;
+    fn image_context(&self) -> Option<ImageContext>;
     fn durable(&self) -> Option<Durable>;
+    fn holds_data(&self) -> bool;
     fn settle(&mut self, durable: &Durable);
     fn fatal_error(&self) -> Option<String>;
 }
@@ -86,6 +89,10 @@ impl StateMachine for ErasedMachine {
         self.0.version_agreed(id, version);
     }
 
+    fn members_changed(&mut self, id: EntryId, configuration: &Configuration) {
+        self.0.members_changed(id, configuration);
+    }
+
     fn apply_encoded(&mut self, id: EntryId, command: &[u8]) -> Option<ErasedReply> {
         self.0.apply_encoded(id, command)
     }
@@ -114,12 +121,20 @@ impl StateMachine for ErasedMachine {
         self.0.canonical_image()
     }
 
+    fn image_context(&self) -> Option<ImageContext> {
+        self.0.image_context()
+    }
+
     fn durable(&self) -> Option<Durable> {
         self.0.durable()
     }
 
     fn settle(&mut self, durable: &Durable) {
         self.0.settle(durable);
+    }
+
+    fn holds_data(&self) -> bool {
+        self.0.holds_data()
     }
 
     fn fatal_error(&self) -> Option<String> {
@@ -170,6 +185,10 @@ impl<S: StateMachine<Reply: PartialEq + Debug> + ?Sized + 'static> AnyMachine fo
         self.0.version_agreed(id, version);
     }
 
+    fn members_changed(&mut self, id: EntryId, configuration: &Configuration) {
+        self.0.members_changed(id, configuration);
+    }
+
     fn apply_encoded(&mut self, id: EntryId, command: &[u8]) -> Option<ErasedReply> {
         self.0.apply_encoded(id, command).map(ErasedReply::new)
     }
@@ -198,12 +217,20 @@ impl<S: StateMachine<Reply: PartialEq + Debug> + ?Sized + 'static> AnyMachine fo
         self.0.canonical_image()
     }
 
+    fn image_context(&self) -> Option<ImageContext> {
+        self.0.image_context()
+    }
+
     fn durable(&self) -> Option<Durable> {
         self.0.durable()
     }
 
     fn settle(&mut self, durable: &Durable) {
         self.0.settle(durable);
+    }
+
+    fn holds_data(&self) -> bool {
+        self.0.holds_data()
     }
 
     fn fatal_error(&self) -> Option<String> {

@@ -11,7 +11,7 @@ use raft_core::replica::{
     Applied, Command, CommandError, Durable, Image, ImageError, Outbox, Sink, Source, StateMachine,
     decode_reply, encode_reply, read_part, write_part,
 };
-use raft_core::{Bytes, EntryId, Span};
+use raft_core::{Bytes, Configuration, EntryId, Span};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -157,6 +157,10 @@ impl<Old: RemoteMachine, New: RemoteMachine> StateMachine for VersionedMachine<O
         either!(&mut self.program, machine => machine.version_agreed(id, version));
     }
 
+    fn members_changed(&mut self, id: EntryId, configuration: &Configuration) {
+        either!(&mut self.program, machine => machine.members_changed(id, configuration));
+    }
+
     fn query(&self, query: &Self::Query) -> Self::Reply {
         self.query_at(query, Span(0))
     }
@@ -201,7 +205,7 @@ impl<Old: RemoteMachine, New: RemoteMachine> StateMachine for VersionedMachine<O
     }
 
     fn restore(&mut self, image: ImageBytes) {
-        if let Err(error) = either!(&mut self.program, machine => read_image(&image.0).map(|image| machine.restore(image)))
+        if let Err(error) = either!(&mut self.program, machine => read_image(machine, &image.0).map(|image| machine.restore(image)))
         {
             let reader = if matches!(self.program, Program::Old(_)) {
                 "old"
@@ -217,6 +221,10 @@ impl<Old: RemoteMachine, New: RemoteMachine> StateMachine for VersionedMachine<O
 
     fn durable(&self) -> Option<Durable> {
         either!(&self.program, machine => machine.durable())
+    }
+
+    fn holds_data(&self) -> bool {
+        either!(&self.program, machine => machine.holds_data())
     }
 
     fn settle(&mut self, durable: &Durable) {
