@@ -80,7 +80,7 @@ async fn propose(counter: &AsyncClient<Counter>, number: u64) -> Result<u64, Cli
             Err(ClientError::Request(RequestError::Rejected(_) | RequestError::Superseded(_))) => {
                 sleep(PAUSE).await;
             }
-            // After other errors, the number may have been added. Only a session can repeat it safely: `AsyncClient::propose_in`.
+            // After other errors, the number may have been added. Only a session can repeat it safely: `AsyncClient::session`.
             result => return result,
         }
     }

@@ -97,6 +97,7 @@
 //! | `raft-resources` | both | measures disk space and memory, and watches the expiry of certificates |
 //! | `raft-snapshots`, `raft-chunks` | server | write snapshots, and read them for other nodes |
 //! | `raft-history` | server | writes the [history and the recordings](guide::incidents) |
+//! | `raft-timer` | process | wakes an [`AsyncSession`] for a retry; it ends when it is idle |
 //! | `raft-machines`, `raft-snapshots`, `raft-removals` | host | pools that call slow state machines, work on snapshots, and remove the files of deleted replicas |
 //!
 //! # Code map

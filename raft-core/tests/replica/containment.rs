@@ -13,7 +13,7 @@ use super::subject::{LEADS, Subject, append, id, member, sent, taken};
 const SECOND: Span = Span(1_000_000_000);
 
 /// Compares the states after an entry. The hashes of the nodes from 2 on differ from the subject's by these numbers.
-fn compare<const PEERS: usize>(
+pub(super) fn compare<const PEERS: usize>(
     subject: &mut Subject<Journal>,
     index: u64,
     differences: [u64; PEERS],

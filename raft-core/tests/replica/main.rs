@@ -11,6 +11,7 @@
 mod seeded;
 
 mod admin;
+mod barriers;
 mod catching_up;
 mod clock;
 mod comparisons;
@@ -22,8 +23,10 @@ mod encoded;
 mod encodings;
 mod events;
 mod fetching;
+mod image_contexts;
 mod journal;
 mod machines;
+mod members;
 mod notifications;
 mod outages;
 mod recordings;

@@ -1,6 +1,6 @@
 //! A follower whose restore fails.
 
-use raft_core::replica::{HealthIssue, ImageError, Output, SnapshotDone};
+use raft_core::replica::{HealthIssue, ImageError, Output, SnapshotDone, StateMachine};
 use raft_core::wal::SnapshotError;
 use raft_core::{
     Action, Body, Bytes, Configuration, EntryId, HaltReason, Options, SnapshotMeta, Span,
@@ -13,18 +13,18 @@ const FIRST: EntryId = id(1, 3);
 const LATER: EntryId = id(1, 9);
 
 /// Lets a follower fetch a snapshot of one part from its leader, and install it.
-fn install(subject: &mut Subject<Journal>, id: EntryId) -> Vec<Output<Journal>> {
+pub(super) fn install<S: StateMachine>(subject: &mut Subject<S>, id: EntryId) -> Vec<Output<S>> {
     let source = member(2);
     let outputs = subject.receive(2, LEADS, Body::InstallSnapshot { id, source });
     deliver(subject, &outputs, id)
 }
 
 /// Answers the request for a snapshot in these outputs, and lets the store receive it.
-fn deliver(
-    subject: &mut Subject<Journal>,
-    outputs: &[Output<Journal>],
+fn deliver<S: StateMachine>(
+    subject: &mut Subject<S>,
+    outputs: &[Output<S>],
     id: EntryId,
-) -> Vec<Output<Journal>> {
+) -> Vec<Output<S>> {
     let session = asked(outputs, |body| matches!(body, Body::FetchSnapshot { .. }));
     let part = Body::SnapshotChunk {
         id,

@@ -50,7 +50,8 @@ impl<S: Machine> MachineCheck<S> {
         }
         let image = image_bytes(&self.original().image());
         let mut probe = self.hooks.fresh();
-        let _ = restore(&mut probe, &image, self.last, self.agreed_version());
+        let agreed = self.agreed_version();
+        let _ = restore(&mut probe, &image, self.last, &self.members, agreed);
         probe.elapsed(self.last, self.clock);
         if deadline(&probe) >= deadline(restored) {
             return Ok(());

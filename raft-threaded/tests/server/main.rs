@@ -2,7 +2,10 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
+mod async_machines;
+mod async_sessions;
 mod backups;
+mod barriers;
 mod embedded;
 mod following;
 mod futures;
