@@ -54,7 +54,7 @@ fn main() -> ExitCode {
 
 fn run(arguments: Arguments) -> Result<()> {
     let list = PeerList::new((1..).map(NodeId).zip(arguments.addresses));
-    let list = list.form_cluster(true).replace_lost(true);
+    let list = list.form_cluster().replace_lost();
     let first = NodeId(arguments.node.unwrap_or(1));
     list.check(first)?;
 
