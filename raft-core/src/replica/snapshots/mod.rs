@@ -56,9 +56,9 @@ pub(super) struct Snapshots {
     /// Whether the shared log was told that no snapshot can be taken.
     is_reported_stuck: bool,
     /// The snapshot that is being written.
-    taking: Option<Taking>,
+    taking: Option<Box<Taking>>,
     /// The latest snapshot, if its file is damaged. Another one has to replace it.
-    damaged: Option<EntryId>,
+    damaged: Option<Box<EntryId>>,
     /// After a failure, no snapshot is taken before this time unless a caller asks for one.
     pub(super) retry: Option<Time>,
     /// Requests for a snapshot, each with the lowest index that it must contain.
@@ -99,6 +99,13 @@ impl Snapshots {
 
     pub(super) const fn has_failed(&self) -> bool {
         self.has_failed
+    }
+
+    const fn taking(&self) -> Option<&Taking> {
+        match &self.taking {
+            Some(taking) => Some(taking),
+            None => None,
+        }
     }
 
     /// Returns the snapshot that is being restored.
@@ -289,11 +296,13 @@ impl<S: StateMachine> Replica<S> {
     }
 
     pub(crate) fn is_image_paused(&self) -> bool {
-        self.snapshots.taking.is_some_and(|taking| taking.is_paused)
+        self.snapshots
+            .taking()
+            .is_some_and(|taking| taking.is_paused)
     }
 
     pub(crate) const fn image_hangs(&self) -> bool {
-        matches!(self.snapshots.taking, Some(Taking { hangs: true, .. }))
+        matches!(self.snapshots.taking(), Some(Taking { hangs: true, .. }))
     }
 
     /// Lets this replica answer queries on a full disk while the other voters go on: it keeps entries without space in memory,
@@ -349,7 +358,11 @@ impl<S: StateMachine> Replica<S> {
     /// Reports that a snapshot could not be taken. The replica tries again later.
     pub fn snapshot_failed(&mut self, at: Time, id: EntryId) {
         self.now = self.now.max(at);
-        if self.snapshots.taking.is_some_and(|taking| taking.id == id) {
+        if self
+            .snapshots
+            .taking()
+            .is_some_and(|taking| taking.id == id)
+        {
             self.snapshots.failed(self.retry_time());
         }
     }
@@ -368,7 +381,7 @@ impl<S: StateMachine> Replica<S> {
         if self.node.snapshots().latest() != Some(id) || self.node.is_halted() {
             return;
         }
-        self.snapshots.damaged = Some(id);
+        self.snapshots.damaged = Some(Box::new(id));
         self.snapshots.wanted = true;
         if self.node.status().last == id {
             // The next snapshot needs a later entry. A follower waits for one of its leader.
@@ -382,7 +395,7 @@ impl<S: StateMachine> Replica<S> {
 
     /// Returns whether the file of this snapshot is known to be damaged.
     pub(super) fn is_damaged(&self, id: EntryId) -> bool {
-        self.snapshots.damaged == Some(id)
+        self.snapshots.damaged.as_deref() == Some(&id)
     }
 
     /// Handles a snapshot that was written, verified and synced.
@@ -441,13 +454,13 @@ impl<S: StateMachine> Replica<S> {
             self.snapshots.wanted = latest.is_some_and(|id| self.is_damaged(id));
             return;
         };
-        self.snapshots.taking = Some(Taking {
+        self.snapshots.taking = Some(Box::new(Taking {
             id: snapshot.id,
             bytes: self.snapshots.bytes,
             is_wrong: false,
             is_paused: false,
             hangs: false,
-        });
+        }));
         self.snapshots.storing(snapshot.id);
         if let Some(executor) = self.at_hand() {
             match executor.image() {
@@ -471,7 +484,7 @@ impl<S: StateMachine> Replica<S> {
             // The mark of this snapshot is durable, and so are all earlier ones.
             snapshots.unmarked.retain(|id| id.index > durable.index);
             // Its replacement needs another entry, which may never come, so the callers do not wait for it.
-            let result = if snapshots.damaged == Some(durable) {
+            let result = if snapshots.damaged.as_deref() == Some(&durable) {
                 Err(SnapshotRefusal::Failed)
             } else {
                 Ok(durable)
@@ -493,7 +506,7 @@ impl<S: StateMachine> Replica<S> {
         if snapshots.retained.iter().all(|id| Some(*id) == durable) {
             return;
         }
-        let taking = snapshots.taking.map(|taking| taking.id);
+        let taking = snapshots.taking().map(|taking| taking.id);
         let mut keep: Vec<EntryId> = self.transfer.in_use(self.now).collect();
         keep.extend(&snapshots.unmarked);
         keep.extend(
