@@ -1,8 +1,9 @@
 //! Membership changes: §6, and chapter 4 of the dissertation.
 
 use raft_core::{
-    Body, ChangeRefusal, ChangeWay, Configuration, Entry, EntryId, Index, Input, MemberChange,
-    MembershipChange, NodeId, Options, Outcome, Payload, Rejection, RequestId, RoleKind, Span,
+    Body, ChangeRefusal, ChangeWay, Configuration, Entry, EntryId, Index, Input, Member,
+    MemberChange, MembershipChange, NodeId, Options, Outcome, Payload, Rejection, RequestId,
+    RoleKind, Span, StorageId,
 };
 
 use super::group::{Group, add_learner, add_voter, remove};
@@ -378,6 +379,26 @@ fn an_address_change_reaches_all_members() {
             "elsewhere:2"
         );
     }
+}
+
+/// During a replacement, a node has an old and a new store. Neither may keep the old address.
+#[test]
+fn an_address_change_moves_both_stores_of_a_node() {
+    let old = member(2);
+    let new = Member {
+        store: StorageId(99),
+        ..old
+    };
+    let mut configuration = Configuration::of_voters([member(1), old]);
+    configuration.learners.insert(new);
+    configuration.addresses = [(old, "a:1".into()), (new, "a:1".into())].into();
+    let change = MemberChange::SetAddress {
+        node: NodeId(2),
+        address: "b:1".into(),
+    };
+    let moved = configuration.changed(&[change]).unwrap();
+    let expected = [(old, "b:1".into()), (new, "b:1".into())];
+    assert_eq!(moved.addresses, expected.into());
 }
 
 /// A wrong address would cut off both members.

@@ -107,7 +107,8 @@ fn write(client: &Client<Register>, value: u64) {
 /// Checks a second member, which has joined after the value 100 was written.
 fn check_reads(leader: &Client<Register>, member: &Client<Register>, database: &Database) {
     let read = || *database.committed.lock().unwrap();
-    member.session(PATIENCE).read_barrier().unwrap();
+    // `attach` can return before a learner knows its cluster.
+    eventually("a barrier", || member.read_barrier().ok());
     assert_eq!(read(), (100, 2));
     assert_eq!(*database.staged.lock().unwrap(), [100]);
 

@@ -256,6 +256,7 @@ mod tests {
             let complete = crashes.folders.pop().unwrap();
             assert!(Target::claim_with(&complete, temporary).is_err());
             assert_eq!(identity_of(&complete).unwrap().member.node, NodeId(1));
+            fs::remove_dir_all(&complete).unwrap();
 
             // The next attempt crashes too, while it deletes the files of the first.
             let folder = crashes.root.path().join("again");
