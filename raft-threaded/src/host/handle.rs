@@ -132,6 +132,7 @@ impl<S: SendMachine> HostHandle<S> {
             shared: None,
             counts: Arc::clone(&self.counts),
             feed,
+            has_peer_list: Arc::default(),
         }))
     }
 

@@ -16,6 +16,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -350,7 +351,10 @@ where
     /// If the list is invalid or lacks this node, or the server has one already.
     pub fn set_peers(&self, peers: PeerList) -> Result<(), PeersError> {
         let begin = |done| FormationCall::Begin(peers, done);
-        self.client().requests.formation(begin).wait()?
+        let requests = self.client().requests;
+        requests.formation(begin).wait()??;
+        requests.handle.has_peer_list.store(true, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Returns what this node waits for, if it has a [list of peers](Server::set_peers) and no

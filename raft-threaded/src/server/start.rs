@@ -1,6 +1,7 @@
 //! The steps that start every server, with sockets or in one process.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use mio::{Poll, Registry};
 use raft_core::replica::{MachineFailure, StateMachine};
@@ -33,6 +34,8 @@ pub(crate) struct ServerHandle<S: StateMachine> {
     /// Counters of the ports for clients in other processes.
     pub(crate) counts: Arc<Counts>,
     pub(crate) feed: Arc<Feed>,
+    /// Whether the server has a list of peers, so that it can get a cluster without a call.
+    pub(crate) has_peer_list: Arc<AtomicBool>,
 }
 
 impl<S: StateMachine> Clone for ServerHandle<S> {
@@ -42,6 +45,7 @@ impl<S: StateMachine> Clone for ServerHandle<S> {
             shared: self.shared.clone(),
             counts: Arc::clone(&self.counts),
             feed: Arc::clone(&self.feed),
+            has_peer_list: Arc::clone(&self.has_peer_list),
         }
     }
 }
@@ -113,6 +117,7 @@ pub(crate) fn start_replica<
         shared,
         counts: Arc::new(Counts::sharing(Arc::clone(&replica.refused_by_ports))),
         feed: Arc::default(),
+        has_peer_list: Arc::default(),
     };
     Ok((Box::new(replica), handle, threads))
 }

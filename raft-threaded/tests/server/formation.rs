@@ -24,7 +24,8 @@ struct Switch(Arc<Mutex<BTreeMap<String, Mailbox>>>);
 impl Transport for Switch {
     fn send(&mut self, address: &str, message: Bytes) {
         if let Some(mailbox) = self.0.lock().unwrap().get(address) {
-            mailbox.deliver(message);
+            // A network may lose messages.
+            let _ = mailbox.deliver(message);
         }
     }
 }
@@ -97,8 +98,9 @@ impl Nodes {
         for node in THREE.into_iter().rev() {
             self.start(node);
         }
-        self.wait_until_complete(0);
+        // The session waits until the node has a cluster.
         self.add_once(NodeId(1), 7);
+        self.wait_until_complete(7);
         self
     }
 
@@ -184,6 +186,9 @@ fn a_node_says_who_is_silent_and_who_has_another_list() {
     nodes.wait_for(three, |wait| *wait == FormationWait::Agreement(vec![one]));
     let refused = nodes.servers[&one].client().query(());
     assert_eq!(refused, Err(ClientError::NoCluster { node: one }));
+    let client = nodes.servers[&one].client();
+    let timed_out = client.session(Duration::from_millis(50)).propose(&Serde(1));
+    assert_eq!(timed_out, Err(ClientError::NoCluster { node: one }));
 
     nodes.servers.remove(&three);
     nodes.start(three);

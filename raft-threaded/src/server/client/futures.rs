@@ -71,7 +71,7 @@ const TRANSFERRED: fn(AdminOutcome) -> Term =
 /// thread that waits. If calls of your state machine take long there, use [`Client::submit`](crate::Client::submit). The
 /// servers start with a request when it is awaited or dropped, or at the latest with their next heartbeat.
 pub struct AsyncClient<S: StateMachine> {
-    pub(super) handle: ServerHandle<S>,
+    pub(in crate::server) handle: ServerHandle<S>,
     /// Whether the caller waits for each request at once. A request that it cannot wait for is then not sent.
     pub(super) blocks: bool,
 }

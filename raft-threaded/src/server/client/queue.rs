@@ -163,6 +163,7 @@ mod tests {
             shared: None,
             counts: Arc::default(),
             feed: Arc::default(),
+            has_peer_list: Arc::default(),
         };
         Subject {
             queue: Client::new(handle).queue(),

@@ -6,6 +6,7 @@
 use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -194,7 +195,7 @@ impl<S: StateMachine> Session<S> {
                 Ok(reply) => return Ok(reply),
                 Err(error) => error,
             };
-            let failure = error.failure();
+            let failure = self.failure(&error);
             if let Some(place) = place.take_if(|_| failure == Failure::SessionEnded) {
                 place.forget_session();
             }
@@ -240,10 +241,24 @@ impl<S: StateMachine> Session<S> {
                 Ok(reply) => return Ok(reply),
                 Err(error) => error,
             };
-            match self.pause(&mut attempts, error.failure()).await {
+            match self.pause(&mut attempts, self.failure(&error)).await {
                 Next::Again(_) => {}
                 Next::Fail | Next::NotDone | Next::Unknown => return Err(error),
             }
+        }
+    }
+
+    fn failure(&self, error: &ClientError) -> Failure {
+        let has_peer_list = self.client.handle.has_peer_list.load(Ordering::Relaxed);
+        let is_outside = matches!(
+            error,
+            ClientError::NoCluster { .. } | ClientError::NotAMember { .. }
+        );
+        // Such a node becomes a member by itself. Any other needs a call of its operator.
+        if has_peer_list && is_outside {
+            Failure::NotDone
+        } else {
+            error.failure()
         }
     }
 
