@@ -12,6 +12,7 @@ use raft_threaded::raft_core::replica::{
     decode_reply, encode_reply,
 };
 use raft_threaded::raft_core::{Bytes, EntryId, Index, Term};
+use rusqlite::backup::NO_PROGRESS;
 use rusqlite::{Connection, MAIN_DB, OpenFlags, OptionalExtension, Row};
 use tempfile::TempDir;
 
@@ -140,7 +141,7 @@ impl StateMachine for Store {
         self.batch().execute_batch("ROLLBACK").expect(FAILED);
         // This is one transaction. Renaming the file would be faster, but unsafe for readers.
         let copy = image.folder.path().join(COPY);
-        self.db.restore(MAIN_DB, copy, None::<fn(_)>).expect(FAILED);
+        self.db.restore(MAIN_DB, copy, NO_PROGRESS).expect(FAILED);
         self.db.execute_batch(SETUP).expect(FAILED);
     }
 }
@@ -162,7 +163,8 @@ pub struct Database {
 impl Image for Database {
     fn write(&self, sink: &mut dyn Sink) -> Result<(), ImageError> {
         let copy = self.folder.path().join(COPY);
-        self.version.backup(MAIN_DB, &copy, None).map_err(failed)?;
+        let copied = self.version.backup(MAIN_DB, &copy, NO_PROGRESS);
+        copied.map_err(failed)?;
         let mut file = File::open(copy).map_err(failed)?;
         let mut buffer = vec![0; 1 << 20];
         while let count @ 1.. = file.read(&mut buffer).map_err(failed)? {
