@@ -17,6 +17,7 @@
 //! [embedding]: ../../raft_threaded/guide/embedding/index.html
 //! [explorer]: ../../raft_sim/guide/explorer/index.html
 //! [failures]: ../../raft_threaded/guide/failures/index.html
+//! [forming]: crate::guide::forming
 //! [from-consensual]: crate::guide::from_consensual
 //! [from-openraft]: crate::guide::from_openraft
 //! [from-raft-rs]: crate::guide::from_raft_rs
@@ -62,6 +63,7 @@
 /// [a-full-disk]: crate::guide::log_format#a-full-disk
 /// [a-missing-newest-segment]: crate::guide::log_recovery#a-missing-newest-segment
 /// [disk-space]: crate::guide::log_format#disk-space
+/// [forming]: crate::guide::forming
 /// [many-active-groups]: crate::guide::many_groups#many-active-groups
 /// [many-groups]: crate::guide::many_groups
 /// [one-id-two-groups]: crate::guide::many_groups#one-id-two-groups
@@ -153,6 +155,21 @@ pub mod counters {}
 #[doc = include_str!("../../docs/driving.md")]
 pub mod driving {}
 
+/// [lost-disk]: ../../../raft_threaded/guide/procedures/index.html#replace-a-lost-disk
+/// [majority]: ../../../raft_threaded/guide/backups/index.html#continue-after-the-loss-of-a-majority
+/// [operating-hosts]: ../../../raft_threaded/guide/operating_hosts/index.html
+/// [restore]: ../../../raft_threaded/guide/backups/index.html#restore-a-backup
+/// [serving]: crate::guide::membership#members-that-can-serve
+/// [simulator]: ../../../raft_sim/guide/simulator/index.html#form-clusters
+/// [upgrades]: ../../../raft_threaded/guide/upgrades/index.html#upgrades-of-this-library
+/// [`Formation`]: crate::replica::Formation
+/// [`FormationStep`]: crate::replica::FormationStep
+/// [`FormationWait`]: crate::replica::FormationWait
+/// [`PeerList`]: crate::PeerList
+#[doc = ""]
+#[doc = include_str!("../../docs/forming.md")]
+pub mod forming {}
+
 #[cfg(any(feature = "processors", not(doctest)))]
 /// [apply]: crate::guide::state_machine#apply
 /// [http]: ../../../raft_threaded/guide/examples/http/index.html
@@ -221,6 +238,7 @@ pub mod glossary {}
 pub mod many_groups {}
 
 /// [actions]: crate::guide::driving#actions
+/// [forming]: crate::guide::forming
 /// [importing]: crate::guide::storing#importing-an-existing-state
 #[doc = concat!("[joint-change]: data:image/svg+xml;base64,", include_str!("joint-change.svg.base64"))]
 /// [older]: crate::guide::compatibility#notes-on-011-and-earlier
@@ -248,6 +266,7 @@ pub mod mutants {}
 /// [`Session`]: crate::Session
 /// [compatibility]: crate::guide::compatibility#releases-and-formats
 /// [finalizing]: crate::guide::compatibility#finalizing-an-upgrade
+/// [forming]: crate::guide::forming#in-your-own-runtime
 /// [idle-groups]: crate::guide::many_groups#idle-groups
 /// [network]: crate::guide::driving#network
 /// [serving]: crate::guide::membership#members-that-can-serve
@@ -256,9 +275,11 @@ pub mod mutants {}
 #[doc = include_str!("../../docs/peer-protocol.md")]
 pub mod peer_protocol {}
 
+/// [own-store]: crate::guide::state_machine#state-larger-than-memory
 /// [`Consistency::Linearizable`]: crate::Consistency::Linearizable
 /// [`lease_promise`]: crate::Options::lease_promise
 /// [`query_stale`]: crate::replica::Replica::query_stale
+/// [`read_barrier`]: crate::replica::Replica::read_barrier
 #[doc = ""]
 #[doc = include_str!("../../docs/reads.md")]
 pub mod reads {}
@@ -283,6 +304,7 @@ pub mod shared_log_format {}
 /// [snapshots]: crate::guide::driving#snapshots
 /// [`big_state.rs`]: ../../../raft_threaded/guide/examples/big_state/index.html
 /// [`Image`]: crate::replica::Image
+/// [`ImageContext::of`]: crate::replica::ImageContext::of
 /// [`Replica`]: crate::replica::Replica
 /// [`SnapshotStore`]: crate::wal::SnapshotStore
 /// [`snapshot_log_bytes`]: crate::Options::snapshot_log_bytes
@@ -294,9 +316,11 @@ pub mod shared_log_format {}
 pub mod snapshots {}
 
 /// [importing]: ../../../raft_threaded/guide/importing/index.html
+/// [images]: crate::guide::snapshots#images
 /// [large-states]: crate::guide::snapshots#large-states
 /// [network]: crate::guide::driving#network
 /// [polling-a-replica]: crate::guide::driving#polling-a-replica
+/// [reading-your-own-store]: crate::guide::reads#reading-your-own-store
 /// [slow-state-machines]: ../../../raft_threaded/guide/embedding/index.html#slow-state-machines
 /// [snapshots]: crate::guide::snapshots
 /// [testing]: ../../../raft_sim/guide/testing/index.html
@@ -308,6 +332,7 @@ pub mod snapshots {}
 #[cfg_attr(not(feature = "described"), doc = "[`Described`]: crate")]
 /// [`Described`]: crate::replica::Described
 /// [`Image`]: crate::replica::Image
+/// [`members_changed`]: crate::replica::StateMachine::members_changed
 #[cfg_attr(not(feature = "described"), doc = "[`Migrating`]: crate")]
 /// [`Migrating`]: crate::replica::Migrating
 /// [`next_deadline`]: crate::replica::StateMachine::next_deadline
@@ -335,6 +360,7 @@ pub mod state_machine {}
 #[doc = include_str!("../../docs/storing.md")]
 pub mod storing {}
 
+/// [forming]: crate::guide::forming#in-your-own-runtime
 /// [a-missing-newest-segment]: crate::guide::log_recovery#a-missing-newest-segment
 /// [compatibility]: crate::guide::compatibility
 /// [golden]: crate::guide::files#raft-coretestsdiskgoldenrs

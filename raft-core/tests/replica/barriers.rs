@@ -100,7 +100,7 @@ fn receive(subject: &mut Subject<Store>, last: u64) -> Ended {
     ended(&subject.receive(2, LEADS, append(previous, last, entries)))
 }
 
-/// Returns a follower with room for one request, so that one which is still counted fails the next.
+/// Returns a follower with room for one request, so a request that stays counted fails the next.
 fn follower(store: Store) -> Subject<Store> {
     let options = Options {
         requests_max: 1,

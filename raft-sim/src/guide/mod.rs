@@ -65,6 +65,7 @@ pub mod planted_bugs {}
 pub mod programs {}
 
 /// [explorer]: crate::guide::explorer
+/// [forming]: ../../../raft_core/guide/forming/index.html
 /// [figure-8]: crate::guide::files#raft-simscenariosfigure-8txt
 /// [incidents]: ../../../raft_threaded/guide/incidents/index.html
 /// [invariant]: crate::guide::files#raft-simsrcjudgeinvariantrs
@@ -90,6 +91,7 @@ pub mod testing {}
 /// [degradation]: crate::guide::degradation
 /// [explorer]: crate::guide::explorer
 /// [figure-8]: crate::guide::files#raft-simscenariosfigure-8txt
+/// [form-clusters]: crate::guide::simulator#form-clusters
 /// [hosts]: crate::guide::files#raft-threadedtestsfaultshostsmodrs
 /// [invariant]: crate::guide::files#raft-simsrcjudgeinvariantrs
 /// [link-graphs]: crate::guide::link_graphs

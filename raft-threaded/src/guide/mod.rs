@@ -10,7 +10,9 @@
 /// [commands]: crate::guide::commands
 /// [embedding]: crate::guide::embedding
 /// [failures]: crate::guide::failures
+/// [forming]: ../../../raft_core/guide/forming/index.html
 /// [hosts]: crate::guide::hosts
+/// [importing]: crate::guide::importing
 /// [incidents]: crate::guide::incidents
 /// [monitoring]: crate::guide::monitoring
 /// [notes]: ../../../raft_core/guide/compatibility/index.html#servers-and-clients
@@ -62,6 +64,7 @@ pub mod benchmarks_kv {}
 /// [tokio_client]: crate::guide::examples::tokio_client
 /// [`AsyncClient`]: crate::guide::embedding#async-programs
 /// [`AsyncRemoteClient`]: crate::AsyncRemoteClient
+/// [`AsyncSession`]: crate::AsyncSession
 /// [`Client`]: crate::guide::embedding#clients
 /// [`Groups`]: ../../../raft_core/guide/many_groups/index.html
 /// [`HostAdmin`]: crate::guide::operating_hosts
@@ -107,6 +110,7 @@ pub mod commands {}
 /// [counter]: crate::guide::examples::counter
 /// [different-data-on-the-nodes]: crate::guide::operations#different-data-on-the-nodes
 /// [failures]: crate::guide::failures
+/// [forming]: ../../../raft_core/guide/forming/index.html
 /// [host-transports]: crate::guide::hosts#custom-transports
 /// [http]: crate::guide::examples::http
 /// [importing]: crate::guide::importing
@@ -115,15 +119,18 @@ pub mod commands {}
 /// [lock_service]: crate::guide::examples::lock_service
 /// [options]: crate::guide::options
 /// [periodic_job]: crate::guide::examples::periodic_job
+/// [reading-your-own-store]: ../../../raft_core/guide/reads/index.html#reading-your-own-store
 /// [reads]: ../../../raft_core/guide/reads/index.html
 /// [rolling_upgrade]: crate::guide::examples::rolling_upgrade
 /// [service_registry]: crate::guide::examples::service_registry
 /// [sharded_store]: crate::guide::examples::sharded_store
 /// [speed]: ../../../raft_core/guide/state_machine/index.html#speed
+/// [sqlite_service]: crate::guide::files#raft-threadedexamplessqlite_servicereadmemd
 /// [testing]: ../../../raft_sim/guide/testing/index.html
 /// [time]: ../../../raft_core/guide/state_machine/index.html#time
 /// [tokio_client]: crate::guide::examples::tokio_client
 /// [upgrades-of-this-library]: crate::guide::upgrades#upgrades-of-this-library
+/// [`AsyncSession`]: crate::AsyncSession
 /// [`canonical_image`]: raft_core::replica::StateMachine::canonical_image
 /// [`Client`]: crate::Client
 /// [`Deadlines`]: raft_core::replica::Deadlines
@@ -201,6 +208,7 @@ pub mod incidents {}
 /// [requirements]: crate::guide::operations#requirements
 /// [salvage]: crate::guide::procedures#salvage-damaged-logs
 /// [types-that-change]: crate::guide::upgrades#types-that-change
+/// [waiting]: ../../../raft_core/guide/forming/index.html#a-node-that-waits
 #[doc = ""]
 #[doc = include_str!("../../docs/log-messages.md")]
 pub mod log_messages {}
@@ -232,6 +240,7 @@ pub mod monitoring {}
 pub mod operating_hosts {}
 
 /// [administration]: crate::guide::embedding#administration
+/// [all-addresses]: ../../../raft_core/guide/forming/index.html#change-all-addresses
 /// [authority]: crate::guide::procedures#replace-the-authority
 /// [compatibility]: ../../../raft_core/guide/compatibility/index.html
 /// [delete]: crate::guide::procedures#delete-data-when-there-is-no-room
@@ -269,6 +278,8 @@ pub mod operations {}
 pub mod options {}
 
 /// [access-control]: crate::guide::raft_kv#access-control
+/// [all-addresses]: ../../../raft_core/guide/forming/index.html#change-all-addresses
+/// [automatic]: ../../../raft_core/guide/forming/index.html#replace-a-lost-disk
 /// [backup]: crate::guide::backups#take-a-backup
 /// [certify]: crate::guide::files#raft-threadeddeploycertifysh
 /// [changing-options]: crate::guide::options
@@ -288,12 +299,14 @@ pub mod options {}
 /// [service]: crate::guide::files#raft-threadeddeployraft-kvservice
 /// [the-default-quota]: crate::guide::operations#the-default-quota
 /// [verdict]: crate::guide::monitoring#the-verdict-of-check
+/// [waiting]: ../../../raft_core/guide/forming/index.html#a-node-that-waits
 #[doc = ""]
 #[doc = include_str!("../../docs/procedures.md")]
 pub mod procedures {}
 
 /// [add-nodes]: crate::guide::procedures#add-nodes
 /// [agree]: crate::guide::procedures#enable-new-features
+/// [all-addresses]: ../../../raft_core/guide/forming/index.html#change-all-addresses
 /// [change-the-password]: crate::guide::procedures#change-the-password
 /// [choosing-the-leader]: crate::guide::operations#choosing-the-leader
 /// [clients]: crate::guide::clients
@@ -301,7 +314,9 @@ pub mod procedures {}
 /// [computed-commands]: crate::guide::commands#computed-commands
 /// [continue-after-the-loss-of-a-majority]: crate::guide::backups#continue-after-the-loss-of-a-majority
 /// [encryption]: crate::guide::operations#encryption
+/// [forming]: ../../../raft_core/guide/forming/index.html
 /// [incidents]: crate::guide::incidents
+/// [kubernetes]: crate::guide::files#raft-threadeddeploykubernetesyaml
 /// [lost-disk]: crate::guide::procedures#replace-a-lost-disk
 /// [move-a-node]: crate::guide::procedures#move-a-node
 /// [operations]: crate::guide::operations
@@ -448,9 +463,17 @@ pub mod examples {
 #[doc = include_str!("../../deploy/certify.sh")]
 /// ````
 ///
+/// # `raft-threaded/deploy/kubernetes.yaml`
+/// ````text
+#[doc = include_str!("../../deploy/kubernetes.yaml")]
+/// ````
+///
 /// # `raft-threaded/deploy/raft-kv.service`
 /// ````text
 #[doc = include_str!("../../deploy/raft-kv.service")]
 /// ````
+///
+/// # `raft-threaded/examples/sqlite_service/README.md`
+/// See this path in the repository.
 #[cfg(not(doctest))]
 pub mod files {}

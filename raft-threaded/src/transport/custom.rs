@@ -125,7 +125,7 @@ enum Arrival {
     Report(Box<str>, Fault),
 }
 
-/// What the transport has reported about an address, from the weaker claim to the stronger one.
+/// A report of the transport about an address, from the weaker claim to the stronger one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Fault {
     Unreachable,

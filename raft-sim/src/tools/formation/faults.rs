@@ -9,7 +9,7 @@ use super::seconds;
 use super::world::World;
 use crate::base::draw::Draw;
 
-/// What a seed does.
+/// The faults of a seed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Plan {
     node_count: u64,

@@ -23,7 +23,7 @@ use raft_core::Span;
 use self::world::World;
 use crate::base::panics::caught;
 
-/// What must hold in every run.
+/// The properties of every run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Rule {
@@ -52,7 +52,7 @@ pub struct Failure {
     pub seed: u64,
     /// The rule.
     pub rule: Rule,
-    /// What was found, and the events before it.
+    /// The violation, and the events before it.
     pub text: String,
 }
 

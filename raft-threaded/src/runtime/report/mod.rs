@@ -66,7 +66,7 @@ pub(crate) struct Reporter {
     /// The last snapshot whose file was found missing or damaged. It counts while it is the latest one.
     pub(crate) lost_snapshot: Option<LostSnapshot>,
     pub(crate) link_reports: LinkReports,
-    /// What a server with a list of peers waited for after its last round of questions.
+    /// The reason why a server with a list of peers had no cluster after its last round.
     pub(crate) waiting_for: Option<Box<FormationWait>>,
 }
 

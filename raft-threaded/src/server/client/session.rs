@@ -1,7 +1,7 @@
 //! Commands that are retried until they are answered.
 //!
 //! The attempts are written once, as `async` methods of [`Session`]. With a blocking client they
-//! block instead of yielding, so that one poll completes them.
+//! block instead of yielding, so a single poll completes them.
 
 use std::fmt;
 use std::pin::pin;

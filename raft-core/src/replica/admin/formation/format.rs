@@ -1,4 +1,4 @@
-//! What a node stores about its formation, and what it tells other nodes.
+//! The formats of a formation: the durable record, and the report to other nodes.
 //!
 //! Both are a byte with the version, the encoded fields, and a CRC-32 of these.
 

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use crate::types::{ClusterId, NodeId};
 use crate::wal::DiskError;
 
-/// What a node without a cluster waits for. Its text is meant for operators.
+/// The reason why a node has no cluster yet. Its text is meant for operators.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FormationWait {
