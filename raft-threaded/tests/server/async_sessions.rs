@@ -124,6 +124,39 @@ fn an_evicted_session_is_replaced() {
     }
 }
 
+/// After a burst and an idle hour, a command tried each expired session in turn, with growing
+/// pauses. It failed with `SessionExpired` on a healthy cluster.
+#[test]
+fn a_command_does_not_try_each_ended_session_of_an_earlier_burst() {
+    const SESSIONS: usize = 200;
+    let network = Network::new().unwrap();
+    let servers = start(&network, 1, |options| {
+        options.sessions_max = SESSIONS.try_into().unwrap();
+    });
+    let client = servers[0].client();
+    // The pauses between that many attempts would take longer.
+    let session = client.to_async().session(Duration::from_secs(15));
+    let command = Serde(0);
+    let mut burst = Vec::new();
+    while open(&session) < SESSIONS {
+        for _ in 0..=SESSION_WINDOW {
+            let mut future = Box::pin(session.propose(&command));
+            let context = &mut Context::from_waker(Waker::noop());
+            drop(future.as_mut().poll(context));
+            burst.push(future);
+        }
+        client.propose(Serde(0)).unwrap();
+    }
+    drop(burst);
+
+    for _ in 0..SESSIONS {
+        client.register().unwrap();
+    }
+    let reply = executor().block_on(session.propose(&Serde(1)));
+    assert_eq!(reply.map(|(sum, _)| sum), Ok(1));
+    assert_eq!(open(&session), 1, "{session:?}");
+}
+
 #[test]
 fn requests_end_with_the_timeout_or_the_server() {
     let network = Network::new().unwrap();

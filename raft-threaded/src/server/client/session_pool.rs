@@ -22,6 +22,7 @@ pub(super) struct SessionPool(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
+    /// The most recently used session comes first. The cluster ends them from the last to the first.
     open: Vec<ClientSession>,
     /// The number of sessions that were opened so far.
     opened: u64,
@@ -86,7 +87,7 @@ impl SessionPool {
     fn end_opening(&self, result: Result<SessionId, ClientError>) {
         let mut state = lock(&self.0);
         if let Ok(id) = result {
-            state.open.push(ClientSession::new(id));
+            state.open.insert(0, ClientSession::new(id));
             state.opened += 1;
         }
         let waiting = std::mem::take(&mut state.waiting);
@@ -102,6 +103,10 @@ impl State {
     fn session_mut(&mut self, id: SessionId) -> Option<&mut ClientSession> {
         self.open.iter_mut().find(|session| session.id() == id)
     }
+
+    fn position_of(&self, id: SessionId) -> Option<usize> {
+        self.open.iter().position(|session| session.id() == id)
+    }
 }
 
 impl Place<'_> {
@@ -110,22 +115,26 @@ impl Place<'_> {
         let mut state = lock(&self.pool.0);
         let session = state.session_mut(self.serial.session);
         let again = session.and_then(|session| session.again(self.serial.sequence));
-        // A session that has ended refuses the command in any case.
+        // The pool may have forgotten the session. The first serial number stays valid.
         again.unwrap_or(self.serial)
     }
 
-    /// Removes the session of this place from the pool, because it has ended.
+    /// Removes the session of this place from the pool, because it has ended. So have those that
+    /// were idle for longer, and each would cost a command another attempt and a pause.
     pub(super) fn forget_session(self) {
-        let ended = self.serial.session;
         let mut state = lock(&self.pool.0);
-        state.open.retain(|session| session.id() != ended);
+        if let Some(ended) = state.position_of(self.serial.session) {
+            state.open.truncate(ended);
+        }
     }
 }
 
 impl Drop for Place<'_> {
     fn drop(&mut self) {
-        if let Some(session) = lock(&self.pool.0).session_mut(self.serial.session) {
-            session.answered(self.serial.sequence);
+        let mut state = lock(&self.pool.0);
+        if let Some(used) = state.position_of(self.serial.session) {
+            state.open[used].answered(self.serial.sequence);
+            state.open[..=used].rotate_right(1);
         }
     }
 }
