@@ -25,7 +25,7 @@ use crate::base::mutex::lock;
 use crate::base::random::random;
 use crate::runtime::group::SendMachine;
 use crate::runtime::hosted::addresses::Listener;
-use crate::runtime::hosted::stores::NotCreated;
+use crate::runtime::hosted::stores::{MachineFiles, NotCreated};
 use crate::server::GOODBYE;
 use crate::storage::disk::file::FileDisk;
 use crate::storage::folder::backup::restore_snapshot;
@@ -117,7 +117,8 @@ impl<S: SendMachine> HostHandle<S> {
         backup: &Path,
     ) -> Result<(), HostError> {
         let backup = backup.to_path_buf();
-        self.create_from(group, cluster, move |identity, folder| {
+        let files = MachineFiles::OfReplica;
+        self.create_from(group, cluster, files, move |identity, folder| {
             Ok(restore_snapshot(&backup, identity, folder)?)
         })
     }
@@ -134,7 +135,8 @@ impl<S: SendMachine> HostHandle<S> {
         // this thread keeps the machine until the pool takes it.
         let kept = Arc::new(Mutex::new(Some(machine)));
         let machine = Arc::clone(&kept);
-        self.create_from(group, cluster, move |identity, folder| {
+        let files = MachineFiles::OfProgram;
+        self.create_from(group, cluster, files, move |identity, folder| {
             let Some(machine) = lock(&machine).take() else {
                 unreachable!("only the pool takes the machine, and only once");
             };
@@ -152,6 +154,7 @@ impl<S: SendMachine> HostHandle<S> {
         &self,
         group: GroupId,
         cluster: ClusterId,
+        files: MachineFiles,
         fill: impl FnOnce(Identity, FileDisk) -> Result<Restored, NotCreated> + Send + 'static,
     ) -> Result<(), HostError> {
         // Two groups with one id must not exist, so the linked hosts are asked first.
@@ -169,7 +172,7 @@ impl<S: SendMachine> HostHandle<S> {
         };
 
         let fill = move |folder| fill(identity, folder);
-        self.request(move |replicas, io, done| replicas.restore(io, identity, done, fill))
+        self.request(move |replicas, io, done| replicas.restore(io, identity, files, done, fill))
             .wait()?
     }
 

@@ -87,6 +87,8 @@ impl HostOptions {
     /// Sets a function that removes the files of a group's state machine, if it has any. A procedure on any host can delete a replica
     /// here. The function runs on a thread of the host after each deletion, and the group gets no new replica before it has returned.
     /// A crash can come between the two, so also remove the files of unknown groups after a start.
+    /// Spare those that still wait for an [import](crate::Host::import). An import that fails does
+    /// not call the function.
     pub fn on_deleted(&mut self, remove_files: impl Fn(GroupId) + Send + Sync + 'static) {
         self.on_deleted = DeletionHook::new(remove_files);
     }

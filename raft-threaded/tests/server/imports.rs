@@ -2,7 +2,8 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Barrier, Mutex};
+use std::thread;
 use std::time::Duration;
 
 use raft_core::groups::GroupsError;
@@ -12,11 +13,13 @@ use raft_core::replica::{
 };
 use raft_core::{ClusterId, EntryId, GroupId, Index, NodeId, RestoreError, Span, Term};
 use raft_threaded::{
-    Host, HostError, HostOptions, ImportError, ImportOptions, Imported, InitialMember, Joiner,
-    MemberRole, Server, StartError, import, init, init_host, init_joiner, restore_backup,
+    Force, Host, HostError, HostOptions, ImportError, ImportOptions, Imported, InitialMember,
+    Joiner, MemberRole, Server, StartError, import, init, init_host, init_joiner, restore_backup,
 };
 
 use crate::support::{copy, elect, eventually, free_port, server_options};
+
+const GROUP: GroupId = GroupId(4);
 
 /// The sum and the position in a store.
 type Store = Arc<Mutex<(u64, Durable)>>;
@@ -398,15 +401,20 @@ fn the_first_comparison_finds_data_that_was_not_imported_and_leaves_it() {
     assert_eq!(seeded.reopened().sum, 1_000);
 }
 
-#[test]
-fn a_host_imports_a_group_and_creates_none_beside_existing_data() {
-    const GROUP: GroupId = GroupId(4);
-    let folder = tempfile::tempdir().unwrap();
-    let seat = seat(folder.path(), 1);
+/// Creates the folder of a host that knows no others.
+fn host_options(folder: &Path) -> HostOptions {
+    let seat = seat(folder, 1);
     init_host(seat.node, ClusterId(1), &seat.data).unwrap();
     let listen = seat.address.parse().unwrap();
     let mut options = HostOptions::new(seat.data, listen, [(seat.node, seat.address)]);
     options.log.segment_bytes = 1 << 20;
+    options
+}
+
+#[test]
+fn a_host_imports_a_group_and_creates_none_beside_existing_data() {
+    let folder = tempfile::tempdir().unwrap();
+    let options = host_options(folder.path());
     let machine = Sum::stored(1_000);
     let start = || {
         let machine = machine.clone();
@@ -435,4 +443,44 @@ fn a_host_imports_a_group_and_creates_none_beside_existing_data() {
     let occupied = HostError::Groups(GroupsError::Occupied(GROUP));
     assert_eq!(import(&host), Err(occupied));
     assert_eq!(read(&host), 1_001);
+}
+
+/// The host deleted the new group, and called `on_deleted`. The program then erased the store that
+/// was to be imported, so no copy of the data was left.
+#[test]
+fn a_host_that_is_closed_during_an_import_leaves_the_store_of_the_machine() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut options = host_options(folder.path());
+    let machine = Sum::stored(1_000);
+    let store = machine.store.clone().unwrap();
+    options.on_deleted(move |_| *store.lock().unwrap() = Default::default());
+    let stored = machine.clone();
+    let host = Host::start(options, move |_| Some(stored.reopened())).unwrap();
+
+    let steps = Arc::new(Barrier::new(2));
+    let in_write = Arc::clone(&steps);
+    let slow = Sum {
+        during_write: Some(Arc::new(move || {
+            in_write.wait();
+            in_write.wait();
+        })),
+        ..machine.clone()
+    };
+    let failed = thread::scope(|scope| {
+        let import = scope.spawn(|| host.import(GROUP, slow, &ImportOptions::default()));
+        steps.wait();
+        host.set_closed(true).unwrap();
+        steps.wait();
+        import.join().unwrap()
+    });
+    assert_eq!(failed, Err(GroupsError::Closed(NodeId(1)).into()));
+    assert_eq!(machine.reopened().sum, 1_000);
+
+    host.set_closed(false).unwrap();
+    host.import(GROUP, machine.reopened(), &ImportOptions::default())
+        .unwrap();
+    let sum = eventually("an answer", || host.client(GROUP).ok()?.query(()).ok());
+    assert_eq!(sum, 1_000);
+    host.delete(GROUP, Force::Yes).unwrap();
+    assert_eq!(machine.reopened().sum, 0);
 }

@@ -72,6 +72,16 @@ pub(super) struct Opening<S: StateMachine> {
     replica: Option<Box<Replica<S>>>,
     /// The request of the program, for a restore. `None` if `Groups` has asked for the store.
     done: Option<Callback>,
+    files: MachineFiles,
+}
+
+/// The owner of the files of a group's state machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MachineFiles {
+    /// They end with the replica: its deletion calls `on_deleted`.
+    OfReplica,
+    /// They are the source of an import that has not succeeded, and may be the only copy.
+    OfProgram,
 }
 
 /// The contents of a new store and its replica, before the log has written anything.
@@ -111,6 +121,7 @@ impl From<ImportError> for NotCreated {
 pub(super) struct Deletion {
     id: ReplicaId,
     request: RequestId,
+    files: MachineFiles,
     /// Keeps the channel of `machine_dropped` open while the state machine exists.
     machine_alive: Option<Sender<Infallible>>,
     /// Disconnected once the state machine is dropped. Nothing is ever sent.
@@ -281,9 +292,13 @@ impl<S: SendMachine> Replicas<S> {
             let refusal = GroupsInput::StoreRefused(identity);
             return self.groups.handle(io.now, refusal);
         }
-        self.open(io, identity, None, move |_folder| {
-            Ok(Restored::new(identity, Configuration::default()))
-        });
+        self.open(
+            io,
+            identity,
+            MachineFiles::OfReplica,
+            None,
+            move |_folder| Ok(Restored::new(identity, Configuration::default())),
+        );
     }
 
     /// Checks that neither this host nor a linked one has a group with this id, and passes the result to `done`.
@@ -303,6 +318,7 @@ impl<S: SendMachine> Replicas<S> {
         &mut self,
         io: &Io,
         identity: Identity,
+        files: MachineFiles,
         done: Callback,
         fill: impl FnOnce(FileDisk) -> Result<Restored, NotCreated> + Send + 'static,
     ) {
@@ -318,7 +334,7 @@ impl<S: SendMachine> Replicas<S> {
             return done(Err(GroupsError::Full(identity.member.node).into()));
         }
 
-        self.open(io, identity, Some(done), move |folder| {
+        self.open(io, identity, files, Some(done), move |folder| {
             // After a crash before the log has the store, the mark lets the next start remove the snapshot.
             folder
                 .mark()
@@ -345,12 +361,14 @@ impl<S: SendMachine> Replicas<S> {
         &mut self,
         io: &Io,
         identity: Identity,
+        files: MachineFiles,
         done: Option<Callback>,
         fill: impl FnOnce(&mut SnapshotFolder) -> Result<Restored, NotCreated> + Send + 'static,
     ) {
         let opening = Opening {
             replica: None,
             done,
+            files,
         };
         self.opening.insert(identity.group, opening);
 
@@ -395,6 +413,7 @@ impl<S: SendMachine> Replicas<S> {
         let Some(Opening {
             replica: Some(replica),
             done,
+            files,
         }) = self.opening.remove(&id.group)
         else {
             unreachable!("the log opens only the stores that it was asked for");
@@ -415,6 +434,9 @@ impl<S: SendMachine> Replicas<S> {
             Err(error) => {
                 let report_failure = Box::new(move |_| done(Err(error.into())));
                 self.delete(io, id, Force::Yes, report_failure);
+                if let Some(deletion) = self.deleting.get_mut(&id.group) {
+                    deletion.files = files;
+                }
             }
         }
     }
@@ -499,6 +521,7 @@ impl<S: SendMachine> Replicas<S> {
             let deletion = Deletion {
                 id,
                 request,
+                files: MachineFiles::OfReplica,
                 machine_alive: has_machine.then_some(machine_alive),
                 machine_dropped,
             };
@@ -578,6 +601,7 @@ impl<S: SendMachine> Replicas<S> {
             unreachable!("the log deletes only the stores that it was asked to");
         };
         let request = deletion.request;
+        let files = deletion.files;
         let machine_dropped = deletion.machine_dropped.clone();
         let setup = Arc::clone(&self.setup);
         self.summary.note("replicas were deleted", id.group);
@@ -590,7 +614,9 @@ impl<S: SendMachine> Replicas<S> {
             // The program may remove the machine's files next. One that hangs must not prevent the deletion.
             let timeout = Duration::from(setup.options.request_timeout);
             let _ = machine_dropped.recv_timeout(timeout);
-            setup.on_deleted.call(id.group);
+            if files == MachineFiles::OfReplica {
+                setup.on_deleted.call(id.group);
+            }
 
             Box::new(move |replicas, io| {
                 replicas.deleting.remove(&id.group);
