@@ -14,6 +14,7 @@ mod host_folders;
 mod host_metrics;
 mod host_remote;
 mod host_transports;
+mod image_contexts;
 mod imports;
 mod leadership;
 mod ledgers;

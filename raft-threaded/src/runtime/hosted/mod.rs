@@ -20,6 +20,7 @@ mod clients;
 mod deletion_hook;
 mod direct_job;
 mod group_table;
+mod held_context;
 mod input_queue;
 mod machines;
 mod prefetch;
@@ -51,6 +52,7 @@ pub(crate) use self::call_budget::call_limits;
 use self::clients::{Active, Timer};
 pub(crate) use self::deletion_hook::DeletionHook;
 use self::group_table::GroupTable;
+use self::held_context::HeldContext;
 use self::machines::DirectCalls;
 use self::procedures::Procedures;
 use self::round::Round;
@@ -182,6 +184,8 @@ pub(crate) struct Replicas<S: StateMachine> {
     opening: IdMap<GroupId, Opening<S>>,
     /// Stores that are being deleted, and have no entry any more.
     deleting: IdMap<GroupId, Deletion>,
+    /// The image contexts of the replicas that have one. They must be dropped after `groups`.
+    contexts: IdMap<GroupId, HeldContext>,
     pub(crate) directory: Directory,
     /// When to look at active replicas, the earliest first.
     timers: BTreeSet<Timer>,
@@ -252,6 +256,7 @@ impl<S: SendMachine> Replicas<S> {
             slow_machines: SlowMachines::default(),
             opening: IdMap::new(),
             deleting: IdMap::new(),
+            contexts: IdMap::new(),
             directory: Directory::default(),
             timers: BTreeSet::new(),
             snapshot_failures: IdMap::new(),

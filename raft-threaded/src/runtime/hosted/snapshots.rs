@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use raft_core::groups::{GroupsInput, ReplicaId};
-use raft_core::replica::{Replica, SnapshotDone};
+use raft_core::replica::SnapshotDone;
 use raft_core::wal::{DiskError, SnapshotError, SnapshotStore};
 use raft_core::{GroupId, Span, Time};
 
@@ -215,7 +215,7 @@ impl<S: SendMachine> Replicas<S> {
 
     /// Passes the next job of a replica to the pool, if it has one. `returned` is the store from the job that has just ended.
     fn start_next_snapshot_job(&mut self, io: &Io, id: ReplicaId, returned: Option<Store>) {
-        let Some(Activated { active, groups }) = self.activate(io.now, id) else {
+        let Some(Activated { active, .. }) = self.activate(io.now, id) else {
             return;
         };
         let Some(queue) = &mut active.snapshots else {
@@ -232,7 +232,7 @@ impl<S: SendMachine> Replicas<S> {
 
         let activity = queue.activity.clone();
         let ending = Arc::clone(&queue.ending);
-        let context = groups.replica(id).and_then(Replica::image_context);
+        let context = self.contexts.get(&id.group).cloned().unwrap_or_default();
         let setup = Arc::clone(&self.setup);
         self.snapshot_pool.push(io.now, move || -> Step<S> {
             // The size of the folder is measured again because of this job.
@@ -252,10 +252,12 @@ impl<S: SendMachine> Replicas<S> {
                 }
             };
 
-            store.set_image_context(context);
+            store.set_image_context(context.get());
 
             // There is no event if the replica has stopped during the job.
             let event = perform(&mut store, work, &ending);
+            // The job may outlast its replica, and the store returns to the driving thread.
+            store.set_image_context(None);
             Box::new(move |replicas, io| {
                 if let Some(event) = event {
                     replicas.on_snapshot_event(io, id, event);

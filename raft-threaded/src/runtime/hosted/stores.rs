@@ -26,6 +26,7 @@ use raft_core::{
 };
 
 use super::call_budget::CallDebt;
+use super::held_context::HeldContext;
 use super::{Callback, DeletionHook, Entry, Listed, Replicas, Step};
 use crate::base::channel::{Receiver, Sender, bounded};
 use crate::base::clock;
@@ -278,6 +279,9 @@ impl<S: SendMachine> Replicas<S> {
                 return Ok(());
             }
         };
+        if let Some(context) = replica.image_context() {
+            self.contexts.insert(id.group, HeldContext::new(context));
+        }
         if let Err(error) = self.groups.insert(clock::now(), replica) {
             self.note_failure(id, error.to_string());
             return Err(error);
@@ -603,6 +607,7 @@ impl<S: SendMachine> Replicas<S> {
         let request = deletion.request;
         let files = deletion.files;
         let machine_dropped = deletion.machine_dropped.clone();
+        let context = self.contexts.remove(&id.group);
         let setup = Arc::clone(&self.setup);
         self.summary.note("replicas were deleted", id.group);
 
@@ -614,6 +619,7 @@ impl<S: SendMachine> Replicas<S> {
             // The program may remove the machine's files next. One that hangs must not prevent the deletion.
             let timeout = Duration::from(setup.options.request_timeout);
             let _ = machine_dropped.recv_timeout(timeout);
+            drop(context);
             if files == MachineFiles::OfReplica {
                 setup.on_deleted.call(id.group);
             }
