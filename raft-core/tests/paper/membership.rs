@@ -191,9 +191,9 @@ fn a_new_store_does_not_inherit_votes_from_old_configurations() {
     changed(&group, request);
     let (mut subject, reused) = (Subject::new(1), member(3));
     let old = Configuration::of_voters([member(1), member(2), reused]);
-    assert!(!old.is_voter(raft_core::Member {
+    assert!(!old.is_voter(Member {
         node: reused.node,
-        store: raft_core::StorageId(0xdead),
+        store: StorageId(0xdead),
     }));
     // Node 1 plays the new member: its store is in none of the configurations that it replays.
     let replayed = vec![
@@ -478,9 +478,9 @@ fn invalid_membership_changes_are_refused_without_effect() {
 #[test]
 fn an_old_store_votes_until_its_replacement_has_caught_up() {
     let mut group = Group::led(3);
-    let new = raft_core::Member {
+    let new = Member {
         node: NodeId(3),
-        store: raft_core::StorageId(0x333),
+        store: StorageId(0x333),
     };
     let add = MemberChange::AddVoter {
         member: new,

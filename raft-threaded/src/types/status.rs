@@ -186,8 +186,7 @@ pub struct NodeStatus {
     pub lost_snapshot: Option<String>,
     /// The cause of [`HealthIssue::LessRoom`](crate::HealthIssue::LessRoom).
     pub less_room: Option<String>,
-    /// What the node waits for, if it has a [list of peers](crate::Server::set_peers) and no
-    /// cluster yet.
+    /// The reason why a node with a [list of peers](crate::Server::set_peers) has no cluster yet.
     pub waiting_for: Option<FormationWait>,
 }
 

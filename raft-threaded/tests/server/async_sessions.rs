@@ -158,6 +158,27 @@ fn a_command_does_not_try_each_ended_session_of_an_earlier_burst() {
 }
 
 #[test]
+fn a_command_that_gets_no_place_in_a_new_session_ends_with_its_timeout() {
+    let network = Network::new().unwrap();
+    let servers = start(&network, 1, |_| {});
+    let client = servers[0].client();
+    let command = Serde(1);
+    // A round proves nothing if the server answers a request before its first poll.
+    eventually("a command without a place", || {
+        let session = client.to_async().session(Duration::ZERO);
+        let begin = || {
+            let mut future = Box::pin(session.propose(&command));
+            let context = &mut Context::from_waker(Waker::noop());
+            future.as_mut().poll(context).is_pending().then_some(future)
+        };
+        let late = begin()?;
+        client.propose(Serde(0)).ok()?;
+        let _others: Vec<_> = (0..SESSION_WINDOW).map(|_| begin()).collect();
+        (executor().block_on(late) == Err(ClientError::Overloaded)).then_some(())
+    });
+}
+
+#[test]
 fn requests_end_with_the_timeout_or_the_server() {
     let network = Network::new().unwrap();
     // A node that belongs to no cluster refuses requests at once.

@@ -136,6 +136,18 @@ impl Reporter {
         self.outage.writes_fail().or(no_room).map(str::to_string)
     }
 
+    /// Adds the reports that still apply to the status of a node.
+    fn with_reports(&self, node: NodeStatus, status: &Status<'_>) -> NodeStatus {
+        let lost_snapshot = self.lost_snapshot.as_ref();
+        let lost_snapshot = lost_snapshot.filter(|lost| Some(lost.id) == status.snapshot);
+        let is_blank = status.identity.cluster == ClusterId::NONE;
+        NodeStatus {
+            waiting_for: self.waiting_for.as_deref().filter(|_| is_blank).cloned(),
+            lost_snapshot: lost_snapshot.map(|lost| lost.error.to_string()),
+            ..node
+        }
+    }
+
     /// Returns the status of a server, from the states of its process, its replica and its front.
     pub(crate) fn status(
         &self,
@@ -150,25 +162,20 @@ impl Reporter {
         let now = clock::now();
         let troubles = troubles(status, transport, now);
         let data_limit = served.data.map(|[_, limit]| limit);
-        let lost_snapshot = self.lost_snapshot.as_ref();
-        let lost_snapshot = lost_snapshot.filter(|lost| Some(lost.id) == status.snapshot);
-        let is_blank = status.identity.cluster == ClusterId::NONE;
-        let waiting_for = self.waiting_for.as_deref().filter(|_| is_blank);
+        let node = NodeStatus {
+            less_room: served.less_room.map(str::to_string),
+            disk_limit: measured.disk_limit.map(|limit| limit.to_string()),
+            ..self.with_reports(replica.node, status)
+        };
+        let waiting_for = node.waiting_for.as_ref().map(ToString::to_string);
         ServerStatus {
-            node: NodeStatus {
-                waiting_for: waiting_for.cloned(),
-                lost_snapshot: lost_snapshot.map(|lost| lost.error.to_string()),
-                less_room: served.less_room.map(str::to_string),
-                disk_limit: measured.disk_limit.map(|limit| limit.to_string()),
-                ..replica.node
-            },
+            node,
             id: status.identity.member.node.0,
             role: status.role.as_str().to_string(),
             standing: standing::name(status, now),
             term: status.term.0,
             leader: status.leader.map(|leader| leader.node.0),
-            no_leader: (waiting_for.map(ToString::to_string))
-                .or_else(|| why_no_leader(status, &troubles)),
+            no_leader: waiting_for.or_else(|| why_no_leader(status, &troubles)),
             writes_fail: self.why_writes_fail(status, served.no_room),
             leader_change: leader_change(status, &self.leader_changes),
             leader_changes: self.leader_changes.counts.clone(),

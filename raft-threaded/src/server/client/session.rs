@@ -10,8 +10,8 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use raft_core::Rejection;
 use raft_core::replica::{Position, RequestError, StateMachine};
+use raft_core::{Rejection, Time};
 use tracing::warn;
 
 use crate::base::clock::{self, after, sleep};
@@ -192,10 +192,11 @@ impl<S: StateMachine> Session<S> {
     where
         S::Command: Clone,
     {
-        let mut attempts = Attempts::at_command(1, after(self.timeout));
+        let deadline = after(self.timeout);
+        let mut attempts = Attempts::at_command(1, deadline);
         let mut place = None;
         loop {
-            let error = match self.attempt(&mut place, command).await {
+            let error = match self.attempt(&mut place, command, deadline).await {
                 Ok(reply) => return Ok(reply),
                 Err(error) => error,
             };
@@ -216,16 +217,22 @@ impl<S: StateMachine> Session<S> {
         &'a self,
         place: &mut Option<Place<'a>>,
         command: &S::Command,
+        deadline: Time,
     ) -> Result<S::Reply, ClientError>
     where
         S::Command: Clone,
     {
+        let mut has_waited = false;
         let serial = loop {
             if let Some(place) = place {
                 break place.serial();
             }
             match self.pool.enter(&self.client) {
                 Ok(entered) => *place = Some(entered),
+                // In a burst, other commands can take all places of one new session after another.
+                Err(_) if has_waited && clock::now() >= deadline => {
+                    return Err(ClientError::Overloaded);
+                }
                 Err(opening) => match self.answer(opening).await {
                     // Only the opening of a session has an unknown outcome, not the command: an
                     // unused session is harmless.
@@ -233,6 +240,7 @@ impl<S: StateMachine> Session<S> {
                     result => result?,
                 },
             }
+            has_waited = true;
         };
         let pending = self.client.propose_in(serial, command.clone());
         self.answer(pending).await
