@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use raft_core::Time;
 
 use crate::base::clock;
-use crate::net::dns::Names;
+use crate::net::dns::{Names, TimeLimit};
 use crate::net::frame::{FrameError, small_frame, take_frame};
 use crate::net::stream::{Security, Stream};
 use crate::transport::handshake::{HelloError, Introduction, Opening};
@@ -71,11 +71,13 @@ pub(super) struct AskOverTcp {
 
 impl Inquiry for AskOverTcp {
     fn who_is(&self, address: &str, timeout: Duration) -> Result<Introduction, AskError> {
-        self.ask_with(address, timeout, ask)
+        self.ask_with(address, timeout.into(), ask)
     }
 
     fn report_of(&self, address: &str, timeout: Duration) -> Result<Option<Vec<u8>>, AskError> {
-        self.ask_with(address, timeout, |stream, security, timeout| {
+        // A round waits for all nodes, so a slow lookup would outdate the answers of the others.
+        let limit = TimeLimit::strict(timeout);
+        self.ask_with(address, limit, |stream, security, timeout| {
             let mut answer = Answer::request(stream, security, timeout)?;
             answer.introduction()?;
             Ok(answer.frame(REPORT_BYTES_MAX)?.map(Vec::from))
@@ -87,15 +89,14 @@ impl AskOverTcp {
     fn ask_with<T: Send + 'static>(
         &self,
         address: &str,
-        timeout: Duration,
+        limit: TimeLimit,
         ask: fn(TcpStream, &Security, Duration) -> Result<T, AskError>,
     ) -> Result<T, AskError> {
         let security = self.security.clone();
-        self.names
-            .reach(address, timeout.into(), move |address, timeout| {
-                let stream = TcpStream::connect_timeout(&address, timeout)?;
-                ask(stream, &security, timeout)
-            })
+        self.names.reach(address, limit, move |address, timeout| {
+            let stream = TcpStream::connect_timeout(&address, timeout)?;
+            ask(stream, &security, timeout)
+        })
     }
 }
 
@@ -181,9 +182,12 @@ impl Answer {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Mutex;
     use std::thread::{self, JoinHandle};
 
     use super::*;
+    use crate::base::channel;
+    use crate::base::mutex::lock;
     use crate::transport::fixtures::{identity, introduction, listener, member};
 
     /// Answers one connection with these bytes.
@@ -196,6 +200,24 @@ mod tests {
         };
         let thread = thread::Builder::new().spawn(work).unwrap();
         (address, thread)
+    }
+
+    /// Regression: the name server did not answer for one listed node, so each round of questions
+    /// took 12 s. The answers of all other nodes were then too old, and no disk was replaced.
+    #[test]
+    fn the_time_limit_for_a_report_includes_the_lookup_of_the_name() {
+        let (_test_runs, test_ends) = channel::unbounded::<()>();
+        let test_ends = Mutex::new(test_ends);
+        let inquiry = AskOverTcp {
+            names: Names::new(move |_| {
+                let _ = lock(&test_ends).recv_timeout(Duration::from_secs(10));
+                Err(io::Error::other("the lookup has ended"))
+            }),
+            security: Security::default(),
+        };
+        let asked = inquiry.report_of("db3:7103", Duration::from_millis(10));
+        let error = asked.unwrap_err().to_string();
+        assert_eq!(error, "the name server does not answer");
     }
 
     #[test]
