@@ -17,6 +17,16 @@ fn an_unknown_flag_is_refused_with_the_usage() {
     assert!(ran.err.contains("Usage: raft-kv local"), "{}", ran.err);
 }
 
+/// Regression: `replace` ended with an unknown outcome after two minutes, while the new node was
+/// still receiving a large state.
+#[test]
+fn verbs_that_wait_for_a_new_voter_do_so_for_a_day() {
+    for verb in ["attach", "promote", "replace"] {
+        let help = run(&[verb, "--help"]).out;
+        assert!(help.contains("[default: 86400]"), "{verb}: {help}");
+    }
+}
+
 #[test]
 fn every_verb_has_help_with_an_example() {
     for verb in [
@@ -30,6 +40,7 @@ fn every_verb_has_help_with_an_example() {
         "members",
         "attach",
         "detach",
+        "replace",
         "promote",
         "demote",
         "move",

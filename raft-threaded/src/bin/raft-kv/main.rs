@@ -99,6 +99,7 @@ enum Verb {
     /// Remove nodes from a cluster.
     Detach(cluster::Detach),
     /// Replace a node that has lost its disk.
+    #[command(mut_arg("timeout", as_long_as_it_takes))]
     Replace(cluster::Replace),
     /// Make learners voters.
     #[command(
