@@ -5,6 +5,7 @@
 //! Invariant: a change is validated as a whole before any part of it is in force, and the two configurations of a
 //! joint phase differ only by the requested changes.
 
+use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
@@ -79,7 +80,8 @@ pub enum MemberChange {
         /// The voter.
         node: NodeId,
     },
-    /// Remove a member.
+    /// Remove a member. An interrupted replacement leaves a node with two stores. Both are removed,
+    /// unless a later step of the change adds or promotes the node.
     Remove {
         /// The member.
         node: NodeId,
@@ -263,6 +265,7 @@ impl Configuration {
                 return Err(ChangeRefusal::TooManyMembers);
             }
         }
+        new.remove_other_stores(changes);
         if new.voters.is_empty() {
             return Err(ChangeRefusal::NoVoters);
         }
@@ -304,12 +307,7 @@ impl Configuration {
                 }
                 self.learners.insert(member);
             }
-            MemberChange::Remove { node } => {
-                let member = self.known(*node)?;
-                self.voters.remove(&member);
-                self.learners.remove(&member);
-                self.addresses.remove(&member);
-            }
+            MemberChange::Remove { node } => self.remove(self.known(*node)?),
             MemberChange::SetAddress { node, address } => {
                 self.known(*node)?;
                 // An interrupted replacement leaves a second store, which must not keep the old
@@ -321,6 +319,37 @@ impl Configuration {
             }
         }
         Ok(())
+    }
+
+    fn remove(&mut self, member: Member) {
+        self.voters.remove(&member);
+        self.learners.remove(&member);
+        self.addresses.remove(&member);
+    }
+
+    /// Removes the remaining stores of the nodes that these changes remove and do not bring back.
+    /// Each `Remove` takes only one store, because callers repeat it for each store of a node.
+    fn remove_other_stores(&mut self, changes: &[MemberChange]) {
+        let mut removed = BTreeSet::new();
+        for change in changes {
+            match change {
+                MemberChange::Remove { node } => {
+                    removed.insert(*node);
+                }
+                MemberChange::AddVoter { member, .. } | MemberChange::AddLearner { member, .. } => {
+                    removed.remove(&member.node);
+                }
+                MemberChange::Promote { node } => {
+                    removed.remove(node);
+                }
+                MemberChange::Demote { .. } | MemberChange::SetAddress { .. } => {}
+            }
+        }
+        for member in self.members() {
+            if removed.contains(&member.node) {
+                self.remove(member);
+            }
+        }
     }
 
     /// Returns a member whose new address belongs to another node.

@@ -401,6 +401,31 @@ fn an_address_change_moves_both_stores_of_a_node() {
     assert_eq!(moved.addresses, expected.into());
 }
 
+/// Regression: a change of leader interrupted the replacement of node 2, and the operator detached
+/// the node. That succeeded, but its new store remained a learner, and got all further data.
+#[test]
+fn a_removal_takes_both_stores_of_a_node_unless_the_change_keeps_one() {
+    let new = Member {
+        store: StorageId(99),
+        ..member(2)
+    };
+    let mut interrupted = Configuration::of_voters([member(1), member(2)]);
+    interrupted.learners.insert(new);
+    let check = |changes: &[MemberChange], voters: &[Member]| {
+        let expected = Configuration::of_voters(voters.iter().copied());
+        assert_eq!(interrupted.changed(changes), Ok(expected));
+    };
+    check(&[remove(2)], &[member(1)]);
+    check(&[remove(2), remove(2)], &[member(1)]);
+    let promote = MemberChange::Promote { node: NodeId(2) };
+    check(&[remove(2), promote], &[member(1), new]);
+    let add = MemberChange::AddVoter {
+        member: new,
+        address: String::new(),
+    };
+    check(&[remove(2), add], &[member(1), new]);
+}
+
 /// A wrong address would cut off both members.
 #[test]
 fn a_member_cannot_take_anothers_address_but_two_may_swap() {

@@ -216,11 +216,6 @@ impl World {
             {
                 let mut change = MembershipChange::new([MemberChange::Remove { node }]);
                 change.expect = Some(status.configured);
-                // An interrupted replacement has left a second store, which has to go, too.
-                let members = status.configuration.members();
-                if members.iter().filter(|member| member.node == node).count() > 1 {
-                    change.changes.push(MemberChange::Remove { node });
-                }
                 self.tell(at, format!("is asked to detach node {node}"));
                 self.detaching = Some((self.request_change(at, change), node));
                 return;
