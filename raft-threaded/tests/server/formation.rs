@@ -195,6 +195,31 @@ fn a_node_says_who_is_silent_and_who_has_another_list() {
     nodes.wait_until_complete(0);
 }
 
+/// Regression: the disk of node 3 failed while the cluster was being created, and the operator took
+/// the node off the lists. The others then asked forever to start "all listed nodes", which ran.
+#[test]
+fn a_node_says_that_its_formation_includes_a_node_that_is_not_listed() {
+    let [one, two, three] = THREE;
+    let mut nodes = Nodes::new(None);
+    nodes.start_without_list(three);
+    // The node answers, but cannot store its record.
+    fs::create_dir(nodes.data(three).join("formation-next")).unwrap();
+    THREE[..2].iter().for_each(|node| nodes.start(*node));
+    nodes.servers[&three].set_peers(nodes.list()).unwrap();
+    nodes.wait_for(one, |wait| *wait == FormationWait::Creation(vec![three]));
+
+    nodes.servers.clear();
+    let shorter = PeerList::new([one, two].map(|node| (node, nodes.address(node)))).form_cluster();
+    for node in [one, two] {
+        let server = nodes.start_without_list(node);
+        server.set_peers(shorter.clone()).unwrap();
+    }
+    nodes.wait_for(one, |wait| *wait == FormationWait::Unlisted(three));
+    let client = nodes.servers[&one].client();
+    client.init(one, nodes.address(one)).unwrap();
+    nodes.wait_until_complete(0);
+}
+
 #[test]
 fn empty_nodes_join_the_one_that_has_data() {
     let mut nodes = Nodes::new(None);

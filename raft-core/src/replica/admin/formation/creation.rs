@@ -99,9 +99,9 @@ impl Round<'_> {
         let mut unbound = Vec::new();
         let mut lost = Vec::new();
         for seat in seats.iter().filter(|seat| **seat != self.own.member) {
-            // The list may have changed since the proposal.
+            // All listed nodes have answered, so the list has changed since the proposal.
             let Some(report) = self.reports.get(&seat.node) else {
-                return Err(FormationWait::Answers(alloc::vec![seat.node]));
+                return Err(FormationWait::Unlisted(seat.node));
             };
             match &report.seats {
                 _ if report.member != *seat => lost.push(seat.node),

@@ -37,6 +37,12 @@ pub enum FormationWait {
         names(.0)
     )]
     Interrupted(Vec<NodeId>),
+    /// This node is bound to a cluster with that node, which its list no longer has.
+    #[error(
+        "this node has begun to create a cluster with node {0}, which is no longer listed: list it \
+         again; if no unlisted node has data, you can instead call `init` on one node"
+    )]
+    Unlisted(NodeId),
     /// This node is not to form a cluster, and is no member of one.
     #[error("waiting to be attached: this node was not told to form or join a cluster by itself")]
     Attachment,
