@@ -118,7 +118,7 @@ pub enum ChangeRefusal {
     NotAMember(NodeId),
     /// The node is a member already, with this store or another one.
     #[error(
-        "node {0} is a member already; to replace its store, remove the node first, or in the same change"
+        "node {0} is a member already; to give it another store, replace it, or remove it first or in the same change"
     )]
     AlreadyAMember(NodeId),
     /// The member is not a learner.

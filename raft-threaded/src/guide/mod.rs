@@ -179,6 +179,7 @@ pub mod failures {}
 pub mod hosts {}
 
 /// [different-states]: crate::guide::embedding#different-states
+/// [forming]: ../../../raft_core/guide/forming/index.html
 /// [images]: ../../../raft_core/guide/snapshots/index.html#images
 /// [starting-a-cluster]: crate::guide::embedding#starting-a-cluster
 /// [`FirstSnapshot`]: ../../../raft_core/guide/storing/index.html#importing-an-existing-state

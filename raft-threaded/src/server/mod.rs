@@ -327,7 +327,7 @@ where
     ///
     /// The listed addresses take precedence until the configuration has them. If the list says so,
     /// empty nodes form a cluster or join it, and a member that has lost its disk is replaced. The
-    /// call does not wait for that. [The guide](raft_core::guide::forming) has the rules.
+    /// call does not wait for that. The page `forming` in the guide of `raft_core` has the rules.
     ///
     /// ```no_run
     /// use raft_core::{NodeId, PeerList};

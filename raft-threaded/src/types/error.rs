@@ -340,7 +340,8 @@ pub enum ClientError {
     Stopped,
     /// The node belongs to no cluster.
     #[error(
-        "node {node} is in no cluster and waits to be attached to one with {attach}; {init} creates a new cluster",
+        "node {node} is in no cluster yet: with a list of peers, its status says what it waits for; \
+         otherwise attach it with {attach}, or create a new cluster with {init}",
         attach = Advised::AttachNode(*node),
         init = Advised::Init
     )]
@@ -351,8 +352,9 @@ pub enum ClientError {
     /// The node is not a member of its cluster: it was removed, or it is still being attached.
     #[error(
         "node {node} was removed from its cluster, or is still being attached: ask a member; {attach} adds it \
-         again with its data, and {reset} empties it",
+         again with its data ({replace} if another disk has its place), and {reset} empties it",
         attach = Advised::Attach,
+        replace = Advised::Replace,
         reset = Advised::Reset
     )]
     NotAMember {
@@ -362,8 +364,9 @@ pub enum ClientError {
     /// The node was removed from its cluster while it was offline, as other nodes report.
     #[error(
         "node {node} was removed from its cluster by entry {index} while it was offline: ask a member; {attach} \
-         adds it again with its data, and {reset} empties it",
+         adds it again with its data ({replace} if another disk has its place), and {reset} empties it",
         attach = Advised::Attach,
+        replace = Advised::Replace,
         reset = Advised::Reset
     )]
     Removed {
@@ -448,6 +451,18 @@ pub enum ClientError {
         /// The node.
         node: NodeId,
     },
+    /// The node was to create a cluster, but a node in its list of peers has one.
+    #[error(
+        "node {node} has found cluster {cluster} in its list of peers, and its status says how it \
+         gets in; for a cluster of its own, start it without that list"
+    )]
+    #[non_exhaustive]
+    ClusterExists {
+        /// The node.
+        node: NodeId,
+        /// The cluster that it has found.
+        cluster: ClusterId,
+    },
     /// The node was to become a single-node cluster, but other voters may still be running.
     #[error(
         "{others} {}: if a majority of the voters is still running, two clusters will serve diverging histories; \
@@ -517,6 +532,7 @@ impl ClientError {
             | Self::OtherVoters { .. }
             | Self::StillAMember { .. }
             | Self::Wanted { .. }
+            | Self::ClusterExists { .. }
             | Self::Panicked(_)
             | Self::WouldDeadlock { sent: false }
             | Self::NoRandomness => Failure::Refused,

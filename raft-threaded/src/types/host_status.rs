@@ -188,6 +188,7 @@ impl HostStatus {
                 | HealthIssue::Recovering(_)
                 | HealthIssue::ReceivingSnapshot
                 | HealthIssue::LessRoom(_)
+                | HealthIssue::OtherCluster(_)
                 | HealthIssue::MissingEntry(_)
                 | HealthIssue::Loading
                 | HealthIssue::RefusesClients

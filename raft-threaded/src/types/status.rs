@@ -188,6 +188,8 @@ pub struct NodeStatus {
     pub less_room: Option<String>,
     /// The reason why a node with a [list of peers](crate::Server::set_peers) has no cluster yet.
     pub waiting_for: Option<FormationWait>,
+    /// The nodes in its list of peers that belong to another cluster.
+    pub in_other_clusters: Vec<NodeId>,
 }
 
 impl NodeStatus {

@@ -108,6 +108,10 @@ pub enum HealthIssue {
     /// this reason.
     #[error("its state machine answers slowly: {0}")]
     SlowMachine(String),
+    /// Servers only: this node of its list of peers belongs to another cluster, so clients may get
+    /// different data from the two. Empty the nodes of the wrong cluster, or correct the list.
+    #[error("node {0} in its list of peers belongs to another cluster")]
+    OtherCluster(NodeId),
 }
 
 /// The texts for those troubles of a replica that come without one.
@@ -147,7 +151,7 @@ impl HealthIssue {
             | Self::RestoreFails(_)
             | Self::RefusesClients => true,
             // It answers reads, and no other replica is known to be better.
-            Self::WritesFail(_) | Self::StatesDiffer(_) => false,
+            Self::WritesFail(_) | Self::StatesDiffer(_) | Self::OtherCluster(_) => false,
             // It serves, and nothing shows that another replica would be faster.
             Self::SlowLinks | Self::SlowMachine(_) => false,
             // Clients notice nothing yet.
@@ -177,7 +181,7 @@ impl HealthIssue {
             Self::RefusesClients => 13,
             Self::LessRoom(_) => 14,
             Self::WritesFail(_) => 15,
-            Self::StatesDiffer(_) => 16,
+            Self::StatesDiffer(_) | Self::OtherCluster(_) => 16,
             Self::SnapshotsFail(_) => 17,
             Self::DiskAlmostFull => 18,
             Self::CannotRestart(_) => 19,
@@ -267,6 +271,9 @@ impl ServerStatus {
             {
                 troubles.add(HealthIssue::CertificateRefused(why.clone()));
             }
+        }
+        for node in &self.node.in_other_clusters {
+            troubles.add(HealthIssue::OtherCluster(*node));
         }
         if self.refuses_clients {
             troubles.add(HealthIssue::RefusesClients);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use raft_core::replica::{FormationWait, Serde};
 use raft_core::{Bytes, ChangeRefusal, NodeId, PeerList, PeerListError, Rejection, Span};
 use raft_threaded::{
-    ClientError, Mailbox, PeersError, Server, StartError, Transport, init_if_empty,
+    ClientError, HealthIssue, Mailbox, PeersError, Server, StartError, Transport, init_if_empty,
 };
 use tempfile::TempDir;
 
@@ -230,6 +230,63 @@ fn empty_nodes_join_the_one_that_has_data() {
     nodes.servers.clear();
     THREE.into_iter().for_each(|node| nodes.start(node));
     nodes.wait_until_complete(5);
+}
+
+/// The only node with data lost its disk while the others waited to join. All three formed an empty
+/// cluster, which served beside the first one once the disk was mounted again.
+#[test]
+fn nodes_that_have_seen_a_cluster_create_no_other() {
+    let [one, two, three] = THREE;
+    let mut nodes = Nodes::new(None);
+    let address = nodes.address(one);
+    let first = nodes.start_without_list(one);
+    first.client().init(one, address.clone()).unwrap();
+    add(&first.client(), 5);
+    // With another list, the leader adds nobody.
+    first.set_peers(PeerList::new([(one, address)])).unwrap();
+    nodes.start(two);
+    nodes.wait_for(two, |wait| matches!(wait, FormationWait::Admission(_)));
+    let refused = nodes.servers[&two].client().init(two, nodes.address(two));
+    assert!(matches!(refused, Err(ClientError::ClusterExists { .. })));
+
+    nodes.servers.remove(&one).unwrap().shutdown().unwrap();
+    nodes.wait_for(two, |wait| matches!(wait, FormationWait::Answers(_)));
+    let volume = nodes.folder.path().join("volume");
+    fs::rename(nodes.data(one), &volume).unwrap();
+    nodes.servers.clear();
+    THREE.into_iter().for_each(|node| nodes.start(node));
+    for node in [one, two, three] {
+        nodes.wait_for(node, |wait| *wait == FormationWait::MissingCluster(two));
+    }
+
+    nodes.servers.remove(&one).unwrap().shutdown().unwrap();
+    fs::remove_dir_all(nodes.data(one)).unwrap();
+    fs::rename(volume, nodes.data(one)).unwrap();
+    nodes.start(one);
+    nodes.wait_until_complete(5);
+}
+
+#[test]
+fn listed_nodes_of_different_clusters_report_each_other() {
+    let [one, two, _] = THREE;
+    let mut nodes = Nodes::new(None);
+    for node in [one, two] {
+        let address = nodes.address(node);
+        let list = nodes.list();
+        let server = nodes.start_without_list(node);
+        server.client().init(node, address).unwrap();
+        server.set_peers(list).unwrap();
+    }
+    let reports = |nodes: &Nodes, node, other| {
+        let troubles = nodes.servers[&node].status().unwrap().troubles();
+        troubles.contains(&HealthIssue::OtherCluster(other))
+    };
+    eventually("the troubles", || {
+        (reports(&nodes, one, two) && reports(&nodes, two, one)).then_some(())
+    });
+    nodes.lose_disk(two);
+    nodes.wait_until_complete(0);
+    assert!(!reports(&nodes, one, two));
 }
 
 #[test]

@@ -169,7 +169,8 @@ fn check_members(
         // The rosters of a host name no members.
         Ok(Some(roster)) if group.is_none() && roster.members.is_empty() => {
             format!(
-                "node {node} is in no cluster and waits to be attached to one; `init` creates a new cluster"
+                "node {node} is in no cluster yet: with a list of peers, its status says what it \
+                 waits for; otherwise attach it, or create a new cluster with `init`"
             )
         }
         Ok(Some(roster)) if roster.is_current => {

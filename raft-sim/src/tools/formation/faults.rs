@@ -15,8 +15,9 @@ pub(super) struct Plan {
     node_count: u64,
     /// The node that never loses its disk. All lists include it.
     pub(super) keeper: NodeId,
-    /// Whether that node has a cluster from the start.
-    pub(super) is_imported: bool,
+    /// The node that has a cluster from the start. All lists include it, and it keeps its disk
+    /// until the keeper knows of that cluster.
+    pub(super) importer: Option<NodeId>,
     pub(super) replaces_lost: bool,
     has_different_lists: bool,
     /// Whether a disk is lost only while all other nodes are voters that have the data.
@@ -37,7 +38,7 @@ impl Plan {
         Self {
             node_count,
             keeper: NodeId(draw.between(1, node_count)),
-            is_imported: draw.percent(20),
+            importer: Some(NodeId(draw.between(1, node_count))).filter(|_| draw.percent(25)),
             replaces_lost: draw.percent(75),
             has_different_lists: draw.percent(25),
             spares_majority: draw.percent(40),
@@ -78,9 +79,9 @@ impl World {
     /// Returns the nodes of a list for this node.
     pub(super) fn draw_list(&mut self, own: NodeId) -> Vec<NodeId> {
         let differs = self.has_faults && self.plan.has_different_lists && self.draw.percent(60);
-        let keeper = self.plan.keeper;
+        let needed = [Some(own), Some(self.plan.keeper), self.plan.importer];
         let is_listed =
-            |node: &NodeId| !differs || [own, keeper].contains(node) || self.draw.percent(50);
+            |node: &NodeId| !differs || needed.contains(&Some(*node)) || self.draw.percent(50);
         self.plan.nodes().filter(is_listed).collect()
     }
 
@@ -151,7 +152,9 @@ impl World {
 
     fn may_lose_disk(&self, at: usize) -> bool {
         let is_spared = self.plan.spares_majority && !self.has_spare_voter();
-        self.machines[at].member.node != self.plan.keeper && !is_spared
+        let node = self.machines[at].member.node;
+        let is_only_evidence = Some(node) == self.plan.importer && !self.keeper_knows_cluster;
+        node != self.plan.keeper && !is_spared && !is_only_evidence
     }
 
     fn has_spare_voter(&self) -> bool {

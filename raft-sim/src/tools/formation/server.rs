@@ -102,6 +102,12 @@ impl Server {
         self.replica.handle(Event { at, input });
     }
 
+    /// Returns whether the node has a cluster or waits for one, and has nothing left to store.
+    pub(super) fn knows_cluster(&self) -> bool {
+        let wait = self.formation.waiting_for(&self.replica.status());
+        wait.is_none_or(|wait| wait.cluster().is_some()) && self.storing.is_none()
+    }
+
     /// Does the replica's work on the disk, and adds its other outputs to `rest`.
     pub(super) fn settle(
         &mut self,

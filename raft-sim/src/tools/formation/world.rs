@@ -58,6 +58,8 @@ pub(super) struct World {
     pub(super) has_faults: bool,
     pub(super) lost_disks: u64,
     pub(super) has_replaced: bool,
+    /// Whether the node that keeps its disk has named a cluster, and has had time to store that.
+    pub(super) keeper_knows_cluster: bool,
     /// The request that detaches a node. Its outcome may never be known.
     pub(super) detaching: Option<(RequestId, NodeId)>,
     /// Packets and their destinations, by their time of arrival.
@@ -78,12 +80,13 @@ impl World {
             has_faults: true,
             lost_disks: 0,
             has_replaced: false,
+            keeper_knows_cluster: false,
             detaching: None,
             packets: BTreeMap::new(),
             last_id: 0,
         };
         for node in plan.nodes() {
-            let is_imported = plan.is_imported && node == plan.keeper;
+            let is_imported = plan.importer == Some(node);
             let address = format!("net0-{node}");
             let (member, disk) = world.new_store(node, is_imported.then_some(&address));
             let machine = Machine {
@@ -288,6 +291,9 @@ impl World {
             self.take_step(at, step);
         }
         self.settle(at)?;
+        if self.machines[at].member.node == self.plan.keeper {
+            self.keeper_knows_cluster |= self.server(at).knows_cluster();
+        }
         if is_at_step {
             self.strike_at_step(at);
         }

@@ -104,6 +104,7 @@ pub(super) fn refusal(error: &ClientError) -> String {
         ClientError::OtherNode { .. }
         | ClientError::Occupied { .. }
         | ClientError::Wanted { .. }
+        | ClientError::ClusterExists { .. }
         | ClientError::OtherVoters { .. }
         | ClientError::StillAMember { .. }
         | ClientError::Address { .. }

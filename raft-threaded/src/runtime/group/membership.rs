@@ -3,7 +3,7 @@
 //!
 //! Invariant: a repeated request creates no second cluster.
 
-use raft_core::replica::{Admin, AdminStep, RequestError};
+use raft_core::replica::{Admin, AdminStep, FormationWait, RequestError};
 use raft_core::{
     ClusterId, EntryId, IdentityRefusal, Input, MembershipChange, Outcome, Quota, Rejection,
     RequestId, Status, StorageId, Time, Versions,
@@ -189,10 +189,14 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
         is_verified: bool,
     ) -> Result<(), ClientError> {
         let identity = self.replica.identity();
+        let wait = self.state.reporter.waiting_for.as_deref();
         if is_created(&self.replica.status(), &place, io.now)? {
             self.answer_admin(io, request, Ok(AdminOutcome::Existed));
         } else if io.transport.is_wanted(io.now) {
             return Err(ClientError::Wanted { node: place.node });
+        } else if let Some(cluster) = wait.and_then(FormationWait::cluster) {
+            let node = place.node;
+            return Err(ClientError::ClusterExists { node, cluster });
         } else if is_verified {
             let input = Input::Init {
                 request,

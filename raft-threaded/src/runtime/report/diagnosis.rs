@@ -307,6 +307,9 @@ pub(crate) fn membership_change(status: &Status<'_>) -> Option<String> {
     };
     let change = if *before == to.voters {
         format!("configuration {} is not committed yet", status.configured)
+    } else if list(before) == list(&to.voters) {
+        let new = to.voters.difference(before).copied().collect();
+        format!("node {} gets a new store", list(&new))
     } else {
         let before = list(before);
         let after = list(&to.voters);

@@ -15,7 +15,7 @@ pub(crate) mod summary;
 
 use raft_core::record::{Journal, Kind};
 use raft_core::replica::{self, FormationWait, RequestError};
-use raft_core::{ClusterId, RequestId, RoleKind, Span, Status, Time};
+use raft_core::{ClusterId, NodeId, RequestId, RoleKind, Span, Status, Time};
 use tracing::{info, warn};
 
 use self::alerts::Stall;
@@ -68,6 +68,8 @@ pub(crate) struct Reporter {
     pub(crate) link_reports: LinkReports,
     /// The reason why a server with a list of peers had no cluster after its last round.
     pub(crate) waiting_for: Option<Box<FormationWait>>,
+    /// The listed nodes that belonged to another cluster in that round.
+    pub(crate) in_other_clusters: Box<[NodeId]>,
 }
 
 impl Reporter {
@@ -198,6 +200,7 @@ fn cause_of_outage(troubles: Vec<HealthIssue>, view: &View<'_>) -> Option<String
             | HealthIssue::Recovering(_)
             | HealthIssue::ReceivingSnapshot
             | HealthIssue::LessRoom(_)
+            | HealthIssue::OtherCluster(_)
             | HealthIssue::MissingEntry(_)
             | HealthIssue::Loading
             | HealthIssue::RestoreFails(_)

@@ -65,6 +65,7 @@ impl<'a, S: StateMachine> From<&'a Replica<S>> for ReplicaStatus<'a> {
             lost_snapshot: None,
             less_room: None,
             waiting_for: None,
+            in_other_clusters: Vec::new(),
         };
         Self {
             status,
@@ -143,6 +144,7 @@ impl Reporter {
         let is_blank = status.identity.cluster == ClusterId::NONE;
         NodeStatus {
             waiting_for: self.waiting_for.as_deref().filter(|_| is_blank).cloned(),
+            in_other_clusters: self.in_other_clusters.to_vec(),
             lost_snapshot: lost_snapshot.map(|lost| lost.error.to_string()),
             ..node
         }

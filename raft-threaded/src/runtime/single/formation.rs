@@ -66,6 +66,7 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
         {
             self.take_formation_step(io, step);
         }
+        self.report_other_clusters();
         self.publish_report(io);
     }
 
@@ -124,6 +125,17 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
         *reported = wait.cloned().map(Box::new);
     }
 
+    /// Puts the nodes of other clusters into the status, and logs the new ones.
+    fn report_other_clusters(&mut self) {
+        let formation = self.peers.formation.as_ref();
+        let found = formation.map_or(&[][..], Formation::in_other_clusters);
+        let reported = &mut self.state.reporter.in_other_clusters;
+        for node in found.iter().filter(|node| !reported.contains(node)) {
+            warn!(node = node.0, "a listed node belongs to another cluster");
+        }
+        *reported = found.into();
+    }
+
     fn publish_report(&self, io: &mut Io) {
         if let Some(formation) = &self.peers.formation {
             io.transport
@@ -138,6 +150,7 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
             self.take_formation_step(io, step);
         }
         self.report_wait();
+        self.report_other_clusters();
         self.publish_report(io);
     }
 

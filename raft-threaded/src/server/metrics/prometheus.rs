@@ -146,6 +146,7 @@ impl Flags {
                 HealthIssue::Halted(_)
                 | HealthIssue::MachineHangs
                 | HealthIssue::Loading
+                | HealthIssue::OtherCluster(_)
                 | HealthIssue::MissingEntry(_) => {}
                 HealthIssue::SlowLinks => flags.slow_links = true,
                 // Only hosts have these.

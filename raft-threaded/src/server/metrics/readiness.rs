@@ -48,7 +48,9 @@ pub(crate) fn why_not_ready(
 /// Returns the most serious trouble that the clients of a ready node notice.
 pub(crate) fn caveat(troubles: &[HealthIssue]) -> Option<&HealthIssue> {
     troubles.iter().find(|trouble| match trouble {
-        HealthIssue::WritesFail(_) | HealthIssue::StatesDiffer(_) => true,
+        HealthIssue::OtherCluster(_)
+        | HealthIssue::WritesFail(_)
+        | HealthIssue::StatesDiffer(_) => true,
         // Scripts wait for a plain `ok`, and these are a matter for metrics.
         HealthIssue::SnapshotsFail(_)
         | HealthIssue::DiskAlmostFull
@@ -112,6 +114,7 @@ fn explain(trouble: &HealthIssue, status: &ServerStatus) -> String {
             status.data_limit_bytes.unwrap_or(0)
         ),
         HealthIssue::Twin(_)
+        | HealthIssue::OtherCluster(_)
         | HealthIssue::MissingEntry(_)
         | HealthIssue::RestoreFails(_)
         | HealthIssue::MachineHangs

@@ -50,7 +50,8 @@ pub enum ImportError {
     /// The folder belongs to a node that waits to join a cluster.
     #[error(
         "the data folder {directory} belongs to node {node}, which waits to join a cluster, so nothing \
-         was imported; import into an empty folder, before the node's first start"
+         was imported; import into an empty folder: this one holds none of your data, \
+         so you can delete it"
     )]
     #[non_exhaustive]
     Joiner {

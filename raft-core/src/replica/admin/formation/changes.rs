@@ -95,7 +95,9 @@ impl Round<'_> {
         let address = configuration.addresses.get(&old)?;
         let mut stores = stores_of(configuration, new.node).into_iter();
         let is_lost = stores.all(|store| store == new || is_silent(status, store, silence));
-        let is_in_its_place = self.list.address(new.node) == Some(address);
+        // The address may have passed to a node of another deployment, which has another list.
+        let is_in_its_place =
+            self.list.address(new.node) == Some(address) && report.list == self.own.list;
         let is_empty = report.is_newcomer_to(self.own.cluster);
         if !(self.own.replaces_lost && is_lost && is_in_its_place && is_empty) {
             return None;

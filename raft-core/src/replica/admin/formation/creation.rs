@@ -6,7 +6,7 @@
 //!
 //! Invariant: a store is bound to one set of seats at most, and no cluster starts without each
 //! store that still exists. So a store that lasts takes part in one cluster only, however old the
-//! answers are that led to a proposal.
+//! answers are that led to a proposal. A store that has seen a cluster binds itself to no other.
 
 use alloc::vec::Vec;
 
@@ -21,6 +21,8 @@ use super::wait::FormationWait;
 pub(super) enum Creation {
     Bind(Seats),
     Start(Seats),
+    /// Remember that a cluster exists, and wait to get into it.
+    Join(FormationWait),
     Wait(FormationWait),
 }
 
@@ -36,7 +38,7 @@ impl Round<'_> {
             return Creation::Start(seats.clone());
         }
         if let Some(member) = members.next() {
-            return Creation::Wait(self.wait_for_cluster(member));
+            return Creation::Join(self.wait_for_cluster(member));
         }
         let decided = match &self.own.seats {
             _ if !self.own.forms_cluster => Err(FormationWait::Attachment),
@@ -75,10 +77,13 @@ impl Round<'_> {
         let own = self.own.member;
         let agreeing = self.reports.values().filter(|report| self.agrees(report));
         let mut proposed = agreeing.filter_map(|report| report.seats.as_ref());
-        if let Some(seats) = proposed.find(|seats| seats.contains(&own)) {
+        if let Some(seats) = proposed.find(|seats| seats.contains(&own))
+            && !self.own.has_seen_cluster
+        {
             return Ok(seats.clone());
         }
         self.check_answers()?;
+        self.check_no_cluster_was_seen()?;
         self.check_agreement()?;
         // These have a seat for an earlier disk of this node, and go on without it.
         let bound = self.nodes_where(|report| report.seats.is_some());
@@ -96,6 +101,7 @@ impl Round<'_> {
     /// Checks that the cluster to which this store is bound may start.
     fn check_start(&self, seats: &Seats) -> Result<(), FormationWait> {
         self.check_answers()?;
+        self.check_no_cluster_was_seen()?;
         let mut unbound = Vec::new();
         let mut lost = Vec::new();
         for seat in seats.iter().filter(|seat| **seat != self.own.member) {
@@ -134,6 +140,16 @@ impl Round<'_> {
             return Ok(());
         }
         Err(FormationWait::Answers(silent))
+    }
+
+    /// Checks that the nodes are blank because they are new. If the only member of a cluster loses
+    /// its disk before the others have its data, all nodes are blank, too.
+    fn check_no_cluster_was_seen(&self) -> Result<(), FormationWait> {
+        let mut reports = self.reports.values().chain([&self.own]);
+        match reports.find(|report| report.has_seen_cluster) {
+            Some(report) => Err(FormationWait::MissingCluster(report.member.node)),
+            None => Ok(()),
+        }
     }
 
     fn check_agreement(&self) -> Result<(), FormationWait> {

@@ -31,6 +31,8 @@ pub(super) struct Record {
     pub(super) is_new: bool,
     /// The only cluster that this store may help to create. It never changes once it is set.
     pub(super) seats: Option<Seats>,
+    /// Whether the store has learned of a cluster while it was blank. It then creates none.
+    pub(super) has_seen_cluster: bool,
     /// The listed nodes that are or have been voters of this store's cluster.
     pub(super) past_voters: BTreeSet<NodeId>,
 }
@@ -41,6 +43,7 @@ impl Record {
             store,
             is_new: false,
             seats: None,
+            has_seen_cluster: false,
             past_voters: BTreeSet::new(),
         }
     }
@@ -62,6 +65,7 @@ pub(super) struct Report {
     pub(super) is_new: bool,
     /// As in its durable record, while it has no cluster.
     pub(super) seats: Option<Seats>,
+    pub(super) has_seen_cluster: bool,
     pub(super) past_voters: BTreeSet<NodeId>,
     /// The members of its latest configuration.
     pub(super) members: BTreeSet<Member>,
@@ -118,6 +122,7 @@ mod tests {
             store: StorageId(1),
             is_new: true,
             seats: Some([1, 2].map(Member::of).to_vec()),
+            has_seen_cluster: false,
             past_voters: [NodeId(3)].into(),
         }
     }
@@ -126,7 +131,10 @@ mod tests {
     #[test]
     fn version_1_keeps_its_bytes_and_its_cluster_ids() {
         let bytes = encode(&record());
-        assert_eq!(bytes[..bytes.len() - 4], [1, 1, 1, 1, 2, 1, 1, 2, 2, 1, 3]);
+        assert_eq!(
+            bytes[..bytes.len() - 4],
+            [1, 1, 1, 1, 2, 1, 1, 2, 2, 0, 1, 3]
+        );
         assert_eq!(decode(&bytes), Some(record()));
         let seats = record().seats.unwrap();
         assert_eq!(

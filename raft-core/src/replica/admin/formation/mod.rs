@@ -23,7 +23,7 @@ use crate::membership::peer_list::{PeerList, PeerListError};
 use crate::membership::versions::Versions;
 use crate::node::Status;
 use crate::options::Options;
-use crate::types::{ClusterId, Member, NodeId, Span, Time};
+use crate::types::{ClusterId, Member, NodeId, Span, Term, Time};
 use crate::wal::DiskError;
 
 use self::changes::is_silent;
@@ -63,6 +63,8 @@ pub struct Formation {
     idle_rounds: u32,
     attempts: Attempts,
     wait: Option<FormationWait>,
+    /// The nodes that have answered as members of another cluster in the last round.
+    in_other_clusters: Vec<NodeId>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -163,6 +165,7 @@ impl Formation {
             idle_rounds: 0,
             attempts: Attempts::default(),
             wait: None,
+            in_other_clusters: Vec::new(),
         };
         formation.observe(status);
         let others = formation.others().into_iter().map(|(node, _)| node);
@@ -201,6 +204,13 @@ impl Formation {
         self.wait.as_ref().filter(|_| is_blank(status))
     }
 
+    /// Returns the listed nodes that belong to another cluster than this node, for example after an
+    /// import on each node. Report them: clients get different data from the two clusters.
+    #[must_use]
+    pub fn in_other_clusters(&self) -> &[NodeId] {
+        &self.in_other_clusters
+    }
+
     /// Returns the time at which [`Formation::poll`] is due.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Time> {
@@ -224,6 +234,7 @@ impl Formation {
         }
         if !self.has_questions(status) {
             self.attempts = Attempts::default();
+            self.in_other_clusters.clear();
             let until = now + self.election_timeout;
             self.phase = Phase::Pausing { until };
             return None;
@@ -259,6 +270,7 @@ impl Formation {
         let reports: Vec<(NodeId, Report)> = decoded
             .filter_map(|(node, report)| Some((node, report?)))
             .collect();
+        self.in_other_clusters = in_other_clusters(status, &reports);
         if is_blank(status) {
             self.observe(status);
             return self.create(status, reports);
@@ -289,6 +301,8 @@ impl Formation {
             self.record = Record::empty(own.store);
         }
         self.record.is_new |= is_blank(status);
+        // Only a member can have raised the term.
+        self.record.has_seen_cluster |= is_blank(status) && status.term > Term(0);
         // Earlier ones may be those of another cluster, after `Solo` or the restore of a backup.
         let committed = status.committed_configurations();
         for configuration in committed.skip_while(|configuration| !configuration.contains(own)) {
@@ -342,6 +356,7 @@ impl Formation {
             replaces_lost: self.list.replaces_lost,
             is_new: record.is_new && durable.is_new,
             seats: durable.seats.clone().filter(|_| is_blank(status)),
+            has_seen_cluster: record.has_seen_cluster,
             past_voters: record.past_voters.clone(),
             members: status.configuration.members(),
         }
@@ -392,10 +407,13 @@ impl Formation {
         }
         match self.round(status, reports).decide_creation() {
             Creation::Wait(wait) => {
-                if self.wait.as_ref() != Some(&wait) {
-                    self.idle_rounds = 0;
-                }
-                self.wait = Some(wait);
+                self.wait_for(wait);
+                None
+            }
+            Creation::Join(wait) => {
+                self.record.has_seen_cluster = true;
+                let joining = wait.cluster().filter(|_| status.leader.is_some());
+                self.wait_for(joining.map_or(wait, FormationWait::State));
                 None
             }
             Creation::Bind(seats) => {
@@ -413,6 +431,13 @@ impl Formation {
                 Some(FormationStep::Input(Input::Bootstrap { cluster, voters }))
             }
         }
+    }
+
+    fn wait_for(&mut self, wait: FormationWait) {
+        if self.wait.as_ref() != Some(&wait) {
+            self.idle_rounds = 0;
+        }
+        self.wait = Some(wait);
     }
 
     fn learn_past_voters(&mut self, status: &Status<'_>, reports: &[(NodeId, Report)]) {
@@ -465,4 +490,14 @@ impl Formation {
 
 fn is_blank(status: &Status<'_>) -> bool {
     status.identity.cluster == ClusterId::NONE
+}
+
+fn in_other_clusters(status: &Status<'_>, reports: &[(NodeId, Report)]) -> Vec<NodeId> {
+    if is_blank(status) {
+        return Vec::new();
+    }
+    let is_apart =
+        |report: &Report| !report.is_blank() && report.cluster != status.identity.cluster;
+    let apart = reports.iter().filter(|(_, report)| is_apart(report));
+    apart.map(|(node, _)| *node).collect()
 }

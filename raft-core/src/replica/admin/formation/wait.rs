@@ -43,6 +43,12 @@ pub enum FormationWait {
          again; if no unlisted node has data, you can instead call `init` on one node"
     )]
     Unlisted(NodeId),
+    /// All nodes are empty, but this one knows that they had a cluster.
+    #[error(
+        "node {0} has seen a cluster, but no listed node has its data any more: mount the missing \
+         disk, or restore or import the data on one node; `init` creates a new, empty cluster"
+    )]
+    MissingCluster(NodeId),
     /// This node is not to form a cluster, and is no member of one.
     #[error("waiting to be attached: this node was not told to form or join a cluster by itself")]
     Attachment,
@@ -52,10 +58,14 @@ pub enum FormationWait {
          list of peers"
     )]
     Admission(ClusterId),
+    /// The leader of this cluster is sending its state to the node.
+    #[error("joining cluster {0}: waiting for the state that its leader is sending")]
+    State(ClusterId),
     /// An earlier store of this node is a member, and the leader has to replace it.
     #[error(
         "an earlier disk of this node is a member of cluster {0}; waiting for the leader to \
-         replace it, which needs a majority of the voters without this node"
+         replace it, which needs the same list of peers, and a majority of the voters without this \
+         node"
     )]
     AutomaticReplacement(ClusterId),
     /// An earlier store of this node is a member, and an operator has to replace it.
@@ -70,6 +80,29 @@ pub enum FormationWait {
     /// The node cannot store its record.
     #[error("cannot store the record of the formation; trying again: {0}")]
     Disk(DiskError),
+}
+
+impl FormationWait {
+    /// Returns the cluster that the node waits to get into, if it has found one.
+    #[must_use]
+    pub const fn cluster(&self) -> Option<ClusterId> {
+        match self {
+            Self::Admission(cluster)
+            | Self::State(cluster)
+            | Self::AutomaticReplacement(cluster)
+            | Self::ManualReplacement(cluster)
+            | Self::Detached(cluster) => Some(*cluster),
+            Self::Answers(_)
+            | Self::OtherNode(..)
+            | Self::Agreement(_)
+            | Self::Creation(_)
+            | Self::Interrupted(_)
+            | Self::Unlisted(_)
+            | Self::MissingCluster(_)
+            | Self::Attachment
+            | Self::Disk(_) => None,
+        }
+    }
 }
 
 fn names(nodes: &[NodeId]) -> String {

@@ -41,6 +41,10 @@ pub(super) fn for_people(error: &str) -> String {
             "the node encrypts its connections: set {TLS_CA} to the file with its authority's certificates"
         );
     }
+    let is_unknown = |command: &str| error.starts_with(&format!("unknown command '{command}'"));
+    if let Some((_, verb)) = VERBS.iter().find(|(command, _)| is_unknown(command)) {
+        return format!("that node runs a release without `raft-kv {verb}`: ask an upgraded node");
+    }
     let mut text = error.replace(" (FORCE)", " (--force)");
     for (command, verb) in VERBS {
         text = text.replace(command, &format!("`raft-kv {verb}`"));
@@ -59,6 +63,8 @@ mod tests {
         assert_eq!(told, expected);
         let told = for_people("ERR nobody answers at db7:7103 (FORCE)");
         assert_eq!(told, "nobody answers at db7:7103 (--force)");
+        let told = for_people("ERR unknown command 'RAFT.REPLACE', with args beginning with: '3'");
+        assert!(told.starts_with("that node runs a release without `raft-kv replace`"));
         assert!(for_people("BUSY it is").starts_with("BUSY "));
         assert!(for_people("NOAUTH Authentication required.").contains("REDISCLI_AUTH"));
     }

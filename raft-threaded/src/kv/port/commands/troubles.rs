@@ -65,6 +65,7 @@ fn listed(trouble: &HealthIssue, status: &ServerStatus) -> Listed {
         HealthIssue::LessRoom(_) => ("less_room", true),
         HealthIssue::WritesFail(_) => ("writes_fail", true),
         HealthIssue::StatesDiffer(_) => ("states_differ", true),
+        HealthIssue::OtherCluster(_) => ("other_cluster", true),
         HealthIssue::SnapshotsFail(_) => ("snapshots_fail", true),
         HealthIssue::DiskAlmostFull => ("disk_almost_full", true),
         HealthIssue::CannotRestart(_) => ("cannot_restart", true),
