@@ -94,7 +94,7 @@ struct Round<'a> {
 
 impl Round<'_> {
     /// Returns whether a node wants to be a voter in a cluster of the same list.
-    const fn agrees(&self, report: &Report) -> bool {
+    fn agrees(&self, report: &Report) -> bool {
         report.forms_cluster && report.list == self.own.list
     }
 }
