@@ -23,6 +23,7 @@ mod encoded;
 mod encodings;
 mod events;
 mod fetching;
+mod formation;
 mod image_contexts;
 mod imports;
 mod journal;

@@ -401,19 +401,22 @@ impl Formation {
         status: &Status<'_>,
         reports: Vec<(NodeId, Report)>,
     ) -> Option<FormationStep> {
-        // Until the record is durable, this node does not know which seats a restart would find.
-        if self.record != self.durable {
-            return None;
-        }
+        let is_durable = self.record == self.durable;
         match self.round(status, reports).decide_creation() {
-            Creation::Wait(wait) => {
-                self.wait_for(wait);
-                None
-            }
+            // This counts during a write, too: the member may never answer again.
             Creation::Join(wait) => {
                 self.record.has_seen_cluster = true;
-                let joining = wait.cluster().filter(|_| status.leader.is_some());
-                self.wait_for(joining.map_or(wait, FormationWait::State));
+                let writes_fail = !is_durable && matches!(self.wait, Some(FormationWait::Disk(_)));
+                if !writes_fail {
+                    let joining = wait.cluster().filter(|_| status.leader.is_some());
+                    self.wait_for(joining.map_or(wait, FormationWait::State));
+                }
+                None
+            }
+            // Until the record is durable, this node does not know which seats a restart would find.
+            Creation::Wait(_) | Creation::Bind(_) | Creation::Start(_) if !is_durable => None,
+            Creation::Wait(wait) => {
+                self.wait_for(wait);
                 None
             }
             Creation::Bind(seats) => {

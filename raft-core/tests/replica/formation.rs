@@ -1,0 +1,109 @@
+//! Single rounds of a formation. The test plays the disk and carries the answers.
+
+use raft_core::replica::{Formation, FormationStep, FormationWait, Replica};
+use raft_core::wal::DiskError;
+use raft_core::{
+    ClusterId, Configuration, GroupId, Identity, NodeId, Options, PeerList, Restored, Time,
+};
+
+use super::journal::Journal;
+use super::subject::member;
+
+/// A node whose list has nodes 1 and 2.
+struct Listed {
+    replica: Replica<Journal>,
+    formation: Formation,
+    now: Time,
+}
+
+impl Listed {
+    fn blank(node: u64) -> Self {
+        Self::new(node, ClusterId::NONE, Configuration::default())
+    }
+
+    fn only_voter(node: u64, cluster: ClusterId) -> Self {
+        Self::new(node, cluster, Configuration::of_voters([member(node)]))
+    }
+
+    fn new(node: u64, cluster: ClusterId, configuration: Configuration) -> Self {
+        let identity = Identity {
+            group: GroupId(0),
+            cluster,
+            member: member(node),
+        };
+        let now = Time(0);
+        let options = Options::default();
+        let restored = Restored::new(identity, configuration);
+        let replica = Replica::new(now, options, restored, Journal::default()).unwrap();
+        let list = PeerList::new([(NodeId(1), "db1"), (NodeId(2), "db2")]).form_cluster();
+        let versions = replica.known_versions();
+        let formation = Formation::new(list, &options, &replica.status(), versions, None).unwrap();
+        Self {
+            replica,
+            formation,
+            now,
+        }
+    }
+
+    /// Takes steps until the next round begins. Writes end at once with this result, if it is given.
+    fn ask(&mut self, write: Option<Result<(), DiskError>>) {
+        loop {
+            self.now = self.now.max(self.formation.next_deadline().unwrap());
+            match (
+                self.formation.poll(self.now, &self.replica.status()),
+                &write,
+            ) {
+                (Some(FormationStep::Ask { .. }), _) => return,
+                (Some(FormationStep::Store(_)), Some(result)) => {
+                    self.formation.stored(self.now, result.clone());
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Ends the round with the answer that came from the address of a node.
+    fn hear(&mut self, asked: u64, answering: &Self) {
+        let report = answering.formation.report(&answering.replica.status());
+        let answers = [(NodeId(asked), report)];
+        (self.formation).answered(self.now, &self.replica.status(), &answers);
+    }
+
+    fn wait(&self) -> FormationWait {
+        let wait = self.formation.waiting_for(&self.replica.status());
+        wait.unwrap().clone()
+    }
+}
+
+/// The first answer of the only member arrived before the first write had ended, and was dropped.
+/// The member then lost its disk, and the nodes formed a second cluster.
+#[test]
+fn a_cluster_that_answers_during_a_write_counts_as_seen() {
+    let mut node = Listed::blank(1);
+    node.ask(None);
+    node.hear(2, &Listed::only_voter(2, ClusterId(7)));
+    let first_wait = node.wait();
+    node.formation.stored(node.now, Ok(()));
+
+    node.ask(Some(Ok(())));
+    node.hear(2, &Listed::blank(2));
+    assert_eq!(node.wait(), FormationWait::MissingCluster(NodeId(1)));
+    assert_eq!(first_wait, FormationWait::Admission(ClusterId(7)));
+}
+
+#[test]
+fn a_cluster_that_answers_while_writes_fail_counts_as_seen_and_hides_no_error() {
+    let error = DiskError::Full {
+        name: "formation".into(),
+    };
+    let mut node = Listed::blank(1);
+    node.ask(Some(Err(error.clone())));
+    node.hear(2, &Listed::only_voter(2, ClusterId(7)));
+    assert_eq!(node.wait(), FormationWait::Disk(error));
+
+    while matches!(node.wait(), FormationWait::Disk(_)) {
+        node.ask(Some(Ok(())));
+        node.hear(2, &Listed::blank(2));
+    }
+    assert_eq!(node.wait(), FormationWait::MissingCluster(NodeId(1)));
+}
