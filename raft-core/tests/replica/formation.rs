@@ -107,3 +107,17 @@ fn a_cluster_that_answers_while_writes_fail_counts_as_seen_and_hides_no_error() 
     }
     assert_eq!(node.wait(), FormationWait::MissingCluster(NodeId(1)));
 }
+
+/// A node of another deployment had taken over the address of a stopped node. The stopped node was
+/// reported as a member of another cluster, with the advice to empty it.
+#[test]
+fn a_node_is_not_blamed_for_the_cluster_of_another_node_at_its_address() {
+    let mut node = Listed::only_voter(1, ClusterId(7));
+    node.ask(Some(Ok(())));
+    node.hear(2, &Listed::only_voter(1, ClusterId(8)));
+    assert_eq!(node.formation.in_other_clusters(), []);
+
+    node.ask(Some(Ok(())));
+    node.hear(2, &Listed::only_voter(2, ClusterId(8)));
+    assert_eq!(node.formation.in_other_clusters(), [NodeId(2)]);
+}

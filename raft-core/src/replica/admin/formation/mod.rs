@@ -501,6 +501,10 @@ fn in_other_clusters(status: &Status<'_>, reports: &[(NodeId, Report)]) -> Vec<N
     }
     let is_apart =
         |report: &Report| !report.is_blank() && report.cluster != status.identity.cluster;
-    let apart = reports.iter().filter(|(_, report)| is_apart(report));
+    // Another node at a listed address tells nothing about the listed one.
+    let expected = reports
+        .iter()
+        .filter(|(node, report)| report.member.node == *node);
+    let apart = expected.filter(|(_, report)| is_apart(report));
     apart.map(|(node, _)| *node).collect()
 }
