@@ -292,6 +292,20 @@ fn a_failed_import_names_the_cause_leaves_nothing_and_can_be_repeated() {
     assert_eq!(read(&start(&seat, Sum::default()).unwrap()), 7);
 }
 
+/// The program kept its database in the folder of a node that had been started too early. The error
+/// said that the folder held no data and could be deleted.
+#[test]
+fn a_refused_import_does_not_call_the_files_of_the_program_dispensable() {
+    let folder = tempfile::tempdir().unwrap();
+    let joiner = seat(folder.path(), 1);
+    init_joiner(joiner.node, &joiner.data).unwrap();
+    fs::write(joiner.data.join("notes.db"), "the only copy").unwrap();
+    drop(start(&joiner, Sum::default()).unwrap());
+    let refused = import_at(&joiner, &Sum::in_memory(7));
+    let told = refused.unwrap_err().to_string();
+    assert!(told.contains("unless your program keeps files"), "{told}");
+}
+
 #[test]
 fn an_import_refuses_a_folder_with_other_contents_and_leaves_them() {
     let folder = tempfile::tempdir().unwrap();

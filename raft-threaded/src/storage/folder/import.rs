@@ -50,8 +50,8 @@ pub enum ImportError {
     /// The folder belongs to a node that waits to join a cluster.
     #[error(
         "the data folder {directory} belongs to node {node}, which waits to join a cluster, so nothing \
-         was imported; import into an empty folder: this one holds none of your data, \
-         so you can delete it"
+         was imported; import into an empty folder: the node has no data yet, so you can delete \
+         this one unless your program keeps files in it"
     )]
     #[non_exhaustive]
     Joiner {
