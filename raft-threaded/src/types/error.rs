@@ -341,7 +341,7 @@ pub enum ClientError {
     /// The node belongs to no cluster.
     #[error(
         "node {node} is in no cluster yet: with a list of peers, its status says what it waits for; \
-         otherwise attach it with {attach}, or create a new cluster with {init}",
+         otherwise it waits to be attached with {attach}, and {init} creates a new cluster",
         attach = Advised::AttachNode(*node),
         init = Advised::Init
     )]

@@ -186,6 +186,9 @@ fn a_node_says_who_is_silent_and_who_has_another_list() {
     nodes.wait_for(three, |wait| *wait == FormationWait::Agreement(vec![one]));
     let refused = nodes.servers[&one].client().query(());
     assert_eq!(refused, Err(ClientError::NoCluster { node: one }));
+    // `raft-kv members` prints this text, and the guide lists the action under these words.
+    let told = refused.unwrap_err().to_string();
+    assert!(told.contains("waits to be attached"), "{told}");
     let client = nodes.servers[&one].client();
     let timed_out = client.session(Duration::from_millis(50)).propose(&Serde(1));
     assert_eq!(timed_out, Err(ClientError::NoCluster { node: one }));

@@ -170,7 +170,7 @@ fn check_members(
         Ok(Some(roster)) if group.is_none() && roster.members.is_empty() => {
             format!(
                 "node {node} is in no cluster yet: with a list of peers, its status says what it \
-                 waits for; otherwise attach it, or create a new cluster with `init`"
+                 waits for; otherwise it waits to be attached, and `init` creates a new cluster"
             )
         }
         Ok(Some(roster)) if roster.is_current => {
