@@ -9,7 +9,8 @@ use std::time::Duration;
 use raft_core::replica::{FormationWait, Serde};
 use raft_core::{Bytes, ChangeRefusal, NodeId, PeerList, PeerListError, Rejection, Span};
 use raft_threaded::{
-    ClientError, HealthIssue, Mailbox, PeersError, Server, StartError, Transport, init_if_empty,
+    ClientError, Force, HealthIssue, Mailbox, PeersError, Server, StartError, Transport,
+    init_if_empty,
 };
 use tempfile::TempDir;
 
@@ -267,6 +268,39 @@ fn nodes_that_have_seen_a_cluster_create_no_other() {
     fs::rename(volume, nodes.data(one)).unwrap();
     nodes.start(one);
     nodes.wait_until_complete(5);
+}
+
+#[test]
+fn init_ends_the_wait_after_all_nodes_were_emptied_one_after_another() {
+    let [one, two, three] = THREE;
+    let mut nodes = Nodes::new(None).form();
+    for node in [one, two] {
+        nodes.lose_disk(node);
+        nodes.wait_for(node, |wait| wait.cluster().is_some());
+    }
+    nodes.lose_disk(three);
+    for node in THREE {
+        nodes.wait_for(node, |wait| {
+            matches!(wait, FormationWait::MissingCluster(_))
+        });
+    }
+    let client = nodes.servers[&two].client();
+    eventually("init", || client.init(two, nodes.address(two)).ok());
+    nodes.wait_until_complete(0);
+}
+
+#[test]
+fn nodes_that_have_seen_a_cluster_join_its_survivor_after_solo() {
+    let [one, two, three] = THREE;
+    let mut nodes = Nodes::new(None).form();
+    for node in [one, two] {
+        nodes.lose_disk(node);
+        nodes.wait_for(node, |wait| wait.cluster().is_some());
+    }
+    let client = nodes.servers[&three].client();
+    let cluster = client.status().unwrap().node.identity.cluster;
+    client.solo(cluster, Force::Yes).unwrap();
+    nodes.wait_until_complete(7);
 }
 
 #[test]
