@@ -45,7 +45,7 @@ impl Listed {
         }
     }
 
-    /// Takes steps until the next round begins. Writes end at once with this result, if it is given.
+    /// Takes steps until the next round begins. Writes end at once, if a result is given.
     fn ask(&mut self, write: Option<Result<(), DiskError>>) {
         loop {
             self.now = self.now.max(self.formation.next_deadline().unwrap());

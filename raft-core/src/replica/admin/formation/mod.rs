@@ -413,7 +413,7 @@ impl Formation {
                 }
                 None
             }
-            // Until the record is durable, this node does not know which seats a restart would find.
+            // Until the record is durable, it is unknown which seats a restart would find.
             Creation::Wait(_) | Creation::Bind(_) | Creation::Start(_) if !is_durable => None,
             Creation::Wait(wait) => {
                 self.wait_for(wait);
