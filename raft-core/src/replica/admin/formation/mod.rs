@@ -401,19 +401,22 @@ impl Formation {
         status: &Status<'_>,
         reports: Vec<(NodeId, Report)>,
     ) -> Option<FormationStep> {
-        // Until the record is durable, this node does not know which seats a restart would find.
-        if self.record != self.durable {
-            return None;
-        }
+        let is_durable = self.record == self.durable;
         match self.round(status, reports).decide_creation() {
-            Creation::Wait(wait) => {
-                self.wait_for(wait);
-                None
-            }
+            // This counts during a write, too: the member may never answer again.
             Creation::Join(wait) => {
                 self.record.has_seen_cluster = true;
-                let joining = wait.cluster().filter(|_| status.leader.is_some());
-                self.wait_for(joining.map_or(wait, FormationWait::State));
+                let writes_fail = !is_durable && matches!(self.wait, Some(FormationWait::Disk(_)));
+                if !writes_fail {
+                    let joining = wait.cluster().filter(|_| status.leader.is_some());
+                    self.wait_for(joining.map_or(wait, FormationWait::State));
+                }
+                None
+            }
+            // Until the record is durable, it is unknown which seats a restart would find.
+            Creation::Wait(_) | Creation::Bind(_) | Creation::Start(_) if !is_durable => None,
+            Creation::Wait(wait) => {
+                self.wait_for(wait);
                 None
             }
             Creation::Bind(seats) => {
@@ -498,6 +501,10 @@ fn in_other_clusters(status: &Status<'_>, reports: &[(NodeId, Report)]) -> Vec<N
     }
     let is_apart =
         |report: &Report| !report.is_blank() && report.cluster != status.identity.cluster;
-    let apart = reports.iter().filter(|(_, report)| is_apart(report));
+    // Another node at a listed address tells nothing about the listed one.
+    let expected = reports
+        .iter()
+        .filter(|(node, report)| report.member.node == *node);
+    let apart = expected.filter(|(_, report)| is_apart(report));
     apart.map(|(node, _)| *node).collect()
 }
