@@ -6,7 +6,7 @@ use raft_core::{
 };
 
 use super::seconds;
-use super::world::World;
+use super::world::{Machine, World};
 use crate::base::draw::Draw;
 
 /// The faults of a seed.
@@ -101,6 +101,18 @@ impl World {
     pub(super) fn strike_after_answer(&mut self, at: usize) {
         if self.draw.percent(10) {
             self.strike_at_step(at);
+        }
+    }
+
+    /// May destroy the imported data at the first moment at which no second cluster may follow.
+    pub(super) fn strike_importer(&mut self) {
+        let is_importer = |machine: &Machine| Some(machine.member.node) == self.plan.importer;
+        if let Some(at) = self.machines.iter().position(is_importer)
+            && self.has_faults
+            && self.may_lose_disk(at)
+            && self.draw.percent(50)
+        {
+            self.lose_disk(at);
         }
     }
 

@@ -5,7 +5,7 @@ use std::error::Error;
 
 use raft_core::replica::{Applied, Formation, Output, Replica, Serde, SnapshotDone, StateMachine};
 use raft_core::wal::{SnapshotStore, Wal, WalOptions};
-use raft_core::{Action, Event, Input, Member, NodeId, Options, PeerList, Time};
+use raft_core::{Action, ClusterId, Event, Input, Member, NodeId, Options, PeerList, Time};
 
 use crate::base::disk::MemoryDisk;
 
@@ -46,6 +46,8 @@ pub(super) struct OpenRound {
     pub(super) id: u64,
     pub(super) asked: usize,
     pub(super) answers: Vec<(NodeId, Vec<u8>)>,
+    /// Whether one of them comes from a node with a cluster.
+    pub(super) has_member: bool,
     pub(super) until: Time,
 }
 
@@ -55,6 +57,8 @@ pub(super) struct Server {
     pub(super) snapshots: SnapshotStore<MemoryDisk>,
     log: Wal<MemoryDisk>,
     pub(super) round: Option<OpenRound>,
+    /// Whether a round of this process has ended with the answer of a node with a cluster.
+    pub(super) has_met_member: bool,
     /// A record of the formation, and the time at which the disk gets to it.
     pub(super) storing: Option<(Time, Vec<u8>)>,
     /// The addresses from the configuration and the list.
@@ -93,6 +97,7 @@ impl Server {
             snapshots,
             log,
             round: None,
+            has_met_member: false,
             storing: None,
             told: BTreeMap::new(),
         })
@@ -102,10 +107,11 @@ impl Server {
         self.replica.handle(Event { at, input });
     }
 
-    /// Returns whether the node has a cluster or waits for one, and has nothing left to store.
+    /// Returns whether the node has a cluster or has met one, and has nothing left to store. This
+    /// does not ask the formation, which may have overlooked the cluster.
     pub(super) fn knows_cluster(&self) -> bool {
-        let wait = self.formation.waiting_for(&self.replica.status());
-        wait.is_none_or(|wait| wait.cluster().is_some()) && self.storing.is_none()
+        let has_cluster = self.replica.identity().cluster != ClusterId::NONE;
+        (has_cluster || self.has_met_member) && self.storing.is_none()
     }
 
     /// Does the replica's work on the disk, and adds its other outputs to `rest`.

@@ -46,6 +46,8 @@ enum Packet {
         round: u64,
         asked: NodeId,
         report: Vec<u8>,
+        /// Whether the asked node has answered, and has a cluster.
+        is_of_member: bool,
     },
 }
 
@@ -58,7 +60,7 @@ pub(super) struct World {
     pub(super) has_faults: bool,
     pub(super) lost_disks: u64,
     pub(super) has_replaced: bool,
-    /// Whether the node that keeps its disk has named a cluster, and has had time to store that.
+    /// Whether the node that keeps its disk has met a cluster, and has had time to store that.
     pub(super) keeper_knows_cluster: bool,
     /// The request that detaches a node. Its outcome may never be known.
     pub(super) detaching: Option<(RequestId, NodeId)>,
@@ -234,6 +236,9 @@ impl World {
                 reply_to,
             } => {
                 let report = server.formation.report(&server.replica.status());
+                let identity = server.replica.identity();
+                let is_of_member =
+                    identity.member.node == asked && identity.cluster != ClusterId::NONE;
                 self.send(
                     at,
                     reply_to,
@@ -241,6 +246,7 @@ impl World {
                         round,
                         asked,
                         report,
+                        is_of_member,
                     },
                 );
                 self.strike_after_answer(at);
@@ -249,9 +255,11 @@ impl World {
                 round,
                 asked,
                 report,
+                is_of_member,
             } => {
                 if let Some(open) = server.round.as_mut().filter(|open| open.id == round) {
                     open.answers.push((asked, report));
+                    open.has_member |= is_of_member;
                 }
             }
         }
@@ -277,6 +285,7 @@ impl World {
         let has_ended =
             |open: &mut OpenRound| open.answers.len() == open.asked || open.until <= now;
         if let Some(round) = server.round.take_if(has_ended) {
+            server.has_met_member |= round.has_member;
             steps.extend(server.formation.answered(now, &status, &round.answers));
         }
         if server
@@ -291,8 +300,10 @@ impl World {
             self.take_step(at, step);
         }
         self.settle(at)?;
-        if self.machines[at].member.node == self.plan.keeper {
-            self.keeper_knows_cluster |= self.server(at).knows_cluster();
+        let is_keeper = self.machines[at].member.node == self.plan.keeper;
+        if is_keeper && !self.keeper_knows_cluster && self.server(at).knows_cluster() {
+            self.keeper_knows_cluster = true;
+            self.strike_importer();
         }
         if is_at_step {
             self.strike_at_step(at);
@@ -313,6 +324,7 @@ impl World {
                     id: round,
                     asked: nodes.len(),
                     answers: Vec::new(),
+                    has_member: false,
                     // A shorter wait than a driver may take lets more rounds fit into a run.
                     until: now + Span(self.draw.between(timeout.0 / 8, timeout.0)),
                 });
