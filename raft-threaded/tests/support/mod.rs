@@ -42,7 +42,7 @@ pub use self::raft_kv::*;
 pub use self::scarce::{Scarce, lose_follower, scarce_cluster};
 
 /// Time limit after which a test fails. No other result depends on it.
-const PATIENCE: Duration = Duration::from_secs(60);
+pub const PATIENCE: Duration = Duration::from_secs(60);
 /// The bounds of the pause between two questions of [`eventually`].
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(100);

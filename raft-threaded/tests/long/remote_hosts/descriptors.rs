@@ -16,7 +16,7 @@ use raft_threaded::{
 use rustix::process::{Resource, Rlimit, setrlimit};
 
 use super::fixture::{Hosts, Lists, any_port, push};
-use crate::support::{Counter, add, eventually, free_port};
+use crate::support::{Counter, PATIENCE, add, eventually, free_port};
 
 const IS_CHILD: &str = "RAFT_TEST_FEW_FILES";
 const OPEN_FILES: u64 = 256;
@@ -41,16 +41,24 @@ fn with_few_files(test: impl FnOnce()) {
     assert!(has_passed, "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Takes all free descriptors for the length of a shortage, and calls `work` again and again.
-fn during_shortage(mut work: impl FnMut()) {
+/// Takes all free descriptors, and calls `work` again and again. That returns whether the shortage
+/// has had an effect, which takes longer on a busy machine. From then on, it lasts for [`SHORTAGE`].
+fn during_shortage(mut work: impl FnMut() -> bool) {
     let mut taken = Vec::new();
-    let ended = crossbeam_channel::after(SHORTAGE);
-    while ended.is_empty() {
-        taken.extend(std::iter::from_fn(|| File::open("/dev/null").ok()));
-        work();
+    let mut round = || {
         crossbeam_channel::after(Duration::from_millis(1))
             .recv()
             .unwrap();
+        taken.extend(std::iter::from_fn(|| File::open("/dev/null").ok()));
+        work()
+    };
+    let too_late = crossbeam_channel::after(PATIENCE);
+    while !round() {
+        assert!(too_late.is_empty(), "the shortage has no effect");
+    }
+    let ended = crossbeam_channel::after(SHORTAGE);
+    while ended.is_empty() {
+        round();
     }
 }
 
@@ -150,8 +158,8 @@ fn a_long_shortage_halts_no_replica_of_a_host() {
             failures += usize::from(client.propose(Described(1)).is_err());
             let limit = host.status().expect("the host runs").disk_limit;
             is_named |= limit.is_some_and(|text| text.contains("256 open files"));
+            is_named && failures > 0
         });
-        assert!(is_named && failures > 0, "{failures} writes have failed");
         eventually("a write", || client.propose(Described(2)).ok());
         eventually("a snapshot", || client.snapshot().ok());
         assert_eq!(host.status().unwrap().halted, 0);
@@ -165,14 +173,12 @@ fn a_long_shortage_does_not_stop_a_server() {
         let server = start_server(folder.path());
         let client = server.client();
         add(&client, 1);
-        let mut is_named = false;
         during_shortage(|| {
             // Writes fail only if the log needs a file.
             let _ = (0..20).try_for_each(|_| client.propose(Serde(1)).map(drop));
             let limit = client.status().expect("the server runs").node.disk_limit;
-            is_named |= limit.is_some_and(|text| text.contains("256 open files"));
+            limit.is_some_and(|text| text.contains("256 open files"))
         });
-        assert!(is_named);
         eventually("a write", || client.propose(Serde(1)).ok());
         eventually("a snapshot", || client.snapshot().ok());
     });
