@@ -51,6 +51,7 @@ use crate::types::membership::Force;
 /// | move groups, drain or replace hosts, balance leaders | [`Host::admin`] |
 /// | change one group step by step | [`Host::attach`], [`Host::detach`], [`Host::delete`] |
 /// | change the list of hosts | [`Host::set_hosts`] |
+/// | refuse new replicas | [`Host::set_closed`] |
 /// | monitor | [`Host::id`], [`Host::status`], [`Host::groups`] |
 #[cfg_attr(
     feature = "metrics",

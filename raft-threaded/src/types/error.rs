@@ -451,18 +451,6 @@ pub enum ClientError {
         /// The node.
         node: NodeId,
     },
-    /// The node was to create a cluster, but a node in its list of peers has one.
-    #[error(
-        "node {node} has found cluster {cluster} in its list of peers, and its status says how it \
-         gets in; for a cluster of its own, start it without that list"
-    )]
-    #[non_exhaustive]
-    ClusterExists {
-        /// The node.
-        node: NodeId,
-        /// The cluster that it has found.
-        cluster: ClusterId,
-    },
     /// The node was to become a single-node cluster, but other voters may still be running.
     #[error(
         "{others} {}: if a majority of the voters is still running, two clusters will serve diverging histories; \
@@ -532,7 +520,6 @@ impl ClientError {
             | Self::OtherVoters { .. }
             | Self::StillAMember { .. }
             | Self::Wanted { .. }
-            | Self::ClusterExists { .. }
             | Self::Panicked(_)
             | Self::WouldDeadlock { sent: false }
             | Self::NoRandomness => Failure::Refused,

@@ -7,7 +7,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use raft_core::replica::{FormationWait, Serde};
-use raft_core::{Bytes, ChangeRefusal, NodeId, PeerList, PeerListError, Rejection, Span};
+use raft_core::{
+    Bytes, ChangeRefusal, IdentityRefusal, NodeId, PeerList, PeerListError, Rejection, Span,
+};
 use raft_threaded::{
     ClientError, Force, HealthIssue, Mailbox, PeersError, Server, StartError, Transport,
     init_if_empty,
@@ -251,7 +253,9 @@ fn nodes_that_have_seen_a_cluster_create_no_other() {
     nodes.start(two);
     nodes.wait_for(two, |wait| matches!(wait, FormationWait::Admission(_)));
     let refused = nodes.servers[&two].client().init(two, nodes.address(two));
-    assert!(matches!(refused, Err(ClientError::ClusterExists { .. })));
+    let found = nodes.servers[&one].status().unwrap().node.identity.cluster;
+    let occupied = Rejection::Identity(IdentityRefusal::Occupied { found });
+    assert_eq!(refused, Err(occupied.into()));
 
     nodes.servers.remove(&one).unwrap().shutdown().unwrap();
     nodes.wait_for(two, |wait| matches!(wait, FormationWait::Answers(_)));

@@ -104,7 +104,6 @@ pub(super) fn refusal(error: &ClientError) -> String {
         ClientError::OtherNode { .. }
         | ClientError::Occupied { .. }
         | ClientError::Wanted { .. }
-        | ClientError::ClusterExists { .. }
         | ClientError::OtherVoters { .. }
         | ClientError::StillAMember { .. }
         | ClientError::Address { .. }

@@ -194,9 +194,8 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
             self.answer_admin(io, request, Ok(AdminOutcome::Existed));
         } else if io.transport.is_wanted(io.now) {
             return Err(ClientError::Wanted { node: place.node });
-        } else if let Some(cluster) = wait.and_then(FormationWait::cluster) {
-            let node = place.node;
-            return Err(ClientError::ClusterExists { node, cluster });
+        } else if let Some(found) = wait.and_then(FormationWait::cluster) {
+            return Err(Rejection::Identity(IdentityRefusal::Occupied { found }).into());
         } else if is_verified {
             let input = Input::Init {
                 request,
