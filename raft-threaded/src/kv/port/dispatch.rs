@@ -121,6 +121,8 @@ pub(super) fn agreement_reply(replica: &Replica<KvStore>, success: Reply) -> Rep
 }
 
 /// Returns the next command to execute, or its immediate reply; none if no complete command has arrived.
+// A call from another codegen unit would copy the large result. The same holds for `send`.
+#[inline]
 pub(crate) fn next(
     connection: &mut Connection,
     commands: &mut u64,
@@ -183,6 +185,7 @@ pub(crate) fn next(
 }
 
 /// Returns the request to the replica with the position and the context of its reply, or an immediate reply.
+#[inline]
 pub(crate) fn send(
     parsed: Parsed,
     connection: &mut Connection,
