@@ -25,10 +25,16 @@ const PART_BYTES: usize = 64 << 10;
 /// The complete contents of a replica's snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaImage<I> {
-    pub(crate) agreed: Versions,
     /// Boxed, because an image determines the size of every output.
-    pub(crate) sessions: Box<Sessions>,
+    pub(crate) replica: Box<ReplicaPart>,
     pub(crate) machine: I,
+}
+
+/// The part of a [`ReplicaImage`] that the replica adds to the image of its state machine.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ReplicaPart {
+    pub(crate) agreed: Versions,
+    pub(crate) sessions: Sessions,
     /// The context of the state machine, for an image that is read back as a check.
     pub(crate) context: Option<ImageContext>,
 }
@@ -89,17 +95,19 @@ fn read_head(source: &mut dyn Source) -> Result<Versions, ImageError> {
 
 impl<I: Image> Image for ReplicaImage<I> {
     fn write(&self, sink: &mut dyn Sink) -> Result<(), ImageError> {
-        write_head(self.agreed, sink)?;
-        self.sessions.write(sink)?;
-        write_in(self.context.as_ref(), &self.machine, sink)
+        write_head(self.replica.agreed, sink)?;
+        self.replica.sessions.write(sink)?;
+        write_in(self.replica.context.as_ref(), &self.machine, sink)
     }
 
     fn read(source: &mut dyn Source) -> Result<Self, ImageError> {
         let image = Self {
-            agreed: read_head(source)?,
-            sessions: Sessions::read(source)?.into(),
+            replica: Box::new(ReplicaPart {
+                agreed: read_head(source)?,
+                sessions: Sessions::read(source)?,
+                context: source.context().cloned(),
+            }),
             machine: I::read(source)?,
-            context: source.context().cloned(),
         };
         if source.read(&mut [0])? > 0 {
             return Err(ImageError::Malformed(
@@ -112,7 +120,7 @@ impl<I: Image> Image for ReplicaImage<I> {
 
 #[cfg(test)]
 mod tests {
-    use super::{ReplicaImage, copy_without_sessions};
+    use super::{ReplicaImage, ReplicaPart, copy_without_sessions};
     use crate::membership::versions::Versions;
     use crate::replica::{Image, ImageError, Serde, Sessions};
     use crate::types::{EntryId, Span};
@@ -127,11 +135,14 @@ mod tests {
         let mut sessions = Sessions::default();
         sessions.pass(Span(5));
         sessions.register(EntryId::of(1, 7), 8, 100);
-        ReplicaImage {
+        let replica = ReplicaPart {
             agreed: AGREED,
-            sessions: sessions.into(),
-            machine: Serde(300),
+            sessions,
             context: None,
+        };
+        ReplicaImage {
+            replica: replica.into(),
+            machine: Serde(300),
         }
     }
 
@@ -161,10 +172,8 @@ mod tests {
     /// Programs without agreements can read it, so the way back to them stays open.
     #[test]
     fn an_image_without_an_agreement_has_no_bytes_for_one() {
-        let plain = ReplicaImage {
-            agreed: Versions::default(),
-            ..image()
-        };
+        let mut plain = image();
+        plain.replica.agreed = Versions::default();
         let mut expected = bytes_of(&image());
         expected.splice(..9, [1]);
         let found = bytes_of(&plain);
@@ -178,10 +187,10 @@ mod tests {
         copy_without_sessions(&mut &bytes_of(&image())[..], &mut copy, |_, _, _| Ok(())).unwrap();
         let copy = read(&copy).unwrap();
         assert_eq!(copy.machine, image().machine);
-        assert_eq!(copy.agreed, AGREED);
-        let clock = image().sessions.clock();
-        assert_eq!(*copy.sessions, Sessions::starting_at(clock));
-        assert_ne!(copy.sessions, image().sessions);
+        assert_eq!(copy.replica.agreed, AGREED);
+        let clock = image().replica.sessions.clock();
+        assert_eq!(copy.replica.sessions, Sessions::starting_at(clock));
+        assert_ne!(copy.replica.sessions, image().replica.sessions);
     }
 
     #[test]

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use crate::entry::{Entry, Payload};
 use crate::membership::versions::Versions;
 use crate::snapshot::SnapshotMeta;
-use crate::state::replica_image::ReplicaImage;
+use crate::state::replica_image::{ReplicaImage, ReplicaPart};
 use crate::state::sessions::table::Sessions;
 use crate::types::{EntryId, Index, RequestId, Span, Time};
 
@@ -250,14 +250,14 @@ impl<S: StateMachine> Executor<S> {
         self.stopwatch.ended(Method::Restore, id.index);
         // The state from which they came may have been wrong.
         named("Reply::drop", Some(id.index), || self.unclaimed = None);
-        self.sessions = *image.sessions;
-        self.agreed = image.agreed;
+        self.sessions = image.replica.sessions;
+        self.agreed = image.replica.agreed;
         members::tell(
             &mut self.machine,
             snapshot.configured,
             &snapshot.configuration,
         );
-        tell_restored(&mut self.machine, id, image.agreed);
+        tell_restored(&mut self.machine, id, image.replica.agreed);
         // Events of a restore belong to no entry.
         take_events(&mut self.machine, Some(id.index));
         self.elapsed.restored(self.now);
@@ -286,12 +286,12 @@ impl<S: StateMachine> Executor<S> {
         let image = image.map_err(|failure| self.failures.image = Some(failure));
         let is_sound = self.is_sound_after("StateMachine::image");
         let (machine, context) = image.ok().filter(|_| is_sound)?;
-        Some(ReplicaImage {
+        let replica = Box::new(ReplicaPart {
             agreed: self.agreed,
-            sessions: self.sessions.clone().into(),
-            machine,
+            sessions: self.sessions.clone(),
             context,
-        })
+        });
+        Some(ReplicaImage { replica, machine })
     }
 
     /// Answers requests whose entry has been applied.

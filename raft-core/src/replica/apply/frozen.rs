@@ -57,7 +57,11 @@ impl<I: Image> FrozenState<I> {
         #[expect(deprecated, reason = "as above")]
         let hasher = SipHasher::new();
         let mut hashing = Hashing { hasher, is_over };
-        let sessions = self.image.sessions.write_without_replies(&mut hashing);
+        let sessions = self
+            .image
+            .replica
+            .sessions
+            .write_without_replies(&mut hashing);
         let write = || sessions.and_then(|()| self.image.machine.write(&mut hashing));
         let written = MachineFailure::catch("Image::write", write);
         StateHash {

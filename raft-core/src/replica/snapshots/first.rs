@@ -8,12 +8,11 @@
 use alloc::boxed::Box;
 
 use crate::membership::change::ADDRESS_BYTES_MAX;
-use crate::membership::versions::Versions;
 use crate::replica::machine::panics::named;
 use crate::replica::{MachineFailure, SnapshotJob, StateMachine};
 use crate::snapshot::SnapshotMeta;
 use crate::state::image::Image;
-use crate::state::replica_image::ReplicaImage;
+use crate::state::replica_image::{ReplicaImage, ReplicaPart};
 use crate::store::StoreState;
 use crate::types::{ClusterId, EntryId, Identity, Index, Term};
 use crate::wal::{
@@ -122,9 +121,10 @@ impl<I: Image> FirstSnapshot<I> {
         let durable = call(machine, "StateMachine::durable", S::durable)?;
         let id = first_entry(options, durable.unwrap_or_default().applied)?;
         let image = ReplicaImage {
-            agreed: Versions::default(),
-            sessions: Box::default(),
-            context: call(machine, "StateMachine::image_context", S::image_context)?,
+            replica: Box::new(ReplicaPart {
+                context: call(machine, "StateMachine::image_context", S::image_context)?,
+                ..ReplicaPart::default()
+            }),
             machine: call(machine, "StateMachine::image", S::image)?,
         };
         Ok(Self {
@@ -154,7 +154,7 @@ impl<I: Image> FirstSnapshot<I> {
             image,
         } = self;
         let to = disk.clone();
-        let context = image.context.clone();
+        let context = image.replica.context.clone();
         // The image is dropped before a second one is read.
         let write =
             move || create_store(to, identity, &meta, options, &mut |sink| image.write(sink));

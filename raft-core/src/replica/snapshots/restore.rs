@@ -55,11 +55,11 @@ impl<S: StateMachine> Replica<S> {
             id.index > self.applied,
             "a restored snapshot is newer than the state machine"
         );
-        if self.known_versions().cover(image.agreed) {
+        if self.known_versions().cover(image.replica.agreed) {
             let snapshot = restore.snapshot.clone();
             self.restore(id, Some(Loaded { snapshot, image }));
         } else {
-            self.node.halt_as_outdated(image.agreed);
+            self.node.halt_as_outdated(image.replica.agreed);
         }
     }
 

@@ -159,7 +159,7 @@ fn encode<I: Image>(
     let checksum = crc32fast::hash(&value);
     value.extend_from_slice(&checksum.to_le_bytes());
     // The log is compacted once the snapshot is reported, so the image has to be readable.
-    decode::<I>(meta.id, &value, image.context.as_ref())?;
+    decode::<I>(meta.id, &value, image.replica.context.as_ref())?;
     Ok(value)
 }
 
@@ -212,19 +212,16 @@ mod tests {
     use alloc::vec::Vec;
 
     use super::{TableSnapshots, decode, encode};
-    use crate::membership::versions::Versions;
     use crate::node::tests::snapshot;
-    use crate::replica::{ReplicaImage, Serde, Sessions};
+    use crate::replica::{ReplicaImage, Serde};
     use crate::types::EntryId;
 
     #[test]
     fn a_value_that_is_changed_cut_or_of_another_snapshot_is_refused() {
         let id = EntryId::of(1, 7);
         let image = ReplicaImage {
-            agreed: Versions::default(),
-            sessions: Sessions::default().into(),
+            replica: alloc::boxed::Box::default(),
             machine: Serde(5_u8),
-            context: None,
         };
         let value = encode(&snapshot(7), &image).unwrap();
         let read = |id, value: &[u8]| decode::<Serde<u8>>(id, value, None).ok();
