@@ -59,10 +59,8 @@ fn a_server_may_block_on_a_runtime_if_it_is_started_outside_of_async_code() {
     init(std::slice::from_ref(&seat)).unwrap();
     let runtime = runtime();
     let handle = runtime.handle().clone();
-    let start = move || {
-        let options = server_options(&seat.data, seat.address.parse().unwrap());
-        Server::start(options, Doubler(handle.clone()))
-    };
+    let options = server_options(&seat.data, seat.address.parse().unwrap());
+    let start = move || Server::start(options.clone(), Doubler(handle.clone()));
 
     let Err(StartError::Machine(failure)) = runtime.block_on(async { start() }) else {
         panic!("expected a panic of the state machine");
