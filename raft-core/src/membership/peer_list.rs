@@ -69,7 +69,8 @@ impl PeerList {
     /// Lets an empty node become a voter by itself. The listed nodes create a cluster if all of
     /// them are empty; otherwise an empty one joins the cluster that exists.
     ///
-    /// There is never a second cluster while one listed node keeps its data folder.
+    /// There is never a second cluster while one listed node keeps a data folder that has joined or
+    /// seen the first.
     #[must_use]
     pub const fn form_cluster(mut self) -> Self {
         self.forms_cluster = true;
