@@ -312,8 +312,7 @@ impl Configuration {
                 self.known(*node)?;
                 // An interrupted replacement leaves a second store, which must not keep the old
                 // address occupied.
-                let members = self.members().into_iter();
-                for member in members.filter(|member| member.node == *node) {
+                for member in self.stores_of(*node) {
                     self.set_address(member, address)?;
                 }
             }
@@ -345,11 +344,17 @@ impl Configuration {
                 MemberChange::Demote { .. } | MemberChange::SetAddress { .. } => {}
             }
         }
-        for member in self.members() {
-            if removed.contains(&member.node) {
+        for node in removed {
+            for member in self.stores_of(node) {
                 self.remove(member);
             }
         }
+    }
+
+    /// Returns the members with this node id. An interrupted replacement leaves a second one.
+    pub(crate) fn stores_of(&self, node: NodeId) -> Vec<Member> {
+        let members = self.members().into_iter();
+        members.filter(|member| member.node == node).collect()
     }
 
     /// Returns a member whose new address belongs to another node.

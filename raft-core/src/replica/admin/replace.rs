@@ -43,13 +43,7 @@ impl Admin {
     }
 }
 
-/// Returns the members with this node id. An interrupted replacement leaves a second one.
-pub(super) fn stores_of(configuration: &Configuration, node: NodeId) -> Vec<Member> {
-    let members = configuration.members().into_iter();
-    members.filter(|member| member.node == node).collect()
-}
-
 /// Returns the changes that remove all stores of a node.
 pub(super) fn removals(configuration: &Configuration, node: NodeId) -> Vec<MemberChange> {
-    alloc::vec![MemberChange::Remove { node }; stores_of(configuration, node).len()]
+    alloc::vec![MemberChange::Remove { node }; configuration.stores_of(node).len()]
 }

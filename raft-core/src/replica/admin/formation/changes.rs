@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use crate::membership::change::MemberChange;
 use crate::node::Status;
 use crate::replica::admin::Admin;
-use crate::replica::admin::replace::{removals, stores_of};
+use crate::replica::admin::replace::removals;
 use crate::types::{Member, NodeId, Span};
 
 use super::Round;
@@ -93,7 +93,7 @@ impl Round<'_> {
             .member_of(new.node)
             .filter(|old| *old != new)?;
         let address = configuration.addresses.get(&old)?;
-        let mut stores = stores_of(configuration, new.node).into_iter();
+        let mut stores = configuration.stores_of(new.node).into_iter();
         let is_lost = stores.all(|store| store == new || is_silent(status, store, silence));
         // The address may have passed to a node of another deployment, which has another list.
         let is_in_its_place =
