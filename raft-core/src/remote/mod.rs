@@ -4,6 +4,8 @@
 //! its clients, and turns their bytes into [`Work`] for replicas. `RemoteClient` and `serve_clients` of `raft-threaded` add
 //! sockets, TLS and threads to them, and `raft-sim` runs them on simulated links. So your own end works with those of `raft-threaded`.
 //!
+//! A program that only calls a cluster needs just [`ClusterClient`], which the clients of both crates implement.
+//!
 //! # The contract
 //!
 //! - Time is monotonic, in nanoseconds. The same seed and calls give the same outputs.
@@ -66,6 +68,7 @@
 
 mod backup;
 mod client;
+mod cluster_client;
 mod format;
 mod fuzz;
 mod link_id;
@@ -79,6 +82,7 @@ pub use self::client::Client;
 pub use self::client::error::TaskError;
 pub use self::client::interface::{ClientInput, ClientOptions, ClientOutput, LinkError};
 pub use self::client::task::{Reply, Task};
+pub use self::cluster_client::ClusterClient;
 pub use self::format::calls::{AdminRequest, Joiner, MemberList};
 pub use self::link_id::LinkId;
 pub use self::port::Port;

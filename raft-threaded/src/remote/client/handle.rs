@@ -33,31 +33,46 @@ const DROP_WAIT: Duration = Duration::from_millis(200);
 /// Receives the encoded reply, or an error.
 pub(crate) type Done = Box<dyn FnOnce(Result<Reply, TaskError>) + Send>;
 
+/// The error that a caller wants.
+pub(super) trait CallError: Send + 'static {
+    fn of(error: TaskError, timeout: Duration) -> Self;
+}
+
+impl CallError for RemoteError {
+    fn of(error: TaskError, timeout: Duration) -> Self {
+        Self::of(error, timeout)
+    }
+}
+
+impl CallError for TaskError {
+    fn of(error: TaskError, _: Duration) -> Self {
+        error
+    }
+}
+
 /// The driver's end of a request whose reply is awaited. It reports an error if the driver drops it.
-pub(super) struct Answered<T> {
+pub(super) struct Answered<T, E: CallError> {
     /// The place for the result, until that is there.
-    pub(super) outcome: Option<Arc<Outcome<T, RemoteError>>>,
+    pub(super) outcome: Option<Arc<Outcome<T, E>>>,
     pub(super) timeout: Duration,
 }
 
-impl<T> Answered<T> {
+impl<T, E: CallError> Answered<T, E> {
     /// Stores the result for the waiting caller. Only the first call has an effect.
-    pub(super) fn with(&mut self, result: Result<T, RemoteError>) {
+    pub(super) fn with(&mut self, result: Result<T, TaskError>) {
         if let Some(outcome) = self.outcome.take() {
+            let result = result.map_err(|error| E::of(error, self.timeout));
             outcome.change(|slot| *slot = Some(result));
         }
     }
 }
 
-impl<T> Drop for Answered<T> {
+impl<T, E: CallError> Drop for Answered<T, E> {
     /// Stores an error if there is no result yet: the driver's thread or the code that decodes the reply has panicked. It also runs
     /// for a request that was never sent, and `RemoteClient::pend` then replaces the error.
     fn drop(&mut self) {
         if self.outcome.is_some() {
-            self.with(Err(RemoteError::Unknown {
-                timeout: self.timeout,
-                last: "the client panicked".to_string(),
-            }));
+            self.with(Err(TaskError::Unknown("the client panicked".to_string())));
         }
     }
 }
@@ -153,7 +168,7 @@ impl Handle {
     }
 
     /// Counts a new request in the counter `own` of its client, and in that of the driver. Refuses it if that client has too many.
-    pub(super) fn take_place(&self, own: &Arc<AtomicUsize>) -> Result<Place, RemoteError> {
+    pub(super) fn take_place(&self, own: &Arc<AtomicUsize>) -> Result<Place, TaskError> {
         self.waiting.fetch_add(1, Ordering::Relaxed);
         let waiting = own.fetch_add(1, Ordering::Relaxed);
         // After a refusal, the drop of the place takes both counts back.
@@ -162,7 +177,7 @@ impl Handle {
             in_driver: Arc::clone(&self.waiting),
         };
         if waiting >= self.requests_max {
-            return Err(not_sent(format!(
+            return Err(TaskError::NotDone(format!(
                 "{waiting} requests of this client wait already"
             )));
         }
@@ -170,13 +185,15 @@ impl Handle {
     }
 
     /// Starts a request. Its caller gets the result on the thread of the driver.
-    pub(super) fn ask(&self, submission: Submission) -> Result<(), RemoteError> {
+    pub(super) fn ask(&self, submission: Submission) -> Result<(), TaskError> {
         let is_sent = match &self.submissions {
             Some(sender) => sender.send(submission).is_ok(),
             None => false,
         };
         if !is_sent {
-            return Err(not_sent("the thread of this client has ended".to_string()));
+            return Err(TaskError::NotDone(
+                "the thread of this client has ended".to_string(),
+            ));
         }
         self.wakeup.notify();
         Ok(())
@@ -198,13 +215,5 @@ impl Drop for Handle {
         if is_idle && thread::current().id() != self.thread {
             let _ = self.ended.recv_timeout(DROP_WAIT);
         }
-    }
-}
-
-/// Returns the error for a request that has not left this process.
-const fn not_sent(last: String) -> RemoteError {
-    RemoteError::NotDone {
-        timeout: Duration::ZERO,
-        last,
     }
 }

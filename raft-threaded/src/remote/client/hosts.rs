@@ -52,11 +52,7 @@ impl RemoteHosts {
     /// without a leader takes no places from others.
     #[must_use]
     pub fn group<S>(&self, group: GroupId) -> RemoteClient<S> {
-        RemoteClient {
-            group: Some(group),
-            waiting: Default::default(),
-            ..self.0.share(self.0.timeout)
-        }
+        self.0.for_group(group)
     }
 
     /// Returns an administrator of all groups. Each procedure runs on a host that reaches the most

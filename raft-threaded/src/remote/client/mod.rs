@@ -5,6 +5,7 @@
 
 pub(super) mod admin;
 mod backups;
+mod cluster_client;
 mod event_loop;
 mod handle;
 pub(super) mod hosts;
@@ -22,7 +23,7 @@ use raft_core::replica::{Command, Filter, Position, Stale, StateMachine};
 use raft_core::{Consistency, GroupId};
 use serde::Serialize;
 
-use self::handle::{Answered, Caller, Done, Handle, Submission};
+use self::handle::{Answered, CallError, Caller, Done, Handle, Submission};
 use self::watch::Remote;
 use super::options::RemoteOptions;
 use crate::base::clock::span;
@@ -180,11 +181,25 @@ impl<S> RemoteClient<S> {
     /// The subscriber continues at another server if its own fails, is cut off, or no longer has the events. It gets an error
     /// if none serves it within the timeout.
     pub fn watch<E: Command>(&self, after: Position, filter: Filter) -> Watch<E> {
-        let source = Remote::new(RemoteClient {
+        let source = Remote::new(self.for_polls());
+        Watch::new((Box::new(source), self.driver.service()), after, filter)
+    }
+
+    /// Returns a client for the polls of a subscriber.
+    fn for_polls(&self) -> RemoteClient<()> {
+        RemoteClient {
             is_subscriber: true,
             ..self.share(self.timeout)
-        });
-        Watch::new((Box::new(source), self.driver.service()), after, filter)
+        }
+    }
+
+    /// Returns a client of a group, with its own count of requests.
+    fn for_group<T>(&self, group: GroupId) -> RemoteClient<T> {
+        RemoteClient {
+            group: Some(group),
+            waiting: Arc::default(),
+            ..self.share(self.timeout)
+        }
     }
 
     /// Returns a client for any state machine that shares connections and sessions with this one.
@@ -201,7 +216,7 @@ impl<S> RemoteClient<S> {
 
     /// Passes a request to the thread that serves all clones, which calls `done` with its result. After an error, the request was not sent,
     /// and `done` is not called.
-    fn ask(&self, task: Task, done: Done) -> Result<(), RemoteError> {
+    fn ask(&self, task: Task, done: Done) -> Result<(), TaskError> {
         let place = if self.is_subscriber {
             None
         } else {
@@ -225,28 +240,33 @@ impl<S> RemoteClient<S> {
         if self.driver.service().would_deadlock() {
             return Err(RemoteError::Refused(WOULD_DEADLOCK.to_string()));
         }
-        let reply = self.pend(task, Ok).wait()?;
+        let reply = self.pend::<_, RemoteError>(task, Ok).wait()?;
         finish(Ok(reply), read, self.timeout)
     }
 
     /// Starts a request whose reply can be awaited. `read` decodes it on the thread that serves all clones.
-    fn pend<T: Send + 'static>(&self, task: Task, read: Read<T>) -> Pending<T, RemoteError> {
+    fn pend<T: Send + 'static, E: CallError>(
+        &self,
+        task: Task,
+        read: impl FnOnce(Reply) -> Result<T, TaskError> + Send + 'static,
+    ) -> Pending<T, E> {
         let outcome = Arc::new(Slot::new(None));
         let mut answered = Answered {
             outcome: Some(Arc::clone(&outcome)),
             timeout: self.timeout,
         };
-        let timeout = self.timeout;
-        let done = move |result| answered.with(finish(result, read, timeout));
+        let done = move |result: Result<Reply, TaskError>| answered.with(result.and_then(read));
         if let Err(error) = self.ask(task, Box::new(done)) {
             // The drop of `answered` has stored its own error, which the true one replaces.
-            outcome.change(|slot| *slot = Some(Err(error)));
+            outcome.change(|slot| *slot = Some(Err(E::of(error, Duration::ZERO))));
         }
 
         // This is the result of a wait on the driver's own thread. The request is under way by then, so its outcome is unknown.
-        let refuse = || RemoteError::Unknown {
-            timeout: Duration::ZERO,
-            last: WOULD_DEADLOCK.to_string(),
+        let refuse = || {
+            E::of(
+                TaskError::Unknown(WOULD_DEADLOCK.to_string()),
+                Duration::ZERO,
+            )
         };
         Pending::new(outcome, None, self.driver.service(), refuse)
     }
@@ -360,6 +380,7 @@ impl<S: StateMachine> RemoteClient<S> {
         let timeout = self.timeout;
         let done = move |result| done(finish(result, read, timeout));
         self.ask(task, Box::new(done))
+            .map_err(|error| RemoteError::of(error, Duration::ZERO))
     }
 }
 
@@ -396,7 +417,8 @@ fn finish<T>(
 
 /// A [`RemoteClient`] whose requests return a [`Pending`], which can be awaited on any executor.
 ///
-/// Created by [`RemoteClient::to_async`].
+/// Created by [`RemoteClient::to_async`]. Code that takes it as a [`ClusterClient`](raft_core::remote::ClusterClient) also runs
+/// in the simulator. That trait adds groups, timeouts, a clock and sleeping.
 ///
 /// ```
 /// # use raft_core::replica::{Serde, StateMachine};
