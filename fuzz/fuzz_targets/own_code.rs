@@ -35,7 +35,7 @@ static TARGET: LazyLock<Target> = LazyLock::new(|| {
         return target(shop::simulation(bug_of(name)));
     }
     let bug = bug_of(name);
-    let hotel = |uses| Reception { uses, bug };
+    let hotel = |uses| Reception::new(uses, bug);
     match program {
         "plain" => target(Simulation::new(hotel(0))),
         "store" => target(Simulation::new(hotel(STORE))),

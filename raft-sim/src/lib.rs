@@ -11,6 +11,7 @@
 //! | test its store, and its upgrade | [`guide::programs`], [`NodeContext`], [`Upgrade`] |
 //! | test it in many groups on shared hosts | [`Simulation::groups`] |
 //! | check what sick nodes and overload cost with your options | [`degradation`] |
+//! | give it a command line | `Simulation::main`, with the feature `cli` |
 //! | fuzz a state machine | [`Simulation::fuzz_machine`], [`Simulation::fuzz`] |
 //! | control faults yourself | [`Cluster`], [`AdminCommand`], [`scenario`] |
 //! | test your own runtime, or a recorded history | [`conformance`], [`history`] |
@@ -85,8 +86,8 @@
 //! | `simulation/` | the plan of faults and requests for a seed, its execution, and the checks after faults end |
 //! | `analysis/` | failures: shrinking, schedule files, stories and timelines; [`sweep`] summarizes many runs |
 //! | [`client`] | the user's client code in the simulation |
-//! | `tools/` | [`scenario`]: text scenarios; [`explore`]: exhaustive exploration; [`graphs`]: liveness with links that stay cut; [`degradation`]: sick nodes and overload; [`formation`]: clusters that form by themselves; [`incident`]: replays of recorded production nodes |
-//! | `bin/` | the command `raft-sim`, which uses only the public API |
+//! | `tools/` | [`scenario`]: text scenarios; [`explore`]: exhaustive exploration; [`graphs`]: liveness with links that stay cut; [`degradation`]: sick nodes and overload; [`formation`]: clusters that form by themselves; [`incident`]: replays of recorded production nodes; `cli/`: the subcommands that run seeds, for any workload |
+//! | `bin/` | the command `raft-sim`, with the other subcommands |
 //!
 //! # Out of scope
 //!
@@ -117,6 +118,9 @@ pub use raft_core;
 
 #[doc(inline)]
 pub use self::analysis::sweep;
+#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub use self::tools::cli;
 #[doc(inline)]
 pub use self::tools::{degradation, explore, formation, graphs, incident, scenario};
 #[doc(inline)]

@@ -14,9 +14,13 @@ use crate::workload::{Request, Workload, guidance};
 
 /// The number of requests whose replies are compared before and after a check.
 const REHEARSED: u64 = 200;
+/// The most seeds that a check runs without nodes. Each later run ends with such requests anyway.
+const DIRECT_SEEDS: usize = 64;
 
 impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     /// Executes the runs of several seeds, up to the first violation. Prints what they have [left untested](Coverage).
+    ///
+    /// The first 64 seeds run [without nodes](Simulation::without_nodes) before, because that finds most bugs much sooner.
     ///
     /// # Panics
     ///
@@ -61,12 +65,16 @@ impl Runner {
         let mut proved = false;
         let mut coverage = Coverage::default();
         let before = self.rehearse();
-        for seed in seeds.clone() {
-            let (report, covered) = self.cover(seed);
-            coverage.merge(&covered);
-            if report.verdict == Verdict::Violation {
-                panic!("{report}\n{}\n{}", self.explain(&report), report.advice());
+        if self.settings.has_nodes && !self.settings.is_fuzzed() {
+            let mut direct = self.clone();
+            direct.settings.has_nodes = false;
+            for seed in seeds.clone().take(DIRECT_SEEDS) {
+                coverage.merge(&direct.cover_or_panic(seed).1);
             }
+        }
+        for seed in seeds.clone() {
+            let (report, covered) = self.cover_or_panic(seed);
+            coverage.merge(&covered);
             proved |= report.verdict == Verdict::Clean;
         }
         // A run is too short to notice a clock that counts seconds.
@@ -84,6 +92,22 @@ impl Runner {
             "seeds {seeds:?} prove nothing: no run committed entries under faults"
         );
         coverage.assert_reached(&seeds);
+    }
+
+    #[track_caller]
+    fn cover_or_panic(&self, seed: u64) -> (Report, Coverage) {
+        let (report, coverage) = self.cover(seed);
+        if let Some(violation) = &report.violation {
+            let story = self.explain(&report);
+            let advice = report.advice();
+            if self.settings.has_nodes {
+                panic!("{report}\n{story}\n{advice}");
+            }
+            panic!(
+                "seed {seed}: without nodes: violation\n  {violation}\n{story}\nAfter `Simulation::without_nodes`, {advice}"
+            );
+        }
+        (report, coverage)
     }
 
     #[track_caller]

@@ -22,7 +22,7 @@ use crate::events::trace::Happening;
 use crate::judge::{Invariant, Violation};
 use crate::simulation::{
     AGAIN, Asked, Course, Fault, FaultKind, Keep, Plan, READY, REPETITIONS, Report, Runner,
-    Simulation, TURN, Target, register_setup,
+    SMALL_SEGMENT_BYTES, Simulation, TURN, Target, register_setup,
 };
 use crate::workload::Workload;
 use crate::workload::erased::ErasedMachine;
@@ -55,6 +55,8 @@ pub struct Shrunk {
 const PLAN_TRIES: u64 = 400;
 /// Limit of events in all attempts with a single node, and in those with the plan while a test waits. It takes seconds.
 const EVENTS_MAX: u64 = 1_000_000;
+/// The cost of a request that goes straight to the checker's machines.
+const EVENTS_PER_REQUEST: u64 = 4;
 /// The longest run of a single node. Without one, time costs nothing.
 const ALONE_MAX: Span = Span::from_millis(3_600_000);
 /// Limit of played lines. It applies twice, and each takes about ten seconds.
@@ -118,7 +120,7 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
 }
 
 impl Runner {
-    fn shrink(&self, seed: u64, progress: &mut dyn FnMut(u64)) -> Option<Shrunk> {
+    pub(crate) fn shrink(&self, seed: u64, progress: &mut dyn FnMut(u64)) -> Option<Shrunk> {
         quietly(|| {
             let mut shrunk = self.shrink_within(&self.run(seed), u64::MAX, progress)?;
             if !shrunk.violation.invariant.is_liveness()
@@ -185,8 +187,8 @@ impl Runner {
         };
         let violation = (0..runs).find_map(|_| {
             let report = self.run_plan(&plan);
-            *events_left =
-                events_left.saturating_sub(report.events.max(plan.requests.len() as u64) + 1);
+            let requests = EVENTS_PER_REQUEST * plan.requests.len() as u64;
+            *events_left = events_left.saturating_sub(report.events.max(requests) + 1);
             shrunk.violation.again(report.violation)
         });
         let Some(violation) = violation else {
@@ -199,36 +201,55 @@ impl Runner {
 
     /// Sends the requests to a single node without faults, and minimizes them. Returns false if that shows no violation.
     fn shrink_alone(&self, shrunk: &mut Shrunk) -> bool {
-        let course = self.course(&shrunk.plan, Keep::TRACE);
         let mut planned = shrunk.plan.requests.clone().into_iter();
         let mut left = EVENTS_MAX;
-        let version = self.workload.hooks.fresh().commands_version();
-        // Only a machine with deadlines needs the pauses between the requests.
-        let [dense, paused] = [false, true].map(|pauses| alone(&course, version, pauses));
-        let direct = paused.clone().without_nodes();
-        let mut plans = [dense, direct, paused]
-            .into_iter()
-            .filter(|plan| plan.is_direct() || plan.time <= ALONE_MAX);
-        if !plans.any(|plan| self.attempt(shrunk, plan, &mut left) == Some(true)) {
+        // Attempts without a node are the cheapest, and a node without pauses has the simplest story.
+        let direct = [
+            (Pace::Dense, false),
+            (Pace::Paused, false),
+            (Pace::Exact, false),
+        ];
+        let on_node = [(Pace::Dense, true), (Pace::Paused, true)];
+        if self.shrink_requests(shrunk, &direct, &mut left) {
+            self.shrink_requests(shrunk, &on_node[..1], &mut left);
+        } else if !self.shrink_requests(shrunk, &on_node, &mut left) {
             return false;
-        }
-        minimize(shrunk.plan.requests.clone(), |requests| {
-            let mut plan = shrunk.plan.clone();
-            plan.requests = requests.to_vec();
-            self.attempt(shrunk, plan, &mut left)
-        });
-        if !shrunk.plan.faults.is_empty() {
-            let plan = Plan {
-                faults: Vec::new(),
-                ..shrunk.plan.clone()
-            };
-            self.attempt(shrunk, plan, &mut left);
         }
         let ops = set_of(shrunk.plan.requests.iter().map(|request| request.op));
         shrunk.faults.clear();
         shrunk
             .requests
             .retain(|_| planned.next().is_some_and(|asked| ops.contains(&asked.op)));
+        true
+    }
+
+    /// Minimizes the requests in the first of these ways that shows the violation: each has a pace, and may have a node.
+    fn shrink_requests(&self, shrunk: &mut Shrunk, ways: &[(Pace, bool)], left: &mut u64) -> bool {
+        let course = self.course(&shrunk.plan, Keep::TRACE);
+        let version = self.workload.hooks.fresh().commands_version();
+        let mut plans = ways.iter().filter_map(|(pace, has_node)| {
+            let plan = alone(&course, version, *pace);
+            if *has_node {
+                (plan.time <= ALONE_MAX).then_some(plan)
+            } else {
+                Some(plan.without_nodes())
+            }
+        });
+        if !plans.any(|plan| self.attempt(shrunk, plan, left) == Some(true)) {
+            return false;
+        }
+        minimize(shrunk.plan.requests.clone(), |requests| {
+            let mut plan = shrunk.plan.clone();
+            plan.requests = requests.to_vec();
+            self.attempt(shrunk, plan, left)
+        });
+        if !shrunk.plan.faults.is_empty() {
+            let plan = Plan {
+                faults: Vec::new(),
+                ..shrunk.plan.clone()
+            };
+            self.attempt(shrunk, plan, left);
+        }
         true
     }
 
@@ -394,9 +415,20 @@ impl Schedule {
     }
 }
 
+/// The times at which a single node gets the requests of a run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pace {
+    /// One after another. Only a machine with deadlines needs more.
+    Dense,
+    /// With their pauses, and with the time that the node needs for its start and for each request.
+    Paused,
+    /// At their own times, which repeats a run without nodes.
+    Exact,
+}
+
 /// Returns a plan for a single node that gets the commands of a traced run in the order of its log, with the queries between
 /// them. Commands that were not applied come last: a node may have panicked at one of them.
-fn alone(course: &Course, version: u32, pauses: bool) -> Plan {
+fn alone(course: &Course, version: u32, pace: Pace) -> Plan {
     let mut ordered = Vec::new();
     let mut rest = Vec::new();
     let end = Time(course.report.time.0);
@@ -415,8 +447,14 @@ fn alone(course: &Course, version: u32, pauses: bool) -> Plan {
         }
     }
     let mut plan = Plan::plain(course.report.seed, 1);
-    let earliest = |time: Time| READY + Span(if pauses { time.0 } else { 0 });
-    let mut at = READY;
+    plan.wal_options.segment_bytes = SMALL_SEGMENT_BYTES;
+    let (start, turn) = if pace == Pace::Exact {
+        (Time(0), Span(1))
+    } else {
+        (READY, TURN)
+    };
+    let earliest = |time: Time| start + Span(if pace == Pace::Dense { 0 } else { time.0 });
+    let mut at = start;
     let mut sent = BTreeSet::new();
     let target = Target::Leader;
     let agree = |at| {
@@ -431,21 +469,24 @@ fn alone(course: &Course, version: u32, pauses: bool) -> Plan {
     };
     for (number, (time, op)) in ordered.into_iter().chain(rest).enumerate() {
         if agreement.take_if(|before| *before == number).is_some() {
-            at = at + TURN;
-            plan.faults.push(agree(at));
+            // It comes before the requests of the same time.
+            plan.faults.push(agree(at + turn));
+            if pace != Pace::Exact {
+                at = at + turn;
+            }
         }
         let op = course.repeated.get(&op).copied().unwrap_or(op);
         // The other requests from that number on register sessions.
         if op < AGAIN && sent.insert(op) {
-            at = earliest(time).max(at + TURN);
+            at = earliest(time).max(at + turn);
             plan.requests.push(Asked { at, target, op });
         }
     }
     if agreement.is_some() {
-        at = at + TURN;
+        at = at + turn;
         plan.faults.push(agree(at));
     }
-    plan.time = Span(earliest(end).max(at).0 + TURN.0);
+    plan.time = Span(earliest(end).max(at).0 + turn.0);
     plan
 }
 

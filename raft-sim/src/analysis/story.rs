@@ -22,8 +22,10 @@ use crate::world::player::Play;
 
 /// How often a shrunk run is tried, because it may depend on the order of a hash map.
 const ATTEMPTS: usize = 20;
-/// The most lines of such a run that are shown.
-const LUCKY_LINES_MAX: usize = 12;
+/// The most lines that are shown if the choice of the commands does not matter.
+const ARBITRARY_LINES_MAX: usize = 12;
+/// A failure that needs more requests than this needs their number, for example to fill a batch.
+const BATCH_MIN: usize = 32;
 
 impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     /// Formats a minimal run of this simulation.
@@ -43,7 +45,7 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
 }
 
 impl Runner {
-    pub(super) fn story(&self, shrunk: &Shrunk) -> String {
+    pub(crate) fn story(&self, shrunk: &Shrunk) -> String {
         if !shrunk.violation.invariant.concerns_machine() {
             return shrunk.steps(&self.request_texts(shrunk));
         }
@@ -59,10 +61,19 @@ impl Runner {
         let is_luck = violation.is_none() || shrunk.violation.is_unrepeatable();
         let lines = lines(&trace, |_| true).into_iter();
         let lines = lines.map(|(_, line)| shortened(&line)).collect();
-        story + &joined(lines, if is_luck { LUCKY_LINES_MAX } else { usize::MAX })
+        let is_batch = shrunk.plan.requests.len() > BATCH_MIN;
+        story
+            + &joined(
+                lines,
+                if is_luck || is_batch {
+                    ARBITRARY_LINES_MAX
+                } else {
+                    usize::MAX
+                },
+            )
     }
 
-    fn picture(&self, shrunk: &Shrunk) -> String {
+    pub(crate) fn picture(&self, shrunk: &Shrunk) -> String {
         let Play { violation, trace } = self.again(shrunk);
         let timeline = Timeline {
             title: &format!("seed {}, shrunk", shrunk.plan.seed),

@@ -11,7 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::hash::mix;
 use crate::judge::Violation;
-use crate::simulation::{GROUP, OPERATOR, Profile, Report, SHARED_LOG, Scope, Verdict};
+use crate::simulation::{
+    GROUP, OPERATOR, Profile, Report, SHARED_LOG, Scope, Verdict, WITHOUT_NODES,
+};
 
 /// The result of one run, written as a line of JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -137,6 +139,7 @@ impl Record {
             && self.hits.contains_key(GROUP) == other.hits.contains_key(GROUP)
             && self.hits.contains_key(SHARED_LOG) == other.hits.contains_key(SHARED_LOG)
             && self.hits.contains_key(OPERATOR) == other.hits.contains_key(OPERATOR)
+            && self.hits.contains_key(WITHOUT_NODES) == other.hits.contains_key(WITHOUT_NODES)
             && (self.from, self.to) == (other.from, other.to)
     }
 }
@@ -271,8 +274,37 @@ pub fn simulated(span: Span) -> String {
     }
 }
 
+/// The text of a sweep, with the commands that show its violations.
+pub(crate) struct Summary<'a> {
+    sweep: &'a Sweep,
+    command: &'a str,
+    flags: &'a str,
+}
+
 impl fmt::Display for Sweep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.summary("raft-sim", "").fmt(f)
+    }
+}
+
+impl fmt::Display for Summary<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.sweep.show_totals(f)?;
+        self.show_violations(f)
+    }
+}
+
+impl Sweep {
+    /// Returns its text for a program. `flags` are those that the records lack.
+    pub(crate) const fn summary<'a>(&'a self, command: &'a str, flags: &'a str) -> Summary<'a> {
+        Summary {
+            sweep: self,
+            command,
+            flags,
+        }
+    }
+
+    fn show_totals(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some((first, last)) = self.records().next().zip(self.records().last()) else {
             return writeln!(f, "nothing ran");
         };
@@ -328,16 +360,17 @@ impl fmt::Display for Sweep {
                 silent.len()
             )?;
         }
-        self.show_violations(f)
+        Ok(())
     }
 }
 
 /// Number of violations that are printed; the rest is only counted.
 const SHOWN: usize = 20;
 
-impl Sweep {
+impl Summary<'_> {
     fn show_violations(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let broken = self.records.values().filter_map(|record| {
+        let command = self.command;
+        let broken = self.sweep.records.values().filter_map(|record| {
             let violation = record.violation.as_ref()?;
             Some((record, violation))
         });
@@ -360,12 +393,15 @@ impl Sweep {
             if record.hits.contains_key(OPERATOR) {
                 flags += " --procedures";
             }
-            flags += &format!(" --time {}ms", record.time_ns / 1_000_000);
+            if record.hits.contains_key(WITHOUT_NODES) {
+                flags += " --without-nodes";
+            }
+            flags += &format!(" --time {}ms{}", record.time_ns / 1_000_000, self.flags);
             if let Some(bug) = &record.planted {
                 flags += &format!(" --plant {bug}");
             }
-            writeln!(f, "  raft-sim shrink {}{flags}", record.seed)?;
-            writeln!(f, "  raft-sim view {}{flags} --html run.html", record.seed)?;
+            writeln!(f, "  {command} shrink {}{flags}", record.seed)?;
+            writeln!(f, "  {command} view {}{flags} --html run.html", record.seed)?;
         }
         match broken.count() {
             count if count > SHOWN => writeln!(f, "\nand {} more", count - SHOWN),

@@ -1,25 +1,28 @@
 //! The calls of a client to one cluster.
 
 use std::fmt;
-use std::marker::PhantomData;
 
 use raft_core::replica::{RequestError, Serial, SessionId, StateMachine};
 use raft_core::{NodeId, Span};
 
+use super::conversions::Conversions;
 use super::environment::Environment;
 use super::mishap::{Mishap, NODES};
+use super::outage::Aim;
 use super::shared_site::SharedSite;
 use super::site::{Answer, Message, Outcome, Site};
+use crate::base::draw::Draw;
 use crate::base::text::shortened;
-use crate::workload::Request;
-use crate::workload::erased::{ErasedCommand, erase_request};
+use crate::workload::coverage::Coverage;
 use crate::workload::machine::Machine;
+use crate::workload::upgrade::VersionedMachine;
+use crate::workload::{RemoteMachine, Request};
 
 /// A client's access to a cluster with the nodes 1, 2 and 3. Any node accepts any request, and forwards it to the leader.
 pub struct Connection<S: Machine + 'static> {
     environment: Environment,
     site: SharedSite<Site>,
-    machine: PhantomData<fn() -> S>,
+    conversions: Conversions<S>,
 }
 
 type Reply<S> = Result<<S as StateMachine>::Reply, CallError>;
@@ -44,11 +47,15 @@ pub enum CallError {
 }
 
 impl<S: Machine + 'static> Connection<S> {
-    pub(super) const fn new(environment: Environment, site: SharedSite<Site>) -> Self {
+    pub(super) const fn new(
+        environment: Environment,
+        site: SharedSite<Site>,
+        conversions: Conversions<S>,
+    ) -> Self {
         Self {
             environment,
             site,
-            machine: PhantomData,
+            conversions,
         }
     }
 
@@ -103,14 +110,18 @@ impl<S: Machine + 'static> Connection<S> {
     ) -> Reply<S> {
         let ticket = self.transmit(
             node,
-            Message::InSession(serial, ErasedCommand::new(command)),
+            Message::InSession(serial, (self.conversions.command)(command)),
         );
         self.wait(ticket, timeout)
     }
 
     /// Sends a request without waiting, so that several requests overlap.
     pub fn send(&self, node: NodeId, request: Request<S::Command, S::Query>) -> Ticket {
-        self.transmit(node, Message::Plain(erase_request(request)))
+        let request = match request {
+            Request::Command(command) => Request::Command((self.conversions.command)(command)),
+            Request::Query(query) => Request::Query((self.conversions.query)(query).query),
+        };
+        self.transmit(node, Message::Plain(request))
     }
 
     /// Waits for the reply to a request of this connection. After a timeout, it can be called again.
@@ -120,7 +131,9 @@ impl<S: Machine + 'static> Connection<S> {
     /// If there is no reply within the timeout.
     pub fn wait(&self, ticket: Ticket, timeout: Span) -> Reply<S> {
         match self.outcome(ticket, timeout)? {
-            Answer::Reply(reply) => Ok(reply.typed::<S::Reply>().clone()),
+            Answer::Reply(reply) => {
+                (self.conversions.reply)(&reply).ok_or(CallError::Failed(RequestError::Unreadable))
+            }
             Answer::Session(_) => unreachable!("registrations have no public ticket"),
         }
     }
@@ -129,7 +142,8 @@ impl<S: Machine + 'static> Connection<S> {
     /// see [`Environment::settle`]. The function must not use the connection or the environment.
     pub fn inspect<T>(&self, inspect: impl FnOnce(&S) -> T) -> T {
         let site = self.site.borrow();
-        inspect(site.run.cluster.world.judge.machines.original().typed())
+        let original = site.run.cluster.world.judge.machines.original();
+        inspect(self.conversions.machine(original))
     }
 
     fn transmit(&self, node: NodeId, message: Message) -> Ticket {
@@ -138,9 +152,16 @@ impl<S: Machine + 'static> Connection<S> {
             "expected a node from 1 to {NODES}, found {node}"
         );
         let sessions_expire = self.site.borrow().sessions_expire;
-        let (number, mishap) = self.environment.next_request([5, 20, 40], |draw, percent| {
-            Mishap::draw(draw, percent, sessions_expire)
-        });
+        let draw = |draw: &mut Draw, percent| Mishap::draw(draw, percent, sessions_expire);
+        // A lost reply outlasts any timeout.
+        let has_deadlines = self.site.borrow().has_deadlines();
+        let draw_outage = |draw: &mut Draw, aim| {
+            let is_reply = draw.percent(50);
+            (aim == Aim::Deadlines && has_deadlines).then_some(Mishap::Overdue { is_reply })
+        };
+        let (number, mishap) = self
+            .environment
+            .next_request([5, 20, 40], &draw, &draw_outage);
         self.site.borrow_mut().send(number, node, message, mishap);
         Ticket(number)
     }
@@ -162,13 +183,45 @@ impl<S: Machine + 'static> Connection<S> {
             Err(CallError::Timeout) => "a timeout".to_string(),
             Err(error) => format!("an error: {error}"),
         }));
+        note_outcome(&mut site.coverage, outcome.as_ref().err());
         outcome
     }
 }
 
+impl<Old: RemoteMachine, New: RemoteMachine> Connection<VersionedMachine<Old, New>> {
+    /// Returns the connection as a client of the old program has it, like
+    /// [`RemoteCluster::for_old_program`](super::RemoteCluster::for_old_program).
+    #[must_use]
+    pub fn for_old_program(&self) -> Connection<Old> {
+        let conversions = Conversions::of_old_client::<New>();
+        Connection::new(self.environment.clone(), self.site.clone(), conversions)
+    }
+
+    /// Returns the connection as a client of the new program has it, like
+    /// [`RemoteCluster::for_new_program`](super::RemoteCluster::for_new_program).
+    #[must_use]
+    pub fn for_new_program(&self) -> Connection<New> {
+        let conversions = Conversions::of_new_client::<Old>();
+        Connection::new(self.environment.clone(), self.site.clone(), conversions)
+    }
+}
+
+fn note_outcome(coverage: &mut Coverage, error: Option<&CallError>) {
+    let is_unknown = error == Some(&CallError::Failed(RequestError::Unknown));
+    let is_refused = matches!(error, Some(CallError::Failed(_))) && !is_unknown;
+    coverage.note_outcome("`NodeDown`", error == Some(&CallError::NodeDown));
+    coverage.note_outcome("`Timeout`", error == Some(&CallError::Timeout));
+    coverage.note_outcome("`Failed` with an unknown outcome", is_unknown);
+    coverage.note_outcome("`Failed` with another error", is_refused);
+}
+
 impl<S: Machine + 'static> Clone for Connection<S> {
     fn clone(&self) -> Self {
-        Self::new(self.environment.clone(), self.site.clone())
+        Self::new(
+            self.environment.clone(),
+            self.site.clone(),
+            self.conversions,
+        )
     }
 }
 

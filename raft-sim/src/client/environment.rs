@@ -9,18 +9,20 @@ use std::rc::Rc;
 use std::thread::panicking;
 
 use raft_core::collections::{IdMap, sort_by_key};
-use raft_core::{Bytes, Span, Time};
+use raft_core::{Bytes, Options, Span, Time};
 
 use super::connection::Connection;
-use super::mishap::{Cause, MISHAPS, Mishap, NODES, RequestKey};
+use super::conversions::Conversions;
+use super::mishap::{Cause, MISHAPS, Mishap, NODES, OUTAGES, RequestKey};
+use super::outage::{Aim, Outages};
 use super::shared_site::SharedSite;
 use super::site::{AnySite, Site, WAY};
 use super::tasks::{MAIN, Tasks};
 use crate::base::draw::Draw;
 use crate::base::text::joined;
 use crate::judge::{Invariant, Violation};
-use crate::simulation::{Asked, Keep, MILLI, Plan, READY, Runner, Simulation, TURN, Target};
-use crate::workload::coverage::Coverage;
+use crate::simulation::{Asked, Keep, MILLI, READY, Runner, Simulation, TURN, Target};
+use crate::workload::coverage::{Coverage, Fact};
 use crate::workload::erased::MachineType;
 use crate::workload::machine::Machine;
 use crate::workload::{Idle, Workload};
@@ -48,6 +50,9 @@ struct State {
     seed: u64,
     now: Time,
     time_max: Span,
+    /// The options of all clusters, if the user has set them.
+    options: Option<Options>,
+    outages: Outages,
     /// A fuzzer's input, and the part of it that no mishap has used yet.
     input: Option<(Bytes, Draw)>,
     /// The random numbers of each task.
@@ -68,7 +73,21 @@ struct State {
     violation: Option<Violation>,
 }
 
+/// The settings that all runs of a client share.
+#[derive(Clone, Debug)]
+pub(super) struct Settings {
+    pub(super) time_max: Span,
+    pub(super) options: Option<Options>,
+    /// The input of a fuzzer, if that determines the mishaps.
+    pub(super) input: Option<Bytes>,
+}
+
 impl State {
+    /// Returns the time in which the client has to return.
+    fn time_limit(&self) -> Span {
+        Span(self.time_max.0.saturating_add(self.outages.allowance().0))
+    }
+
     /// Returns the seed of the next cluster.
     fn next_seed(&self) -> u64 {
         self.seed ^ (self.sites.len() as u64) << 48
@@ -85,7 +104,7 @@ impl Environment {
     }
 
     /// Starts a cluster like [`Environment::cluster`]. The workload checks its state, and for a minute sends about 50
-    /// requests a second, as other clients would.
+    /// requests a second, as other clients would. For an upgrade, see [`Connection::for_new_program`].
     pub fn cluster_with<W: Workload + Send + Sync + 'static>(
         &self,
         workload: W,
@@ -144,16 +163,18 @@ impl Environment {
 
     pub(super) fn new(
         seed: u64,
-        input: Option<&Bytes>,
-        time_max: Span,
+        settings: &Settings,
         causes: Option<&[Cause]>,
         keep: Keep,
     ) -> Self {
         let given = causes.into_iter().flatten();
+        let input = settings.input.as_ref();
         Self(Rc::new(RefCell::new(State {
             seed,
             now: READY,
-            time_max,
+            time_max: settings.time_max,
+            options: settings.options,
+            outages: Outages::new(seed, input.is_some()),
             input: input.map(|input| (input.clone(), Draw::of_input(input))),
             draws: IdMap::new(),
             requests: IdMap::new(),
@@ -175,14 +196,19 @@ impl Environment {
         load: Span,
     ) -> Connection<W::Machine> {
         let runner = Simulation::new(workload).erased();
-        Connection::new(self.clone(), self.add_plain_site(&runner, load))
+        let site = self.add_plain_site(runner, load);
+        Connection::new(self.clone(), site, Conversions::plain())
     }
 
-    fn add_plain_site(&self, runner: &Runner, load: Span) -> SharedSite<Site> {
+    fn add_plain_site(&self, mut runner: Runner, load: Span) -> SharedSite<Site> {
+        runner.settings.options = self.options();
         let mut state = self.0.borrow_mut();
         let number = state.sites.len();
+        let mut plan = runner.settings.plain_plan(state.next_seed(), NODES);
+        // With a long election timeout, the first leader comes later.
+        state.now = state.now.max(plan.ready_at());
         let now = state.now;
-        let mut plan = Plan::plain(state.next_seed(), NODES);
+        let outages = state.outages.clone();
         let mut draw = Draw::new(plan.seed, 0);
         for op in 1..=load.0 / LOAD_GAP.0 {
             let at = now + Span((op - 1) * LOAD_GAP.0 + draw.below(LOAD_GAP.0));
@@ -197,7 +223,7 @@ impl Environment {
         }
         drop(state);
         self.add_site(runner.workload.machine_type, |_, keep| {
-            Site::new(runner.prepare(&plan, keep))
+            Site::new(runner.prepare(&plan, keep), outages)
         })
     }
 
@@ -217,14 +243,17 @@ impl Environment {
     }
 
     /// Returns the number and the mishap of the next request. The seed picks one of the `percents` of requests that `draw` gives a mishap.
+    /// In some seeds, `draw_outage` replaces a part of them.
     pub(super) fn next_request(
         &self,
         percents: [u64; 3],
-        draw: impl FnOnce(&mut Draw, u64) -> Option<Mishap>,
+        draw: &dyn Fn(&mut Draw, u64) -> Option<Mishap>,
+        draw_outage: &dyn Fn(&mut Draw, Aim) -> Option<Mishap>,
     ) -> (usize, Option<Mishap>) {
         let state = &mut *self.0.borrow_mut();
         let number = state.sent;
         state.sent += 1;
+        state.outages.note_request(state.now);
         let task = state.tasks.running.unwrap_or(MAIN);
         let requests = state.requests.get_or_default(task);
         let key = RequestKey {
@@ -245,10 +274,15 @@ impl Environment {
                 .then(|| draw(rest, 100))
                 .flatten(),
             None => draw(
-                &mut Draw::new(state.seed, key.stream()),
+                &mut Draw::new(state.seed, key.stream(MISHAPS)),
                 Draw::new(state.seed, MISHAPS).pick(&percents),
             ),
         };
+        let mut outage = Draw::new(state.seed, key.stream(OUTAGES));
+        let aim = state
+            .outages
+            .draw(state.now, &mut Draw::new(state.seed, OUTAGES), &mut outage);
+        let mishap = aim.and_then(|aim| draw_outage(&mut outage, aim)).or(mishap);
         state.causes.extend(
             mishap
                 .clone()
@@ -261,7 +295,7 @@ impl Environment {
     pub(super) fn deadline(&self, span: Span) -> Time {
         self.assert_may_block();
         let state = self.0.borrow();
-        let left = (state.time_max.0).saturating_sub((state.now - READY).0);
+        let left = (state.time_limit().0).saturating_sub((state.now - READY).0);
         // A client that unwinds gets more time, for calls in `Drop`.
         let longest = if panicking() { SETTLING.0 } else { left };
         state.now + Span(span.0.min(longest).max(WAY.0))
@@ -273,14 +307,17 @@ impl Environment {
         state.now = end;
         let advance = |site: &SharedSite<dyn AnySite>| site.borrow_mut().advance(end);
         let took = (end - READY).0 / MILLI;
-        let limit = state.time_max.0 / MILLI;
-        let late = (took >= limit || state.sent > REQUESTS_MAX).then(|| {
+        let broken = state.sites.iter().find_map(advance);
+        let limit = state.time_limit().0 / MILLI;
+        let sent = state.sent - state.outages.requests();
+        let late = (took >= limit || sent > REQUESTS_MAX).then(|| {
+            let millis = state.time_max.0 / MILLI;
             let text = format!(
-                "the client does not return within {limit} simulated ms (`ClientSimulation::time`) and {REQUESTS_MAX} requests"
+                "the client does not return within {millis} simulated ms (`ClientSimulation::time`) and {REQUESTS_MAX} requests"
             );
             Violation::new(Invariant::OutcomesInTime, None, text)
         });
-        let Some(found) = state.sites.iter().find_map(advance).or(late) else {
+        let Some(found) = broken.or(late) else {
             return;
         };
         // A second panic aborts the process, so it is the last resort against a `Drop` that retries without end.
@@ -324,9 +361,29 @@ impl Environment {
         self.0.borrow().seed
     }
 
-    /// Returns the situations of the clients. Those of a workload are meant for its own requests.
+    pub(super) fn options(&self) -> Option<Options> {
+        self.0.borrow().options
+    }
+
+    pub(super) fn outages(&self) -> Outages {
+        self.0.borrow().outages.clone()
+    }
+
+    /// Returns what the run has tested. The situations of a workload are meant for its own requests.
     pub(super) fn coverage(&self) -> Coverage {
-        self.0.borrow().coverage.clone()
+        let state = self.0.borrow();
+        let mut coverage = state.coverage.clone();
+        for site in &state.sites {
+            coverage.merge_without_situations(&site.borrow().coverage());
+        }
+        // Runs of clients have other checks of progress than the recovery of their clusters.
+        coverage.forget(Fact::Started);
+        coverage
+    }
+
+    pub(super) fn events(&self) -> u64 {
+        let state = self.0.borrow();
+        state.sites.iter().map(|site| site.borrow().events()).sum()
     }
 
     pub(super) fn sent(&self) -> usize {
@@ -344,19 +401,31 @@ impl Environment {
         past.map(|(_, cause)| cause.clone()).collect()
     }
 
-    pub(super) fn story(&self) -> String {
+    /// Returns the story of the run. That of a shrunk one lacks the calls that do not matter.
+    pub(super) fn story(&self, is_shrunk: bool) -> String {
         let state = self.0.borrow();
         let mut lines = state.notes.clone();
+        let mut omitted = 0;
         for (site, number) in state.sites.iter().zip(1..) {
             let prefix = (state.sites.len() > 1).then(|| format!("cluster {number}: "));
             let prefix = prefix.unwrap_or_default();
-            let own = site.borrow().story().into_iter();
-            lines.extend(own.map(|(at, line)| (at, format!("{prefix}{line}"))));
+            let mut own = site.borrow().story();
+            if is_shrunk {
+                omitted += own.shorten();
+            }
+            lines.extend(
+                own.lines()
+                    .map(|(at, line)| (at, format!("{prefix}{line}"))),
+            );
         }
         sort_by_key(&mut lines, |(at, _)| *at);
         let timed =
             |(at, line): (Time, String)| format!("{:>6} ms  {line}", (at - READY).0 / MILLI);
-        joined(lines.into_iter().map(timed).collect(), STORY_LINES_MAX)
+        let story = joined(lines.into_iter().map(timed).collect(), STORY_LINES_MAX);
+        match omitted {
+            0 => story,
+            _ => format!("{story}({omitted} similar call(s) without a mishap are left out)\n"),
+        }
     }
 }
 

@@ -12,6 +12,8 @@ pub(super) const NODES: u64 = 3;
 
 /// The random streams of mishaps: one for each request. Workloads use the streams from 1 on.
 pub(super) const MISHAPS: u64 = 1 << 49;
+/// The same for outages, which replace other mishaps.
+pub(super) const OUTAGES: u64 = 1 << 51;
 
 /// The first requests to which shrinking moves a mishap.
 const MOVES_MAX: usize = 40;
@@ -26,6 +28,10 @@ pub(super) enum Mishap {
     Expiry,
     LateRequest(Span),
     LateReply(Span),
+    /// The request or the reply is so late that the deadlines of the state machine pass.
+    Overdue {
+        is_reply: bool,
+    },
     /// A fault strikes the leader or the node of the request, this long after its arrival.
     Fault {
         kind: FaultKind,
@@ -46,12 +52,32 @@ pub(super) enum RemoteMishap {
     Expiry,
     /// The query takes this long on each node.
     SlowQuery(Span),
+    /// Something happens at the start of the call or a little after, and outlasts so many of its timeouts.
+    Outage {
+        kind: OutageKind,
+        after: Span,
+        timeouts: u64,
+    },
+    /// Something happens at the end of the call if its client has set a deadline, and outlasts the deadlines.
+    Overdue(OutageKind),
     /// Something happens a little after the call has begun.
     Disturbance {
         kind: Disturbance,
         after: Span,
         lasts: Span,
     },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum OutageKind {
+    /// The client reaches no node, while the cluster goes on.
+    Unreachable,
+    /// Two of the three nodes are down.
+    NoMajority,
+    /// All of them are.
+    NoNodes,
+    Pause,
+    Crash,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,8 +116,9 @@ pub(super) struct RequestKey {
 }
 
 impl RequestKey {
-    pub(super) const fn stream(self) -> u64 {
-        MISHAPS + 1 + ((self.task as u64) << 24) + self.request as u64
+    /// Returns its random stream among those that begin with `first`.
+    pub(super) const fn stream(self, first: u64) -> u64 {
+        first + 1 + ((self.task as u64) << 24) + self.request as u64
     }
 }
 
@@ -123,6 +150,20 @@ impl Mishap {
         };
         draw.percent(percent).then_some(mishap)
     }
+
+    /// Returns the time for which the mishap of a connection lasts.
+    pub(super) const fn length(&self) -> Span {
+        match self {
+            Self::LateRequest(length)
+            | Self::LateReply(length)
+            | Self::Fault { lasts: length, .. } => *length,
+            Self::LostRequest
+            | Self::LostReply
+            | Self::Expiry
+            | Self::Overdue { .. }
+            | Self::Remote(_) => Span(0),
+        }
+    }
 }
 
 impl fmt::Display for Mishap {
@@ -133,6 +174,7 @@ impl fmt::Display for Mishap {
             Self::Expiry => f.write_str("the reply is lost, and the sessions expire"),
             Self::LateRequest(by) => write!(f, "the request is {} ms late", by.0 / 1_000_000),
             Self::LateReply(by) => write!(f, "the reply is {} ms late", by.0 / 1_000_000),
+            Self::Overdue { .. } => f.write_str("it outlasts a deadline"),
             Self::Fault { kind, .. } => write!(f, "a fault follows ({})", kind.name()),
             Self::Remote(mishap) => write!(f, "{mishap:?}"),
         }

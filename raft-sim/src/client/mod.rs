@@ -33,26 +33,30 @@
 //!
 //! [`Connection::send`] lets requests overlap, and [`Environment::cluster_with`] adds other clients.
 //!
-//! A [`Connection`] leaves retries to your code. If that uses `RemoteClient` of `raft-threaded`, take
-//! [`Environment::remote_cluster`] or [`Environment::remote_hosts`]: they run the same client and port on simulated links.
+//! A [`Connection`] leaves retries to your code. If that uses the remote clients of `raft-threaded`, take
+//! [`Environment::remote_cluster`] or [`Environment::remote_hosts`]: they run the same client and port on simulated links,
+//! behind the same [`ClusterClient`](raft_core::remote::ClusterClient).
 //! [`RemoteCluster::spawn_client`] runs several clients at once, as async functions that crash and pause.
 
 mod connection;
+mod conversions;
 mod environment;
 mod mishap;
+mod outage;
 mod remote;
 mod shared_site;
 mod site;
+mod story;
 mod tasks;
 
-use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::ops::Range;
 
-use raft_core::{Bytes, Span};
+use raft_core::{Bytes, Options, Span};
 
 pub use self::connection::{CallError, Connection, Ticket};
 pub use self::environment::Environment;
+use self::environment::Settings;
 use self::mishap::Cause;
 pub use self::remote::{Pending, RemoteClient, RemoteCluster};
 pub use self::tasks::TaskHandle;
@@ -60,13 +64,16 @@ use crate::analysis::shrink::minimize;
 use crate::analysis::story::title;
 use crate::base::panics::{self, quietly};
 use crate::judge::{Invariant, Violation};
-use crate::simulation::{Keep, REPETITIONS};
+use crate::simulation::{Keep, REPETITIONS, assert_usable};
 pub use crate::workload::RemoteMachine;
 use crate::workload::coverage::Coverage;
 use crate::workload::guidance;
 
 /// The most runs in which a failure is shrunk.
 const TRIES_MAX: u32 = 600;
+/// The most events in these runs, and in the repetitions for a story. Each run with a long outage has many.
+const SHRINKING_EVENTS_MAX: u64 = 4_000_000;
+const REPEATED_EVENTS_MAX: u64 = 500_000;
 /// The number of letters by which failures are told apart. The rest of a message may list values.
 const KIND_CHARS: usize = 20;
 
@@ -77,9 +84,7 @@ const UNREPEATABLE: &str = "The run has another result when repeated: the client
 #[derive(Clone, Debug)]
 pub struct ClientSimulation<F> {
     client: F,
-    time: Span,
-    /// The input of a fuzzer, if that determines the mishaps.
-    input: Option<Bytes>,
+    settings: Settings,
 }
 
 /// A failed run of a client.
@@ -107,18 +112,33 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
     /// Creates runs of a client. It fails by returning an error or by a panic. Its time and its random numbers must come
     /// from the environment, so that a run can be repeated.
     pub const fn new(client: F) -> Self {
-        let time = Span::from_millis(600_000);
-        Self {
-            client,
-            time,
+        let settings = Settings {
+            time_max: Span::from_millis(600_000),
+            options: None,
             input: None,
-        }
+        };
+        Self { client, settings }
     }
 
-    /// Sets the simulated time in which the client has to return. The default is ten minutes.
+    /// Sets the simulated time in which the client has to return. The default is ten minutes. Each outage beyond a timeout or a
+    /// deadline adds three times its length.
     #[must_use]
     pub const fn time(mut self, time: Span) -> Self {
-        self.time = time;
+        self.settings.time_max = time;
+        self
+    }
+
+    /// Gives the nodes of all clusters the options of your program, like [`Simulation::options`](crate::Simulation::options).
+    /// They take snapshots much more often, and those with remote clients keep at most 32 sessions.
+    ///
+    /// # Panics
+    ///
+    /// If an option is out of range, or the election timeout is below 20 ms.
+    #[must_use]
+    #[track_caller]
+    pub fn options(mut self, options: Options) -> Self {
+        assert_usable(&options);
+        self.settings.options = Some(options);
         self
     }
 
@@ -128,28 +148,54 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
     ///
     /// The failure, with the story of the whole run.
     pub fn run(&self, seed: u64) -> Result<(), ClientFailure> {
+        self.cover(seed).map(drop)
+    }
+
+    /// Executes the run of a seed like [`ClientSimulation::run`], and returns what it has left untested.
+    ///
+    /// # Errors
+    ///
+    /// The failure, with the story of the whole run.
+    pub fn cover(&self, seed: u64) -> Result<Coverage, ClientFailure> {
         match self.attempt(seed, None, Keep::default()) {
-            Some((violation, failed)) => Err(self.tell(seed, violation, &failed.causes())),
-            None => Ok(()),
+            Ok(passed) => Ok(passed.coverage()),
+            Err((violation, failed)) => Err(self.tell(seed, violation, &failed.causes(), false)),
         }
     }
 
     /// Executes the run of a seed. If it fails, removes the mishaps and other clients' requests that the failure does not
-    /// need, and moves the remaining mishaps to the earliest requests.
+    /// need, and moves the remaining mishaps to the earliest requests. Its story omits the calls that only repeat others.
     #[must_use]
     pub fn shrink(&self, seed: u64) -> Option<ClientFailure> {
+        self.pass_or_shrink(seed).err()
+    }
+
+    /// Returns the surroundings at the end of a run that passes.
+    fn pass_or_shrink(&self, seed: u64) -> Result<Environment, ClientFailure> {
         // Only a quiet panic has its place in its message.
-        let (violation, first) = quietly(|| self.attempt(seed, None, Keep::default()))?;
+        let result = quietly(|| self.attempt(seed, None, Keep::default()));
+        result.map_err(|(violation, first)| self.shrink_failure(seed, violation, &first))
+    }
+
+    fn shrink_failure(
+        &self,
+        seed: u64,
+        violation: Violation,
+        first: &Environment,
+    ) -> ClientFailure {
         // Each run of a client that does not return is long.
         let mut tries = 0..if violation.invariant.is_liveness() {
             TRIES_MAX / 40
         } else {
             TRIES_MAX
         };
+        let mut events = 0;
         let mut fails = |causes: &[Cause]| {
-            tries.next()?;
-            let failed = quietly(|| self.attempt(seed, Some(causes), Keep::default()));
-            Some(failed.is_some_and(|(found, _)| kind_of(&found) == kind_of(&violation)))
+            tries.next().filter(|_| events < SHRINKING_EVENTS_MAX)?;
+            let result = quietly(|| self.attempt(seed, Some(causes), Keep::default()));
+            let (Ok(environment) | Err((_, environment))) = &result;
+            events += environment.events();
+            Some(result.is_err_and(|(found, _)| kind_of(&found) == kind_of(&violation)))
         };
         let mut causes = minimize(first.causes(), &mut fails);
         for variants in [
@@ -171,10 +217,11 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
             }
         }
         let causes = minimize(causes, &mut fails);
-        Some(self.tell(seed, violation, &causes))
+        self.tell(seed, violation, &causes, true)
     }
 
-    /// Executes the runs of several seeds, up to the first failure.
+    /// Executes the runs of several seeds, up to the first failure. Prints what they have [left untested](Coverage), such as the
+    /// outcomes that no client has seen. Outages beyond timeouts and deadlines begin with seed 7.
     ///
     /// # Panics
     ///
@@ -182,23 +229,23 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
     /// reaches one of the [situations](Environment::sometimes).
     #[track_caller]
     pub fn check(&self, seeds: Range<u64>) {
-        let sent = Cell::new(0);
-        let coverage = RefCell::new(Coverage::default());
-        let client = |at: &Environment| {
-            (self.client)(at).map(|()| {
-                sent.set(sent.get() + at.sent());
-                coverage.borrow_mut().merge(&at.coverage());
-            })
-        };
-        let counting = ClientSimulation::new(client).time(self.time);
-        if let Some(failure) = seeds.clone().find_map(|seed| counting.shrink(seed)) {
-            panic!("{failure}");
+        let mut sent = 0;
+        let mut coverage = Coverage::default();
+        for seed in seeds.clone() {
+            match self.pass_or_shrink(seed) {
+                Ok(passed) => {
+                    sent += passed.sent();
+                    coverage.merge(&passed.coverage());
+                }
+                Err(failure) => panic!("{failure}"),
+            }
         }
         assert!(
-            sent.get() > 0,
+            sent > 0,
             "seeds {seeds:?} prove nothing: the client sent no request"
         );
-        coverage.borrow().assert_reached(&seeds);
+        print!("{coverage}");
+        coverage.assert_reached(&seeds);
     }
 
     /// Executes the run that a fuzzer's input determines: its seed, the mishaps, and the numbers that the client draws. This is a whole
@@ -212,8 +259,10 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
         let (seed, rest) = input.split_first().unwrap_or((&0, &[]));
         let fuzzed = ClientSimulation {
             client: &self.client,
-            time: self.time,
-            input: Some(Bytes::copy_from_slice(rest)),
+            settings: Settings {
+                input: Some(Bytes::copy_from_slice(rest)),
+                ..self.settings
+            },
         };
         if let Some(failure) = guidance::running(input, || fuzzed.shrink(u64::from(*seed))) {
             panic!(
@@ -224,9 +273,14 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
         }
     }
 
-    /// Runs the client with the mishaps of the seed, or with the given causes only. Returns the failure, if there is one.
-    fn attempt(&self, seed: u64, causes: Option<&[Cause]>, keep: Keep) -> Option<Failed> {
-        let environment = Environment::new(seed, self.input.as_ref(), self.time, causes, keep);
+    /// Runs the client with the mishaps of the seed, or with the given causes only. Returns its surroundings at the end.
+    fn attempt(
+        &self,
+        seed: u64,
+        causes: Option<&[Cause]>,
+        keep: Keep,
+    ) -> Result<Environment, Failed> {
+        let environment = Environment::new(seed, &self.settings, causes, keep);
         let result = panics::caught(|| (self.client)(&environment));
         // Tasks that have not ended keep their environment alive.
         let tasks = std::mem::take(&mut *environment.tasks());
@@ -237,18 +291,28 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
                 Invariant::Own,
                 "a task has never run: call `Environment::block_on`".into(),
             ),
-            Ok(Ok(())) if environment.violation().is_none() => return None,
+            Ok(Ok(())) if environment.violation().is_none() => return Ok(environment),
             Ok(result) => (Invariant::Own, result.err().unwrap_or_default()),
             Err(text) => (Invariant::NothingPanics, format!("the client {text}")),
         };
         let own = Violation::new(invariant, None, text);
-        Some((environment.violation().unwrap_or(own), environment))
+        Err((environment.violation().unwrap_or(own), environment))
     }
 
     /// Repeats a failure for its story, and says so if the repetitions differ.
-    fn tell(&self, seed: u64, violation: Violation, causes: &[Cause]) -> ClientFailure {
-        let again = |_| quietly(|| self.attempt(seed, Some(causes), Keep::TRACE));
-        let runs: Vec<Option<Failed>> = (0..=REPETITIONS).map(again).collect();
+    fn tell(
+        &self,
+        seed: u64,
+        violation: Violation,
+        causes: &[Cause],
+        is_shrunk: bool,
+    ) -> ClientFailure {
+        let again = || quietly(|| self.attempt(seed, Some(causes), Keep::TRACE)).err();
+        let mut runs: Vec<Option<Failed>> = vec![again()];
+        let events = runs[0].as_ref().map_or(0, |(_, at)| at.events());
+        let repetitions =
+            (1..=REPETITIONS as u64).take_while(|count| count * events <= REPEATED_EVENTS_MAX);
+        runs.extend(repetitions.map(|_| again()));
         let ending =
             |run: &Option<Failed>| run.as_ref().map(|(found, at)| (found.kind(), at.now()));
         let is_steady = runs
@@ -256,7 +320,7 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
             .all(|run| run.is_some() && ending(run) == ending(&runs[0]));
         let failed = runs.into_iter().flatten().next();
         let (violation, story) = failed.map_or((violation, String::new()), |(found, at)| {
-            (found, at.story())
+            (found, at.story(is_shrunk))
         });
         let story = story + if is_steady { "" } else { UNREPEATABLE };
         ClientFailure {

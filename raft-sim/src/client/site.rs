@@ -10,6 +10,8 @@ use raft_core::{NodeId, RequestId, Span, Time};
 
 use super::connection::CallError;
 use super::mishap::Mishap;
+use super::outage::Outages;
+use super::story::{Story, ToldCall};
 use crate::analysis::story;
 use crate::base::text::shortened;
 use crate::events::order::AdminCommand;
@@ -18,6 +20,7 @@ use crate::judge::Violation;
 use crate::simulation::{Fault, Run, Target};
 use crate::workload::Request;
 use crate::workload::answers::RequestOf;
+use crate::workload::coverage::Coverage;
 use crate::workload::erased::{ErasedCommand, ErasedMachine, ErasedReply};
 
 /// The time that a request or a reply travels.
@@ -66,6 +69,9 @@ pub(super) struct Site {
     pub(super) sessions_expire: bool,
     /// The requests after whose outcome the sessions expire.
     expiring: BTreeSet<usize>,
+    outages: Outages,
+    /// The outcomes that the client has seen.
+    pub(super) coverage: Coverage,
 }
 
 /// The methods that the environment calls on a site, with or without remote clients.
@@ -74,7 +80,10 @@ pub(super) trait AnySite: Any {
     fn advance(&mut self, end: Time) -> Option<Violation>;
     /// Returns the time by which all requests have arrived and all faults have ended.
     fn quiet_at(&self) -> Time;
-    fn story(&self) -> Vec<(Time, String)>;
+    fn story(&self) -> Story;
+    fn coverage(&self) -> Coverage;
+    /// Returns the number of events so far, as a measure of the work.
+    fn events(&self) -> u64;
     /// Runs until a call has woken a task, if that happens before a time. Returns the time to which all clusters can advance.
     fn run_until_woken(&mut self, end: Time) -> Time {
         end
@@ -82,7 +91,7 @@ pub(super) trait AnySite: Any {
 }
 
 impl Site {
-    pub(super) fn new(mut run: Run<ErasedMachine>) -> Self {
+    pub(super) fn new(mut run: Run<ErasedMachine>, outages: Outages) -> Self {
         run.cluster.keeps_replies = true;
         run.cluster.last_op = FIRST_OP;
         run.watch(Run::launch);
@@ -94,6 +103,8 @@ impl Site {
             calm_until: Time(0),
             sessions_expire: false,
             expiring: BTreeSet::new(),
+            outages,
+            coverage: Coverage::default(),
         }
     }
 
@@ -113,6 +124,16 @@ impl Site {
             }
             Message::Register => "a request for a session".to_string(),
         };
+        self.run.upgrade_beside_clients(1);
+        if let Some(Mishap::Overdue { is_reply }) = mishap {
+            let deadlines = self.run.cluster.world.judge.machines.deadline_distances();
+            let late = if is_reply {
+                Mishap::LateReply
+            } else {
+                Mishap::LateRequest
+            };
+            mishap = self.outages.begin(sent, &deadlines).map(late);
+        }
         let mut arrival = sent + WAY;
         mishap.take_if(|mishap| matches!(mishap, Mishap::Fault { .. }) && sent < self.calm_until);
         if let Some(Mishap::LateRequest(by)) = mishap {
@@ -177,6 +198,11 @@ impl Site {
                 });
             });
         }
+    }
+
+    pub(super) fn has_deadlines(&self) -> bool {
+        let machines = &self.run.cluster.world.judge.machines;
+        machines.next_deadline().is_some()
     }
 
     /// Lets the members agree on the kind of entry that ends a session. For its client, that is the same as an expiry.
@@ -276,9 +302,19 @@ impl AnySite for Site {
         arrivals.fold(self.calm_until, Time::max)
     }
 
-    fn story(&self) -> Vec<(Time, String)> {
+    fn events(&self) -> u64 {
+        self.run.cluster.events()
+    }
+
+    fn coverage(&self) -> Coverage {
+        let mut coverage = self.run.cluster.coverage();
+        coverage.merge(&self.coverage);
+        coverage
+    }
+
+    fn story(&self) -> Story {
         let Some(trace) = self.run.cluster.trace() else {
-            return Vec::new();
+            return Story::default();
         };
         let mut applied = BTreeMap::new();
         for event in &trace.events {
@@ -301,13 +337,21 @@ impl AnySite for Site {
             ];
             let fate: Vec<String> = fate.into_iter().flatten().collect();
             let text = shortened(&call.text);
-            (
-                call.sent,
-                format!("node {} is sent {text}: {}", call.node, fate.join("; ")),
-            )
+            let disturbs_until = call
+                .mishap
+                .as_ref()
+                .map(|mishap| call.sent + mishap.length());
+            ToldCall {
+                at: call.sent,
+                client: 0,
+                summary: format!("{text} {:?}", call.seen),
+                disturbs_until,
+                line: format!("node {} is sent {text}: {}", call.node, fate.join("; ")),
+            }
         });
-        calls
-            .chain(story::lines(trace, |op| op < FIRST_OP))
-            .collect()
+        Story {
+            calls: calls.collect(),
+            others: story::lines(trace, |op| op < FIRST_OP),
+        }
     }
 }

@@ -19,6 +19,8 @@ const AS_OF: &str = ", as of entry ";
 const CLOCK_READS: &str = "the replicated clock reads";
 /// The words before the version of an agreement.
 const MEMBERS_AGREE: &str = "the members agree on version";
+/// The words before the events of an entry.
+pub(crate) const EMITS: &str = "; emits ";
 /// The beginning of a change in the health of a disk.
 const THE_DISK: &str = "the disk";
 /// The beginning of the event for a restored snapshot.
@@ -31,7 +33,7 @@ pub(crate) enum EventClass<'a> {
     Query { op: OpId, text: &'a str },
     /// An answer with a result, and not an error.
     SuccessfulAnswer,
-    /// An entry that advances the replicated clock.
+    /// An entry that advances the replicated clock, and emits no events.
     ClockEntry,
     /// An entry in which the members agree on a version.
     Agreement { version: u32 },
@@ -52,7 +54,8 @@ pub(crate) fn agreement_text(version: u32) -> String {
 }
 
 fn agreed_version(text: &str) -> Option<u32> {
-    text.strip_prefix(MEMBERS_AGREE)?.trim_start().parse().ok()
+    let version = text.strip_prefix(MEMBERS_AGREE)?.split(EMITS).next()?;
+    version.trim_start().parse().ok()
 }
 
 impl Happening {
@@ -100,7 +103,9 @@ impl Happening {
                 None => EventClass::Other,
             },
             Self::Answer { text, .. } if text.contains(AS_OF) => EventClass::SuccessfulAnswer,
-            Self::Applied { op: None, text, .. } if text.starts_with(CLOCK_READS) => {
+            Self::Applied { op: None, text, .. }
+                if text.starts_with(CLOCK_READS) && !text.contains(EMITS) =>
+            {
                 EventClass::ClockEntry
             }
             Self::Applied { text, .. } => match agreed_version(text) {

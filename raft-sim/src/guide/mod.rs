@@ -55,8 +55,10 @@ pub mod planted_bugs {}
 /// [own_host]: crate::guide::examples::own_host
 /// [own_runtime]: crate::guide::examples::own_runtime
 /// [redb_store]: crate::guide::examples::redb_store
+/// [simulated_client]: ../../../raft_threaded/guide/examples/simulated_client/index.html
 /// [tokio_redb]: crate::guide::examples::tokio_redb
 /// [`raft_sim::client`]: crate::client
+/// [`ClusterClient`]: raft_core::remote::ClusterClient
 /// [`Runtime`]: crate::conformance::Runtime
 /// [`Upgrade`]: crate::Upgrade
 /// [`Workload`]: crate::guide::testing
@@ -74,6 +76,7 @@ pub mod programs {}
 /// [shared-log-format]: ../../../raft_core/guide/shared_log_format/index.html
 /// [testing]: crate::guide::testing
 #[doc = concat!("[timeline]: data:image/png;base64,", include_str!("timeline.png.base64"))]
+/// [upgrade]: crate::guide::programs#an-upgrade
 #[doc = ""]
 #[doc = include_str!("../../docs/simulator.md")]
 pub mod simulator {}
@@ -137,6 +140,11 @@ pub mod examples {
     #[doc = include_str!("../../examples/queue/queue.rs")]
     /// ````
     pub mod queue {}
+    /// # `raft-sim/examples/queue_commands.rs`
+    /// ````rust
+    #[doc = include_str!("../../examples/queue_commands.rs")]
+    /// ````
+    pub mod queue_commands {}
     /// # `raft-sim/examples/redb_store.rs`
     /// ````rust
     #[doc = include_str!("../../examples/redb_store.rs")]

@@ -196,6 +196,9 @@ impl fmt::Display for Invariant {
 /// The advice for a state machine that is not deterministic.
 pub(crate) const OUTSIDE_THE_LOG: &str = "depends on something outside the log, such as a clock, random numbers or the order of a hash map";
 
+/// The first words of a violation that a query has caused.
+pub(super) const QUERY_CHANGES_STATE: &str = "a query changes the state";
+
 /// Separates the parts of a violation's text. It is not the ASCII bar, which is common in users' values.
 pub(crate) const PART: &str = " \u{2502} ";
 

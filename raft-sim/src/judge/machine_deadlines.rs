@@ -1,6 +1,6 @@
 //! Checks of `next_deadline`: a deadline that has passed moves, and none is lost.
 
-use raft_core::Span;
+use raft_core::{Index, Span};
 
 use super::invariant::Invariant;
 use super::machines::{Kind, MachineCheck, restore};
@@ -11,6 +11,8 @@ use crate::workload::machine::{Machine, image_bytes};
 /// that a leader slows the calls down, and a run would end before there are many more.
 const OVERDUE_CALLS_MIN: u64 = 128;
 const OVERDUE_CALLS_MAX: u64 = 1_000;
+/// The entries with new deadlines that are remembered until their clients have the replies.
+const SETTERS_KEPT: usize = 64;
 
 impl<S: Machine> MachineCheck<S> {
     /// Returns when a leader with either program would tell the time next.
@@ -22,6 +24,30 @@ impl<S: Machine> MachineCheck<S> {
             .filter(|deadline| *deadline > self.clock);
         let deadlines = self.original().next_deadline().into_iter().chain(old);
         deadlines.min().filter(|_| !self.is_stopped)
+    }
+
+    /// Returns the times for which the machine has set deadlines, such as the lengths of its leases, the longest first.
+    pub(crate) fn deadline_distances(&self) -> Vec<Span> {
+        let mut distances = Vec::from_iter(self.deadline_distances.values().copied());
+        distances.reverse();
+        distances
+    }
+
+    /// Whether a recent entry has set a deadline, or moved the next one.
+    pub(crate) fn has_set_deadline(&self, index: Index) -> bool {
+        self.deadline_setters.contains(&index)
+    }
+
+    pub(super) fn note_deadline(&mut self, deadline: Option<Span>) {
+        if std::mem::replace(&mut self.deadline, deadline) != deadline && deadline.is_some() {
+            self.deadline_setters.push_front(self.last.index);
+            self.deadline_setters.truncate(SETTERS_KEPT);
+        }
+        let distance = deadline.map_or(0, |deadline| deadline.0.saturating_sub(self.clock.0));
+        if let Some(magnitude) = distance.checked_ilog2() {
+            let longest = self.deadline_distances.get_or_default(magnitude);
+            *longest = Span(distance).max(*longest);
+        }
     }
 
     /// Checks that `elapsed` moves a deadline that has passed. Otherwise the leader appends entries without end.

@@ -4,16 +4,28 @@ use raft_core::replica::{Applied, Command, Outbox};
 use raft_core::{EntryId, Index, NodeId};
 
 use super::invariant::Invariant;
-use super::machines::{Kind, MachineCheck, restore};
+use super::machines::{Kind, MachineCheck, may_panic, restore};
 use super::own_store::{Logged, OwnStore, Restart, durable_at, settle};
 use super::requests::Checked;
 use super::state::Change;
 use crate::base::disk::MemoryDisk;
 use crate::base::panics::naming;
 use crate::base::text::{contrasted, shortened};
-use crate::workload::NodeContext;
 use crate::workload::coverage::Fact;
+use crate::workload::events::events_text;
 use crate::workload::machine::{Machine, NOT_AS_SETTLED, Tagged, command_text, image_bytes};
+use crate::workload::{Hooks, NodeContext};
+
+/// The most changes that are applied again between two calls of `settle`.
+const BATCH_CHANGES: usize = 64;
+
+/// The course of a start.
+struct Start {
+    /// The entry that the store had.
+    applied: Index,
+    /// The result of applying the later ones again; `None` if the machine has restored an image instead.
+    replayed: Option<Result<(), String>>,
+}
 
 impl<S: Machine> MachineCheck<S> {
     /// Adds the checks that need a workload. In a cluster under manual control, a machine may fail on purpose.
@@ -21,8 +33,8 @@ impl<S: Machine> MachineCheck<S> {
         self.checks_images = true;
         self.is_thorough = true;
         self.old_version = self.hooks.old_version();
-        let store = OwnStore::new();
-        let stored = self.open(self.old_version.is_some(), store.disk.clone());
+        let store = OwnStore::new(self.hooks.has_disk_errors());
+        let stored = self.open(self.old_version.is_some(), store.disk());
         self.coverage
             .note(Fact::HasOneProgram, self.old_version.is_none());
         let gets_store =
@@ -61,53 +73,106 @@ impl<S: Machine> MachineCheck<S> {
             return Ok(());
         }
         self.machines.retain(|(kind, _)| *kind != Kind::Old);
-        let last = self.last;
-        self.each(|| "`settle`".into(), |_, machine| settle(machine, last))?;
+        self.settle(|_| true)?;
         self.switch_program()?;
         if let Some(store) = &mut self.store {
-            store.disk = store.disk.image();
-            self.reopen("was upgraded after".into(), false, false)?;
+            let cause = store.stop_for_upgrade();
+            self.reopen(&cause, false, false)?;
         }
         Ok(())
     }
 
-    pub(super) fn restart(&mut self, restart: Restart) -> Checked {
+    /// Returns the number of changes that the check of the store needs, or `None` without a store.
+    pub(crate) fn changes_wanted(&self) -> Option<u64> {
+        self.store.as_ref()?.changes_wanted()
+    }
+
+    /// Starts the machine with the store after a power failure. The power may fail once more meanwhile.
+    pub(super) fn restart(&mut self, restart: Restart, cause: &str) -> Checked {
         let Some(store) = &mut self.store else {
             return Ok(());
         };
-        let cause = format!("lost power {}", store.lose_power(restart));
         let is_old = restart.prefers_old_program && self.old_version.is_some();
         store.begin_start(restart);
         self.reopen(cause, is_old, restart.needs_image)?;
-        if self
+        match self
             .store
             .as_mut()
-            .is_some_and(|store| store.end_start(restart))
+            .and_then(|store| store.end_start(restart))
         {
-            self.reopen(
-                "lost power again while it started and caught up to".into(),
-                is_old,
-                false,
-            )?;
+            Some(cause) => self.reopen(&cause, is_old, false),
+            None => Ok(()),
         }
-        Ok(())
     }
 
-    /// Opens the store again, and brings it up to date as a replica does.
-    fn reopen(&mut self, cause: String, is_old: bool, needs_image: bool) -> Checked {
-        let (Some(place), Some(store)) = (self.place(Kind::Stored), &self.store) else {
+    /// Ends the machine with the store if it has got an error from its disk. Returns whether it has.
+    pub(super) fn stop_after_error(&mut self) -> bool {
+        let Some(store) = self.store.as_mut().filter(|store| store.has_failed()) else {
+            return false;
+        };
+        store.stop();
+        self.machines.retain(|(kind, _)| *kind != Kind::Stored);
+        true
+    }
+
+    /// Opens the store again, and brings it up to date. After an error of the disk, the machine may stop instead.
+    fn reopen(&mut self, cause: &str, is_old: bool, needs_image: bool) -> Checked {
+        self.machines.retain(|(kind, _)| *kind != Kind::Stored);
+        let Some(store) = &self.store else {
             return Ok(());
         };
         let program = if is_old { " by the old program" } else { "" };
         let story = format!("{cause} entry {}, and was opened{program}", self.last.index);
         let name = || format!("the start of a machine whose store {story}");
-        let mut machine = naming(name, || self.open(is_old, store.disk.clone()));
-        if let Some(error) = machine.fatal_error() {
-            return Err((
-                Invariant::StoreMatchesLog,
-                format!("`fatal_error` returns \"{error}\" after {}", name()),
-            ));
+        let started = may_panic(store.has_errors, || {
+            let mut machine = naming(name, || self.open(is_old, store.disk()));
+            let start = match machine.fatal_error() {
+                Some(error) => Err((
+                    Invariant::StoreMatchesLog,
+                    format!("`fatal_error` returns \"{error}\" after {}", name()),
+                )),
+                None => self.catch_up(store, &mut machine, &story, needs_image),
+            };
+            (machine, start)
+        });
+        let has_stopped = match &started {
+            Ok((machine, _)) => machine.fatal_error().is_some(),
+            Err(_) => true,
+        };
+        if has_stopped && self.stop_after_error() {
+            return Ok(());
         }
+        let (machine, start) = started?;
+        let Start { applied, replayed } = start?;
+        self.coverage.note(Fact::Reopened, applied > Index(0));
+        self.machines.push((Kind::Stored, machine));
+        if let Some(store) = &mut self.store {
+            let mut story = format!("{story} with entry {applied}");
+            if replayed.is_none() {
+                store.compacted = self.last.index;
+                story += "; it then restored an image";
+            }
+            store.starts.push(story);
+        }
+        if let Some(Err(finding)) = replayed {
+            return Err(self.blame(Kind::Stored, &finding));
+        }
+        // The new program may ask for the time more often.
+        match self.machines.last().filter(|_| !is_old) {
+            Some((kind, machine)) => self.check_deadline(*kind, machine),
+            None => Ok(()),
+        }
+    }
+
+    /// Gives a machine that has opened its store the later entries, or an image, as a replica does.
+    fn catch_up(
+        &self,
+        store: &OwnStore<S::Reply>,
+        machine: &mut S,
+        story: &str,
+        needs_image: bool,
+    ) -> Checked<Start> {
+        let name = || format!("the start of a machine whose store {story}");
         let durable = naming(name, || machine.durable()).unwrap_or_default();
         let applied = durable.applied;
         let story = format!("{story} with entry {}", applied.index);
@@ -120,7 +185,7 @@ impl<S: Machine> MachineCheck<S> {
                 ),
             ));
         }
-        self.members.repeat(applied.index, &mut machine);
+        self.members.repeat(applied.index, machine);
         if let Some((_, version)) = self
             .agreements
             .iter()
@@ -134,30 +199,16 @@ impl<S: Machine> MachineCheck<S> {
             .map(|changes| {
                 naming(
                     || format!("a machine whose store {story}"),
-                    || replay(&mut machine, changes),
+                    || replay(&self.hooks, machine, changes),
                 )
             });
         if replayed.is_none() {
-            self.pass_image(self.original(), &mut machine)?;
+            self.pass_image(self.original(), machine)?;
         }
-        self.coverage.note(Fact::Reopened, applied.index > Index(0));
-        self.machines[place].1 = machine;
-        if let Some(store) = &mut self.store {
-            if replayed.is_some() {
-                store.starts.push(story);
-            } else {
-                store.compacted = self.last.index;
-                store.starts.push(story + "; it then restored an image");
-            }
-        }
-        if let Some(Err(finding)) = replayed {
-            return Err(self.blame(Kind::Stored, &finding));
-        }
-        if is_old {
-            // The new program may ask for the time more often.
-            return Ok(());
-        }
-        self.check_deadline(Kind::Stored, &self.machines[place].1)
+        Ok(Start {
+            applied: applied.index,
+            replayed,
+        })
     }
 
     fn open(&self, is_old: bool, disk: MemoryDisk) -> S {
@@ -182,15 +233,23 @@ impl<S: Machine> MachineCheck<S> {
     }
 }
 
-/// Applies changes again, as one batch. Their results must be the same, because sessions and subscribers get them.
+/// Applies changes again, in batches. Their results must be the same, because sessions and subscribers get them.
 fn replay<'a, S: Machine<Reply: 'a>>(
+    hooks: &Hooks<S>,
     machine: &mut S,
     changes: impl Iterator<Item = &'a Logged<S::Reply>>,
 ) -> Result<(), String> {
     let mut last = EntryId::default();
     // Events of a constructor belong to no entry.
     machine.outbox().map(Outbox::take);
-    for logged in changes {
+    for (number, logged) in changes.enumerate() {
+        if number.is_multiple_of(BATCH_CHANGES) {
+            settle(machine, last);
+        }
+        // A replica halts then, and the caller reports it.
+        if machine.fatal_error().is_some() {
+            return Ok(());
+        }
         last = logged.id;
         match &logged.change {
             Change::Command(bytes) => {
@@ -220,12 +279,14 @@ fn replay<'a, S: Machine<Reply: 'a>>(
             && found != *expected
         {
             let [expected, found] =
-                contrasted([expected, &found].map(|events| format!("{events:?}")));
+                contrasted([expected, &found].map(|events| events_text(hooks, events)));
             return Err(format!(
                 "emits the events {found}, and the original {expected}"
             ));
         }
     }
-    settle(machine, last);
+    if machine.fatal_error().is_none() {
+        settle(machine, last);
+    }
     Ok(())
 }

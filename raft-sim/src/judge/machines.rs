@@ -1,39 +1,36 @@
 //! Direct checks of the user's state machine: it is deterministic, keeps its own invariant, and survives snapshots.
 //!
-//! Five machines get every committed change and every query. Three never restore anything: the original, its twin, and one
-//! that prefers `apply_encoded`, as nodes do. The other two keep replacing themselves by a machine that has restored their
-//! image: a new one, or one with an earlier state. Whatever they lose stays lost, until a reply shows it. `machine_restarts.rs` adds
-//! machines for the user's store and old program.
+//! Six machines get every committed change. Four never restore anything: the original, its twin, one that prefers
+//! `apply_encoded`, as nodes do, and one that gets no queries. The other two keep replacing themselves by a machine that has
+//! restored their image: a new one, or one with an earlier state. Whatever they lose stays lost, until a reply shows it.
+//! `machine_restarts.rs` adds machines for the user's store and old program.
 //!
 //! Invariant: machines are compared by their replies and events, and by the bytes of their images only if those are canonical.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
+use raft_core::collections::VecMap;
 use raft_core::replica::{Applied, Command, Outbox, StateMachine};
 use raft_core::{Bytes, Configuration, EntryId, Index, NodeId, Span};
 
-use super::invariant::{Invariant, OUTSIDE_THE_LOG, PART};
+use super::invariant::{Invariant, OUTSIDE_THE_LOG, PART, QUERY_CHANGES_STATE};
 use super::own_store::{OwnStore, settle};
 use super::requests::{Broken, Checked, Effects};
 use super::state::{Change, MemberHistory};
 use crate::base::hash::mix;
-use crate::base::panics::naming;
+use crate::base::panics::{caught, naming, quietly};
 use crate::base::text::{contrasted, one_line, shortened};
-use crate::events::class::{agreement_text, clock_text};
+use crate::events::class::{EMITS, agreement_text, clock_text};
 use crate::events::trace::Happening;
 use crate::workload::Hooks;
 use crate::workload::coverage::{Coverage, Fact};
-use crate::workload::machine::{
-    Machine, OpId, Tagged, Witnessed, command_text, image_bytes, query_name, read_image,
-};
+use crate::workload::events::events_text;
+use crate::workload::machine::{Machine, OpId, Tagged, command_text, image_bytes, read_image};
 
 /// Images are restored after each of this many changes, then after every second of as many, and so on. So the work does not
 /// grow with the square of a large state.
 const DENSE_CHANGES: u64 = 100;
-
-/// The time by which the checker's queries are late for a deadline, and the latest deadline that a clock can reach.
-const LATENESS: Span = Span::from_millis(1_000);
-const LATEST: Span = Span(u64::MAX >> 4);
 
 /// The request and its reply, if a change is a command.
 type Replied<S> = Checked<Option<(OpId, <S as StateMachine>::Reply)>>;
@@ -44,6 +41,7 @@ pub(super) enum Kind {
     Original,
     Twin,
     Encoded,
+    Unqueried,
     RestoredNew,
     RestoredUsed,
     /// The old program, until the members agree on a version that it does not know.
@@ -56,10 +54,11 @@ pub(super) enum Kind {
 
 impl Kind {
     /// The kinds that every run has.
-    const USUAL: [Self; 5] = [
+    const USUAL: [Self; 6] = [
         Self::Original,
         Self::Twin,
         Self::Encoded,
+        Self::Unqueried,
         Self::RestoredNew,
         Self::RestoredUsed,
     ];
@@ -68,6 +67,7 @@ impl Kind {
         match self {
             Self::Original => "the original",
             Self::Twin | Self::Encoded => "a second machine",
+            Self::Unqueried => "a machine that has answered no queries",
             Self::RestoredNew => "a new machine that restored an image",
             Self::RestoredUsed => "a used machine that restored an image",
             Self::Old => "the old program",
@@ -100,10 +100,15 @@ pub(crate) struct MachineCheck<S: Machine> {
     pub(crate) clock: Span,
     /// A deadline that has passed, and the calls of `elapsed` since.
     pub(super) overdue: (Option<Span>, u64),
+    /// The longest time until a deadline that the machine has had, for each order of magnitude.
+    pub(super) deadline_distances: VecMap<u32, Span>,
+    /// The next deadline after the last change, and the entries that have set one. Only the latest are kept.
+    pub(super) deadline: Option<Span>,
+    pub(super) deadline_setters: VecDeque<Index>,
     pub(super) agreements: Vec<(EntryId, u32)>,
     pub(super) members: MemberHistory,
     /// The number of changes, apart from those of the members.
-    changes: u64,
+    pub(crate) changes: u64,
     pub(crate) commands: u64,
     /// Whether the machine implements `apply_encoded`.
     has_encoded: bool,
@@ -133,6 +138,9 @@ impl<S: Machine> MachineCheck<S> {
             restored_at: Index(0),
             clock: Span(0),
             overdue: (None, 0),
+            deadline_distances: VecMap::new(),
+            deadline: None,
+            deadline_setters: VecDeque::new(),
             agreements: Vec::new(),
             members: MemberHistory::default(),
             commands: 0,
@@ -188,7 +196,7 @@ impl<S: Machine> MachineCheck<S> {
         let restart = self
             .store
             .as_mut()
-            .and_then(|store| store.begin(id, change, self.changes));
+            .map(|store| store.begin(id, change, self.changes));
         // Events of a constructor or a restore belong to no entry.
         self.take_events();
         let answered = self.execute(node, id, change)?;
@@ -206,26 +214,22 @@ impl<S: Machine> MachineCheck<S> {
                 .changes
                 .is_multiple_of(self.changes.div_ceil(DENSE_CHANGES));
         // Most entries end a batch of the machine with the store. The others have to settle only for their images.
-        let ends_batch = restart.is_some() || !self.changes.is_multiple_of(3);
-        self.each(
-            || "`settle`".into(),
-            |kind, machine| {
-                if takes_images || restart.is_some() || (kind == Kind::Stored && ends_batch) {
-                    settle(machine, id)
-                }
-            },
-        )?;
-        let restart = self.store.as_mut().and_then(|store| store.end(restart));
-        if let Some(restart) = restart {
-            self.restart(restart)?;
-        }
+        let is_planned = restart.is_some_and(|restart| restart.is_planned);
+        let ends_batch = is_planned || !self.changes.is_multiple_of(3);
+        self.settle(|kind| takes_images || (kind == Kind::Stored && ends_batch))?;
         if takes_images {
             self.restore()?;
             if self.old_version.is_some() {
                 self.switch_program()?;
             }
         }
-        if takes_images || restart.is_some() {
+        let cause = self.store.as_mut().zip(restart);
+        let cause = cause.and_then(|(store, restart)| store.end(restart));
+        if let (Some(restart), Some(cause)) = (restart, &cause) {
+            self.settle(|kind| kind == Kind::Original && !takes_images)?;
+            self.restart(restart, cause)?;
+        }
+        if takes_images || cause.is_some() {
             self.check_invariant()?;
         }
         self.is_stopped = false;
@@ -238,37 +242,14 @@ impl<S: Machine> MachineCheck<S> {
             && self.original().knows(command)
     }
 
-    /// Compares the answers to a query, and returns the original's.
-    pub(super) fn query(
-        &mut self,
-        query: &S::Query,
-        clock: Span,
-    ) -> Checked<Option<Witnessed<S::Reply>>> {
-        if self.is_stopped {
-            return Ok(None);
-        }
-        self.coverage.note(Fact::Queried, true);
-        // On a node, a query only rarely comes between a deadline and its `elapsed`.
-        let deadline = self
-            .original()
-            .next_deadline()
-            .filter(|deadline| self.is_thorough && (clock..LATEST).contains(deadline));
-        if let Some(late) = deadline.map(|deadline| Span(deadline.0 + LATENESS.0)) {
-            let name = || format!("{} (before a late `elapsed`)", query_name(query, late));
-            let replies = self.each(name, |_, machine| machine.query_at(query, late))?;
-            self.compare(&replies, name)?;
-        }
-        let name = || query_name(query, clock);
-        let mut replies = self.each(name, |_, machine| machine.query_at(query, clock))?;
-        self.compare(&replies, name)?;
-        Ok(Some(Witnessed {
-            at: self.last.index,
-            clock,
-            reply: replies.swap_remove(0),
-        }))
+    /// Lets some of the machines settle the last entry.
+    pub(super) fn settle(&mut self, is_due: impl Fn(Kind) -> bool) -> Checked {
+        let last = self.last;
+        let call = |kind, machine: &mut S| is_due(kind).then(|| settle(machine, last));
+        self.each(|| "`settle`".into(), call).map(drop)
     }
 
-    pub(super) fn agreed_version(&self) -> u32 {
+    pub(crate) fn agreed_version(&self) -> u32 {
         self.agreements.last().map_or(0, |(_, version)| *version)
     }
 
@@ -393,8 +374,11 @@ impl<S: Machine> MachineCheck<S> {
         name: impl Fn() -> String,
         mut call: impl FnMut(Kind, &mut S) -> T,
     ) -> Checked<Vec<T>> {
+        let has_errors = self.store.as_ref().is_some_and(|store| store.has_errors);
         let mut results = Vec::with_capacity(self.machines.len());
-        for (kind, machine) in &mut self.machines {
+        for place in 0..self.machines.len() {
+            let (kind, machine) = &mut self.machines[place];
+            let kind = *kind;
             let name = || {
                 format!(
                     "{} at entry {}, on {}",
@@ -403,14 +387,25 @@ impl<S: Machine> MachineCheck<S> {
                     kind.name()
                 )
             };
-            results.push(naming(name, || call(*kind, machine)));
-            if self.is_thorough
-                && let Some(error) = machine.fatal_error()
-            {
-                return Err((
+            let is_stored = kind == Kind::Stored;
+            let result = may_panic(has_errors && is_stored, || {
+                naming(name, || call(kind, machine))
+            });
+            let error = self.is_thorough.then(|| machine.fatal_error()).flatten();
+            let broken = match (result, error) {
+                (Ok(result), None) => {
+                    results.push(result);
+                    continue;
+                }
+                (Ok(_), Some(error)) => (
                     Invariant::Own,
                     format!("`fatal_error` returns \"{error}\" after {}", name()),
-                ));
+                ),
+                (Err(panic), _) => panic,
+            };
+            // That machine is the last one, so the results of the others keep their places.
+            if !(is_stored && self.stop_after_error()) {
+                return Err(broken);
             }
         }
         Ok(results)
@@ -428,7 +423,7 @@ impl<S: Machine> MachineCheck<S> {
         }
     }
 
-    fn compare(&self, replies: &[S::Reply], name: impl Fn() -> String) -> Checked {
+    pub(super) fn compare(&self, replies: &[S::Reply], name: impl Fn() -> String) -> Checked {
         let Some(place) = first_different(replies) else {
             return Ok(());
         };
@@ -461,13 +456,21 @@ impl<S: Machine> MachineCheck<S> {
         };
         if let Some(place) = (1..events.len()).find(differs) {
             let [expected, found] =
-                contrasted([0, place].map(|place| format!("{:?}", events[place])));
+                contrasted([0, place].map(|place| events_text(&self.hooks, &events[place])));
             let finding = format!("emits the events {found}, and the original {expected}");
             return Err(self.blame(self.machines[place].0, &finding));
         }
         let events = events.swap_remove(0);
+        if let Some(Happening::Applied { index, text, .. }) =
+            self.applied.iter_mut().flatten().last()
+            && *index == self.last.index
+            && !events.is_empty()
+        {
+            *text += &format!("{EMITS}{}", events_text(&self.hooks, &events));
+        }
         let has_outbox = self.machines[Kind::Original as usize].1.outbox().is_some();
         let deadline = self.original().next_deadline();
+        self.note_deadline(deadline);
         self.effects = Some(Effects {
             events: has_outbox.then(|| events.clone()),
             deadline,
@@ -510,14 +513,22 @@ impl<S: Machine> MachineCheck<S> {
             )));
         }
         self.coverage.note(Fact::Restored, true);
-        let mut images = self.each(|| "`image`".into(), |_, machine| machine.image())?;
+        // The images of the other machines are needed only for a comparison.
+        let encoding = self.original().canonical_image();
+        let is_needed = |kind| {
+            encoding.is_some() || !matches!(kind, Kind::Twin | Kind::Encoded | Kind::Unqueried)
+        };
+        let mut images = self.each(
+            || "`image`".into(),
+            |kind, machine| is_needed(kind).then(|| machine.image()),
+        )?;
+        let write = |image: &Option<S::Image>| image.as_ref().map_or_else(Vec::new, image_bytes);
         let name = || "`Image::write`".into();
-        let bytes = naming(name, || Vec::from_iter(images.iter().map(image_bytes)));
+        let bytes = naming(name, || Vec::from_iter(images.iter().map(write)));
         self.image_bytes_max = self.image_bytes_max.max(bytes[0].len() as u64);
         let image = images.swap_remove(0);
         drop(images);
-        self.held = Some((image, unordered_hash(&bytes[0])));
-        let encoding = self.original().canonical_image();
+        self.held = image.map(|image| (image, unordered_hash(&bytes[0])));
         let mut others = self
             .machines
             .iter()
@@ -590,6 +601,10 @@ impl<S: Machine> MachineCheck<S> {
                     ),
                 );
             }
+            Kind::Unqueried if self.coverage.has(Fact::Queried) => {
+                let text = format!("{QUERY_CHANGES_STATE}: {} {finding}{states}", kind.name());
+                return (Invariant::EqualLogsEqualStates, text);
+            }
             Kind::Encoded if self.has_encoded => {
                 let text = format!(
                     "`apply_encoded` has another effect than `apply`: a machine that uses it {finding}{states}"
@@ -599,6 +614,7 @@ impl<S: Machine> MachineCheck<S> {
             Kind::Original
             | Kind::Twin
             | Kind::Encoded
+            | Kind::Unqueried
             | Kind::RestoredNew
             | Kind::RestoredUsed => {
                 let text = format!(
@@ -652,6 +668,14 @@ impl<S: Machine> MachineCheck<S> {
         let [original, state] = contrasted([original, state].map(|text| one_line(&text)));
         format!("{PART}the original: {original}{PART}{name}: {state}")
     }
+}
+
+/// Makes a call of a machine. If the machine may panic after an error of its disk, catches that without printing it.
+pub(super) fn may_panic<T>(is_expected: bool, call: impl FnOnce() -> T) -> Checked<T> {
+    if !is_expected {
+        return Ok(call());
+    }
+    quietly(|| caught(call)).map_err(|text| (Invariant::NothingPanics, text))
 }
 
 fn first_different<T: PartialEq>(results: &[T]) -> Option<usize> {

@@ -8,10 +8,12 @@
 mod chain;
 mod commit;
 mod configuration;
+mod failure_points;
 mod ghost;
 mod invariant;
 mod log;
 mod machine_deadlines;
+mod machine_queries;
 mod machine_restarts;
 mod machines;
 mod own_store;
@@ -42,9 +44,9 @@ use self::sessions::GhostSessions;
 use self::snapshot::ImageHasher;
 pub(crate) use self::snapshot::ImageOf;
 use self::state::GhostState;
+use crate::workload::Hooks;
 use crate::workload::coverage::{Coverage, Fact};
-use crate::workload::machine::{Execution, Machine, OpId, place};
-use crate::workload::{Hooks, Reference};
+use crate::workload::machine::{Execution, Machine, OpId, Witnessed, place};
 
 /// The checker's record of a cluster.
 pub(crate) struct Judge<S: Machine> {
@@ -111,12 +113,7 @@ fn keep_latest<K: Ord, V>(map: &mut BTreeMap<K, V>, most: usize) {
 }
 
 impl<S: Machine> Judge<S> {
-    pub(crate) fn new(
-        members: &[Member],
-        options: &Options,
-        reference: Reference<S>,
-        hooks: Hooks<S>,
-    ) -> Self {
+    pub(crate) fn new(members: &[Member], options: &Options, hooks: Hooks<S>) -> Self {
         let nodes = members.len();
         let largest = options.command_bytes_max.min(1 << 20) + 4_096;
         let limits = Limits {
@@ -131,6 +128,7 @@ impl<S: Machine> Judge<S> {
                 + 8 * nodes * (1 + options.inflight_appends_max.min(64) as usize)
                 + options.inflight_persists_max as usize,
         };
+        let requests = Requests::new(hooks.clone());
         let machines = MachineCheck::new(hooks.clone());
         let is_canonical = machines.original().canonical_image().is_some();
         Self {
@@ -142,7 +140,7 @@ impl<S: Machine> Judge<S> {
             committed: Chain::default(),
             commits: BTreeMap::new(),
             leaders: BTreeMap::new(),
-            requests: Requests::new(reference),
+            requests,
             commands: None,
             state: GhostState::new(is_canonical.then_some(hooks)),
             machines,
@@ -467,14 +465,14 @@ impl<S: Machine> Judge<S> {
         op: OpId,
         query: &S::Query,
         clock: Span,
-    ) -> Option<S::Reply> {
+    ) -> Option<Witnessed<S::Reply>> {
         let result = self
             .requests
             .advance()
             .and(self.machines.query(query, clock));
         let answer = self.reported(result)??;
         self.reported(self.requests.compare(op, query, &answer))?;
-        Some(answer.reply)
+        Some(answer)
     }
 
     /// Records a reply to a client.
@@ -525,6 +523,9 @@ impl<S: Machine> Judge<S> {
     pub(crate) fn coverage(&self) -> Coverage {
         let mut coverage = self.requests.coverage.clone();
         coverage.merge(&self.machines.coverage);
+        if let Some(store) = &self.machines.store {
+            store.note_writes(&mut coverage);
+        }
         coverage
     }
 

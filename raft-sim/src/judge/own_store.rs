@@ -1,23 +1,28 @@
 //! The direct check of a machine's own store: the power fails during any change, and the machine is opened again.
 //!
-//! The machine never sees an error. Its disk is copied at some operation, and the next machine gets that copy after a power failure.
+//! The machine does not notice that: its disk is copied at some operation, and the next machine gets that copy after a
+//! power failure. It sees errors only if its workload asks for them.
 //!
-//! Invariant: the choices depend on the change itself, so they stay the same while a run is shrunk.
+//! Invariant: the random choices depend on the change itself, so they stay the same while a run is shrunk.
 
 use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use raft_core::replica::{Durable, StateMachine};
 use raft_core::{Bytes, EntryId, Index};
 
+use super::failure_points::{Failure, FailurePoints, Point};
 use super::invariant::PART;
 use super::state::Change;
 use crate::base::disk::MemoryDisk;
 use crate::base::draw::Draw;
 use crate::base::hash::{mix, mix_bytes};
+use crate::workload::coverage::Coverage;
 
-/// The changes that are applied again after a start. A store that is further behind gets an image.
-const LOG_MAX: usize = 64;
-/// Restarts become rarer after each of so many changes, so that a store which seldom syncs has entries, too.
+/// The changes that are applied again after a start. A store that is further behind gets an image,
+/// which would hide that it has applied them already.
+const LOG_MAX: usize = 100_000;
+/// Random restarts become rarer after each of so many changes, so that a store which seldom syncs has entries, too.
 const DENSE_CHANGES: u64 = 40;
 /// The starts that a violation lists.
 const STARTS_TOLD: usize = 6;
@@ -32,9 +37,14 @@ pub(super) struct Logged<R> {
 
 /// The disk of the checker's machine with a store, and the log beside it.
 pub(super) struct OwnStore<R> {
-    pub(super) disk: MemoryDisk,
+    disk: MemoryDisk,
     /// The disk as it was found at the last start.
     earlier: MemoryDisk,
+    points: Arc<Mutex<FailurePoints>>,
+    /// Whether operations may fail.
+    pub(super) has_errors: bool,
+    /// Whether the machine has stopped after an error.
+    is_stopped: bool,
     log: VecDeque<Logged<R>>,
     /// The last entry that has left the log, or that a restored image includes.
     pub(super) compacted: Index,
@@ -47,12 +57,14 @@ pub(super) struct OwnStore<R> {
     pub(super) starts: Vec<String>,
 }
 
-/// A power failure during the next change.
+/// The choices for a power failure during a change.
 #[derive(Clone, Copy)]
 pub(super) struct Restart {
     /// Determines what survives.
     key: u64,
-    /// Whether it happens even if the change writes nothing.
+    /// Whether it happens even if no rare operation occurs.
+    pub(super) is_planned: bool,
+    /// Whether a planned one happens even if the change writes nothing.
     is_certain: bool,
     /// Whether the node comes back with an older disk and gets a snapshot, as if it had been away.
     pub(super) needs_image: bool,
@@ -60,21 +72,30 @@ pub(super) struct Restart {
 }
 
 impl<R> OwnStore<R> {
-    pub(super) fn new() -> Self {
-        Self {
+    pub(super) fn new(has_errors: bool) -> Self {
+        let mut store = Self {
             disk: MemoryDisk::new(),
             earlier: MemoryDisk::new(),
+            points: Arc::default(),
+            has_errors,
+            is_stopped: false,
             log: VecDeque::new(),
             compacted: Index(0),
             operations: 0,
             operations_max: 0,
             start_operations_max: 0,
             starts: Vec::new(),
-        }
+        };
+        store.replace_disk(MemoryDisk::new());
+        store
     }
 
-    /// Logs a change, and decides whether the power fails while it is made.
-    pub(super) fn begin(&mut self, id: EntryId, change: &Change, changes: u64) -> Option<Restart> {
+    pub(super) fn disk(&self) -> MemoryDisk {
+        self.disk.clone()
+    }
+
+    /// Logs a change, and draws the choices for a failure while it is made.
+    pub(super) fn begin(&mut self, id: EntryId, change: &Change, changes: u64) -> Restart {
         self.log.push_back(Logged {
             id,
             change: change.clone(),
@@ -93,17 +114,21 @@ impl<R> OwnStore<R> {
         };
         let mut draw = Draw::new(key, 0);
         self.operations = self.disk.operations();
-        if draw.below((1 + changes / DENSE_CHANGES).pow(2)) > 0 {
-            return None;
-        }
-        self.disk
-            .copy_after(draw.below(self.operations_max + self.operations_max / 4 + 1));
-        Some(Restart {
+        let is_planned = draw.below((1 + changes / DENSE_CHANGES).pow(2)) == 0;
+        let planned = draw.below(self.operations_max + self.operations_max / 4 + 1);
+        let restart = Restart {
             key,
+            is_planned,
             is_certain: draw.percent(25),
             needs_image: draw.percent(25),
             prefers_old_program: draw.percent(50),
-        })
+        };
+        if draw.percent(20) {
+            self.disk.set_capacity(None);
+        }
+        let failure = self.draw_failure(&mut draw, is_planned.then_some(planned));
+        self.points().open(Some(changes + 1), failure, draw);
+        restart
     }
 
     pub(super) fn keep_result(&mut self, reply: Option<R>, events: Option<Vec<(Bytes, Bytes)>>) {
@@ -113,82 +138,177 @@ impl<R> OwnStore<R> {
         }
     }
 
-    /// Notes that a change was made. Returns the planned restart, if it happens.
-    pub(super) fn end(&mut self, planned: Option<Restart>) -> Option<Restart> {
+    /// Notes that a change was made. If the power has failed, replaces the disk, and returns the moment in words.
+    pub(super) fn end(&mut self, restart: Restart) -> Option<String> {
         let operations = self.disk.operations() - self.operations;
         self.operations_max = self.operations_max.max(operations);
-        let restart = planned.filter(|restart| restart.is_certain || operations > 0);
-        if restart.is_none() {
-            self.disk.take_copy();
+        let point = self.points().close();
+        let is_planned = restart.is_planned && (restart.is_certain || operations > 0);
+        // A later write could repair the damage of an error that the store has ignored.
+        let follows_error =
+            operations > 0 && self.has_failed() && Draw::new(restart.key, 4).percent(40);
+        if point.is_none() && !is_planned && !follows_error && !self.is_stopped {
+            return None;
         }
-        restart
-    }
-
-    /// Replaces the disk by what is left after a power failure. Returns the moment of the failure, in words.
-    pub(super) fn lose_power(&mut self, restart: Restart) -> &'static str {
-        let copy = self.disk.take_copy();
-        let moment = if copy.is_some() {
-            "in the middle of its writes for"
-        } else {
-            "after"
-        };
+        let error = self.take_error();
         if restart.needs_image {
-            self.disk = self.earlier.image();
-            return "before";
+            self.replace_disk(self.earlier.image());
+            return Some("lost power before".into());
         }
-        self.disk = copy.unwrap_or_else(|| self.disk.image());
-        self.drop_unsynced(Draw::new(restart.key, 1));
-        moment
+        self.lose_power(point.as_ref(), Draw::new(restart.key, 1));
+        Some(match point {
+            Some(point) if !point.is_last() => {
+                let place = point.text();
+                format!("{error}lost power ({place}) in the middle of its writes for")
+            }
+            Some(point) => format!("{error}lost power ({}) after", point.text()),
+            None => format!("{error}lost power after"),
+        })
     }
 
-    /// Decides whether the power fails again during a start. A start on an empty disk is spared: many databases do not survive an interrupted
+    /// Lets a start fail, too. A start on an empty disk is spared: many databases do not survive an interrupted
     /// creation, and it has no data to lose.
     pub(super) fn begin_start(&mut self, restart: Restart) {
         let mut draw = Draw::new(restart.key, 2);
         self.operations = self.disk.operations();
-        if draw.percent(40) && !self.disk.names().is_empty() {
-            self.disk
-                .copy_after(draw.below(self.start_operations_max.max(self.operations_max)));
+        if self.disk.names().is_empty() {
+            return;
         }
+        let most = self.start_operations_max.max(self.operations_max);
+        let planned = draw.percent(40).then(|| draw.below(most));
+        let failure = self.draw_failure(&mut draw, planned);
+        self.points().open(None, failure, draw);
     }
 
-    /// Returns whether the power has failed during the start, and replaces the disk if so.
-    pub(super) fn end_start(&mut self, restart: Restart) -> bool {
+    /// If the power has failed during the start, replaces the disk, and returns the moment in words.
+    pub(super) fn end_start(&mut self, restart: Restart) -> Option<String> {
         self.start_operations_max = self
             .start_operations_max
             .max(self.disk.operations() - self.operations);
-        let Some(copy) = self.disk.take_copy() else {
-            return false;
-        };
-        self.disk = copy;
-        self.drop_unsynced(Draw::new(restart.key, 3));
-        true
+        let point = self.points().close();
+        if point.is_none() && !self.is_stopped {
+            return None;
+        }
+        let error = self.take_error();
+        self.lose_power(point.as_ref(), Draw::new(restart.key, 3));
+        let place = point.map_or_else(String::new, |point| format!(" ({})", point.text()));
+        Some(format!(
+            "{error}lost power again while it started{place} and caught up to"
+        ))
+    }
+
+    /// Whether the machine has got an error or a full disk since its start.
+    pub(super) fn has_failed(&self) -> bool {
+        self.points().error().is_some()
+    }
+
+    /// Ends the process of a machine that has reported an error. Its destructors must not write.
+    pub(super) fn stop(&mut self) {
+        self.is_stopped = true;
+        self.replace_disk(self.disk.image());
+    }
+
+    /// Ends the process for another program. After an error, only a power failure makes the disk show what it has.
+    pub(super) fn stop_for_upgrade(&mut self) -> String {
+        let error = self.take_error();
+        if error.is_empty() {
+            self.replace_disk(self.disk.image());
+        } else {
+            self.lose_power(None, Draw::new(self.operations, 5));
+        }
+        format!("{error}was upgraded after")
+    }
+
+    /// Returns the number of changes that would let the power fail at each of the store's operations, or `None`
+    /// if it does not use the disk.
+    pub(super) fn changes_wanted(&self) -> Option<u64> {
+        // A store that has not written yet may have large batches, unless it has not even kept its disk.
+        let unknown = self.disk.is_shared().then_some(u64::MAX);
+        let wanted = self.points().changes_wanted(self.has_errors);
+        wanted.or(unknown)
+    }
+
+    pub(super) fn note_writes(&self, coverage: &mut Coverage) {
+        for (operation, is_interrupted) in self.points().operations() {
+            coverage.note_write(operation, *is_interrupted);
+        }
     }
 
     /// Returns the last starts as parts of a violation.
     pub(super) fn story(&self) -> String {
         let last = &self.starts[self.starts.len().saturating_sub(STARTS_TOLD)..];
+        let error = self.points().error().map(|error| format!("got {error}"));
         last.iter()
+            .chain(&error)
             .flat_map(|start| [PART, "the checker's store ", start])
             .collect()
     }
 
-    fn drop_unsynced(&mut self, mut draw: Draw) {
+    /// Returns the changes after an entry, unless some have left the log.
+    pub(super) fn changes_after(&self, index: Index) -> Option<impl Iterator<Item = &Logged<R>>> {
+        let first = self.log.partition_point(|logged| logged.id.index <= index);
+        (index >= self.compacted).then(|| self.log.range(first..))
+    }
+
+    fn points(&self) -> MutexGuard<'_, FailurePoints> {
+        self.points.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn draw_failure(&self, draw: &mut Draw, planned: Option<u64>) -> Failure {
+        if self.has_errors && draw.percent(50) {
+            Failure::Error
+        } else {
+            Failure::Power(planned)
+        }
+    }
+
+    /// Ends the errors of a machine that is going to start again. Returns the first words of its story.
+    fn take_error(&mut self) -> String {
+        self.is_stopped = false;
+        let error = self.points().take_error();
+        error.map_or_else(String::new, |error| format!("got {error}, "))
+    }
+
+    /// Replaces the disk by what is left after a power failure at a point, or now.
+    fn lose_power(&mut self, point: Option<&Point>, mut draw: Draw) {
+        let copy = point
+            .filter(|point| !point.is_last())
+            .and_then(|_| self.disk.take_copy());
+        self.replace_disk(copy.unwrap_or_else(|| self.disk.image()));
+        if let Some(point) = point {
+            self.points().count_power_failure(point);
+        }
+        // The chances in percent that the first unsynced sector survives, and each later one.
+        let chances: &[(u64, u64)] = if point.is_some_and(|point| point.can_tear) {
+            &[
+                (100, 0),
+                (100, 0),
+                (0, 100),
+                (50, 50),
+                (50, 50),
+                (0, 0),
+                (100, 100),
+            ]
+        } else {
+            &[(0, 0), (0, 0), (50, 50), (100, 100)]
+        };
+        let (first, later) = draw.pick(chances);
         // The first choice is about the names of the files, and the others about sectors.
-        let mut names = Some(draw.percent(70));
-        let percent = draw.pick(&[0, 0, 50, 100]);
-        self.disk
-            .lose_power_where(|| names.take().unwrap_or_else(|| draw.percent(percent)));
+        let mut percents = [70, first].into_iter();
+        let mut lengths = Draw::new(draw.number(), 0);
+        self.disk.lose_power_with(
+            &mut || draw.percent(percents.next().unwrap_or(later)),
+            &mut |_| lengths.percent(60),
+        );
         self.earlier = self.disk.image();
     }
 
-    /// Returns the changes after an entry, unless some have left the log.
-    pub(super) fn changes_after(&self, index: Index) -> Option<impl Iterator<Item = &Logged<R>>> {
-        (index >= self.compacted).then(|| {
-            self.log
-                .iter()
-                .filter(move |logged| logged.id.index > index)
-        })
+    /// Takes another disk. The last machine keeps the old one.
+    fn replace_disk(&mut self, disk: MemoryDisk) {
+        self.disk.set_injector(None);
+        disk.set_capacity(None);
+        disk.set_injector(Some(self.points.clone()));
+        self.disk = disk;
     }
 }
 

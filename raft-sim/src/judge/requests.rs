@@ -18,9 +18,10 @@ use super::remote::REMOTE;
 use super::sessions::Deed;
 use crate::base::panics::naming;
 use crate::base::text::contrasted;
-use crate::workload::Reference;
 use crate::workload::coverage::{self, Coverage};
+use crate::workload::events::events_text;
 use crate::workload::machine::{Machine, OpId, Witnessed, query_name};
+use crate::workload::{Hooks, Reference};
 
 /// A broken invariant with its description, before the node is known.
 pub(super) type Broken = (Invariant, String);
@@ -98,6 +99,7 @@ pub(crate) struct Requests<S: Machine> {
     /// The last committed operation that is not a repetition.
     effective: Index,
     reference: Reference<S>,
+    hooks: Hooks<S>,
     /// The committed configurations that it has not reached yet.
     pub(super) configurations: VecDeque<Arc<Configuration>>,
     /// Whether it has executed every command so far.
@@ -124,7 +126,7 @@ pub(crate) struct Requests<S: Machine> {
 const WATCHED_MAX: usize = 1 << 16;
 
 impl<S: Machine> Requests<S> {
-    pub(super) fn new(reference: Reference<S>) -> Self {
+    pub(super) fn new(hooks: Hooks<S>) -> Self {
         Self {
             requests: BTreeMap::new(),
             open: BTreeSet::new(),
@@ -132,7 +134,8 @@ impl<S: Machine> Requests<S> {
             base: Index(0),
             floor: Index(0),
             effective: Index(0),
-            reference,
+            reference: hooks.reference(),
+            hooks,
             configurations: VecDeque::new(),
             is_model_whole: true,
             executed: Index(0),
@@ -549,7 +552,7 @@ impl<S: Machine> Requests<S> {
         let text = match (found.events.zip(events), deadline) {
             (Some((found, expected)), _) if found != expected => {
                 let [found, expected] =
-                    contrasted([found, expected].map(|events| format!("{events:?}")));
+                    contrasted([found, expected].map(|events| events_text(&self.hooks, &events)));
                 format!("the machine emits the events {found}, and the model {expected}")
             }
             // An earlier deadline only costs an entry.
@@ -626,12 +629,12 @@ impl<S: Machine> Requests<S> {
 mod tests {
     use raft_core::{Index, NodeId, Span, Term, Time};
 
-    use super::{Deed, Invariant, Requests, Witnessed};
-    use crate::workload::registers::Registers;
+    use super::{Arc, Deed, Invariant, Requests, Witnessed};
+    use crate::workload::registers::RegisterWorkload;
 
     /// Commits two commands, the second one unacknowledged, and then answers a read from the state after the first.
     fn violation_of_a_stale_read(rests_on_a_lease: bool) -> Option<Invariant> {
-        let mut requests = Requests::<Registers>::new(Box::new(Registers::default()));
+        let mut requests = Requests::new(Arc::new(RegisterWorkload));
         for op in 1..=2 {
             let command = "a=5".parse().unwrap();
             requests.proposed(op, NodeId(1), Time(1), command);

@@ -1,7 +1,6 @@
 //! Requests and time that go straight to the checker's machines, without nodes.
 //!
-//! Many runs have slow clients or no leader for most of the time, and would say little about the state machine. So each is
-//! extended by such requests. Fuzzing and shrinking also use plans that consist of them alone.
+//! Runs [end](super::extension) with such requests. Checks, fuzzing and shrinking also use plans that consist of them alone.
 //!
 //! Invariant: a cluster could make the same calls in the same order.
 
@@ -9,7 +8,7 @@ use raft_core::{NodeId, Span, Time};
 
 use super::plan::fault::FaultKind;
 use super::plan::profile::Profile;
-use super::plan::{MILLI, Plan, TURN};
+use super::plan::{MILLI, Plan};
 use super::run::Run;
 use crate::base::hash::mix;
 use crate::events::order::AdminCommand;
@@ -17,8 +16,6 @@ use crate::events::trace::Happening;
 use crate::workload::Request;
 use crate::workload::machine::{Machine, Tagged};
 
-/// The number of commands and further requests that the machines get in every run with nodes.
-pub(super) const REQUESTS_MIN: u64 = 200;
 /// The requests that follow a fuzzer's input without nodes. They are always the same, so they show it nothing new by chance.
 pub(super) const FUZZED_REQUESTS: std::ops::Range<u64> = 1 << 30..(1 << 30) + 8;
 /// The deadlines in one pause that get their calls in time. The next call comes at the end of the pause.
@@ -29,9 +26,6 @@ const SKIPPED_PERIODS_MAX: u64 = 1_000;
 const LATENESS: Span = Span::from_millis(10_000);
 /// The longest pause that an extension makes for a deadline.
 pub(super) const PAUSE_MAX: Span = Span::from_millis(400 * 86_400_000);
-/// The pause before some of the last requests of an extension, and their number.
-const LONG_PAUSE: Span = Span::from_millis(86_400_000);
-const LAST_REQUESTS: u64 = 30;
 
 impl Plan {
     /// Returns a plan whose requests go straight to the state machine.
@@ -80,46 +74,11 @@ impl<S: Machine + 'static> Run<S> {
         self.tell_time();
     }
 
-    pub(super) fn extend(&mut self) {
-        let missing = if self.defers_agreement() {
-            0..REQUESTS_MIN
-        } else {
-            self.cluster.world.judge.machines.commands..REQUESTS_MIN
-        };
-        if missing.is_empty() || self.is_over() {
-            return;
-        }
-        self.note("the cluster stops, and further requests go straight to the state machine");
-        for node in self.cluster.nodes() {
-            self.cluster.world.judge.ended(node);
-        }
-        self.clock = self.cluster.world.judge.machines.clock;
-        self.cluster.world.judge.machines.coverage.is_unguided = true;
-        for number in missing.clone() {
-            if number == missing.start.midpoint(missing.end) {
-                self.agree_directly(self.own_version());
-            }
-            let op = self.last_op + 1 + number;
-            let left = self
-                .deadline()
-                .map(|deadline| Span(deadline.0.saturating_sub(self.clock.0) + MILLI));
-            let pause = match (left, mix(mix(self.plan.seed, op), 0) % 16) {
-                (None, _) => Span(0),
-                (Some(left), 0) if left <= PAUSE_MAX => left,
-                (Some(left), 1) if left <= PAUSE_MAX => Span(left.0 / 2),
-                // A periodic deadline hides later ones. These pauses end whatever can expire, so they come last.
-                (Some(_), 2..=7) if missing.end - number <= LAST_REQUESTS => LONG_PAUSE,
-                (Some(_), _) => TURN,
-            };
-            self.ask_directly(self.cluster.now() + pause, op);
-        }
-    }
-
-    fn deadline(&self) -> Option<Span> {
+    pub(super) fn deadline(&self) -> Option<Span> {
         self.cluster.world.judge.machines.next_deadline()
     }
 
-    fn agree_directly(&mut self, version: u32) {
+    pub(super) fn agree_directly(&mut self, version: u32) {
         if !self.is_over() {
             self.cluster.world.judge.pretend_agreement(version);
             self.cluster.world.note_applied();
@@ -165,7 +124,7 @@ impl<S: Machine + 'static> Run<S> {
         }
     }
 
-    fn ask_directly(&mut self, at: Time, op: u64) {
+    pub(super) fn ask_directly(&mut self, at: Time, op: u64) {
         // Some requests come before the entry with the time.
         let is_early = mix(mix(1, op), 0).is_multiple_of(4);
         let told = if is_early {
@@ -189,7 +148,11 @@ impl<S: Machine + 'static> Run<S> {
             Request::Query(query) => {
                 world.note(|| Happening::query(node, op, &query));
                 world.requester.queried(op, &query);
-                world.judge.pretend_read(op, &query, self.clock)
+                let answer = world.judge.pretend_read(op, &query, self.clock);
+                if let Some(answer) = &answer {
+                    world.note(|| Happening::answer(node, op, &Ok(answer.clone())));
+                }
+                answer.map(|answer| answer.reply)
             }
             Request::Command(command) => {
                 world.note(|| Happening::ask(node, op, format!("{command:?}")));

@@ -11,13 +11,17 @@ use raft_core::{NodeId, Span, Time};
 
 use super::Simulation;
 use super::direct::{FUZZED_REQUESTS, PAUSE_MAX};
+use super::extension::Extension;
 use super::plan::fault::{Fault, FaultKind, TOLERATED};
-use super::plan::{Asked, MILLI, Plan, READY, TURN, Target};
+use super::plan::{Asked, MILLI, Plan, SMALL_SEGMENT_BYTES, TURN, Target};
 use super::settings::Settings;
 use crate::base::draw::Draw;
 use crate::events::order::AdminCommand;
 use crate::workload::Workload;
 use crate::world::Network;
+
+/// With the default interval, most events of a run would be the heartbeats in its pauses.
+const HEARTBEAT_INTERVAL: Span = Span::from_millis(250);
 
 const UPGRADE_STEPS: [AdminCommand; 4] = [
     AdminCommand::Install { version: 1 },
@@ -31,12 +35,14 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     ///
     /// The input determines the requests, the pauses between them, and faults of the profile `Tolerated`. It also provides
     /// the numbers that the workload draws. The run ends with the input or at
-    /// [`Simulation::time`], and does not check that the cluster recovers. As for a seed, further requests then go straight to the
-    /// state machine.
+    /// [`Simulation::time`], and does not check that the cluster recovers. A few further requests then go straight to the
+    /// state machine; after one input in 64, as many as for a seed.
     #[must_use]
     pub fn with_input(&self, input: &[u8]) -> Self {
         let mut draw = Draw::of_input(input);
-        self.with_steps(self.settings.first_plan(draw.below(256)), draw)
+        let mut simulation = self.with_steps(self.settings.first_plan(draw.below(256)), draw);
+        simulation.settings.fixed_extension = Extension::of_input(input);
+        simulation
     }
 
     /// Does the same for [`Simulation::fuzz_machine`]: the input determines the requests, the pauses and the time of the agreement, and no
@@ -68,15 +74,15 @@ impl Settings {
         skip_request: &dyn Fn(&mut Draw),
     ) -> Self {
         let is_direct = plan.is_direct();
-        let upgrades = has_old_program && self.groups.is_none();
         let time = if is_direct {
             PAUSE_MAX
         } else {
             self.scope.time
         };
         let mut inputs = BTreeMap::new();
-        let mut at = READY;
-        while !draw.input().is_empty() && at - READY < time {
+        let ready = plan.ready_at();
+        let mut at = ready;
+        while !draw.input().is_empty() && at - ready < time {
             let byte = draw.below(256);
             let target = match byte / 16 % (plan.nodes + 1) {
                 0 => Target::Leader,
@@ -96,7 +102,7 @@ impl Settings {
                 15 if is_direct => {
                     plan.push_order(at.0, target, AdminCommand::Agree { version: 1 })
                 }
-                15 if upgrades => plan.push_order(at.0, target, draw.pick(&UPGRADE_STEPS)),
+                15 if has_old_program => plan.push_order(at.0, target, draw.pick(&UPGRADE_STEPS)),
                 _ => plan.faults.push(fault(&mut draw, at, target, plan.nodes)),
             }
             at = at + TURN;
@@ -109,6 +115,7 @@ impl Settings {
             });
             at = at + TURN;
         }
+        plan.keep_clocks_for_leases();
         // Nodes that return at the end restore their state and catch up.
         let ends = plan.faults.iter().map(|fault| fault.at + fault.lasts);
         plan.time = Span(ends.fold(at, Time::max).0 + 100 * MILLI);
@@ -122,7 +129,12 @@ impl Settings {
     /// Returns the cluster that the first byte selects. A single node is much faster, and enough for most bugs.
     fn first_plan(&self, byte: u64) -> Plan {
         let nodes = if byte & 1 == 0 { 1 } else { 3 };
-        let mut plan = Plan::plain(byte, self.scope.nodes.unwrap_or(nodes));
+        let mut plan = self.plain_plan(byte, self.scope.nodes.unwrap_or(nodes));
+        if self.options.is_none() {
+            plan.options.election_timeout = HEARTBEAT_INTERVAL.times(2);
+            plan.options.heartbeat_interval = HEARTBEAT_INTERVAL;
+        }
+        plan.wal_options.segment_bytes = SMALL_SEGMENT_BYTES;
         plan.clients = byte >> 1 & 1;
         if byte >> 2 & 3 == 3 {
             plan.network = Network::bad();

@@ -3,6 +3,7 @@
 mod agenda;
 mod aim;
 mod direct;
+mod extension;
 mod fuzz;
 mod groups;
 mod heal;
@@ -19,19 +20,19 @@ mod upgrade;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use raft_core::{Bytes, NodeId, Span};
+use raft_core::{Bytes, NodeId, Options, Span};
 
 pub(crate) use self::plan::fault::TOLERATED;
 pub use self::plan::fault::{Fault, FaultKind};
 pub use self::plan::profile::Profile;
+pub(crate) use self::plan::user_options::assert_usable;
 pub use self::plan::{Asked, Plan, Scope, Target};
-pub(crate) use self::plan::{MILLI, READY, TURN};
+pub(crate) use self::plan::{MILLI, READY, SMALL_SEGMENT_BYTES, TURN};
 pub use self::report::{Report, Verdict};
-pub(crate) use self::run::{Course, GROUP, Keep, OPERATOR, Run, SHARED_LOG};
+pub(crate) use self::run::{Course, GROUP, Keep, OPERATOR, Run, SHARED_LOG, WITHOUT_NODES};
 pub(crate) use self::runner::{REPETITIONS, Runner};
 pub(crate) use self::sessions::AGAIN;
-use self::settings::Settings;
-pub(crate) use self::settings::register_setup;
+pub(crate) use self::settings::{Settings, register_setup};
 use crate::events::trace::Trace;
 use crate::workload::Workload;
 use crate::workload::coverage::Coverage;
@@ -141,6 +142,32 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         self
     }
 
+    /// Gives all nodes the options of your program. By default each seed draws its own, with small limits.
+    ///
+    /// The longest faults then outlast your election and request timeouts, if [`Simulation::time`] allows that. The seed
+    /// of each run replaces that of the options, and may draw priorities. About half of the seeds lower
+    /// `snapshot_log_bytes`, `compact_keep_bytes` and `compact_wait_bytes_max`, so that short runs have snapshots.
+    ///
+    /// # Panics
+    ///
+    /// If an option is out of range, or the election timeout is below 20 ms. The simulator counts in nanoseconds.
+    #[must_use]
+    #[track_caller]
+    pub fn options(mut self, options: Options) -> Self {
+        assert_usable(&options);
+        self.settings.options = Some(options);
+        self
+    }
+
+    /// Lets the requests of each seed go straight to the state machine, which is much faster. Such a run checks
+    /// determinism, images, encodings, events, deadlines, the model, the store and the old program.
+    /// [`Simulation::check`] begins with these runs.
+    #[must_use]
+    pub const fn without_nodes(mut self) -> Self {
+        self.settings.has_nodes = false;
+        self
+    }
+
     /// Returns the settings that all runs share.
     #[must_use]
     pub const fn scope(&self) -> &Scope {
@@ -190,8 +217,7 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
 
     /// Returns the untyped simulation, ready to run.
     pub(crate) fn runner(&self) -> Entered<Runner> {
-        let runner = self.erased();
-        runner.workload.machine_type.enter(runner)
+        self.erased().enter()
     }
 
     /// Returns the untyped simulation. The caller enters its type of machine for each use.

@@ -25,12 +25,14 @@ use crate::world::{Cluster, Setup, World};
 
 use super::agenda::{Act, Agenda};
 use super::aim::Aim;
+use super::extension::Extension;
 use super::groups::DamagedStores;
 use super::plan::fault::Fault;
 use super::plan::profile::Profile;
 use super::plan::{IMAGES, Plan, Target};
 use super::report::{Report, Verdict};
 use super::sessions::Clients;
+use super::upgrade::Rollout;
 
 /// The time until an operator restarts a node after a disk error.
 pub(super) const OPERATOR_DELAY: Span = Span(1_000_000_000);
@@ -41,6 +43,8 @@ pub(crate) const GROUP: &str = "group";
 pub(crate) const SHARED_LOG: &str = "shared-log";
 /// The name under which a report counts that the run has procedures.
 pub(crate) const OPERATOR: &str = "operator";
+/// The name under which a report counts that the run has no nodes.
+pub(crate) const WITHOUT_NODES: &str = "without-nodes";
 
 /// Records to keep in addition to the report.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -108,6 +112,9 @@ pub(crate) struct Run<S: Machine + 'static> {
     pub(super) clients: Clients,
     /// Whether the plan is the input of a fuzzer.
     pub(super) is_fuzzed: bool,
+    /// The requests that go straight to the state machine at the end.
+    pub(super) extension: Option<Extension>,
+    pub(super) rollout: Rollout,
     /// Whether procedures are run and checked after the healing.
     pub(super) has_operator: bool,
     /// The replicated clock once no node runs, and its value at the last request.
@@ -158,6 +165,8 @@ impl<S: Machine + 'static> Run<S> {
                 .unwrap_or(0),
             aim: Aim::default(),
             is_fuzzed: false,
+            extension: None,
+            rollout: Rollout::default(),
             has_operator: false,
             clock: Span(0),
             asked_at: Span(0),
@@ -215,7 +224,8 @@ impl<S: Machine + 'static> Run<S> {
 
     fn all(&mut self) {
         if self.plan.is_direct() {
-            return self.run_directly();
+            self.run_directly();
+            return self.extend();
         }
         if !self.is_fuzzed {
             self.cluster.state_costs = self.plan.state_costs().unwrap_or_default();
@@ -540,6 +550,7 @@ impl<S: Machine + 'static> Run<S> {
                     .map_or(0, |_| self.plan.nodes),
             ),
             (OPERATOR, u64::from(self.has_operator)),
+            (WITHOUT_NODES, u64::from(self.plan.is_direct())),
             ("log-copy", counts.shared.copies),
             ("interrupted-copy", counts.shared.interrupted),
             ("deleted-store", counts.shared.deletions),
@@ -589,6 +600,9 @@ impl<S: Machine + 'static> Run<S> {
             profile: plan.profile,
             verdict: match &violation {
                 Some(_) => Verdict::Violation,
+                None if plan.is_direct() && cluster.world.judge.machines.commands > 0 => {
+                    Verdict::Clean
+                }
                 None if committed == 0 || acknowledged == 0 => Verdict::Hollow,
                 None if hits.is_empty() && plan.profile != Profile::Quiet => Verdict::Hollow,
                 None => Verdict::Clean,

@@ -1,7 +1,8 @@
 //! Executes the runs of a simulation whose state machine is [erased](crate::workload::erased).
 
-use raft_core::{Bytes, NodeId};
+use raft_core::{Bytes, NodeId, Span};
 
+use super::extension::Extension;
 use super::plan::Plan;
 use super::report::Report;
 use super::run::{Course, Keep, Run};
@@ -10,7 +11,7 @@ use crate::base::panics::quietly;
 use crate::events::trace::Trace;
 use crate::judge::Violation;
 use crate::workload::coverage::Coverage;
-use crate::workload::erased::{ErasedMachine, ErasedWorkload};
+use crate::workload::erased::{Entered, ErasedMachine, ErasedWorkload};
 use crate::workload::requests::RequestSource;
 use crate::world::Setup;
 
@@ -19,12 +20,18 @@ pub(crate) const REPETITIONS: usize = 6;
 
 /// A [`Simulation`](super::Simulation) without type parameters. Methods of the same name are
 /// documented there.
+#[derive(Clone)]
 pub(crate) struct Runner {
     pub(crate) workload: ErasedWorkload,
-    pub(super) settings: Settings,
+    pub(crate) settings: Settings,
 }
 
 impl Runner {
+    /// Makes it ready to run on this thread.
+    pub(crate) fn enter(self) -> Entered<Self> {
+        self.workload.machine_type.enter(self)
+    }
+
     pub(crate) fn plan(&self, seed: u64) -> Plan {
         self.settings.plan(seed, self.workload.has_old_program)
     }
@@ -45,6 +52,13 @@ impl Runner {
         let mut run = Run::new(self.source(plan), self.setup(plan), plan.clone(), keep);
         run.has_operator = self.settings.runs_procedures;
         run.is_fuzzed = self.settings.fixed.as_ref() == Some(plan);
+        // A shrunk plan without nodes has all of its requests.
+        let is_whole_seed = !self.settings.has_nodes && plan.time == Span(0);
+        run.extension = if run.is_fuzzed {
+            Some(self.settings.fixed_extension).filter(|_| !plan.is_direct())
+        } else {
+            Some(Extension::of_seed(plan.seed)).filter(|_| is_whole_seed || !plan.is_direct())
+        };
         run
     }
 
@@ -83,12 +97,12 @@ impl Runner {
         (report, coverage)
     }
 
-    pub(super) fn trace(&self, seed: u64) -> (Report, Trace) {
+    pub(crate) fn trace(&self, seed: u64) -> (Report, Trace) {
         let course = self.course(&self.plan(seed), Keep::TRACE);
         (course.report, course.trace.unwrap_or_default())
     }
 
-    pub(super) fn recordings(&self, seed: u64, bytes_max: usize) -> (Report, Vec<(NodeId, Bytes)>) {
+    pub(crate) fn recordings(&self, seed: u64, bytes_max: usize) -> (Report, Vec<(NodeId, Bytes)>) {
         let keep = Keep {
             recording_bytes: bytes_max,
             ..Keep::default()

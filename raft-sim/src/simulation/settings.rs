@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use raft_core::{Bytes, Span};
+use raft_core::{Bytes, GroupId, Options, Span};
 
+use super::extension::Extension;
 use super::plan::profile::Profile;
 use super::plan::{Plan, Scope};
 use crate::workload::Hooks;
@@ -14,16 +15,22 @@ use crate::world::{CLUSTER, Setup};
 
 /// All of a [`Simulation`](super::Simulation) but its workload.
 #[derive(Clone, Debug)]
-pub(super) struct Settings {
-    pub(super) scope: Scope,
-    pub(super) compare_interval: Span,
+pub(crate) struct Settings {
+    pub(crate) scope: Scope,
+    pub(crate) compare_interval: Span,
     /// The fewest and the most groups, if the machines host many.
-    pub(super) groups: Option<(u64, u64)>,
+    pub(crate) groups: Option<(u64, u64)>,
     /// Whether the replicas of a host share one log.
-    pub(super) shares_log: bool,
-    pub(super) runs_procedures: bool,
+    pub(crate) shares_log: bool,
+    pub(crate) runs_procedures: bool,
+    /// The options of the user's program.
+    pub(crate) options: Option<Options>,
+    /// Otherwise all requests go straight to the state machine.
+    pub(crate) has_nodes: bool,
     /// The plan of every seed, if a fuzzer's input determines it.
     pub(super) fixed: Option<Plan>,
+    /// The requests that follow that plan.
+    pub(super) fixed_extension: Extension,
     /// The bytes of that input for each request.
     pub(super) inputs: Arc<BTreeMap<u64, Bytes>>,
 }
@@ -40,7 +47,10 @@ impl Default for Settings {
             groups: None,
             shares_log: false,
             runs_procedures: false,
+            options: None,
+            has_nodes: true,
             fixed: None,
+            fixed_extension: Extension::SHORT,
             inputs: Arc::default(),
         }
     }
@@ -48,13 +58,17 @@ impl Default for Settings {
 
 impl Settings {
     pub(super) fn plan(&self, seed: u64, has_old_program: bool) -> Plan {
-        let fixed = self.fixed.clone();
-        let mut plan = fixed.unwrap_or_else(|| match self.groups {
-            Some(groups) => Plan::draw_on_hosts(seed, &self.scope, groups),
-            None => Plan::draw(seed, &self.scope),
-        });
-        if has_old_program && self.fixed.is_none() {
-            plan.draw_rolling_upgrade(self.groups.map(|groups| plan.group_count(groups)));
+        let mut plan = match (&self.fixed, self.groups) {
+            (Some(fixed), _) => fixed.clone(),
+            (None, _) if !self.has_nodes => return Plan::plain(seed, 1).without_nodes(),
+            (None, Some(groups)) => Plan::draw_on_hosts(seed, &self.scope, groups),
+            (None, None) => Plan::draw(seed, &self.scope),
+        };
+        if self.fixed.is_none() {
+            self.apply_options(&mut plan);
+            if has_old_program {
+                plan.draw_rolling_upgrade(self.groups.map_or(1, |groups| plan.group_count(groups)));
+            }
         }
         if let Some(groups) = self.groups.filter(|_| self.runs_procedures) {
             plan.draw_procedures(plan.group_count(groups));
@@ -65,16 +79,36 @@ impl Settings {
         plan
     }
 
-    pub(super) fn setup<S: Machine>(&self, plan: &Plan, hooks: Hooks<S>) -> Setup<S> {
-        let latest = hooks.fresh().commands_version().max(1);
+    /// Returns a plan without faults and requests, on a reliable network.
+    pub(crate) fn plain_plan(&self, seed: u64, nodes: u64) -> Plan {
+        let mut plan = Plan::plain(seed, nodes);
+        self.apply_options(&mut plan);
+        plan
+    }
+
+    pub(crate) const fn is_fuzzed(&self) -> bool {
+        self.fixed.is_some()
+    }
+
+    fn apply_options(&self, plan: &mut Plan) {
+        if let Some(options) = self.options {
+            plan.use_options(options);
+        }
+    }
+
+    pub(super) fn setup<S: Machine>(&self, plan: &Plan, mut hooks: Hooks<S>) -> Setup<S> {
         // Shrinking tries a single node without faults first, which needs no host.
         let is_plain = plan.nodes == 1 && plan.profile == Profile::Reference;
         let groups = self.groups.filter(|_| !is_plain);
+        if let Some((_, most)) = self.groups.filter(|_| is_plain) {
+            hooks = hooks.of_group(GroupId(plan.seed % most));
+        }
+        let latest = hooks.fresh().commands_version().max(1);
         let old_version = hooks.old_version();
         // An old node alone would refuse the commands of new clients.
         let program = match old_version {
             Some(old) => (!is_plain).then_some(old),
-            None => plan.has_upgrades().then_some(latest - 1),
+            None => (plan.has_upgrades() && groups.is_none()).then_some(latest - 1),
         };
         Setup {
             old_version,
@@ -92,7 +126,7 @@ impl Settings {
             snapshot_distance_factor: plan.snapshot_distance_factor(),
             methods: plan.methods(),
             compare_interval: plan.compare_interval(self.compare_interval),
-            program: program.filter(|_| groups.is_none()),
+            program,
             disk_traits: plan.disk_traits(),
             checks_images: true,
         }

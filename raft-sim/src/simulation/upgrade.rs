@@ -7,7 +7,7 @@
 //! Invariant: the simulated operators know no more than real ones, so they also upgrade too late and return too late.
 
 use raft_core::replica::Replica;
-use raft_core::{NodeId, Span};
+use raft_core::{NodeId, Span, Time};
 
 use super::agenda::Act;
 use super::plan::fault::FaultKind;
@@ -20,6 +20,8 @@ use crate::workload::machine::{Machine, Methods, uses};
 
 /// The time that a node is down for the user's other program. A run has many such restarts.
 const INSTALLATION: Span = Span::from_millis(50);
+/// The longest time between two steps of an upgrade beside clients.
+const STEP_WAIT: Span = Span::from_millis(5_000);
 
 impl Plan {
     /// Whether the programs of the nodes change during the run: in every eleventh one.
@@ -55,9 +57,9 @@ impl Plan {
         self.end_orders();
     }
 
-    /// Replaces those orders by a whole upgrade: each node gets the new program, some go back and forth, and the members agree. Hosts
-    /// have the new program from the start, and each of their groups agrees.
-    pub(super) fn draw_rolling_upgrade(&mut self, groups: Option<u64>) {
+    /// Replaces those orders by a whole upgrade: each node gets the new program, some go back and forth, and the members of each
+    /// group agree.
+    pub(super) fn draw_rolling_upgrade(&mut self, groups: u64) {
         self.faults.retain(|fault| {
             !matches!(
                 fault.kind,
@@ -67,18 +69,13 @@ impl Plan {
             )
         });
         let mut draw = Draw::new(self.seed, UPGRADE);
-        let nodes = (1..=self.servers()).filter(|_| groups.is_none());
-        let returning = Vec::from_iter(nodes.clone().filter(|node| *node == 1 || draw.percent(40)));
-        let mut steps = Vec::from_iter(nodes.map(|node| (node, 1)));
-        for version in [0, 1] {
-            steps.extend(returning.iter().map(|node| (*node, version)));
-        }
+        let steps = self.draw_installations(&mut draw);
         let end = self.time.0 / 4 * 3;
         let gap = end / (steps.len() as u64 + 2);
         for ((node, version), number) in steps.into_iter().zip(1..) {
             self.push_order(
                 number * gap + draw.below(gap / 2),
-                Target::Node(NodeId(node)),
+                Target::Node(node),
                 AdminCommand::Install { version },
             );
         }
@@ -87,7 +84,7 @@ impl Plan {
         }
         // The group of an order follows from its time.
         for at in [end, end.midpoint(self.time.0)] {
-            (0..groups.unwrap_or(1)).for_each(|group| {
+            (0..groups).for_each(|group| {
                 self.push_order(
                     at + group,
                     Target::Leader,
@@ -97,6 +94,30 @@ impl Plan {
         }
         self.end_orders();
     }
+
+    /// Draws the nodes of an upgrade in order, each with its next program.
+    fn draw_installations(&self, draw: &mut Draw) -> Vec<(NodeId, u32)> {
+        let nodes = (1..=self.servers()).map(NodeId);
+        let returning = nodes.clone().filter(|node| node.0 == 1 || draw.percent(40));
+        let returning = Vec::from_iter(returning);
+        let mut steps = Vec::from_iter(nodes.map(|node| (node, 1)));
+        for version in [0, 1] {
+            steps.extend(returning.iter().map(|node| (*node, version)));
+        }
+        steps
+    }
+}
+
+/// The progress of an upgrade.
+#[derive(Debug, Default)]
+pub(super) struct Rollout {
+    /// Whether any group was asked to agree on the new version.
+    is_final: bool,
+    /// The calls of clients so far, and the installations that they have caused.
+    calls: u64,
+    installed: usize,
+    /// The time of the last of these, or of the last request for the agreement.
+    last_step: Time,
 }
 
 impl<S: Machine + 'static> Run<S> {
@@ -152,7 +173,13 @@ impl<S: Machine + 'static> Run<S> {
 
     /// Replaces a node's program, and schedules its start.
     pub(super) fn install(&mut self, node: NodeId, planned: u32) -> bool {
-        if self.lost.contains(&node) {
+        let is_refused = if self.cluster.world.is_hosted() {
+            // A replica of any group may move to this host.
+            planned == 0 && self.rollout.is_final
+        } else {
+            self.lost.contains(&node)
+        };
+        if is_refused {
             return false;
         }
         let version = self.version_of(planned);
@@ -162,7 +189,11 @@ impl<S: Machine + 'static> Run<S> {
 
     /// Replaces the program of a node that does not know the version on which the members have agreed.
     pub(super) fn install_version(&mut self, node: NodeId, version: u32) {
-        self.cluster.order(node, AdminCommand::Install { version });
+        if self.cluster.world.is_hosted() {
+            self.cluster.install_on_host(node, version);
+        } else {
+            self.cluster.order(node, AdminCommand::Install { version });
+        }
         let takes = self
             .cluster
             .world
@@ -174,8 +205,11 @@ impl<S: Machine + 'static> Run<S> {
 
     /// Asks for an agreement on a version.
     pub(super) fn agree(&mut self, node: NodeId, planned: u32) -> bool {
-        let takes = self.cluster.is_running(node) && !self.is_stranger(node);
+        // A group asks only its present members. So the operator of hosts has to upgrade all of them first.
+        let is_early = self.cluster.world.is_hosted() && self.has_old_node();
+        let takes = self.cluster.is_running(node) && !self.is_stranger(node) && !is_early;
         if takes {
+            self.rollout.is_final = true;
             let version = self.version_of(planned).min(self.agreeable_version());
             self.cluster.order(node, AdminCommand::Agree { version });
         }
@@ -214,6 +248,72 @@ impl<S: Machine + 'static> Run<S> {
     fn is_old(&self, node: NodeId) -> bool {
         let program = self.cluster.world.server(node).program.version;
         program.is_some_and(|version| version < self.latest_version())
+    }
+
+    fn has_old_node(&self) -> bool {
+        self.cluster.world.nodes().any(|node| self.is_old(node))
+    }
+
+    /// Whether each group accepts the commands that all programs know.
+    pub(crate) fn has_agreed_early(&self) -> bool {
+        let old = self.cluster.world.setup.old_version.unwrap_or(u32::MAX);
+        self.cluster.worlds().all(|world| {
+            let machines = &world.judge.machines;
+            machines.agreed_version() >= old.min(machines.original().commands_version())
+        })
+    }
+
+    /// Continues an upgrade beside the user's clients, and returns the node that it has stopped.
+    ///
+    /// Nobody knows how long they will run, so their calls set the pace: `calls` is the number of new ones. The upgrade
+    /// also goes on while they wait.
+    pub(crate) fn upgrade_beside_clients(&mut self, calls: u64) -> Option<NodeId> {
+        if self.cluster.world.setup.old_version.is_none() || self.is_over() {
+            return None;
+        }
+        if self.rollout.calls == 0 {
+            self.rollout.last_step = self.cluster.now();
+        }
+        self.rollout.calls += calls;
+        let waited = self.cluster.now() - self.rollout.last_step;
+        if self.rollout.calls == 0 || (calls == 0 && waited < STEP_WAIT) {
+            return None;
+        }
+        let mut draw = Draw::new(self.plan.seed, UPGRADE);
+        let mut steps = self.plan.draw_installations(&mut draw);
+        // Short programs reach the agreement only without rollbacks.
+        if draw.percent(50) {
+            steps.truncate(self.cluster.nodes().len());
+        }
+        let first_call = draw.pick(&[1, 3, 6, 12, 30]);
+        let calls_per_step = draw.pick(&[1, 1, 2, 5]);
+        let Some((node, version)) = steps.get(self.rollout.installed).copied() else {
+            if waited >= INSTALLATION {
+                self.agree_beside_clients();
+            }
+            return None;
+        };
+        let due_call = first_call + calls_per_step * self.rollout.installed as u64;
+        if self.rollout.calls < due_call && waited < STEP_WAIT {
+            return None;
+        }
+        self.rollout.installed += 1;
+        self.rollout.last_step = self.cluster.now();
+        self.watch(|run| _ = run.install(node, version));
+        Some(node)
+    }
+
+    fn agree_beside_clients(&mut self) {
+        self.rollout.last_step = self.cluster.now();
+        self.watch(|run| {
+            run.in_each_group(|run| {
+                let is_agreed = run.is_agreed(run.own_version());
+                let leader = run.cluster.leader().filter(|_| !is_agreed);
+                if let Some(leader) = leader.filter(|leader| !run.cluster.is_paused(*leader)) {
+                    run.agree(leader, 1);
+                }
+            });
+        });
     }
 
     /// Gives the latest program to a node that is to become a member. The members may have agreed on its version.

@@ -5,13 +5,17 @@ use std::fmt;
 
 use super::guidance::guide;
 
-/// The methods, checks and situations that some runs have left untested. Its text has one line for each gap.
+/// The methods, checks, writes, outcomes and situations that some runs have left untested. Its text has one line for each gap.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Coverage {
     /// One bit for each fact.
     facts: u32,
     /// Whether each situation has occurred.
     situations: BTreeMap<&'static str, bool>,
+    /// Whether a power failure has interrupted each disk operation of the store.
+    writes: BTreeMap<String, bool>,
+    /// Whether a client has seen each outcome that its calls can have.
+    outcomes: BTreeMap<&'static str, bool>,
     /// Whether a new situation is hidden from the fuzzer, because its input has not caused it.
     pub(crate) is_unguided: bool,
 }
@@ -112,7 +116,7 @@ const CHECKS: [(Fact, Fact, &str); 13] = [
     (
         Fact::HasStore,
         Fact::Reopened,
-        "the store was empty at every start: open it on the disk that `Workload::machine_on` gets",
+        "the store was empty at every start: open it on the disk that `Workload::machine_on` gets, or use smaller batches",
     ),
     (
         Fact::Reopened,
@@ -158,19 +162,51 @@ impl Coverage {
     /// Returns the [situations](crate::Workload::sometimes) that no run has reached.
     #[must_use]
     pub fn unreached(&self) -> Vec<&'static str> {
-        self.situations
-            .iter()
-            .filter(|(_, is_reached)| !**is_reached)
-            .map(|(name, _)| *name)
-            .collect()
+        missing(&self.situations).copied().collect()
+    }
+
+    /// Returns the disk operations of the machine's store that no power failure has interrupted, such as "syncing
+    /// `journal`". `#` stands for a number in the name of a file.
+    #[must_use]
+    pub fn uninterrupted_writes(&self) -> Vec<&str> {
+        missing(&self.writes).map(String::as_str).collect()
+    }
+
+    /// Returns the outcomes that the calls of [clients](crate::client) could have had, but none had.
+    #[must_use]
+    pub fn unseen_outcomes(&self) -> Vec<&'static str> {
+        missing(&self.outcomes).copied().collect()
     }
 
     /// Adds what other runs have tested, for example those of another thread.
     pub fn merge(&mut self, other: &Self) {
-        self.facts |= other.facts;
+        self.merge_without_situations(other);
         for (name, is_reached) in &other.situations {
             *self.situations.entry(name).or_default() |= is_reached;
         }
+    }
+
+    pub(crate) fn merge_without_situations(&mut self, other: &Self) {
+        self.facts |= other.facts;
+        for (operation, is_interrupted) in &other.writes {
+            self.note_write(operation, *is_interrupted);
+        }
+        for (outcome, is_seen) in &other.outcomes {
+            self.note_outcome(outcome, *is_seen);
+        }
+    }
+
+    pub(crate) fn note_write(&mut self, operation: &str, is_interrupted: bool) {
+        *self.writes.entry(operation.to_string()).or_default() |= is_interrupted;
+    }
+
+    pub(crate) fn note_outcome(&mut self, outcome: &'static str, is_seen: bool) {
+        *self.outcomes.entry(outcome).or_default() |= is_seen;
+    }
+
+    /// Forgets a fact, so that the checks which it would require are not reported.
+    pub(crate) const fn forget(&mut self, fact: Fact) {
+        self.facts &= !(1 << fact as u32);
     }
 
     pub(crate) const fn note(&mut self, fact: Fact, holds: bool) {
@@ -198,6 +234,12 @@ impl Coverage {
     }
 }
 
+/// Returns the keys that have not occurred.
+fn missing<K>(occurred: &BTreeMap<K, bool>) -> impl Iterator<Item = &K> {
+    let missing = occurred.iter().filter(|(_, has_occurred)| !**has_occurred);
+    missing.map(|(key, _)| key)
+}
+
 impl fmt::Display for Coverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let uncalled = self.uncalled_methods();
@@ -207,6 +249,12 @@ impl fmt::Display for Coverage {
         self.skipped_checks()
             .iter()
             .try_for_each(|text| writeln!(f, "{text}"))?;
+        for operation in self.uninterrupted_writes() {
+            writeln!(f, "no power failure interrupted: {operation}")?;
+        }
+        for outcome in self.unseen_outcomes() {
+            writeln!(f, "no client saw: {outcome}")?;
+        }
         self.unreached()
             .iter()
             .try_for_each(|name| writeln!(f, "never reached: {name}"))

@@ -3,6 +3,7 @@
 pub(crate) mod answers;
 pub(crate) mod coverage;
 pub(crate) mod erased;
+pub(crate) mod events;
 pub(crate) mod guidance;
 pub(crate) mod machine;
 pub(crate) mod registers;
@@ -12,8 +13,8 @@ pub mod upgrade;
 
 use std::sync::Arc;
 
-use raft_core::NodeId;
 use raft_core::replica::StateMachine;
+use raft_core::{Bytes, GroupId, NodeId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -48,7 +49,7 @@ pub trait RemoteMachine: Machine<Query: Serialize + DeserializeOwned> + 'static 
 
 impl<S: Machine<Query: Serialize + DeserializeOwned> + 'static> RemoteMachine for S {}
 
-/// The surroundings in which a node creates its state machine.
+/// The surroundings in which a node creates its state machine. [`Workload::for_group`] tells the group.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct NodeContext {
@@ -57,7 +58,7 @@ pub struct NodeContext {
     /// Whether the node runs the [old program](Workload::has_old_program).
     pub is_old: bool,
     /// A folder for the machine's own store, with what earlier starts have left there. It loses power with the node's log, and is emptied with
-    /// it. It never fails or fills up. In the profiles `Detected` and `Outside`, where logs lose entries, a node always finds it empty.
+    /// it. It fails or fills up only [on request](Workload::handles_disk_errors). In the profiles `Detected` and `Outside`, where logs lose entries, a node always finds it empty.
     pub disk: MemoryDisk,
 }
 
@@ -84,6 +85,25 @@ pub trait Workload {
     /// [`Upgrade`](crate::Upgrade) implements both for two workloads.
     fn has_old_program(&self) -> bool {
         false
+    }
+
+    /// Returns whether the disk of the checker's store may fail and fill up. By default it does neither.
+    ///
+    /// After such an error, the machine may panic or return a [`fatal_error`](StateMachine::fatal_error): it then loses
+    /// power, and is opened again. Otherwise it must go on correctly. A failed write may have written a part of its bytes,
+    /// and a failed sync has lost the unsynced data, so repeating only the sync is wrong.
+    fn handles_disk_errors(&self) -> bool {
+        false
+    }
+
+    /// Returns the workload of one of [many groups](crate::Simulation::groups), if it depends on the group. All machines,
+    /// models, requests and checks of that group then come from it. By default, all groups use this workload.
+    fn for_group(&self, group: GroupId) -> Option<Self>
+    where
+        Self: Sized,
+    {
+        let _ = group;
+        None
     }
 
     /// Creates the model that replies are compared with. By default, this is the machine itself.
@@ -156,6 +176,13 @@ pub trait Workload {
         let _ = machine;
         None
     }
+
+    /// Describes the value of an event for a story, for example by decoding it. Otherwise values of
+    /// [`Described`](raft_core::replica::Described) are shown as JSON, and others as bytes.
+    fn describe_event(&self, key: &[u8], value: &Bytes) -> Option<String> {
+        let _ = (key, value);
+        None
+    }
 }
 
 /// A state machine that only the checker uses.
@@ -181,6 +208,10 @@ pub(crate) trait MachineHooks<S: StateMachine> {
     fn reference(&self) -> Reference<S>;
     fn invariant(&self, machine: &S) -> Result<(), String>;
     fn description(&self, machine: &S) -> Option<String>;
+    fn event_description(&self, key: &[u8], value: &Bytes) -> Option<String>;
+    fn has_disk_errors(&self) -> bool;
+    /// Returns the hooks of one of many groups.
+    fn of_group(self: Arc<Self>, group: GroupId) -> Hooks<S>;
     /// Returns clients that have sent no request yet.
     fn requester(self: Arc<Self>) -> Box<dyn Requester<S>>;
 }
@@ -188,7 +219,7 @@ pub(crate) trait MachineHooks<S: StateMachine> {
 /// Creates, checks and describes the machines of a cluster.
 pub(crate) type Hooks<S> = Arc<dyn MachineHooks<S> + Send + Sync>;
 
-impl<S: Machine, W: Workload<Machine = S> + 'static> MachineHooks<S> for W {
+impl<S: Machine, W: Workload<Machine = S> + Send + Sync + 'static> MachineHooks<S> for W {
     fn on_node(&self, context: &NodeContext) -> S {
         self.machine_on(context)
     }
@@ -226,6 +257,21 @@ impl<S: Machine, W: Workload<Machine = S> + 'static> MachineHooks<S> for W {
 
     fn description(&self, machine: &W::Machine) -> Option<String> {
         self.describe(machine)
+    }
+
+    fn event_description(&self, key: &[u8], value: &Bytes) -> Option<String> {
+        self.describe_event(key, value)
+    }
+
+    fn has_disk_errors(&self) -> bool {
+        self.handles_disk_errors()
+    }
+
+    fn of_group(self: Arc<Self>, group: GroupId) -> Hooks<S> {
+        match self.for_group(group) {
+            Some(own) => Arc::new(own),
+            None => self,
+        }
     }
 
     fn requester(self: Arc<Self>) -> Box<dyn Requester<S>> {

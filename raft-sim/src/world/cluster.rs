@@ -169,7 +169,13 @@ impl<S: Machine> Cluster<S> {
     pub(crate) fn stopped(setup: Setup<S>, network: Network) -> Self {
         let nodes = usize::try_from(setup.servers()).unwrap_or(usize::MAX);
         let others = (1..setup.hosting.map_or(1, |hosting| hosting.groups)).map(GroupId);
-        let others = others.map(|group| World::of_group(setup.clone(), group).into());
+        let world_of = |group| {
+            let mut setup = setup.clone();
+            if setup.hosting.is_some() {
+                setup.hooks = setup.hooks.of_group(group);
+            }
+            Box::new(World::of_group(setup, group))
+        };
         let hosts = setup
             .hosting
             .and_then(|hosting| hosting.log)
@@ -177,11 +183,11 @@ impl<S: Machine> Cluster<S> {
         let disks = (1..=hosts).map(|host| new_disk(NodeId(host), setup.disk_traits));
         Self {
             shared_disks: disks.collect(),
-            others: others.collect(),
+            others: others.map(world_of).collect(),
             broken: None,
             endings: IdMap::new(),
             rng: ChaCha8Rng::seed_from_u64(setup.options.seed),
-            world: Box::new(World::new(setup)),
+            world: world_of(GroupId(0)),
             network,
             queue: BinaryHeap::new(),
             scheduled: 0,

@@ -217,6 +217,7 @@ impl<S: Machine> Cluster<S> {
             .merge(&old.judge.coverage());
         self.world.host_requests = take(&mut old.host_requests);
         for node in self.nodes() {
+            self.world.server_mut(node).program = old.server(node).program;
             self.share_space(node, old.server_mut(node).disk.free_bytes());
         }
         if old.horizon.get().is_some() {

@@ -5,6 +5,7 @@
 use raft_core::collections::VecMap;
 use raft_core::{NodeId, Payload, Persist, RequestId, Time, Versions};
 
+use super::cluster::Cluster;
 use super::state::World;
 use crate::events::order::AdminCommand;
 use crate::judge::Invariant;
@@ -40,7 +41,7 @@ impl<S: Machine> World<S> {
         server.program = Program { version, since };
     }
 
-    pub(super) fn runs_old_program(&self, node: NodeId) -> bool {
+    pub(crate) fn runs_old_program(&self, node: NodeId) -> bool {
         self.setup.old_version.is_some()
             && self.server(node).program.version == self.setup.old_version
     }
@@ -118,5 +119,15 @@ impl<S: Machine> World<S> {
             );
             self.report(node, Invariant::EqualLogsEqualStates, text);
         }
+    }
+}
+
+impl<S: Machine> Cluster<S> {
+    /// Stops a host, and installs a program for all of its groups.
+    pub(crate) fn install_on_host(&mut self, node: NodeId, version: u32) {
+        for group in self.groups() {
+            self.in_group(group, |cluster| cluster.world.install(node, version));
+        }
+        self.kill(node);
     }
 }

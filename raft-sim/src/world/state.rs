@@ -120,9 +120,8 @@ impl<S: Machine> World<S> {
         });
         let servers = servers.collect();
         setup.options.check_invariants = true;
-        let reference = setup.hooks.reference();
         let own = setup.hooks.fresh().commands_version();
-        let mut judge = Judge::new(&members, &setup.options, reference, setup.hooks.clone());
+        let mut judge = Judge::new(&members, &setup.options, setup.hooks.clone());
         if setup.checks_images {
             judge.machines.check_everything();
         }

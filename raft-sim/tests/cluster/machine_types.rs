@@ -9,7 +9,7 @@ use raft_core::replica::{
     Applied, Command, CommandError, Durable, ImageContext, Outbox, Serde, StateMachine,
     decode_reply, encode_reply,
 };
-use raft_core::{Bytes, Configuration, EntryId, NodeId, Span};
+use raft_core::{Bytes, Configuration, EntryId, GroupId, NodeId, Span};
 use raft_sim::client::{ClientSimulation, Environment};
 use raft_sim::{
     Answers, Draw, NodeContext, RegisterWorkload, Registers, Request, Simulation, Workload,
@@ -204,6 +204,18 @@ impl Workload for Additions {
     fn describe(&self, _: &Sum) -> Option<String> {
         unreachable!("only a failure is described");
     }
+
+    fn describe_event(&self, _: &[u8], _: &Bytes) -> Option<String> {
+        unreachable!("only a failure is described");
+    }
+
+    fn handles_disk_errors(&self) -> bool {
+        called("handles_disk_errors", false)
+    }
+
+    fn for_group(&self, _: GroupId) -> Option<Self> {
+        unreachable!("servers have no groups");
+    }
 }
 
 #[test]
@@ -213,7 +225,7 @@ fn a_run_calls_the_optional_methods_of_machine_and_workload() {
     let expected = "knows commands_version version_of version_agreed apply_encoded prepare query_at \
                     next_deadline elapsed outbox encode_reply decode_reply canonical_image durable \
                     members_changed holds_data image_context fatal_error machine_on \
-                    has_old_program model request_after check sometimes";
+                    has_old_program handles_disk_errors model request_after check sometimes";
     assert_eq!(CALLED.take(), expected.split(' ').collect());
 }
 

@@ -128,6 +128,7 @@ pub mod commands {}
 /// [sqlite_service]: crate::guide::files#raft-threadedexamplessqlite_servicereadmemd
 /// [testing]: ../../../raft_sim/guide/testing/index.html
 /// [time]: ../../../raft_core/guide/state_machine/index.html#time
+/// [simulated_client]: crate::guide::examples::simulated_client
 /// [tokio_client]: crate::guide::examples::tokio_client
 /// [upgrades-of-this-library]: crate::guide::upgrades#upgrades-of-this-library
 /// [`AsyncSession`]: crate::AsyncSession
@@ -340,6 +341,7 @@ pub mod raft_kv {}
 /// [encryption]: crate::guide::operations#encryption
 /// [hosts]: crate::guide::hosts
 /// [watching]: crate::guide::watching
+/// [your-clients]: ../../../raft_sim/guide/programs/index.html#your-clients
 /// [`agree_version`]: crate::guide::upgrades#upgrades-of-this-library
 /// [`deploy/certify.sh`]: crate::guide::procedures#turn-on-encryption
 /// [`RemoteAdmin`]: crate::RemoteAdmin
@@ -436,6 +438,11 @@ pub mod examples {
     #[doc = include_str!("../../examples/sharded_store.rs")]
     /// ````
     pub mod sharded_store {}
+    /// # `raft-threaded/examples/simulated_client.rs`
+    /// ````rust
+    #[doc = include_str!("../../examples/simulated_client.rs")]
+    /// ````
+    pub mod simulated_client {}
     /// # `raft-threaded/examples/tokio_client.rs`
     /// ````rust
     #[doc = include_str!("../../examples/tokio_client.rs")]

@@ -1,20 +1,26 @@
 //! An in-memory disk that simulates the loss of unsynced data.
 //!
 //! Invariant: after a power failure, a file has its synced contents and any subset of the sectors written since.
+//! It may have its latest length without these sectors.
 //! File names are those of the last sync of the directory, or the latest ones. With blocks larger than a sector,
 //! each block with an unsynced write is destroyed.
 
+mod file;
+mod injection;
 mod operations;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use raft_core::collections::set_of;
 use raft_core::wal::DiskError;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
+
+use self::file::{Blocks, File, index};
+use self::injection::SharedInjector;
+pub(crate) use self::injection::{Injection, Injector};
 
 /// The end of the names of the files that hold the segments of a log.
 pub(crate) const SEGMENT_SUFFIX: &str = ".wal";
@@ -23,8 +29,6 @@ pub(crate) const SEGMENT_SUFFIX: &str = ".wal";
 const SECTOR_BYTES: u64 = 512;
 /// The free space that a disk with a quota reports.
 const FREE_BYTES_BESIDE_QUOTA: u64 = 1 << 40;
-/// The content of a destroyed block.
-const GARBAGE: u8 = 0xa5;
 /// The message of a read that meets lost bytes.
 const BAD_SECTOR: &str = "the simulated device has a bad sector";
 
@@ -86,9 +90,9 @@ struct Contents {
     operations: u64,
     /// The number of operations after which the machine turns off, so that all later ones fail.
     operations_max: Option<u64>,
-    /// The number of operations after which the disk is copied, and that copy.
-    copy_at: Option<u64>,
-    copy: Option<Box<Self>>,
+    injector: Option<SharedInjector>,
+    /// The last copy that the injector has asked for.
+    copy: Option<MemoryDisk>,
     syncs: u64,
     failed_reads: u64,
     /// Syncs report success, but make nothing durable.
@@ -105,11 +109,8 @@ impl Contents {
         if self.read_only {
             return Err(on.failed(operation, "the simulated file system is read-only"));
         }
-        if self.copy_at.take_if(|at| *at <= self.operations).is_some() {
-            self.copy = Some(Box::new(self.clone()));
-        }
         self.operations += 1;
-        Ok(())
+        self.inject(operation, on)
     }
 
     /// Counts an operation that can fail for lack of other resources, such as file descriptors.
@@ -140,7 +141,7 @@ impl Contents {
         let open = &self.files[&file.0];
         let is_aligned = (offset | length).is_multiple_of(self.block_bytes());
         let is_inside = offset + length <= open.bytes.len() as u64;
-        self.syncs_writes && open.unsynced.is_empty() && is_aligned && is_inside
+        self.syncs_writes && open.is_synced() && is_aligned && is_inside
     }
 
     /// Forgets unsynced writes to a file that will not be synced again.
@@ -197,7 +198,14 @@ impl Contents {
 #[derive(Clone, Copy)]
 enum On<'a> {
     Name(&'a str),
+    Rename {
+        from: &'a str,
+        to: &'a str,
+    },
     File(u64),
+    /// Several sectors of a file.
+    Sectors(u64),
+    Directory,
 }
 
 impl On<'_> {
@@ -218,35 +226,9 @@ fn not_found(name: &str) -> DiskError {
 impl fmt::Display for On<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Name(name) => f.write_str(name),
-            Self::File(number) => write!(f, "file {number}"),
-        }
-    }
-}
-
-#[derive(Clone, Debug, Default)]
-struct File {
-    bytes: Vec<u8>,
-    synced: Vec<u8>,
-    /// Offset and length of each write since the last sync.
-    unsynced: Vec<(u64, u64)>,
-    /// The bytes that cannot be read until they are written again.
-    unreadable: Vec<Range<usize>>,
-}
-
-impl File {
-    fn is_readable(&self, read: Range<usize>) -> bool {
-        let overlaps = |bad: &Range<usize>| bad.start.max(read.start) < bad.end.min(read.end);
-        !self.unreadable.iter().any(overlaps)
-    }
-
-    fn make_readable(&mut self, written: Range<usize>) {
-        for bad in core::mem::take(&mut self.unreadable) {
-            let before = bad.start..bad.end.min(written.start);
-            let after = bad.start.max(written.end)..bad.end;
-            let parts = [before, after].into_iter();
-            self.unreadable
-                .extend(parts.filter(|part| !part.is_empty()));
+            Self::Name(name) | Self::Rename { from: name, .. } => f.write_str(name),
+            Self::Directory => f.write_str("the directory"),
+            Self::File(number) | Self::Sectors(number) => write!(f, "file {number}"),
         }
     }
 }
@@ -279,7 +261,7 @@ impl MemoryDisk {
     /// Returns an independent copy of the disk.
     #[must_use]
     pub fn image(&self) -> Self {
-        let mut contents = self.contents().clone();
+        let mut contents = self.contents().detached();
         if !contents.neighbors.is_empty() {
             contents.capacity = contents.free().map(|free| contents.used() + free);
             contents.neighbors.clear();
@@ -289,20 +271,36 @@ impl MemoryDisk {
     }
 
     /// Simulates a power failure and restart. Each unsynced sector survives or is lost at random, determined by the
-    /// pattern. The changes of file names survive or are lost together.
+    /// pattern. So does the unsynced length of each file: an append can leave zeros in place of its data. The changes
+    /// of file names survive or are lost together.
     ///
     /// Pattern 0 loses all unsynced data, and `u64::MAX` loses none.
     pub fn lose_power(&self, pattern: u64) {
-        let mut chance = ChaCha8Rng::seed_from_u64(pattern);
-        self.lose_power_where(|| match pattern {
-            0 => false,
-            u64::MAX => true,
-            _ => chance.next_u64().is_multiple_of(2),
-        });
+        let choices = |stream| {
+            let mut chance = ChaCha8Rng::seed_from_u64(pattern);
+            chance.set_stream(stream);
+            move || match pattern {
+                0 => false,
+                u64::MAX => true,
+                _ => chance.next_u64().is_multiple_of(2),
+            }
+        };
+        let mut keeps_length = choices(1);
+        self.lose_power_with(&mut choices(0), &mut |_| keeps_length());
     }
 
-    /// Simulates a power failure as [`MemoryDisk::lose_power`] does, but `survives` decides for each sector.
+    /// Simulates a power failure as [`MemoryDisk::lose_power`] does, but `survives` decides about the names, and then
+    /// for each sector. A file ends with its last surviving sector, unless [`MemoryDisk::set_length`] has changed it.
     pub fn lose_power_where(&self, mut survives: impl FnMut() -> bool) {
+        self.lose_power_with(&mut survives, &mut |was_resized| was_resized);
+    }
+
+    /// Does the same. `keeps_length` decides for each file with unsynced changes, and learns whether it was resized.
+    pub(crate) fn lose_power_with(
+        &self,
+        survives: &mut dyn FnMut() -> bool,
+        keeps_length: &mut dyn FnMut(bool) -> bool,
+    ) {
         let mut contents = self.contents();
         contents.operations_max = None;
         contents.read_only = false;
@@ -314,30 +312,13 @@ impl MemoryDisk {
         let named = set_of(contents.names.values().copied());
         let files = contents.files.keys().copied();
         contents.unlinked = files.filter(|id| !named.contains(id)).collect();
-        let size = contents.block_bytes();
-        let is_destroyed = contents.block.is_some();
+        let blocks = Blocks {
+            bytes: contents.block_bytes(),
+            are_destroyed: contents.block.is_some(),
+        };
         for file in contents.files.values_mut() {
-            let mut bytes = core::mem::take(&mut file.synced);
-            for (offset, length) in core::mem::take(&mut file.unsynced) {
-                for block in (offset / size)..(offset + length).div_ceil(size) {
-                    let survives = survives();
-                    if !survives && !is_destroyed {
-                        continue;
-                    }
-                    let from = index(block * size);
-                    let to = index((block + 1) * size).min(file.bytes.len());
-                    if bytes.len() < to {
-                        resize(&mut bytes, to);
-                    }
-                    if survives {
-                        bytes[from..to].copy_from_slice(&file.bytes[from..to]);
-                    } else {
-                        bytes[from..to].fill(GARBAGE);
-                    }
-                }
-            }
-            file.synced.clone_from(&bytes);
-            file.bytes = bytes;
+            let keeps_length = !file.is_synced() && keeps_length(file.resized.is_some());
+            file.lose_power(blocks, keeps_length, survives);
         }
     }
 
@@ -424,22 +405,7 @@ impl MemoryDisk {
         self.contents().operations_max = Some(operations);
     }
 
-    /// Copies the disk as it is after so many further operations, if another one follows.
-    pub(crate) fn copy_after(&self, operations: u64) {
-        let mut contents = self.contents();
-        contents.copy_at = Some(contents.operations + operations);
-    }
-
-    /// Returns that copy, or cancels it.
-    pub(crate) fn take_copy(&self) -> Option<Self> {
-        let mut contents = self.contents();
-        contents.copy_at = None;
-        Some(Self {
-            contents: Arc::new(Mutex::new(*contents.copy.take()?)),
-        })
-    }
-
-    /// Shortens a file or extends it with zeros, as databases do. The new length is durable at once.
+    /// Shortens a file or extends it with zeros, as databases do. The new length needs a sync.
     ///
     /// # Errors
     ///
@@ -453,12 +419,7 @@ impl MemoryDisk {
             });
         }
         if let Some(open) = contents.files.get_mut(&file.0) {
-            resize(&mut open.bytes, index(length));
-            resize(&mut open.synced, index(length));
-            open.unsynced.retain_mut(|(offset, bytes)| {
-                *bytes = length.saturating_sub(*offset).min(*bytes);
-                *bytes > 0
-            });
+            open.set_length(length);
         }
         Ok(())
     }
@@ -506,7 +467,7 @@ impl MemoryDisk {
         let mut names = contents.names.iter();
         let newest = names.rfind(|(name, _)| name.ends_with(ending));
         newest.is_some_and(|(name, id)| {
-            contents.durable_names.get(name) == Some(id) && contents.files[id].unsynced.is_empty()
+            contents.durable_names.get(name) == Some(id) && contents.files[id].is_synced()
         })
     }
 
@@ -565,13 +526,7 @@ impl MemoryDisk {
         contents.next_file = contents.next_file.max(id + 1);
         contents.names.insert(name.to_string(), id);
         contents.durable_names.insert(name.to_string(), id);
-        let file = File {
-            synced: bytes.clone(),
-            bytes,
-            unsynced: Vec::new(),
-            unreadable: Vec::new(),
-        };
-        contents.files.insert(id, file);
+        contents.files.insert(id, File::durable(bytes));
     }
 
     /// Returns the names of all files, in order.
@@ -579,21 +534,4 @@ impl MemoryDisk {
     pub fn names(&self) -> Vec<String> {
         self.contents().names.keys().cloned().collect()
     }
-}
-
-/// Cuts `bytes` to this length, or appends zeros.
-///
-/// `Vec::resize` appends one byte at a time in a debug build, which would take a third of the time of many tests.
-fn resize(bytes: &mut Vec<u8>, length: usize) {
-    const ZEROS: &[u8] = &[0; 4096];
-
-    bytes.truncate(length);
-    bytes.reserve(length - bytes.len());
-    while bytes.len() < length {
-        bytes.extend_from_slice(&ZEROS[..ZEROS.len().min(length - bytes.len())]);
-    }
-}
-
-fn index(offset: u64) -> usize {
-    usize::try_from(offset).expect("files in memory are smaller than memory")
 }

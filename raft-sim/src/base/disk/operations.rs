@@ -2,7 +2,8 @@
 
 use raft_core::wal::{Disk, DiskError};
 
-use super::{BAD_SECTOR, File, MemoryDisk, MemoryFile, On, index, not_found, resize};
+use super::file::{File, index};
+use super::{BAD_SECTOR, MemoryDisk, MemoryFile, On, SECTOR_BYTES, not_found};
 
 impl Disk for MemoryDisk {
     type File = MemoryFile;
@@ -70,37 +71,45 @@ impl Disk for MemoryDisk {
         bytes: &[u8],
     ) -> Result<(), DiskError> {
         let mut contents = self.contents();
-        contents.operate("writing", On::File(file.0))?;
-        let end = index(offset) + bytes.len();
-        let growth = end.saturating_sub(contents.files[&file.0].bytes.len()) as u64;
-        let has_room = contents.late || contents.has_room(growth);
-        let open = contents.files.get_mut(&file.0);
-        let open = open.expect("open files are not removed");
-        if !has_room {
-            // The part that overwrites existing bytes needs no space, and is written.
-            let existing = open.bytes.len().saturating_sub(index(offset));
-            let part = existing.min(bytes.len());
-            if part > 0 {
-                open.bytes[index(offset)..][..part].copy_from_slice(&bytes[..part]);
-                open.unsynced.push((offset, part as u64));
+        let is_injected = contents.injector.is_some();
+        let spans_sectors = offset % SECTOR_BYTES + bytes.len() as u64 > SECTOR_BYTES;
+        let on = if spans_sectors {
+            On::Sectors(file.0)
+        } else {
+            On::File(file.0)
+        };
+        let operated = contents.operate("writing", on);
+        let length = contents.files[&file.0].bytes.len();
+        let growth = (index(offset) + bytes.len()).saturating_sub(length) as u64;
+        let (part, result) = match operated {
+            Err(error) if is_injected => (bytes.len() / 2, Err(error)),
+            Err(error) => return Err(error),
+            Ok(()) if contents.late || contents.has_room(growth) => (bytes.len(), Ok(())),
+            Ok(()) => {
+                // The part that overwrites existing bytes needs no space, and is written. The disk
+                // of a store also takes as much of the rest as fits.
+                let free = contents.free().filter(|_| is_injected).unwrap_or(0);
+                let fitting = (length + index(free)).saturating_sub(index(offset));
+                let name = On::File(file.0).to_string();
+                (fitting.min(bytes.len()), Err(DiskError::Full { name }))
             }
-            let name = On::File(file.0).to_string();
-            return Err(DiskError::Full { name });
+        };
+        if part > 0 || result.is_ok() {
+            let open = contents.files.get_mut(&file.0);
+            let open = open.expect("open files are not removed");
+            open.write(offset, &bytes[..part]);
         }
-        if open.bytes.len() < index(offset) {
-            resize(&mut open.bytes, index(offset));
-        }
-        let (inside, beyond) = bytes.split_at(end.min(open.bytes.len()) - index(offset));
-        open.bytes[index(offset)..][..inside.len()].copy_from_slice(inside);
-        open.bytes.extend_from_slice(beyond);
-        open.make_readable(index(offset)..end);
-        open.unsynced.push((offset, bytes.len() as u64));
-        Ok(())
+        result
     }
 
     fn sync(&mut self, file: &MemoryFile) -> Result<(), DiskError> {
         let mut contents = self.contents();
-        contents.operate("syncing", On::File(file.0))?;
+        if let Err(error) = contents.operate("syncing", On::File(file.0)) {
+            if contents.injector.is_some() {
+                contents.drop_unsynced(file.0);
+            }
+            return Err(error);
+        }
         if core::mem::take(&mut contents.failing_sync) {
             // The kernel marks the pages as clean after the error, so they are never written to the device.
             contents.drop_unsynced(file.0);
@@ -119,13 +128,7 @@ impl Disk for MemoryDisk {
             return Ok(());
         }
         if let Some(open) = contents.files.get_mut(&file.0) {
-            let bytes = &open.bytes;
-            let synced = &mut open.synced;
-            resize(synced, bytes.len());
-            for (offset, length) in open.unsynced.drain(..) {
-                let range = index(offset)..index(offset + length);
-                synced[range.clone()].copy_from_slice(&bytes[range]);
-            }
+            open.sync();
         }
         Ok(())
     }
@@ -144,7 +147,7 @@ impl Disk for MemoryDisk {
 
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
         let mut contents = self.contents();
-        contents.operate("renaming", On::Name(from))?;
+        contents.operate("renaming", On::Rename { from, to })?;
         let id = contents.take_name(from)?;
         contents.give_name(to, id);
         Ok(())
@@ -164,7 +167,7 @@ impl Disk for MemoryDisk {
 
     fn sync_directory(&mut self) -> Result<(), DiskError> {
         let mut contents = self.contents();
-        contents.operate("syncing", On::Name("the directory"))?;
+        contents.operate("syncing", On::Directory)?;
         if !contents.lying {
             contents.sync_names();
         }

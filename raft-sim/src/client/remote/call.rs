@@ -4,14 +4,20 @@ use std::fmt;
 use std::task::Waker;
 
 use raft_core::remote::{Backup, Subscriber, Task, TaskError};
-use raft_core::replica::{Batch, Filter, Position, StateMachine, WatchRefusal, decode_reply};
+use raft_core::replica::{
+    Batch, Filter, Position, StateMachine, WatchRefusal, decode_reply, encode_reply,
+};
 use raft_core::{Bytes, Consistency, EntryId, GroupId, Index, NodeId, Span, Time};
+use serde::ser::{Serialize, SerializeTuple, Serializer};
 
 use crate::base::text::shortened;
+use crate::client::conversions::ClientQuery;
 use crate::client::mishap::RemoteMishap;
-use crate::workload::RemoteMachine;
+use crate::client::story::ToldCall;
 use crate::workload::erased::{ErasedMachine, ErasedQuery, ErasedReply};
+use crate::workload::events::events_text;
 use crate::workload::machine::{OpId, Watched, Witnessed, command_text, header_bytes, padded_op};
+use crate::workload::{Hooks, RemoteMachine};
 
 /// The least padding of a command.
 const PADDING_BYTES: u64 = 2;
@@ -19,7 +25,7 @@ const PADDING_BYTES: u64 = 2;
 pub(super) enum Kind {
     /// An encoded command.
     Command(Bytes),
-    Query(Read, ErasedQuery),
+    Query(Read, ClientQuery),
     Position,
     Events(Position, Filter),
     /// A backup of a node, with its state once it has a position.
@@ -37,6 +43,8 @@ pub(super) enum Read {
 #[derive(Clone)]
 pub(super) enum Value {
     Reply(Witnessed<ErasedReply>, Option<Position>),
+    /// The reply to a stale query, and the age of the state.
+    Stale(Witnessed<ErasedReply>, Option<Span>),
     Position(Position),
     Events(Result<Batch, WatchRefusal>),
     Snapshot(EntryId),
@@ -52,6 +60,10 @@ pub(super) struct Call {
     pub(super) began: Time,
     pub(super) timeout: Span,
     pub(super) mishap: Option<RemoteMishap>,
+    /// The end of the outage that has begun with it.
+    pub(super) disturbs_until: Option<Time>,
+    /// Whether its client has crashed before its result.
+    pub(super) is_abandoned: bool,
     /// The last entry that a reply of the present cluster had shown when the call began.
     pub(super) floor: Index,
     /// The entry of a command, in any cluster.
@@ -76,11 +88,37 @@ pub(super) struct ReceivedQuery {
     pub(super) query: ErasedQuery,
 }
 
+/// The number of a call, followed by the bytes of its query. Both are encoded on their own, because a `Described` query
+/// cannot be read inside a tuple.
+struct Numbered(Vec<u8>);
+
+impl Numbered {
+    fn new(number: usize, query: &[u8]) -> Self {
+        Self([&encode_reply(&number), query].concat())
+    }
+
+    fn split(bytes: &Bytes) -> Option<(usize, Bytes)> {
+        (1..=bytes.len())
+            .find_map(|end| Some((decode_reply(&bytes.slice(..end))?, bytes.slice(end..))))
+    }
+}
+
+impl Serialize for Numbered {
+    /// Writes the bytes as they are: a tuple has no length before it.
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut tuple = serializer.serialize_tuple(self.0.len())?;
+        for byte in &self.0 {
+            tuple.serialize_element(byte)?;
+        }
+        tuple.end()
+    }
+}
+
 impl QueryCodec {
     pub(super) fn of<S: RemoteMachine>() -> Self {
         Self {
             task: |read, number, query| {
-                let numbered = (number, query.typed::<S::Query>());
+                let numbered = Numbered::new(number, &encode_reply(query.typed::<S::Query>()));
                 match read {
                     Read::Linearizable => Task::query(Consistency::Linearizable, &numbered),
                     Read::WithPosition => Task::query_with_position(&numbered),
@@ -88,8 +126,8 @@ impl QueryCodec {
                 }
             },
             decode: |bytes| {
-                let (call, query): (usize, S::Query) = decode_reply(bytes)?;
-                let query = ErasedQuery::new(query);
+                let (call, query) = Numbered::split(bytes)?;
+                let query = ErasedQuery::new(decode_reply::<S::Query>(&query)?);
                 Some(ReceivedQuery { call, query })
             },
         }
@@ -126,50 +164,53 @@ impl Call {
     pub(super) fn task(&self, queries: &QueryCodec) -> Task {
         match &self.kind {
             Kind::Command(_) => Task::command(&self.command_bytes()),
-            Kind::Query(read, query) => (queries.task)(*read, self.number, query),
+            Kind::Query(read, query) => (queries.task)(*read, self.number, &query.query),
             Kind::Position | Kind::Backup(_, None) => Task::position(),
             Kind::Events(after, filter) => Subscriber::new(*after, filter.clone()).poll(),
             Kind::Backup(_, Some((_, backup))) => backup.task(),
         }
     }
 
-    /// Returns its line in a story.
-    pub(super) fn story(&self) -> String {
-        let outcome = self
-            .outcome
-            .as_ref()
-            .map_or("no result".into(), |(at, result)| {
-                let text = match result {
-                    Ok(Value::Reply(witnessed, _)) => format!("{:?}", witnessed.reply),
-                    Ok(Value::Position(position)) => format!("entry {}", position.index),
-                    Ok(Value::Snapshot(last)) => format!("a snapshot of entry {}", last.index),
-                    Ok(Value::Events(Ok(batch))) => format!(
-                        "{} event(s) up to entry {}",
-                        batch.events.len(),
-                        batch.end.index
-                    ),
-                    Ok(Value::Events(Err(gap))) => gap.to_string(),
-                    Err(error) => format!("an error: {error}"),
-                };
-                format!(
-                    "after {} ms, {}",
-                    (*at - self.began).0 / 1_000_000,
-                    shortened(&text)
-                )
-            });
+    /// Returns its part of a story. `is_named` says whether a violation names it.
+    pub(super) fn story(&self, hooks: &Hooks<ErasedMachine>, is_named: bool) -> ToldCall {
+        let result = self.outcome.as_ref().map(|(_, result)| match result {
+            Ok(value) => value.text(hooks),
+            Err(error) => format!("an error: {error}"),
+        });
+        let outcome = match (&self.outcome, &result) {
+            (Some((at, _)), Some(result)) => {
+                let millis = (*at - self.began).0 / 1_000_000;
+                format!("after {millis} ms, {}", shortened(result))
+            }
+            _ => "no result".into(),
+        };
         let applied = self
             .applied
             .map_or(String::new(), |index| format!("applied as entry {index}; "));
-        format!("{self}: {applied}{outcome}")
+        let disturbs_until = match &self.mishap {
+            Some(RemoteMishap::Disturbance { lasts, .. } | RemoteMishap::SlowQuery(lasts)) => {
+                Some(self.began + *lasts)
+            }
+            Some(RemoteMishap::Outage { .. } | RemoteMishap::Overdue(_)) => {
+                self.disturbs_until.or(Some(self.began))
+            }
+            Some(RemoteMishap::LargeCommand(_) | RemoteMishap::Expiry) => Some(self.began),
+            None => is_named.then_some(self.began),
+        };
+        ToldCall {
+            at: self.began,
+            client: self.client,
+            summary: format!("{} {result:?}", self.request_text()),
+            disturbs_until,
+            line: format!("{self}: {applied}{outcome}"),
+        }
     }
-}
 
-impl fmt::Display for Call {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn request_text(&self) -> String {
         let text = match &self.kind {
             Kind::Command(command) => command_text::<ErasedMachine>(command),
-            Kind::Query(Read::Stale, query) => format!("the stale query {query:?}"),
-            Kind::Query(_, query) => format!("the query {query:?}"),
+            Kind::Query(Read::Stale, query) => format!("the stale query {:?}", query.query),
+            Kind::Query(_, query) => format!("the query {:?}", query.query),
             Kind::Position => "the position".into(),
             Kind::Events(after, _) => format!("the events after entry {}", after.index),
             Kind::Backup(node, _) => format!("a backup of node {node}"),
@@ -177,12 +218,44 @@ impl fmt::Display for Call {
         let group = self
             .group
             .map_or(String::new(), |group| format!(" in group {group}"));
+        shortened(&text) + &group
+    }
+}
+
+impl Value {
+    fn text(&self, hooks: &Hooks<ErasedMachine>) -> String {
+        match self {
+            Self::Reply(witnessed, None) | Self::Stale(witnessed, _) => {
+                format!("{:?}", witnessed.reply)
+            }
+            Self::Reply(witnessed, Some(position)) => {
+                format!("{:?} at entry {}", witnessed.reply, position.index)
+            }
+            Self::Position(position) => format!("entry {}", position.index),
+            Self::Snapshot(last) => format!("a snapshot of entry {}", last.index),
+            Self::Events(Ok(batch)) => {
+                let events = batch.events.iter();
+                let events =
+                    Vec::from_iter(events.map(|event| (event.key.clone(), event.value.clone())));
+                format!(
+                    "{} up to entry {}",
+                    events_text(hooks, &events),
+                    batch.end.index
+                )
+            }
+            Self::Events(Err(gap)) => gap.to_string(),
+        }
+    }
+}
+
+impl fmt::Display for Call {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let client = self.client + 1;
         write!(
             f,
-            "call {} of client {} ({}{group})",
+            "call {} of client {client} ({})",
             self.number,
-            self.client + 1,
-            shortened(&text)
+            self.request_text()
         )
     }
 }

@@ -43,7 +43,11 @@ pub(super) struct ClientProcess {
     pub(super) refused: Time,
     /// The task that runs its process, if that may crash.
     pub(super) task: Option<Waker>,
+    /// Whether it has ever had such a task.
+    pub(super) may_crash: bool,
     pub(super) has_crashed: bool,
+    /// The last group in which a command of it has set a deadline, such as that of a lease.
+    pub(super) deadline_group: Option<GroupId>,
     /// The end of its pause, or the start of its successor.
     pub(super) stopped_until: Time,
 }
@@ -84,7 +88,9 @@ impl RemoteSite {
             disconnected: Time(0),
             refused: Time(0),
             task: None,
+            may_crash: false,
             has_crashed: false,
+            deadline_group: None,
             stopped_until: Time(0),
         });
         self.clients.len() - 1
@@ -107,7 +113,9 @@ impl RemoteSite {
         if matches!(kind, Kind::Query(Read::Stale, _)) {
             self.divert(client);
         }
+        self.continue_upgrade(1);
         let began = self.now();
+        let sent = began + self.outages.delay(began).min(Span(timeout.0 / 2));
         let mut call = Call {
             number,
             client,
@@ -116,16 +124,19 @@ impl RemoteSite {
             began,
             timeout,
             mishap: None,
+            disturbs_until: None,
+            is_abandoned: false,
             floor: Index(0),
             applied: None,
-            hindered: began,
+            hindered: sent,
             waker: None,
             outcome: None,
         };
-        call.mishap = mishap.filter(|mishap| self.mishaps.schedule(mishap, &call));
+        let options = &self.run.cluster.world.setup.options;
+        call.mishap = mishap.filter(|mishap| self.mishaps.schedule(mishap, &call, options));
         self.calls.insert(number, call);
         self.open.insert(number);
-        self.paused.insert((began, number));
+        self.paused.insert((sent, number));
         self.announce(number);
         // A destructor or another task may still have the client.
         if self.clients[client].has_crashed {
@@ -144,6 +155,9 @@ impl RemoteSite {
                 .copied()
                 .filter(|number| self.calls[number].client == client),
         ) {
+            self.calls
+                .entry(number)
+                .and_modify(|call| call.is_abandoned = true);
             self.request_ended(
                 number,
                 Err(TaskError::Unknown("the client has crashed".into())),
@@ -294,6 +308,7 @@ impl RemoteSite {
             .for_each(|waker| self.wake(waker));
         self.open.remove(&number);
         self.check_result(number, &result);
+        self.strike_holder(number);
         // A reply that the program cannot read is a cause.
         if result.is_ok() || !has_reply {
             self.check_cause(number, &result);
@@ -314,8 +329,8 @@ impl Call {
                 Value::Reply(decode(reply)?, None)
             }
             Kind::Query(Read::Stale, _) => {
-                reply.take_value::<Option<Span>>()?;
-                Value::Reply(decode(reply)?, None)
+                let age = reply.take_value()?;
+                Value::Stale(decode(reply)?, age)
             }
             Kind::Query(Read::WithPosition, _) => {
                 let position = reply.take_value()?;

@@ -2,22 +2,23 @@
 
 use std::fmt;
 use std::future::{Future, poll_fn};
-use std::marker::PhantomData;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 
 use raft_core::remote::TaskError;
-use raft_core::replica::{Batch, Command, Filter, Position, WatchRefusal};
+use raft_core::replica::{Batch, Filter, Position, Stale, WatchRefusal};
 use raft_core::{EntryId, GroupId, NodeId, Span, Time};
 
 use super::call::{Kind, QueryCodec, Read, Value};
 use super::site::RemoteSite;
+use crate::base::draw::Draw;
+use crate::client::conversions::Conversions;
 use crate::client::environment::Environment;
 use crate::client::mishap::{Mishap, RemoteMishap};
 use crate::client::shared_site::SharedSite;
 use crate::client::tasks::TaskHandle;
 use crate::simulation::{READY, Runner, Simulation, TURN};
-use crate::workload::erased::ErasedQuery;
+use crate::workload::upgrade::VersionedMachine;
 use crate::workload::{Idle, RemoteMachine, Workload};
 
 /// Three servers or hosts, each with a [`Port`](raft_core::remote::Port). Commands may have up to 256 KiB.
@@ -25,6 +26,10 @@ use crate::workload::{Idle, RemoteMachine, Workload};
 /// The seed determines the limits of the ports, the rate of the links, and which ends have only format 1.3. It also gives calls
 /// their mishaps: a link is slow, stalls or is reset, a node fails or restarts, sessions expire, a query takes long, or commands and
 /// replies are large.
+///
+/// From seed 7 on, eight seeds in ten also have outages: a client reaches no node, a majority is down, or a process pauses or
+/// stays down. They outlast the timeout of a call (up to 3 hours), or the deadlines that the state machine has set (up to 100
+/// minutes). Other calls may be slow meanwhile.
 ///
 /// A run fails unless all of this holds:
 ///
@@ -35,7 +40,7 @@ use crate::workload::{Idle, RemoteMachine, Workload};
 /// 4. A backup has all writes that were acknowledged before.
 /// 5. A port exceeds its memory by at most one reply for each connection, besides the replies to commands.
 /// 6. A call ends within 12 s of a healthy majority, whatever other clients and groups do. An error before its timeout has a cause.
-///    No subscriber is told that there is no news while an event is 5 s old.
+///    No subscriber is told that there is no news while an event is 5 s old. Both times grow with the timeouts in your options.
 ///
 /// ```
 /// use raft_core::remote::TaskError;
@@ -59,25 +64,26 @@ use crate::workload::{Idle, RemoteMachine, Workload};
 ///     for expected in 1..=10 {
 ///         match client.propose(&Described(1)).wait() {
 ///             Ok(sum) => assert_eq!(sum, expected),
-///             // Its session has expired while its outcome was in doubt.
-///             Err(TaskError::Unknown(_)) => break,
+///             // An outage has outlasted the timeout, or the session has expired.
+///             Err(TaskError::NotDone(_) | TaskError::Unknown(_)) => break,
 ///             Err(error) => return Err(error.to_string()),
 ///         }
 ///     }
 ///     Ok(())
 /// }
 ///
-/// ClientSimulation::new(client).check(0..5);
+/// ClientSimulation::new(client).check(0..10);
 /// ```
 pub struct RemoteCluster<S: RemoteMachine> {
     environment: Environment,
     site: SharedSite<RemoteSite>,
-    machine: PhantomData<fn() -> S>,
+    conversions: Conversions<S>,
 }
 
 /// The [`Client`](raft_core::remote::Client) that `raft_threaded::RemoteClient` runs. Clones share its connections and sessions.
 ///
-/// Each call begins at once, so calls overlap until you wait for them.
+/// Each call begins at once, so calls overlap until you wait for them. Code that takes it as a
+/// [`ClusterClient`](raft_core::remote::ClusterClient) also runs with `raft_threaded::AsyncRemoteClient`.
 pub struct RemoteClient<S: RemoteMachine> {
     cluster: RemoteCluster<S>,
     client: usize,
@@ -90,8 +96,11 @@ pub struct RemoteClient<S: RemoteMachine> {
 pub struct Pending<S: RemoteMachine, T> {
     cluster: RemoteCluster<S>,
     number: usize,
-    select: fn(Value) -> Option<T>,
+    select: Select<S, T>,
 }
+
+/// Returns the part of a result that a call has asked for, unless the client cannot read it.
+type Select<S, T> = fn(Value, Conversions<S>) -> Option<T>;
 
 impl Environment {
     /// Starts three servers with ports for remote clients. Their state machines come from `machine`.
@@ -103,6 +112,7 @@ impl Environment {
     }
 
     /// Does the same with the machine, the store, the model and the checks of a workload. It sends none of its requests.
+    /// For an upgrade, see [`RemoteCluster::for_new_program`].
     pub fn remote_cluster_of<W: Workload<Machine: RemoteMachine> + Send + Sync + 'static>(
         &self,
         workload: W,
@@ -120,7 +130,21 @@ impl Environment {
         groups: u64,
         machine: impl Fn() -> S + Send + Sync + 'static,
     ) -> RemoteCluster<S> {
-        self.start_remote(Simulation::new(Idle(machine)).groups(groups..=groups))
+        self.remote_hosts_of(groups, Idle(machine))
+    }
+
+    /// Does the same with the machine, the store, the model and the checks of a workload, which may
+    /// [depend on the group](Workload::for_group). It sends none of its requests.
+    ///
+    /// # Panics
+    ///
+    /// If the number of groups is not from 1 to 100.
+    pub fn remote_hosts_of<W: Workload<Machine: RemoteMachine> + Send + Sync + 'static>(
+        &self,
+        groups: u64,
+        workload: W,
+    ) -> RemoteCluster<W::Machine> {
+        self.start_remote(Simulation::new(workload).groups(groups..=groups))
     }
 
     fn start_remote<S: RemoteMachine>(
@@ -130,18 +154,38 @@ impl Environment {
         RemoteCluster {
             environment: self.clone(),
             site: self.add_remote_site(simulation.erased(), QueryCodec::of::<S>()),
-            machine: PhantomData,
+            conversions: Conversions::plain(),
         }
     }
 
-    fn add_remote_site(&self, runner: Runner, queries: QueryCodec) -> SharedSite<RemoteSite> {
+    fn add_remote_site(&self, mut runner: Runner, queries: QueryCodec) -> SharedSite<RemoteSite> {
+        runner.settings.options = self.options();
+        let outages = self.outages();
         let site = self.add_site(runner.workload.machine_type, |seed, keep| {
-            RemoteSite::new(seed, keep, runner, queries)
+            RemoteSite::new(seed, keep, runner, queries, outages)
         });
-        while !site.borrow().is_created() {
+        while !site.borrow().is_created() || !site.borrow().run.has_agreed_early() {
             self.sleep(TURN);
         }
         site
+    }
+}
+
+impl<Old: RemoteMachine, New: RemoteMachine> RemoteCluster<VersionedMachine<Old, New>> {
+    /// Returns the cluster of an [`Upgrade`](crate::Upgrade) for clients with the types of the new program.
+    ///
+    /// The nodes begin with the old program. The calls of all clients set the pace of the upgrade: it takes 4 to 70 of them,
+    /// and a step at least every 5 s. Until its end, commands that need the new version are refused, and old nodes refuse new
+    /// queries.
+    #[must_use]
+    pub fn for_new_program(&self) -> RemoteCluster<New> {
+        self.converting(Conversions::of_new_client::<Old>())
+    }
+
+    /// Returns the same cluster for clients with the types of the old program. These cannot [inspect](RemoteClient::inspect) it.
+    #[must_use]
+    pub fn for_old_program(&self) -> RemoteCluster<Old> {
+        self.converting(Conversions::of_old_client::<New>())
     }
 }
 
@@ -180,9 +224,18 @@ impl<S: RemoteMachine> RemoteCluster<S> {
         })
     }
 
+    fn converting<T: RemoteMachine>(&self, conversions: Conversions<T>) -> RemoteCluster<T> {
+        RemoteCluster {
+            environment: self.environment.clone(),
+            site: self.site.clone(),
+            conversions,
+        }
+    }
+
     /// Runs the code of a client, except while that is paused. Returns `None` if it crashes.
     async fn until_crash<T>(&self, client: usize, code: impl Future<Output = T>) -> Option<T> {
         let mut code = pin!(code);
+        self.site.borrow_mut().clients[client].may_crash = true;
         let result = poll_fn(|context| {
             if self.site.borrow().clients[client].has_crashed {
                 return Poll::Ready(None);
@@ -253,41 +306,33 @@ impl<S: RemoteMachine> RemoteClient<S> {
 
     /// Proposes a command, which takes effect at most once.
     pub fn propose(&self, command: &S::Command) -> Pending<S, S::Reply> {
-        self.call(Kind::Command(command.encode()), reply_of)
+        let encoded = (self.cluster.conversions.encoded_command)(command);
+        self.call(Kind::Command(encoded), reply_of)
     }
 
     /// Sends a linearizable query.
     pub fn query(&self, query: &S::Query) -> Pending<S, S::Reply> {
-        self.call(
-            Kind::Query(Read::Linearizable, ErasedQuery::new(query.clone())),
-            reply_of,
-        )
+        self.read(Read::Linearizable, query, reply_of)
     }
 
     /// Queries the state of one node, which may be behind.
     pub fn query_stale(&self, query: &S::Query) -> Pending<S, S::Reply> {
-        self.call(
-            Kind::Query(Read::Stale, ErasedQuery::new(query.clone())),
-            reply_of,
-        )
+        self.read(Read::Stale, query, reply_of)
     }
 
     /// Sends a linearizable query, and also asks for the position of the state that it reads.
     pub fn query_with_position(&self, query: &S::Query) -> Pending<S, (S::Reply, Position)> {
-        self.call(
-            Kind::Query(Read::WithPosition, ErasedQuery::new(query.clone())),
-            |value| {
-                let Value::Reply(witnessed, position) = value else {
-                    return None;
-                };
-                Some((witnessed.reply.typed::<S::Reply>().clone(), position?))
-            },
-        )
+        self.read(Read::WithPosition, query, |value, conversions| {
+            let Value::Reply(_, position) = value else {
+                return None;
+            };
+            reply_of(value, conversions).zip(position)
+        })
     }
 
     /// Asks for a position at or after all acknowledged commands.
     pub fn position(&self) -> Pending<S, Position> {
-        self.call(Kind::Position, |value| {
+        self.call(Kind::Position, |value, _| {
             let Value::Position(position) = value else {
                 return None;
             };
@@ -302,7 +347,7 @@ impl<S: RemoteMachine> RemoteClient<S> {
         after: Position,
         filter: Filter,
     ) -> Pending<S, Result<Batch, WatchRefusal>> {
-        self.call(Kind::Events(after, filter), |value| {
+        self.call(Kind::Events(after, filter), |value, _| {
             let Value::Events(batch) = value else {
                 return None;
             };
@@ -312,7 +357,7 @@ impl<S: RemoteMachine> RemoteClient<S> {
 
     /// Lets a node take the snapshot for a backup. The result is its last entry.
     pub fn backup(&self, node: NodeId) -> Pending<S, EntryId> {
-        self.call(Kind::Backup(node, None), |value| {
+        self.call(Kind::Backup(node, None), |value, _| {
             let Value::Snapshot(last) = value else {
                 return None;
             };
@@ -327,27 +372,45 @@ impl<S: RemoteMachine> RemoteClient<S> {
 
     /// Looks at the state after all committed commands, like [`Connection::inspect`](crate::client::Connection::inspect).
     pub fn inspect<T>(&self, inspect: impl FnOnce(&S) -> T) -> T {
-        inspect(
-            self.cluster
-                .site
-                .borrow()
-                .world(self.group)
-                .judge
-                .machines
-                .original()
-                .typed(),
-        )
+        let site = self.cluster.site.borrow();
+        let original = site.world(self.group).judge.machines.original();
+        inspect(self.cluster.conversions.machine(original))
     }
 
-    fn call<T>(&self, kind: Kind, select: fn(Value) -> Option<T>) -> Pending<S, T> {
+    pub(super) const fn environment(&self) -> &Environment {
+        &self.cluster.environment
+    }
+
+    pub(super) fn query_with_age(&self, query: &S::Query) -> Pending<S, Stale<S::Reply>> {
+        self.read(Read::Stale, query, |value, conversions| {
+            let Value::Stale(_, age) = value else {
+                return None;
+            };
+            reply_of(value, conversions).map(|reply| Stale { reply, age })
+        })
+    }
+
+    fn read<T>(&self, read: Read, query: &S::Query, select: Select<S, T>) -> Pending<S, T> {
+        let query = (self.cluster.conversions.query)(query.clone());
+        self.call(Kind::Query(read, query), select)
+    }
+
+    fn call<T>(&self, kind: Kind, select: Select<S, T>) -> Pending<S, T> {
         let may_crash = self.cluster.site.borrow().clients[self.client]
             .task
             .is_some();
         let percents = if may_crash { [10, 25, 50] } else { [3, 10, 30] };
-        let draw = |draw: &mut _, percent| {
+        let draw = |draw: &mut Draw, percent| {
             RemoteMishap::draw(draw, percent, may_crash).map(Mishap::Remote)
         };
-        let (number, mishap) = self.cluster.environment.next_request(percents, draw);
+        let draw_outage = |draw: &mut Draw, aim| {
+            Some(Mishap::Remote(RemoteMishap::draw_outage(
+                draw, aim, may_crash,
+            )))
+        };
+        let (number, mishap) = self
+            .environment()
+            .next_request(percents, &draw, &draw_outage);
         let mishap = if let Some(Mishap::Remote(mishap)) = mishap {
             Some(mishap)
         } else {
@@ -403,7 +466,9 @@ impl<S: RemoteMachine, T> Pending<S, T> {
         let (_, result) = self.cluster.site.borrow().calls[&self.number]
             .outcome
             .clone()?;
-        Some(result.map(|value| (self.select)(value).expect("a result has the kind of its call")))
+        let unreadable = || TaskError::ReplyLost("the client cannot read the reply".into());
+        let select = |value| (self.select)(value, self.cluster.conversions).ok_or_else(unreadable);
+        Some(result.and_then(select))
     }
 }
 
@@ -424,20 +489,16 @@ impl<S: RemoteMachine, T> Future for Pending<S, T> {
     }
 }
 
-fn reply_of<R: Clone + 'static>(value: Value) -> Option<R> {
-    let Value::Reply(witnessed, _) = value else {
+fn reply_of<S: RemoteMachine>(value: Value, conversions: Conversions<S>) -> Option<S::Reply> {
+    let (Value::Reply(witnessed, _) | Value::Stale(witnessed, _)) = value else {
         return None;
     };
-    Some(witnessed.reply.typed::<R>().clone())
+    (conversions.reply)(&witnessed.reply)
 }
 
 impl<S: RemoteMachine> Clone for RemoteCluster<S> {
     fn clone(&self) -> Self {
-        Self {
-            environment: self.environment.clone(),
-            site: self.site.clone(),
-            machine: PhantomData,
-        }
+        self.converting(self.conversions)
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raft_core::collections::VecMap;
 use raft_core::remote::PortInput;
-use raft_core::{GroupId, NodeId, Span, Time};
+use raft_core::{GroupId, NodeId, Options, Span, Time};
 
 use super::call::{Call, Kind};
 use super::link::{FarEnd, Stream};
@@ -44,6 +44,8 @@ pub(super) struct Mishaps {
     pub(super) replaced: Time,
     /// The node of the last lag, and its end.
     lag: Option<(NodeId, Time)>,
+    /// Whether an outage was longer than all deadlines that the state machine had set.
+    pub(super) has_outlasted_deadlines: bool,
 }
 
 impl RemoteMishap {
@@ -103,10 +105,20 @@ impl RemoteMishap {
 
 impl Mishaps {
     /// Returns whether a mishap can happen to a new call, and plans it if so.
-    pub(super) fn schedule(&mut self, mishap: &RemoteMishap, call: &Call) -> bool {
+    pub(super) fn schedule(
+        &mut self,
+        mishap: &RemoteMishap,
+        call: &Call,
+        options: &Options,
+    ) -> bool {
         match mishap {
-            RemoteMishap::LargeCommand(_) | RemoteMishap::Expiry => {
-                matches!(call.kind, Kind::Command(_))
+            RemoteMishap::LargeCommand(bytes) => {
+                matches!(&call.kind, Kind::Command(command) if 2 * (bytes + command.len() as u64) <= options.command_bytes_max)
+            }
+            RemoteMishap::Expiry => matches!(call.kind, Kind::Command(_)),
+            RemoteMishap::Overdue(_) => true,
+            RemoteMishap::Outage { after, .. } => {
+                self.due.insert((call.began + *after, call.number))
             }
             RemoteMishap::SlowQuery(takes) => {
                 matches!(call.kind, Kind::Query(..))
@@ -156,10 +168,17 @@ impl RemoteSite {
             .first()
             .is_some_and(|(due, _)| *due <= self.now())
             && let Some((_, number)) = self.mishaps.due.pop_first()
-            && let Some(RemoteMishap::Disturbance { kind, lasts, .. }) =
-                self.calls[&number].mishap.clone()
         {
-            self.strike(number, kind, lasts);
+            match self.calls[&number].mishap.clone() {
+                Some(RemoteMishap::Disturbance { kind, lasts, .. }) => {
+                    self.strike(number, kind, lasts)
+                }
+                Some(RemoteMishap::Outage { kind, timeouts, .. }) => {
+                    self.outlast_timeouts(number, kind, timeouts)
+                }
+                Some(RemoteMishap::Overdue(kind)) => self.outlast_deadlines(number, kind),
+                Some(_) | None => {}
+            }
         }
     }
 
@@ -223,7 +242,7 @@ impl RemoteSite {
                     client + 1,
                     lasts.0 / MILLI
                 ));
-                self.clients[client].stopped_until = self.now() + lasts;
+                self.stop_until(client, self.now() + lasts);
             }
         }
     }
@@ -251,8 +270,7 @@ impl RemoteSite {
         let until = self.now() + Span::from_millis(100);
         for node in self.run.cluster.nodes() {
             self.reset(client, node);
-            let blocked_until = self.clients[client].blocked_until.entry(node).or_default();
-            *blocked_until = until.max(*blocked_until);
+            self.block(client, node, until);
         }
         self.strike(
             number,
@@ -263,15 +281,21 @@ impl RemoteSite {
         );
     }
 
+    /// Lets a client open no connection to a node until a time.
+    pub(super) fn block(&mut self, client: usize, node: NodeId, until: Time) {
+        let blocked_until = self.clients[client].blocked_until.entry(node).or_default();
+        *blocked_until = until.max(*blocked_until);
+    }
+
     /// Ends a client. Its bytes that are on their way still arrive, and its calls have no result.
-    fn crash(&mut self, client: usize, lasts: Span) {
+    pub(super) fn crash(&mut self, client: usize, lasts: Span) {
         let now = self.now();
         let process = &mut self.clients[client];
         let Some(waker) = process.task.take() else {
             return;
         };
         process.has_crashed = true;
-        process.stopped_until = now + lasts;
+        self.stop_until(client, now + lasts);
         self.wake(waker);
         self.note(format!("client {} crashes", client + 1));
         self.links
@@ -299,19 +323,7 @@ impl RemoteSite {
 
     fn stall(&mut self, client: usize, node: NodeId, only_replies: bool, lasts: Span) {
         let until = self.now() + lasts;
-        for link in self
-            .links
-            .iter_mut()
-            .filter(|link| link.client == client && link.node == node)
-        {
-            link.down.stalled_until = until;
-            if !only_replies {
-                link.up.stalled_until = until;
-                self.clients[client].blocked_until.insert(node, until);
-            }
-        }
-        self.clients[client].disconnected = until;
-        self.mishaps.impair(node, until);
+        self.stall_links(client, node, only_replies, until);
         let what = if only_replies {
             "no replies"
         } else {
@@ -324,8 +336,32 @@ impl RemoteSite {
         ));
     }
 
+    pub(super) fn stall_links(
+        &mut self,
+        client: usize,
+        node: NodeId,
+        only_replies: bool,
+        until: Time,
+    ) {
+        let mut has_link = false;
+        for link in &mut self.links {
+            if link.client == client && link.node == node {
+                has_link = true;
+                link.down.stalled_until = until.max(link.down.stalled_until);
+                if !only_replies {
+                    link.up.stalled_until = until.max(link.up.stalled_until);
+                }
+            }
+        }
+        if has_link && !only_replies {
+            self.block(client, node, until);
+        }
+        self.clients[client].disconnected = until.max(self.clients[client].disconnected);
+        self.mishaps.impair(node, until);
+    }
+
     /// Ends links at both ends, and drops the bytes on their way.
-    fn reset(&mut self, client: usize, node: NodeId) {
+    pub(super) fn reset(&mut self, client: usize, node: NodeId) {
         let now = self.now();
         self.clients[client].disconnected = self.clients[client].disconnected.max(now);
         for link in self
@@ -343,7 +379,7 @@ impl RemoteSite {
         }
     }
 
-    fn fault(&mut self, node: NodeId, group: GroupId, kind: FaultKind, lasts: Span) {
+    pub(super) fn fault(&mut self, node: NodeId, group: GroupId, kind: FaultKind, lasts: Span) {
         // The group of a fault follows from its time.
         let groups = self.run.cluster.groups().count() as u64;
         let at = Time(self.now().0.next_multiple_of(groups) + group.0);

@@ -1,13 +1,16 @@
 //! The client and the port of [`raft_core::remote`] on simulated links.
 //!
-//! Read first: [`site`], which runs them beside a cluster. [`clients`] and [`ports`] are their drivers, [`mishaps`] disturbs them,
+//! Read first: [`site`], which runs them beside a cluster. [`clients`] and [`ports`] are their drivers, [`mishaps`] and [`outages`] disturb them,
 //! and [`safety`] and [`progress`] check them.
 
 mod call;
 mod clients;
+mod cluster_client;
+mod coverage;
 mod handles;
 mod link;
 mod mishaps;
+mod outages;
 mod ports;
 mod progress;
 mod safety;

@@ -13,7 +13,7 @@ use raft_core::remote::{
 use raft_core::replica::{EventLog, Position, Replica, WatchRefusal};
 use raft_core::{Bytes, ClusterId, GroupId, Index, NodeId, RequestId, Span, Time};
 
-use super::call::encode_padded;
+use super::call::{Kind, encode_padded};
 use super::link::{FarEnd, Link, NEVER};
 use super::site::RemoteSite;
 use crate::base::draw::Draw;
@@ -424,7 +424,10 @@ impl RemoteSite {
         let decoded = encoded.decode_with::<Watched<ErasedMachine>>(|bytes| {
             let received = self.queries.decode(bytes)?;
             job.query = Some(received.call);
-            Some(received.query)
+            let call = self.calls.get(&received.call)?;
+            let is_new = matches!(&call.kind, Kind::Query(_, query) if query.needs_new_program);
+            let is_readable = !is_new || !self.world(group).runs_old_program(node);
+            is_readable.then_some(received.query)
         });
         let work = decoded.inspect_err(|_| self.note_refusal(job.client))?;
         let selected = self.run.cluster.select(group.unwrap_or(GroupId(0)));

@@ -4,7 +4,7 @@
 
 use raft_core::remote::TaskError;
 use raft_core::replica::{Filter, Position};
-use raft_core::{GroupId, Index, NodeId, Span, Time};
+use raft_core::{GroupId, Index, NodeId, Options, Span, Time};
 
 use super::call::{Call, Kind, Value};
 use super::ports::SlowQuery;
@@ -22,12 +22,21 @@ const NEWS_MAX: Span = Span::from_millis(5_000);
 const TOLERANCE: Span = Span::from_millis(1_000);
 
 impl RemoteSite {
+    /// Returns a time of this module for the options of the cluster, whose timeouts may be longer than the default ones.
+    fn scaled(&self, span: Span) -> Span {
+        let own = &self.run.cluster.world.setup.options;
+        let usual = Options::default();
+        let elections = own.election_timeout.0.div_ceil(usual.election_timeout.0);
+        let requests = own.request_timeout.0.div_ceil(usual.request_timeout.0);
+        span.times(elections.max(requests))
+    }
+
     /// Lets the time of all calls begin again.
     pub(super) fn hinder_all(&mut self) {
         for number in &self.open {
             self.calls
                 .entry(*number)
-                .and_modify(|call| call.hindered = self.run.cluster.now());
+                .and_modify(|call| call.hindered = call.hindered.max(self.run.cluster.now()));
         }
     }
 
@@ -55,11 +64,11 @@ impl RemoteSite {
             } else if self.is_hindered(call) {
                 self.calls
                     .entry(number)
-                    .and_modify(|call| call.hindered = now);
-            } else if now > call.hindered + CALL_MAX {
+                    .and_modify(|call| call.hindered = call.hindered.max(now));
+            } else if now > call.hindered + self.scaled(CALL_MAX) {
                 let text = format!(
                     "{call} has no result, although nothing has hindered it for {} ms",
-                    CALL_MAX.0 / MILLI
+                    self.scaled(CALL_MAX).0 / MILLI
                 );
                 self.report(Invariant::CallsProgress, text);
             }
@@ -75,7 +84,7 @@ impl RemoteSite {
             {
                 format!(
                     "{call} gets no news, although an event is {} ms old",
-                    NEWS_MAX.0 / MILLI
+                    self.scaled(NEWS_MAX).0 / MILLI
                 )
             }
             (Kind::Events(after, _), Ok(Value::Events(Err(gap))))
@@ -161,7 +170,7 @@ impl RemoteSite {
             .into_iter()
             .flat_map(|history| &history.commits);
         let old = commits
-            .take_while(|(at, _)| *at + NEWS_MAX <= call.began)
+            .take_while(|(at, _)| *at + self.scaled(NEWS_MAX) <= call.began)
             .last()
             .map_or(Index(0), |(_, index)| *index);
         let mut events = self
@@ -176,7 +185,7 @@ impl RemoteSite {
     /// Returns whether a node that the client could use all the time has the events after a position.
     fn could_serve(&self, call: &Call, after: Position) -> bool {
         let world = self.world(call.group);
-        let since = Time(call.began.0.saturating_sub(NEWS_MAX.0));
+        let since = Time(call.began.0.saturating_sub(self.scaled(NEWS_MAX).0));
         let healthy = world
             .nodes()
             .filter(|node| !self.is_impaired(*node, call.group, since));
@@ -191,7 +200,7 @@ impl RemoteSite {
         let was_free = call.hindered == call.began
             && client.slow_until < since
             && client.refused < call.began
-            && call.timeout > CALL_MAX;
+            && call.timeout > self.scaled(CALL_MAX);
         was_free
             && logs.any(|log| {
                 !log.ends_before(after) && log.read(after, &Filter::ALL, 0, true).is_ok()

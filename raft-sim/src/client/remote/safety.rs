@@ -41,7 +41,7 @@ impl RemoteSite {
         let request = match &call.kind {
             Kind::Command(command) => ErasedCommand::decode(command).ok().map(Request::Command),
             Kind::Query(Read::Linearizable | Read::WithPosition, query) => {
-                Some(Request::Query(query.clone()))
+                Some(Request::Query(query.query.clone()))
             }
             Kind::Query(Read::Stale, _) | Kind::Position | Kind::Events(..) | Kind::Backup(..) => {
                 None
@@ -95,9 +95,7 @@ impl RemoteSite {
         } else {
             Err(RequestError::Unknown)
         };
-        if let Ok(witnessed) = &answer
-            && !matches!(call.kind, Kind::Query(Read::Stale, _))
-        {
+        if let Ok(witnessed) = &answer {
             let history = self.histories.get_or_default(call.group);
             history.acknowledged = history.acknowledged.max(witnessed.at);
         }

@@ -17,9 +17,12 @@ use crate::analysis::story;
 use crate::base::draw::Draw;
 use crate::base::hash::mix;
 use crate::client::mishap::NODES;
+use crate::client::outage::Outages;
 use crate::client::site::AnySite;
+use crate::client::story::Story;
 use crate::judge::{Invariant, Violation};
-use crate::simulation::{Keep, Plan, Run, Runner};
+use crate::simulation::{Keep, Run, Runner};
+use crate::workload::coverage::Coverage;
 use crate::workload::erased::ErasedMachine;
 use crate::world::World;
 
@@ -46,9 +49,12 @@ pub(super) struct RemoteSite {
     /// Calls that send their next request at a time.
     pub(super) paused: BTreeSet<(Time, usize)>,
     pub(super) mishaps: Mishaps,
+    pub(super) outages: Outages,
     pub(super) histories: IdMap<Option<GroupId>, History>,
     /// Whether a task was woken since time began to pass.
     pub(super) has_woken: bool,
+    /// The rounds of clients and ports so far.
+    rounds: u64,
     /// When to look at the calls without a result again.
     pub(super) progress_due: Time,
     pub(super) settings: Draw,
@@ -60,7 +66,13 @@ pub(super) struct RemoteSite {
 }
 
 impl RemoteSite {
-    pub(super) fn new(seed: u64, keep: Keep, runner: Runner, queries: QueryCodec) -> Self {
+    pub(super) fn new(
+        seed: u64,
+        keep: Keep,
+        runner: Runner,
+        queries: QueryCodec,
+        outages: Outages,
+    ) -> Self {
         let launch = move |now: Time| launch(&runner, mix(seed, now.0), keep, now);
         let run = launch(Time(1));
         let mut settings = Draw::new(seed, SETTINGS);
@@ -82,8 +94,10 @@ impl RemoteSite {
             open: BTreeSet::new(),
             paused: BTreeSet::new(),
             mishaps: Mishaps::default(),
+            outages,
             histories: IdMap::new(),
             has_woken: false,
+            rounds: 0,
             progress_due: Time(0),
             settings,
             old_percent,
@@ -113,6 +127,14 @@ impl RemoteSite {
             .cluster
             .worlds()
             .all(|world| world.judge.commit_index() > Index(0))
+    }
+
+    /// Takes the next step of an upgrade, if it is due after so many new calls.
+    pub(super) fn continue_upgrade(&mut self, calls: u64) {
+        if let Some(node) = self.run.upgrade_beside_clients(calls) {
+            self.hinder_all();
+            self.mishaps.impair(node, self.now());
+        }
     }
 
     pub(super) fn note(&mut self, text: String) {
@@ -158,8 +180,10 @@ impl RemoteSite {
 
     /// Does all that clients, ports and links can do now.
     fn exchange(&mut self) {
+        self.continue_upgrade(0);
         self.check_progress();
         for _ in 0..ROUNDS_MAX {
+            self.rounds += 1;
             self.check_commits();
             self.strike_due();
             self.resume_calls();
@@ -224,18 +248,23 @@ impl AnySite for RemoteSite {
         self.mishaps.quiet_at
     }
 
-    fn story(&self) -> Vec<(Time, String)> {
+    fn events(&self) -> u64 {
+        self.run.cluster.events() + self.rounds
+    }
+
+    fn coverage(&self) -> Coverage {
+        let mut coverage = self.run.cluster.coverage();
+        self.note_outcomes(&mut coverage);
+        coverage
+    }
+
+    fn story(&self) -> Story {
         let mut calls = Vec::from_iter(self.calls.values());
-        if let Some(violation) = self
-            .run
-            .cluster
-            .violation()
-            .filter(|_| calls.len() > STORY_CALLS_MAX)
-            && let Some(named) = self
-                .calls
-                .values()
-                .find(|call| violation.text.starts_with(&call.to_string()))
-        {
+        let named = self.run.cluster.violation().and_then(|violation| {
+            let mut calls = self.calls.values();
+            calls.find(|call| violation.text.starts_with(&call.to_string()))
+        });
+        if let Some(named) = named.filter(|_| calls.len() > STORY_CALLS_MAX) {
             let has_failed = |call: &Call| {
                 call.client == named.client && matches!(call.outcome, Some((_, Err(_))))
             };
@@ -243,19 +272,27 @@ impl AnySite for RemoteSite {
             calls.dedup_by_key(|call| (call.began, call.number == named.number));
         }
         calls.retain(|call| !matches!(&call.outcome, Some((_, Ok(Value::Events(Ok(batch))))) if batch.events.is_empty()));
-        let calls = calls.into_iter().map(|call| (call.began, call.story()));
-        calls
-            .chain(self.notes.clone())
-            .chain(self.cluster_story())
-            .collect()
+        let told = |call: &Call| {
+            let is_named = named.is_some_and(|named| named.number == call.number);
+            call.story(&self.world(call.group).setup.hooks, is_named)
+        };
+        Story {
+            calls: calls.into_iter().map(told).collect(),
+            others: self
+                .notes
+                .iter()
+                .cloned()
+                .chain(self.cluster_story())
+                .collect(),
+        }
     }
 }
 
 /// Starts a cluster whose id and options follow from a seed.
 fn launch(runner: &Runner, seed: u64, keep: Keep, now: Time) -> Run<ErasedMachine> {
-    let mut plan = Plan::plain(seed, NODES);
-    plan.options.sessions_max = SESSIONS_MAX;
-    if Draw::new(seed, SETTINGS).percent(25) {
+    let mut plan = runner.settings.plain_plan(seed, NODES);
+    plan.options.sessions_max = plan.options.sessions_max.min(SESSIONS_MAX);
+    if runner.settings.options.is_none() && Draw::new(seed, SETTINGS).percent(25) {
         plan.options.session_timeout = plan.options.request_timeout;
     }
     let mut setup = runner.setup(&plan);

@@ -5,6 +5,7 @@ mod operator;
 mod procedures;
 pub(super) mod profile;
 mod state_size;
+pub(super) mod user_options;
 
 use std::fmt;
 
@@ -122,6 +123,9 @@ pub(crate) const READY: Time = Time(1_100 * MILLI);
 /// The time in which that cluster answers a request.
 pub(crate) const TURN: Span = Span(5 * MILLI);
 
+/// The size of segments in very short runs. Each start writes several files of that size.
+pub(crate) const SMALL_SEGMENT_BYTES: u64 = 4 << 10;
+
 pub(crate) const MILLI: u64 = 1_000_000;
 pub(super) const SECOND: u64 = 1_000 * MILLI;
 
@@ -231,6 +235,12 @@ impl Plan {
         plan.options.snapshot_log_bytes = 2_000;
         plan.options.compact_keep_bytes = 500;
         plan
+    }
+
+    /// Returns the time by which the cluster of a plain plan is [`READY`] with its options.
+    pub(crate) fn ready_at(&self) -> Time {
+        let default = Options::default().election_timeout.0;
+        Time(READY.0 * self.options.election_timeout.0.div_ceil(default))
     }
 
     /// Whether a snapshot transfer takes longer than any timeout.

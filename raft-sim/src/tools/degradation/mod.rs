@@ -15,7 +15,7 @@ mod testbed;
 use std::ops::Range;
 use std::sync::Arc;
 
-use raft_core::{Options, Span};
+use raft_core::Options;
 
 pub use self::case::Case;
 use self::case::Trouble;
@@ -24,13 +24,11 @@ pub use self::report::{CaseReport, Summary};
 use self::sickness::{DeadRuns, Scene};
 use self::testbed::{Checked, Subject};
 use crate::base::panics::caught;
+use crate::simulation::assert_usable;
 use crate::workload::Workload;
 use crate::workload::erased::ErasedWorkload;
 use crate::workload::machine::Machine;
 use crate::workload::requests::RequestSource;
-
-/// The shortest election timeout. Some times of the simulated disks are fixed, and have to be small beside it.
-const TIMEOUT_MIN: Span = Span::from_millis(20);
 
 /// Both checks, for one workload and one set of options.
 #[derive(Clone, Debug)]
@@ -48,15 +46,7 @@ impl<W: Workload + Send + Sync + 'static> Degradation<W> {
     /// If an option is out of range, or the election timeout is below 20 ms. The simulator counts in nanoseconds.
     #[track_caller]
     pub fn new(workload: W, options: Options) -> Self {
-        if let Err(error) = options.validate() {
-            panic!("{error}");
-        }
-        let found = options.election_timeout.0;
-        assert!(
-            found >= TIMEOUT_MIN.0,
-            "expected an `election_timeout` of at least {} ns, found {found}",
-            TIMEOUT_MIN.0
-        );
+        assert_usable(&options);
         Self {
             workload: Arc::new(workload),
             options,

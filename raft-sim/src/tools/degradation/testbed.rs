@@ -172,7 +172,26 @@ impl<S: Machine + 'static> Testbed<S> {
             }
         }
         self.wait_for_leaders()?;
+        self.agree_on_versions()?;
         self.run_for(2)
+    }
+
+    /// Lets each group agree on the version of its state machine. Until then, nodes refuse the commands that need it.
+    fn agree_on_versions(&mut self) -> Checked {
+        self.wait_for("an agreement on the version in each group", |testbed| {
+            let mut have_all_agreed = true;
+            for group in testbed.cluster.groups() {
+                testbed.cluster.in_group(group, |cluster| {
+                    let machines = &cluster.world.judge.machines;
+                    let version = machines.original().commands_version();
+                    if machines.agreed_version() < version {
+                        have_all_agreed = false;
+                        pursue(cluster, AdminCommand::Agree { version }, |_| false);
+                    }
+                });
+            }
+            have_all_agreed
+        })
     }
 
     pub(super) fn start_node(&mut self, node: NodeId) -> Checked {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use raft_core::Bytes;
+use raft_core::{Bytes, GroupId};
 
 use super::machine::ErasedMachine;
 use super::machine_type::MachineType;
@@ -15,6 +15,7 @@ use crate::workload::requests::Requester;
 use crate::workload::{Hooks, MachineHooks, NodeContext, Reference, Workload};
 
 /// All that the simulator knows of a workload.
+#[derive(Clone)]
 pub(crate) struct ErasedWorkload {
     pub(crate) hooks: Hooks<ErasedMachine>,
     pub(crate) machine_type: MachineType,
@@ -67,6 +68,18 @@ impl<S: Machine + 'static> MachineHooks<ErasedMachine> for HooksAdapter<S> {
 
     fn description(&self, machine: &ErasedMachine) -> Option<String> {
         self.0.description(machine.typed())
+    }
+
+    fn event_description(&self, key: &[u8], value: &Bytes) -> Option<String> {
+        self.0.event_description(key, value)
+    }
+
+    fn has_disk_errors(&self) -> bool {
+        self.0.has_disk_errors()
+    }
+
+    fn of_group(self: Arc<Self>, group: GroupId) -> Hooks<ErasedMachine> {
+        Arc::new(Self(self.0.clone().of_group(group)))
     }
 
     fn requester(self: Arc<Self>) -> Box<dyn Requester<ErasedMachine>> {

@@ -33,7 +33,7 @@ pub(crate) struct Entered<T> {
 }
 
 /// The methods that need `Self: Sized` in the traits of `raft-core`.
-pub(super) trait SizedMethods {
+pub(super) trait SizedMethods: Sync {
     fn decode_command(&self, bytes: &Bytes) -> Result<ErasedCommand, CommandError>;
     fn decode_leniently(&self, bytes: &Bytes) -> Result<ErasedCommand, CommandError>;
     fn read_image(&self, source: &mut dyn Source) -> Result<ErasedImage, ImageError>;
@@ -52,7 +52,7 @@ pub(super) fn current() -> &'static dyn SizedMethods {
 
 impl MachineType {
     pub(super) fn of<S: Machine + 'static>() -> Self {
-        Self(&PhantomData::<S>)
+        Self(&PhantomData::<fn() -> S>)
     }
 
     pub(crate) fn enter<T>(self, value: T) -> Entered<T> {
@@ -81,7 +81,7 @@ impl<T> Drop for Entered<T> {
     }
 }
 
-impl<S: Machine + 'static> SizedMethods for PhantomData<S> {
+impl<S: Machine + 'static> SizedMethods for PhantomData<fn() -> S> {
     fn decode_command(&self, bytes: &Bytes) -> Result<ErasedCommand, CommandError> {
         S::Command::decode(bytes).map(ErasedCommand::new)
     }

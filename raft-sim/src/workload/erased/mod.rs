@@ -18,7 +18,7 @@ mod values;
 pub(crate) use self::hooks::ErasedWorkload;
 pub(crate) use self::machine::ErasedMachine;
 pub(crate) use self::machine_type::{Entered, MachineType};
-pub(crate) use self::values::{ErasedCommand, ErasedQuery, ErasedReply, erase_request};
+pub(crate) use self::values::{ErasedCommand, ErasedQuery, ErasedReply};
 
 /// The reason why each downcast succeeds.
 const ONE_TYPE: &str = "all values of a cluster belong to one type of state machine";

@@ -37,7 +37,7 @@ trait AnyImage: Any + Send {
     fn write(&self, sink: &mut dyn Sink) -> Result<(), ImageError>;
 }
 
-pub(crate) fn erase_request(
+pub(super) fn erase_request(
     request: Request<impl Command + fmt::Debug + 'static, impl fmt::Debug + 'static>,
 ) -> Request<ErasedCommand, ErasedQuery> {
     match request {

@@ -3,9 +3,11 @@
 mod programs;
 
 use raft_core::replica::{Command as _, StateMachine};
+use raft_core::{Bytes, GroupId};
 
+use self::programs::Program;
+pub(crate) use self::programs::convert_reply;
 pub use self::programs::{ImageBytes, SentCommand, SentQuery, SharedReply, VersionedMachine};
-use self::programs::{Program, convert, convert_reply};
 use crate::base::draw::Draw;
 use crate::workload::answers::Answers;
 use crate::workload::{NodeContext, RemoteMachine, Request, Workload};
@@ -23,6 +25,9 @@ pub use self::VersionedMachine as Programs;
 /// Until the members agree on a version that the old program does not know, both must accept the same commands, give the same replies and
 /// events, and read each other's images and stores. The new program must always serve old clients. Only a new query may be unknown to
 /// an old node.
+///
+/// On hosts, each host gets the new program for all of its groups, and the groups agree when no old host is left.
+/// [Your clients](crate::client::RemoteCluster::for_new_program) can run during the upgrade.
 ///
 /// Each program has the `check` and `describe` of its workload, and the situations are those of the new one. Their models and
 /// canonical images are not used: simulate each workload alone for these.
@@ -68,6 +73,24 @@ impl<Old: Workload<Machine: RemoteMachine>, New: Workload<Machine: RemoteMachine
         true
     }
 
+    fn handles_disk_errors(&self) -> bool {
+        self.old.handles_disk_errors() && self.new.handles_disk_errors()
+    }
+
+    fn for_group(&self, group: GroupId) -> Option<Self> {
+        match (self.old.for_group(group), self.new.for_group(group)) {
+            (Some(old), Some(new)) => Some(Self::new(old, new)),
+            (None, None) => None,
+            (Some(_), None) | (None, Some(_)) => panic!(
+                "expected `for_group` in both workloads of an upgrade, found it in one: let the other return a copy of itself"
+            ),
+        }
+    }
+
+    fn describe_event(&self, key: &[u8], value: &Bytes) -> Option<String> {
+        self.new.describe_event(key, value)
+    }
+
     fn request(&self, draw: &mut Draw) -> Request<Command<Self>, Query<Self>> {
         self.request_after(draw, &Answers::default())
     }
@@ -87,11 +110,7 @@ impl<Old: Workload<Machine: RemoteMachine>, New: Workload<Machine: RemoteMachine
                 Request::Command(command) => {
                     Request::Command(SentCommand::new(true, command.encode()))
                 }
-                Request::Query(query) => Request::Query(SentQuery {
-                    is_old: true,
-                    new: convert(&query),
-                    old: Some(query),
-                }),
+                Request::Query(query) => Request::Query(SentQuery::of_old_client(query)),
             }
         } else {
             let own = answers.converted(
@@ -103,11 +122,7 @@ impl<Old: Workload<Machine: RemoteMachine>, New: Workload<Machine: RemoteMachine
                 Request::Command(command) => {
                     Request::Command(SentCommand::new(false, command.encode()))
                 }
-                Request::Query(query) => Request::Query(SentQuery {
-                    is_old: false,
-                    old: convert(&query),
-                    new: Some(query),
-                }),
+                Request::Query(query) => Request::Query(SentQuery::of_new_client(query)),
             }
         }
     }

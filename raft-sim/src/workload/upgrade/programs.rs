@@ -12,8 +12,8 @@ use raft_core::replica::{
     decode_reply, encode_reply, read_part, write_part,
 };
 use raft_core::{Bytes, Configuration, EntryId, Span};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::workload::RemoteMachine;
 use crate::workload::machine::{Machine, image_bytes, read_image};
@@ -41,14 +41,14 @@ pub struct SentCommand<Old, New> {
 /// A query as each program reads it.
 #[derive(Clone)]
 pub struct SentQuery<Old, New> {
-    pub(super) is_old: bool,
+    is_old: bool,
     pub(super) old: Option<Old>,
     pub(super) new: Option<New>,
 }
 
 /// A reply as the new program reads it. An old node has none to a query that it does not know, which equals any reply.
 #[derive(Clone)]
-pub struct SharedReply<R>(pub(super) Option<R>);
+pub struct SharedReply<R>(pub(crate) Option<R>);
 
 /// The image of either program.
 #[derive(Debug)]
@@ -65,11 +65,11 @@ macro_rules! either {
 }
 
 /// Returns a query as another program reads it.
-pub(super) fn convert<To: Serialize + DeserializeOwned>(query: &impl Serialize) -> Option<To> {
+fn convert<To: Serialize + DeserializeOwned>(query: &impl Serialize) -> Option<To> {
     decode_reply(&encode_reply(query))
 }
 
-pub(super) fn convert_reply<From: RemoteMachine, To: RemoteMachine>(
+pub(crate) fn convert_reply<From: RemoteMachine, To: RemoteMachine>(
     reply: &From::Reply,
 ) -> Option<To::Reply> {
     match From::encode_reply(reply) {
@@ -83,6 +83,13 @@ impl<Old: RemoteMachine, New: RemoteMachine> VersionedMachine<Old, New> {
         Self {
             program,
             error: OnceCell::new(),
+        }
+    }
+
+    pub(crate) const fn new_program(&self) -> Option<&New> {
+        match &self.program {
+            Program::Old(_) => None,
+            Program::New(new) => Some(new),
         }
     }
 
@@ -240,7 +247,7 @@ impl<Old: RemoteMachine, New: RemoteMachine> StateMachine for VersionedMachine<O
 }
 
 impl<Old: Machine, New: Machine> SentCommand<Old, New> {
-    pub(super) const fn new(is_old: bool, bytes: Bytes) -> Self {
+    pub(crate) const fn new(is_old: bool, bytes: Bytes) -> Self {
         Self {
             is_old,
             bytes,
@@ -280,6 +287,28 @@ impl<Old: Machine, New: Machine> Command for SentCommand<Old, New> {
     }
 }
 
+impl<Old: Serialize + DeserializeOwned, New: Serialize + DeserializeOwned> SentQuery<Old, New> {
+    pub(crate) fn of_old_client(query: Old) -> Self {
+        Self {
+            is_old: true,
+            new: convert(&query),
+            old: Some(query),
+        }
+    }
+
+    pub(crate) fn of_new_client(query: New) -> Self {
+        Self {
+            is_old: false,
+            old: convert(&query),
+            new: Some(query),
+        }
+    }
+
+    pub(crate) const fn needs_new_program(&self) -> bool {
+        self.old.is_none()
+    }
+}
+
 /// Writes a request as its client means it, and as the other program reads it if that differs.
 fn write_readings(
     f: &mut fmt::Formatter<'_>,
@@ -316,6 +345,31 @@ impl<Old: Machine, New: Machine> fmt::Debug for SentCommand<Old, New> {
 impl<Old: fmt::Debug, New: fmt::Debug> fmt::Debug for SentQuery<Old, New> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write_readings(f, self.is_old, self.old.as_ref(), self.new.as_ref())
+    }
+}
+
+impl<Old: Serialize, New: Serialize> Serialize for SentQuery<Old, New> {
+    /// Writes each reading as bytes, because a `Described` query must not be nested in another type.
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let old = self.old.as_ref().map(|query| encode_reply(query).to_vec());
+        let new = self.new.as_ref().map(|query| encode_reply(query).to_vec());
+        (self.is_old, old, new).serialize(serializer)
+    }
+}
+
+impl<'de, Old, New> Deserialize<'de> for SentQuery<Old, New>
+where
+    Old: Serialize + DeserializeOwned,
+    New: Serialize + DeserializeOwned,
+{
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let (is_old, old, new): (bool, Option<Vec<u8>>, Option<Vec<u8>>) =
+            Deserialize::deserialize(deserializer)?;
+        Ok(Self {
+            is_old,
+            old: old.and_then(|bytes| decode_reply(&bytes.into())),
+            new: new.and_then(|bytes| decode_reply(&bytes.into())),
+        })
     }
 }
 

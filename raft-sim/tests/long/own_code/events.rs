@@ -37,7 +37,7 @@ impl SimpleMachine for Sum {
             Emits::Instance => self.instance,
             Emits::Count => self.count,
         };
-        (0..entry.command).for_each(|_| self.outbox.emit("a", &Serde(value)));
+        (0..entry.command).for_each(|_| self.outbox.emit("a", &Described(value)));
         self.sum
     }
     fn elapsed(&mut self, _: EntryId, clock: Span) {
@@ -99,7 +99,7 @@ fn deterministic_events_pass_with_small_and_large_budgets() {
 fn events_that_differ_between_instances_are_reported_with_the_cause() {
     let violation = violation(Emits::Instance, 1).unwrap();
     assert_eq!(violation.invariant, Invariant::EqualLogsEqualStates);
-    for part in ["emits the events [(b\"a\"", "something outside the log"] {
+    for part in ["emits the events [a: ", "something outside the log"] {
         assert!(violation.text.contains(part), "{violation}");
     }
 }
@@ -108,5 +108,9 @@ fn events_that_differ_between_instances_are_reported_with_the_cause() {
 fn events_that_depend_on_state_outside_the_image_are_reported() {
     let violation = violation(Emits::Count, 1).unwrap();
     assert_eq!(violation.invariant, Invariant::SnapshotsMatchLog);
-    assert!(violation.text.contains("emits the events"), "{violation}");
+    // The values describe themselves, so the workload does not have to.
+    assert!(
+        violation.text.contains("emits the events [a: 1"),
+        "{violation}"
+    );
 }

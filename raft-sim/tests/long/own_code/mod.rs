@@ -3,11 +3,16 @@
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]
 
 mod clients;
+mod combined;
 mod events;
 mod false_alarms;
 mod fuzzing;
 mod hotel;
+mod journal;
+mod leases;
 mod machines;
+mod options;
+mod queries;
 mod shop;
 mod simple_machine;
 mod snapshots;
@@ -17,6 +22,9 @@ mod whole_program;
 
 /// The seeds within which every planted bug is found.
 const SEEDS_TO_FIND: u64 = 20;
+
+/// The same if batches, timeouts and leases are a hundred times as large.
+const SEEDS_TO_FIND_SCALED: u64 = 50;
 
 /// Returns the seeds that correct code has to pass. Debug builds are slow, so they run fewer.
 const fn seeds_to_pass(debug: u64) -> std::ops::Range<u64> {

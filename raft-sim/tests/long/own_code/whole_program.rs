@@ -1,15 +1,17 @@
 //! Stores, upgrades, events, time and concurrent clients: correct ones pass, and each bug is found and told on one screen.
 
+use std::ops::Range;
+
 use raft_core::Span;
 use raft_core::replica::Serde;
 use raft_sim::client::{ClientSimulation, Environment};
 use raft_sim::{Coverage, Simulation, Workload, mutate_input};
 
-use super::hotel::guests::checkout;
+use super::hotel::guests::{checkout, checkout_at};
 use super::hotel::old::upgrade_to;
 use super::hotel::uses::{CANONICAL, ENCODED, EVENTS, HOLDS, ONLY_NEW, STORE, TICKS, VERSIONS};
 use super::hotel::{Bug, Order, Reception};
-use super::{SEEDS_TO_FIND, panic_of, seeds_to_pass};
+use super::{SEEDS_TO_FIND, SEEDS_TO_FIND_SCALED, panic_of, seeds_to_pass};
 
 const SCREEN_LINES: usize = 40;
 
@@ -18,7 +20,7 @@ fn simulation<W: Workload + Send + Sync + 'static>(workload: W) -> Simulation<W>
 }
 
 const fn correct(uses: u8) -> Reception {
-    Reception { uses, bug: None }
+    Reception::new(uses, None)
 }
 
 #[track_caller]
@@ -76,17 +78,34 @@ fn correct_clients_pass() {
         .check(seeds_to_pass(10));
 }
 
+/// Returns the scales of batches, timeouts and leases, each with the seeds that find a bug.
+const fn scales() -> [(u64, Range<u64>); 2] {
+    [(1, 0..SEEDS_TO_FIND), (100, 0..SEEDS_TO_FIND_SCALED)]
+}
+
+#[test]
+fn a_correct_hotel_with_large_batches_and_long_holds_passes() {
+    let uses = STORE | EVENTS | HOLDS;
+    let large = Reception {
+        scale: 100,
+        ..correct(uses)
+    };
+    assert_passes(|_| large);
+    ClientSimulation::new(|environment: &Environment| checkout_at(environment, large))
+        .check(seeds_to_pass(8));
+}
+
 #[test]
 fn bugs_of_stores_events_and_time_are_found() {
     for (bug, uses, says) in [
-        (Bug::RenamesBeforeSync, STORE, "in the middle of its writes"),
+        (Bug::RenamesBeforeSync, STORE, "before syncing `hotel`"),
         (Bug::StoresEntryApart, STORE, "M1"),
         (Bug::RestoreKeepsRows, STORE, "it then restored an image"),
         (Bug::ForgetsSessions, STORE, "`durable` must return"),
         (
             Bug::ExpiresSilently,
             EVENTS | HOLDS,
-            "emits the events [], and the model",
+            "emits the events [], and the model [free: ",
         ),
         (
             Bug::ForgetsDeadline,
@@ -96,13 +115,13 @@ fn bugs_of_stores_events_and_time_are_found() {
         (Bug::QueryAfterDeadline, HOLDS, "the query TimeLeft"),
         (Bug::HaltsAtThirdBooking, 0, "the register is full"),
     ] {
-        assert_told(bug, says, || {
-            simulation(Reception {
-                uses,
-                bug: Some(bug),
-            })
-            .check(0..SEEDS_TO_FIND)
-        });
+        for (scale, seeds) in scales() {
+            let hotel = Reception {
+                scale,
+                ..Reception::new(uses, Some(bug))
+            };
+            assert_told(bug, says, || simulation(hotel).check(seeds));
+        }
     }
 }
 
@@ -120,11 +139,7 @@ fn bugs_of_upgrades_are_found() {
         (Bug::VariantIsReused, VERSIONS, "program reads as"),
     ] {
         assert_told(bug, says, || {
-            simulation(upgrade_to(Reception {
-                uses,
-                bug: Some(bug),
-            }))
-            .check(0..SEEDS_TO_FIND)
+            simulation(upgrade_to(Reception::new(uses, Some(bug)))).check(0..SEEDS_TO_FIND)
         });
     }
 }
@@ -137,11 +152,48 @@ fn bugs_of_concurrent_clients_are_found() {
         (Bug::WatchesFromLater, "the accountant has counted"),
         (Bug::TrustsStaleRead, "the stale query"),
     ] {
-        assert_told(bug, says, || {
-            ClientSimulation::new(|environment: &Environment| checkout(environment, Some(bug)))
-                .check(0..SEEDS_TO_FIND)
-        });
+        for (scale, seeds) in scales() {
+            let hotel = Reception {
+                scale,
+                ..Reception::new(EVENTS, Some(bug))
+            };
+            let clients = |environment: &Environment| checkout_at(environment, hotel);
+            assert_told(bug, says, || ClientSimulation::new(clients).check(seeds));
+        }
     }
+}
+
+#[test]
+fn a_shrunk_story_has_fewer_calls_than_the_run_and_shows_events_as_values() {
+    let simulation = ClientSimulation::new(|environment: &Environment| {
+        checkout(environment, Some(Bug::PaysAgainInDoubt))
+    });
+    let shrunk = (0..SEEDS_TO_FIND)
+        .find_map(|seed| simulation.shrink(seed))
+        .unwrap();
+    let payments = shrunk.story.matches("Pay(").count();
+    assert!(
+        payments <= 5 && shrunk.story.contains("are left out"),
+        "{shrunk}"
+    );
+    let whole = simulation.run(shrunk.seed).unwrap_err();
+    assert!(
+        !whole.story.contains("are left out") && whole.story.contains("[paid: "),
+        "{whole}"
+    );
+}
+
+#[test]
+fn a_check_begins_without_nodes_and_names_the_way_to_that_run() {
+    let hotel = simulation(Reception::new(0, Some(Bug::HaltsAtThirdBooking)));
+    let message = panic_of(|| hotel.check(5..9));
+    assert!(message.starts_with("seed 5: without nodes"), "{message}");
+    let report = hotel.without_nodes().run(5);
+    assert!(
+        report.events == 0 && message.contains(&report.violation.unwrap().text),
+        "{message}"
+    );
+    simulation(correct(HOLDS)).without_nodes().check(0..2);
 }
 
 #[test]
@@ -170,11 +222,7 @@ fn a_run_names_what_it_has_not_tested() {
 
 #[test]
 fn a_model_without_events_is_reported_and_passes() {
-    let (report, coverage) = simulation(Reception {
-        uses: EVENTS,
-        bug: Some(Bug::ModelIsSilent),
-    })
-    .cover(0);
+    let (report, coverage) = simulation(Reception::new(EVENTS, Some(Bug::ModelIsSilent))).cover(0);
     report.assert_clean();
     assert!(
         coverage
@@ -188,13 +236,7 @@ fn a_model_without_events_is_reported_and_passes() {
 #[test]
 fn a_situation_that_no_seed_reaches_fails_the_check() {
     let seeds = 0..if cfg!(debug_assertions) { 1 } else { 10_000 };
-    let message = panic_of(|| {
-        simulation(Reception {
-            uses: 0,
-            bug: Some(Bug::Combination),
-        })
-        .check(seeds)
-    });
+    let message = panic_of(|| simulation(Reception::new(0, Some(Bug::Combination))).check(seeds));
     assert!(
         message.contains("never reach")
             && message.contains("five digits")
@@ -206,10 +248,7 @@ fn a_situation_that_no_seed_reaches_fails_the_check() {
 #[test]
 fn a_fuzzer_without_nodes_determines_the_commands() {
     let input = [17, 3, 29, 8, 21, 12].map(|digit| [0, 0, digit]);
-    let safe = simulation(Reception {
-        uses: 0,
-        bug: Some(Bug::Combination),
-    });
+    let safe = simulation(Reception::new(0, Some(Bug::Combination)));
     safe.fuzz_machine(input[1..].as_flattened());
     assert_told(Bug::Combination, "the safe is open", || {
         safe.fuzz_machine(input.as_flattened())
@@ -218,10 +257,7 @@ fn a_fuzzer_without_nodes_determines_the_commands() {
 
 #[test]
 fn the_mutator_finds_the_other_digits_after_the_first() {
-    let safe = simulation(Reception {
-        uses: 0,
-        bug: Some(Bug::Combination),
-    });
+    let safe = simulation(Reception::new(0, Some(Bug::Combination)));
     let mut buffer = [0; 300];
     assert!((0..20).all(|seed| mutate_input(&mut buffer, seed).is_none()));
     safe.fuzz_machine(&[0, 0, 17]);

@@ -3,6 +3,7 @@
 #![cfg(feature = "raft-kv")]
 
 mod all_groups;
+mod cluster_client;
 pub(crate) mod fixture;
 mod operating;
 mod other_clusters;

@@ -2,7 +2,6 @@
 
 use raft_core::Span;
 use raft_core::replica::{Filter, Serde};
-use raft_sim::Workload;
 use raft_sim::client::{Environment, RemoteClient};
 
 use super::{Bug, Hotel, Order, Question, Reception, uses};
@@ -17,25 +16,28 @@ struct Notebook {
 }
 
 pub(crate) fn checkout(environment: &Environment, bug: Option<Bug>) -> Result<(), String> {
-    let kind = Reception {
-        uses: uses::EVENTS,
-        bug,
-    };
-    let cluster = environment.remote_cluster(move || kind.machine());
+    checkout_at(environment, Reception::new(uses::EVENTS, bug))
+}
+
+pub(crate) fn checkout_at(environment: &Environment, kind: Reception) -> Result<(), String> {
+    let timeout = Span::from_millis(30_000 * kind.scale);
+    let cluster = environment.remote_cluster_of(kind);
     let guests = Vec::from_iter((1..=GUESTS).map(|guest| {
         let mut notebook = Notebook {
             paid: 0,
             invoice: 100 * guest,
         };
-        cluster.spawn_client(async move |client| pay(&client, &mut notebook, kind).await)
+        cluster.spawn_client(async move |client| {
+            pay(&client.with_timeout(timeout), &mut notebook, kind).await
+        })
     }));
     let own = environment.clone();
     let accountant = cluster.spawn_client(async move |client| {
         own.delay(Span::from_millis(own.draw(|draw| draw.below(10))))
             .await;
-        count_payments(&client, kind).await
+        count_payments(&client.with_timeout(timeout), kind).await
     });
-    let manager = cluster.client();
+    let manager = cluster.client().with_timeout(timeout);
     environment.block_on(async {
         for guest in guests {
             guest.await;

@@ -112,9 +112,19 @@ pub(crate) struct Hotel {
 pub(crate) struct Reception {
     pub(crate) uses: u8,
     pub(crate) bug: Option<Bug>,
+    /// The factor for its batches, holds, ticks and timeouts.
+    pub(crate) scale: u64,
 }
 
 impl Reception {
+    pub(crate) const fn new(uses: u8, bug: Option<Bug>) -> Self {
+        Self {
+            uses,
+            bug,
+            scale: 1,
+        }
+    }
+
     const fn uses(self, methods: u8) -> bool {
         self.uses & methods > 0
     }
@@ -195,7 +205,9 @@ impl StateMachine for Hotel {
             Order::Hold(room)
                 if self.kind.uses(uses::HOLDS) && !self.state.rooms.contains_key(&room) =>
             {
-                self.state.holds.set(room, Span::from_millis(1_000));
+                self.state
+                    .holds
+                    .set(room, Span::from_millis(1_000 * self.kind.scale));
                 self.book(room)
             }
             Order::Book(room) | Order::Hold(room) => self.book(room),
@@ -281,7 +293,7 @@ impl StateMachine for Hotel {
         }
         if self.kind.uses(uses::TICKS) && self.state.next_tick <= clock {
             self.state.ticks += 1;
-            self.state.next_tick = Span(clock.0 + Span::from_millis(100).0);
+            self.state.next_tick = Span(clock.0 + Span::from_millis(100 * self.kind.scale).0);
         }
     }
 
@@ -374,6 +386,7 @@ impl Workload for Reception {
             Self {
                 uses: self.uses & !omitted,
                 bug: None,
+                ..*self
             }
             .machine(),
         )
@@ -409,6 +422,10 @@ impl Workload for Reception {
             return Err("the safe is open".into());
         }
         Ok(())
+    }
+
+    fn describe_event(&self, _: &[u8], value: &Bytes) -> Option<String> {
+        Some(Serde::<u64>::decode(value).ok()?.0.to_string())
     }
 
     fn sometimes(

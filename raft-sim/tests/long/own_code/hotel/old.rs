@@ -32,6 +32,7 @@ pub(crate) fn upgrade_to(new: Reception) -> Upgrade<OldReception, Reception> {
     let old = Reception {
         uses: new.uses & !uses::VERSIONS,
         bug: new.bug.filter(|bug| *bug == Bug::VariantIsReused),
+        ..new
     };
     Upgrade::new(OldReception(old), new)
 }

@@ -1,4 +1,4 @@
-//! The hotel's store: one file, which every second call of `settle` replaces.
+//! The hotel's store: one file, which every second call of `settle` replaces, or a rarer one at a larger scale.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ pub(super) struct Store {
     pub(super) durable: Durable,
     /// Rows that a restore should have removed.
     pub(super) stale_rooms: BTreeMap<u8, u64>,
-    skips_next: bool,
+    calls: u64,
 }
 
 impl Store {
@@ -38,15 +38,15 @@ impl Store {
                 kind,
                 durable: Durable { applied, sessions },
                 stale_rooms: BTreeMap::new(),
-                skips_next: false,
+                calls: 0,
             },
             state,
         )
     }
 
     pub(super) fn write(&mut self, state: &State, durable: &Durable) {
-        self.skips_next = !self.skips_next;
-        if !self.skips_next {
+        self.calls += 1;
+        if !(self.calls + 1).is_multiple_of(2 * self.kind.scale) {
             return;
         }
         let mut state = state.clone();

@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use raft_sim::Timeline;
+use crate::Timeline;
 
-use crate::replay::Source;
-use crate::{Ending, Failure, files, scope};
+use super::replay::Source;
+use super::{Ending, Failure, Program, files, scope};
 
 /// Draw the timeline of a run as an HTML page
 ///
@@ -14,7 +14,7 @@ use crate::{Ending, Failure, files, scope};
 /// Example: raft-sim view 17 --html run.html
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
-pub(crate) struct Arguments {
+pub struct Arguments {
     /// A seed, or a schedule file written by `raft-sim shrink`.
     #[arg(value_name = "SEED|FILE")]
     source: Source,
@@ -25,9 +25,9 @@ pub(crate) struct Arguments {
     html: PathBuf,
 }
 
-pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
+pub fn run(program: &Program, arguments: &Arguments) -> Result<Ending, Failure> {
     files::announce([Some(&arguments.html)])?;
-    let seen = arguments.source.see(&arguments.scope)?;
+    let seen = arguments.source.see(program, &arguments.scope)?;
     let page = Timeline {
         title: &seen.title,
         subtitle: &seen.subtitle,
@@ -35,9 +35,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
         trace: &seen.trace,
         violation: seen.violation.as_ref(),
     };
-    crate::write(&arguments.html, page.html())?;
+    super::write(&arguments.html, page.html())?;
     let path = arguments.html.display();
     let events = seen.trace.events.len();
-    crate::print(&format!("{path}: {events} events; open it in a browser\n"));
+    super::print(&format!("{path}: {events} events; open it in a browser\n"));
     Ok(seen.ending())
 }

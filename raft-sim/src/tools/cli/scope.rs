@@ -1,25 +1,24 @@
 //! Options shared by the subcommands that run seeds.
 
-use std::ops::RangeInclusive;
-
 use raft_core::Span;
-use raft_sim::{Profile, RegisterWorkload, Simulation};
 
-use crate::Failure;
-use crate::text::{number, time};
+use super::text::{number, time};
+use super::{Failure, Program};
+use crate::simulation::{Profile, Runner};
 
-pub(crate) const GROUPS: RangeInclusive<u64> = 2..=30;
+/// The fewest and the most groups, unless the program sets them.
+const GROUPS: (u64, u64) = (2, 30);
 
 #[derive(Clone, Debug, clap::Args)]
 #[group(id = "scope")]
-pub(crate) struct Arguments {
+pub struct Arguments {
     /// Number of voters [1 to 64]; by default each seed draws it from 1 to 12.
     #[arg(long, value_parser = number::<u64>(1..=64))]
-    pub(crate) nodes: Option<u64>,
-    /// Duration of the faults in each run, in simulated time: 500ms, 60s, 10m.
-    #[arg(long, default_value = "60s", value_parser = time)]
-    pub(crate) time: Span,
-    /// Faults to inject: quiet, tolerated, detected, outside, reference.
+    nodes: Option<u64>,
+    /// Duration of the faults in each run, in simulated time: 500ms, 60s, 10m; 60s unless the program sets another.
+    #[arg(long, value_parser = time)]
+    time: Option<Span>,
+    /// Faults to inject: quiet, tolerated, detected, outside, reference; tolerated unless the program sets another.
     ///
     /// tolerated: crashes, power loss, network and clock faults, full disks. All invariants must hold.
     /// detected: also failed, wiped and corrupted disks. All invariants must hold; nodes with such disks drop out.
@@ -27,55 +26,54 @@ pub(crate) struct Arguments {
     /// raises an alert.
     /// reference: a fixed load with few faults, for benchmarks.
     /// quiet: no faults.
-    #[arg(long, verbatim_doc_comment, default_value_t = Profile::Tolerated)]
-    profile: Profile,
+    #[arg(long, verbatim_doc_comment)]
+    profile: Option<Profile>,
     /// Let the replicas compare their states every simulated second; a difference is a violation.
     #[arg(long)]
     compare: bool,
     /// Run 2 to 30 groups on hosts that share links and faults; --nodes is then the number of hosts, by default 3 to 7.
     #[arg(long)]
-    pub(crate) groups: bool,
+    groups: bool,
     /// Keep the replicas of each host in one shared log; no disk is then damaged, emptied or rolled back.
     #[arg(long, requires = "groups")]
-    pub(crate) shared_log: bool,
+    shared_log: bool,
     /// Let an operator move and remove groups, drain and replace hosts, and balance leaders; crashes interrupt the calls.
     #[arg(long, requires = "groups")]
-    pub(crate) procedures: bool,
+    procedures: bool,
+    /// Send the requests straight to the state machine, which is much faster.
+    #[arg(long)]
+    without_nodes: bool,
     #[command(flatten)]
-    pub(crate) planting: Planting,
+    pub planting: Planting,
 }
 
 impl Arguments {
-    pub(crate) fn simulation(&self) -> Result<Simulation<RegisterWorkload>, Failure> {
+    /// Returns the simulation of a program, with the settings of these arguments.
+    pub(super) fn runner(&self, program: &Program) -> Result<Runner, Failure> {
         self.planting.plant()?;
-        let mut simulation = Simulation::new(RegisterWorkload)
-            .time(self.time)
-            .profile(self.profile);
-        if let Some(nodes) = self.nodes {
-            simulation = simulation.nodes(nodes);
+        let mut runner = program.runner.clone();
+        let settings = &mut runner.settings;
+        settings.scope.nodes = self.nodes.or(settings.scope.nodes);
+        settings.scope.time = self.time.unwrap_or(settings.scope.time);
+        settings.scope.profile = self.profile.unwrap_or(settings.scope.profile);
+        if self.compare {
+            settings.compare_interval = Span::from_millis(1_000);
         }
-        if let Some(interval) = self.compare_interval() {
-            simulation = simulation.comparing(interval);
-        }
-        if self.groups {
-            simulation = simulation.groups(GROUPS);
-        }
-        if self.shared_log {
-            simulation = simulation.shared_log();
-        }
-        if self.procedures {
-            simulation = simulation.procedures();
-        }
-        Ok(simulation)
+        settings.groups = settings.groups.or(self.groups.then_some(GROUPS));
+        settings.shares_log |= self.shared_log;
+        settings.runs_procedures |= self.procedures;
+        settings.has_nodes &= !self.without_nodes;
+        Ok(runner)
     }
 
-    pub(crate) fn compare_interval(&self) -> Option<Span> {
-        self.compare.then(|| Span::from_millis(1_000))
+    /// Returns the flags that repeat a run, and that its record lacks.
+    pub(super) const fn unrecorded_flags(&self) -> &'static str {
+        if self.compare { " --compare" } else { "" }
     }
 }
 
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Planting {
+pub struct Planting {
     /// Plant a bug in the code under test, by its id.
     #[cfg_attr(raft_planted, arg(long))]
     #[cfg_attr(not(raft_planted), arg(skip))]
@@ -83,18 +81,18 @@ pub(crate) struct Planting {
 }
 
 impl Planting {
-    pub(crate) fn plant(&self) -> Result<(), Failure> {
+    pub fn plant(&self) -> Result<(), Failure> {
         plant(self.plant.as_deref())
     }
 
     /// Returns the id of the bug. [`Planting::plant`] rejects unknown ones.
-    pub(crate) fn planted(&self) -> Option<String> {
+    pub fn planted(&self) -> Option<String> {
         self.plant.clone()
     }
 }
 
 /// Returns the lines of a test that plant a bug, if there is one.
-pub(crate) fn planting_lines(bug: Option<&str>) -> String {
+pub fn planting_lines(bug: Option<&str>) -> String {
     let lines = bug.map(|bug| {
         format!(
             "    let bug = raft_core::planted::Bug::ALL.iter().find(|bug| bug.id() == {bug:?});\n    \
@@ -106,7 +104,7 @@ pub(crate) fn planting_lines(bug: Option<&str>) -> String {
 
 /// Plants a bug, or removes the planted one. Only builds with `--cfg raft_planted` contain bugs to plant.
 #[cfg(raft_planted)]
-pub(crate) fn plant(bug: Option<&str>) -> Result<(), Failure> {
+pub fn plant(bug: Option<&str>) -> Result<(), Failure> {
     use raft_core::planted::{Bug, plant};
 
     let bug = bug.map(|id| {
@@ -121,7 +119,7 @@ pub(crate) fn plant(bug: Option<&str>) -> Result<(), Failure> {
 
 /// Rejects any bug: this build contains none to plant.
 #[cfg(not(raft_planted))]
-pub(crate) fn plant(bug: Option<&str>) -> Result<(), Failure> {
+pub fn plant(bug: Option<&str>) -> Result<(), Failure> {
     match bug {
         None => Ok(()),
         Some(bug) => Err(Failure::Usage(format!(

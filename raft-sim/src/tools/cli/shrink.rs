@@ -2,11 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::simulation::{Runner, Settings};
+use crate::{Schedule, Shrunk, Violation};
 use indicatif::ProgressBar;
-use raft_sim::{Schedule, Shrunk, Violation};
 
-use crate::replay::{Source, read_schedule};
-use crate::{Ending, Failure, files, scope};
+use super::replay::{Source, read_schedule};
+use super::{Ending, Failure, Program, files, scope};
 
 /// Reduce a failing run to a minimal one
 ///
@@ -16,7 +17,7 @@ use crate::{Ending, Failure, files, scope};
 /// Example: raft-sim shrink 17 --schedule failure.schedule --emit-test failure.rs
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
-pub(crate) struct Arguments {
+pub struct Arguments {
     /// Seed of a run that violates an invariant, or a schedule that does.
     #[arg(value_name = "SEED|FILE")]
     source: Source,
@@ -30,17 +31,17 @@ pub(crate) struct Arguments {
     schedule: Option<PathBuf>,
 }
 
-pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
+pub fn run(program: &Program, arguments: &Arguments) -> Result<Ending, Failure> {
     files::announce([arguments.emit_test.as_ref(), arguments.schedule.as_ref()])?;
     match &arguments.source {
-        Source::Seed(seed) => shrink_seed(arguments, *seed),
+        Source::Seed(seed) => shrink_seed(program, arguments, *seed),
         Source::File(path) => shrink_file(arguments, path),
     }
 }
 
 /// Runs `work`, which reports the number of its attempts, and shows them on a terminal.
 fn showing_attempts<T>(work: impl FnOnce(&dyn Fn(u64)) -> T) -> T {
-    let bar = crate::run::shown(ProgressBar::new_spinner(), "{spinner} {msg}");
+    let bar = super::run::shown(ProgressBar::new_spinner(), "{spinner} {msg}");
     let result = work(&|tries| {
         bar.set_message(format!("attempt {tries}"));
         bar.tick();
@@ -53,36 +54,43 @@ fn shrink_file(arguments: &Arguments, path: &Path) -> Result<Ending, Failure> {
     let schedule = read_schedule(path)?;
     let shrunk = showing_attempts(|progress| schedule.shrink_with(progress));
     let Some((violation, shrunk)) = shrunk else {
-        crate::print(&format!("{}: no invariant is violated\n", path.display()));
+        super::print(&format!("{}: no invariant is violated\n", path.display()));
         return Ok(Ending::NothingProved);
     };
-    crate::print(&format!("# {violation}\n{shrunk}"));
+    super::print(&format!("# {violation}\n{shrunk}"));
     let before = schedule.lines.len();
     let after = shrunk.lines.len();
     eprintln!("reduced {before} steps to {after}");
     if let Some(path) = &arguments.emit_test {
         let planting = scope::planting_lines(shrunk.plant.as_deref());
         let body = planting + &body_of(&shrunk);
-        crate::write(path, test_of("the_schedule", &violation, &body))?;
+        super::write(path, test_of("the_schedule", &violation, &body))?;
     }
     if let Some(path) = &arguments.schedule {
-        crate::write(path, format!("# {violation}\n{shrunk}"))?;
+        super::write(path, format!("# {violation}\n{shrunk}"))?;
     }
     Ok(Ending::Broken)
 }
 
-fn shrink_seed(arguments: &Arguments, seed: u64) -> Result<Ending, Failure> {
-    let simulation = arguments.scope.simulation()?;
-    let shrunk = showing_attempts(|progress| simulation.shrink_with(seed, progress));
-    let Some(shrunk) = shrunk else {
-        crate::print(&format!("seed {seed}: no invariant is violated\n"));
+/// Shrinks the failure of a seed. Says so if there is none.
+pub(super) fn shrink_showing_attempts(runner: &Runner, seed: u64) -> Option<Shrunk> {
+    let shrunk = showing_attempts(|progress| runner.shrink(seed, &mut |tries| progress(tries)));
+    if shrunk.is_none() {
+        super::print(&format!("seed {seed}: no invariant is violated\n"));
+    }
+    shrunk
+}
+
+fn shrink_seed(program: &Program, arguments: &Arguments, seed: u64) -> Result<Ending, Failure> {
+    let simulation = arguments.scope.runner(program)?.enter();
+    let Some(shrunk) = shrink_showing_attempts(&simulation, seed) else {
         return Ok(Ending::NothingProved);
     };
     let schedule = Schedule::of(&shrunk, arguments.scope.planting.planted());
     if shrunk.lines.is_empty() {
-        crate::print(&simulation.story(&shrunk));
+        super::print(&simulation.story(&shrunk));
     } else {
-        crate::print(&format!("# {}\n{schedule}", shrunk.violation));
+        super::print(&format!("# {}\n{schedule}", shrunk.violation));
     }
     let events = shrunk.events_before;
     let steps = shrunk.lines.len();
@@ -93,7 +101,7 @@ fn shrink_seed(arguments: &Arguments, seed: u64) -> Result<Ending, Failure> {
         "reduced {events} events to {steps} steps, {faults} faults and {requests} requests in {tries} attempts"
     );
     if let Some(path) = &arguments.emit_test {
-        crate::write(path, test(arguments, &shrunk, &schedule))?;
+        super::write(path, test(&simulation.settings, &shrunk, &schedule))?;
     }
     if let Some(path) = &arguments.schedule {
         if shrunk.lines.is_empty() {
@@ -103,13 +111,13 @@ fn shrink_seed(arguments: &Arguments, seed: u64) -> Result<Ending, Failure> {
                 shrunk.violation.invariant
             )));
         }
-        crate::write(path, format!("# {}\n{schedule}", shrunk.violation))?;
+        super::write(path, format!("# {}\n{schedule}", shrunk.violation))?;
     }
     Ok(Ending::Broken)
 }
 
 /// Returns the source of a test that fails while the invariant is violated.
-fn test(arguments: &Arguments, shrunk: &Shrunk, schedule: &Schedule) -> String {
+fn test(settings: &Settings, shrunk: &Shrunk, schedule: &Schedule) -> String {
     let mut body = scope::planting_lines(schedule.plant.as_deref());
     if shrunk.lines.is_empty() {
         let plan = &shrunk.plan;
@@ -117,27 +125,30 @@ fn test(arguments: &Arguments, shrunk: &Shrunk, schedule: &Schedule) -> String {
             "    let simulation = raft_sim::Simulation::new(raft_sim::RegisterWorkload)\n        \
              .time(raft_core::Span({}))\n        \
              .profile(raft_sim::Profile::{:?})",
-            arguments.scope.time.0, plan.profile
+            settings.scope.time.0, plan.profile
         );
-        if let Some(nodes) = arguments.scope.nodes {
+        if let Some(nodes) = settings.scope.nodes {
             body += &format!("\n        .nodes({nodes})");
         }
-        if arguments.scope.groups {
-            body += &format!("\n        .groups({:?})", scope::GROUPS);
+        if let Some((fewest, most)) = settings.groups {
+            body += &format!("\n        .groups({fewest}..={most})");
         }
-        if arguments.scope.shared_log {
+        if settings.shares_log {
             body += "\n        .shared_log()";
         }
-        if arguments.scope.procedures {
+        if settings.runs_procedures {
             body += "\n        .procedures()";
         }
-        if let Some(interval) = arguments.scope.compare_interval() {
-            body += &format!("\n        .comparing(raft_core::Span({}))", interval.0);
+        if !settings.has_nodes {
+            body += "\n        .without_nodes()";
+        }
+        if let interval @ 1.. = settings.compare_interval.0 {
+            body += &format!("\n        .comparing(raft_core::Span({interval}))");
         }
         body += &format!(
             ";\n    let mut plan = simulation.plan({});\n    \
              plan.keep(&{:?}, &{:?});\n    \
-             plan.network = raft_sim::{:?};\n    \
+             plan.network = crate::{:?};\n    \
              plan.time = raft_core::Span({});\n    \
              simulation.run_plan(&plan).assert_clean();\n",
             plan.seed, shrunk.faults, shrunk.requests, plan.network, plan.time.0
@@ -160,6 +171,6 @@ fn body_of(schedule: &Schedule) -> String {
     format!(
         "    let schedule = raft_sim::Schedule::parse(\n        r\"\n{}        \",\n    );\n    \
          schedule.expect(\"a schedule\").assert_clean();\n",
-        crate::lines("        ", schedule.to_string().lines())
+        super::lines("        ", schedule.to_string().lines())
     )
 }

@@ -2,14 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::{Happening, Schedule, Trace, Violation};
 use raft_core::NodeId;
-use raft_sim::{Happening, Schedule, Trace, Violation};
 
-use crate::{Ending, Failure, files, scope, text};
+use super::{Ending, Failure, Program, files, scope, text};
 
 /// The run to replay: a seed or a schedule file.
 #[derive(Clone, Debug)]
-pub(crate) enum Source {
+pub enum Source {
     Seed(u64),
     File(PathBuf),
 }
@@ -21,30 +21,30 @@ impl From<&str> for Source {
 }
 
 /// A replayed run.
-pub(crate) struct Seen {
-    pub(crate) title: String,
-    pub(crate) subtitle: String,
-    pub(crate) nodes: u64,
-    pub(crate) trace: Trace,
-    pub(crate) violation: Option<Violation>,
+pub(super) struct Seen {
+    pub(super) title: String,
+    pub(super) subtitle: String,
+    pub(super) nodes: u64,
+    pub(super) trace: Trace,
+    pub(super) violation: Option<Violation>,
 }
 
 impl Seen {
     /// Prints the violation, if there is one, and returns the result.
-    pub(crate) fn ending(&self) -> Ending {
+    pub(super) fn ending(&self) -> Ending {
         let Some(violation) = &self.violation else {
             return Ending::Held;
         };
-        crate::print(&format!("{violation}\n"));
+        super::print(&format!("{violation}\n"));
         Ending::Broken
     }
 }
 
 impl Source {
-    pub(crate) fn see(&self, scope: &scope::Arguments) -> Result<Seen, Failure> {
+    pub(super) fn see(&self, program: &Program, scope: &scope::Arguments) -> Result<Seen, Failure> {
         match self {
             Self::Seed(seed) => {
-                let simulation = scope.simulation()?;
+                let simulation = scope.runner(program)?.enter();
                 let (report, trace) = simulation.trace(*seed);
                 let text = report.to_string();
                 Ok(Seen {
@@ -55,6 +55,10 @@ impl Source {
                     violation: report.violation,
                 })
             }
+            Self::File(path) if !program.is_builtin => Err(Failure::Usage(format!(
+                "expected a seed, found {}",
+                path.display()
+            ))),
             Self::File(path) => {
                 let schedule = read_schedule(path)?;
                 let played = schedule.play(true);
@@ -70,7 +74,7 @@ impl Source {
     }
 }
 
-pub(crate) fn read_schedule(path: &Path) -> Result<Schedule, Failure> {
+pub(super) fn read_schedule(path: &Path) -> Result<Schedule, Failure> {
     let name = path.display();
     let told = |error| format!("expected a seed or a schedule file, found {name}: {error}");
     let text = text::read(path).map_err(told).map_err(Failure::Usage)?;
@@ -88,7 +92,7 @@ pub(crate) fn read_schedule(path: &Path) -> Result<Schedule, Failure> {
 ///   raft-sim replay 17 --record recordings && raft-sim incident recordings/*
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
-pub(crate) struct Arguments {
+pub struct Arguments {
     /// A seed, or a schedule file written by `raft-sim shrink`.
     #[arg(value_name = "SEED|FILE")]
     source: Source,
@@ -137,26 +141,26 @@ impl Arguments {
 }
 
 /// Writes a recording of each process, numbered in the order in which the processes ended.
-fn record(arguments: &Arguments, folder: &Path) -> Result<(), Failure> {
+fn record(program: &Program, arguments: &Arguments, folder: &Path) -> Result<(), Failure> {
     let Source::Seed(seed) = arguments.source else {
         let text = "only runs of a seed can be recorded, not schedules";
         return Err(Failure::Usage(text.to_string()));
     };
-    let simulation = arguments.scope.simulation()?;
+    let simulation = arguments.scope.runner(program)?.enter();
     let (_, recordings) = simulation.recordings(seed, RECORDING_BYTES);
     std::fs::create_dir_all(folder).map_err(|error| Failure::writing(folder, &error))?;
     for (number, (node, file)) in recordings.iter().enumerate() {
         let path = folder.join(format!("{number:02}-node-{node}.rec"));
-        crate::write(&path, file)?;
+        super::write(&path, file)?;
     }
     Ok(())
 }
 
-pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
+pub fn run(program: &Program, arguments: &Arguments) -> Result<Ending, Failure> {
     if let Some(folder) = &arguments.record {
-        record(arguments, folder)?;
+        record(program, arguments, folder)?;
     }
-    let seen = arguments.source.see(&arguments.scope)?;
+    let seen = arguments.source.see(program, &arguments.scope)?;
     let to = arguments.to.unwrap_or(u64::MAX);
     let events = seen.trace.events.iter().filter(|event| {
         let millis = event.at.0 / 1_000_000;
@@ -166,8 +170,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
     let last = arguments.last.unwrap_or(usize::MAX);
     let skip = events.len().saturating_sub(last);
     for some in events[skip..].chunks(LINES_PER_WRITE) {
-        crate::print(&crate::lines("", some));
+        super::print(&super::lines("", some));
     }
-    crate::print(&format!("{}: {}\n", seen.title, seen.subtitle));
+    super::print(&format!("{}: {}\n", seen.title, seen.subtitle));
     Ok(seen.ending())
 }

@@ -11,9 +11,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
 
-use crate::Failure;
+use super::Failure;
 
-pub(crate) const DASH: &str = "-";
+pub const DASH: &str = "-";
 
 static IS_INPUT_TAKEN: AtomicBool = AtomicBool::new(false);
 static IS_OUTPUT_TAKEN: AtomicBool = AtomicBool::new(false);
@@ -40,7 +40,7 @@ fn is_standard_output(path: &Path) -> bool {
 }
 
 /// Returns whether an input can be read only once.
-pub(crate) fn is_stream(path: &Path) -> bool {
+pub fn is_stream(path: &Path) -> bool {
     is_standard_input(path)
         || path
             .metadata()
@@ -48,7 +48,7 @@ pub(crate) fn is_stream(path: &Path) -> bool {
 }
 
 /// Returns a parser for a folder.
-pub(crate) fn folder() -> impl TypedValueParser<Value = PathBuf> {
+pub fn folder() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(|path| {
         if is_dash(&path) {
             return Err("expected a folder, which cannot be standard output; write ./- for a folder of this name");
@@ -58,7 +58,7 @@ pub(crate) fn folder() -> impl TypedValueParser<Value = PathBuf> {
 }
 
 /// Takes note of the files that a command may write. Call it before the first message.
-pub(crate) fn announce<P: AsRef<Path>>(
+pub fn announce<P: AsRef<Path>>(
     outputs: impl IntoIterator<Item = Option<P>>,
 ) -> Result<(), Failure> {
     for path in outputs.into_iter().flatten() {
@@ -70,7 +70,7 @@ pub(crate) fn announce<P: AsRef<Path>>(
 }
 
 /// Opens an input.
-pub(crate) fn open(path: &Path) -> io::Result<impl Read + use<>> {
+pub fn open(path: &Path) -> io::Result<impl Read + use<>> {
     /// No format begins like this. A sparse file or a device does, and may have no end.
     const ZEROS: [u8; 16] = [0; 16];
 
@@ -96,7 +96,7 @@ pub(crate) fn open(path: &Path) -> io::Result<impl Read + use<>> {
 }
 
 /// Writes a file. A closed pipe is an error, because its reader lacks a part.
-pub(crate) fn write(path: &Path, contents: impl AsRef<[u8]>) -> Result<(), Failure> {
+pub fn write(path: &Path, contents: impl AsRef<[u8]>) -> Result<(), Failure> {
     let written = if is_standard_output(path) {
         write_through(io::stdout(), contents.as_ref())
     } else {
@@ -106,7 +106,7 @@ pub(crate) fn write(path: &Path, contents: impl AsRef<[u8]>) -> Result<(), Failu
 }
 
 /// Prints a message. A reader that closes the pipe early, like `head`, is no error.
-pub(crate) fn print(text: &str) {
+pub fn print(text: &str) {
     let written = if IS_OUTPUT_TAKEN.load(Relaxed) {
         write_through(io::stderr(), text.as_bytes())
     } else {
@@ -120,7 +120,7 @@ pub(crate) fn print(text: &str) {
 }
 
 /// Fails if a message was lost.
-pub(crate) fn check_printed() -> Result<(), Failure> {
+pub fn check_printed() -> Result<(), Failure> {
     match PRINT_ERROR.get() {
         Some(error) => Err(Failure::Own(format!("cannot write the output: {error}"))),
         None => Ok(()),

@@ -3,15 +3,16 @@
 use std::io::IsTerminal as _;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, PoisonError};
 
+use crate::sweep::{Record, Sweep, simulated};
+use crate::{Coverage, Report, Verdict};
 use indicatif::{ProgressBar, ProgressStyle};
 use raft_core::Span;
-use raft_sim::sweep::{Record, Sweep, simulated};
-use raft_sim::{Report, Verdict};
 use rayon::iter::{IntoParallelIterator, ParallelIterator as _};
 
-use crate::text::{number, whole};
-use crate::{Ending, Failure, scope};
+use super::text::{number, whole};
+use super::{Ending, Failure, Program, scope};
 
 /// Run many seeds, and print a summary
 ///
@@ -24,7 +25,7 @@ use crate::{Ending, Failure, scope};
 /// --shard $SLURM_ARRAY_TASK_ID/$SLURM_ARRAY_TASK_COUNT. `raft-sim merge` combines the output of all shards.
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
-pub(crate) struct Arguments {
+pub struct Arguments {
     /// Range of seeds; B is excluded.
     #[arg(long, value_name = "A..B", default_value = "0..200", value_parser = parse_seeds)]
     seeds: Range<u64>,
@@ -46,21 +47,21 @@ pub(crate) struct Arguments {
 
 /// The part of the work that this process does: every `of`-th item, starting with item `number`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Shard {
+pub struct Shard {
     number: u64,
     of: u64,
 }
 
 impl Shard {
     /// Returns the items of this shard.
-    pub(crate) fn pick<T>(self, all: impl IntoIterator<Item = T>) -> Vec<T> {
+    pub fn pick<T>(self, all: impl IntoIterator<Item = T>) -> Vec<T> {
         let turns = all.into_iter().zip((1..=self.of).cycle());
         let own = turns.filter(|(_, turn)| *turn == self.number);
         own.map(|(one, _)| one).collect()
     }
 }
 
-pub(crate) fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
+pub fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
     let parse = || {
         let (from, to) = text.split_once("..")?;
         let from = whole(from)?;
@@ -70,7 +71,7 @@ pub(crate) fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
     parse().ok_or_else(|| "expected two ascending numbers like 0..2000".to_string())
 }
 
-pub(crate) fn parse_shard(text: &str) -> Result<Shard, String> {
+pub fn parse_shard(text: &str) -> Result<Shard, String> {
     let parse = || {
         let (number, of) = text.split_once('/')?;
         let number = whole(number)?;
@@ -106,19 +107,22 @@ impl Done {
     }
 }
 
-pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
+pub fn run(program: &Program, arguments: &Arguments) -> Result<Ending, Failure> {
     let single = arguments.seed.map(|seed| seed..seed.saturating_add(1));
     let seeds = single.unwrap_or(arguments.seeds.clone());
     let own: Vec<u64> = arguments.shard.pick(seeds.clone());
-    let simulation = arguments.scope.simulation()?;
+    let runner = arguments.scope.runner(program)?;
     let planted = arguments.scope.planting.planted();
     let bar = progress(own.len() as u64, "seeds, {per_sec}, {msg}");
     let done = Done::default();
+    let coverage = Mutex::new(Coverage::default());
     let records = in_parallel(own, arguments.jobs, &bar, |seed| {
-        let report = simulation.run(seed);
+        let (report, covered) = runner.clone().enter().cover(seed);
+        let mut coverage = coverage.lock().unwrap_or_else(PoisonError::into_inner);
+        coverage.merge(&covered);
         done.add(&report);
         bar.set_message(done.rates(&bar));
-        Record::new(simulation.scope(), &seeds, planted.clone(), &report)
+        Record::new(&runner.settings.scope, &seeds, planted.clone(), &report)
     })?;
     // The speed goes to standard error, so that standard output is the same in every run.
     let millis = done.simulated_ms.load(Relaxed);
@@ -126,11 +130,34 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
     let rates = done.rates(&bar);
     eprintln!("{simulated} simulated in {:.1?}: {rates}", bar.elapsed());
     let sweep = Sweep::new(records).map_err(Failure::own)?;
-    show(&sweep, arguments.json)
+    let ending = show(
+        program,
+        &sweep,
+        arguments.json,
+        arguments.scope.unrecorded_flags(),
+    )?;
+    if program.is_builtin || ending == Ending::Broken {
+        return Ok(ending);
+    }
+    let coverage = coverage
+        .into_inner()
+        .unwrap_or_else(PoisonError::into_inner);
+    if arguments.json {
+        eprint!("{coverage}");
+    } else {
+        super::print(&coverage.to_string());
+    }
+    // Another shard may reach the situations that this one has not.
+    let lacks_situations = arguments.shard.of == 1 && !coverage.unreached().is_empty();
+    Ok(if lacks_situations {
+        Ending::NothingProved
+    } else {
+        ending
+    })
 }
 
 /// Does `work` for each item, on `jobs` threads or one for each core. Returns the results in the order of the items.
-pub(crate) fn in_parallel<I: Send, T: Send>(
+pub fn in_parallel<I: Send, T: Send>(
     items: impl IntoParallelIterator<Item = I> + Send,
     jobs: Option<usize>,
     bar: &ProgressBar,
@@ -146,13 +173,13 @@ pub(crate) fn in_parallel<I: Send, T: Send>(
 }
 
 /// Creates a progress bar for `length` items.
-pub(crate) fn progress(length: u64, of_what: &str) -> ProgressBar {
+pub fn progress(length: u64, of_what: &str) -> ProgressBar {
     let template = format!("{{wide_bar}} {{pos}}/{{len}} {of_what}, {{eta}} left");
     shown(ProgressBar::new(length), &template)
 }
 
 /// Gives a progress bar its template. It is hidden unless standard error is a terminal.
-pub(crate) fn shown(bar: ProgressBar, template: &str) -> ProgressBar {
+pub fn shown(bar: ProgressBar, template: &str) -> ProgressBar {
     if !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }
@@ -163,17 +190,22 @@ pub(crate) fn shown(bar: ProgressBar, template: &str) -> ProgressBar {
 }
 
 /// Prints a line of JSON.
-pub(crate) fn print_json(record: impl serde::Serialize) -> Result<(), Failure> {
-    crate::print(&(serde_json::to_string(&record).map_err(Failure::own)? + "\n"));
+pub fn print_json(record: impl serde::Serialize) -> Result<(), Failure> {
+    super::print(&(serde_json::to_string(&record).map_err(Failure::own)? + "\n"));
     Ok(())
 }
 
-/// Prints a sweep and returns its result.
-pub(crate) fn show(sweep: &Sweep, json: bool) -> Result<Ending, Failure> {
+/// Prints a sweep and returns its result. The commands for its violations end with `flags`.
+pub(super) fn show(
+    program: &Program,
+    sweep: &Sweep,
+    json: bool,
+    flags: &str,
+) -> Result<Ending, Failure> {
     if json {
         sweep.records().try_for_each(print_json)?;
     } else {
-        crate::print(&sweep.to_string());
+        super::print(&sweep.summary(&program.name, flags).to_string());
     }
     Ok(match sweep.verdict() {
         Some(Verdict::Violation) => Ending::Broken,

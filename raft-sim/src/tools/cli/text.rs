@@ -19,7 +19,7 @@ const TIMES: [(&str, u64); 5] = [
 const MILLISECOND: u64 = 1_000_000;
 
 /// Returns a text without the spaces and invisible characters around it, which come from copying.
-pub(crate) fn trimmed(text: &str) -> &str {
+pub fn trimmed(text: &str) -> &str {
     text.trim_matches(|character: char| {
         character.is_whitespace()
             || matches!(character, '\u{feff}' | '\u{200b}'..='\u{200f}' | '\u{2060}')
@@ -27,7 +27,7 @@ pub(crate) fn trimmed(text: &str) -> &str {
 }
 
 /// Parses a whole number. Single underscores may separate its digits: `1_000`.
-pub(crate) fn whole<N: FromStr>(text: &str) -> Option<N> {
+pub fn whole<N: FromStr>(text: &str) -> Option<N> {
     let digits = trimmed(text);
     let digits = digits.strip_prefix('+').unwrap_or(digits);
     let is_number =
@@ -37,7 +37,7 @@ pub(crate) fn whole<N: FromStr>(text: &str) -> Option<N> {
 }
 
 /// Returns a parser for numbers in a range.
-pub(crate) fn number<N>(range: RangeInclusive<N>) -> impl Fn(&str) -> Result<N, String> + Clone
+pub fn number<N>(range: RangeInclusive<N>) -> impl Fn(&str) -> Result<N, String> + Clone
 where
     N: Clone + Display + FromStr + PartialOrd,
 {
@@ -50,14 +50,14 @@ where
 }
 
 /// Parses the id of a node: `3`, or `node-3`.
-pub(crate) fn node(text: &str) -> Result<u64, String> {
+pub fn node(text: &str) -> Result<u64, String> {
     let text = trimmed(text);
     let id = whole(text.strip_prefix("node-").unwrap_or(text));
     id.ok_or_else(|| "expected the id of a node, for instance 3".to_string())
 }
 
 /// Parses a duration with its unit.
-pub(crate) fn time(text: &str) -> Result<Span, String> {
+pub fn time(text: &str) -> Result<Span, String> {
     let text = trimmed(text);
     let parse = || {
         let (number, unit) = text.split_at(text.find(|character: char| character.is_alphabetic())?);
@@ -69,17 +69,17 @@ pub(crate) fn time(text: &str) -> Result<Span, String> {
 }
 
 /// Parses a time in milliseconds, or with its unit.
-pub(crate) fn millis(text: &str) -> Result<u64, String> {
+pub fn millis(text: &str) -> Result<u64, String> {
     let number = whole(text).or_else(|| Some(time(text).ok()?.0 / MILLISECOND));
     number.ok_or_else(|| "expected a number of milliseconds, or a time like 60s".to_string())
 }
 
 /// Reads a text file like [`reader`].
-pub(crate) fn read(file: &Path) -> io::Result<String> {
+pub fn read(file: &Path) -> io::Result<String> {
     let mut text = String::new();
-    reader(crate::files::open(file)?)?.read_to_string(&mut text)?;
+    reader(super::files::open(file)?)?.read_to_string(&mut text)?;
     // The command before this one in the pipeline has probably failed.
-    if text.is_empty() && file.as_os_str() == crate::files::DASH {
+    if text.is_empty() && file.as_os_str() == super::files::DASH {
         return Err(io::Error::new(
             ErrorKind::UnexpectedEof,
             "there is no input",
@@ -93,7 +93,7 @@ pub(crate) fn read(file: &Path) -> io::Result<String> {
 /// # Errors
 ///
 /// If the text cannot be read, or is in UTF-16 without a byte-order mark.
-pub(crate) fn reader<'a>(mut from: impl Read + 'a) -> io::Result<Box<dyn BufRead + 'a>> {
+pub fn reader<'a>(mut from: impl Read + 'a) -> io::Result<Box<dyn BufRead + 'a>> {
     let mut start = Vec::new();
     from.by_ref().take(3).read_to_end(&mut start)?;
     let low_first: fn([u8; 2]) -> [u8; 2] = match start[..] {
