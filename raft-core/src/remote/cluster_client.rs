@@ -63,7 +63,8 @@ pub trait ClusterClient<S: StateMachine>: Clone {
     /// events: read the state again, with its position.
     fn events(&self, after: Position, filter: Filter) -> Self::Call<Result<Batch, WatchRefusal>>;
 
-    /// Returns a client of another group of the same hosts. Servers have only group 0.
+    /// Returns a client of another group of the same hosts. Servers have only group 0. Calls to a
+    /// group that does not exist fail without an effect.
     #[must_use]
     fn group(&self, group: GroupId) -> Self;
 

@@ -21,7 +21,7 @@ use crate::events::step::{Line, Step};
 use crate::events::trace::Happening;
 use crate::judge::{Invariant, Violation};
 use crate::simulation::{
-    AGAIN, Asked, Course, Fault, FaultKind, Keep, Plan, READY, REPETITIONS, Report, Runner,
+    AGAIN, Asked, Course, Fault, FaultKind, Keep, Plan, REPETITIONS, Report, Runner,
     SMALL_SEGMENT_BYTES, Simulation, TURN, Target, register_setup,
 };
 use crate::workload::Workload;
@@ -228,7 +228,8 @@ impl Runner {
         let course = self.course(&shrunk.plan, Keep::TRACE);
         let version = self.workload.hooks.fresh().commands_version();
         let mut plans = ways.iter().filter_map(|(pace, has_node)| {
-            let plan = alone(&course, version, *pace);
+            let empty = self.settings.plain_plan(course.report.seed, 1);
+            let plan = alone(empty, &course, version, *pace);
             if *has_node {
                 (plan.time <= ALONE_MAX).then_some(plan)
             } else {
@@ -426,9 +427,9 @@ enum Pace {
     Exact,
 }
 
-/// Returns a plan for a single node that gets the commands of a traced run in the order of its log, with the queries between
+/// Fills the empty plan of a single node, so that it gets the commands of a traced run in the order of its log, with the queries between
 /// them. Commands that were not applied come last: a node may have panicked at one of them.
-fn alone(course: &Course, version: u32, pace: Pace) -> Plan {
+fn alone(mut plan: Plan, course: &Course, version: u32, pace: Pace) -> Plan {
     let mut ordered = Vec::new();
     let mut rest = Vec::new();
     let end = Time(course.report.time.0);
@@ -446,12 +447,11 @@ fn alone(course: &Course, version: u32, pace: Pace) -> Plan {
             rest.push((end, op));
         }
     }
-    let mut plan = Plan::plain(course.report.seed, 1);
     plan.wal_options.segment_bytes = SMALL_SEGMENT_BYTES;
     let (start, turn) = if pace == Pace::Exact {
         (Time(0), Span(1))
     } else {
-        (READY, TURN)
+        (plan.ready_at(), TURN)
     };
     let earliest = |time: Time| start + Span(if pace == Pace::Dense { 0 } else { time.0 });
     let mut at = start;

@@ -26,6 +26,8 @@ const ATTEMPTS: usize = 20;
 const ARBITRARY_LINES_MAX: usize = 12;
 /// A failure that needs more requests than this needs their number, for example to fill a batch.
 const BATCH_MIN: usize = 32;
+/// The same for the lines of a story. They include the requests that extend a run, which no plan lists.
+const LINES_MAX: usize = 200;
 
 impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     /// Formats a minimal run of this simulation.
@@ -60,8 +62,8 @@ impl Runner {
         // A failure that comes and goes may not shrink, and its commands are not the cause.
         let is_luck = violation.is_none() || shrunk.violation.is_unrepeatable();
         let lines = lines(&trace, |_| true).into_iter();
-        let lines = lines.map(|(_, line)| shortened(&line)).collect();
-        let is_batch = shrunk.plan.requests.len() > BATCH_MIN;
+        let lines = Vec::from_iter(lines.map(|(_, line)| shortened(&line)));
+        let is_batch = shrunk.plan.requests.len() > BATCH_MIN || lines.len() > LINES_MAX;
         story
             + &joined(
                 lines,

@@ -124,9 +124,10 @@ impl Environment {
     }
 
     /// Waits until late requests have arrived, faults have ended, and the clusters have completed what they received.
+    /// A request that is late beyond the deadlines of the state machine is lost instead.
     pub fn settle(&self) {
         let sites = self.0.borrow().sites.clone();
-        let quiet = sites.iter().map(|site| site.borrow().quiet_at());
+        let quiet = sites.iter().map(|site| site.borrow_mut().settle());
         self.advance(quiet.fold(self.deadline(Span(0)), Time::max) + SETTLING);
     }
 
@@ -174,7 +175,7 @@ impl Environment {
             now: READY,
             time_max: settings.time_max,
             options: settings.options,
-            outages: Outages::new(seed, input.is_some()),
+            outages: Outages::new(seed, input.is_some(), &settings.options.unwrap_or_default()),
             input: input.map(|input| (input.clone(), Draw::of_input(input))),
             draws: IdMap::new(),
             requests: IdMap::new(),
@@ -243,7 +244,7 @@ impl Environment {
     }
 
     /// Returns the number and the mishap of the next request. The seed picks one of the `percents` of requests that `draw` gives a mishap.
-    /// In some seeds, `draw_outage` replaces a part of them.
+    /// In some seeds, `draw_outage` gives one to a part of the others.
     pub(super) fn next_request(
         &self,
         percents: [u64; 3],
@@ -282,7 +283,7 @@ impl Environment {
         let aim = state
             .outages
             .draw(state.now, &mut Draw::new(state.seed, OUTAGES), &mut outage);
-        let mishap = aim.and_then(|aim| draw_outage(&mut outage, aim)).or(mishap);
+        let mishap = mishap.or_else(|| draw_outage(&mut outage, aim?));
         state.causes.extend(
             mishap
                 .clone()

@@ -12,7 +12,7 @@ pub(super) const NODES: u64 = 3;
 
 /// The random streams of mishaps: one for each request. Workloads use the streams from 1 on.
 pub(super) const MISHAPS: u64 = 1 << 49;
-/// The same for outages, which replace other mishaps.
+/// The same for outages.
 pub(super) const OUTAGES: u64 = 1 << 51;
 
 /// The first requests to which shrinking moves a mishap.

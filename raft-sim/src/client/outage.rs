@@ -7,9 +7,12 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use raft_core::{Span, Time};
+use raft_core::{Options, Span, Time};
 
 use crate::base::draw::Draw;
+use crate::simulation::Run;
+use crate::workload::coverage::Coverage;
+use crate::workload::erased::ErasedMachine;
 
 const MINUTE: Span = Span::from_millis(60_000);
 /// The first seeds have no outages, so that the shortest tests stay quick.
@@ -60,12 +63,15 @@ impl State {
 }
 
 impl Outages {
-    pub(super) fn new(seed: u64, is_fuzzed: bool) -> Self {
+    pub(super) fn new(seed: u64, is_fuzzed: bool, options: &Options) -> Self {
+        // Nodes run while deadlines pass, and their heartbeats are nearly all of the work.
+        let usual = Options::default().heartbeat_interval.0;
+        let running_minutes = 120 * options.heartbeat_interval.0.min(usual) / usual;
         let (aim, minutes) = match seed % 10 {
             _ if seed < QUICK_SEEDS => (None, 0),
             5 | 6 => (None, 0),
             0 | 2 | 7 => (Some(Aim::Timeouts), 240),
-            _ => (Some(Aim::Deadlines), 120),
+            _ => (Some(Aim::Deadlines), running_minutes),
         };
         // A fuzzer would keep the slow inputs, which reach more code.
         let minutes = if is_fuzzed { minutes.min(3) } else { minutes };
@@ -80,7 +86,7 @@ impl Outages {
     pub(super) fn draw(&self, now: Time, shares: &mut Draw, draw: &mut Draw) -> Option<Aim> {
         let state = self.0.borrow();
         let aim = state.aim.filter(|_| state.may_begin(now))?;
-        draw.percent(shares.pick(&[5, 20, 30, 40])).then_some(aim)
+        draw.percent(shares.pick(&[8, 25, 40, 55])).then_some(aim)
     }
 
     /// Begins an outage beyond the first of these times that the run can afford. Returns its length.
@@ -136,5 +142,18 @@ impl Outages {
 
     pub(super) fn requests(&self) -> usize {
         self.0.borrow().requests
+    }
+}
+
+/// Notes whether an outage has outlasted the deadlines, if the state machine has set any.
+pub(super) fn note_deadlines(
+    run: &Run<ErasedMachine>,
+    has_outlasted: bool,
+    coverage: &mut Coverage,
+) {
+    let mut machines = run.cluster.worlds().map(|world| &world.judge.machines);
+    if machines.any(|machines| !machines.deadline_distances().is_empty()) {
+        let outcome = "an outage beyond the longest deadline of the state machine";
+        coverage.note_outcome(outcome, has_outlasted);
     }
 }

@@ -10,7 +10,7 @@ use raft_core::{NodeId, RequestId, Span, Time};
 
 use super::connection::CallError;
 use super::mishap::Mishap;
-use super::outage::Outages;
+use super::outage::{Outages, note_deadlines};
 use super::story::{Story, ToldCall};
 use crate::analysis::story;
 use crate::base::text::shortened;
@@ -70,6 +70,9 @@ pub(super) struct Site {
     /// The requests after whose outcome the sessions expire.
     expiring: BTreeSet<usize>,
     outages: Outages,
+    /// The calls that are late beyond the deadlines, and whether one has outlasted the longest.
+    overdue: Vec<usize>,
+    has_outlasted_deadlines: bool,
     /// The outcomes that the client has seen.
     pub(super) coverage: Coverage,
 }
@@ -78,8 +81,9 @@ pub(super) struct Site {
 pub(super) trait AnySite: Any {
     /// Runs until a time. Returns the violation, if there is one.
     fn advance(&mut self, end: Time) -> Option<Violation>;
-    /// Returns the time by which all requests have arrived and all faults have ended.
-    fn quiet_at(&self) -> Time;
+    /// Returns the time by which all requests have arrived and all faults have ended. A request that is late
+    /// beyond a deadline is lost instead: waiting for it would let the state expire.
+    fn settle(&mut self) -> Time;
     fn story(&self) -> Story;
     fn coverage(&self) -> Coverage;
     /// Returns the number of events so far, as a measure of the work.
@@ -104,6 +108,8 @@ impl Site {
             sessions_expire: false,
             expiring: BTreeSet::new(),
             outages,
+            overdue: Vec::new(),
+            has_outlasted_deadlines: false,
             coverage: Coverage::default(),
         }
     }
@@ -132,7 +138,10 @@ impl Site {
             } else {
                 Mishap::LateRequest
             };
-            mishap = self.outages.begin(sent, &deadlines).map(late);
+            let lateness = self.outages.begin(sent, &deadlines);
+            self.has_outlasted_deadlines |= lateness > deadlines.first().copied();
+            self.overdue.push(number);
+            mishap = lateness.map(late);
         }
         let mut arrival = sent + WAY;
         mishap.take_if(|mishap| matches!(mishap, Mishap::Fault { .. }) && sent < self.calm_until);
@@ -297,7 +306,15 @@ impl AnySite for Site {
         self.run.cluster.violation().cloned()
     }
 
-    fn quiet_at(&self) -> Time {
+    fn settle(&mut self) -> Time {
+        for number in std::mem::take(&mut self.overdue) {
+            let before = self.travelling.len();
+            self.travelling.retain(|(_, other), _| *other != number);
+            if self.travelling.len() < before {
+                let lose = |call: &mut Call| call.mishap = Some(Mishap::LostRequest);
+                self.calls.entry(number).and_modify(lose);
+            }
+        }
         let arrivals = self.travelling.keys().map(|(at, _)| *at);
         arrivals.fold(self.calm_until, Time::max)
     }
@@ -309,6 +326,7 @@ impl AnySite for Site {
     fn coverage(&self) -> Coverage {
         let mut coverage = self.run.cluster.coverage();
         coverage.merge(&self.coverage);
+        note_deadlines(&self.run, self.has_outlasted_deadlines, &mut coverage);
         coverage
     }
 

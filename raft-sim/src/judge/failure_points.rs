@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::disk::{Injection, Injector};
+use crate::base::disk::{Extent, Injection, Injector};
 use crate::base::draw::Draw;
 
 /// The failures that each point gets if it occurs often enough. They differ in what survives.
@@ -16,6 +16,8 @@ const FAILURES_WANTED: u64 = 3;
 const AIMED_MAX: u64 = 300;
 /// A point that first occurs after some changes is expected again within this multiple of them.
 const RECURRENCES: u64 = 16;
+/// The changes before a search for rare writes begins.
+const SEARCH_START: u64 = 200;
 /// The share of changes with an error at a point that has had enough of them.
 const ERROR_PERCENT: u64 = 2;
 
@@ -26,6 +28,11 @@ pub(super) struct FailurePoints {
     /// Whether a failure has interrupted each operation.
     operations: BTreeMap<String, bool>,
     aimed: u64,
+    /// In a search for rare writes: the number of changes within which a point counts as frequent.
+    frequent_changes: Option<u64>,
+    /// The number of the first change that has written anything.
+    first_write: Option<u64>,
+    pub(super) written_bytes: u64,
     window: Option<Window>,
     /// The operation that has got an error or a full disk since the last start, in words.
     error: Option<String>,
@@ -38,6 +45,8 @@ pub(super) struct Point {
     before: Option<String>,
     /// Whether the operation before it is a write that spans sectors. Few appends of small records do.
     pub(super) can_tear: bool,
+    /// A start may write the same files as a rare change does.
+    is_in_start: bool,
 }
 
 #[derive(Debug, Default)]
@@ -86,7 +95,7 @@ impl Point {
         Self {
             after: self.after.as_deref().map(generalized),
             before: self.before.as_deref().map(generalized),
-            can_tear: self.can_tear,
+            ..*self
         }
     }
 
@@ -103,6 +112,26 @@ impl Point {
 }
 
 impl FailurePoints {
+    pub(super) fn new(frequent_changes: Option<u64>) -> Self {
+        Self {
+            frequent_changes,
+            ..Self::default()
+        }
+    }
+
+    /// Whether this run leaves frequent writes alone by now. Each restart may put off a rare one, such as a compaction
+    /// after so many commits.
+    pub(super) fn is_searching(&self, change: u64) -> bool {
+        self.frequent_changes.is_some() && change > SEARCH_START
+    }
+
+    /// Whether a search leaves a point alone that first occurred in this change.
+    fn is_frequent(&self, first_change: u64) -> bool {
+        let first_batches = 2 * self.first_write.unwrap_or(0);
+        self.frequent_changes
+            .is_some_and(|frequent| first_change <= frequent.max(first_batches))
+    }
+
     /// Begins a change with this number, or a start.
     pub(super) fn open(&mut self, change: Option<u64>, failure: Failure, draw: Draw) {
         self.window = Some(Window {
@@ -152,11 +181,17 @@ impl FailurePoints {
     /// `None` if no change has written anything.
     pub(super) fn changes_wanted(&self, with_errors: bool) -> Option<u64> {
         let wanted = self.points.iter().filter_map(|(point, record)| {
+            let first_change = record.first_change?;
             let lacks_error = with_errors && !point.is_last() && record.errors == 0;
             let is_open = (record.power_failures == 0 || lacks_error) && self.aimed < AIMED_MAX;
-            Some(record.first_change? * RECURRENCES * u64::from(is_open))
+            (is_open && !self.is_frequent(first_change)).then_some(first_change)
         });
-        wanted.max()
+        // A search lets the store write many batches.
+        let searched = self
+            .frequent_changes
+            .map_or(0, |_| self.first_write.unwrap_or(0));
+        self.first_write?;
+        Some(wanted.fold(searched, u64::max) * RECURRENCES)
     }
 
     /// Passes the point before an operation, or after the last one.
@@ -167,12 +202,31 @@ impl FailurePoints {
         let point = Point {
             after: std::mem::replace(&mut window.previous, operation.clone()),
             before: operation,
+            is_in_start: window.change.is_none(),
             can_tear: std::mem::replace(&mut window.can_tear, can_tear),
         };
-        let record = self.points.entry(point.generalized()).or_default();
-        record.first_change = record.first_change.or(window.change);
         let number = window.operations;
         window.operations += 1;
+        let change = window.change;
+        self.first_write = self.first_write.or(change);
+        let key = point.generalized();
+        let record = self.points.entry(key.clone()).or_default();
+        record.first_change = record.first_change.or(change);
+        if let (Some(change), Some(first_change)) = (change, record.first_change)
+            && self.is_searching(change)
+            && self.is_frequent(first_change)
+        {
+            return Injection::Nothing;
+        }
+        self.decide(point, key, number)
+    }
+
+    /// Decides about a point that comes after so many operations of its change or start.
+    fn decide(&mut self, point: Point, key: Point, number: u64) -> Injection {
+        let Some(window) = &mut self.window else {
+            return Injection::Nothing;
+        };
+        let record = self.points.entry(key).or_default();
         let may_aim = self.aimed < AIMED_MAX;
         match (window.failure, &point.before) {
             (Some(Failure::Power(planned)), _) => {
@@ -197,7 +251,7 @@ impl FailurePoints {
                 record.errors += 1;
                 window.failure = None;
                 let (injection, what) = draw_error(&mut window.draw, operation);
-                self.error = Some(format!("{what} in {operation}"));
+                self.error = Some(format!("{what} {operation}"));
                 injection
             }
             (Some(Failure::Error), None) | (None, _) => Injection::Nothing,
@@ -229,18 +283,19 @@ impl Window {
 }
 
 impl Injector for FailurePoints {
-    fn before(&mut self, operation: String, can_tear: bool) -> Injection {
+    fn before(&mut self, operation: String, extent: Extent) -> Injection {
+        self.written_bytes += extent.bytes;
         self.operations.entry(generalized(&operation)).or_default();
-        self.reach(Some(operation), can_tear)
+        self.reach(Some(operation), extent.spans_sectors)
     }
 }
 
 fn draw_error(draw: &mut Draw, operation: &str) -> (Injection, &'static str) {
     let needs_space = operation.starts_with("writing") || operation.starts_with("resizing");
     if needs_space && draw.percent(50) {
-        (Injection::Fill(draw.below(16)), "a full disk")
+        (Injection::Fill(draw.below(16)), "a full disk before")
     } else {
-        (Injection::Error, "an error")
+        (Injection::Error, "an error in")
     }
 }
 
@@ -277,7 +332,7 @@ mod tests {
                 Draw::new(change, 0),
             );
             for operation in ["writing `a`", "syncing `a`", "renaming `a` to `b`"] {
-                points.before(operation.into(), false);
+                points.before(operation.into(), Extent::default());
             }
             let point = points.close().unwrap();
             assert_eq!(points.changes_wanted(false), Some(100 * RECURRENCES));

@@ -237,7 +237,11 @@ impl Violation {
         if !self.is_unrepeatable() {
             let cause =
                 "the run has another result when repeated, so the state machine or the workload";
-            self.text = format!("{cause} {OUTSIDE_THE_LOG}{PART}{}", self.text);
+            // By chance, only the machine without queries may differ.
+            let finding = self
+                .text
+                .replace(QUERY_CHANGES_STATE, "the state machines diverge");
+            self.text = format!("{cause} {OUTSIDE_THE_LOG}{PART}{finding}");
         }
         self
     }

@@ -29,11 +29,11 @@ struct Start {
 
 impl<S: Machine> MachineCheck<S> {
     /// Adds the checks that need a workload. In a cluster under manual control, a machine may fail on purpose.
-    pub(crate) fn check_everything(&mut self) {
+    pub(crate) fn check_everything(&mut self, frequent_changes: Option<u64>) {
         self.checks_images = true;
         self.is_thorough = true;
         self.old_version = self.hooks.old_version();
-        let store = OwnStore::new(self.hooks.has_disk_errors());
+        let store = OwnStore::new(self.hooks.has_disk_errors(), frequent_changes);
         let stored = self.open(self.old_version.is_some(), store.disk());
         self.coverage
             .note(Fact::HasOneProgram, self.old_version.is_none());
@@ -87,6 +87,11 @@ impl<S: Machine> MachineCheck<S> {
         self.store.as_ref()?.changes_wanted()
     }
 
+    /// Returns the bytes of all images and of all writes of the store, as a measure of the work so far.
+    pub(crate) fn work_bytes(&self) -> u64 {
+        self.imaged_bytes + self.store.as_ref().map_or(0, OwnStore::written_bytes)
+    }
+
     /// Starts the machine with the store after a power failure. The power may fail once more meanwhile.
     pub(super) fn restart(&mut self, restart: Restart, cause: &str) -> Checked {
         let Some(store) = &mut self.store else {
@@ -111,13 +116,20 @@ impl<S: Machine> MachineCheck<S> {
             return false;
         };
         store.stop();
-        self.machines.retain(|(kind, _)| *kind != Kind::Stored);
+        self.drop_stored();
         true
+    }
+
+    /// Drops the machine with the store. Its process has ended, so after an error its destructors may do anything.
+    fn drop_stored(&mut self) {
+        let stored = self.machines.pop_if(|(kind, _)| *kind == Kind::Stored);
+        let has_errors = self.store.as_ref().is_some_and(|store| store.has_errors);
+        let _ = may_panic(has_errors, || drop(stored));
     }
 
     /// Opens the store again, and brings it up to date. After an error of the disk, the machine may stop instead.
     fn reopen(&mut self, cause: &str, is_old: bool, needs_image: bool) -> Checked {
-        self.machines.retain(|(kind, _)| *kind != Kind::Stored);
+        self.drop_stored();
         let Some(store) = &self.store else {
             return Ok(());
         };
@@ -133,19 +145,21 @@ impl<S: Machine> MachineCheck<S> {
                 )),
                 None => self.catch_up(store, &mut machine, &story, needs_image),
             };
-            (machine, start)
+            let has_stopped = machine.fatal_error().is_some();
+            (machine, start, has_stopped)
         });
-        let has_stopped = match &started {
-            Ok((machine, _)) => machine.fatal_error().is_some(),
-            Err(_) => true,
+        let (start, has_stopped) = match started {
+            Ok((machine, start, has_stopped)) => {
+                self.machines.push((Kind::Stored, machine));
+                (start, has_stopped)
+            }
+            Err(panic) => (Err(panic), true),
         };
         if has_stopped && self.stop_after_error() {
             return Ok(());
         }
-        let (machine, start) = started?;
         let Start { applied, replayed } = start?;
         self.coverage.note(Fact::Reopened, applied > Index(0));
-        self.machines.push((Kind::Stored, machine));
         if let Some(store) = &mut self.store {
             let mut story = format!("{story} with entry {applied}");
             if replayed.is_none() {

@@ -31,6 +31,9 @@ use crate::workload::machine::{Machine, OpId, Tagged, command_text, image_bytes,
 /// Images are restored after each of this many changes, then after every second of as many, and so on. So the work does not
 /// grow with the square of a large state.
 const DENSE_CHANGES: u64 = 100;
+/// The changes from which the images of a machine with a store are rarer still, and the factor.
+const FILLING_CHANGES: u64 = 1_000;
+const FILLING_FACTOR: u64 = 10;
 
 /// The request and its reply, if a change is a command.
 type Replied<S> = Checked<Option<(OpId, <S as StateMachine>::Reply)>>;
@@ -117,6 +120,8 @@ pub(crate) struct MachineCheck<S: Machine> {
     pub(super) events: Vec<((Index, u32), (Bytes, Bytes))>,
     pub(crate) checks_images: bool,
     pub(crate) image_bytes_max: u64,
+    /// The sum of the sizes of all images.
+    pub(super) imaged_bytes: u64,
     /// Changes for the trace, if there is one.
     pub(crate) applied: Option<Vec<Happening>>,
 }
@@ -150,6 +155,7 @@ impl<S: Machine> MachineCheck<S> {
             events: Vec::new(),
             checks_images: false,
             image_bytes_max: 0,
+            imaged_bytes: 0,
             applied: None,
         };
         check.coverage.note(Fact::Started, true);
@@ -209,10 +215,7 @@ impl<S: Machine> MachineCheck<S> {
         }
         self.check_invariant()?;
         self.changes += u64::from(!matches!(change, Change::Members(_)));
-        let takes_images = self.checks_images
-            && self
-                .changes
-                .is_multiple_of(self.changes.div_ceil(DENSE_CHANGES));
+        let takes_images = self.checks_images && self.changes.is_multiple_of(self.image_interval());
         // Most entries end a batch of the machine with the store. The others have to settle only for their images.
         let is_planned = restart.is_some_and(|restart| restart.is_planned);
         let ends_batch = is_planned || !self.changes.is_multiple_of(3);
@@ -234,6 +237,13 @@ impl<S: Machine> MachineCheck<S> {
         }
         self.is_stopped = false;
         Ok(answered)
+    }
+
+    /// Returns the number of changes between two images.
+    fn image_interval(&self) -> u64 {
+        // A store gets many changes only to fill its batches.
+        let is_filling = self.store.is_some() && self.changes > FILLING_CHANGES;
+        self.changes.div_ceil(DENSE_CHANGES) * if is_filling { FILLING_FACTOR } else { 1 }
     }
 
     /// Whether a leader would accept a command now.
@@ -363,8 +373,12 @@ impl<S: Machine> MachineCheck<S> {
     }
 
     fn note_situations(&mut self, last: Option<(&S::Command, &S::Reply)>) {
-        for (name, holds) in self.hooks.situations(self.original(), last) {
-            self.coverage.sometimes(name, holds);
+        // The original need not have a store.
+        let places = [Kind::Original, Kind::Stored].map(|kind| self.place(kind));
+        for place in places.into_iter().flatten() {
+            for (name, holds) in self.hooks.situations(&self.machines[place].1, last) {
+                self.coverage.sometimes(name, holds);
+            }
         }
     }
 
@@ -389,19 +403,22 @@ impl<S: Machine> MachineCheck<S> {
             };
             let is_stored = kind == Kind::Stored;
             let result = may_panic(has_errors && is_stored, || {
-                naming(name, || call(kind, machine))
+                let result = naming(name, || call(kind, machine));
+                (
+                    result,
+                    self.is_thorough.then(|| machine.fatal_error()).flatten(),
+                )
             });
-            let error = self.is_thorough.then(|| machine.fatal_error()).flatten();
-            let broken = match (result, error) {
-                (Ok(result), None) => {
+            let broken = match result {
+                Ok((result, None)) => {
                     results.push(result);
                     continue;
                 }
-                (Ok(_), Some(error)) => (
+                Ok((_, Some(error))) => (
                     Invariant::Own,
                     format!("`fatal_error` returns \"{error}\" after {}", name()),
                 ),
-                (Err(panic), _) => panic,
+                Err(panic) => panic,
             };
             // That machine is the last one, so the results of the others keep their places.
             if !(is_stored && self.stop_after_error()) {
@@ -526,6 +543,7 @@ impl<S: Machine> MachineCheck<S> {
         let name = || "`Image::write`".into();
         let bytes = naming(name, || Vec::from_iter(images.iter().map(write)));
         self.image_bytes_max = self.image_bytes_max.max(bytes[0].len() as u64);
+        self.imaged_bytes += bytes.iter().map(|bytes| bytes.len() as u64).sum::<u64>();
         let image = images.swap_remove(0);
         drop(images);
         self.held = image.map(|image| (image, unordered_hash(&bytes[0])));
@@ -666,7 +684,12 @@ impl<S: Machine> MachineCheck<S> {
         }
         let name = other.name();
         let [original, state] = contrasted([original, state].map(|text| one_line(&text)));
-        format!("{PART}the original: {original}{PART}{name}: {state}")
+        let first = if other == Kind::Old {
+            "the new program"
+        } else {
+            Kind::Original.name()
+        };
+        format!("{PART}{first}: {original}{PART}{name}: {state}")
     }
 }
 

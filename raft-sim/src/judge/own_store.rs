@@ -72,11 +72,12 @@ pub(super) struct Restart {
 }
 
 impl<R> OwnStore<R> {
-    pub(super) fn new(has_errors: bool) -> Self {
+    /// `frequent_changes` makes the run search for writes that are rarer than that.
+    pub(super) fn new(has_errors: bool, frequent_changes: Option<u64>) -> Self {
         let mut store = Self {
             disk: MemoryDisk::new(),
             earlier: MemoryDisk::new(),
-            points: Arc::default(),
+            points: Arc::new(Mutex::new(FailurePoints::new(frequent_changes))),
             has_errors,
             is_stopped: false,
             log: VecDeque::new(),
@@ -114,7 +115,8 @@ impl<R> OwnStore<R> {
         };
         let mut draw = Draw::new(key, 0);
         self.operations = self.disk.operations();
-        let is_planned = draw.below((1 + changes / DENSE_CHANGES).pow(2)) == 0;
+        let is_planned = draw.below((1 + changes / DENSE_CHANGES).pow(2)) == 0
+            && !self.points().is_searching(changes);
         let planned = draw.below(self.operations_max + self.operations_max / 4 + 1);
         let restart = Restart {
             key,
@@ -155,14 +157,14 @@ impl<R> OwnStore<R> {
             self.replace_disk(self.earlier.image());
             return Some("lost power before".into());
         }
-        self.lose_power(point.as_ref(), Draw::new(restart.key, 1));
+        let losses = self.lose_power(point.as_ref(), Draw::new(restart.key, 1));
         Some(match point {
             Some(point) if !point.is_last() => {
                 let place = point.text();
-                format!("{error}lost power ({place}) in the middle of its writes for")
+                format!("{error}lost power{losses} ({place}) in the middle of its writes for")
             }
-            Some(point) => format!("{error}lost power ({}) after", point.text()),
-            None => format!("{error}lost power after"),
+            Some(point) => format!("{error}lost power{losses} ({}) after", point.text()),
+            None => format!("{error}lost power{losses} after"),
         })
     }
 
@@ -190,10 +192,10 @@ impl<R> OwnStore<R> {
             return None;
         }
         let error = self.take_error();
-        self.lose_power(point.as_ref(), Draw::new(restart.key, 3));
+        let losses = self.lose_power(point.as_ref(), Draw::new(restart.key, 3));
         let place = point.map_or_else(String::new, |point| format!(" ({})", point.text()));
         Some(format!(
-            "{error}lost power again while it started{place} and caught up to"
+            "{error}lost power{losses} again while it started{place} and caught up to"
         ))
     }
 
@@ -205,6 +207,8 @@ impl<R> OwnStore<R> {
     /// Ends the process of a machine that has reported an error. Its destructors must not write.
     pub(super) fn stop(&mut self) {
         self.is_stopped = true;
+        // The power fails now, and not at an earlier point.
+        self.points().close();
         self.replace_disk(self.disk.image());
     }
 
@@ -226,6 +230,10 @@ impl<R> OwnStore<R> {
         let unknown = self.disk.is_shared().then_some(u64::MAX);
         let wanted = self.points().changes_wanted(self.has_errors);
         wanted.or(unknown)
+    }
+
+    pub(super) fn written_bytes(&self) -> u64 {
+        self.points().written_bytes
     }
 
     pub(super) fn note_writes(&self, coverage: &mut Coverage) {
@@ -269,8 +277,9 @@ impl<R> OwnStore<R> {
         error.map_or_else(String::new, |error| format!("got {error}, "))
     }
 
-    /// Replaces the disk by what is left after a power failure at a point, or now.
-    fn lose_power(&mut self, point: Option<&Point>, mut draw: Draw) {
+    /// Replaces the disk by what is left after a power failure at a point, or now. Returns words for the files that
+    /// have lost data.
+    fn lose_power(&mut self, point: Option<&Point>, mut draw: Draw) -> String {
         let copy = point
             .filter(|point| !point.is_last())
             .and_then(|_| self.disk.take_copy());
@@ -296,16 +305,21 @@ impl<R> OwnStore<R> {
         // The first choice is about the names of the files, and the others about sectors.
         let mut percents = [70, first].into_iter();
         let mut lengths = Draw::new(draw.number(), 0);
-        self.disk.lose_power_with(
+        let damaged = self.disk.lose_power_with(
             &mut || draw.percent(percents.next().unwrap_or(later)),
             &mut |_| lengths.percent(60),
         );
         self.earlier = self.disk.image();
+        if damaged.is_empty() {
+            return String::new();
+        }
+        format!(" and unsynced data of `{}`", damaged.join("`, `"))
     }
 
     /// Takes another disk. The last machine keeps the old one.
     fn replace_disk(&mut self, disk: MemoryDisk) {
         self.disk.set_injector(None);
+        self.disk.set_capacity(None);
         disk.set_capacity(None);
         disk.set_injector(Some(self.points.clone()));
         self.disk = disk;

@@ -34,8 +34,13 @@ impl Plan {
         self
     }
 
+    /// Whether it has a single node without drawn faults, which needs no host. Shrinking and fuzzing use such plans.
+    pub(super) fn is_lone(&self) -> bool {
+        self.profile == Profile::Reference && self.nodes == 1
+    }
+
     pub(crate) fn is_direct(&self) -> bool {
-        self.profile == Profile::Reference && self.nodes == 1 && self.core.is_empty()
+        self.is_lone() && self.core.is_empty()
     }
 }
 
@@ -161,7 +166,14 @@ impl<S: Machine + 'static> Run<S> {
                 world
                     .judge
                     .check_acceptable(&tagged.command, &tagged.encoded);
-                world.judge.pretend(node, tagged)
+                // A drawn limit must not keep large commands from the machine for a whole run.
+                let is_too_large = self.has_user_options
+                    && tagged.encoded.len() as u64 > self.plan.options.command_bytes_max;
+                if is_too_large {
+                    None
+                } else {
+                    world.judge.pretend(node, tagged)
+                }
             }
         };
         if let Some(reply) = reply {

@@ -18,6 +18,10 @@ const LONG_PAUSE: Span = Span::from_millis(86_400_000);
 const LAST_REQUESTS: u64 = 30;
 /// The replicated clock from which it jumps to no further deadline, so that it cannot overflow.
 const CLOCK_MAX: Span = Span(30 * PAUSE_MAX.0);
+/// The bytes of writes and images after which a store gets no further changes, unless it has writes that were not
+/// interrupted; and after which it gets none at all. The work can grow with the square of the changes.
+const SEARCH_BYTES_MAX: u64 = 8 << 20;
+const WORK_BYTES_MAX: u64 = 32 << 20;
 /// One in so many inputs of a fuzzer is extended like a seed.
 const LONG_INPUTS: u64 = 64;
 
@@ -45,8 +49,9 @@ impl Extension {
 
     pub(super) const fn of_seed(seed: u64) -> Self {
         let (store_changes_min, store_changes_max) = match seed % 16 {
-            15 => (16_000, 64_000),
-            3 | 7 | 11 => (4_000, 64_000),
+            11 => (16_000, 64_000),
+            3 | 7 | 15 => (4_000, 64_000),
+            5 | 13 => (0, 64_000),
             _ => (0, 4_000),
         };
         Self {
@@ -57,6 +62,14 @@ impl Extension {
         }
     }
 
+    /// A run without nodes has to be quick, so it does not search for rare writes.
+    pub(super) const fn without_nodes(seed: u64) -> Self {
+        Self {
+            store_changes_min: 0,
+            ..Self::of_seed(seed)
+        }
+    }
+
     /// No part of the input decides about this. Otherwise a fuzzer would keep the slow inputs, which reach more code.
     pub(super) fn of_input(input: &[u8]) -> Self {
         if mix(mix_bytes(0, input), 0).is_multiple_of(LONG_INPUTS) {
@@ -64,6 +77,15 @@ impl Extension {
         } else {
             Self::SHORT
         }
+    }
+}
+
+/// Returns the number of changes within which a write counts as frequent, if this seed searches for rarer ones.
+pub(super) const fn frequent_changes(seed: u64) -> Option<u64> {
+    match seed % 16 {
+        3 => Some(REQUESTS_MIN),
+        11 => Some(4_000),
+        _ => None,
     }
 }
 
@@ -119,9 +141,11 @@ impl<S: Machine + 'static> Run<S> {
 
     fn store_wants_more(&self, extension: Extension) -> bool {
         let machines = &self.cluster.world.judge.machines;
+        let is_within =
+            |changes: u64, bytes| machines.changes < changes && machines.work_bytes() < bytes;
         machines.changes_wanted().is_some_and(|wanted| {
-            machines.changes
-                < wanted.clamp(extension.store_changes_min, extension.store_changes_max)
+            is_within(extension.store_changes_min, SEARCH_BYTES_MAX)
+                || is_within(wanted.min(extension.store_changes_max), WORK_BYTES_MAX)
         })
     }
 

@@ -49,7 +49,10 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     /// node runs.
     #[must_use]
     pub fn with_machine_input(&self, input: &[u8]) -> Self {
-        self.with_steps(Plan::plain(0, 1).without_nodes(), Draw::of_input(input))
+        let mut draw = Draw::of_input(input);
+        // With groups, the first byte selects one.
+        let seed = self.settings.groups.map_or(0, |_| draw.below(256));
+        self.with_steps(self.settings.plain_plan(seed, 1).without_nodes(), draw)
     }
 
     fn with_steps(&self, plan: Plan, draw: Draw) -> Self {

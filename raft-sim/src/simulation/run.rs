@@ -115,6 +115,10 @@ pub(crate) struct Run<S: Machine + 'static> {
     /// The requests that go straight to the state machine at the end.
     pub(super) extension: Option<Extension>,
     pub(super) rollout: Rollout,
+    /// Whether the options are those of the user's program, and not drawn.
+    pub(super) has_user_options: bool,
+    /// The group for which a single node or machine stands, in a simulation of hosts.
+    pub(super) lone_group: Option<GroupId>,
     /// Whether procedures are run and checked after the healing.
     pub(super) has_operator: bool,
     /// The replicated clock once no node runs, and its value at the last request.
@@ -167,6 +171,8 @@ impl<S: Machine + 'static> Run<S> {
             is_fuzzed: false,
             extension: None,
             rollout: Rollout::default(),
+            has_user_options: false,
+            lone_group: None,
             has_operator: false,
             clock: Span(0),
             asked_at: Span(0),
@@ -588,8 +594,9 @@ impl<S: Machine + 'static> Run<S> {
         // The trace and the recordings are those of the group that has broken an invariant.
         cluster.select(cluster.broken.unwrap_or(cluster.world.group));
         let mut violation = cluster.violation().cloned();
-        if let Some(violation) = violation.as_mut().filter(|_| cluster.world.is_hosted()) {
-            violation.text = format!("group {}: {}", cluster.world.group, violation.text);
+        let group = cluster.world.is_hosted().then_some(cluster.world.group);
+        if let (Some(violation), Some(group)) = (&mut violation, group.or(self.lone_group)) {
+            violation.text = format!("group {group}: {}", violation.text);
         }
         let sum = |of: fn(&Judge<S>) -> u64| cluster.worlds().map(|world| of(&world.judge)).sum();
         let committed = sum(|judge| judge.commit_index().0);

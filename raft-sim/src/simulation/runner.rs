@@ -52,13 +52,17 @@ impl Runner {
         let mut run = Run::new(self.source(plan), self.setup(plan), plan.clone(), keep);
         run.has_operator = self.settings.runs_procedures;
         run.is_fuzzed = self.settings.fixed.as_ref() == Some(plan);
-        // A shrunk plan without nodes has all of its requests.
-        let is_whole_seed = !self.settings.has_nodes && plan.time == Span(0);
-        run.extension = if run.is_fuzzed {
-            Some(self.settings.fixed_extension).filter(|_| !plan.is_direct())
-        } else {
-            Some(Extension::of_seed(plan.seed)).filter(|_| is_whole_seed || !plan.is_direct())
+        run.extension = match (plan.is_direct(), run.is_fuzzed) {
+            (false, true) => Some(self.settings.fixed_extension),
+            (false, false) => Some(Extension::of_seed(plan.seed)),
+            // Other plans without nodes have all of their requests.
+            (true, _) => {
+                let is_whole_seed = !self.settings.has_nodes && plan.time == Span(0);
+                is_whole_seed.then_some(Extension::without_nodes(plan.seed))
+            }
         };
+        run.has_user_options = self.settings.options.is_some();
+        run.lone_group = self.settings.lone_group(plan);
         run
     }
 
@@ -83,7 +87,8 @@ impl Runner {
         } = self.course(&plan, Keep::default());
         let ending = |report: &Report| {
             let kind = report.violation.as_ref().map(Violation::kind);
-            (kind, report.events)
+            // A run without nodes has no events.
+            (kind, report.events, report.checks)
         };
         let first = ending(&report);
         let differs = |_| ending(&quietly(|| self.run_plan(&plan))) != first;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use raft_core::{Bytes, GroupId, Options, Span};
 
-use super::extension::Extension;
+use super::extension::{Extension, frequent_changes};
 use super::plan::profile::Profile;
 use super::plan::{Plan, Scope};
 use crate::workload::Hooks;
@@ -60,7 +60,7 @@ impl Settings {
     pub(super) fn plan(&self, seed: u64, has_old_program: bool) -> Plan {
         let mut plan = match (&self.fixed, self.groups) {
             (Some(fixed), _) => fixed.clone(),
-            (None, _) if !self.has_nodes => return Plan::plain(seed, 1).without_nodes(),
+            (None, _) if !self.has_nodes => return self.plain_plan(seed, 1).without_nodes(),
             (None, Some(groups)) => Plan::draw_on_hosts(seed, &self.scope, groups),
             (None, None) => Plan::draw(seed, &self.scope),
         };
@@ -90,6 +90,12 @@ impl Settings {
         self.fixed.is_some()
     }
 
+    /// Returns the group for which the single node of a plan stands.
+    pub(super) fn lone_group(&self, plan: &Plan) -> Option<GroupId> {
+        let (_, most) = self.groups.filter(|_| plan.is_lone())?;
+        Some(GroupId(plan.seed % most))
+    }
+
     fn apply_options(&self, plan: &mut Plan) {
         if let Some(options) = self.options {
             plan.use_options(options);
@@ -97,11 +103,10 @@ impl Settings {
     }
 
     pub(super) fn setup<S: Machine>(&self, plan: &Plan, mut hooks: Hooks<S>) -> Setup<S> {
-        // Shrinking tries a single node without faults first, which needs no host.
-        let is_plain = plan.nodes == 1 && plan.profile == Profile::Reference;
+        let is_plain = plan.is_lone();
         let groups = self.groups.filter(|_| !is_plain);
-        if let Some((_, most)) = self.groups.filter(|_| is_plain) {
-            hooks = hooks.of_group(GroupId(plan.seed % most));
+        if let Some(group) = self.lone_group(plan) {
+            hooks = hooks.of_group(group);
         }
         let latest = hooks.fresh().commands_version().max(1);
         let old_version = hooks.old_version();
@@ -129,6 +134,8 @@ impl Settings {
             program,
             disk_traits: plan.disk_traits(),
             checks_images: true,
+            frequent_changes: frequent_changes(plan.seed)
+                .filter(|_| self.has_nodes && !self.is_fuzzed()),
         }
     }
 }

@@ -81,7 +81,7 @@ const CHECKS: [(Fact, Fact, &str); 13] = [
     (
         Fact::Started,
         Fact::Healed,
-        "recovery was not checked: the profile has none, or the state is too large for slow transfers",
+        "recovery was not checked: the runs have no nodes, the profile has none, or the state is too large for slow transfers",
     ),
     (
         Fact::HasOutbox,

@@ -154,7 +154,7 @@ pub trait Workload {
     }
 
     /// Names the situations that must occur in some run, each with whether it holds now. Called for the initial state and after each
-    /// change; after a command, with that and its reply. Always return the same names.
+    /// change; after a command, with that and its reply. Always return the same names. It also gets a machine with a store.
     ///
     /// [`Simulation::check`](crate::Simulation::check) fails if its seeds never reach one. A fuzzer keeps each input that reaches a new one.
     #[expect(clippy::type_complexity, reason = "an alias would hide the types")]

@@ -51,6 +51,8 @@ pub(crate) struct Setup<S: Machine> {
     /// Whether images are checked from the start. Otherwise that begins with the first snapshot, so that a machine without
     /// proper images can be tested in a cluster that takes none.
     pub(crate) checks_images: bool,
+    /// If set, the power fails only in those writes of a store that first occur after so many changes.
+    pub(crate) frequent_changes: Option<u64>,
     pub(crate) hosting: Option<Hosting>,
 }
 
@@ -93,6 +95,7 @@ impl<S: Machine> Setup<S> {
             wal_options: WAL_OPTIONS,
             hooks,
             checks_images: false,
+            frequent_changes: None,
             hosting: None,
         }
     }

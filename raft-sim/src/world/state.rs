@@ -123,7 +123,7 @@ impl<S: Machine> World<S> {
         let own = setup.hooks.fresh().commands_version();
         let mut judge = Judge::new(&members, &setup.options, setup.hooks.clone());
         if setup.checks_images {
-            judge.machines.check_everything();
+            judge.machines.check_everything(setup.frequent_changes);
         }
         // On hosts, the first entry names the voters.
         if setup.hosting.is_none() {

@@ -12,6 +12,7 @@ use crate::{ClusterId, NodeId, Span};
 #[non_exhaustive]
 pub enum TaskError {
     /// It had no effect, and a retry would not help. A query that was seen to occupy a node also ends so: it could occupy the next one.
+    /// So does a command that needs a version on which the members have not agreed yet.
     #[error("{0}")]
     Refused(String),
     /// No node executed it in time. It had no effect, and will have none.

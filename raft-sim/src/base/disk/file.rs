@@ -81,12 +81,13 @@ impl File {
 
     /// Keeps the synced contents, and the unsynced blocks that survive. A file system stores the
     /// length apart from the data, so it may keep a new length with zeros in place of lost data.
+    /// Returns whether the contents have changed.
     pub(super) fn lose_power(
         &mut self,
         blocks: Blocks,
         keeps_length: bool,
         survives: &mut dyn FnMut() -> bool,
-    ) {
+    ) -> bool {
         let mut bytes = std::mem::take(&mut self.synced);
         // Data that was written after a truncation is in new blocks, and is lost with it.
         let mut reach = self.bytes.len();
@@ -119,7 +120,7 @@ impl File {
             resize(&mut bytes, self.bytes.len());
         }
         self.synced.clone_from(&bytes);
-        self.bytes = bytes;
+        std::mem::replace(&mut self.bytes, bytes) != self.synced
     }
 
     fn make_readable(&mut self, written: Range<usize>) {

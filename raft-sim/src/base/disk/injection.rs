@@ -9,8 +9,15 @@ use super::{Contents, MemoryDisk, On};
 
 /// Decides about each operation that changes a disk, before it happens.
 pub(crate) trait Injector: fmt::Debug + Send {
-    /// Gets the operation in words, such as "syncing `journal`", and whether it is a write that spans sectors.
-    fn before(&mut self, operation: String, can_tear: bool) -> Injection;
+    /// Gets the operation in words, such as "syncing `journal`".
+    fn before(&mut self, operation: String, extent: Extent) -> Injection;
+}
+
+/// The bytes that an operation writes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Extent {
+    pub(crate) bytes: u64,
+    pub(crate) spans_sectors: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +41,12 @@ impl Contents {
         };
         let text = format!("{operation} {}", self.describe(on));
         let mut injector = injector.lock().unwrap_or_else(PoisonError::into_inner);
-        match injector.before(text, matches!(on, On::Sectors(_))) {
+        let extent = if let On::Extent(_, extent) = on {
+            extent
+        } else {
+            Extent::default()
+        };
+        match injector.before(text, extent) {
             Injection::Nothing => {}
             Injection::Copy => {
                 let contents = Arc::new(Mutex::new(self.detached()));
@@ -60,7 +72,7 @@ impl Contents {
             On::Name(name) => format!("`{name}`"),
             On::Rename { from, to } => format!("`{from}` to `{to}`"),
             On::Directory => on.to_string(),
-            On::File(id) | On::Sectors(id) => {
+            On::File(id) | On::Extent(id, _) => {
                 match self.names.iter().find(|(_, named)| **named == id) {
                     Some((name, _)) => format!("`{name}`"),
                     None => "a removed file".to_string(),

@@ -20,7 +20,7 @@ use rand_core::{Rng, SeedableRng};
 
 use self::file::{Blocks, File, index};
 use self::injection::SharedInjector;
-pub(crate) use self::injection::{Injection, Injector};
+pub(crate) use self::injection::{Extent, Injection, Injector};
 
 /// The end of the names of the files that hold the segments of a log.
 pub(crate) const SEGMENT_SUFFIX: &str = ".wal";
@@ -203,8 +203,8 @@ enum On<'a> {
         to: &'a str,
     },
     File(u64),
-    /// Several sectors of a file.
-    Sectors(u64),
+    /// A part of a file.
+    Extent(u64, Extent),
     Directory,
 }
 
@@ -228,7 +228,7 @@ impl fmt::Display for On<'_> {
         match self {
             Self::Name(name) | Self::Rename { from: name, .. } => f.write_str(name),
             Self::Directory => f.write_str("the directory"),
-            Self::File(number) | Self::Sectors(number) => write!(f, "file {number}"),
+            Self::File(number) | Self::Extent(number, _) => write!(f, "file {number}"),
         }
     }
 }
@@ -296,11 +296,12 @@ impl MemoryDisk {
     }
 
     /// Does the same. `keeps_length` decides for each file with unsynced changes, and learns whether it was resized.
+    /// Returns the names of the files whose contents have changed.
     pub(crate) fn lose_power_with(
         &self,
         survives: &mut dyn FnMut() -> bool,
         keeps_length: &mut dyn FnMut(bool) -> bool,
-    ) {
+    ) -> Vec<String> {
         let mut contents = self.contents();
         contents.operations_max = None;
         contents.read_only = false;
@@ -316,10 +317,15 @@ impl MemoryDisk {
             bytes: contents.block_bytes(),
             are_destroyed: contents.block.is_some(),
         };
-        for file in contents.files.values_mut() {
+        let mut damaged = Vec::new();
+        for (id, file) in &mut contents.files {
             let keeps_length = !file.is_synced() && keeps_length(file.resized.is_some());
-            file.lose_power(blocks, keeps_length, survives);
+            if file.lose_power(blocks, keeps_length, survives) {
+                damaged.push(*id);
+            }
         }
+        let names = contents.names.iter().filter(|(_, id)| damaged.contains(id));
+        names.map(|(name, _)| name.clone()).collect()
     }
 
     /// Limits the total length of all files. `None` removes the limit.

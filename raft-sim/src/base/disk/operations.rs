@@ -3,7 +3,7 @@
 use raft_core::wal::{Disk, DiskError};
 
 use super::file::{File, index};
-use super::{BAD_SECTOR, MemoryDisk, MemoryFile, On, SECTOR_BYTES, not_found};
+use super::{BAD_SECTOR, Extent, MemoryDisk, MemoryFile, On, SECTOR_BYTES, not_found};
 
 impl Disk for MemoryDisk {
     type File = MemoryFile;
@@ -72,13 +72,11 @@ impl Disk for MemoryDisk {
     ) -> Result<(), DiskError> {
         let mut contents = self.contents();
         let is_injected = contents.injector.is_some();
-        let spans_sectors = offset % SECTOR_BYTES + bytes.len() as u64 > SECTOR_BYTES;
-        let on = if spans_sectors {
-            On::Sectors(file.0)
-        } else {
-            On::File(file.0)
+        let extent = Extent {
+            bytes: bytes.len() as u64,
+            spans_sectors: offset % SECTOR_BYTES + bytes.len() as u64 > SECTOR_BYTES,
         };
-        let operated = contents.operate("writing", on);
+        let operated = contents.operate("writing", On::Extent(file.0, extent));
         let length = contents.files[&file.0].bytes.len();
         let growth = (index(offset) + bytes.len()).saturating_sub(length) as u64;
         let (part, result) = match operated {

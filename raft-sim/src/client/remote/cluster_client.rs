@@ -37,9 +37,8 @@ impl<S: RemoteMachine> ClusterClient<S> for RemoteClient<S> {
         self.events(after, filter)
     }
 
-    #[track_caller]
     fn group(&self, group: GroupId) -> Self {
-        self.group(group)
+        self.any_group(group)
     }
 
     fn with_timeout(&self, timeout: Span) -> Self {

@@ -4,6 +4,7 @@ use raft_core::remote::TaskError;
 
 use super::call::{Call, Kind, Read, Value};
 use super::site::RemoteSite;
+use crate::client::outage::note_deadlines;
 use crate::workload::coverage::Coverage;
 
 impl RemoteSite {
@@ -15,11 +16,7 @@ impl RemoteSite {
             let has_crashed = self.clients.iter().any(|client| client.has_crashed);
             coverage.note_outcome("a crash of its process", has_crashed);
         }
-        let mut machines = self.run.cluster.worlds().map(|world| &world.judge.machines);
-        if machines.any(|machines| !machines.deadline_distances().is_empty()) {
-            let outcome = "an outage beyond the longest deadline of the state machine";
-            coverage.note_outcome(outcome, self.mishaps.has_outlasted_deadlines);
-        }
+        note_deadlines(&self.run, self.mishaps.has_outlasted_deadlines, coverage);
     }
 }
 
@@ -34,9 +31,14 @@ impl Call {
                     "`NotDone` for a command",
                     matches!(error, Some(TaskError::NotDone(_))),
                 );
+                let is_unknown = matches!(error, Some(TaskError::Unknown(_)));
                 note(
-                    "`Unknown` for a command",
-                    matches!(error, Some(TaskError::Unknown(_))),
+                    "`Unknown` for a command that took effect",
+                    is_unknown && self.applied.is_some(),
+                );
+                note(
+                    "`Unknown` for a command that had no effect",
+                    is_unknown && self.applied.is_none(),
                 );
                 note(
                     "`ReplyLost` for a command",

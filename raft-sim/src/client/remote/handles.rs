@@ -16,6 +16,7 @@ use crate::client::conversions::Conversions;
 use crate::client::environment::Environment;
 use crate::client::mishap::{Mishap, RemoteMishap};
 use crate::client::shared_site::SharedSite;
+use crate::client::site::WAY;
 use crate::client::tasks::TaskHandle;
 use crate::simulation::{READY, Runner, Simulation, TURN};
 use crate::workload::upgrade::VersionedMachine;
@@ -95,8 +96,16 @@ pub struct RemoteClient<S: RemoteMachine> {
 #[must_use = "only its result tells whether the call has succeeded"]
 pub struct Pending<S: RemoteMachine, T> {
     cluster: RemoteCluster<S>,
-    number: usize,
+    progress: Progress,
     select: Select<S, T>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Progress {
+    /// The number of a call that its client executes.
+    Call(usize),
+    /// No host has the group. The call fails at this time of the environment.
+    NoGroup(Time),
 }
 
 /// Returns the part of a result that a call has asked for, unless the client cannot read it.
@@ -207,8 +216,9 @@ impl<S: RemoteMachine> RemoteCluster<S> {
         mut process: impl AsyncFnMut(RemoteClient<S>) -> Result<T, String> + 'static,
     ) -> TaskHandle<T> {
         let cluster = self.clone();
+        // Its number in a story follows the order of these calls.
+        let mut client = cluster.client();
         self.environment.spawn(async move {
-            let mut client = cluster.client();
             loop {
                 let number = client.client;
                 if let Some(result) = cluster.until_crash(number, process(client)).await {
@@ -283,14 +293,19 @@ impl<S: RemoteMachine> RemoteClient<S> {
     #[must_use]
     #[track_caller]
     pub fn group(&self, group: GroupId) -> Self {
-        let site = self.cluster.site.borrow();
-        let groups = site.run.cluster.groups().count() as u64;
+        let groups = self.cluster.site.borrow().run.cluster.groups().count() as u64;
         assert!(
             group.0 < groups,
             "expected a group below {groups}, found {group}"
         );
+        self.any_group(group)
+    }
+
+    /// Does the same for any group. Calls to a missing one fail, as with real hosts.
+    pub(super) fn any_group(&self, group: GroupId) -> Self {
+        let key = self.cluster.site.borrow().key(group);
         Self {
-            group: site.key(group),
+            group: key.or(Some(group).filter(|group| group.0 > 0)),
             ..self.clone()
         }
     }
@@ -396,6 +411,21 @@ impl<S: RemoteMachine> RemoteClient<S> {
     }
 
     fn call<T>(&self, kind: Kind, select: Select<S, T>) -> Pending<S, T> {
+        let exists = self.cluster.site.borrow().has_group(self.group);
+        let progress = if exists {
+            Progress::Call(self.begin(kind))
+        } else {
+            Progress::NoGroup(self.environment().now() + self.timeout.max(WAY))
+        };
+        Pending {
+            cluster: self.cluster.clone(),
+            progress,
+            select,
+        }
+    }
+
+    /// Begins a call with the mishap that it draws, and returns its number.
+    fn begin(&self, kind: Kind) -> usize {
         let may_crash = self.cluster.site.borrow().clients[self.client]
             .task
             .is_some();
@@ -424,11 +454,7 @@ impl<S: RemoteMachine> RemoteClient<S> {
             self.timeout,
             mishap,
         );
-        Pending {
-            cluster: self.cluster.clone(),
-            number,
-            select,
-        }
+        number
     }
 }
 
@@ -443,9 +469,14 @@ impl<S: RemoteMachine, T> Pending<S, T> {
             environment, site, ..
         } = &self.cluster;
         loop {
-            let end = environment.deadline(Span(u64::MAX));
-            let now = site.borrow_mut().run_until_done(end, self.number);
-            environment.advance(now);
+            match self.progress {
+                Progress::Call(number) => {
+                    let end = environment.deadline(Span(u64::MAX));
+                    let now = site.borrow_mut().run_until_done(end, number);
+                    environment.advance(now);
+                }
+                Progress::NoGroup(end) => environment.sleep(end - environment.now().min(end)),
+            }
             if let Some(result) = self.result() {
                 return result;
             }
@@ -463,9 +494,13 @@ impl<S: RemoteMachine, T> Pending<S, T> {
     }
 
     fn result(&self) -> Option<Result<T, TaskError>> {
-        let (_, result) = self.cluster.site.borrow().calls[&self.number]
-            .outcome
-            .clone()?;
+        let (_, result) = match self.progress {
+            Progress::Call(number) => self.cluster.site.borrow().calls[&number].outcome.clone()?,
+            Progress::NoGroup(end) if self.cluster.environment.now() < end => return None,
+            Progress::NoGroup(end) => {
+                (end, Err(TaskError::NotDone("no host has the group".into())))
+            }
+        };
         let unreadable = || TaskError::ReplyLost("the client cannot read the reply".into());
         let select = |value| (self.select)(value, self.cluster.conversions).ok_or_else(unreadable);
         Some(result.and_then(select))
@@ -476,15 +511,24 @@ impl<S: RemoteMachine, T> Future for Pending<S, T> {
     type Output = Result<T, TaskError>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let mut site = self.cluster.site.borrow_mut();
-        if site.clients[site.calls[&self.number].client].has_crashed {
-            // The task belongs to the process that has crashed, so it must not see an error and go on.
-            return Poll::Pending;
+        match self.progress {
+            Progress::Call(number) => {
+                let mut site = self.cluster.site.borrow_mut();
+                if site.clients[site.calls[&number].client].has_crashed {
+                    // The task belongs to the process that has crashed, so it must not see an error and go on.
+                    return Poll::Pending;
+                }
+                let waker = Some(context.waker().clone());
+                site.calls
+                    .entry(number)
+                    .and_modify(|call| call.waker = waker);
+            }
+            Progress::NoGroup(end) => self
+                .cluster
+                .environment
+                .tasks()
+                .wake_at(end, context.waker()),
         }
-        site.calls
-            .entry(self.number)
-            .and_modify(|call| call.waker = Some(context.waker().clone()));
-        drop(site);
         self.result().map_or(Poll::Pending, Poll::Ready)
     }
 }
@@ -525,6 +569,9 @@ impl<S: RemoteMachine> fmt::Debug for RemoteClient<S> {
 
 impl<S: RemoteMachine, T> fmt::Debug for Pending<S, T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "call {}", self.number)
+        match self.progress {
+            Progress::Call(number) => write!(f, "call {number}"),
+            Progress::NoGroup(_) => f.write_str("a call to a missing group"),
+        }
     }
 }

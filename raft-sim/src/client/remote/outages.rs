@@ -11,6 +11,8 @@ use crate::simulation::{FaultKind, MILLI};
 
 /// The time in which a new deadline gets its time on the replicated clock. An outage lasts so long before its length is known.
 const SETTING_TIME: Span = Span::from_millis(200);
+/// The time after the start of a call at which its request is sent, but can still be lost.
+const ON_THE_WAY: Span = Span(1);
 /// The longest timeout that an outage outlasts with running nodes. All nodes are down for a longer one, which takes no events.
 const RUNNING_MAX: Span = Span::from_millis(60_000);
 
@@ -29,8 +31,11 @@ impl RemoteMishap {
             Aim::Deadlines => Self::Overdue(kind),
             Aim::Timeouts => Self::Outage {
                 kind,
-                // The request is certainly not sent, or may have taken effect.
-                after: Span(draw.below(2) * (1 + draw.below(3 * MILLI))),
+                after: match draw.below(3) {
+                    0 => Span(0),
+                    1 => ON_THE_WAY,
+                    _ => Span(draw.below(3 * MILLI)),
+                },
                 // A program may give up only after some attempts.
                 timeouts: draw.pick(&[1, 1, 3]),
             },
@@ -49,7 +54,7 @@ impl RemoteSite {
             } else {
                 kind
             };
-            self.impose(number, kind, now + lasts, now == began);
+            self.impose(number, kind, now + lasts, now <= began + ON_THE_WAY);
             self.note_outage(number, kind, now, now + lasts);
         }
     }

@@ -115,6 +115,13 @@ impl RemoteSite {
         self.run.cluster.world.is_hosted().then_some(group)
     }
 
+    pub(super) fn has_group(&self, group: Option<GroupId>) -> bool {
+        self.run
+            .cluster
+            .groups()
+            .any(|known| self.key(known) == group)
+    }
+
     pub(super) fn world(&self, group: Option<GroupId>) -> &World<ErasedMachine> {
         self.run
             .cluster
@@ -231,6 +238,11 @@ impl AnySite for RemoteSite {
     fn advance(&mut self, end: Time) -> Option<Violation> {
         self.run_until(end, |_| false);
         let mut violation = self.run.cluster.violation()?.clone();
+        let cluster = &self.run.cluster;
+        if cluster.world.is_hosted() && violation.invariant.concerns_machine() {
+            let group = cluster.broken.unwrap_or(cluster.world.group);
+            violation.text = format!("group {group}: {}", violation.text);
+        }
         for call in self.calls.values() {
             violation.text = violation
                 .text
@@ -244,7 +256,7 @@ impl AnySite for RemoteSite {
         self.run_until(end, |site| site.has_woken)
     }
 
-    fn quiet_at(&self) -> Time {
+    fn settle(&mut self) -> Time {
         self.mishaps.quiet_at
     }
 

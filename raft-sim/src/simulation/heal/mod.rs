@@ -233,7 +233,7 @@ impl<S: Machine + 'static> Run<S> {
 
     /// Whether a request is a command that a leader accepts now, within the size limit of this run.
     fn is_acceptable(&self, request: &RequestOf<S>) -> bool {
-        let limit = self.plan.options.command_bytes_max - COMMAND_OVERHEAD_BYTES;
+        let limit = (self.plan.options.command_bytes_max).saturating_sub(COMMAND_OVERHEAD_BYTES);
         let Request::Command(command) = request else {
             return false;
         };
@@ -268,7 +268,9 @@ impl<S: Machine + 'static> Run<S> {
         // So does each chunk of a large snapshot.
         let chunks = self.large_snapshot_bytes() / self.plan.options.snapshot_chunk_bytes;
         let elections = ELECTION_TIMEOUTS * self.longest_timeout().0;
-        Span(elections + (entries + chunks) * each + self.transfers().0)
+        // Drawn timeouts are a few election timeouts, but those of a program may be much longer.
+        let stalls = 2 * self.plan.options.disk_stall_timeout.0 * u64::from(self.has_user_options);
+        Span(elections + stalls + (entries + chunks) * each + self.transfers().0)
     }
 
     /// Whether the state is too large for the slow transfers of this run, so that healing would take millions of events.

@@ -123,6 +123,8 @@ pub(crate) const READY: Time = Time(1_100 * MILLI);
 /// The time in which that cluster answers a request.
 pub(crate) const TURN: Span = Span(5 * MILLI);
 
+/// The longest drawn request timeout, in election timeouts.
+const REQUEST_TIMEOUTS_MAX: u64 = 20;
 /// The size of segments in very short runs. Each start writes several files of that size.
 pub(crate) const SMALL_SEGMENT_BYTES: u64 = 4 << 10;
 
@@ -288,7 +290,8 @@ impl Plan {
         }
         // Up to twice as long as requests wait.
         let parts = draw.pick(&[1, 2, 20, 200]);
-        Span((self.options.request_timeout.0 * parts).div_ceil(100))
+        let longest_drawn = self.options.election_timeout.times(REQUEST_TIMEOUTS_MAX);
+        Span((self.options.request_timeout.min(longest_drawn).0 * parts).div_ceil(100))
     }
 
     /// Returns the behaviour of disks, file systems and machines that is independent of faults.
@@ -496,7 +499,7 @@ fn draw_options(draw: &mut Draw, options: &mut Options) {
     let election = draw.pick(&[150 * MILLI, 250 * MILLI, SECOND]);
     options.election_timeout = Span(election);
     options.heartbeat_interval = Span(election / draw.between(3, 8));
-    options.request_timeout = Span(election * draw.between(2, 20));
+    options.request_timeout = Span(election * draw.between(2, REQUEST_TIMEOUTS_MAX));
     maybe(draw, &mut options.append_bytes_max, &[1, 200, 4_096]);
     maybe(draw, &mut options.inflight_bytes_max, &[1, 1_000]);
     maybe(draw, &mut options.uncommitted_bytes_max, &[1, 2_000]);

@@ -6,11 +6,14 @@ use raft_core::{Options, Span};
 
 use super::fault::{CLOCK_DRIFT_PER_MILLE, FaultKind};
 use super::{MILLI, Plan, SECOND};
+use crate::world::WAL_OPTIONS;
 
 /// The shortest election timeout. Some times of the simulated disks are fixed, and have to be small beside it.
 const TIMEOUT_MIN: Span = Span::from_millis(20);
 /// The shortest drawn election timeout, which all drawn networks suit.
 const DRAWN_TIMEOUT_MIN: u64 = 150 * MILLI;
+/// The longest timeout for a stalled disk or a round of catching up, in election timeouts.
+const WAITED_TIMEOUTS_MAX: u64 = 1_000;
 /// The duration of the longest drawn fault.
 const DRAWN_FAULT_MAX: u64 = 10 * SECOND;
 
@@ -38,7 +41,14 @@ impl Plan {
             options.compact_keep_bytes = options.compact_keep_bytes.min(drawn.compact_keep_bytes);
             options.compact_wait_bytes_max =
                 (options.compact_wait_bytes_max).min(drawn.compact_wait_bytes_max);
+        } else {
+            // A log that is never compacted would have thousands of small segments in a long run.
+            self.wal_options.segment_bytes = WAL_OPTIONS.segment_bytes;
         }
+        // Runs wait for these timeouts, which a program may have turned off.
+        let longest = options.election_timeout.times(WAITED_TIMEOUTS_MAX);
+        options.disk_stall_timeout = options.disk_stall_timeout.min(longest);
+        options.catch_up_timeout = options.catch_up_timeout.min(longest);
         self.options = options;
         self.keep_clocks_for_leases();
         self.scale_network();

@@ -1,5 +1,7 @@
 //! A store with a journal and checkpoints: bugs in rare writes, in torn appends and after errors.
 
+use std::sync::Mutex;
+
 use raft_core::replica::{Applied, Durable, Serde, StateMachine, decode_reply, encode_reply};
 use raft_core::wal::{Disk, DiskError};
 use raft_core::{EntryId, Span};
@@ -7,7 +9,7 @@ use raft_sim::{
     Coverage, Draw, MemoryDisk, MemoryFile, NodeContext, Request, Simulation, Workload,
 };
 
-use super::{SEEDS_TO_FIND, SEEDS_TO_FIND_SCALED, panic_of, seeds_to_pass};
+use super::{SEEDS_TO_FIND, SEEDS_TO_FIND_SCALED, panic_of, scales, seeds_to_pass};
 
 /// The sum, its entry and the sessions.
 type Record = (u64, EntryId, Vec<u8>);
@@ -23,6 +25,8 @@ enum Bug {
     HasNoChecksum,
     /// A checkpoint relies on the truncation of the journal, which it does not sync.
     TruncatesWithoutSync,
+    /// Each ninth batch since the start is a compaction, which does not sync its file.
+    CompactsWithoutSync,
     /// After a failed write, it puts the checkpoint in place all the same.
     IgnoresFailedWrite,
     /// It repeats a failed sync, and takes the second for a success.
@@ -37,6 +41,10 @@ struct Design {
     /// Whether each `settle` between them is appended to the journal.
     has_journal: bool,
     has_errors: bool,
+    /// Whether it panics after an error, while it holds a lock. It then also writes when it is dropped.
+    panics: bool,
+    /// The size of a further file that each checkpoint writes.
+    ballast_bytes: usize,
 }
 
 const CORRECT: Design = Design {
@@ -44,13 +52,15 @@ const CORRECT: Design = Design {
     batch: 16,
     has_journal: true,
     has_errors: false,
+    panics: false,
+    ballast_bytes: 0,
 };
 
 #[derive(Default)]
 struct Sum {
     sum: u64,
     store: Option<Store>,
-    error: Option<DiskError>,
+    error: Mutex<Option<DiskError>>,
 }
 
 struct Store {
@@ -61,6 +71,7 @@ struct Store {
     /// The journal and its length, once it was opened.
     journal: Option<(MemoryFile, u64)>,
     valid_bytes: u64,
+    batches: u64,
 }
 
 fn checksum(bytes: &[u8]) -> u32 {
@@ -99,6 +110,7 @@ impl Store {
             durable: Durable { applied, sessions },
             checkpoint,
             journal: None,
+            batches: 0,
             valid_bytes: (journal.len() - rest.len()) as u64,
         };
         (store, sum)
@@ -143,6 +155,16 @@ impl Store {
         }
         if self.design.bug == Some(Bug::StoresEntryApart) {
             self.replace("entry", record)?;
+        }
+        if self.design.ballast_bytes > 0 {
+            self.replace("ballast", &vec![1; self.design.ballast_bytes])?;
+        }
+        self.batches += 1;
+        if self.design.bug == Some(Bug::CompactsWithoutSync) && self.batches.is_multiple_of(9) {
+            let file = self.disk.create("compacted")?;
+            self.disk.write_at(&file, 0, record)?;
+            self.disk.rename("compacted", "checkpoint")?;
+            return self.disk.sync_directory();
         }
         self.replace("checkpoint", record)?;
         if let Some((journal, length)) = &mut self.journal {
@@ -194,6 +216,14 @@ impl Store {
     }
 }
 
+impl Drop for Store {
+    fn drop(&mut self) {
+        if self.design.panics && !std::thread::panicking() {
+            self.replace("closed", &[1; 64]).unwrap();
+        }
+    }
+}
+
 impl StateMachine for Sum {
     type Command = Serde<u64>;
     type Query = ();
@@ -222,13 +252,15 @@ impl StateMachine for Sum {
     }
 
     fn settle(&mut self, durable: &Durable) {
-        if let Some(store) = self.store.as_mut().filter(|_| self.error.is_none()) {
-            self.error = store.write(self.sum, durable).err();
+        let mut error = self.error.lock().unwrap();
+        if let Some(store) = self.store.as_mut().filter(|_| error.is_none()) {
+            *error = store.write(self.sum, durable).err();
+            assert!(!store.design.panics || error.is_none(), "{error:?}");
         }
     }
 
     fn fatal_error(&self) -> Option<String> {
-        self.error.as_ref().map(ToString::to_string)
+        self.error.lock().unwrap().as_ref().map(ToString::to_string)
     }
 }
 
@@ -244,12 +276,24 @@ impl Workload for Design {
         Sum {
             sum,
             store: Some(store),
-            error: None,
+            error: Mutex::default(),
         }
     }
 
     fn handles_disk_errors(&self) -> bool {
         self.has_errors
+    }
+
+    fn sometimes(
+        &self,
+        machine: &Sum,
+        _: Option<(&Serde<u64>, &u64)>,
+    ) -> Vec<(&'static str, bool)> {
+        let has_written = |store: &Store| store.durable != Durable::default();
+        vec![(
+            "the store has an entry",
+            machine.store.as_ref().is_some_and(has_written),
+        )]
     }
 
     fn request(&self, draw: &mut Draw) -> Request<Serde<u64>, ()> {
@@ -279,22 +323,47 @@ fn assert_found(design: Design, seeds: u64, says: &str) {
 #[test]
 fn a_correct_store_passes_with_any_batch_and_with_errors() {
     for seed in seeds_to_pass(3) {
-        for batch in [16, 1_600] {
+        for batch in scales().iter().map(|scale| 16 * scale) {
             let design = Design {
                 batch,
                 has_journal: seed % 2 == 0,
                 has_errors: seed % 3 == 2,
-                bug: None,
+                ..CORRECT
             };
             simulation(design).run(seed).assert_clean();
         }
     }
 }
 
+/// The checker asked the machine for its error after the panic, and dropped it on a full disk.
+#[test]
+fn a_store_may_panic_after_an_error() {
+    let design = Design {
+        has_errors: true,
+        panics: true,
+        ..CORRECT
+    };
+    simulation(design).without_nodes().check(0..3);
+}
+
+/// A store that rewrote a growing state took minutes for one seed.
+#[test]
+fn a_search_for_rare_writes_ends_sooner_if_the_store_writes_much() {
+    let checks = |ballast_bytes| {
+        simulation(Design {
+            ballast_bytes,
+            ..CORRECT
+        })
+        .run(3)
+        .checks
+    };
+    assert!(checks(1 << 18) + 3_000 < checks(0));
+}
+
 /// With a commit every 150 entries, the power hardly ever failed during one, and 100 seeds passed.
 #[test]
 fn a_commit_that_is_not_atomic_is_found_however_rare_it_is() {
-    for batch in [16, 150, 1_600] {
+    for batch in scales().iter().flat_map(|scale| [16 * scale, 150 * scale]) {
         let design = Design {
             bug: Some(Bug::StoresEntryApart),
             batch,
@@ -308,14 +377,38 @@ fn a_commit_that_is_not_atomic_is_found_however_rare_it_is() {
 
 #[test]
 fn a_rare_checkpoint_beside_frequent_appends_is_interrupted() {
-    for batch in [16, 1_600] {
+    for batch in scales().iter().map(|scale| 16 * scale) {
         let design = Design {
             bug: Some(Bug::TruncatesWithoutSync),
             batch,
             ..CORRECT
         };
-        assert_found(design, SEEDS_TO_FIND_SCALED, "`checkpoint`");
+        assert_found(design, SEEDS_TO_FIND_SCALED, "unsynced data of `journal`");
     }
+}
+
+/// Each batch was interrupted, so the store started again before it ever compacted.
+#[test]
+fn a_compaction_after_many_batches_without_a_restart_is_interrupted() {
+    for batch in scales().iter().map(|scale| 16 * scale) {
+        let design = Design {
+            bug: Some(Bug::CompactsWithoutSync),
+            batch,
+            has_journal: false,
+            ..CORRECT
+        };
+        assert_found(
+            design,
+            SEEDS_TO_FIND_SCALED,
+            "unsynced data of `checkpoint`",
+        );
+    }
+}
+
+#[test]
+fn situations_can_be_about_the_store() {
+    let (_, coverage) = simulation(CORRECT).without_nodes().cover(0);
+    assert_eq!(coverage.unreached(), [""; 0]);
 }
 
 /// No file ever had its new length without its data, so a journal without checksums passed.
@@ -336,7 +429,7 @@ fn a_journal_without_checksums_is_found() {
 #[test]
 fn mistakes_after_errors_are_found_only_on_request() {
     for (bug, says) in [
-        (Bug::IgnoresFailedWrite, "in writing `next`"),
+        (Bug::IgnoresFailedWrite, "writing `next`, "),
         (Bug::RepeatsFailedSync, "got an error in syncing `next`"),
     ] {
         let design = Design {
@@ -344,7 +437,7 @@ fn mistakes_after_errors_are_found_only_on_request() {
             ..CORRECT
         };
         simulation(design).without_nodes().check(0..3);
-        for batch in [16, 1_600] {
+        for batch in scales().iter().map(|scale| 16 * scale) {
             assert_found(
                 Design {
                     batch,

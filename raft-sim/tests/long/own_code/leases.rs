@@ -2,12 +2,12 @@
 
 use raft_core::remote::{ClusterClient, TaskError};
 use raft_core::replica::{Applied, Deadlines, Described, Simple, SimpleMachine};
-use raft_core::{EntryId, Span};
+use raft_core::{EntryId, NodeId, Span};
 use raft_sim::Coverage;
 use raft_sim::client::{ClientSimulation, Environment};
 use serde::{Deserialize, Serialize};
 
-use super::{SEEDS_TO_FIND_SCALED, panic_of, seeds_to_pass};
+use super::{SEEDS_TO_FIND_SCALED, panic_of, scales, seeds_to_pass};
 
 const WORKERS: u64 = 2;
 const ROUNDS: u64 = 3;
@@ -148,12 +148,8 @@ fn check_workers(lease: Span, is_fenced: bool, seeds: std::ops::Range<u64>) {
 /// Pauses lasted at most 20 s, so a client that trusted a longer lease passed.
 #[test]
 fn a_write_without_a_fencing_token_is_found_however_long_the_lease_is() {
-    // A debug build needs minutes for the longer one.
-    for seconds in [30, 3_000]
-        .into_iter()
-        .take(if cfg!(debug_assertions) { 1 } else { 2 })
-    {
-        let lease = Span::from_millis(1_000 * seconds);
+    for scale in scales() {
+        let lease = Span::from_millis(30_000 * scale);
         let story = panic_of(|| check_workers(lease, false, 0..SEEDS_TO_FIND_SCALED));
         println!("{story}");
         assert!(
@@ -189,7 +185,7 @@ fn additions(
 /// No command with the default timeout ever timed out.
 #[test]
 fn a_client_that_takes_not_done_for_a_success_is_found_with_any_timeout() {
-    for millis in [200, 30_000, 3_000_000] {
+    for millis in scales().iter().map(|scale| 30_000 * scale) {
         let simulation = ClientSimulation::new(|environment: &Environment| {
             let is_confirmed = |result: &_| !matches!(result, Err(TaskError::Unknown(_)));
             additions(environment, Span::from_millis(millis), is_confirmed)
@@ -197,6 +193,22 @@ fn a_client_that_takes_not_done_for_a_success_is_found_with_any_timeout() {
         let story = panic_of(|| simulation.check(0..SEEDS_TO_FIND_SCALED));
         assert!(
             story.contains("nothing was done in time"),
+            "{millis} ms: {story}"
+        );
+    }
+}
+
+/// Nearly all commands with an unknown outcome had taken effect.
+#[test]
+fn a_client_that_takes_an_unknown_outcome_for_a_success_is_found() {
+    for millis in scales().iter().map(|scale| 30_000 * scale) {
+        let simulation = ClientSimulation::new(|environment: &Environment| {
+            let is_confirmed = |result: &_| !matches!(result, Err(TaskError::NotDone(_)));
+            additions(environment, Span::from_millis(millis), is_confirmed)
+        });
+        let story = panic_of(|| simulation.check(0..SEEDS_TO_FIND_SCALED));
+        assert!(
+            story.contains("the outcome is not known"),
             "{millis} ms: {story}"
         );
     }
@@ -219,5 +231,32 @@ fn a_sweep_lists_the_outcomes_that_no_client_saw() {
     assert_eq!(
         coverage.unseen_outcomes(),
         ["`Refused` for a command", "`ReplyLost` for a command"]
+    );
+}
+
+/// A request was late beyond the lease, and `settle` waited for it.
+#[test]
+fn a_lease_survives_the_settling_of_a_connection() {
+    let simulation = ClientSimulation::new(|environment: &Environment| {
+        let cluster = environment.cluster(|| Simple(Counter::default()));
+        let lock = || Described(Order::Lock(Span::from_millis(1_200_000)));
+        for _ in 0..4 {
+            while cluster
+                .propose(NodeId(1), lock(), Span::from_millis(1_000))
+                .is_err()
+            {}
+        }
+        environment.settle();
+        assert!(
+            !cluster.inspect(|counter| counter.0.lease.is_empty()),
+            "the lease has expired"
+        );
+        Ok(())
+    });
+    simulation.check(0..15);
+    let unseen = simulation.cover(0).unwrap().to_string();
+    assert!(
+        unseen.contains("an outage beyond the longest deadline"),
+        "{unseen}"
     );
 }

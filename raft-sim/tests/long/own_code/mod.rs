@@ -31,6 +31,24 @@ const fn seeds_to_pass(debug: u64) -> std::ops::Range<u64> {
     0..if cfg!(debug_assertions) { debug } else { 1_000 }
 }
 
+/// Returns the factors for batches, timeouts and leases. With 100, a debug build would take minutes.
+const fn scales() -> &'static [u64] {
+    if cfg!(debug_assertions) {
+        &[1]
+    } else {
+        &[1, 100]
+    }
+}
+
+/// Returns the seeds within which a bug is found at a scale.
+const fn seeds_to_find(scale: u64) -> std::ops::Range<u64> {
+    0..if scale == 1 {
+        SEEDS_TO_FIND
+    } else {
+        SEEDS_TO_FIND_SCALED
+    }
+}
+
 /// Returns the message with which `work` panics.
 fn panic_of(work: impl FnOnce()) -> String {
     let panic = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)).unwrap_err();

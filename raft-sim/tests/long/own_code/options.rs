@@ -5,9 +5,9 @@ use raft_sim::client::{ClientSimulation, Environment};
 use raft_sim::degradation::Degradation;
 use raft_sim::{FaultKind, Simulation};
 
-use super::hotel::Reception;
 use super::hotel::guests::checkout;
 use super::hotel::uses::{EVENTS, HOLDS, ONLY_NEW, VERSIONS};
+use super::hotel::{Bug, Reception};
 use super::{panic_of, seeds_to_pass};
 
 /// Returns the default options, with all times in proportion to this election timeout.
@@ -118,4 +118,46 @@ fn a_machine_with_versions_passes_the_checks_of_degradation() {
             .only("sick leader: disk stalls, active, 3 ")
             .check(0..1);
     }
+}
+
+/// The checks of recovery waited only for elections, or overflowed.
+#[test]
+fn a_single_long_timeout_or_small_limit_is_no_violation() {
+    let usual = Options::default();
+    let cases = [
+        Options {
+            request_timeout: Span::from_millis(60_000),
+            ..usual
+        },
+        Options {
+            disk_stall_timeout: Span::from_millis(30_000),
+            ..usual
+        },
+        Options {
+            catch_up_timeout: Span(u64::MAX),
+            ..usual
+        },
+        Options {
+            command_bytes_max: 64,
+            ..usual
+        },
+    ];
+    for seed in seeds_to_pass(4) {
+        let options = cases[usize::try_from(seed % 4).unwrap()];
+        let simulation = Simulation::new(Reception::new(0, None)).options(options);
+        let simulation = simulation.time(Span::from_millis(3_000));
+        simulation.run(seed).assert_clean();
+        simulation.groups(2..=2).run(seed).assert_clean();
+    }
+}
+
+#[test]
+fn a_run_without_nodes_applies_no_command_above_the_limit() {
+    let halts = Simulation::new(Reception::new(0, Some(Bug::HaltsAtThirdBooking))).without_nodes();
+    assert!(halts.run(0).violation.is_some());
+    let small = Options {
+        command_bytes_max: 1,
+        ..Options::default()
+    };
+    halts.options(small).run(0).assert_clean();
 }

@@ -2,10 +2,11 @@
 
 use std::cell::Cell;
 
-use raft_core::Span;
 use raft_core::replica::{Applied, Serde, StateMachine};
+use raft_core::{GroupId, Span};
 use raft_sim::{Draw, Request, Simulation, Workload};
 
+use super::shop::{self, Bug};
 use super::{SEEDS_TO_FIND, panic_of};
 
 /// The way in which a query leaves a trace that images lack.
@@ -19,6 +20,8 @@ enum Trace {
     InAnotherQuery,
     /// No reply shows it, so it is correct.
     Cache,
+    /// Group 1 has the first kind, and the others a cache.
+    InOneGroup,
 }
 
 struct Mailbox {
@@ -42,7 +45,7 @@ impl StateMachine for Mailbox {
         match self.trace {
             Trace::InEachQuery => self.reads.get(),
             Trace::InAnotherQuery => u64::from(!opens && self.reads.get() > 0),
-            Trace::InCommands | Trace::Cache => 0,
+            Trace::InCommands | Trace::Cache | Trace::InOneGroup => 0,
         }
     }
 
@@ -63,6 +66,10 @@ impl Workload for Trace {
             trace: *self,
             reads: Cell::new(0),
         }
+    }
+
+    fn for_group(&self, group: GroupId) -> Option<Self> {
+        (*self == Self::InOneGroup && group == GroupId(1)).then_some(Self::InCommands)
     }
 
     fn request(&self, draw: &mut Draw) -> Request<Serde<()>, bool> {
@@ -92,4 +99,28 @@ fn a_query_may_fill_a_cache() {
     Simulation::new(Trace::Cache)
         .time(Span::from_millis(1_000))
         .check(0..2);
+}
+
+/// By chance, only the machine without queries differed.
+#[test]
+fn the_order_of_a_hash_map_is_not_blamed_on_a_query() {
+    let simulation = shop::simulation(Some(Bug::UsesHashOrder)).without_nodes();
+    for violation in (0..50).filter_map(|seed| simulation.run(seed).violation) {
+        assert!(!violation.text.contains("a query changes"), "{violation}");
+    }
+}
+
+/// Runs without nodes tested only group 0, or did not name their group.
+#[test]
+fn checks_and_fuzzers_without_nodes_reach_each_group_and_name_it() {
+    let simulation = Simulation::new(Trace::InOneGroup).groups(2..=2);
+    let opens_then_commands = [0, 2, 0, 0];
+    simulation.fuzz_machine(&[&[0], &opens_then_commands[..]].concat());
+    let fuzzed = panic_of(|| simulation.fuzz_machine(&[&[1], &opens_then_commands[..]].concat()));
+    for story in [fuzzed, panic_of(|| simulation.check(0..2))] {
+        assert!(
+            story.contains("group 1: a query changes the state"),
+            "{story}"
+        );
+    }
 }

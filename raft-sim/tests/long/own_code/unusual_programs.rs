@@ -294,10 +294,7 @@ fn an_upgrade_that_adds_a_store_passes() {
 
 #[test]
 fn a_start_that_does_not_survive_a_power_failure_is_found() {
-    assert_found(
-        Program::RewritesAtStart,
-        "lost power again while it started",
-    );
+    assert_found(Program::RewritesAtStart, "again while it started");
 }
 
 #[test]

@@ -1,7 +1,5 @@
 //! Stores, upgrades, events, time and concurrent clients: correct ones pass, and each bug is found and told on one screen.
 
-use std::ops::Range;
-
 use raft_core::Span;
 use raft_core::replica::Serde;
 use raft_sim::client::{ClientSimulation, Environment};
@@ -11,7 +9,7 @@ use super::hotel::guests::{checkout, checkout_at};
 use super::hotel::old::upgrade_to;
 use super::hotel::uses::{CANONICAL, ENCODED, EVENTS, HOLDS, ONLY_NEW, STORE, TICKS, VERSIONS};
 use super::hotel::{Bug, Order, Reception};
-use super::{SEEDS_TO_FIND, SEEDS_TO_FIND_SCALED, panic_of, seeds_to_pass};
+use super::{SEEDS_TO_FIND, panic_of, scales, seeds_to_find, seeds_to_pass};
 
 const SCREEN_LINES: usize = 40;
 
@@ -78,11 +76,6 @@ fn correct_clients_pass() {
         .check(seeds_to_pass(10));
 }
 
-/// Returns the scales of batches, timeouts and leases, each with the seeds that find a bug.
-const fn scales() -> [(u64, Range<u64>); 2] {
-    [(1, 0..SEEDS_TO_FIND), (100, 0..SEEDS_TO_FIND_SCALED)]
-}
-
 #[test]
 fn a_correct_hotel_with_large_batches_and_long_holds_passes() {
     let uses = STORE | EVENTS | HOLDS;
@@ -115,12 +108,12 @@ fn bugs_of_stores_events_and_time_are_found() {
         (Bug::QueryAfterDeadline, HOLDS, "the query TimeLeft"),
         (Bug::HaltsAtThirdBooking, 0, "the register is full"),
     ] {
-        for (scale, seeds) in scales() {
+        for &scale in scales() {
             let hotel = Reception {
                 scale,
                 ..Reception::new(uses, Some(bug))
             };
-            assert_told(bug, says, || simulation(hotel).check(seeds));
+            assert_told(bug, says, || simulation(hotel).check(seeds_to_find(scale)));
         }
     }
 }
@@ -152,13 +145,15 @@ fn bugs_of_concurrent_clients_are_found() {
         (Bug::WatchesFromLater, "the accountant has counted"),
         (Bug::TrustsStaleRead, "the stale query"),
     ] {
-        for (scale, seeds) in scales() {
+        for &scale in scales() {
             let hotel = Reception {
                 scale,
                 ..Reception::new(EVENTS, Some(bug))
             };
             let clients = |environment: &Environment| checkout_at(environment, hotel);
-            assert_told(bug, says, || ClientSimulation::new(clients).check(seeds));
+            assert_told(bug, says, || {
+                ClientSimulation::new(clients).check(seeds_to_find(scale))
+            });
         }
     }
 }

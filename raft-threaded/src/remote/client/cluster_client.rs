@@ -58,7 +58,8 @@ where
         Self(if is_same {
             self.0.clone()
         } else {
-            self.0.for_group(group)
+            // A program may name the group again for each call, and `requests_max` must still apply.
+            self.0.for_group(group, self.0.driver.count_of(group))
         })
     }
 

@@ -4,9 +4,10 @@
 //! `Caller::end` on the driver's. Several `RemoteClient`s can share one driver. A poll is a subscriber's request for its next
 //! events.
 
+use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, Weak};
 use std::thread::{self, ThreadId};
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use tracing::error;
 use super::event_loop::Driver;
 use crate::base::channel;
 use crate::base::inbox::Wakeup;
+use crate::base::mutex::lock;
 use crate::base::serving::Service;
 use crate::base::slot::Outcome;
 use crate::base::threads::spawn;
@@ -106,11 +108,20 @@ pub(super) struct Handle {
     wakeup: Arc<Wakeup>,
     /// The requests of all clients without a reply, apart from polls.
     waiting: Arc<AtomicUsize>,
+    group_counts: Mutex<GroupCounts>,
     retries: Arc<AtomicU64>,
     requests_max: usize,
     thread: ThreadId,
     /// Closes when the thread ends.
     ended: channel::Receiver<()>,
+}
+
+/// The number of requests without a reply in each group that a `ClusterClient` has named.
+#[derive(Debug, Default)]
+struct GroupCounts {
+    counts: BTreeMap<GroupId, Weak<AtomicUsize>>,
+    /// The size at which the groups without clients and requests are removed next.
+    next_cleaning: usize,
 }
 
 impl Caller {
@@ -155,6 +166,7 @@ impl Handle {
             submissions: Some(sender),
             wakeup,
             waiting: Arc::default(),
+            group_counts: Mutex::default(),
             retries,
             requests_max,
             thread: thread.thread().id(),
@@ -182,6 +194,21 @@ impl Handle {
             )));
         }
         Ok(place)
+    }
+
+    /// Returns the counter of a group's requests, which is the same while any client or request has it.
+    pub(super) fn count_of(&self, group: GroupId) -> Arc<AtomicUsize> {
+        let groups = &mut *lock(&self.group_counts);
+        if let Some(count) = groups.counts.get(&group).and_then(Weak::upgrade) {
+            return count;
+        }
+        if groups.counts.len() >= groups.next_cleaning {
+            groups.counts.retain(|_, count| count.strong_count() > 0);
+            groups.next_cleaning = 2 * groups.counts.len() + 1;
+        }
+        let count = Arc::default();
+        groups.counts.insert(group, Arc::downgrade(&count));
+        count
     }
 
     /// Starts a request. Its caller gets the result on the thread of the driver.

@@ -193,11 +193,11 @@ impl<S> RemoteClient<S> {
         }
     }
 
-    /// Returns a client of a group, with its own count of requests.
-    fn for_group<T>(&self, group: GroupId) -> RemoteClient<T> {
+    /// Returns a client of a group, whose requests count in `waiting`.
+    fn for_group<T>(&self, group: GroupId, waiting: Arc<AtomicUsize>) -> RemoteClient<T> {
         RemoteClient {
             group: Some(group),
-            waiting: Arc::default(),
+            waiting,
             ..self.share(self.timeout)
         }
     }

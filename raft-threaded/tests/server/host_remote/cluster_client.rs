@@ -5,7 +5,7 @@ use raft_core::replica::{Command, Described, Filter, Simple};
 use raft_core::{GroupId, NodeId, Span};
 use raft_sim::client::{ClientSimulation, Environment};
 
-use super::fixture::{Hosts, List};
+use super::fixture::{Hosts, List, Lists};
 
 async fn use_two_groups(first: impl ClusterClient<Simple<List>>) -> Result<(), TaskError> {
     let second = first.group(GroupId(1));
@@ -61,8 +61,24 @@ fn real_and_simulated_hosts_give_the_same_results() {
 
     let simulation = ClientSimulation::new(|environment: &Environment| {
         let hosts = environment.remote_hosts(2, || List::at(NodeId(1)));
+        let missing = ClusterClient::group(&hosts.client(), GroupId(9));
+        let result = missing.propose(&Described(1)).wait();
+        assert!(matches!(result, Err(TaskError::NotDone(_))), "{result:?}");
         let result = environment.block_on(use_two_groups(hosts.client()));
         result.map_err(|error| error.to_string())
     });
     simulation.check(0..1);
+}
+
+#[test]
+fn calls_that_each_name_their_group_share_its_limit() {
+    let hosts = Hosts::start(1, false);
+    let mut options = hosts.options(0);
+    options.requests_max = 1;
+    let client = Lists::new(options).unwrap().to_async();
+    // No host has these groups, so their calls wait.
+    let propose = |group| ClusterClient::propose(&client.group(GroupId(group)), &Described(1));
+    let _waiting = [propose(8), propose(9)];
+    let refused = propose(8).wait().unwrap_err();
+    assert!(refused.to_string().contains("wait already"), "{refused}");
 }
