@@ -64,7 +64,7 @@ pub trait ClusterClient<S: StateMachine>: Clone {
     fn events(&self, after: Position, filter: Filter) -> Self::Call<Result<Batch, WatchRefusal>>;
 
     /// Returns a client of another group of the same hosts. Servers have only group 0. Calls to a
-    /// group that does not exist fail without an effect.
+    /// group that does not exist end with [`TaskError::Refused`].
     #[must_use]
     fn group(&self, group: GroupId) -> Self;
 

@@ -70,9 +70,8 @@ pub(super) struct Site {
     /// The requests after whose outcome the sessions expire.
     expiring: BTreeSet<usize>,
     outages: Outages,
-    /// The calls that are late beyond the deadlines, and whether one has outlasted the longest.
-    overdue: Vec<usize>,
-    has_outlasted_deadlines: bool,
+    /// The calls that are late beyond the deadlines, and whether each outlasts the longest.
+    overdue: BTreeMap<usize, bool>,
     /// The outcomes that the client has seen.
     pub(super) coverage: Coverage,
 }
@@ -108,8 +107,7 @@ impl Site {
             sessions_expire: false,
             expiring: BTreeSet::new(),
             outages,
-            overdue: Vec::new(),
-            has_outlasted_deadlines: false,
+            overdue: BTreeMap::new(),
             coverage: Coverage::default(),
         }
     }
@@ -139,8 +137,10 @@ impl Site {
                 Mishap::LateRequest
             };
             let lateness = self.outages.begin(sent, &deadlines);
-            self.has_outlasted_deadlines |= lateness > deadlines.first().copied();
-            self.overdue.push(number);
+            if lateness.is_some() {
+                let outlasts_all = lateness > deadlines.first().copied();
+                self.overdue.insert(number, outlasts_all);
+            }
             mishap = lateness.map(late);
         }
         let mut arrival = sent + WAY;
@@ -307,14 +307,17 @@ impl AnySite for Site {
     }
 
     fn settle(&mut self) -> Time {
-        for number in std::mem::take(&mut self.overdue) {
-            let before = self.travelling.len();
-            self.travelling.retain(|(_, other), _| *other != number);
-            if self.travelling.len() < before {
-                let lose = |call: &mut Call| call.mishap = Some(Mishap::LostRequest);
-                self.calls.entry(number).and_modify(lose);
+        self.travelling.retain(|(_, number), _| {
+            let Some(call) = self.calls.get_mut(number) else {
+                return true;
+            };
+            let is_late = matches!(call.mishap, Some(Mishap::LateRequest(_)));
+            let is_lost = is_late && self.overdue.remove(number).is_some();
+            if is_lost {
+                call.mishap = Some(Mishap::LostRequest);
             }
-        }
+            !is_lost
+        });
         let arrivals = self.travelling.keys().map(|(at, _)| *at);
         arrivals.fold(self.calm_until, Time::max)
     }
@@ -326,7 +329,8 @@ impl AnySite for Site {
     fn coverage(&self) -> Coverage {
         let mut coverage = self.run.cluster.coverage();
         coverage.merge(&self.coverage);
-        note_deadlines(&self.run, self.has_outlasted_deadlines, &mut coverage);
+        let has_outlasted = self.overdue.values().any(|outlasts_all| *outlasts_all);
+        note_deadlines(&self.run, has_outlasted, &mut coverage);
         coverage
     }
 

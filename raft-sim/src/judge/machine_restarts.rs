@@ -27,6 +27,13 @@ struct Start {
     replayed: Option<Result<(), String>>,
 }
 
+impl<S: Machine> Drop for MachineCheck<S> {
+    /// The disk may still be full at the end of a run, and the store's destructor may write.
+    fn drop(&mut self) {
+        self.stop_after_error();
+    }
+}
+
 impl<S: Machine> MachineCheck<S> {
     /// Adds the checks that need a workload. In a cluster under manual control, a machine may fail on purpose.
     pub(crate) fn check_everything(&mut self, frequent_changes: Option<u64>) {
@@ -123,8 +130,8 @@ impl<S: Machine> MachineCheck<S> {
     /// Drops the machine with the store. Its process has ended, so after an error its destructors may do anything.
     fn drop_stored(&mut self) {
         let stored = self.machines.pop_if(|(kind, _)| *kind == Kind::Stored);
-        let has_errors = self.store.as_ref().is_some_and(|store| store.has_errors);
-        let _ = may_panic(has_errors, || drop(stored));
+        let has_failed = self.store.as_ref().is_some_and(OwnStore::ended_with_error);
+        let _ = may_panic(has_failed, || drop(stored));
     }
 
     /// Opens the store again, and brings it up to date. After an error of the disk, the machine may stop instead.
@@ -136,25 +143,22 @@ impl<S: Machine> MachineCheck<S> {
         let program = if is_old { " by the old program" } else { "" };
         let story = format!("{cause} entry {}, and was opened{program}", self.last.index);
         let name = || format!("the start of a machine whose store {story}");
+        // A panic must not drop the machine while its disk still fails.
+        let mut opened = None;
         let started = may_panic(store.has_errors, || {
-            let mut machine = naming(name, || self.open(is_old, store.disk()));
+            let machine = opened.insert(naming(name, || self.open(is_old, store.disk())));
             let start = match machine.fatal_error() {
                 Some(error) => Err((
                     Invariant::StoreMatchesLog,
                     format!("`fatal_error` returns \"{error}\" after {}", name()),
                 )),
-                None => self.catch_up(store, &mut machine, &story, needs_image),
+                None => self.catch_up(store, machine, &story, needs_image),
             };
-            let has_stopped = machine.fatal_error().is_some();
-            (machine, start, has_stopped)
+            (start, machine.fatal_error().is_some())
         });
-        let (start, has_stopped) = match started {
-            Ok((machine, start, has_stopped)) => {
-                self.machines.push((Kind::Stored, machine));
-                (start, has_stopped)
-            }
-            Err(panic) => (Err(panic), true),
-        };
+        self.machines
+            .extend(opened.map(|machine| (Kind::Stored, machine)));
+        let (start, has_stopped) = started.unwrap_or_else(|panic| (Err(panic), true));
         if has_stopped && self.stop_after_error() {
             return Ok(());
         }

@@ -45,6 +45,8 @@ pub(super) struct OwnStore<R> {
     pub(super) has_errors: bool,
     /// Whether the machine has stopped after an error.
     is_stopped: bool,
+    /// Whether the machine had got an error when the power failed last.
+    had_error: bool,
     log: VecDeque<Logged<R>>,
     /// The last entry that has left the log, or that a restored image includes.
     pub(super) compacted: Index,
@@ -80,6 +82,7 @@ impl<R> OwnStore<R> {
             points: Arc::new(Mutex::new(FailurePoints::new(frequent_changes))),
             has_errors,
             is_stopped: false,
+            had_error: false,
             log: VecDeque::new(),
             compacted: Index(0),
             operations: 0,
@@ -204,6 +207,11 @@ impl<R> OwnStore<R> {
         self.points().error().is_some()
     }
 
+    /// Whether the machine whose process has just ended had got an error.
+    pub(super) const fn ended_with_error(&self) -> bool {
+        self.is_stopped || self.had_error
+    }
+
     /// Ends the process of a machine that has reported an error. Its destructors must not write.
     pub(super) fn stop(&mut self) {
         self.is_stopped = true;
@@ -274,6 +282,7 @@ impl<R> OwnStore<R> {
     fn take_error(&mut self) -> String {
         self.is_stopped = false;
         let error = self.points().take_error();
+        self.had_error = error.is_some();
         error.map_or_else(String::new, |error| format!("got {error}, "))
     }
 

@@ -9,8 +9,9 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use raft_core::NodeId;
+use raft_core::remote::{ClusterClient, TaskError};
 use raft_core::replica::{Applied, Serde, StateMachine};
+use raft_core::{GroupId, NodeId};
 use raft_threaded::{
     ClientPort, InitialMember, Password, RemoteClient, RemoteError, RemoteOptions, Retry, Server,
     TlsOptions, init,
@@ -77,6 +78,18 @@ fn local(port: u16) -> SocketAddr {
 
 fn client(options: RemoteOptions) -> RemoteClient<Counter> {
     RemoteClient::new(options).unwrap()
+}
+
+#[test]
+fn servers_have_only_group_zero() {
+    let folder = tempfile::tempdir().unwrap();
+    let nodes = Nodes::new(folder.path(), None);
+    let _servers = nodes.start_all(|_| {});
+    let missing = client(nodes.options()).to_async().group(GroupId(1));
+    let refused = ClusterClient::propose(&missing, &Serde(1)).wait();
+    assert!(matches!(refused, Err(TaskError::Refused(_))), "{refused:?}");
+    let first = missing.group(GroupId(0));
+    assert_eq!(ClusterClient::propose(&first, &Serde(2)).wait(), Ok(2));
 }
 
 #[test]

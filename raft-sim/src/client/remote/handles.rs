@@ -104,7 +104,7 @@ pub struct Pending<S: RemoteMachine, T> {
 enum Progress {
     /// The number of a call that its client executes.
     Call(usize),
-    /// No host has the group. The call fails at this time of the environment.
+    /// No host has the group. The refusal arrives at this time of the environment.
     NoGroup(Time),
 }
 
@@ -301,7 +301,7 @@ impl<S: RemoteMachine> RemoteClient<S> {
         self.any_group(group)
     }
 
-    /// Does the same for any group. Calls to a missing one fail, as with real hosts.
+    /// Does the same for any group. Calls to a missing one are refused, as by real hosts.
     pub(super) fn any_group(&self, group: GroupId) -> Self {
         let key = self.cluster.site.borrow().key(group);
         Self {
@@ -415,7 +415,7 @@ impl<S: RemoteMachine> RemoteClient<S> {
         let progress = if exists {
             Progress::Call(self.begin(kind))
         } else {
-            Progress::NoGroup(self.environment().now() + self.timeout.max(WAY))
+            Progress::NoGroup(self.environment().now() + WAY.times(2))
         };
         Pending {
             cluster: self.cluster.clone(),
@@ -498,7 +498,7 @@ impl<S: RemoteMachine, T> Pending<S, T> {
             Progress::Call(number) => self.cluster.site.borrow().calls[&number].outcome.clone()?,
             Progress::NoGroup(end) if self.cluster.environment.now() < end => return None,
             Progress::NoGroup(end) => {
-                (end, Err(TaskError::NotDone("no host has the group".into())))
+                (end, Err(TaskError::Refused("no host has the group".into())))
             }
         };
         let unreadable = || TaskError::ReplyLost("the client cannot read the reply".into());

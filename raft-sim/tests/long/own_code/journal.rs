@@ -31,6 +31,8 @@ enum Bug {
     IgnoresFailedWrite,
     /// It repeats a failed sync, and takes the second for a success.
     RepeatsFailedSync,
+    /// Its destructor panics if it was opened with a journal.
+    PanicsWhenClosed,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -218,6 +220,8 @@ impl Store {
 
 impl Drop for Store {
     fn drop(&mut self) {
+        let has_bug = self.design.bug == Some(Bug::PanicsWhenClosed);
+        assert!(!has_bug || self.valid_bytes == 0, "cannot close the store");
         if self.design.panics && !std::thread::panicking() {
             self.replace("closed", &[1; 64]).unwrap();
         }
@@ -343,7 +347,18 @@ fn a_store_may_panic_after_an_error() {
         panics: true,
         ..CORRECT
     };
-    simulation(design).without_nodes().check(0..3);
+    simulation(design).without_nodes().check(seeds_to_pass(3));
+}
+
+#[test]
+fn a_destructor_may_panic_only_after_an_error() {
+    let design = Design {
+        bug: Some(Bug::PanicsWhenClosed),
+        has_errors: true,
+        ..CORRECT
+    };
+    let violation = simulation(design).without_nodes().run(0).violation.unwrap();
+    assert!(violation.text.contains("cannot close"), "{violation}");
 }
 
 /// A store that rewrote a growing state took minutes for one seed.

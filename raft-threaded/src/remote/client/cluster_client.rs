@@ -54,13 +54,14 @@ where
     }
 
     fn group(&self, group: GroupId) -> Self {
-        let is_same = self.0.group.unwrap_or(GroupId(0)) == group;
-        Self(if is_same {
-            self.0.clone()
-        } else {
-            // A program may name the group again for each call, and `requests_max` must still apply.
-            self.0.for_group(group, self.0.driver.count_of(group))
-        })
+        let named = (self.0.is_for_hosts || group != GroupId(0)).then_some(group);
+        if named == self.0.group {
+            return self.clone();
+        }
+        // A program may name the group again for each call, and `requests_max` must still apply.
+        let mut client = self.0.for_group(group, self.0.driver.count_of(group));
+        client.group = named;
+        Self(client)
     }
 
     fn with_timeout(&self, timeout: Span) -> Self {

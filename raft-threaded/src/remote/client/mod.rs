@@ -69,6 +69,8 @@ pub struct RemoteClient<S> {
     driver: Arc<Handle>,
     timeout: Duration,
     group: Option<GroupId>,
+    /// Whether its options were for hosts. Requests to servers name no group.
+    is_for_hosts: bool,
     /// The requests of this client and its clones without a reply.
     waiting: Arc<AtomicUsize>,
     /// Whether its requests are a subscriber's polls for events, which do not count for `requests_max`.
@@ -142,6 +144,7 @@ impl<S> RemoteClient<S> {
             driver: Arc::new(driver),
             timeout,
             group,
+            is_for_hosts,
             waiting: Arc::default(),
             is_subscriber: false,
             machine: PhantomData,
@@ -208,6 +211,7 @@ impl<S> RemoteClient<S> {
             driver: Arc::clone(&self.driver),
             timeout,
             group: self.group,
+            is_for_hosts: self.is_for_hosts,
             waiting: Arc::clone(&self.waiting),
             is_subscriber: false,
             machine: PhantomData,

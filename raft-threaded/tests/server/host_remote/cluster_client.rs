@@ -1,5 +1,7 @@
 //! One function makes each call of `ClusterClient`, on real hosts and on simulated ones.
 
+use std::net::TcpListener;
+
 use raft_core::remote::{ClusterClient, TaskError};
 use raft_core::replica::{Command, Described, Filter, Simple};
 use raft_core::{GroupId, NodeId, Span};
@@ -35,6 +37,9 @@ async fn use_two_groups(first: impl ClusterClient<Simple<List>>) -> Result<(), T
         .map(|event| Described::<u64>::decode(&event.value).unwrap().0);
     assert_eq!(Vec::from_iter(values), [20]);
 
+    let missing = first.group(GroupId(9)).propose(&Described(1)).await;
+    assert!(matches!(missing, Err(TaskError::Refused(_))), "{missing:?}");
+
     let before = first.now();
     let pause = Span::from_millis(5);
     first.sleep(pause).await;
@@ -52,18 +57,8 @@ fn real_and_simulated_hosts_give_the_same_results() {
     let task = runtime.spawn(use_two_groups(client.clone()));
     runtime.block_on(task).unwrap().unwrap();
 
-    let missing = client.group(GroupId(9)).with_timeout(Span::from_millis(50));
-    let result = runtime.block_on(ClusterClient::propose(&missing, &Described(1)));
-    assert!(
-        matches!(result, Err(TaskError::NotDone(_) | TaskError::Unknown(_))),
-        "{result:?}"
-    );
-
     let simulation = ClientSimulation::new(|environment: &Environment| {
         let hosts = environment.remote_hosts(2, || List::at(NodeId(1)));
-        let missing = ClusterClient::group(&hosts.client(), GroupId(9));
-        let result = missing.propose(&Described(1)).wait();
-        assert!(matches!(result, Err(TaskError::NotDone(_))), "{result:?}");
         let result = environment.block_on(use_two_groups(hosts.client()));
         result.map_err(|error| error.to_string())
     });
@@ -75,8 +70,10 @@ fn calls_that_each_name_their_group_share_its_limit() {
     let hosts = Hosts::start(1, false);
     let mut options = hosts.options(0);
     options.requests_max = 1;
+    // This address never answers, so the calls wait.
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    options.nodes = vec![silent.local_addr().unwrap().to_string()];
     let client = Lists::new(options).unwrap().to_async();
-    // No host has these groups, so their calls wait.
     let propose = |group| ClusterClient::propose(&client.group(GroupId(group)), &Described(1));
     let _waiting = [propose(8), propose(9)];
     let refused = propose(8).wait().unwrap_err();
