@@ -412,10 +412,13 @@ fn a_compaction_after_many_batches_without_a_restart_is_interrupted() {
             has_journal: false,
             ..CORRECT
         };
-        assert_found(
-            design,
-            SEEDS_TO_FIND_SCALED,
-            "unsynced data of `checkpoint`",
+        // To shrink so long a run would take minutes in a debug build.
+        let violation = (0..SEEDS_TO_FIND_SCALED)
+            .find_map(|seed| simulation(design).run(seed).violation)
+            .unwrap();
+        assert!(
+            violation.text.contains("unsynced data of `checkpoint`"),
+            "{violation}"
         );
     }
 }

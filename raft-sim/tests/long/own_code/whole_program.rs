@@ -166,12 +166,12 @@ fn a_shrunk_story_has_fewer_calls_than_the_run_and_shows_events_as_values() {
     let shrunk = (0..SEEDS_TO_FIND)
         .find_map(|seed| simulation.shrink(seed))
         .unwrap();
-    let payments = shrunk.story.matches("Pay(").count();
+    let whole = simulation.run(shrunk.seed).unwrap_err();
+    let is_short = 3 * shrunk.story.lines().count() <= whole.story.lines().count();
     assert!(
-        payments <= 5 && shrunk.story.contains("are left out"),
+        is_short && shrunk.story.contains("are left out"),
         "{shrunk}"
     );
-    let whole = simulation.run(shrunk.seed).unwrap_err();
     assert!(
         !whole.story.contains("are left out") && whole.story.contains("[paid: "),
         "{whole}"
