@@ -89,7 +89,7 @@ fn servers_have_only_group_zero() {
     let refused = ClusterClient::propose(&missing, &Serde(1)).wait();
     assert!(matches!(refused, Err(TaskError::Refused(_))), "{refused:?}");
     let first = missing.group(GroupId(0));
-    assert_eq!(ClusterClient::propose(&first, &Serde(2)).wait(), Ok(2));
+    assert_eq!(ClusterClient::propose(&first, &Serde(2)).wait(), Ok((2, 1)));
 }
 
 #[test]
