@@ -56,8 +56,8 @@ pub trait ClusterClient<S: StateMachine>: Clone {
     /// Returns a position at or after all acknowledged commands.
     fn position(&self) -> Self::Call<Position>;
 
-    /// Returns the next [events](crate::guide::watching) after a position. Go on from the end of the
-    /// batch, which is empty after about a second without news.
+    /// Returns the next events after a position. Go on from the end of the batch, which is empty
+    /// after about a second without news.
     ///
     /// After a [`TaskError`], nothing was missed. A [`WatchRefusal`] means that no node has the
     /// events: read the state again, with its position.
