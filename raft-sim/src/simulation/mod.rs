@@ -147,7 +147,7 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     /// The longest faults then outlast your election and request timeouts, if [`Simulation::time`] allows that. The seed
     /// of each run replaces that of the options, and may draw priorities. About half of the seeds lower
     /// `snapshot_log_bytes`, `compact_keep_bytes` and `compact_wait_bytes_max`, so that short runs have snapshots.
-    /// `disk_stall_timeout` and `catch_up_timeout` are at most 1,000 election timeouts.
+    /// `request_timeout`, `disk_stall_timeout` and `catch_up_timeout` are at most 1,000 election timeouts.
     ///
     /// # Panics
     ///

@@ -226,12 +226,9 @@ impl<S: Machine + 'static> Run<S> {
 
     fn make_state_large(&mut self, failing_percent: u64) {
         let cost = Span(COST_FACTOR * self.patience().0);
-        // A node can serve if it is less than a request timeout behind. With a very long one, a
-        // backlog may therefore delay a command for longer than the checks wait.
-        let tolerates_backlog = self.plan.options.request_timeout > self.patience();
         self.cluster.state_costs = StateCosts {
             restore: cost,
-            replay: if tolerates_backlog { Span(0) } else { cost },
+            replay: cost,
             failing_percent,
             ..StateCosts::default()
         };

@@ -269,7 +269,9 @@ impl<S: Machine + 'static> Run<S> {
         let chunks = self.large_snapshot_bytes() / self.plan.options.snapshot_chunk_bytes;
         let elections = ELECTION_TIMEOUTS * self.longest_timeout().0;
         // Drawn timeouts are a few election timeouts, but those of a program may be much longer.
-        let stalls = 2 * self.plan.options.disk_stall_timeout.0 * u64::from(self.has_user_options);
+        let options = &self.plan.options;
+        let longest = options.disk_stall_timeout.max(options.request_timeout);
+        let stalls = 2 * longest.0 * u64::from(self.has_user_options);
         Span(elections + stalls + (entries + chunks) * each + self.transfers().0)
     }
 

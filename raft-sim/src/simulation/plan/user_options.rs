@@ -12,7 +12,7 @@ use crate::world::WAL_OPTIONS;
 const TIMEOUT_MIN: Span = Span::from_millis(20);
 /// The shortest drawn election timeout, which all drawn networks suit.
 const DRAWN_TIMEOUT_MIN: u64 = 150 * MILLI;
-/// The longest timeout for a stalled disk or a round of catching up, in election timeouts.
+/// The longest timeout for a request, a stalled disk or a round of catching up, in election timeouts.
 const WAITED_TIMEOUTS_MAX: u64 = 1_000;
 /// The duration of the longest drawn fault.
 const DRAWN_FAULT_MAX: u64 = 10 * SECOND;
@@ -47,6 +47,7 @@ impl Plan {
         }
         // Runs wait for these timeouts, which a program may have turned off.
         let longest = options.election_timeout.times(WAITED_TIMEOUTS_MAX);
+        options.request_timeout = options.request_timeout.min(longest);
         options.disk_stall_timeout = options.disk_stall_timeout.min(longest);
         options.catch_up_timeout = options.catch_up_timeout.min(longest);
         self.options = options;

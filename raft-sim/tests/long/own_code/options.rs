@@ -142,8 +142,8 @@ fn a_single_long_timeout_or_small_limit_is_no_violation() {
             ..usual
         },
     ];
-    // Seed 100 replaces the only voter, whose successor has a backlog.
-    for seed in seeds_to_pass(4).chain([100]) {
+    // In the last two seeds, a change of members takes longer than some elections.
+    for seed in seeds_to_pass(4).chain([100, 116]) {
         let options = cases[usize::try_from(seed % 4).unwrap()];
         let simulation = Simulation::new(Reception::new(0, None)).options(options);
         let simulation = simulation.time(Span::from_millis(3_000));

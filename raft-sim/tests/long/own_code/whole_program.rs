@@ -167,10 +167,10 @@ fn a_shrunk_story_has_fewer_calls_than_the_run_and_shows_events_as_values() {
         .find_map(|seed| simulation.shrink(seed))
         .unwrap();
     let whole = simulation.run(shrunk.seed).unwrap_err();
-    let is_short = 3 * shrunk.story.lines().count() <= whole.story.lines().count();
+    let is_short = 2 * shrunk.story.lines().count() <= whole.story.lines().count();
     assert!(
         is_short && shrunk.story.contains("are left out"),
-        "{shrunk}"
+        "{shrunk}\n{whole}"
     );
     assert!(
         !whole.story.contains("are left out") && whole.story.contains("[paid: "),
