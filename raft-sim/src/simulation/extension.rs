@@ -36,6 +36,8 @@ pub(super) struct Extension {
     store_changes_min: u64,
     /// The most that it gets while it has not written, or some of its writes were not interrupted.
     store_changes_max: u64,
+    /// The number of changes within which a write counts as frequent, in a search for rarer ones.
+    pub(super) frequent_changes: Option<u64>,
 }
 
 impl Extension {
@@ -45,20 +47,38 @@ impl Extension {
         added_min: 8,
         store_changes_min: 0,
         store_changes_max: 0,
+        frequent_changes: None,
     };
 
     pub(super) const fn of_seed(seed: u64) -> Self {
-        let (store_changes_min, store_changes_max) = match seed % 16 {
-            11 => (16_000, 64_000),
-            3 | 7 | 15 => (4_000, 64_000),
-            5 | 13 => (0, 64_000),
-            _ => (0, 4_000),
-        };
-        Self {
+        let ordinary = Self {
             requests: REQUESTS_MIN,
             added_min: 0,
-            store_changes_min,
-            store_changes_max,
+            store_changes_min: 0,
+            store_changes_max: 4_000,
+            frequent_changes: None,
+        };
+        let patient = Self {
+            store_changes_max: 64_000,
+            ..ordinary
+        };
+        let long = Self {
+            store_changes_min: 4_000,
+            ..patient
+        };
+        match seed % 16 {
+            5 | 13 => patient,
+            7 | 15 => long,
+            3 => Self {
+                frequent_changes: Some(REQUESTS_MIN),
+                ..long
+            },
+            11 => Self {
+                store_changes_min: 16_000,
+                frequent_changes: Some(4_000),
+                ..long
+            },
+            _ => ordinary,
         }
     }
 
@@ -77,15 +97,6 @@ impl Extension {
         } else {
             Self::SHORT
         }
-    }
-}
-
-/// Returns the number of changes within which a write counts as frequent, if this seed searches for rarer ones.
-pub(super) const fn frequent_changes(seed: u64) -> Option<u64> {
-    match seed % 16 {
-        3 => Some(REQUESTS_MIN),
-        11 => Some(4_000),
-        _ => None,
     }
 }
 

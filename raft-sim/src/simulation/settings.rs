@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use raft_core::{Bytes, GroupId, Options, Span};
 
-use super::extension::{Extension, frequent_changes};
+use super::extension::Extension;
 use super::plan::profile::Profile;
 use super::plan::{Plan, Scope};
 use crate::workload::Hooks;
@@ -134,7 +134,8 @@ impl Settings {
             program,
             disk_traits: plan.disk_traits(),
             checks_images: true,
-            frequent_changes: frequent_changes(plan.seed)
+            frequent_changes: Extension::of_seed(plan.seed)
+                .frequent_changes
                 .filter(|_| self.has_nodes && !self.is_fuzzed()),
         }
     }

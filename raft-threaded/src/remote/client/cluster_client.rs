@@ -59,9 +59,7 @@ where
             return self.clone();
         }
         // A program may name the group again for each call, and `requests_max` must still apply.
-        let mut client = self.0.for_group(group, self.0.driver.count_of(group));
-        client.group = named;
-        Self(client)
+        Self(self.0.for_group(named, self.0.driver.count_of(group)))
     }
 
     fn with_timeout(&self, timeout: Span) -> Self {

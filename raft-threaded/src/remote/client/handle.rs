@@ -36,30 +36,30 @@ const DROP_WAIT: Duration = Duration::from_millis(200);
 pub(crate) type Done = Box<dyn FnOnce(Result<Reply, TaskError>) + Send>;
 
 /// The error that a caller wants.
-pub(super) trait CallError: Send + 'static {
+pub(super) trait FromTaskError: Send + 'static {
     fn of(error: TaskError, timeout: Duration) -> Self;
 }
 
-impl CallError for RemoteError {
+impl FromTaskError for RemoteError {
     fn of(error: TaskError, timeout: Duration) -> Self {
         Self::of(error, timeout)
     }
 }
 
-impl CallError for TaskError {
+impl FromTaskError for TaskError {
     fn of(error: TaskError, _: Duration) -> Self {
         error
     }
 }
 
 /// The driver's end of a request whose reply is awaited. It reports an error if the driver drops it.
-pub(super) struct Answered<T, E: CallError> {
+pub(super) struct Answered<T, E: FromTaskError> {
     /// The place for the result, until that is there.
     pub(super) outcome: Option<Arc<Outcome<T, E>>>,
     pub(super) timeout: Duration,
 }
 
-impl<T, E: CallError> Answered<T, E> {
+impl<T, E: FromTaskError> Answered<T, E> {
     /// Stores the result for the waiting caller. Only the first call has an effect.
     pub(super) fn with(&mut self, result: Result<T, TaskError>) {
         if let Some(outcome) = self.outcome.take() {
@@ -69,7 +69,7 @@ impl<T, E: CallError> Answered<T, E> {
     }
 }
 
-impl<T, E: CallError> Drop for Answered<T, E> {
+impl<T, E: FromTaskError> Drop for Answered<T, E> {
     /// Stores an error if there is no result yet: the driver's thread or the code that decodes the reply has panicked. It also runs
     /// for a request that was never sent, and `RemoteClient::pend` then replaces the error.
     fn drop(&mut self) {

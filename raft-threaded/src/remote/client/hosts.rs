@@ -52,7 +52,7 @@ impl RemoteHosts {
     /// without a leader takes no places from others.
     #[must_use]
     pub fn group<S>(&self, group: GroupId) -> RemoteClient<S> {
-        self.0.for_group(group, Arc::default())
+        self.0.for_group(Some(group), Arc::default())
     }
 
     /// Returns an administrator of all groups. Each procedure runs on a host that reaches the most

@@ -23,7 +23,7 @@ use raft_core::replica::{Command, Filter, Position, Stale, StateMachine};
 use raft_core::{Consistency, GroupId};
 use serde::Serialize;
 
-use self::handle::{Answered, CallError, Caller, Done, Handle, Submission};
+use self::handle::{Answered, Caller, Done, FromTaskError, Handle, Submission};
 use self::watch::Remote;
 use super::options::RemoteOptions;
 use crate::base::clock::span;
@@ -197,9 +197,9 @@ impl<S> RemoteClient<S> {
     }
 
     /// Returns a client of a group, whose requests count in `waiting`.
-    fn for_group<T>(&self, group: GroupId, waiting: Arc<AtomicUsize>) -> RemoteClient<T> {
+    fn for_group<T>(&self, group: Option<GroupId>, waiting: Arc<AtomicUsize>) -> RemoteClient<T> {
         RemoteClient {
-            group: Some(group),
+            group,
             waiting,
             ..self.share(self.timeout)
         }
@@ -249,7 +249,7 @@ impl<S> RemoteClient<S> {
     }
 
     /// Starts a request whose reply can be awaited. `read` decodes it on the thread that serves all clones.
-    fn pend<T: Send + 'static, E: CallError>(
+    fn pend<T: Send + 'static, E: FromTaskError>(
         &self,
         task: Task,
         read: impl FnOnce(Reply) -> Result<T, TaskError> + Send + 'static,
