@@ -21,7 +21,7 @@ use crate::workload::Workload;
 use crate::world::Network;
 
 /// With the default interval, most events of a run would be the heartbeats in its pauses.
-const HEARTBEAT_INTERVAL: Span = Span::from_millis(250);
+const HEARTBEAT_INTERVAL: Span = Span::from_millis(500);
 
 const UPGRADE_STEPS: [AdminCommand; 4] = [
     AdminCommand::Install { version: 1 },
