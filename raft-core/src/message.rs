@@ -147,8 +147,8 @@ pub enum Body {
         /// The guarantee that the read needs.
         consistency: Consistency,
     },
-    /// The reply to a forwarded read. The leader sends it after it has confirmed its leadership in a later round, or
-    /// while it has a lease.
+    /// The reply to a forwarded read. The leader sends it at once if it has a lease, or is a
+    /// majority together with the sender. Otherwise it confirms its leadership in a later round.
     ForwardReadReply {
         /// The index to apply before the read; `None` if the sender is not the leader or has too many pending reads.
         index: Option<Index>,

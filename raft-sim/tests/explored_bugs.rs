@@ -104,7 +104,7 @@ const SNAPSHOT_AND_REMOVAL: (&str, Bounds) = (
     },
 );
 
-const CAUGHT: [(Bug, (&str, Bounds)); 25] = [
+const CAUGHT: [(Bug, (&str, Bounds)); 26] = [
     (Bug::E01, DISKS),
     (Bug::E02, DISKS),
     (Bug::E08, DISKS),
@@ -123,6 +123,7 @@ const CAUGHT: [(Bug, (&str, Bounds)); 25] = [
     (Bug::R02, READ),
     (Bug::R03, READ),
     (Bug::R04, READ),
+    (Bug::R26, READ),
     (Bug::R09, ELECTIONS),
     (Bug::D01, DISKS),
     (Bug::T05, ELECTIONS),

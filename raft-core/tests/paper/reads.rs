@@ -5,6 +5,7 @@ use raft_core::{
     RoleKind, Session, Span, Term,
 };
 
+use super::group::{Group, add_learner, remove};
 use super::subject::{
     Subject, append, bodies, heartbeat, id, log, member, outcomes, read_of, round_of, sent, session,
 };
@@ -41,6 +42,101 @@ fn a_heartbeat_round_before_a_read_does_not_confirm_it() {
     assert_eq!(outcomes(&subject.heartbeat_reply(2, earlier, 1)), []);
     let ready = subject.heartbeat_reply(2, own, 1);
     assert_eq!(outcomes(&ready), [(1, Outcome::ReadReady(Index(1)))]);
+}
+
+/// Gives a leader the request of a member in a term. Returns the index of an immediate reply.
+fn forward(subject: &mut Subject, from: u64, term: u64) -> Option<u64> {
+    let consistency = Consistency::Linearizable;
+    let said = subject.receive(from, term, session(term), Body::ForwardRead { consistency });
+    bodies(&said).into_iter().find_map(|body| {
+        let Body::ForwardReadReply { index } = body else {
+            return None;
+        };
+        Some(index?.0)
+    })
+}
+
+// Rule S38; bug R27.
+#[test]
+fn a_forwarded_read_needs_no_round_if_its_sender_is_a_majority_with_the_leader() {
+    for (voters, expected) in [(2, Some(1)), (3, Some(1)), (4, None), (5, None)] {
+        let mut subject = Subject::new(voters);
+        subject.elect();
+        for peer in 2..=voters {
+            subject.matched(peer, 1);
+        }
+        assert_eq!(forward(&mut subject, 2, 1), expected, "{voters} voters");
+    }
+}
+
+// Rule S37; bug R26.
+#[test]
+fn a_forwarded_read_waits_for_the_first_commit_and_needs_the_current_term() {
+    let state = HardState {
+        term: Term(1),
+        ..HardState::default()
+    };
+    let mut subject = Subject::restored(3, state, log(&[(1, 1)]));
+    subject.elect();
+    assert_eq!(forward(&mut subject, 2, 2), None);
+    subject.matched(2, 2);
+    assert_eq!(forward(&mut subject, 2, 1), None);
+    assert_eq!(forward(&mut subject, 2, 2), Some(2));
+}
+
+/// The request may be older than an election that the leader has missed.
+// Rule S38.
+#[test]
+fn a_forwarded_read_confirms_no_other_read_and_gives_no_lease() {
+    let options = Options {
+        lease_promise: Options::default().election_timeout,
+        ..Options::default()
+    };
+    let mut subject = Subject::with(3, options);
+    subject.elect();
+    subject.matched(2, 1);
+    read(&mut subject, 1);
+    let age = subject.node.staleness(subject.now);
+    let consistency = Consistency::Linearizable;
+    let said = subject.receive(2, 1, session(1), Body::ForwardRead { consistency });
+    assert_eq!(outcomes(&said), []);
+    let said = subject.settle(Input::Read {
+        request: RequestId(2),
+        consistency: Consistency::Lease,
+    });
+    assert_eq!(outcomes(&said), []);
+    assert_eq!(subject.node.staleness(subject.now), age);
+}
+
+/// Returns whether a read at a node needs a round of heartbeats.
+fn needs_round(group: &mut Group, node: u64) -> bool {
+    group.sent.clear();
+    group.input(node, read_of(RequestId(1_000 + node)));
+    group.was_sent(|body| matches!(body, Body::Heartbeat { .. })) > 0
+}
+
+// Rule S38.
+#[test]
+fn a_read_at_a_learner_needs_a_round() {
+    let mut group = Group::led(3);
+    group.add_outsider(4);
+    group.changes(1, &[add_learner(4)]);
+    group.pass(Span::from_millis(1_000));
+    assert_eq!(group.learners(4), [4]);
+    assert!(needs_round(&mut group, 4));
+    assert!(!needs_round(&mut group, 2));
+}
+
+// Rule S38.
+#[test]
+fn in_a_joint_configuration_the_sender_must_be_a_majority_with_the_leader_in_both_sets() {
+    let mut group = Group::led(3);
+    // The joint configuration is appended, and no follower acknowledges it.
+    group.lose = |envelope| matches!(envelope.body, Body::AppendEntries { .. });
+    group.changes(1, &[remove(3)]);
+    assert!(group.configuration(1).is_joint());
+    assert!(needs_round(&mut group, 3));
+    assert!(!needs_round(&mut group, 2));
 }
 
 #[test]
@@ -221,9 +317,10 @@ fn the_number_of_forwarded_reads_at_a_leader_is_limited() {
         requests_max: 2,
         ..Options::default()
     };
-    let mut subject = Subject::with(3, options);
+    let mut subject = Subject::with(5, options);
     subject.elect();
     subject.matched(2, 1);
+    subject.matched(3, 1);
     for counter in 1..=3 {
         let question = Session {
             counter,

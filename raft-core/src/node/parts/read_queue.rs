@@ -1,6 +1,6 @@
 //! Decides when a leader may answer linearizable reads without a log entry (dissertation §6.4).
 //!
-//! Invariant: a read is confirmed only by a majority's replies to a round of heartbeats that began after the read was
+//! Invariant: a queued read is confirmed only by a majority's replies to a round of heartbeats that began after the read was
 //! requested (S38).
 
 use alloc::collections::VecDeque;

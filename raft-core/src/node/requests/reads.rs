@@ -1,7 +1,8 @@
 //! Requests for linearizable reads: admitted, forwarded to the leader, and answered with the index
 //! that the state must have reached. `read_queue` decides when a leader may answer without a lease.
 //!
-//! Invariant: the index of a read covers the leader's first entry of its term (S37).
+//! Invariant: the index of a read covers the leader's first entry of its term (S37). A forwarded
+//! request confirms only its own reads (S38).
 
 use alloc::vec::Vec;
 
@@ -9,12 +10,25 @@ use crate::action::{Outcome, Refusal};
 use crate::event::Consistency;
 use crate::message::{Body, Envelope, Session};
 use crate::node::Node;
+use crate::node::parts::leader_view::{LeaderView, is_majority};
 use crate::node::parts::read_queue::ReadQueue;
 use crate::types::{Index, Member, RequestId};
 
 use super::outgoing::{Kind, Sent};
 use super::table::{Asker, Standing, Ticket};
 use super::vacancy::Route;
+
+impl LeaderView<'_> {
+    /// Returns whether a request that `sender` has made in this term confirms its own reads.
+    ///
+    /// The sender had this term after those reads began, and the leader still has it. If the two
+    /// are a majority, no later leader was elected before the reads began. The request may have
+    /// been under way for any time, so it says nothing about other reads, rounds or leases.
+    fn is_confirmed_by(&self, sender: Member) -> bool {
+        let confirms = |member| member == self.me || member == sender;
+        self.knows_commit_index() && is_majority(self.log.configuration(), confirms)
+    }
+}
 
 impl Node {
     pub(in crate::node) fn on_read(&mut self, request: RequestId, consistency: Consistency) {
@@ -154,11 +168,11 @@ impl Node {
             return;
         }
         let is_current = session.term == self.hard_state.term;
-        if is_current
-            && self
-                .leader_view()
-                .is_some_and(|view| view.may_answer_now(consistency))
-        {
+        let is_confirmed = |view: LeaderView<'_>| {
+            view.may_answer_now(consistency)
+                || (envelope.term == view.term && view.is_confirmed_by(origin))
+        };
+        if is_current && self.leader_view().is_some_and(is_confirmed) {
             self.send_read_index(origin, session, self.log.commit_index);
             return;
         }

@@ -24,7 +24,7 @@ pub struct Bounds {
     pub crashes: u8,
     /// Writes for which a node does not wait. All other writes are durable immediately.
     pub slow_writes: u8,
-    /// Reads requested from leaders; at most 1.
+    /// Reads requested from leaders or their followers; at most 1.
     pub reads: u8,
     /// Leadership transfers.
     pub transfers: u8,

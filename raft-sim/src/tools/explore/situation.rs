@@ -272,11 +272,13 @@ impl<'a> Walker<'a> {
             if has_new {
                 add(Cause::Asked(Wish::Snapshot));
             }
+            if leads || follows {
+                add(Cause::Asked(Wish::Read));
+            }
             if leads {
                 let command = from.spent.of(Bounded::Command) + 1;
                 add(Cause::Deserted);
                 add(Cause::Asked(Wish::Command(command)));
-                add(Cause::Asked(Wish::Read));
                 let others = (0..nodes).filter(|other| usize::from(*other) != node);
                 others.for_each(|other| add(Cause::Asked(Wish::Transfer(other))));
                 (0..nodes).for_each(|other| add(Cause::Asked(Wish::Removal(other))));
