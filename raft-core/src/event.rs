@@ -216,7 +216,8 @@ pub enum Input {
     /// behalf. A leader then sends it the commit index without waiting for the next heartbeat. No driver has to report
     /// this.
     CommitAwaited {
-        /// The peer.
+        /// The peer. The leader's own member stands for all peers, and only keeps a leader on a
+        /// [host](crate::groups) from deferring its next heartbeats.
         peer: Member,
     },
     /// The link to the host of a peer has changed, or the peer's claim. A leader also gets its own claim. While claims

@@ -144,9 +144,7 @@ impl Node {
             Input::LogRead { ticket, outcome } => self.on_log_read(ticket, outcome),
             Input::PeerUnreachable { peer } => self.on_peer_unreachable(peer),
             Input::PeerDown { peer } => self.on_peer_down(peer),
-            Input::CommitAwaited { peer } => {
-                self.role.notify_on_commit(peer, self.log.commit_index)
-            }
+            Input::CommitAwaited { peer } => self.on_commit_awaited(peer),
             Input::StorageFailed => self.halt(HaltReason::StorageFailed),
             Input::StorageFull => self.on_storage_full(),
             Input::StorageAvailable => self.on_storage_available(),

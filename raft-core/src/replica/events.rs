@@ -13,6 +13,7 @@ use core::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::event::{Event, Input};
 use crate::types::{ClusterId, GroupId, Identity, Index, Span, Time};
 
 use super::machine::outbox::take_events;
@@ -404,6 +405,7 @@ impl<S: StateMachine> Replica<S> {
             return;
         }
         let start = log.start;
+        let latest = log.latest();
         let after = |index, events| Position {
             index,
             events,
@@ -421,6 +423,22 @@ impl<S: StateMachine> Replica<S> {
             })
         });
         log.extend(events, after(self.applied, u32::MAX));
+        if log.latest() != latest {
+            self.share_commit();
+        }
+    }
+
+    /// Keeps a leader with claims from deferring the notice of this commit, because its peers may
+    /// have subscribers.
+    fn share_commit(&mut self) {
+        let peer = self.node.identity().member;
+        if self.node.may_defer_notices() {
+            let input = Input::CommitAwaited { peer };
+            self.node.handle(Event {
+                at: self.now,
+                input,
+            });
+        }
     }
 
     /// Forgets all events, because the state was replaced or cannot be trusted.

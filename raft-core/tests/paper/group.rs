@@ -80,6 +80,10 @@ impl Group {
         self.nodes[&node].status().role
     }
 
+    pub(crate) fn commit_index(&self, node: u64) -> u64 {
+        self.nodes[&node].status().commit_index.0
+    }
+
     pub(crate) fn leader(&self) -> Option<u64> {
         let leaders = self
             .nodes

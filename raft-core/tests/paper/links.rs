@@ -42,14 +42,60 @@ fn a_claimed_peer_gets_the_next_heartbeat_only_if_it_has_answered_the_latest() {
     }
 }
 
-/// Otherwise one sick host would keep thousands of idle groups busy on the healthy ones.
-#[test]
-fn an_idle_leader_rarely_sends_heartbeats_to_a_peer_that_takes_no_entries() {
+/// Returns an idle group whose nodes all have their claims.
+fn idle_group() -> Group {
     let mut group = Group::led(3);
     for node in 1..=3 {
         group.input(1, claim(node, group.now));
         group.input(node, claim(1, group.now));
     }
+    group.pass(SECOND.times(2));
+    group.sent.clear();
+    group
+}
+
+fn heartbeats(group: &Group) -> usize {
+    group.was_sent(|body| matches!(body, Body::Heartbeat { .. }))
+}
+
+/// Each command took a round of heartbeats to announce its commit: eight messages instead of four.
+#[test]
+fn occasional_commands_share_the_notice_of_their_commit() {
+    let mut group = idle_group();
+    for _ in 0..40 {
+        group.propose(1);
+        group.pass(Span::from_millis(100));
+    }
+    assert!(heartbeats(&group) <= 2 * 9, "{}", heartbeats(&group));
+    group.pass(Span::from_millis(500));
+    assert_eq!([2, 3].map(|node| group.commit_index(node)), [41, 41]);
+    group.sent.clear();
+    group.pass(SECOND.times(4));
+    assert_eq!(group.sent, []);
+}
+
+#[test]
+fn only_a_notice_that_follows_another_and_that_nobody_awaits_is_deferred() {
+    let soon = Span::from_millis(60);
+    let mut group = idle_group();
+    group.propose(1);
+    group.pass(soon);
+    assert_eq!(group.commit_index(2), 2, "the first command");
+    group.propose(1);
+    group.pass(soon);
+    assert_eq!(group.commit_index(2), 2, "the second command");
+
+    // The append with the commit index is lost, so only a heartbeat can tell it.
+    group.lose = |envelope| matches!(envelope.body, Body::AppendEntries { .. });
+    group.input(1, Input::CommitAwaited { peer: member(2) });
+    group.pass(soon);
+    assert_eq!(group.commit_index(2), 3, "an awaited command");
+}
+
+/// Otherwise one sick host would keep thousands of idle groups busy on the healthy ones.
+#[test]
+fn an_idle_leader_rarely_sends_heartbeats_to_a_peer_that_takes_no_entries() {
+    let mut group = idle_group();
     group.lose =
         |envelope| envelope.to == member(3) && matches!(envelope.body, Body::AppendEntries { .. });
     group.propose(1);

@@ -18,11 +18,13 @@ use crate::types::{Index, Member, Round, Span, Time};
 
 /// Election timeouts between the heartbeats of a group that is idle apart from an unhealthy member.
 const UNHEALTHY_TIMEOUTS: u64 = 8;
+/// Election timeouts between two rounds that only announce the commit of commands.
+const NOTICE_TIMEOUTS: u64 = 2;
 
 /// The pauses between the heartbeats of a leader that has no work of its own.
 #[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
 pub(in crate::node) struct HeartbeatSchedule {
-    /// The time of the last regular heartbeats; never, if a link has changed since.
+    /// The time of the last regular heartbeats; never, if the next ones must not wait.
     sent: Time,
 }
 
@@ -31,9 +33,33 @@ impl HeartbeatSchedule {
         self.sent = now;
     }
 
-    /// Ends any pause, because a link has changed.
+    /// Ends any pause, because a link has changed or a commit is awaited.
     pub(super) const fn interrupt(&mut self) {
         self.sent = Time::NEVER;
+    }
+
+    /// Returns when a round has to announce that the whole log is committed; never if one has.
+    ///
+    /// Such a round doubles the messages of a single command. In a group that gets commands now and
+    /// then, the next append tells the same for free. So the round waits while the last one is
+    /// recent, unless a peer has a use for it.
+    pub(super) fn commit_notice_due(&self, view: LeaderView<'_>) -> Time {
+        let announced = view.heartbeat_commits.latest;
+        let last = view.log.last().index;
+        if announced == last {
+            return Time::NEVER;
+        }
+        // Elections and changes of the membership go on with what the peers know to be committed.
+        let configured = view.log.configurations.latest_index();
+        let are_commands = view.noop.max(configured) <= announced;
+        // `needed_from` decides about the peers that the last round has not settled.
+        let can_wait = |peer: &Progress| {
+            !peer.is_settled() || (peer.match_index == last && peer.commit_wanted <= announced)
+        };
+        if self.sent == Time::NEVER || !are_commands || !view.peers.values().all(can_wait) {
+            return view.now;
+        }
+        self.sent + view.options.election_timeout.times(NOTICE_TIMEOUTS)
     }
 
     /// Returns from when the peers need heartbeats: now, never while the group is idle, or later if

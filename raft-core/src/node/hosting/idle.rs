@@ -97,6 +97,20 @@ impl Node {
             && self.freshness.awaits().is_none()
     }
 
+    /// Returns whether this node leads with claims, so that its peers may learn of a commit late.
+    pub(crate) fn may_defer_notices(&self) -> bool {
+        self.claim.is_in_force() && self.role.is_leader()
+    }
+
+    /// Tells a peer the commit index at once. For the leader itself, the next round tells all peers.
+    pub(in crate::node) fn on_commit_awaited(&mut self, member: Member) {
+        if member != self.me() {
+            self.role.notify_on_commit(member, self.log.commit_index);
+        } else if let Some(leader) = self.role.as_leader_mut() {
+            leader.heartbeat_schedule.interrupt();
+        }
+    }
+
     /// Returns from when this leader needs its next heartbeats. It is idle if that is never.
     pub(in crate::node) fn heartbeat_needed(&self) -> Time {
         let (Some(leader), Some(view)) = (self.role.as_leader(), self.leader_view()) else {
@@ -105,7 +119,6 @@ impl Node {
         let last = self.log.last().index;
         let is_at_rest = self.claim.is_in_force()
             && self.applicable() == last
-            && leader.heartbeat_commits.latest == last
             && !leader.has_tickets()
             && leader.departures.is_empty()
             && leader.stays_voter
@@ -117,9 +130,12 @@ impl Node {
         if !is_at_rest {
             return self.now;
         }
-        leader
-            .heartbeat_schedule
-            .needed_from(view, &leader.successors)
+        let schedule = &leader.heartbeat_schedule;
+        let notice = schedule.commit_notice_due(view);
+        if notice <= self.now {
+            return self.now;
+        }
+        notice.min(schedule.needed_from(view, &leader.successors))
     }
 
     /// Postpones or stops the heartbeats if claims can replace them. Returns whether it did.

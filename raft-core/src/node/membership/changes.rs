@@ -283,6 +283,8 @@ impl Node {
             Stage::Agreement(id, versions) => {
                 // From now on, new members must know it.
                 self.cold.make_mut().upgrade.note_agreement(versions);
+                // Followers refuse the new commands until they have applied the agreement.
+                self.on_commit_awaited(self.me());
                 self.finish_control(asker, ControlOutcome::Changed(id));
             }
             Stage::Joint => {
