@@ -6,6 +6,7 @@
 //! texts of errors are part of the replies.
 
 mod command;
+mod conflicts;
 pub(crate) mod excerpt;
 pub(crate) mod expiry;
 pub(crate) mod freeing;
@@ -14,6 +15,7 @@ pub(crate) mod image;
 pub(crate) mod key_versions;
 mod map;
 pub(crate) mod projection;
+mod recent_writes;
 mod reply_codec;
 pub(crate) mod scan;
 pub(crate) mod size;
@@ -69,7 +71,8 @@ const FREED_BYTES_MAX: usize = 16 << 20;
 /// | --- | --- |
 /// | 1 | [`KvCommand::Expire`] with a time of day |
 /// | 2 | [`KvCommand::Expire`] with a time of the clock; overdue keys are absent |
-pub(super) const COMMANDS_VERSION: u32 = 2;
+/// | 3 | writes of other keys do not fail [`KvCommand::All`]; images have the recent writes |
+pub(super) const COMMANDS_VERSION: u32 = 3;
 
 /// The keys and values.
 ///
@@ -170,7 +173,7 @@ impl KvStore {
     /// Whether this replica knows that nothing has changed a key since an entry, or since the version that it had then.
     ///
     /// The version may be later if all keys were removed while this one did not exist.
-    pub(super) fn is_unchanged(&self, key: &[u8], since: Index) -> bool {
+    fn is_unchanged(&self, key: &[u8], since: Index) -> bool {
         key_versions::is_unchanged(self.changed(key), since)
     }
 
@@ -195,6 +198,7 @@ impl KvStore {
             Some(keys) => keys.for_each(|key| drop(self.take(key))),
             None => drop(self.execute(KvCommand::FlushAll)),
         }
+        self.versions.forget_recent();
     }
 
     /// Executes a command in a store that only serves computations; returns which of the keys that it names it changed.
@@ -361,8 +365,7 @@ impl KvStore {
     }
 
     fn do_all(&mut self, watched: &Watched, steps: Vec<Step>) -> Reply {
-        let unchanged = |(key, version): &(Bytes, Index)| self.version(key) == *version;
-        if !watched.0.iter().all(unchanged) {
+        if self.has_conflict(watched) {
             return Reply::NullArray;
         }
         let mut bytes = 0;
@@ -548,6 +551,9 @@ impl StateMachine for KvStore {
 
     fn version_agreed(&mut self, _id: EntryId, version: u32) {
         self.agreed = version;
+        if version >= 3 {
+            self.versions.replicate_recent();
+        }
     }
 
     fn apply(&mut self, entry: Applied<KvCommand>) -> KvReply {
@@ -560,7 +566,8 @@ impl StateMachine for KvStore {
     }
 
     fn apply_encoded(&mut self, id: EntryId, command: &[u8]) -> Option<KvReply> {
-        let (key, value) = KvCommand::plain_set(command)?;
+        // An overdue key is removed first, which the recent writes show.
+        let (key, value) = KvCommand::plain_set(command).filter(|_| !self.hides_keys())?;
         self.at = id.index;
         self.replace(key, value);
         let mut digest = EMPTY_DIGEST.clone();
