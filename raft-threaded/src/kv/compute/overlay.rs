@@ -5,7 +5,7 @@
 //! transaction: it is applied only if the keys are still as they were.
 //!
 //! Invariant: a reply depends only on keys whose versions are part of the transaction, on writes that are, or on a state
-//! that is known to be fresh.
+//! that is known to be fresh. Otherwise it comes from the entry of the transaction.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,6 +52,8 @@ pub(crate) struct Overlay<'a> {
 struct Known {
     /// The entry that had written it last; none if its value in `base` does not matter.
     version: Option<Index>,
+    /// Whether more than [logged](Overlay::log) steps have used it.
+    is_watched: bool,
     /// Whether a program has changed it.
     is_written: bool,
 }
@@ -183,10 +185,16 @@ impl<'a> Overlay<'a> {
 
     /// Leaves `DBSIZE` to the entry of the transaction; its reply has this place among those of the program.
     pub(crate) fn log_size(&mut self, place: usize) {
-        let step = self.steps.len();
-        self.running.logged.push(Logged { place, step });
+        self.push_logged(Step::Read(KvQuery::DbSize), place);
+    }
+
+    fn push_logged(&mut self, step: Step, place: usize) {
+        self.running.logged.push(Logged {
+            place,
+            step: self.steps.len(),
+        });
         self.bytes += size_of::<Step>();
-        self.steps.push(Step::Read(KvQuery::DbSize));
+        self.steps.push(step);
     }
 
     /// Takes `DBSIZE` out of the transaction of a program that has not written; returns the places of the replies.
@@ -258,17 +266,9 @@ impl<'a> Overlay<'a> {
             self.touch(key, is_blind)?;
         }
         let moves = self.scratch.moves(&command);
-        let (reply, changed) = self.scratch.try_out(command.clone());
-        let is_flush = command == KvCommand::FlushAll;
-        if changed.is_empty() && !is_flush {
+        let (reply, has_effect) = self.try_out(&command);
+        if !has_effect {
             return Ok(reply);
-        }
-        self.running.has_written = true;
-        self.flushed |= is_flush;
-        for key in &changed {
-            if let Some(known) = self.known.get_mut(key) {
-                known.is_written = true;
-            }
         }
         self.moved += moves;
         let deadline = self.deadline_of(&command);
@@ -276,6 +276,46 @@ impl<'a> Overlay<'a> {
             self.bytes += size_of::<KvCommand>() + command.bytes();
             self.steps.push(Step::Write(command));
         }
+        self.check_size()?;
+        Ok(reply)
+    }
+
+    /// Executes a command on the scratch store. Returns its reply, and whether it had an effect.
+    fn try_out(&mut self, command: &KvCommand) -> (Reply, bool) {
+        let (reply, changed) = self.scratch.try_out(command.clone());
+        let is_flush = *command == KvCommand::FlushAll;
+        let has_effect = is_flush || !changed.is_empty();
+        self.running.has_written |= has_effect;
+        self.flushed |= is_flush;
+        for key in &changed {
+            if let Some(known) = self.known.get_mut(key) {
+                known.is_written = true;
+            }
+        }
+        (reply, has_effect)
+    }
+
+    /// Leaves a plain step with keys to the entry of the transaction; its reply has this place among
+    /// those of the program. So other writers of its keys cause no conflict, unless another program
+    /// uses these keys. Returns the reply for the case that no program writes.
+    pub(crate) fn log(&mut self, step: &Step, place: usize) -> Result<Reply, Stop> {
+        let is_blind = step.command().is_some_and(KvCommand::is_blind);
+        for key in step.keys() {
+            self.load(key, is_blind)?;
+        }
+        let (reply, bytes) = match step {
+            Step::Read(query) => {
+                let bytes = query.keys().iter().map(Bytes::len).sum();
+                (self.scratch.answer(query, self.clock), bytes)
+            }
+            Step::Write(command) => (self.try_out(command).0, command.bytes()),
+        };
+        // The value may have any size by then, and the entry must not refuse later writes.
+        if matches!(step, Step::Write(KvCommand::Append { .. })) {
+            self.moved += VALUE_BYTES_MAX;
+        }
+        self.push_logged(step.clone(), place);
+        self.bytes += bytes;
         self.check_size()?;
         Ok(reply)
     }
@@ -407,8 +447,17 @@ impl<'a> Overlay<'a> {
         scan::merge(stored, self.scratch.keys_from(hash))
     }
 
-    /// Copies a key to the scratch store unless its previous value does not matter.
+    /// Loads a key, and makes the transaction depend on it.
     fn touch(&mut self, key: &Bytes, is_blind: bool) -> Result<(), Stop> {
+        self.load(key, is_blind)?;
+        if let Some(known) = self.known.get_mut(key) {
+            known.is_watched = true;
+        }
+        Ok(())
+    }
+
+    /// Copies a key to the scratch store unless its previous value does not matter.
+    fn load(&mut self, key: &Bytes, is_blind: bool) -> Result<(), Stop> {
         let is_known = self.known.contains_key(key);
         if self.running.keys.insert(key.clone()) && !is_known && !is_blind {
             self.bytes += key.len() + VERSION_BYTES;
@@ -426,17 +475,22 @@ impl<'a> Overlay<'a> {
         };
         let known = Known {
             version,
+            is_watched: false,
             is_written: false,
         };
         self.known.insert(key.clone(), known);
         Ok(())
     }
 
-    /// Returns the transaction of all programs, and empties the scratch store.
-    pub(crate) fn finish(self) -> (Watched, Vec<Step>) {
+    /// Returns the transaction of all programs, and empties the scratch store. It has no steps if
+    /// nothing was changed.
+    pub(crate) fn finish(mut self) -> (Watched, Vec<Step>) {
+        if !self.flushed && !self.known.values().any(|known| known.is_written) {
+            self.steps.clear();
+        }
         let keys = (!self.flushed).then_some(self.known.keys());
         self.scratch.reset(keys);
-        let watched = self.known.into_iter();
+        let watched = self.known.into_iter().filter(|(_, known)| known.is_watched);
         let watched = watched.filter_map(|(key, known)| Some((key, known.version?)));
         (Watched(watched.collect()), self.steps)
     }

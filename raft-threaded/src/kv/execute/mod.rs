@@ -35,9 +35,6 @@ use crate::kv::resp::Reply;
 use crate::kv::store::excerpt::Base;
 use crate::kv::store::{KvStore, REPLY_BYTES_MAX, Step, Watched};
 
-/// The time after which no further program of a job begins, so that the first ones get their replies.
-const JOB_TIME: Span = Span::from_millis(5);
-
 /// Where the scripts of clients run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -65,6 +62,8 @@ pub(crate) struct Job {
     pub(crate) room: Option<Room>,
     pub(crate) calls: Vec<Call>,
     pub(crate) limits: TimeLimits,
+    /// The time after which no further program begins.
+    pub(crate) time: Span,
 }
 
 /// A program of a job.
@@ -197,9 +196,12 @@ impl Runner {
         }
         let mut finished = Finished::default();
         let mut bytes = 0;
-        let start = clock::now();
+        self.scripts.discard_ahead(job.limits);
+        let end = clock::now() + job.time;
         let mut room = job.room.map(JobRoom::new);
-        for call in &job.calls {
+        for (place, call) in job.calls.iter().enumerate() {
+            self.scripts
+                .send_ahead(&job.calls[place..], job.limits, end, &state);
             state.begin(call.rights);
             self.until = clock::now() + job.limits.elapsed;
             let mut result = self.execute(&call.program, job.limits, &mut state);
@@ -229,7 +231,9 @@ impl Runner {
             });
             bytes += size;
             let has_room = state.has_room() && bytes < REPLY_BYTES_MAX / 16;
-            if is_last || !has_room || clock::now() - start > JOB_TIME {
+            // The worker keeps to the time itself.
+            let has_time = self.scripts.is_ahead() || clock::now() <= end;
+            if is_last || !has_room || !has_time {
                 break;
             }
         }

@@ -60,6 +60,9 @@ impl Runner {
                 return Ok(Reply::NullArray);
             }
         }
+        // Plain commands are a program only if they have joined the programs of their connection.
+        let is_plain = |item: &Item| item.step().is_some_and(|step| !step.keys().is_empty());
+        let has_joined = batch.items.iter().all(is_plain);
         let mut replies = Vec::with_capacity(batch.items.len());
         let mut size = ReplySize::default();
         // The places of replies that depend on all keys.
@@ -68,6 +71,7 @@ impl Runner {
             self.check_time()?;
             let reply = match item {
                 Item::Step(Step::Read(_)) if size.refusal().is_some() => Reply::Null,
+                Item::Step(step) if has_joined => state.log(step, replies.len())?,
                 Item::Step(Step::Read(KvQuery::DbSize)) => {
                     state.log_size(replies.len());
                     Reply::Null
@@ -90,7 +94,7 @@ impl Runner {
             for place in counts {
                 replies[place] = not_counted();
             }
-        } else {
+        } else if !has_joined {
             // There will be no entry that gives these replies.
             for place in state.unlog() {
                 replies[place] = state.answer(&KvQuery::DbSize)?;

@@ -21,6 +21,7 @@ use mlua::{Function, HookTriggers, Lua, LuaOptions, RegistryKey, StdLib, Table, 
 use raft_core::{Span, Time};
 use rustix::time::{ClockId, clock_gettime};
 
+use crate::base::clock;
 use crate::kv::resp::Reply;
 
 /// The beginning of the error for a script that cannot be compiled.
@@ -30,6 +31,8 @@ pub(crate) const NOT_COMPILED: &str = "ERR Error compiling script";
 const INSTRUCTIONS_MAX: u64 = 500_000_000;
 /// The number of instructions between two checks of the limits.
 const INSTRUCTIONS_PER_CHECK: u32 = 10_000;
+/// The most processor time that a script can get beyond its limit.
+const READING_AGE_MAX: Span = Span::from_millis(1);
 /// The maximum memory of Lua.
 const MEMORY_BYTES_MAX: usize = 128 << 20;
 /// The memory above which garbage is collected after a script. Lua is replaced if half as much remains in use.
@@ -71,6 +74,18 @@ pub(crate) struct Interpreter {
     /// The total size of their texts.
     compiled_bytes: usize,
     instructions_max: u64,
+    /// The last reading of the processor time.
+    reading: Reading,
+}
+
+/// The processor time of the thread at a time of the clock.
+///
+/// Reading it is a system call, which would take a fifth of a short script. It runs no faster than
+/// the clock, so the clock tells how far it can have got.
+#[derive(Clone, Copy, Debug, Default)]
+struct Reading {
+    at: Time,
+    processor: Time,
 }
 
 /// The state of the running script.
@@ -80,6 +95,8 @@ struct Run {
     instructions_max: u64,
     /// The processor time of the thread at which the script is over.
     until: Time,
+    /// The time of the clock before which it cannot be over.
+    safe_until: Time,
     aborted: Option<Aborted>,
     /// Whether the script has chosen version 3 of the protocol.
     is_resp3: bool,
@@ -124,9 +141,17 @@ impl Interpreter {
             Ok(script) => script,
             Err(error) => return Ok(Reply::Error(self.not_compiled(&error))),
         };
+        let now = clock::now();
+        if now - self.reading.at > READING_AGE_MAX {
+            self.reading = Reading {
+                at: now,
+                processor: processor_time(),
+            };
+        }
         *Run::of(&self.lua) = Run {
             instructions_max: self.instructions_max,
-            until: processor_time() + time,
+            until: self.reading.processor + (now - self.reading.at) + time,
+            safe_until: now + time,
             ..Run::default()
         };
         let reply = self.call((text, script), keys, arguments, host);
@@ -155,6 +180,7 @@ impl Interpreter {
             compiled: BTreeMap::new(),
             compiled_bytes: 0,
             instructions_max: INSTRUCTIONS_MAX,
+            reading: Reading::default(),
         })
     }
 
@@ -252,7 +278,8 @@ fn spend(lua: &Lua, instructions: u32) -> mlua::Result<()> {
     run.instructions += u64::from(instructions);
     let used = run.instructions;
     let limit = run.instructions_max;
-    let is_over = run.aborted.is_some() || processor_time() >= run.until;
+    let is_late = clock::now() >= run.safe_until && processor_time() >= run.until;
+    let is_over = run.aborted.is_some() || is_late;
     drop(run);
     if is_over {
         Err(abort(lua, Aborted::Time))

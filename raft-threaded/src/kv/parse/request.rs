@@ -344,6 +344,14 @@ pub(crate) enum Item {
 }
 
 impl Item {
+    /// Returns its step, if the log knows the command.
+    pub(crate) const fn step(&self) -> Option<&Step> {
+        match self {
+            Self::Step(step) => Some(step),
+            Self::Program(_) | Self::Local(_) | Self::Known(_) => None,
+        }
+    }
+
     /// Converts a request, or returns the reason why it cannot be part of a transaction.
     pub(crate) fn of(parsed: Parsed) -> Result<Self, &'static str> {
         match parsed {

@@ -8,11 +8,14 @@ use raft_core::record::Kind;
 use tracing::warn;
 
 use super::connection::Waiting;
+use super::connection::logged_reads::Read;
 use super::dispatch::{About, Asked, next, send};
 use super::due_connections::Due;
+use super::notes::Subject;
 use super::{GetStatus, Requests, RespFront};
 use crate::base::clock;
-use crate::kv::parse::Parsed;
+use crate::kv::parse::{Parsed, Program};
+use crate::kv::resp::Reply;
 use crate::runtime::request::{Request, RequestIds};
 
 /// The maximum number of commands of one connection before the next one is served.
@@ -112,11 +115,21 @@ impl RespFront {
         let Some(mut connection) = self.connections.get_mut(&token) else {
             return;
         };
-        for (slot, query) in connection.repeat() {
-            let id = ids.next();
-            let about = About::Nothing;
-            self.asked.insert(id, Asked { token, slot, about });
-            requests.push((id, Request::Query(Consistency::Linearizable, query)));
+        for (slot, read) in connection.repeat() {
+            match read {
+                Read::Query(query) => {
+                    let id = ids.next();
+                    let about = About::Nothing;
+                    self.asked.insert(id, Asked { token, slot, about });
+                    requests.push((id, Request::Query(Consistency::Linearizable, query)));
+                }
+                Read::Program(program) => {
+                    let bytes = program.bytes();
+                    let reads = connection.reads;
+                    self.programs
+                        .begin((token, slot), program, bytes, reads, self.due.now);
+                }
+            }
         }
         self.intake.bytes += connection.read(&mut self.scratch, self.due.now);
         let unsent = requests.len();
@@ -137,8 +150,16 @@ impl RespFront {
                 || Waiting::of(&parsed) == Some(Waiting::Writes)
                     && connection.let_write(&mut requests[unsent..]);
             if !may_take {
-                connection.held = Some(parsed);
-                return;
+                let held = self.join_programs(token, parsed, (requests, unsent), status);
+                let Some(again) = self.connections.get_mut(&token) else {
+                    return;
+                };
+                connection = again;
+                if held.is_some() {
+                    connection.held = held;
+                    return;
+                }
+                continue;
             }
             if matches!(
                 parsed,
@@ -164,6 +185,91 @@ impl RespFront {
                 }
                 Err(reply) => connection.answer(reply),
             }
+        }
+    }
+
+    /// Runs a command together with the pending ones, all as programs. Returns it if it has to wait
+    /// for them. The connection's requests from `unsent` on are of this turn.
+    #[inline(never)]
+    fn join_programs(
+        &mut self,
+        token: Token,
+        parsed: Parsed,
+        (requests, unsent): (&mut Requests, usize),
+        status: GetStatus<'_>,
+    ) -> Option<Parsed> {
+        // Under a shortage, a program could be refused where the command alone is not.
+        let is_short = self.programs.admission.next_limit().is_some()
+            || self
+                .quota
+                .room()
+                .is_some_and(|room| room.shortage.is_some());
+        if is_short {
+            return Some(parsed);
+        }
+        if let Parsed::Program(program) = &parsed {
+            self.convert_unsent(token, program, (requests, unsent));
+        }
+        let connection = self.connections.get_mut(&token)?;
+        if connection.may_take(&parsed) {
+            self.work_here(token, parsed, status);
+            return None;
+        }
+        let Some(mut joining) = connection.join(&parsed) else {
+            return Some(parsed);
+        };
+        if let (Parsed::Exec, Program::Batch(batch)) = (&parsed, &mut joining.program) {
+            match connection.transaction.exec() {
+                Ok((watched, _)) => batch.watched = watched,
+                Err(error) => {
+                    connection.answer(Reply::Error(error));
+                    return None;
+                }
+            }
+        }
+        connection.set_subject(if joining.program.has_script() {
+            Subject::Script
+        } else {
+            Subject::Request
+        });
+        let slot = connection.asked(Waiting::Programs);
+        let (program, bytes) = connection.joined(slot, joining);
+        self.programs.begin(
+            (token, slot),
+            program,
+            bytes,
+            connection.reads,
+            self.due.now,
+        );
+        None
+    }
+
+    /// Turns the requests of this turn into programs, if `program` can then follow them at once.
+    fn convert_unsent(
+        &mut self,
+        token: Token,
+        program: &Program,
+        (requests, unsent): (&mut Requests, usize),
+    ) {
+        let Some(connection) = self.connections.get_mut(&token) else {
+            return;
+        };
+        let earlier = requests[unsent..].iter().map(|(_, request)| request);
+        let Some(converted) = connection.let_program(program, earlier) else {
+            return;
+        };
+        for ((id, _), joining) in requests.drain(unsent..).zip(converted) {
+            let Some(Asked { slot, .. }) = self.asked.remove(id) else {
+                unreachable!("each request of a connection has a slot");
+            };
+            let (program, bytes) = connection.joined(slot, joining);
+            self.programs.begin(
+                (token, slot),
+                program,
+                bytes,
+                connection.reads,
+                self.due.now,
+            );
         }
     }
 }

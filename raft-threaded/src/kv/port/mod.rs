@@ -65,6 +65,8 @@ type GetStatus<'a> = &'a dyn Fn() -> ServerStatus;
 const LISTENER: Token = Token(FRONT_TOKENS);
 /// The size of the read buffer.
 const READ_BYTES: usize = 64 << 10;
+/// The most watched keys whose versions are renewed regularly. That takes a few milliseconds.
+const RENEWED_MAX: usize = 32_768;
 
 /// The error for a client above the limit; the connection then closes.
 pub(super) const FULL: &str = "ERR max number of clients reached";
@@ -76,6 +78,15 @@ const LEADER_WAIT_MAX: Span = Span::from_millis(1_000);
 /// Whether a node that has just started can serve clients, or has no leader to wait for.
 fn is_in_order(status: &ServerStatus) -> bool {
     status.leader.is_some() || status.standing != "member"
+}
+
+/// Renews the versions in transactions, so that only the writes still in the log can conflict.
+fn renew_watched(requests: &mut Requests, store: &KvStore) {
+    for (_, request) in requests {
+        if let Request::Propose(KvCommand::All { watched, .. }) = request {
+            store.renew(&mut watched.0);
+        }
+    }
 }
 
 /// The listener and all connections of clients.
@@ -120,6 +131,8 @@ pub(super) struct RespFront {
     commands: u64,
     /// The last entry that removed all keys, as of the last round.
     removed_all: Index,
+    /// The store's round in which the versions of watched keys were last renewed.
+    renewal_round: u64,
     /// The end of the log at the start. Entries up to it are replayed.
     replayed: Option<Index>,
     /// Requests for an agreement that have succeeded, until the replica is at hand to tell what was agreed.
@@ -178,6 +191,7 @@ impl RespFront {
             scratch: vec![0; READ_BYTES],
             commands: 0,
             removed_all: Index(0),
+            renewal_round: 0,
             replayed: None,
             agreements: Vec::new(),
         }
@@ -207,12 +221,12 @@ impl RespFront {
     }
 
     /// Passes on the reply to a program or a wait.
-    fn complete(&mut self, token: Token, slot: Slot, reply: Reply) {
+    fn complete(&mut self, token: Token, slot: Slot, reply: Reply, effect: Effect) {
         if let Reply::Array(_) | Reply::Bulk(_) = reply {
             self.check_memory_for(token, &reply);
         }
         if let Some(connection) = self.connections.get_mut(&token) {
-            connection.completed(slot, reply, &mut self.slow);
+            connection.completed(slot, reply, effect, &mut self.slow);
             self.due.note(token, connection);
         }
     }
@@ -229,14 +243,23 @@ impl RespFront {
     fn complete_programs(&mut self) {
         let mut failures = self.programs.take_failures().into_iter().peekable();
         for (token, slot, reply) in self.programs.take_replies() {
+            let mut effect = Effect::Done;
             if failures.next_if_eq(&(token, slot)).is_some() {
+                effect = programs::effect_of_failure(&reply);
                 match self.connections.get_mut(&token) {
                     Some(connection) => connection.set_failed(slot),
                     None => self.note_undelivered(&reply, Subject::Other),
                 }
             }
-            self.complete(token, slot, reply);
+            self.complete(token, slot, reply, effect);
         }
+    }
+
+    /// Renews the versions of up to `keys_max` keys that connections watch.
+    fn renew_open_watches(&mut self, store: &KvStore, keys_max: usize) {
+        let connections = self.connections.values_mut();
+        let watched = connections.flat_map(|connection| connection.transaction.watched_mut());
+        store.renew(watched.take(keys_max));
     }
 
     /// Finds out what connections with new replies can do next.
@@ -428,6 +451,9 @@ impl Front<KvStore> for RespFront {
         }
         self.look_at_replied();
         self.serve_ready(ids, status, requests);
+        if let Some(store) = store {
+            renew_watched(requests, store);
+        }
         self.quota.admit(requests, store, status, self.due.now);
         if !self.programs.is_idle() {
             self.programs.take_requests(ids, requests, self.due.now);
@@ -440,7 +466,7 @@ impl Front<KvStore> for RespFront {
         if message.first() == Some(&quota::MESSAGE) {
             self.quota.receive(from, &message, clock::now());
         } else {
-            self.programs.receive(from, message, clock::now());
+            self.programs.receive(from, &message, clock::now());
         }
     }
 
@@ -527,9 +553,12 @@ impl Front<KvStore> for RespFront {
                 let text = format!("FLUSHALL or FLUSHDB removed all keys, as entry {entry}");
                 self.notes.add(self.due.now, (Kind::Erased, text));
             }
-            for connection in self.connections.values_mut() {
-                connection.transaction.keys_removed(replica.machine());
-            }
+            // This has changed all versions, but keys that did not exist are unchanged.
+            self.renew_open_watches(replica.machine(), usize::MAX);
+        }
+        let round = replica.machine().renewal_round();
+        if core::mem::replace(&mut self.renewal_round, round) != round {
+            self.renew_open_watches(replica.machine(), RENEWED_MAX);
         }
         if !self.programs.is_idle() {
             let view = View::of(replica, self.quota.room(), clock::now());
@@ -544,7 +573,7 @@ impl Front<KvStore> for RespFront {
         let progress = Progress::of(&status);
         let over = self.waits.over(clock::now(), &progress, is_gone);
         for (token, slot, found) in over {
-            self.complete(token, slot, Reply::number(found));
+            self.complete(token, slot, Reply::number(found), Effect::Done);
         }
     }
 

@@ -273,7 +273,8 @@ impl World {
             0..8 => client.send(&format!("GET {key}"), key, true),
             8..16 => {
                 let value = "x".repeat([1, 100, 20_000][length]);
-                client.send(&format!("SET {key} {value}"), key, true);
+                // Among programs, the port computes the reply itself, and finds no previous value.
+                client.send(&format!("SET {key} {value} GET"), key, true);
             }
             16 => client.send(&format!("INCRBYFLOAT {key} {number}"), &number, true),
             17 => client.send(&format!("INCRBYFLOAT shared {number}"), "", true),

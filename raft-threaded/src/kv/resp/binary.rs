@@ -44,29 +44,29 @@ pub(crate) fn encode(reply: &Reply, out: &mut Vec<u8>) {
 }
 
 /// Decodes one value that fills `bytes` exactly. Its strings are copies, so that a short one does not keep the whole message.
-pub(crate) fn decode(mut bytes: Bytes) -> Option<Reply> {
+pub(crate) fn decode(mut bytes: &[u8]) -> Option<Reply> {
     take(&mut bytes, DEPTH_MAX, &mut { VALUES_MAX }).filter(|_| bytes.is_empty())
 }
 
-fn take(bytes: &mut Bytes, depth: u8, values: &mut usize) -> Option<Reply> {
+fn take(bytes: &mut &[u8], depth: u8, values: &mut usize) -> Option<Reply> {
     let depth = depth.checked_sub(1)?;
     *values = values.checked_sub(1)?;
     let kind = bytes.try_get_u8().ok()?;
     let number = bytes.try_get_u64_le().ok()?;
-    let mut text = || {
-        let length = usize::try_from(number).ok()?;
-        (length <= bytes.len()).then(|| Bytes::copy_from_slice(&bytes.split_to(length)))
-    };
+    let mut text = || bytes.split_off(..usize::try_from(number).ok()?);
     Some(match (kind, number) {
-        (b'+', _) => Reply::status(text()?),
-        (b'-', _) => Reply::Error(String::from_utf8(text()?.into()).ok()?),
-        (b'$', _) => Reply::Bulk(text()?),
+        (b'+', _) => Reply::status(Bytes::copy_from_slice(text()?)),
+        (b'-', _) => Reply::Error(str::from_utf8(text()?).ok()?.to_string()),
+        (b'$', _) => Reply::Bulk(Bytes::copy_from_slice(text()?)),
         (b':', _) => Reply::Integer(number.cast_signed()),
         (b'_', 0) => Reply::Null,
         (b'_', 1) => Reply::NullArray,
         (b'*', _) => {
-            let replies = (0..number).map(|_| take(bytes, depth, values));
-            Reply::Array(replies.collect::<Option<_>>()?)
+            let mut replies = Vec::new();
+            for _ in 0..number {
+                replies.push(take(bytes, depth, values)?);
+            }
+            Reply::Array(replies)
         }
         (b'%', _) => {
             let mut next = || take(bytes, depth, values);
@@ -146,17 +146,16 @@ mod tests {
             Reply::Map(vec![(Reply::Null, Reply::Integer(-7))]),
         ]);
         let bytes = encoded(&reply);
-        assert!((0..bytes.len()).all(|end| decode(bytes.slice(..end)).is_none()));
-        let decoded = decode(bytes.clone());
-        assert!(decoded == Some(reply) && bytes.is_unique());
+        assert!((0..bytes.len()).all(|end| decode(&bytes[..end]).is_none()));
+        assert_eq!(decode(&bytes), Some(reply));
         assert_eq!(encoded(&Reply::text("a"))[..], *b"$\x01\0\0\0\0\0\0\0a");
     }
 
     #[test]
     fn deep_and_long_messages_are_refused() {
         let deep = b"*\x01\0\0\0\0\0\0\0".repeat(100_000);
-        assert_eq!(decode(deep.into()), None);
+        assert_eq!(decode(&deep), None);
         let long = Reply::Array(vec![Reply::Null; VALUES_MAX]);
-        assert_eq!(decode(encoded(&long)), None);
+        assert_eq!(decode(&encoded(&long)), None);
     }
 }

@@ -63,6 +63,13 @@ impl ScriptCache {
                 ..
             } => {
                 let (Code::Text(digest) | Code::Digest(digest)) = code.clone();
+                if let Some((text, (_, used))) = self.texts.get(&digest)
+                    && *used == self.uses
+                {
+                    // It is the latest one already.
+                    *code = Code::Text(text.clone());
+                    return None;
+                }
                 let Some((text, was_loaded)) = self.remove(&digest) else {
                     let unknown = "NOSCRIPT No matching script. Please use EVAL.";
                     return Some(Reply::Error(unknown.to_string()));

@@ -10,7 +10,7 @@ use std::sync::atomic::AtomicBool;
 
 use raft_core::Time;
 
-use super::{Scripts, TimeLimits};
+use super::{Call, Scripts, TimeLimits};
 use crate::kv::compute::overlay::{Overlay, Stop};
 use crate::kv::parse::{Program, Script};
 use crate::kv::resp::Reply;
@@ -21,6 +21,15 @@ pub(super) struct Supervisor;
 impl Supervisor {
     pub(super) fn new(_: Scripts, _: bool, _: Arc<AtomicBool>) -> Self {
         Self
+    }
+
+    pub(super) const fn is_ahead(&self) -> bool {
+        false
+    }
+
+    pub(super) const fn discard_ahead(&mut self, _: TimeLimits) {}
+
+    pub(super) const fn send_ahead(&mut self, _: &[Call], _: TimeLimits, _: Time, _: &Overlay<'_>) {
     }
 
     pub(super) fn run(

@@ -1,7 +1,7 @@
 //! Runs scripts in a worker, and replaces one that fails.
 //!
 //! Read first: `protocol`. The node executes every command of a script itself, also those whose replies the worker has
-//! predicted.
+//! predicted. The worker gets many scripts at once and runs *ahead* of the node: see `series`.
 //!
 //! Invariant: a worker can do no more than a script: send commands, lines for the log and a reply, within their limits.
 
@@ -9,6 +9,7 @@ mod cache;
 mod connection;
 mod protocol;
 mod sandbox;
+mod series;
 mod worker;
 
 use std::io::{self, ErrorKind};
@@ -21,19 +22,19 @@ use tracing::{debug, info, warn};
 
 pub(crate) use self::cache::ScriptCache;
 use self::connection::Worker;
-use self::protocol::{Invocation, Message, Words};
+use self::protocol::{Message, Words};
+use self::series::{Builder, can_write};
 pub use self::worker::run_script_worker;
 use super::program::{execute_command, parse};
-use super::{Scripts, TimeLimits};
+use super::{Call, Scripts, TimeLimits};
 use crate::base::clock;
 use crate::base::log_limit::LogLimit;
 use crate::kv::compute::overlay::{Overlay, Stop};
-use crate::kv::parse::{Code, Script, scripts};
+use crate::kv::parse::Script;
 use crate::kv::resp::Reply;
-use crate::kv::store::excerpt::Excerpt;
 
-/// The maximum size of the declared keys and values that are sent with a script.
-const EXCERPT_BYTES_MAX: usize = 64 << 10;
+/// The least limit for the scripts of a series.
+const SERIES_MIN: usize = 2;
 /// The maximum length of a script's line in the log.
 const LINE_BYTES_MAX: usize = 4 << 10;
 /// The maximum number of such lines in one run.
@@ -46,9 +47,27 @@ const BUSY_TIME_MAX: Span = Span::from_millis(sandbox::PROCESSOR_SECONDS_MAX * 1
 pub(super) struct Supervisor {
     place: Scripts,
     is_ending: Arc<AtomicBool>,
-    /// The worker, and the time for which it has run scripts.
-    worker: Option<(Worker, Span)>,
+    worker: Option<Worker>,
+    /// The time for which the worker has had scripts, up to `busy_since`.
+    busy: Span,
+    busy_since: Time,
+    /// The number of scripts in the worker's series whose answers the node has not taken.
+    ahead: usize,
+    /// The number of the others.
+    taken: usize,
+    /// The limit for the next series: twice the length that the last one reached. Otherwise scripts
+    /// that each end their series would be sent again and again.
+    series_max: usize,
+    /// The number of next scripts that are sent alone, to find the one that has ended a worker.
+    alone: usize,
     failures: LogLimit,
+}
+
+/// The end of a worker's answers about a script.
+enum Answered {
+    Ran(Result<Reply, Stop>),
+    /// The worker has ended its series before this script.
+    Skipped,
 }
 
 impl Supervisor {
@@ -64,7 +83,7 @@ impl Supervisor {
                             "scripts are not isolated on this machine: allow only trusted clients, or turn scripts off"
                         );
                     }
-                    worker = Some((started, Span(0)));
+                    worker = Some(started);
                 }
                 Err(_) if is_ending.load(Ordering::Relaxed) => {}
                 Err(error) => {
@@ -76,11 +95,71 @@ impl Supervisor {
             place,
             is_ending,
             worker,
+            busy: Span(0),
+            busy_since: Time(0),
+            ahead: 0,
+            taken: 0,
+            series_max: SERIES_MIN,
+            alone: 0,
             failures: LogLimit::default(),
         }
     }
 
-    /// Runs or compiles a script until a deadline, which moves by the time that a new worker needs to start.
+    /// Whether the worker has scripts whose answers the node has not taken.
+    pub(super) const fn is_ahead(&self) -> bool {
+        self.ahead > 0
+    }
+
+    /// Gives an idle worker the scripts of the first calls, which [`Self::run`] then has to get in
+    /// their order. None of them begins after `end`.
+    pub(super) fn send_ahead(
+        &mut self,
+        calls: &[Call],
+        limits: TimeLimits,
+        end: Time,
+        state: &Overlay<'_>,
+    ) {
+        let can_begin = !self.is_ahead() && self.alone == 0 && self.worker.is_some();
+        // A long program is alone in its job, and has no time to run again after a failed series.
+        if !can_begin || calls.len() < 2 || !calls[0].program.has_script() {
+            return;
+        }
+        let mut builder = Builder::new(state);
+        builder.add_calls(calls, self.series_max);
+        let scripts = builder.scripts();
+        let now = clock::now();
+        let series = builder.finish(limits.processor, end - now);
+        if scripts > 1
+            && let Some(mut worker) = self.worker.take()
+        {
+            worker.set_deadline(now + limits.elapsed);
+            match worker.send(Message::Run(Box::new(series))) {
+                Ok(()) => {
+                    self.worker = Some(worker);
+                    self.busy_since = now;
+                    self.ahead = scripts;
+                    self.taken = 0;
+                }
+                Err(error) => drop(self.lose(worker, &error)),
+            }
+        }
+    }
+
+    /// Waits for the end of a series whose job has ended early, and ignores its answers.
+    pub(super) fn discard_ahead(&mut self, limits: TimeLimits) {
+        let Some(mut worker) = self.worker.take_if(|_| self.ahead > 0) else {
+            return;
+        };
+        self.series_max = SERIES_MIN.max(2 * self.taken);
+        worker.set_deadline(clock::now() + limits.elapsed);
+        match discard(&mut worker, core::mem::take(&mut self.ahead)) {
+            Ok(()) => self.keep(worker),
+            Err(error) => drop(self.lose(worker, &error)),
+        }
+    }
+
+    /// Runs or compiles a script until a deadline, which moves by the time that is lost with other
+    /// scripts, or that a new worker needs to start.
     pub(super) fn run(
         &mut self,
         script: &Script,
@@ -88,33 +167,107 @@ impl Supervisor {
         until: &mut Time,
         state: &mut Overlay<'_>,
     ) -> Result<Reply, Stop> {
-        let (request, may_write) = match request(script, limits, state) {
-            Ok(request) => request,
+        let may_write = match can_write(script) {
+            Ok(can_write) => can_write && state.write_refusal().is_none(),
             Err(error) => return Ok(Reply::Error(error)),
         };
-        let start = clock::now();
-        let (mut worker, busy) = match self.worker.take() {
-            Some(worker) => worker,
-            None => {
-                let started = Worker::start(&self.place, Arc::clone(&self.is_ending));
-                let (worker, _) =
-                    started.map_err(|error| self.failed(format!("cannot start it: {error}")))?;
-                *until = *until + (clock::now() - start);
-                (worker, Span(0))
+        state.run_part(may_write, |state| {
+            let start = clock::now();
+            if let Some(result) = self.take_ahead(*until, state) {
+                return result;
             }
-        };
-        worker.set_deadline(*until);
-        match state.run_part(may_write, |state| {
-            converse(&mut worker, request, *until, state)
-        }) {
-            Ok(result) => {
-                let busy = Span(busy.0 + (clock::now() - start).0);
-                self.worker = (busy < BUSY_TIME_MAX).then_some((worker, busy));
+            let worker = self.idle_worker()?;
+            *until = *until + (clock::now() - start);
+            let mut builder = Builder::new(state);
+            let request = if let Script::Load(text) = script {
+                Message::Compile(text.clone())
+            } else {
+                builder
+                    .add_script(script, may_write)
+                    .map_err(Stop::Refused)?;
+                Message::Run(Box::new(builder.finish(limits.processor, Span(0))))
+            };
+            self.run_alone(worker, request, *until, state)
+        })
+    }
+
+    /// Returns the result of the next script of the series; none if it has to run alone.
+    fn take_ahead(&mut self, until: Time, state: &mut Overlay<'_>) -> Option<Result<Reply, Stop>> {
+        let mut worker = self.worker.take_if(|_| self.ahead > 0)?;
+        worker.set_deadline(until);
+        let mut has_called = false;
+        match converse(&mut worker, until, state, &mut has_called) {
+            Ok(Answered::Ran(result)) => {
+                self.ahead -= 1;
+                self.taken += 1;
+                self.series_max = self.series_max.max(2 * self.taken);
+                self.keep(worker);
+                Some(result)
+            }
+            Ok(Answered::Skipped) => {
+                self.ahead = 0;
+                self.series_max = SERIES_MIN.max(2 * self.taken);
+                self.keep(worker);
+                None
+            }
+            // The answer may have waited in the worker while a later script hung or crashed.
+            Err(error) if self.ahead > 1 && !has_called => {
+                self.alone = self.ahead;
+                self.lose(worker, &error);
+                None
+            }
+            Err(error) => Some(Err(self.lose(worker, &error))),
+        }
+    }
+
+    fn run_alone(
+        &mut self,
+        mut worker: Worker,
+        request: Message,
+        until: Time,
+        state: &mut Overlay<'_>,
+    ) -> Result<Reply, Stop> {
+        self.alone = self.alone.saturating_sub(1);
+        self.busy_since = clock::now();
+        worker.set_deadline(until);
+        let sent = worker.send(request);
+        match sent.and_then(|()| converse(&mut worker, until, state, &mut false)) {
+            Ok(Answered::Ran(result)) => {
+                self.keep(worker);
                 result
             }
-            Err(error) if error.kind() == ErrorKind::TimedOut => Err(Stop::Slow),
-            Err(error) => Err(self.failed(worker.end(&error))),
+            Ok(Answered::Skipped) => Err(self.lose(worker, &unexpected())),
+            Err(error) => Err(self.lose(worker, &error)),
         }
+    }
+
+    /// Returns the worker, after starting one if there is none.
+    fn idle_worker(&mut self) -> Result<Worker, Stop> {
+        if let Some(worker) = self.worker.take() {
+            return Ok(worker);
+        }
+        self.busy = Span(0);
+        match Worker::start(&self.place, Arc::clone(&self.is_ending)) {
+            Ok((worker, _)) => Ok(worker),
+            Err(error) => Err(self.failed(format!("cannot start it: {error}"))),
+        }
+    }
+
+    /// Keeps a worker that has answered, unless it is due for replacement.
+    fn keep(&mut self, worker: Worker) {
+        if !self.is_ahead() {
+            self.busy = Span(self.busy.0 + (clock::now() - self.busy_since).0);
+        }
+        self.worker = (self.busy < BUSY_TIME_MAX).then_some(worker);
+    }
+
+    /// Ends a worker after an error of its connection. Returns the reason for its script.
+    fn lose(&mut self, worker: Worker, error: &io::Error) -> Stop {
+        self.ahead = 0;
+        if error.kind() == ErrorKind::TimedOut {
+            return Stop::Slow;
+        }
+        self.failed(worker.end(error))
     }
 
     fn failed(&mut self, cause: String) -> Stop {
@@ -128,54 +281,34 @@ impl Supervisor {
     }
 }
 
-/// Returns the first message about a script, and whether it may write.
-fn request(
-    script: &Script,
-    limits: TimeLimits,
-    state: &Overlay<'_>,
-) -> Result<(Message, bool), String> {
-    let (text, keys, arguments, may_write) = match script {
-        Script::Load(text) => return Ok((Message::Compile(text.clone()), false)),
-        Script::Run {
-            code: Code::Text(text),
-            keys,
-            arguments,
-            may_write,
-        } => (text, keys, arguments, *may_write),
-        Script::Run { .. } | Script::Exists(_) | Script::Flush => {
-            unreachable!("the cache resolves these")
-        }
-    };
-    let may_write = scripts::may_write(text)? && may_write && state.write_refusal().is_none();
-    let mut bytes = 0;
-    let peek = |key: &Bytes| Some((key.clone(), state.peek(key)?));
-    let states = keys.iter().filter_map(peek).take_while(|(key, state)| {
-        let value_bytes = state.pair.as_ref().map_or(0, |pair| pair.value().len());
-        bytes += size_of_val(state) + key.len() + value_bytes;
-        bytes <= EXCERPT_BYTES_MAX
-    });
-    let invocation = Invocation {
-        text: text.clone(),
-        keys: keys.clone(),
-        arguments: arguments.clone(),
-        may_write,
-        processor_time: limits.processor,
-        excerpt: Excerpt {
-            keys: states.collect(),
-            agreed: state.agreed(),
-        },
-    };
-    Ok((Message::Run(Box::new(invocation)), may_write))
+fn unexpected() -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, "it sent an unexpected message")
 }
 
-/// Sends a request, and serves the worker until its last answer. After an error, the worker cannot be used again.
+/// Ends so many scripts of a series, without executing their commands.
+fn discard(worker: &mut Worker, mut scripts: usize) -> io::Result<()> {
+    while scripts > 0 {
+        match worker.receive()? {
+            Message::Call(_) => worker.send(Message::Replied(None))?,
+            Message::Log(..) => {}
+            Message::Done(..) | Message::Aborted(..) => scripts -= 1,
+            Message::Skipped => break,
+            Message::Ready(..) | Message::Compile(_) | Message::Run(_) | Message::Replied(_) => {
+                return Err(unexpected());
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Serves the worker until its last answer about a script. After an error, the worker cannot be
+/// used again, and `has_called` tells whether the node has executed commands of the script.
 fn converse(
     worker: &mut Worker,
-    request: Message,
     until: Time,
     state: &mut Overlay<'_>,
-) -> io::Result<Result<Reply, Stop>> {
-    worker.send(request)?;
+    has_called: &mut bool,
+) -> io::Result<Answered> {
     // The reply to the last command so far, or why the script has to end.
     let mut last = Ok(Reply::Null);
     let mut lines = 0;
@@ -190,6 +323,7 @@ fn converse(
     loop {
         match worker.receive()? {
             Message::Call(commands) => {
+                *has_called = true;
                 last = execute(last, commands);
                 worker.send(Message::Replied(last.clone().ok()))?;
             }
@@ -199,15 +333,20 @@ fn converse(
                     log(level, &text);
                 }
             }
-            Message::Done(commands, reply) => return Ok(execute(last, commands).and(Ok(reply))),
+            Message::Done(commands, reply) => {
+                return Ok(Answered::Ran(execute(last, commands).and(Ok(reply))));
+            }
             Message::Aborted(commands, error) => {
                 let refused = |error: Bytes| Stop::Refused(String::from_utf8_lossy(&error).into());
-                return Ok(execute(last, commands).and(Err(error.map_or(Stop::Slow, refused))));
+                let stop = error.map_or(Stop::Slow, refused);
+                return Ok(Answered::Ran(execute(last, commands).and(Err(stop))));
             }
-            Message::Ready(..) | Message::Compile(_) | Message::Run(_) | Message::Replied(_) => {
-                let why = "it sent an unexpected message";
-                return Err(io::Error::new(ErrorKind::InvalidData, why));
-            }
+            Message::Skipped if !*has_called => return Ok(Answered::Skipped),
+            Message::Skipped
+            | Message::Ready(..)
+            | Message::Compile(_)
+            | Message::Run(_)
+            | Message::Replied(_) => return Err(unexpected()),
         }
     }
 }

@@ -6,13 +6,14 @@ use std::io::{self, ErrorKind, Read, Write};
 
 use bytes::Bytes;
 use raft_core::Span;
+use raft_core::replica::Command;
 
 use crate::kv::resp::{Reply, binary};
-use crate::kv::store::REPLY_BYTES_MAX;
 use crate::kv::store::excerpt::{Excerpt, KeyState, Pair};
+use crate::kv::store::{KvCommand, REPLY_BYTES_MAX};
 
 /// The version of these messages, and of the commands that a worker predicts. Both sides need the same.
-pub(super) const VERSION: u64 = 1;
+pub(super) const VERSION: u64 = 2;
 /// The maximum length of a message: the longest reply, and room for what goes with it.
 const MESSAGE_BYTES_MAX: u64 = REPLY_BYTES_MAX as u64 + (4 << 20);
 
@@ -25,8 +26,8 @@ pub(super) enum Message {
     Ready(u64, Bytes),
     /// To the worker: compile a script. The answer is `Done`.
     Compile(Bytes),
-    /// To the worker: run a script. The last answer is `Done` or `Aborted`.
-    Run(Box<Invocation>),
+    /// To the worker: run some scripts. The last answer for each is `Done` or `Aborted`.
+    Run(Box<Series>),
     /// To the node: execute the commands whose replies the worker has predicted, and last the one that it waits for.
     Call(Vec<Words>),
     /// To the worker: the reply to a call, or none to end the script.
@@ -37,27 +38,52 @@ pub(super) enum Message {
     Done(Vec<Words>, Reply),
     /// To the node: the same commands, and the error for the limit that ended the script; none for that of time.
     Aborted(Vec<Words>, Option<Bytes>),
+    /// To the node: the remaining scripts of the series do not run.
+    Skipped,
 }
 
-/// A script with all that it usually needs.
+/// Scripts with all that they usually need.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Series {
+    /// The last one is a script.
+    pub(super) tasks: Vec<Task>,
+    /// The limit for each script.
+    pub(super) processor_time: Span,
+    /// The time after which no further script begins.
+    pub(super) time: Span,
+    /// The states of declared keys before the first task.
+    pub(super) excerpt: Excerpt,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Task {
+    Script(Invocation),
+    /// A write that the node executes between two scripts.
+    Write(KvCommand),
+}
+
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Invocation {
     pub(super) text: Bytes,
     pub(super) keys: Words,
     pub(super) arguments: Words,
     pub(super) may_write: bool,
-    pub(super) processor_time: Span,
-    /// The states of declared keys.
-    pub(super) excerpt: Excerpt,
 }
 
 impl Message {
     pub(super) fn write(self, to: &mut impl Write) -> io::Result<()> {
-        let mut out = vec![0; 4];
-        binary::encode(&self.into_value(), &mut out);
-        let length = u32::try_from(out.len() - 4).unwrap_or(u32::MAX);
-        out[..4].copy_from_slice(&length.to_le_bytes());
+        let mut out = Vec::new();
+        self.encode(&mut out);
         to.write_all(&out)
+    }
+
+    /// Appends the message with its length.
+    pub(super) fn encode(self, out: &mut Vec<u8>) {
+        let start = out.len();
+        out.extend_from_slice(&[0; 4]);
+        binary::encode(&self.into_value(), out);
+        let length = u32::try_from(out.len() - start - 4).unwrap_or(u32::MAX);
+        out[start..start + 4].copy_from_slice(&length.to_le_bytes());
     }
 
     pub(super) fn read(from: &mut impl Read) -> io::Result<Self> {
@@ -70,7 +96,7 @@ impl Message {
         }
         let mut bytes = vec![0; length as usize];
         from.read_exact(&mut bytes)?;
-        let value = binary::decode(bytes.into());
+        let value = binary::decode(&bytes);
         value.and_then(Self::from_value).ok_or_else(invalid)
     }
 
@@ -82,12 +108,13 @@ impl Message {
         let (kind, first, second) = match self {
             Self::Ready(version, why) => (0, Reply::of_unsigned(version), Reply::Bulk(why)),
             Self::Compile(text) => (1, Reply::Bulk(text), Reply::Null),
-            Self::Run(invocation) => (2, invocation.into_value(), Reply::Null),
+            Self::Run(series) => (2, series.into_value(), Reply::Null),
             Self::Call(commands) => (3, list(commands), Reply::Null),
             Self::Replied(reply) => (4, Reply::Array(Vec::from_iter(reply)), Reply::Null),
             Self::Log(level, text) => (5, Reply::of_unsigned(level), Reply::Bulk(text)),
             Self::Done(commands, reply) => (6, list(commands), reply),
             Self::Aborted(commands, error) => (7, list(commands), Reply::optional(error)),
+            Self::Skipped => (8, Reply::Null, Reply::Null),
         };
         Reply::Array(vec![Reply::Integer(kind), first, second])
     }
@@ -101,18 +128,46 @@ impl Message {
         Some(match kind.unsigned()? {
             0 => Self::Ready(first.unsigned()?, second.into_bytes()?),
             1 => Self::Compile(first.into_bytes()?),
-            2 => Self::Run(Box::new(Invocation::from_value(first)?)),
+            2 => Self::Run(Box::new(Series::from_value(first)?)),
             3 => Self::Call(list(first)?),
             4 => Self::Replied(first.into_array()?.pop()),
             5 => Self::Log(first.unsigned()?, second.into_bytes()?),
             6 => Self::Done(list(first)?, second),
             7 => Self::Aborted(list(first)?, second.into_bytes()),
+            8 => Self::Skipped,
             _ => return None,
         })
     }
 }
 
-impl Invocation {
+impl Task {
+    fn into_value(self) -> Reply {
+        match self {
+            Self::Write(command) => Reply::Bulk(command.encode()),
+            Self::Script(script) => Reply::Array(vec![
+                Reply::Bulk(script.text),
+                Reply::of_words(&script.keys),
+                Reply::of_words(&script.arguments),
+                Reply::Integer(script.may_write.into()),
+            ]),
+        }
+    }
+
+    fn from_value(value: Reply) -> Option<Self> {
+        if let Reply::Bulk(command) = &value {
+            return KvCommand::decode(command).ok().map(Self::Write);
+        }
+        let [text, keys, arguments, may_write] = value.into_parts()?;
+        Some(Self::Script(Invocation {
+            text: text.into_bytes()?,
+            keys: keys.into_words()?,
+            arguments: arguments.into_words()?,
+            may_write: may_write.unsigned()? != 0,
+        }))
+    }
+}
+
+impl Series {
     fn into_value(self) -> Reply {
         let states = self.excerpt.keys.into_iter().map(|(key, state)| {
             let value = Reply::optional(state.pair.as_ref().map(Pair::to_bytes));
@@ -120,18 +175,17 @@ impl Invocation {
             Reply::Array(vec![Reply::Bulk(key), value, left.unwrap_or(Reply::Null)])
         });
         Reply::Array(vec![
-            Reply::Bulk(self.text),
-            Reply::of_words(&self.keys),
-            Reply::of_words(&self.arguments),
-            Reply::Integer(self.may_write.into()),
+            Reply::Array(self.tasks.into_iter().map(Task::into_value).collect()),
             Reply::of_unsigned(self.processor_time.0),
+            Reply::of_unsigned(self.time.0),
             Reply::Integer(self.excerpt.agreed.into()),
             Reply::Array(states.collect()),
         ])
     }
 
     fn from_value(value: Reply) -> Option<Self> {
-        let [text, keys, arguments, may_write, time, agreed, states] = value.into_parts()?;
+        let [tasks, processor_time, time, agreed, states] = value.into_parts()?;
+        let tasks = tasks.into_array()?.into_iter().map(Task::from_value);
         // Plain reads and writes depend on nothing else of a key.
         let states = states.into_array()?.into_iter().map(|state| {
             let [key, value, left] = state.into_parts()?;
@@ -145,11 +199,9 @@ impl Invocation {
             Some((key, state))
         });
         Some(Self {
-            text: text.into_bytes()?,
-            keys: keys.into_words()?,
-            arguments: arguments.into_words()?,
-            may_write: may_write.unsigned()? != 0,
-            processor_time: Span(time.unsigned()?),
+            tasks: tasks.collect::<Option<_>>()?,
+            processor_time: Span(processor_time.unsigned()?),
+            time: Span(time.unsigned()?),
             excerpt: Excerpt {
                 keys: states.collect::<Option<_>>()?,
                 agreed: agreed.unsigned()?.try_into().ok()?,

@@ -1,18 +1,20 @@
 //! The worker, which runs scripts for a node.
 //!
 //! It has copies of the declared keys, and predicts the replies of plain commands with them, by the code that the node
-//! uses. So a typical script needs one round trip. From the first other command on, the node answers each.
+//! uses. So a series of typical scripts needs one round trip. From the first other command on, the node
+//! answers each, and the series ends with that script.
 
-use std::io::{self, BufReader};
+use std::io::{self, BufReader, Write};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
 
 use bytes::Bytes;
-use raft_core::Span;
+use raft_core::{Span, Time};
 
-use super::protocol::{Invocation, Message, VERSION, Words};
+use super::protocol::{Invocation, Message, Series, Task, VERSION, Words};
 use super::sandbox;
+use crate::base::clock;
 use crate::kv::compute::overlay::{Overlay, Rights};
 use crate::kv::execute::program::{execute_command, parse};
 use crate::kv::lua::{Aborted, Host, Interpreter, sha1};
@@ -22,6 +24,10 @@ use crate::kv::store::KvStore;
 
 /// The maximum memory of the predicted commands of one run.
 const PREDICTED_BYTES_MAX: usize = 256 << 10;
+/// The time and the size from which answers are sent before the next script begins. The node then
+/// executes their commands while the worker goes on.
+const UNSENT_TIME_MAX: Span = Span(300_000);
+const UNSENT_BYTES_MAX: usize = 32 << 10;
 
 /// Makes this process a worker for the scripts of the server that started it; see [`Scripts::Process`].
 ///
@@ -60,31 +66,106 @@ pub fn run_script_worker() -> ExitCode {
 
 /// Answers a node until the connection ends.
 pub(super) fn serve(socket: UnixStream, why_open: String) -> io::Result<()> {
-    let mut node = BufReader::new(socket);
+    let mut node = Node {
+        socket: BufReader::new(socket),
+        unsent: Vec::new(),
+        sent: clock::now(),
+    };
     let mut interpreter = Interpreter::default();
     let mut scratch = KvStore::default();
-    let mut answer = Message::Ready(VERSION, why_open.into());
+    node.send(Message::Ready(VERSION, why_open.into()))?;
     loop {
-        answer.write(node.get_mut())?;
-        let request = Message::read(&mut node)?;
-        answer = if let Message::Compile(text) = request {
+        let request = Message::read(&mut node.socket)?;
+        if let Message::Compile(text) = request {
             let digest = interpreter.compile(&text).map(|()| sha1(&text));
-            Message::Done(Vec::new(), digest.map_or_else(Reply::Error, Reply::Bulk))
-        } else if let Message::Run(invocation) = request {
-            run(&invocation, &mut interpreter, &mut scratch, &mut node)
+            let reply = digest.map_or_else(Reply::Error, Reply::Bulk);
+            node.send(Message::Done(Vec::new(), reply))?;
+        } else if let Message::Run(series) = request {
+            run_series(*series, &mut interpreter, &mut scratch, &mut node)?;
         } else {
             return Err(io::ErrorKind::InvalidData.into());
-        };
+        }
     }
 }
 
-fn run(
-    script: &Invocation,
+/// The connection to the node.
+struct Node {
+    socket: BufReader<UnixStream>,
+    /// Answers that wait for further ones.
+    unsent: Vec<u8>,
+    /// When the last ones were sent.
+    sent: Time,
+}
+
+impl Node {
+    /// Sends a message after those that wait.
+    fn send(&mut self, message: Message) -> io::Result<()> {
+        message.encode(&mut self.unsent);
+        self.flush()
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.socket.get_mut().write_all(&self.unsent)?;
+        self.unsent.clear();
+        self.unsent.shrink_to(2 * UNSENT_BYTES_MAX);
+        self.sent = clock::now();
+        Ok(())
+    }
+}
+
+fn run_series(
+    series: Series,
     interpreter: &mut Interpreter,
     scratch: &mut KvStore,
-    node: &mut BufReader<UnixStream>,
-) -> Message {
-    let mut state = Overlay::new(&script.excerpt, Span(0), scratch);
+    node: &mut Node,
+) -> io::Result<()> {
+    let mut state = Overlay::new(&series.excerpt, Span(0), scratch);
+    node.sent = clock::now();
+    let end = node.sent + series.time;
+    // Whether `state` is what the node will have, and there is time for another script.
+    let mut goes_on = true;
+    for task in series.tasks {
+        if !goes_on {
+            Message::Skipped.encode(&mut node.unsent);
+            break;
+        }
+        match task {
+            Task::Write(command) => {
+                state.begin(Rights {
+                    is_fresh: false,
+                    may_write: true,
+                });
+                goes_on = state.execute(command).is_ok();
+            }
+            Task::Script(script) => {
+                let is_predicted = run(
+                    &script,
+                    series.processor_time,
+                    interpreter,
+                    &mut state,
+                    node,
+                );
+                let now = clock::now();
+                goes_on = is_predicted && now <= end;
+                if now - node.sent > UNSENT_TIME_MAX || node.unsent.len() > UNSENT_BYTES_MAX {
+                    node.flush()?;
+                }
+            }
+        }
+    }
+    node.flush()?;
+    state.finish();
+    Ok(())
+}
+
+/// Runs a script, and queues its last answer. Returns whether `state` has exactly its effects.
+fn run(
+    script: &Invocation,
+    time: Span,
+    interpreter: &mut Interpreter,
+    state: &mut Overlay<'_>,
+    node: &mut Node,
+) -> bool {
     state.begin(Rights {
         is_fresh: false,
         may_write: script.may_write,
@@ -97,42 +178,43 @@ fn run(
     };
     let keys = &script.keys;
     let arguments = &script.arguments;
-    let time = script.processor_time;
     let result = interpreter.run(&script.text, keys, arguments, time, &mut host);
-    host.state.finish();
-    match result {
+    let is_predicted = result.is_ok() && host.room.is_some();
+    let answer = match result {
         Ok(reply) => Message::Done(host.predicted, reply),
         Err(Aborted::Limit(error)) => Message::Aborted(host.predicted, Some(error.into())),
         Err(Aborted::Time) => Message::Aborted(host.predicted, None),
-    }
+    };
+    answer.encode(&mut node.unsent);
+    is_predicted
 }
 
 /// The node, as a running script sees it.
-struct NodeAccess<'a> {
-    node: &'a mut BufReader<UnixStream>,
-    state: Overlay<'a>,
+struct NodeAccess<'a, 'base> {
+    node: &'a mut Node,
+    state: &'a mut Overlay<'base>,
     /// The commands that the node has not seen yet.
     predicted: Vec<Words>,
     /// The memory for further ones; none once the node has executed a command that `state` lacks.
     room: Option<usize>,
 }
 
-impl NodeAccess<'_> {
+impl NodeAccess<'_, '_> {
     fn predict(&mut self, words: &[Bytes]) -> Option<Reply> {
         let bytes = words.iter().map(|word| size_of::<Bytes>() + word.len());
         let room = self.room.take()?.checked_sub(bytes.sum())?;
-        let command = parse(words, &self.state);
+        let command = parse(words, self.state);
         // Computed commands may depend on the time of day.
         if let Ok(Parsed::Program(_)) = command {
             return None;
         }
-        let reply = execute_command(command, &mut self.state).ok()?;
+        let reply = execute_command(command, self.state).ok()?;
         self.room = Some(room);
         Some(reply)
     }
 }
 
-impl Host for NodeAccess<'_> {
+impl Host for NodeAccess<'_, '_> {
     fn call(&mut self, words: Words) -> Option<Reply> {
         let predicted = self.predict(&words);
         self.predicted.push(words);
@@ -140,8 +222,8 @@ impl Host for NodeAccess<'_> {
             return predicted;
         }
         let call = Message::Call(core::mem::take(&mut self.predicted));
-        call.write(self.node.get_mut()).ok()?;
-        let Message::Replied(reply) = Message::read(self.node).ok()? else {
+        self.node.send(call).ok()?;
+        let Message::Replied(reply) = Message::read(&mut self.node.socket).ok()? else {
             return None;
         };
         reply
@@ -150,6 +232,6 @@ impl Host for NodeAccess<'_> {
     fn log(&mut self, level: u8, text: &[u8]) {
         let text = Bytes::copy_from_slice(&text[..text.len().min(super::LINE_BYTES_MAX)]);
         // If the node is gone, the next message fails, too.
-        let _ = Message::Log(level.into(), text).write(self.node.get_mut());
+        let _ = self.node.send(Message::Log(level.into(), text));
     }
 }

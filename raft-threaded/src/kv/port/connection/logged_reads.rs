@@ -7,6 +7,7 @@
 use raft_core::RequestId;
 use raft_core::replica::RequestError;
 
+use crate::kv::parse::Program;
 use crate::kv::resp::Reply;
 use crate::kv::store::{KvCommand, KvQuery, KvStore, Step, Watched};
 use crate::runtime::request::Request;
@@ -17,6 +18,13 @@ use crate::types::retry::Failure;
 const KEYS_BYTES_MAX: usize = 4 << 10;
 /// The maximum number of these keys.
 const KEYS_MAX: usize = 256;
+
+/// A read as its client sent it.
+#[derive(Debug)]
+pub(crate) enum Read {
+    Query(KvQuery),
+    Program(Program),
+}
 
 /// The effect of a request, as far as it is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,18 +73,31 @@ pub(crate) fn logged(query: KvQuery) -> KvCommand {
     }
 }
 
-/// Returns the reply to the read from the reply to the command, or an error if transactions have a lower limit than the
-/// read alone.
-pub(crate) fn unpack(mut reply: Reply) -> Result<Reply, Reply> {
+/// Returns the reply to the only step of a transaction, or the error of the transaction.
+pub(super) fn only_reply(mut reply: Reply) -> Reply {
     if let Reply::Array(replies) = &mut reply
         && replies.len() == 1
     {
-        reply = replies.remove(0);
+        return replies.remove(0);
     }
-    if matches!(reply, Reply::Error(_)) {
-        Err(reply)
-    } else {
-        Ok(reply)
+    reply
+}
+
+impl Read {
+    /// Returns the reply to the read from the reply to its transaction, or the error for which it
+    /// has to be repeated.
+    pub(super) fn unpack(&self, reply: Reply, effect: Effect) -> Result<Reply, Reply> {
+        // A leader's refusal can arrive as a reply. The read's own errors are in an array, apart
+        // from those for its limits.
+        let is_refused = matches!(&reply, Reply::Error(error) if !error.starts_with("ERR"));
+        if effect != Effect::Done || is_refused {
+            return Err(reply);
+        }
+        match (self, only_reply(reply)) {
+            // Transactions have a lower limit than the query alone.
+            (Self::Query(_), error @ Reply::Error(_)) => Err(error),
+            (Self::Query(_) | Self::Program(_), reply) => Ok(reply),
+        }
     }
 }
 

@@ -1,10 +1,11 @@
 //! The connection of one client: its input, pending requests and output.
 //!
 //! Invariant: replies are sent in the order of their commands, and each command sees the effects of those before it, and
-//! of none after it. Therefore reads and writes are pending together only in the log. An administrative request is
-//! pending alone.
+//! of none after it. Therefore reads and writes are pending together only in the log, or as programs. An
+//! administrative request is pending alone.
 
 pub(crate) mod access;
+pub(crate) mod joining;
 pub(crate) mod library;
 pub(crate) mod logged_reads;
 mod memory;
@@ -99,6 +100,8 @@ pub(crate) struct Connection {
     /// The number of requests without a reply.
     pub(super) pending: usize,
     programs: ProgramMemory,
+    /// The number of commands that have joined programs since the last real one.
+    joined_in_a_row: usize,
     /// The size of the largest recent reply.
     reply_bytes: usize,
     /// The memory that the connection may occupy before its commands are held back.
@@ -177,6 +180,7 @@ impl Connection {
             waiting: None,
             pending: 0,
             programs: ProgramMemory::default(),
+            joined_in_a_row: 0,
             reply_bytes: REPLY_BYTES,
             share: 0,
             input_share: 0,

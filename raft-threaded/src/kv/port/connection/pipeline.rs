@@ -2,7 +2,7 @@
 
 use raft_core::RequestId;
 
-use super::logged_reads::{self, Effect};
+use super::logged_reads::{self, Effect, Read};
 use super::slowlog::SlowLog;
 use super::{Connection, Slot, Waiting};
 use crate::kv::parse::{Local, Parsed, Program, Reads};
@@ -63,8 +63,8 @@ impl Connection {
         }
         let slots = self.replies.awaited();
         let replies = &mut self.replies;
-        let converted =
-            logged_reads::convert(unsent, |place, query| replies.log(slots[place], query));
+        let keep = |place: usize, query| replies.log(slots[place], Read::Query(query));
+        let converted = logged_reads::convert(unsent, keep);
         if converted {
             self.waiting = Some(Waiting::Writes);
         }
@@ -75,7 +75,8 @@ impl Connection {
     pub(crate) fn asked(&mut self, kind: Waiting) -> Slot {
         self.waiting = Some(kind);
         self.pending += 1;
-        self.replies.reserve(kind == Waiting::Writes)
+        let may_write = matches!(kind, Waiting::Writes | Waiting::Programs);
+        self.replies.reserve(may_write)
     }
 
     /// Expects a full page of `SCAN`. Otherwise a whole pipeline of them would run before the first reply shows their size.
@@ -90,20 +91,27 @@ impl Connection {
         }
         let slot = self.asked(Waiting::of_program(program));
         self.programs.add(slot, bytes);
+        self.joined_in_a_row = 0;
         slot
     }
 
     /// Stores the reply to a program or a wait.
-    pub(crate) fn completed(&mut self, slot: Slot, reply: Reply, slow: &mut SlowLog) {
+    pub(crate) fn completed(
+        &mut self,
+        slot: Slot,
+        reply: Reply,
+        effect: Effect,
+        slow: &mut SlowLog,
+    ) {
         self.programs.release(slot);
-        self.replied(slot, reply, Effect::Done, slow);
+        self.replied(slot, reply, effect, slow);
     }
 
     /// Notes a read that was sent through the log; returns the position of its reply.
     pub(crate) fn asked_log(&mut self, query: KvQuery) -> Slot {
         self.pending += 1;
         let slot = self.replies.reserve(false);
-        self.replies.log(slot, query);
+        self.replies.log(slot, Read::Query(query));
         slot
     }
 
@@ -132,11 +140,16 @@ impl Connection {
     }
 
     /// Returns the reads to send again, without the log. Until they have replies, no write is sent.
-    pub(crate) fn repeat(&mut self) -> Vec<(Slot, KvQuery)> {
+    pub(crate) fn repeat(&mut self) -> Vec<(Slot, Read)> {
         if !self.must_repeat() {
             return Vec::new();
         }
         let repeated = self.replies.repeat();
+        for (slot, read) in &repeated {
+            if let Read::Program(program) = read {
+                self.programs.add(*slot, program.bytes());
+            }
+        }
         self.pending = repeated.len();
         self.waiting = Some(Waiting::Reads);
         self.encode();

@@ -5,12 +5,11 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use raft_core::Time;
 
-use super::logged_reads::{self, Effect};
+use super::logged_reads::{self, Effect, Read};
 use super::output::shared_bytes;
 use super::slowlog::Notes;
 use crate::kv::port::notes::{self, Event, Subject};
 use crate::kv::resp::Reply;
-use crate::kv::store::KvQuery;
 
 /// The position of a reply on its connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,6 +49,8 @@ struct Entry {
     reply: Option<Reply>,
     /// Whether the command may have changed the store.
     wrote: bool,
+    /// Whether it is a write that runs as the only step of a transaction.
+    is_wrapped: bool,
     read: Option<Box<LoggedRead>>,
     arrival: Arrival,
 }
@@ -57,7 +58,7 @@ struct Entry {
 /// A read that travels through the log.
 #[derive(Debug)]
 struct LoggedRead {
-    query: KvQuery,
+    read: Read,
     /// The error, if it failed.
     error: Option<Reply>,
 }
@@ -134,10 +135,17 @@ impl Replies {
     }
 
     /// Notes that a request is a read that travels through the log.
-    pub(crate) fn log(&mut self, slot: Slot, query: KvQuery) {
+    pub(crate) fn log(&mut self, slot: Slot, read: Read) {
         if let Some(entry) = self.entry(slot) {
-            let error = None;
-            entry.read = Some(Box::new(LoggedRead { query, error }));
+            entry.wrote = false;
+            entry.read = Some(Box::new(LoggedRead { read, error: None }));
+        }
+    }
+
+    /// Notes that a request is a write that runs as the only step of a transaction.
+    pub(super) fn wrap_write(&mut self, slot: Slot) {
+        if let Some(entry) = self.entry(slot) {
+            entry.is_wrapped = true;
         }
     }
 
@@ -157,19 +165,17 @@ impl Replies {
     pub(super) fn fill(&mut self, slot: Slot, mut reply: Reply, effect: Effect) -> Option<Time> {
         let entry = self.entry(slot)?;
         entry.wrote &= effect != Effect::None;
-        if let Some(read) = &mut entry.read {
-            let unpacked = match effect {
-                Effect::Done => logged_reads::unpack(reply),
-                Effect::None | Effect::Unknown => Err(reply),
-            };
-            match unpacked {
+        if let Some(logged) = &mut entry.read {
+            match logged.read.unpack(reply, effect) {
                 Ok(unpacked) => reply = unpacked,
                 Err(error) => {
-                    read.error = Some(error);
+                    logged.error = Some(error);
                     self.failed += 1;
                     return None;
                 }
             }
+        } else if entry.is_wrapped {
+            reply = logged_reads::only_reply(reply);
         }
         let bytes = reply.bytes();
         let shared = shared_bytes(&reply);
@@ -193,16 +199,16 @@ impl Replies {
     /// The others get their error as the reply.
     ///
     /// Call this when all requests have ended.
-    pub(crate) fn repeat(&mut self) -> Vec<(Slot, KvQuery)> {
+    pub(crate) fn repeat(&mut self) -> Vec<(Slot, Read)> {
         self.failed = 0;
         let mut repeated = Vec::new();
         let mut changed = false;
         for (number, entry) in self.entries.iter_mut().enumerate().rev() {
             changed |= entry.wrote;
-            let Some(read) = entry.read.take_if(|read| read.error.is_some()) else {
+            let Some(logged) = entry.read.take_if(|logged| logged.error.is_some()) else {
                 continue;
             };
-            let LoggedRead { query, error } = *read;
+            let LoggedRead { read, error } = *logged;
             match error {
                 Some(error) if changed => {
                     let error = logged_reads::lost(error);
@@ -210,7 +216,7 @@ impl Replies {
                     self.shared_bytes += shared_bytes(&error);
                     entry.reply = Some(error);
                 }
-                Some(_) | None => repeated.push((Slot(self.first + number as u64), query)),
+                Some(_) | None => repeated.push((Slot(self.first + number as u64), read)),
             }
         }
         repeated.reverse();

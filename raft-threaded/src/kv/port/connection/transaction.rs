@@ -11,9 +11,10 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use raft_core::Index;
 
+use super::joining;
 use crate::kv::parse::{Batch, Item, Local, Parsed, Program};
 use crate::kv::resp::Reply;
-use crate::kv::store::{KvQuery, KvStore, Step, Watched};
+use crate::kv::store::{KvQuery, Step, Watched};
 
 /// The transaction of a connection.
 #[derive(Debug, Default)]
@@ -38,6 +39,17 @@ struct Queued {
     overhead: usize,
     /// Whether a command was refused, so that `EXEC` must not execute any.
     failed: bool,
+}
+
+impl Queued {
+    fn take_program(&mut self) -> Program {
+        // An earlier `WATCH` may still be in progress: `watched` follows when the program begins.
+        Program::Batch(Batch {
+            items: core::mem::take(&mut self.items),
+            queued_bytes: core::mem::take(&mut self.bytes) + self.overhead,
+            ..Batch::default()
+        })
+    }
 }
 
 /// The maximum size of the queued commands.
@@ -154,15 +166,9 @@ impl Transaction {
         Reply::OK
     }
 
-    /// Follows a removal of all keys, which changes the versions of all keys: those that did not exist stay unchanged for
-    /// the client.
-    pub(crate) fn keys_removed(&mut self, store: &KvStore) {
-        for (key, version) in &mut self.watched.0 {
-            if store.is_unchanged(key, *version) {
-                // This replica may be behind the one that answered the `WATCH`.
-                *version = store.version(key).max(*version);
-            }
-        }
+    /// Returns the watched keys, so that their versions can be renewed.
+    pub(crate) fn watched_mut(&mut self) -> &mut [(Bytes, Index)] {
+        &mut self.watched.0
     }
 
     /// Notes that a command was refused before it could be queued.
@@ -209,22 +215,26 @@ impl Transaction {
     pub(crate) fn compile(&mut self, parsed: Parsed) -> Parsed {
         let is_plain = |item: &Item| matches!(item, Item::Step(_));
         match &mut self.queued {
-            Some(Queued {
-                items,
-                bytes,
-                overhead,
-                failed: false,
-            }) if parsed == Parsed::Exec && !items.iter().all(is_plain) => {
-                let items = core::mem::take(items);
-                // An earlier `WATCH` may still be in progress: `watched` follows when the program begins.
-                Parsed::Program(Program::Batch(Batch {
-                    items,
-                    queued_bytes: core::mem::take(bytes) + *overhead,
-                    ..Batch::default()
-                }))
+            Some(queued)
+                if parsed == Parsed::Exec
+                    && !queued.failed
+                    && !queued.items.iter().all(is_plain) =>
+            {
+                Parsed::Program(queued.take_program())
             }
             _ => parsed,
         }
+    }
+
+    /// Converts `EXEC` of plain commands to a program, if they can join other programs.
+    pub(super) fn take_joining(&mut self) -> Option<Program> {
+        let queued = self.queued.as_mut()?;
+        let steps = queued.items.iter().filter_map(Item::step);
+        let can_join = !queued.failed
+            && queued.bytes + self.watched_bytes <= joining::BYTES_MAX
+            && steps.clone().count() == queued.items.len()
+            && joining::all_fit(steps);
+        can_join.then(|| queued.take_program())
     }
 
     /// Executes `EXEC`: returns the whole transaction as one command. After [`Self::compile`], it has no steps.

@@ -40,8 +40,7 @@ pub(super) struct Forwarded {
     pub(super) number: u64,
 }
 
-/// The programs that can run together. Each queue has at most one transaction under way; programs that wait meanwhile
-/// form the next one. So a key that all of them change costs one entry for many programs.
+/// The programs that can run together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Queue {
     Reads(Work),
@@ -262,7 +261,10 @@ impl Programs {
         };
         self.admission.release(task.counted_bytes);
         client.claimed = client.claimed.saturating_sub(1);
-        client.has_progressed |= !matches!(reply, Reply::Error(_));
+        // A script that fails may have used up the time of the commands after it.
+        let next_work = client.tasks.front().map(|next| next.work);
+        let ends_scripts = task.work == Work::Scripts && next_work == Some(Work::Commands);
+        client.has_progressed |= ends_scripts || !matches!(reply, Reply::Error(_));
         match origin {
             Origin::Connection(token) => {
                 self.cache.note_reply(&task.program, &reply);

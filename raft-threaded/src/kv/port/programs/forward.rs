@@ -6,7 +6,6 @@
 //!
 //! Invariant: a follower passes on a reply only after it has applied the entry, so that its stale reads see the writes.
 
-use bytes::Bytes;
 use mio::Token;
 use raft_core::{Member, Span, Time};
 
@@ -24,7 +23,7 @@ pub(super) const FORWARDED_BYTES_MAX: usize = 1 << 20;
 /// The maximum size of the reply to a long program, for which there may be no time to run again.
 pub(super) const LONG_REPLY_BYTES_MAX: usize = 9 << 20;
 /// The maximum number of programs in a message.
-const FORWARDED_MAX: usize = 256;
+const FORWARDED_MAX: usize = 1_024;
 /// The time for which a follower still waits for the answers of a node that no longer leads.
 const FORMER_LEADER_TIME: Span = Span::from_millis(500);
 
@@ -69,7 +68,7 @@ impl Programs {
     }
 
     /// Handles a message of a peer. One of a later version is ignored, like a lost one.
-    pub(crate) fn receive(&mut self, peer: Member, bytes: Bytes, now: Time) {
+    pub(crate) fn receive(&mut self, peer: Member, bytes: &[u8], now: Time) {
         let Some((token, number, content)) = Content::decode(bytes) else {
             return;
         };

@@ -13,7 +13,7 @@ use super::forward::{FORWARDED_BYTES_MAX, LONG_REPLY_BYTES_MAX};
 use super::{Programs, View};
 use crate::kv::compute::overlay::Rights;
 use crate::kv::execute::{Call, Executor, Job, TimeLimits, declare_keys};
-use crate::kv::parse::{Code, Program, Script};
+use crate::kv::parse::{Code, Item, Program, Script};
 use crate::kv::store::excerpt::{Base, Excerpt};
 
 /// The limits of a short program.
@@ -24,10 +24,13 @@ pub(super) const SHORT: TimeLimits = TimeLimits {
 /// The time limit of a long program, unless the request timeout leaves less.
 const LONG_TIME_MAX: Span = Span::from_millis(5_000);
 /// The maximum number of programs in a job.
-const CALLS_MAX: usize = 256;
+const CALLS_MAX: usize = 1_024;
+/// The bounds of the time after which no further program of a job begins.
+const JOB_TIME_MIN: Span = Span::from_millis(5);
+const JOB_TIME_MAX: Span = Span::from_millis(50);
 /// The maximum number of declared keys that are copied for a job, and of their bytes. Beyond that, a frozen copy of the
 /// store is cheaper.
-const EXCERPT_MAX: (usize, usize) = (1_024, 256 << 10);
+const EXCERPT_MAX: (usize, usize) = (4_096, 256 << 10);
 /// The number of long scripts that are remembered.
 const SLOW_SCRIPTS_MAX: usize = 8;
 
@@ -74,6 +77,12 @@ pub(super) struct SlowScripts(VecDeque<(usize, u32)>);
 impl SlowScripts {
     /// Returns the length of a script and a checksum of its start, which is cheap for long texts, too. A mistake is harmless.
     fn fingerprint(program: &Program) -> Option<(usize, u32)> {
+        // A script that only reads joins other programs as a transaction.
+        if let Program::Batch(batch) = program
+            && let [Item::Program(only)] = &batch.items[..]
+        {
+            return Self::fingerprint(only);
+        }
         let Program::Script(Script::Run {
             code: Code::Text(text),
             ..
@@ -107,7 +116,7 @@ impl Programs {
     /// Whether programs of a queue wait, run or are proposed.
     pub(super) fn is_in_use(&self, queue: Queue) -> bool {
         let is_running = self.lanes.iter().any(|lane| lane.queue() == Some(queue));
-        is_running || self.under_way.contains(&queue) || self.first_of(queue).is_some()
+        is_running || self.under_way.contains(queue) || self.first_of(queue).is_some()
     }
 
     /// Returns the oldest task that waits in a queue, and its client.
@@ -142,9 +151,7 @@ impl Programs {
                 ],
                 None => &[Queue::Long],
             };
-            let free = queues
-                .iter()
-                .filter(|queue| !self.under_way.contains(queue));
+            let free = queues.iter().filter(|queue| self.may_begin(**queue, view));
             let firsts = free.filter_map(|queue| Some((self.first_of(*queue)?.0, *queue)));
             if let Some((_, queue)) = firsts.min() {
                 let (job, running) = self.form_job(queue, view);
@@ -154,26 +161,46 @@ impl Programs {
         }
     }
 
+    /// Whether a job of a queue may begin, as far as its transactions under way are concerned.
+    fn may_begin(&self, queue: Queue, view: &View<'_>) -> bool {
+        // Undeclared keys cannot be compared, and two jobs would both take the remaining room.
+        let may_overlap = view.now >= self.whole_until && view.room.is_none();
+        !self.under_way.contains(queue)
+            || (may_overlap && self.under_way.has_room(queue) && self.next_of(queue).is_some())
+    }
+
+    /// Returns the oldest task of a queue and its client, unless it has to wait for a transaction.
+    fn next_of(&self, queue: Queue) -> Option<(u64, Origin)> {
+        self.first_of(queue).filter(|(_, origin)| {
+            let task = &self.clients[origin].tasks[0];
+            !self.under_way.blocks(queue, &task.program)
+        })
+    }
+
     fn form_job(&mut self, queue: Queue, view: &View<'_>) -> (Job, Running) {
         let calls_max = if queue == Queue::Long { 1 } else { CALLS_MAX };
         let mut calls = Vec::new();
         let mut claims = Vec::new();
         let mut deadline = view.now;
         while calls.len() < calls_max
-            && let Some((number, origin)) = self.first_of(queue)
+            && let Some((number, origin)) = self.next_of(queue)
         {
             self.ready.remove(&(queue, number));
             let before = calls.len();
+            self.renew_watched(origin, calls_max - before, view);
+            let under_way = core::mem::take(&mut self.under_way);
             let claim = self.claim(origin, Stage::Running, |task| {
                 let fits = queue.takes(task.queue())
                     && task.confirmation().is_none()
-                    && calls.len() < calls_max;
+                    && calls.len() < calls_max
+                    && !under_way.blocks(queue, &task.program);
                 if fits {
                     calls.push(call(origin, task));
                     deadline = task.deadline;
                 }
                 fits
             });
+            self.under_way = under_way;
             claims.push((claim, calls.len() - before));
         }
         let limits = if queue == Queue::Long {
@@ -195,6 +222,7 @@ impl Programs {
             room: view.room,
             calls,
             limits,
+            time: self.job_time(queue),
         };
         let running = Running {
             queue,
@@ -204,6 +232,30 @@ impl Programs {
             limits,
         };
         (job, running)
+    }
+
+    /// Returns the time after which no further program of a job begins, so that the first ones get
+    /// their replies. The others would wait for a commit, so the job may take as long as that.
+    fn job_time(&self, queue: Queue) -> Span {
+        match queue {
+            Queue::Usual(_) => self.commit_time.clamp(JOB_TIME_MIN, JOB_TIME_MAX),
+            // Reads need no commit, and all other writes wait for contended programs.
+            Queue::Reads(_) | Queue::Contended(_) | Queue::Long => JOB_TIME_MIN,
+        }
+    }
+
+    /// Renews the versions that the first tasks of a client watch, which a job only compares.
+    fn renew_watched(&mut self, origin: Origin, tasks_max: usize, view: &View<'_>) {
+        let Some(client) = self.clients.get_mut(&origin) else {
+            return;
+        };
+        for task in client.tasks.iter_mut().take(tasks_max) {
+            if matches!(&*task.program, Program::Batch(batch) if !batch.watched.0.is_empty())
+                && let Program::Batch(batch) = Arc::make_mut(&mut task.program)
+            {
+                view.store.renew(&mut batch.watched.0);
+            }
+        }
     }
 }
 

@@ -11,7 +11,6 @@
 //! | an item that the log knows | 3, the step as in the log |
 //! | an item that is answered | 4, the reply |
 
-use bytes::Bytes;
 use raft_core::{Index, Span};
 
 use crate::kv::parse::{Batch, Code, Item, Parsed, Program, Script, table};
@@ -42,7 +41,7 @@ impl Content {
         out
     }
 
-    pub(super) fn decode(bytes: Bytes) -> Option<(u64, u64, Self)> {
+    pub(super) fn decode(bytes: &[u8]) -> Option<(u64, u64, Self)> {
         let [token, number, kind, first, second, rest] = binary::decode(bytes)?.into_parts()?;
         let first = first.unsigned()?;
         let second = second.unsigned()?;

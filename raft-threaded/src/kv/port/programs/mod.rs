@@ -18,9 +18,12 @@ mod hold;
 mod jobs;
 mod message;
 mod outcome;
+#[cfg(test)]
+mod pipeline_tests;
 mod results;
 #[cfg(test)]
 pub(super) mod tests;
+mod under_way;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -36,7 +39,9 @@ use self::admission::Admission;
 use self::client::{Claim, Client, Origin, Queue, Stage, Task, Work};
 use self::hold::Hold;
 use self::jobs::{Lane, SlowScripts};
+pub(super) use self::outcome::effect_of_failure;
 use self::results::Group;
+use self::under_way::UnderWay;
 use super::Requests;
 use super::connection::Slot;
 use super::errors::refuse;
@@ -121,7 +126,7 @@ pub(super) struct Programs {
     cache: ScriptCache,
     pub(super) admission: Admission,
     clients: BTreeMap<Origin, Client>,
-    /// The latest number of a task or a claim. It starts at random, because peers echo it, also after a restart.
+    /// The latest number of a task, a claim or a transaction. It starts at random, because peers echo it, also after a restart.
     last_number: u64,
     /// The clients whose next stage is still to be chosen.
     unrouted: Vec<Origin>,
@@ -132,8 +137,10 @@ pub(super) struct Programs {
     slow: SlowScripts,
     /// Until when jobs get a copy of the whole store, because a program has used a key that it did not declare.
     whole_until: Time,
-    /// The queues with a transaction under way.
-    under_way: BTreeSet<Queue>,
+    under_way: UnderWay,
+    /// The time that the last transaction took, and when one that has just ended was proposed.
+    commit_time: Span,
+    ended_since: Option<Time>,
     /// The transactions to propose next.
     proposals: Vec<(Group, KvCommand)>,
     /// The confirmations to ask for next.
@@ -345,6 +352,9 @@ impl Programs {
     /// Moves programs on as far as they can go with this state of the replica.
     pub(super) fn settled(&mut self, view: &View<'_>, peers: &mut dyn Peers) {
         self.follow_leader(view);
+        if let Some(proposed) = self.ended_since.take() {
+            self.commit_time = view.now - proposed;
+        }
         for group in core::mem::take(&mut self.failed) {
             self.give_back(group, view);
         }

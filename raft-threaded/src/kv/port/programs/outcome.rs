@@ -9,6 +9,7 @@ use raft_core::Rejection;
 use raft_core::replica::RequestError;
 
 use super::{BUSY_CONTENDED, BUSY_WAITING};
+use crate::kv::port::connection::logged_reads::Effect;
 use crate::kv::port::errors::{FULL_DISK, refusal};
 use crate::kv::port::quota::Shortage;
 use crate::kv::resp::Reply;
@@ -43,6 +44,16 @@ impl Outcome {
         } else {
             Self::Replied(reply)
         }
+    }
+}
+
+/// Returns the effect of a program that has failed with this error.
+pub(crate) fn effect_of_failure(error: &Reply) -> Effect {
+    match error {
+        Reply::Error(error) if error.starts_with("UNKNOWN") => Effect::Unknown,
+        // The program has exceeded a limit, and would do so again.
+        Reply::Error(error) if error.starts_with("ERR") => Effect::Done,
+        _ => Effect::None,
     }
 }
 

@@ -4,7 +4,7 @@
 
 use raft_core::collections::set_of;
 use raft_core::replica::Stale;
-use raft_core::{Rejection, Span};
+use raft_core::{Rejection, Span, Time};
 
 use super::client::{Claim, Origin, Queue, Stage};
 use super::jobs::{Running, SHORT};
@@ -26,10 +26,12 @@ const WHOLE_TIME: Span = Span::from_millis(1_000);
 /// Programs whose writes are proposed together.
 #[derive(Debug)]
 pub(super) struct Group {
+    number: u64,
     pub(super) queue: Queue,
     pub(super) is_at_leader: bool,
     runs: Vec<(Claim, Vec<Run>)>,
     watched: Watched,
+    proposed: Time,
 }
 
 impl Programs {
@@ -37,7 +39,7 @@ impl Programs {
     pub(super) fn finished(&mut self, job: Running, finished: Finished, view: &View<'_>) {
         let mut runs = finished.runs.into_iter();
         let mut stop = finished.stop;
-        let watched = finished.watched;
+        let mut watched = finished.watched;
         let steps = finished.steps;
         let mut group = Vec::new();
         let mut is_void = false;
@@ -80,18 +82,23 @@ impl Programs {
             }
             return;
         }
+        self.last_number += 1;
+        let number = self.last_number;
         let runs = group.into_iter().map(|(origin, runs)| {
             let mut left = 0..runs.len();
             let claim = self.claim(origin, Stage::Proposed, |_| left.next().is_some());
             (claim, runs)
         });
+        view.store.renew(&mut watched.0);
         let group = Group {
+            number,
             queue: job.queue,
             is_at_leader: view.leads(),
             runs: runs.collect(),
             watched: watched.clone(),
+            proposed: view.now,
         };
-        self.under_way.insert(job.queue);
+        self.under_way.add(number, job.queue, &steps);
         self.proposals
             .push((group, KvCommand::All { watched, steps }));
     }
@@ -183,12 +190,13 @@ impl Programs {
 
     /// Goes on with the result of a transaction.
     pub(super) fn applied(&mut self, group: Group, result: Result<Answer<KvReply>, ClientError>) {
+        self.ended_since = Some(group.proposed);
         let steps = match result {
             Ok(Answer::Reply(found)) if found.reply != Reply::NullArray => Ok(found.reply),
             Ok(_) => return self.failed.push(group),
             Err(error) => Err(refuse(&error)),
         };
-        self.under_way.remove(&group.queue);
+        self.under_way.remove(group.number);
         for (claim, runs) in group.runs {
             if self.claimed(claim).is_none() {
                 continue;
@@ -205,8 +213,9 @@ impl Programs {
 
     /// Takes back the programs of a transaction that was not executed. Those that have read what others changed run
     /// separately from the others.
-    pub(super) fn give_back(&mut self, group: Group, view: &View<'_>) {
-        self.under_way.remove(&group.queue);
+    pub(super) fn give_back(&mut self, mut group: Group, view: &View<'_>) {
+        self.under_way.remove(group.number);
+        view.store.renew(&mut group.watched.0);
         let watched = group.watched.0.iter();
         let changed = watched.filter(|(key, version)| view.store.version(key) != *version);
         let changed = set_of(changed.map(|(key, _)| key));

@@ -5,7 +5,7 @@ use mio::{Events, Poll};
 use raft_core::replica::StateMachine;
 
 use super::*;
-use crate::base::fixtures::{assert_matches, member};
+use crate::base::fixtures::{assert_matches, entry_id, member};
 use crate::kv::parse::{Parsed, table};
 use crate::kv::store::tests::set;
 
@@ -166,7 +166,7 @@ impl Node {
     fn deliver_to(&mut self, other: &mut Self) {
         let from = member(self.nodes.0);
         for message in self.network.sent.drain(..) {
-            other.programs.receive(from, message, other.now);
+            other.programs.receive(from, &message, other.now);
         }
     }
 }
@@ -238,7 +238,7 @@ fn every_program_is_answered_within_the_timeout() {
     node.receive(1, "incrbyfloat a 1");
     node.receive(2, "getrange a 0 1");
     let lost = node.requests();
-    node.receive(3, "incrbyfloat b 1");
+    node.receive(3, "msetnx b 1 a 1");
     node.now = Time(TIMEOUT.0 * 101 / 100);
     let expected = ["1: -UNKNOWN", "2: -CLUSTERDOWN", "3: -BUSY"];
     assert_eq!(node.finish(), expected);
@@ -466,4 +466,59 @@ fn programs_are_refused_while_those_of_all_clients_take_too_much_memory() {
     }
     node.receive(1, "incrbyfloat n 0");
     assert_eq!(node.finish(), ["1: 8272"]);
+}
+
+/// The worker runs many scripts at once. Each has to see all that precedes it, also where the node
+/// has computed a command, or has ended the job.
+#[cfg(feature = "scripts")]
+#[test]
+fn scripts_of_a_series_see_the_writes_before_them() {
+    let increments = [
+        "eval return~redis.call('incr',KEYS[1]) 1 n",
+        "eval redis.call('set',KEYS[1],redis.call('get',KEYS[1])+1)~return~redis.call('incrby',KEYS[1],0) 1 n",
+        "eval return~redis.call('incr','n') 0",
+        "eval return~tonumber(redis.call('incrbyfloat',KEYS[1],1)) 1 n",
+    ];
+    let refused = "eval redis.call('incr',KEYS[1])~return~string.rep('x',2^27) 1 n";
+    let mut node = Node::alone();
+    node.apply(set("n", 0));
+    let mut expected = Vec::new();
+    let mut count = 0;
+    for number in 0..120_usize {
+        if number % 50 == 49 {
+            node.receive(1, refused);
+            expected.push("1: -ERR".to_string());
+        } else {
+            node.receive(
+                1,
+                increments[[0, 1, 0, 1, 1, 0, 2, 0, 1, 0, 3][number % 11]],
+            );
+            count += 1;
+            expected.push(format!("1: :{count}"));
+        }
+    }
+    assert_eq!(node.finish(), expected);
+    assert_eq!(node.store.get(b"n"), Some(count.to_string().as_bytes()));
+}
+
+/// Scripts fell to a fifth of their rate beside writes of other keys, which failed their entries.
+#[test]
+fn writes_of_other_keys_do_not_repeat_a_program() {
+    let mut node = Node::alone();
+    node.store.version_agreed(entry_id(1, 1), 3);
+    for key in 0..200 {
+        node.receive(1, &format!("incrbyfloat own:{key} 1"));
+    }
+    let mut transactions = 0;
+    while let requests = node.requests()
+        && !requests.is_empty()
+    {
+        let others = (0..5_000).map(|key| (format!("other:{key}").into(), Bytes::new()));
+        node.apply(KvCommand::MSet(others.collect()));
+        node.carry_out(requests);
+        assert!(node.programs.failed.is_empty());
+        transactions += 1;
+    }
+    assert!(transactions > 0);
+    assert_eq!(node.replies(), ["1: 1"; 200]);
 }

@@ -1,0 +1,202 @@
+//! Plain commands and reads among the programs of one connection: they *join* the programs.
+//!
+//! Programs and requests to the replica take different ways, so each change between them would
+//! wait for a commit. A joining command becomes a transaction with one item instead, and shares the
+//! job and the entry of the programs around it.
+//!
+//! Read first: `logged_reads.rs`. A joining read that fails is repeated in the same way.
+//!
+//! Invariant: a command joins only if a transaction gives it the same reply and the same limits.
+
+use bytes::Bytes;
+
+use super::logged_reads::{self, Read};
+use super::{Connection, Slot, Waiting};
+use crate::kv::compute::commands::{Computed, SECOND};
+use crate::kv::parse::{Batch, Item, Parsed, Program, Reads};
+use crate::kv::store::{KvCommand, KvQuery, KvStore, MOVED_BYTES_MAX, Step, VALUE_BYTES_MAX};
+use crate::runtime::request::Request;
+
+/// The most commands in a row that join. They cost more CPU time than on their own way, and a run
+/// of this length is worth a commit.
+const RUN_MAX: usize = 256;
+/// The maximum size of a joining command.
+pub(super) const BYTES_MAX: usize = 256 << 10;
+
+/// A command as a program, and the relation of their replies.
+#[derive(Debug)]
+pub(crate) struct Joining {
+    pub(crate) program: Program,
+    kind: Kind,
+}
+
+#[derive(Debug)]
+enum Kind {
+    /// The reply is that of the only item.
+    Write,
+    /// The same, and the command is repeated if the cluster refuses the program.
+    Read(Read),
+    /// The command is a transaction itself.
+    Transaction,
+}
+
+/// Whether a step can join. `FLUSHALL` and `DBSIZE` concern the keys of all programs in a job.
+fn fits(step: &Step) -> bool {
+    match step {
+        Step::Write(KvCommand::FlushAll) | Step::Read(KvQuery::DbSize) => false,
+        Step::Write(command) => command.bytes() <= BYTES_MAX,
+        Step::Read(query) => logged_reads::fits(query),
+    }
+}
+
+/// Whether the steps of a transaction can join. Programs may copy half as much as plain commands.
+pub(super) fn all_fit<'a>(mut steps: impl Iterator<Item = &'a Step> + Clone) -> bool {
+    let is_append = |step: &&Step| matches!(step, Step::Write(KvCommand::Append { .. }));
+    let moved_max = steps.clone().filter(is_append).count() * VALUE_BYTES_MAX;
+    moved_max <= MOVED_BYTES_MAX / 2 && steps.all(fits)
+}
+
+impl Joining {
+    fn new(item: Item, bytes: usize, kind: Kind) -> Self {
+        let program = Program::Batch(Batch {
+            items: vec![item],
+            queued_bytes: size_of::<Item>() + bytes,
+            ..Batch::default()
+        });
+        Self { program, kind }
+    }
+
+    fn of_write(command: &KvCommand) -> Option<Self> {
+        let KvCommand::All { watched, steps } = command else {
+            let step = Step::Write(command.clone());
+            return fits(&step).then(|| Self::new(Item::Step(step), command.bytes(), Kind::Write));
+        };
+        let bytes = command.bytes();
+        (bytes <= BYTES_MAX && all_fit(steps.iter())).then(|| Self {
+            program: Program::Batch(Batch {
+                watched: watched.clone(),
+                items: steps.iter().cloned().map(Item::Step).collect(),
+                queued_bytes: steps.len() * size_of::<Item>() + bytes,
+                ..Batch::default()
+            }),
+            kind: Kind::Transaction,
+        })
+    }
+
+    fn of_query(query: &KvQuery) -> Option<Self> {
+        let step = Step::Read(query.clone());
+        let bytes = query.keys().iter().map(Bytes::len).sum();
+        let kind = Kind::Read(Read::Query(query.clone()));
+        fits(&step).then(|| Self::new(Item::Step(step), bytes, kind))
+    }
+
+    fn of_read_only(program: &Program) -> Option<Self> {
+        // Commands travel to the leader as their words.
+        let sendable = match program {
+            Program::Computed(Computed::GetRange { key, first, last }) => Program::Command(vec![
+                "GETRANGE".into(),
+                key.clone(),
+                first.to_string().into(),
+                last.to_string().into(),
+            ]),
+            Program::Computed(Computed::ExpireTime { key, unit }) => {
+                let is_seconds = *unit == SECOND;
+                let name = if is_seconds {
+                    "EXPIRETIME"
+                } else {
+                    "PEXPIRETIME"
+                };
+                Program::Command(vec![name.into(), key.clone()])
+            }
+            Program::Script(script) if script.only_reads() => program.clone(),
+            Program::Computed(_)
+            | Program::Command(_)
+            | Program::Batch(_)
+            | Program::Stale(_)
+            | Program::Script(_) => return None,
+        };
+        let bytes = program.bytes();
+        let kind = Kind::Read(Read::Program(program.clone()));
+        (bytes <= BYTES_MAX).then(|| Self::new(Item::Program(sendable), bytes, kind))
+    }
+
+    /// Converts a request that was not sent yet, if it can join.
+    fn of_request(request: &Request<KvStore>) -> Option<Self> {
+        if let Request::Propose(command) = request {
+            Self::of_write(command)
+        } else if let Request::Query(_, query) = request {
+            Self::of_query(query)
+        } else {
+            None
+        }
+    }
+}
+
+impl Connection {
+    /// Converts a command that follows pending programs, if it can join them.
+    pub(crate) fn join(&mut self, parsed: &Parsed) -> Option<Joining> {
+        if !self.is_waiting_for(Waiting::Programs) || self.joined_in_a_row >= RUN_MAX {
+            return None;
+        }
+        // A read that may be stale must also work without a leader.
+        let is_fresh = matches!(self.reads, Reads::Fresh(_));
+        match parsed {
+            Parsed::Write(command) => Joining::of_write(command),
+            Parsed::Read(query) if is_fresh => Joining::of_query(query),
+            Parsed::Program(program) if is_fresh => Joining::of_read_only(program),
+            Parsed::Exec => self.transaction.take_joining().map(|program| Joining {
+                program,
+                kind: Kind::Transaction,
+            }),
+            Parsed::Read(_)
+            | Parsed::Program(_)
+            | Parsed::Session
+            | Parsed::Once(..)
+            | Parsed::Watch(_)
+            | Parsed::StaleRead(_)
+            | Parsed::Wait(_)
+            | Parsed::Admin(_)
+            | Parsed::Local(_) => None,
+        }
+    }
+
+    /// Makes way for a program: converts the requests before it, which were not sent yet. Returns
+    /// none if other requests are pending, or if that would save no commit.
+    pub(crate) fn let_program<'a>(
+        &self,
+        program: &Program,
+        unsent: impl ExactSizeIterator<Item = &'a Request<KvStore>>,
+    ) -> Option<Vec<Joining>> {
+        let can_follow = match Waiting::of_program(program) {
+            Waiting::Programs => true,
+            Waiting::Reads => {
+                matches!(self.reads, Reads::Fresh(_)) && Joining::of_read_only(program).is_some()
+            }
+            Waiting::Writes | Waiting::SingleQuery | Waiting::Admin => false,
+        };
+        // Commands never wait for the scripts after them, so those need a job of their own. A script
+        // that may write then has the following commands join it; one that only reads does not.
+        let is_worth_it = (program.only_reads() || !program.has_script())
+            && can_follow
+            && unsent.len() <= RUN_MAX;
+        let are_plain = self.is_waiting_for(Waiting::Writes) || self.is_waiting_for(Waiting::Reads);
+        if !is_worth_it || !are_plain || self.pending != unsent.len() {
+            return None;
+        }
+        unsent.map(Joining::of_request).collect()
+    }
+
+    /// Notes that the pending command in `slot` runs as a program. Returns that with its memory.
+    pub(crate) fn joined(&mut self, slot: Slot, joining: Joining) -> (Program, usize) {
+        match joining.kind {
+            Kind::Write => self.replies.wrap_write(slot),
+            Kind::Read(read) => self.replies.log(slot, read),
+            Kind::Transaction => {}
+        }
+        self.waiting = Some(Waiting::Programs);
+        self.joined_in_a_row += 1;
+        let bytes = joining.program.bytes();
+        self.programs.add(slot, bytes);
+        (joining.program, bytes)
+    }
+}

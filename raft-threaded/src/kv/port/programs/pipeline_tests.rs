@@ -1,0 +1,266 @@
+//! Pipelines that mix kinds of commands: their replies, and the commits that they take.
+
+use std::io::{BufReader, Write};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use bytes::Bytes;
+use mio::{Events, Poll};
+use raft_core::replica::StateMachine;
+
+use super::tests::Network;
+use super::*;
+use crate::base::clock;
+use crate::base::fixtures::{listener, member};
+use crate::kv::port::connection::access::Access;
+use crate::kv::port::tests::{TEST_TIMEOUT, no_status, serve};
+use crate::kv::port::{ClientLimits, RespFront};
+use crate::kv::resp::{ReplyError, read_reply, write_request};
+use crate::net::listener::Listener;
+use crate::runtime::front::{FRONT_TOKENS, Front};
+
+/// Kinds of commands that share commits in any order. All use one key, so their order shows.
+const SHARING: &[&str] = &[
+    "SET k 5",
+    "INCR k",
+    "DEL k",
+    "SET k 3 NX",
+    "GET k",
+    "MULTI;INCR k;GET k;EXEC",
+    "EXPIRE k 600 NX",
+    "INCRBYFLOAT k 2",
+    "GETEX k PERSIST",
+    "GETRANGE k 0 9",
+    "MULTI;INCRBYFLOAT k 3;GET k;EXEC",
+    "PING",
+    #[cfg(feature = "scripts")]
+    "EVAL return(redis.call('incrby',KEYS[1],7)) 1 k",
+    #[cfg(feature = "scripts")]
+    "EVAL return(redis.call('incrbyfloat','k',9)) 0",
+    #[cfg(feature = "scripts")]
+    "EVAL_RO return(redis.call('get',KEYS[1])) 1 k",
+];
+/// Kinds that wait for programs before them, as the manual says.
+const WAITING: &[&str] = &["DBSIZE", "KEYS *", "FLUSHALL", "WATCH k;MULTI;INCR k;EXEC"];
+/// The number of times that a pipeline has its pair. A cliff takes at least as many round trips.
+const PAIRS: usize = 12;
+const ROUND_TRIPS_MAX: usize = 5;
+
+/// A port with one client, at a leader whose log the test carries out.
+struct Leader {
+    front: RespFront,
+    poll: Poll,
+    wakeup: Arc<Wakeup>,
+    ids: RequestIds,
+    store: KvStore,
+    applied: u64,
+    client: BufReader<TcpStream>,
+    /// The error for all writes.
+    refusal: Option<ClientError>,
+    /// The write of another client, which precedes each entry.
+    rival: Option<KvCommand>,
+}
+
+impl Leader {
+    fn new() -> Self {
+        let (listener, address) = listener();
+        listener.set_nonblocking(true).unwrap();
+        let limits = ClientLimits::default();
+        let (front, poll, wakeup) = serve(Listener::from(listener), Access::default(), 1, &limits);
+        let client = TcpStream::connect(address).unwrap();
+        client.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
+        client.set_nodelay(true).unwrap();
+        Self {
+            front,
+            poll,
+            wakeup,
+            ids: RequestIds::default(),
+            store: KvStore::default(),
+            applied: 0,
+            client: BufReader::new(client),
+            refusal: None,
+            rival: None,
+        }
+    }
+
+    fn poll(&mut self, patience: Duration) {
+        let mut events = Events::with_capacity(8);
+        self.poll.poll(&mut events, Some(patience)).unwrap();
+        for event in &events {
+            if event.token().0 >= FRONT_TOKENS {
+                self.front.on_ready(event, self.poll.registry());
+            }
+        }
+    }
+
+    /// Works until the port waits for its replica or its client. Returns its requests.
+    fn requests(&mut self) -> Requests {
+        let mut requests = Vec::new();
+        loop {
+            self.wakeup.clear();
+            let store = Some(&self.store);
+            self.front
+                .take_requests(&mut self.ids, store, &no_status, &mut requests);
+            let view = View {
+                now: clock::now(),
+                store: &self.store,
+                applied: Index(self.applied),
+                clock: Span(0),
+                age: None,
+                is_wrong: false,
+                own: member(1),
+                leader: Some(member(1)),
+                is_up_to_date: false,
+                is_disk_full: false,
+                room: None,
+                configuration: &Configuration::of_voters([member(1)]),
+            };
+            self.front.programs.settled(&view, &mut Network::default());
+            self.front.complete_programs();
+            self.front.flush(self.poll.registry());
+            if self.front.has_work() {
+                continue;
+            }
+            let lanes = &self.front.programs.lanes;
+            if lanes.iter().all(|lane| lane.queue().is_none()) {
+                return requests;
+            }
+            if self.wakeup.sleep() {
+                self.poll(TEST_TIMEOUT);
+            }
+        }
+    }
+
+    fn apply(&mut self, command: KvCommand) -> KvReply {
+        self.applied += 1;
+        self.store.apply_at(self.applied, command)
+    }
+
+    fn carry_out(&mut self, requests: Requests) {
+        for (id, request) in requests {
+            let result = match (request, &self.refusal) {
+                (Request::Propose(_), Some(error)) => Err(error.clone()),
+                (Request::Propose(command), None) => {
+                    self.rival.clone().map(|rival| self.apply(rival));
+                    Ok(self.apply(command))
+                }
+                (Request::Query(_, query), _) => Ok(self.store.query(&query)),
+                other => panic!("{other:?} is not expected"),
+            };
+            self.front.answer(id, result.map(Answer::Reply));
+        }
+    }
+
+    /// Sends commands with semicolons between them. Returns the replies and the round trips.
+    fn pipeline(&mut self, commands: &str) -> (Vec<Reply>, usize) {
+        let count = commands.split(';').count();
+        let all_parsed = self.front.commands + count as u64;
+        let mut bytes = Vec::new();
+        for command in commands.split(';') {
+            write_request(&Vec::from_iter(command.split(' ')), &mut bytes);
+        }
+        self.client.get_mut().write_all(&bytes).unwrap();
+        let mut round_trips = 0;
+        loop {
+            let requests = self.requests();
+            if !requests.is_empty() {
+                round_trips += 1;
+                self.carry_out(requests);
+            } else if self.front.commands < all_parsed {
+                self.poll(TEST_TIMEOUT);
+            } else {
+                break;
+            }
+        }
+        let reply = |_| -> Result<Reply, ReplyError> { read_reply(&mut self.client) };
+        let replies: Result<_, _> = (0..count).map(reply).collect();
+        (replies.unwrap(), round_trips)
+    }
+}
+
+#[test]
+fn each_pair_of_kinds_keeps_its_order_and_shares_its_commits() {
+    let mut leader = Leader::new();
+    let kinds = [SHARING, WAITING].concat();
+    for first in &kinds {
+        for second in &kinds {
+            let pair = format!("{first};{second}");
+            let commands = [&pair[..]; PAIRS].join(";");
+            leader.pipeline("SET k 1");
+            let one_by_one = commands.split(';').flat_map(|one| leader.pipeline(one).0);
+            let expected = Vec::from_iter(one_by_one);
+            let shares = SHARING.contains(first) && SHARING.contains(second);
+            // A busy machine can end a job early, which only adds round trips.
+            let mut attempts = (0..20).map(|_| {
+                leader.pipeline("SET k 1");
+                let (replies, round_trips) = leader.pipeline(&commands);
+                assert_eq!(replies, expected, "{pair}");
+                round_trips
+            });
+            let is_quick = attempts.any(|round_trips| !shares || round_trips <= ROUND_TRIPS_MAX);
+            assert!(is_quick, "{pair} waits for commits one by one");
+        }
+    }
+}
+
+#[test]
+fn a_rate_limiter_takes_one_commit_and_a_long_run_of_writes_returns_to_the_log() {
+    let mut leader = Leader::new();
+    let limiter = ["INCR k;EXPIRE k 600 NX"; 4].join(";");
+    assert!((0..20).any(|_| leader.pipeline(&limiter).1 == 1));
+    let before = leader.applied;
+    leader.pipeline(&format!("INCRBYFLOAT k 1;{}", ["INCR k"; 400].join(";")));
+    assert!(leader.applied - before > 100, "an entry for each");
+}
+
+/// Reads between programs are part of their transaction, but must not share its fate.
+#[test]
+fn reads_between_refused_programs_are_repeated() {
+    let mut leader = Leader::new();
+    leader.pipeline("SET k 1");
+    let shown = |leader: &mut Leader| {
+        let (replies, _) = leader.pipeline("INCRBYFLOAT k 1;GET k;GETRANGE k 0 9;INCR k;GET k");
+        let shown = |reply: Reply| {
+            if let Reply::Error(_) = reply {
+                return "error".into();
+            }
+            reply.into_bytes().unwrap()
+        };
+        Vec::from_iter(replies.into_iter().map(shown))
+    };
+    leader.refusal = Some(Rejection::StorageFull.into());
+    assert_eq!(shown(&mut leader), ["error", "1", "1", "error", "1"]);
+    // The second write may have taken effect, so the reads before it cannot be repeated.
+    leader.refusal = Some(RequestError::Unknown.into());
+    assert_eq!(
+        shown(&mut leader),
+        ["error", "error", "error", "error", "1"]
+    );
+}
+
+#[test]
+fn a_plain_command_on_a_hot_key_causes_no_conflict_and_sees_the_rival() {
+    let mut leader = Leader::new();
+    let key = "hot".into();
+    leader.rival = Some(KvCommand::IncrBy { key, by: 100 });
+    let (replies, round_trips) = leader.pipeline("INCRBYFLOAT k 1;INCR hot;GET hot");
+    assert!(round_trips <= 3);
+    let Reply::Integer(incremented) = replies[1] else {
+        panic!("{replies:?}");
+    };
+    assert!(incremented > 100 && incremented % 100 == 1, "{replies:?}");
+    let stored = leader.store.get(b"hot").unwrap();
+    assert_eq!(replies[2], Reply::Bulk(Bytes::copy_from_slice(stored)));
+}
+
+#[test]
+fn a_transaction_after_a_program_may_copy_as_much_as_alone() {
+    let mut leader = Leader::new();
+    let large = || KvCommand::MSet(vec![("large".into(), vec![b'x'; 4 << 20].into())]);
+    let transaction = format!("MULTI;{};EXEC", ["APPEND large y"; 40].join(";"));
+    leader.apply(large());
+    let (alone, _) = leader.pipeline(&transaction);
+    leader.apply(large());
+    let (after, _) = leader.pipeline(&format!("INCRBYFLOAT k 1;{transaction}"));
+    assert_eq!(after.last(), alone.last());
+}
