@@ -12,6 +12,7 @@ mod clock;
 mod cluster;
 mod figures;
 mod instructions;
+mod store;
 mod table;
 mod tikv;
 
@@ -63,10 +64,7 @@ impl Core {
             bytes,
             outstanding,
         } = case;
-        let mode = |skip_bcast_commit| Mode {
-            batch_append: outstanding > 1,
-            skip_bcast_commit,
-        };
+        let mode = |skip_bcast_commit| Mode { skip_bcast_commit };
         let of_tikv = |mode| {
             let mut cluster = tikv::Cluster::new(mode, nodes, bytes);
             Box::new(move || cluster.round(outstanding))

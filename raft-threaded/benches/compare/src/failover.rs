@@ -10,6 +10,8 @@ use crate::writer::{Target, Writer};
 const WRITES_BEFORE: u64 = 200;
 /// Writes after that, which include the longest gap.
 const WRITES_AFTER: u64 = 200;
+/// The flags that give etcd the default timers of raft-kv, in milliseconds.
+const OUR_TIMEOUTS: &[&str] = &["--heartbeat-interval=50", "--election-timeout=250"];
 
 /// Event that a trial causes at the leader.
 #[derive(Clone, Copy, Debug)]
@@ -97,7 +99,7 @@ pub(crate) fn run(scene: &Scene, trials: u64, with_etcd: bool) -> Result<(), Fai
     }
     drop(cluster);
     if with_etcd {
-        let mut cluster = etcd::Cluster::start(scene)?;
+        let mut cluster = etcd::Cluster::start_with(scene, OUR_TIMEOUTS)?;
         for (way, name) in WAYS_OF_ETCD {
             rows.push((name, gaps(scene, &mut cluster, name, way, trials)?));
         }

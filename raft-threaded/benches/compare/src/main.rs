@@ -10,6 +10,7 @@ mod install;
 mod load;
 mod machine;
 mod memory;
+mod mixed;
 mod programs;
 mod recovery;
 mod relay;
@@ -23,7 +24,7 @@ mod watch;
 mod writer;
 mod writes;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -54,6 +55,7 @@ Examples:
   compare --quick --only ours,redis
   compare --rounds 9 --dir /mnt/disk
   compare --delay-ms 1 --only ours,etcd --baseline /usr/local/bin/raft-kv
+  compare mixed --delay-ms 15
   compare failover --etcd
   compare memory
   compare recovery --entries 1000000 --snapshot-mib 256
@@ -94,10 +96,27 @@ struct Place {
 /// Other measurements.
 #[derive(Debug, Subcommand)]
 enum Other {
+    /// Measure mixed pipelines, scripts, requests at followers, large values and WATCH, beside Redis.
+    Mixed {
+        /// Number of rounds; each starts both systems once.
+        #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=100))]
+        rounds: u64,
+        /// Seconds per load, without its warm-up.
+        #[arg(long, value_name = "S", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=3_600))]
+        seconds: u64,
+        /// Delay all data between the nodes of raft-kv by this time in each direction.
+        #[arg(long, value_name = "MS", default_value_t = 0, value_parser = clap::value_parser!(u64).range(0..=20))]
+        delay_ms: u64,
+        /// Measure this build of raft-kv instead of building one.
+        #[arg(long, value_name = "PROGRAM")]
+        program: Option<PathBuf>,
+        #[command(flatten)]
+        place: Place,
+    },
     /// Measure how long writes stop when the leader is killed or transfers leadership.
     ///
     /// One client writes in a loop. It gives each node 250 ms to answer, then tries the next. The result is the longest
-    /// time between two acknowledged writes. All settings have their defaults.
+    /// time between two acknowledged writes. etcd gets the timeouts of raft-kv.
     Failover {
         /// Number of trials of each kind.
         #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=1_000))]
@@ -209,6 +228,17 @@ impl Arguments {
 }
 
 impl Place {
+    /// Creates the folder for all data. Builds raft-kv, unless `program` is one.
+    fn scene_with(&self, program: Option<&Path>) -> Result<Scene, Failure> {
+        let Some(program) = program else {
+            return self.scene(&[Build::Default]);
+        };
+        Ok(Scene {
+            raft_kv: std::path::absolute(program)?,
+            ..self.scene(&[])?
+        })
+    }
+
     /// Builds raft-kv, unless `builds` is empty, and creates the folder for all data.
     fn scene(&self, builds: &[Build]) -> Result<Scene, Failure> {
         let stage = Stage::watched()?;
@@ -291,6 +321,20 @@ fn compare(arguments: &Arguments) -> Result<(), Failure> {
 fn run(arguments: &Arguments) -> Result<(), Failure> {
     match &arguments.other {
         None => compare(arguments),
+        Some(Other::Mixed {
+            rounds,
+            seconds,
+            delay_ms,
+            program,
+            place,
+        }) => {
+            programs::require(&["redis-server"])?;
+            let scene = Scene {
+                delay: Duration::from_millis(*delay_ms),
+                ..place.scene_with(program.as_deref())?
+            };
+            mixed::run(&scene, *rounds, Duration::from_secs(*seconds))
+        }
         Some(Other::Failover {
             trials,
             etcd,

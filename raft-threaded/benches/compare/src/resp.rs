@@ -1,10 +1,10 @@
-//! A minimal RESP client, for status requests and single writes.
+//! A minimal RESP client, for status requests, single writes and pipelines.
 
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// A connection with one outstanding request at a time.
+/// A blocking connection.
 #[derive(Debug)]
 pub(crate) struct Client {
     stream: BufReader<TcpStream>,
@@ -34,6 +34,15 @@ impl Client {
     /// The connection ends, no reply arrives in time, or the reply is an error, which becomes the message.
     pub(crate) fn call(&mut self, words: &[&[u8]]) -> io::Result<String> {
         self.stream.get_mut().write_all(&request(words))?;
+        self.receive()?.ok_or_else(|| io::Error::other("null"))
+    }
+
+    /// Reads a reply and returns it as text: none for null, and the last value of an array.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::call`].
+    pub(crate) fn receive(&mut self) -> io::Result<Option<String>> {
         let mut line = String::new();
         if self.stream.read_line(&mut line)? == 0 {
             return Err(ErrorKind::UnexpectedEof.into());
@@ -42,13 +51,18 @@ impl Client {
         let text = line.trim_end();
         let (sign, text) = text.split_at_checked(1).ok_or_else(nonsense)?;
         match sign {
-            "+" | ":" => Ok(text.to_string()),
+            "+" | ":" => Ok(Some(text.to_string())),
+            "$" | "*" if text == "-1" => Ok(None),
             "$" => {
                 let length: usize = text.parse().map_err(|_| nonsense())?;
                 let mut bytes = vec![0; length + 2];
                 self.stream.read_exact(&mut bytes)?;
                 bytes.truncate(length);
-                String::from_utf8(bytes).map_err(|_| nonsense())
+                String::from_utf8(bytes).map(Some).map_err(|_| nonsense())
+            }
+            "*" => {
+                let count: usize = text.parse().map_err(|_| nonsense())?;
+                (0..count).try_fold(Some(String::new()), |_, _| self.receive())
             }
             _ => Err(io::Error::other(text.to_string())),
         }

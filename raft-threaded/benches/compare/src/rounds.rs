@@ -59,10 +59,6 @@ impl Rounds {
         eprintln!("round {round} of {}: {name} starts", plan.rounds);
         let mut running = Running::start(scene, system)?;
         for (place, case) in CASES.iter().enumerate() {
-            // This benchmark sends etcd one request at a time on each connection.
-            if system == System::Etcd && case.pipeline > 1 {
-                continue;
-            }
             let figure = self.attempt(scene, plan, &mut running, case)?;
             eprintln!(
                 "round {round} of {}: {name}, {}: {} per second, p50 {} µs, p99 {} µs",

@@ -109,6 +109,8 @@ pub(crate) enum Order {
 pub(crate) struct Load {
     /// The first so many groups get commands.
     pub(crate) active: usize,
+    /// The number of clients on all nodes together.
+    pub(crate) clients: usize,
     /// The number of commands after which each client ends.
     pub(crate) commands_each: Option<u64>,
     /// Whether a client draws the group of each command from those that its node leads.

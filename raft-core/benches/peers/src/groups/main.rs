@@ -11,6 +11,8 @@ mod clock;
 mod figures;
 #[path = "../../../../tests/allocations/hosts.rs"]
 mod hosts;
+#[path = "../store.rs"]
+mod store;
 mod tikv;
 
 use std::sync::Arc;
@@ -28,15 +30,11 @@ const GROUPS: usize = 1_000;
 const OUTSTANDING: u64 = 8;
 const ROUND_COMMITS: u64 = GROUPS as u64 * OUTSTANDING;
 const COMMAND_BYTES: u64 = 128;
-/// The size of an entry in the limits of our core.
-const ENTRY_BYTES: u64 = COMMAND_BYTES + 65;
-/// The entries that each replica keeps in memory: few, or its share of the default `GroupsOptions::tail_bytes_max`.
-const KEPT_FEW: u64 = 64;
-const KEPT_BY_DEFAULT: u64 = (256 << 20) / ENTRY_BYTES / GROUPS as u64;
 /// Odd, so that the median is one of the runs.
 const RUNS: usize = 7;
 /// The rounds of a run, each of 5 ms on the clock of the hosts.
 const ROUNDS: u64 = 60;
+const WARM_UP_ROUNDS: u64 = 20;
 
 /// A host that takes commands.
 trait Loaded: Host {
@@ -91,17 +89,13 @@ impl Core {
         Self::Tikv(true, Proposing::Shared(OUTSTANDING)),
     ];
 
-    /// Starts hosts whose logs keep so many entries in memory; returns a function that runs one round.
-    fn start(self, kept: u64) -> Box<dyn FnMut()> {
+    /// Starts hosts; returns a function that runs one round.
+    fn start(self) -> Box<dyn FnMut()> {
         let command = Bytes::from_iter((0..COMMAND_BYTES).map(|_| 7));
         let Self::Tikv(skip_bcast_commit, proposing) = self else {
-            let mut options = Options::default();
-            if kept != KEPT_BY_DEFAULT {
-                options.tail_bytes_max = kept * ENTRY_BYTES;
-            }
             let setup = Setup {
                 groups: GROUPS,
-                options: Arc::new(options),
+                options: Arc::new(Options::default()),
                 version: 0,
             };
             let mut hosts = Hosts::idle(&setup, leader);
@@ -110,21 +104,20 @@ impl Core {
         let mut hosts = Tikv::elected(Mode {
             skip_bcast_commit,
             proposing,
-            kept,
         });
         Box::new(move || round(&mut hosts, &command))
     }
 
-    /// Returns the commits per second of new hosts, once their logs have reached the final size.
-    fn run(self, kept: u64) -> u64 {
-        let mut round = self.start(kept);
-        (0..10 + kept * 9 / 8 / OUTSTANDING).for_each(|_| round());
+    /// Returns the commits per second of new hosts, after a warm-up.
+    fn run(self) -> u64 {
+        let mut round = self.start();
+        (0..WARM_UP_ROUNDS).for_each(|_| round());
         let start = processor_nanos();
         (0..ROUNDS).for_each(|_| round());
         ROUNDS * ROUND_COMMITS * 1_000_000_000 / (processor_nanos() - start)
     }
 
-    /// Returns the instructions per commit, with short logs.
+    /// Returns the instructions per commit.
     fn count(place: usize) -> Result<u64, String> {
         let whole_run =
             |rounds: u64| instructions(&profile(&[place.to_string(), rounds.to_string()])?);
@@ -132,35 +125,34 @@ impl Core {
     }
 }
 
-fn compare(rows: &[u64]) {
+fn compare() {
     println!(
-        "| entries in memory | ours | tikv | skip_bcast_commit | ratio | also shared bytes | ratio | also one message | ratio |\n\
-         | --: | --: | --: | --: | --: | --: | --: | --: | --: |"
+        "| ours | tikv | skip_bcast_commit | ratio | also shared bytes | ratio | also one message | ratio |\n\
+         | --: | --: | --: | --: | --: | --: | --: | --: |"
     );
-    for &kept in rows {
-        let mut rates = [const { Vec::new() }; 5];
-        for _ in 0..RUNS {
-            for (rates, core) in rates.iter_mut().zip(Core::ALL) {
-                rates.push(core.run(kept));
-            }
+    let mut rates = [const { Vec::new() }; 5];
+    for _ in 0..RUNS {
+        for (rates, core) in rates.iter_mut().zip(Core::ALL) {
+            rates.push(core.run());
         }
-        let [ours, tikv, quiet, shared, together] = rates.map(Runs::new);
-        let ratio = |other: u64| Ratio::of(ours.median, other);
-        println!(
-            "| {kept} | {ours} | {tikv} | {quiet} | **{}** | {shared} | {} | {together} | {} |",
-            ratio(tikv.median.max(quiet.median)),
-            ratio(shared.median),
-            ratio(together.median)
-        );
     }
+    let [ours, tikv, quiet, shared, together] = rates.map(Runs::new);
+    let ratio = |other: u64| Ratio::of(ours.median, other);
+    println!(
+        "| {ours} | {tikv} | {quiet} | {} | {shared} | {} | {together} | **{}** |",
+        ratio(tikv.median.max(quiet.median)),
+        ratio(shared.median),
+        ratio(together.median)
+    );
     println!("\nThousands of commits per second: median (least–most).");
 }
 
 fn main() -> Result<(), String> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match &arguments[..] {
-        [] => compare(&[KEPT_FEW, KEPT_BY_DEFAULT]),
-        [flag] if flag == "--quick" => compare(&[KEPT_FEW]),
+        [] => compare(),
+        // The whole comparison is quick.
+        [flag] if flag == "--quick" => compare(),
         [flag] if flag == "--instructions" => {
             for (place, core) in Core::ALL.into_iter().enumerate() {
                 println!("{core:?}: {} instructions per commit", Core::count(place)?);
@@ -169,7 +161,7 @@ fn main() -> Result<(), String> {
         // A run under callgrind.
         [place, rounds] => {
             let core = place.parse().ok().and_then(|at: usize| Core::ALL.get(at));
-            let mut round = core.ok_or(USAGE)?.start(KEPT_FEW);
+            let mut round = core.ok_or(USAGE)?.start();
             (0..rounds.parse::<u64>().map_err(|_| USAGE)?).for_each(|_| round());
         }
         _ => return Err(USAGE.into()),

@@ -6,13 +6,13 @@
 use std::collections::VecDeque;
 use std::hint::black_box;
 
-use raft::eraftpb::{ConfState, Entry, Message, MessageType};
-use raft::storage::MemStorage;
-use raft::{Config, RawNode};
+use raft::eraftpb::{Entry, Message, MessageType};
+use raft::{Config, RawNode, StateRole};
 use raft_core::{Bytes, Span, Time};
 use slog::{Discard, Logger, o};
 
 use crate::hosts::{Host, Hosts, Inboxes};
+use crate::store::Store;
 use crate::{GROUPS, Loaded, leader};
 
 /// The heartbeat interval, as in our core.
@@ -23,8 +23,6 @@ pub(crate) struct Mode {
     /// Whether followers learn of a commit with the next append, as in our core, instead of immediately.
     pub(crate) skip_bcast_commit: bool,
     pub(crate) proposing: Proposing,
-    /// The applied entries that a log keeps. It is compacted when it has an eighth more.
-    pub(crate) kept: u64,
 }
 
 /// The way in which commands reach the leader.
@@ -37,12 +35,11 @@ pub(crate) enum Proposing {
 }
 
 struct Group {
-    node: RawNode<MemStorage>,
+    node: RawNode<Store>,
     is_ready: bool,
     /// The terms and indexes of the proposals without a reply.
     proposals: VecDeque<(u64, u64)>,
     applied: u64,
-    compacted: u64,
     /// The state machine.
     bytes: u64,
 }
@@ -61,23 +58,19 @@ impl Tikv {
             heartbeat_tick: 1,
             // Prevents elections other than the requested one.
             election_tick: 1 << 30,
-            max_size_per_msg: 1 << 20,
+            max_size_per_msg: u64::MAX,
             max_inflight_msgs: 256,
             batch_append: true,
             skip_bcast_commit: mode.skip_bcast_commit,
             ..Config::new(id)
         };
         let logger = Logger::root(Discard, o!());
-        let group = |_| {
-            let storage = MemStorage::new_with_conf_state(ConfState::from((1..=3, [])));
-            Group {
-                node: RawNode::new(&config, storage, &logger).expect("a new node"),
-                is_ready: false,
-                proposals: VecDeque::new(),
-                applied: 0,
-                compacted: 0,
-                bytes: 0,
-            }
+        let group = |_| Group {
+            node: RawNode::new(&config, Store::new(3), &logger).expect("a new node"),
+            is_ready: false,
+            proposals: VecDeque::new(),
+            applied: 0,
+            bytes: 0,
         };
         Self {
             mode,
@@ -114,13 +107,7 @@ impl Group {
         let mut ready = self.node.ready();
         send(ready.take_messages());
         let replied = self.apply(ready.take_committed_entries());
-        if !ready.entries().is_empty() || ready.hs().is_some() {
-            let mut disk = self.node.store().wl();
-            disk.append(ready.entries()).expect("entries in order");
-            if let Some(state) = ready.hs() {
-                disk.set_hardstate(state.clone());
-            }
-        }
+        self.node.mut_store().append(ready.take_entries());
         send(ready.take_persisted_messages());
         // The commit index need not be durable.
         let mut light = self.node.advance(ready);
@@ -143,12 +130,15 @@ impl Group {
         replied
     }
 
-    fn compact(&mut self, kept: u64) {
-        if self.applied - self.compacted > kept + kept / 8 {
-            self.compacted = self.applied - kept;
-            let compacted = self.node.store().wl().compact(self.compacted);
-            compacted.expect("what is applied is in the log");
+    /// Drops the entries that are applied and that every peer has, as our replicas on hosts do.
+    fn compact(&mut self) {
+        let raft = &self.node.raft;
+        let mut unneeded = self.applied;
+        if raft.state == StateRole::Leader {
+            let matched = raft.prs().iter().map(|(_, progress)| progress.matched);
+            unneeded = matched.fold(unneeded, u64::min);
         }
+        self.node.mut_store().compact(unneeded);
     }
 }
 
@@ -180,7 +170,7 @@ impl Host for Tikv {
                     }
                 });
             }
-            group.compact(self.mode.kept);
+            group.compact();
         }
     }
 }

@@ -6,6 +6,8 @@ mod clock;
 #[path = "../../../cluster/mod.rs"]
 mod cluster;
 mod group;
+#[path = "../store.rs"]
+mod store;
 #[path = "../tikv.rs"]
 mod tikv;
 
@@ -15,10 +17,10 @@ use std::sync::Arc;
 
 use allocation_counter::{AllocationInfo, measure};
 use raft::RawNode;
-use raft::storage::MemStorage;
 use raft_core::{Node, Options, Span, Time};
 
 use crate::clock::processor_nanos;
+use crate::store::Store;
 use crate::tikv::Mode;
 
 /// Voters of a group.
@@ -29,7 +31,6 @@ const GROUPS: u64 = 10_000;
 const RUNS: usize = 7;
 /// Options of tikv's core; they do not affect idle nodes.
 const BATCHED: Mode = Mode {
-    batch_append: true,
     skip_bcast_commit: false,
 };
 
@@ -56,7 +57,7 @@ fn memory() {
     println!(
         "| size of the type | {} | {} |",
         size_of::<Node>(),
-        size_of::<RawNode<MemStorage>>()
+        size_of::<RawNode<Store>>()
     );
     println!(
         "| a new follower, heap included | {} | {} |",
@@ -106,10 +107,7 @@ fn allocations() {
     println!("| allocations per commit, {NODES} nodes, 128 B | ours | tikv |\n| --- | --: | --: |");
     for outstanding in [1, 64, 1_024] {
         let mut ours = cluster::Cluster::new(NODES, 128);
-        let mode = Mode {
-            batch_append: outstanding > 1,
-            ..BATCHED
-        };
+        let mode = Mode { ..BATCHED };
         let mut tikv = tikv::Cluster::new(mode, NODES, 128);
         let [ours, tikv] = [
             allocations_per_commit(outstanding, |proposals| ours.round(proposals)),
@@ -161,7 +159,7 @@ fn times() {
         })
     );
     let new = |_| tikv::node(BATCHED, 1, NODES);
-    let mut tikv: Vec<RawNode<MemStorage>> = (0..GROUPS).map(new).collect();
+    let mut tikv: Vec<RawNode<Store>> = (0..GROUPS).map(new).collect();
     println!(
         "| tikv: `tick()`, per group and tick | {} |",
         nanos(GROUPS * 100, |at| {

@@ -1,4 +1,4 @@
-//! Three processes of etcd with default settings.
+//! Three processes of etcd, with default settings unless a measurement needs others.
 
 use std::process::Command;
 use std::time::Duration;
@@ -13,6 +13,8 @@ use crate::{Failure, relay};
 #[derive(Debug)]
 pub(crate) struct Cluster {
     stage: Stage,
+    /// Additional flags.
+    settings: &'static [&'static str],
     nodes: Vec<Node>,
     /// Declared after the processes, which write to the folder, so that it is dropped later.
     folder: tempfile::TempDir,
@@ -35,6 +37,18 @@ impl Cluster {
     ///
     /// A process ends, or there is no leader for a minute.
     pub(crate) fn start(scene: &Scene) -> Result<Self, Failure> {
+        Self::start_with(scene, &[])
+    }
+
+    /// Does the same with additional flags.
+    ///
+    /// # Errors
+    ///
+    /// A process ends, or there is no leader for a minute.
+    pub(crate) fn start_with(
+        scene: &Scene,
+        settings: &'static [&'static str],
+    ) -> Result<Self, Failure> {
         let nodes = (1..=NODES).map(|id| {
             let peers = free_port();
             Ok(Node {
@@ -47,6 +61,7 @@ impl Cluster {
         });
         let mut cluster = Self {
             stage: scene.stage.clone(),
+            settings,
             nodes: nodes.collect::<Result<_, Failure>>()?,
             folder: scene.fresh_folder("etcd-")?,
         };
@@ -84,6 +99,7 @@ impl Cluster {
         serve
             .args(["--log-level", "error", "--name", name, "--data-dir"])
             .arg(&data)
+            .args(self.settings)
             .args(["--listen-peer-urls", &peers])
             .args(["--initial-advertise-peer-urls", &advertised])
             .args(["--listen-client-urls", &clients])

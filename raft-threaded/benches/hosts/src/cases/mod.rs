@@ -16,6 +16,8 @@ use crate::table::Target::{AtLeast, AtMost};
 
 /// The number of groups in the cases with the most.
 const MANY: usize = 10_000;
+/// The number of clients of a light load.
+const FEW_CLIENTS: usize = 48;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Case {
@@ -23,8 +25,8 @@ pub(crate) enum Case {
     Idle,
     /// 1,000 active groups, beside one group and beside raft with raft-engine.
     Active,
-    /// 1,000 groups, from which the clients draw one for each command.
-    Random,
+    /// 1,000 groups with only 48 clients, beside raft with raft-engine.
+    Light,
     /// 64 groups, beside 64 clusters of servers.
     Servers,
     /// 48 active groups among 10,000, beside 48 alone.
@@ -50,7 +52,7 @@ impl Bench {
         match case {
             Case::Idle => self.idle(),
             Case::Active => self.active(),
-            Case::Random => self.random(),
+            Case::Light => self.light(),
             Case::Servers => self.servers(),
             Case::Sparse => self.sparse(),
             Case::Hang => self.hang(),
@@ -90,12 +92,6 @@ impl Bench {
     }
 
     fn active(&self) -> Result<Vec<Row>> {
-        let tikv = |has_slow_timers| {
-            Kind::Tikv(TikvOptions {
-                has_slow_timers,
-                is_recycling: true,
-            })
-        };
         let [many, one, tikv, slow] = self.loads([
             Setup::all_active(Kind::Host, 1_000),
             Setup::all_active(Kind::Host, 1),
@@ -107,26 +103,30 @@ impl Bench {
             [&many, &one, &tikv].map(|side| each(side, |usage| usage.sync_rate));
         let sync_row = |name| Row::new(name, write_rate, syncs.clone());
         let name = "1,000 active groups: writes per sync";
+        let time = each(&many, Usage::cpu_time_per_command);
         Ok(vec![
             Row::new(name, write_thousandths, writes).target(AtLeast(50_000)),
             (sync_row("their syncs/s; one group").beside(syncs_of_one)).target(AtMost(1_200)),
             sync_row("their syncs/s; `raft` with `raft-engine`").beside(syncs_of_tikv),
             rates("their commands/s; one group", &many, &one).target(AtLeast(200)),
             rates("the same; `raft` with `raft-engine`", &many, &tikv).target(AtLeast(1_500)),
-            rates("the same; those with heartbeats every 2 s", &many, &slow),
+            rates("the same; those with heartbeats every 2 s", &many, &slow).target(AtLeast(900)),
+            Row::new("their CPU time per command, ns", write_count, time),
         ])
     }
 
-    fn random(&self) -> Result<Vec<Row>> {
-        let [random] = self.loads([Setup {
-            is_random: true,
-            ..Setup::all_active(Kind::Host, 1_000)
-        }])?;
-        let rate = each(&random, |usage| usage.command_rate);
-        let time = each(&random, Usage::cpu_time_per_command);
+    fn light(&self) -> Result<Vec<Row>> {
+        let [host, slow] = self.loads([Kind::Host, tikv(true)].map(|kind| Setup {
+            clients: FEW_CLIENTS,
+            ..Setup::all_active(kind, 1_000)
+        }))?;
+        let name = "1,000 groups, 48 clients: commands/s; `raft` with heartbeats every 2 s";
+        let messages = each(&host, Usage::messages_per_command);
+        let [ours, other] = [&host, &slow].map(|side| each(side, Usage::cpu_time_per_command));
         Ok(vec![
-            Row::new("1,000 random groups: commands/s", write_rate, rate),
-            Row::new("their CPU time per command, ns", write_count, time),
+            rates(name, &host, &slow).target(AtLeast(850)),
+            Row::new("their CPU time per command, ns", write_count, ours).beside(other),
+            Row::new("their messages per command", write_thousandths, messages),
         ])
     }
 
@@ -207,6 +207,14 @@ impl Bench {
         }
         Ok(results)
     }
+}
+
+/// Returns tikv's `raft` with a log that has been in service for a long time.
+const fn tikv(has_slow_timers: bool) -> Kind {
+    Kind::Tikv(TikvOptions {
+        has_slow_timers,
+        is_recycling: true,
+    })
 }
 
 fn each<T>(rounds: &[T], figure: impl Fn(&T) -> u64) -> Vec<u64> {

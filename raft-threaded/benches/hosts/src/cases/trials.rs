@@ -27,10 +27,9 @@ pub(super) struct Setup {
     pub(super) kind: Kind,
     pub(super) groups: usize,
     pub(super) active: usize,
+    pub(super) clients: usize,
     /// Whether the state machine of the last group hangs on all nodes. That group must not be active.
     pub(super) last_hangs: bool,
-    /// Whether the clients draw the group of each command.
-    pub(super) is_random: bool,
 }
 
 /// The work of all nodes together during a measurement.
@@ -40,6 +39,7 @@ pub(super) struct Usage {
     /// Microseconds of processor time per second.
     pub(super) processor_rate: u64,
     pub(super) sync_rate: u64,
+    pub(super) message_rate: u64,
     pub(super) counters: Counters,
     /// The active groups whose term changed.
     pub(super) elections: u64,
@@ -81,8 +81,8 @@ impl Setup {
             kind,
             groups,
             active: groups,
+            clients: CLIENTS,
             last_hangs: false,
-            is_random: false,
         }
     }
 }
@@ -91,6 +91,11 @@ impl Usage {
     /// In thousandths of a microsecond.
     pub(super) fn cpu_time_per_command(&self) -> u64 {
         thousandths(self.processor_rate, self.command_rate)
+    }
+
+    /// In thousandths.
+    pub(super) fn messages_per_command(&self) -> u64 {
+        thousandths(self.message_rate, self.command_rate)
     }
 
     /// In thousandths.
@@ -116,7 +121,7 @@ impl Bench {
         if setup.last_hangs {
             hang(&mut cluster, setup.groups - 1)?;
         }
-        cluster.tell(&endless_load(setup.active, setup.is_random))?;
+        cluster.tell(&endless_load(setup.active, setup.clients))?;
         clock::sleep(self.warm_up);
         let usage = self.observe(&mut cluster)?;
         let outcome = cluster.finish_load()?;
@@ -144,7 +149,7 @@ impl Bench {
         let empty = idle_heap(&mut cluster)?;
         cluster.elect()?;
         let created = idle_heap(&mut cluster)?;
-        cluster.tell(&endless_load(groups, false))?;
+        cluster.tell(&endless_load(groups, CLIENTS))?;
         clock::sleep(self.duration);
         let outcome = cluster.finish_load()?;
         if let Some(error) = &outcome.first_error {
@@ -199,6 +204,7 @@ impl Bench {
         cluster.elect()?;
         cluster.tell(&Order::Load(Load {
             active: groups,
+            clients: CLIENTS,
             commands_each: Some((LOG_COMMAND_BYTES / COMMAND_BYTES / CLIENTS) as u64),
             is_random: false,
         }))?;
@@ -245,6 +251,7 @@ impl Bench {
             command_rate: rate(|node| node.acknowledged),
             processor_rate: rate(|node| micros(node.processor_time)),
             sync_rate: per_second(counters.syncs, counted_for),
+            message_rate: per_second(counters.group_messages, counted_for),
             counters,
             elections: 0,
         })
@@ -295,11 +302,12 @@ fn hang(cluster: &mut Cluster, group: usize) -> Result<()> {
     })
 }
 
-fn endless_load(active: usize, is_random: bool) -> Order {
+fn endless_load(active: usize, clients: usize) -> Order {
     Order::Load(Load {
         active,
+        clients,
         commands_each: None,
-        is_random,
+        is_random: true,
     })
 }
 

@@ -18,7 +18,7 @@ use crate::orders::{Load, Outcome, Plan};
 use crate::{Result, clock};
 
 pub(crate) const COMMAND_BYTES: usize = 128;
-/// The number of clients on all nodes together.
+/// The usual number of clients on all nodes together.
 pub(crate) const CLIENTS: usize = 1_024;
 
 /// The way into one group.
@@ -87,7 +87,7 @@ impl Generator {
         };
         let groups = plan.led_by(node).filter(|group| *group < load.active);
         let is_here = |client: &usize| plan.leader(client % load.active) == node;
-        let clients: Vec<usize> = (0..CLIENTS).filter(is_here).collect();
+        let clients: Vec<usize> = (0..load.clients).filter(is_here).collect();
         let generator = Arc::new(Self {
             load,
             targets: groups.map(target).collect::<Result<_>>()?,
