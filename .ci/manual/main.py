@@ -1,4 +1,4 @@
-"""Checks the Markdown files, and that the modules `guide` are current."""
+"""Checks the Markdown files, and that the modules `guide` and the chart are current."""
 
 import argparse
 import subprocess
@@ -6,6 +6,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+import chart
 from checks import check
 from guide import Guide
 from page import CRATES, read
@@ -40,17 +41,22 @@ def findings(pages: list[Path], guides: list[Guide]) -> Iterator[str]:
     for guide in guides:
         for file in stale_files(guide):
             yield f"{file} is not current: run `.ci/pages --write`"
+    for file, text in chart.generate().items():
+        if not file.exists() or file.read_text(encoding="utf-8") != text:
+            yield f"{file} is not current: run `.ci/pages --write`"
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog=".ci/pages", description=__doc__)
-    parser.add_argument("--write", action="store_true", help="generate the modules first")
+    parser.add_argument("--write", action="store_true", help="generate these files first")
     arguments = parser.parse_args()
 
     files = repository_files()
     pages = [file for file in files if file.suffix == ".md"]
     guides = [Guide(crate, files) for crate in CRATES]
     if arguments.write:
+        for file, text in chart.generate().items():
+            file.write_text(text, encoding="utf-8")
         for guide in guides:
             write(guide)
     if report := "\n".join(findings(pages, guides)):

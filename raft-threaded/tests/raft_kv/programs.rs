@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 
 use crate::sizes::sized;
-use crate::support::{Client, Cluster, Promise, Value, eventually, shown};
+use crate::support::{Client, Cluster, Promise, Value, eventually, request, shown};
 
 /// Releases a lock if it is still the caller's, as the clients of Redis do.
 const RELEASE: &str = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) else return 0 end";
@@ -131,6 +131,42 @@ fn long_scripts_work_like_short_ones() {
         "#
     );
     check(&mut client, &script);
+}
+
+/// A worker runs the scripts of a pipeline ahead of its node, which then discards some of the runs.
+#[test]
+fn a_script_that_ends_its_series_leaves_the_others_in_order() {
+    let counted = |script: &str| format!("redis.call('incr', KEYS[1]) {script} return 0");
+    let cluster = Cluster::started(1);
+    let mut client = Client::connect(cluster.nodes[0].client).unwrap();
+    let count = request(&["EVAL", COUNT, "1", "n"]);
+    for (script, has_effect) in [
+        ("redis.call('incr', 'undeclared')", true),
+        (
+            "local t = os.clock() while os.clock() < t + 0.03 do end",
+            true,
+        ),
+        ("error('late')", true),
+        (
+            "local t = {} for i = 1, 200 do t[i] = ('x'):rep(1e6) .. i end",
+            false,
+        ),
+    ] {
+        client.call(&["SET", "n", "0"]).unwrap();
+        let odd = request(&["EVAL", &counted(script), "1", "n"]);
+        let after = [request(&["INCR", "n"]), count.clone()].concat();
+        client
+            .send(&[count.repeat(2), odd, after].concat())
+            .unwrap();
+        let replies = [(); 5].map(|()| shown(&client.receive().unwrap()));
+        let next = 3 + u8::from(has_effect);
+        let expected = [1, 2, next, next + 1].map(|number| format!("(integer) {number}"));
+        assert_eq!(
+            [&replies[..2], &replies[3..]].concat(),
+            expected,
+            "{script}"
+        );
+    }
 }
 
 #[test]
@@ -259,11 +295,11 @@ fn programs_of_a_pipeline_are_executed_in_order() {
     let mut client = Client::connect(cluster.nodes[follower].client).unwrap();
     let mut pipeline = Vec::new();
     for _ in 0..20 {
-        pipeline.extend(crate::support::request(&["EVAL", COUNT, "1", "n"]));
-        pipeline.extend(crate::support::request(&["INCRBYFLOAT", "n", "0.5"]));
-        pipeline.extend(crate::support::request(&["INCRBYFLOAT", "n", "-0.5"]));
-        pipeline.extend(crate::support::request(&["GETRANGE", "n", "0", "-1"]));
-        pipeline.extend(crate::support::request(&["INCR", "n"]));
+        pipeline.extend(request(&["EVAL", COUNT, "1", "n"]));
+        pipeline.extend(request(&["INCRBYFLOAT", "n", "0.5"]));
+        pipeline.extend(request(&["INCRBYFLOAT", "n", "-0.5"]));
+        pipeline.extend(request(&["GETRANGE", "n", "0", "-1"]));
+        pipeline.extend(request(&["INCR", "n"]));
     }
     client.send(&pipeline).unwrap();
     for round in 0..20 {

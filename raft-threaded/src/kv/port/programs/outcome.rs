@@ -49,11 +49,14 @@ impl Outcome {
 
 /// Returns the effect of a program that has failed with this error.
 pub(crate) fn effect_of_failure(error: &Reply) -> Effect {
-    match error {
-        Reply::Error(error) if error.starts_with("UNKNOWN") => Effect::Unknown,
+    let is_of_kind = |kind| matches!(error, Reply::Error(error) if error.starts_with(kind));
+    if is_of_kind("UNKNOWN") {
+        Effect::Unknown
+    } else if is_of_kind("ERR") {
         // The program has exceeded a limit, and would do so again.
-        Reply::Error(error) if error.starts_with("ERR") => Effect::Done,
-        _ => Effect::None,
+        Effect::Done
+    } else {
+        Effect::None
     }
 }
 
