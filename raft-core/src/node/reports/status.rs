@@ -112,6 +112,13 @@ impl<'a> Status<'a> {
         self.now
     }
 
+    /// Returns whether this node leads but is giving up its leadership. New proposals then wait for
+    /// the next leader.
+    #[must_use]
+    pub const fn hands_over(&self) -> bool {
+        self.role_state.hands_over()
+    }
+
     /// Returns whether the log has a configuration with this node. If the latest one is without it,
     /// the node was removed; otherwise it has not received the entry yet that adds it.
     #[must_use]

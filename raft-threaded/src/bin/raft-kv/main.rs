@@ -155,6 +155,7 @@ It enables the features that the node at --to knows. In this version, they are:
   A key is absent as soon as it expires, even if many others wait for their removal before it.
   Lifetimes that RENAME, COPY or a script copies do not grow by the time of the commit.
   The id of a new session is valid in no other cluster, not even in one that is restored from the same backup.
+  Concurrent writes of other keys neither fail a WATCH nor make a script run again.
 
 Example:
   raft-kv agree --to db1:6379")]

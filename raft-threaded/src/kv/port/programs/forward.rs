@@ -143,6 +143,17 @@ impl Programs {
         self.expire_by(due);
     }
 
+    /// Gives back the programs that wait to run, once this node no longer serves their peers.
+    pub(super) fn return_waiting(&mut self, view: &View<'_>) {
+        if view.leads() && !view.hands_over {
+            return;
+        }
+        let unserved = self.ready.extract_if(.., |_, origin| !view.serves(*origin));
+        for (_, origin) in Vec::from_iter(unserved) {
+            self.decline(origin);
+        }
+    }
+
     /// Gives the remaining programs of a peer back to it. None of them had an effect.
     pub(super) fn decline(&mut self, origin: Origin) {
         if let Some(client) = self.clients.remove(&origin) {

@@ -188,6 +188,10 @@ impl Programs {
             self.ready.remove(&(queue, number));
             let before = calls.len();
             self.renew_watched(origin, calls_max - before, view);
+            // A follower would lose again. Only the first task has to run here; the leader may take
+            // the others.
+            let is_losing = matches!(queue, Queue::Contended(_)) && !view.leads();
+            let calls_max = if is_losing { before + 1 } else { calls_max };
             let under_way = core::mem::take(&mut self.under_way);
             let claim = self.claim(origin, Stage::Running, |task| {
                 let fits = queue.takes(task.queue())

@@ -80,6 +80,8 @@ pub(super) struct View<'a> {
     leader: Option<Member>,
     /// Whether this node leads, and has applied all that earlier leaders committed.
     is_up_to_date: bool,
+    /// Whether this node is giving up its leadership.
+    hands_over: bool,
     is_disk_full: bool,
     /// The room for further data, unless it is ample.
     room: Option<Room>,
@@ -99,6 +101,7 @@ impl<'a> View<'a> {
             own: status.identity.member,
             leader: status.leader,
             is_up_to_date: replica.leadership(now).token.is_some(),
+            hands_over: status.hands_over(),
             is_disk_full: status.disk == DiskHealth::Full,
             room,
             configuration: status.configuration,
@@ -107,6 +110,16 @@ impl<'a> View<'a> {
 
     fn leads(&self) -> bool {
         self.leader == Some(self.own)
+    }
+
+    /// Whether this node runs the programs of a client. A peer gets its own back at a transfer: their
+    /// transaction would wait for the next leader, and this node may stop before it has the result.
+    fn serves(&self, origin: Origin) -> bool {
+        let Origin::Peer(batch) = origin else {
+            return true;
+        };
+        let stays = self.leads() && !self.hands_over;
+        stays && !self.is_wrong && self.configuration.contains(batch.peer)
     }
 }
 
@@ -352,6 +365,7 @@ impl Programs {
     /// Moves programs on as far as they can go with this state of the replica.
     pub(super) fn settled(&mut self, view: &View<'_>, peers: &mut dyn Peers) {
         self.follow_leader(view);
+        self.return_waiting(view);
         if let Some(proposed) = self.ended_since.take() {
             self.commit_time = view.now - proposed;
         }
@@ -390,9 +404,7 @@ impl Programs {
         let confirmation = task.confirmation();
         // Another run would end with an unknown outcome.
         let is_too_late = task.is_contended && task.deadline < view.now + self.part_of_timeout(10);
-        if let Origin::Peer(batch) = origin
-            && !(view.leads() && !view.is_wrong && view.configuration.contains(batch.peer))
-        {
+        if !view.serves(origin) {
             self.decline(origin);
         } else if is_too_late {
             self.fail(origin, Reply::Error(BUSY_CONTENDED.to_string()));

@@ -111,6 +111,7 @@ impl Leader {
                 own: member(1),
                 leader: Some(member(1)),
                 is_up_to_date: false,
+                hands_over: false,
                 is_disk_full: false,
                 room: None,
                 configuration: &Configuration::of_voters([member(1)]),

@@ -56,6 +56,11 @@ impl Programs {
                 self.release(claim.origin);
                 continue;
             }
+            if !view.serves(claim.origin) {
+                is_void |= !runs.is_empty();
+                self.decline(claim.origin);
+                continue;
+            }
             if let Some(stop) = stop {
                 self.stopped(claim.origin, runs.len(), stop, &job, view);
             }

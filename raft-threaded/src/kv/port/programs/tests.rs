@@ -36,6 +36,7 @@ struct Node {
     applied: u64,
     /// The own number and that of the leader.
     nodes: (u64, u64),
+    hands_over: bool,
     now: Time,
     network: Network,
     poll: Poll,
@@ -54,6 +55,7 @@ impl Node {
             store: KvStore::default(),
             applied: 0,
             nodes: (own, leader),
+            hands_over: false,
             now: Time(0),
             network: Network::default(),
             poll,
@@ -101,6 +103,7 @@ impl Node {
             own: member(self.nodes.0),
             leader: Some(member(self.nodes.1)),
             is_up_to_date: false,
+            hands_over: self.hands_over,
             is_disk_full: false,
             room: None,
             configuration: &Configuration::of_voters([member(1), member(2)]),
@@ -320,6 +323,46 @@ fn a_program_that_the_leader_declines_runs_at_the_follower() {
         assert_eq!(follower.finish(), ["1: own"]);
         assert_eq!(leader.applied, 1);
     }
+}
+
+/// They ended as unknown, because the leader stopped before the next one had committed them.
+#[test]
+fn a_leader_that_hands_over_returns_the_programs_that_run_or_wait() {
+    let mut leader = Node::new(1, 1);
+    let mut follower = Node::new(2, 1);
+    for client in [1, 2] {
+        follower.receive(client, "incrbyfloat n 1");
+        follower.finish();
+        follower.deliver_to(&mut leader);
+        // A job for the first one may end here, and the second one then waits for its commit.
+        leader.settle();
+    }
+    leader.hands_over = true;
+    let proposed = leader.requests();
+    leader.deliver_to(&mut follower);
+    assert_eq!(proposed.len() + follower.finish().len(), 2);
+}
+
+/// The later programs ran at the follower, too, and lost against a hot key until their timeout.
+#[test]
+fn after_a_conflict_only_the_declined_program_stays_at_the_follower() {
+    let mut leader = Node::new(1, 1);
+    let mut follower = Node::new(2, 1);
+    leader.apply(set("a", "x".repeat(2 << 20)));
+    follower.apply(set("a", "own"));
+    follower.receive(1, "getex a ex 9");
+    follower.receive(1, "incrbyfloat hot 1");
+    follower.finish();
+    follower.deliver_to(&mut leader);
+    leader.finish();
+    leader.deliver_to(&mut follower);
+    for hot in 0..3 {
+        let requests = follower.requests();
+        follower.apply(set("hot", hot));
+        follower.carry_out(requests);
+    }
+    assert_eq!(follower.finish(), ["1: own"]);
+    assert_eq!(follower.network.sent.len(), 1);
 }
 
 #[cfg(feature = "scripts")]
