@@ -143,6 +143,7 @@ fn scenario_for(bug: Bug) -> Option<&'static str> {
         (Bug::E22, "joint-election"),
         (Bug::M01, "change-before-own-commit"),
         (Bug::R07, "one-answer-of-five"),
+        (Bug::R27, "one-answer-of-five"),
         (Bug::M10, "candidate-unknown-to-a-voter"),
         (Bug::R16, "lease-given-back"),
         (Bug::R19, "lease-from-its-asking"),
