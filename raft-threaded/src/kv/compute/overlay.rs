@@ -299,6 +299,10 @@ impl<'a> Overlay<'a> {
     /// those of the program. So other writers of its keys cause no conflict, unless another program
     /// uses these keys. Returns the reply for the case that no program writes.
     pub(crate) fn log(&mut self, step: &Step, place: usize) -> Result<Reply, Stop> {
+        // The entry drops values beyond its limit for replies, and such a value exists nowhere else.
+        if let Some(command) = step.command().filter(|command| command.returns_value()) {
+            return self.execute(command.clone());
+        }
         let is_blind = step.command().is_some_and(KvCommand::is_blind);
         for key in step.keys() {
             self.load(key, is_blind)?;

@@ -35,6 +35,9 @@ use crate::kv::resp::Reply;
 use crate::kv::store::excerpt::Base;
 use crate::kv::store::{KvStore, REPLY_BYTES_MAX, Step, Watched};
 
+/// The error for a logged read whose values have become too large for the way to the client.
+const GROWN: &str = "BUSY a value grew too large while this read was under way; send it again";
+
 /// Where the scripts of clients run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -103,14 +106,23 @@ pub(crate) struct Run {
     pub(crate) keys: BTreeSet<Bytes>,
     /// The parts of the reply that the transaction gives.
     logged: Vec<Logged>,
+    reply_bytes_max: usize,
 }
 
 impl Run {
     /// Returns the reply, completed with those to the steps of the transaction.
     pub(crate) fn completed(mut self, steps: &Reply) -> Reply {
         if let (Reply::Array(replies), Reply::Array(steps)) = (&mut self.reply, steps) {
+            let mut bytes = 0;
             for logged in &self.logged {
-                replies[logged.place].clone_from(&steps[logged.step]);
+                let reply = &steps[logged.step];
+                let has_values = matches!(reply, Reply::Bulk(_) | Reply::Array(_));
+                bytes += if has_values { reply.bytes() } else { 0 };
+                replies[logged.place] = if has_values && bytes > self.reply_bytes_max {
+                    Reply::Error(GROWN.to_string())
+                } else {
+                    reply.clone()
+                };
             }
         }
         self.reply
@@ -228,6 +240,7 @@ impl Runner {
                 reply,
                 keys,
                 logged,
+                reply_bytes_max: call.reply_bytes_max,
             });
             bytes += size;
             let has_room = state.has_room() && bytes < REPLY_BYTES_MAX / 16;

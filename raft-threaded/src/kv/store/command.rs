@@ -236,6 +236,11 @@ impl KvCommand {
         matches!(self, Self::MSet(_) | Self::FlushAll)
     }
 
+    /// Whether its reply is a value that it replaces or removes.
+    pub(crate) const fn returns_value(&self) -> bool {
+        matches!(self, Self::GetDel(_) | Self::Set { get: true, .. })
+    }
+
     /// Returns the version of the commands that this one needs.
     pub(super) fn version(&self) -> u32 {
         match self {

@@ -390,7 +390,8 @@ impl KvStore {
                 Step::Read(query) => self.answer(&query, self.expiries.clock()),
             };
             bytes += reply.bytes();
-            if bytes > REPLY_BYTES_MAX {
+            // The steps may be those of several clients, and each has to learn what it has written.
+            if bytes > REPLY_BYTES_MAX && matches!(reply, Reply::Bulk(_) | Reply::Array(_)) {
                 replies_too_large()
             } else {
                 reply

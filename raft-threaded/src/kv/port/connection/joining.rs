@@ -20,6 +20,8 @@ use crate::runtime::request::Request;
 /// The most commands in a row that join. They cost more CPU time than on their own way, and a run
 /// of this length is worth a commit.
 const RUN_MAX: usize = 256;
+/// The number of commands that an `APPEND` counts as in such a run, because a job takes only eight.
+const APPEND_WEIGHT: usize = RUN_MAX / 8;
 /// The maximum size of a joining command.
 pub(super) const BYTES_MAX: usize = 256 << 10;
 
@@ -51,9 +53,12 @@ fn fits(step: &Step) -> bool {
 
 /// Whether the steps of a transaction can join. Programs may copy half as much as plain commands.
 pub(super) fn all_fit<'a>(mut steps: impl Iterator<Item = &'a Step> + Clone) -> bool {
+    appends(steps.clone()) * VALUE_BYTES_MAX <= MOVED_BYTES_MAX / 2 && steps.all(fits)
+}
+
+fn appends<'a>(steps: impl Iterator<Item = &'a Step>) -> usize {
     let is_append = |step: &&Step| matches!(step, Step::Write(KvCommand::Append { .. }));
-    let moved_max = steps.clone().filter(is_append).count() * VALUE_BYTES_MAX;
-    moved_max <= MOVED_BYTES_MAX / 2 && steps.all(fits)
+    steps.filter(is_append).count()
 }
 
 impl Joining {
@@ -64,6 +69,14 @@ impl Joining {
             ..Batch::default()
         });
         Self { program, kind }
+    }
+
+    /// Returns what the command counts towards [`RUN_MAX`].
+    fn weight(&self) -> usize {
+        let Program::Batch(batch) = &self.program else {
+            return 1;
+        };
+        (appends(batch.items.iter().filter_map(Item::step)) * APPEND_WEIGHT).max(1)
     }
 
     fn of_write(command: &KvCommand) -> Option<Self> {
@@ -183,18 +196,20 @@ impl Connection {
         if !is_worth_it || !are_plain || self.pending != unsent.len() {
             return None;
         }
-        unsent.map(Joining::of_request).collect()
+        let converted: Vec<_> = unsent.map(Joining::of_request).collect::<Option<_>>()?;
+        let weight: usize = converted.iter().map(Joining::weight).sum();
+        (weight <= RUN_MAX).then_some(converted)
     }
 
     /// Notes that the pending command in `slot` runs as a program. Returns that with its memory.
     pub(crate) fn joined(&mut self, slot: Slot, joining: Joining) -> (Program, usize) {
+        self.joined_in_a_row += joining.weight();
         match joining.kind {
             Kind::Write => self.replies.wrap_write(slot),
             Kind::Read(read) => self.replies.log(slot, read),
             Kind::Transaction => {}
         }
         self.waiting = Some(Waiting::Programs);
-        self.joined_in_a_row += 1;
         let bytes = joining.program.bytes();
         self.programs.add(slot, bytes);
         (joining.program, bytes)

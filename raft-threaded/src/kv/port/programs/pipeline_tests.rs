@@ -25,6 +25,7 @@ const SHARING: &[&str] = &[
     "INCR k",
     "DEL k",
     "SET k 3 NX",
+    "GETDEL k",
     "GET k",
     "MULTI;INCR k;GET k;EXEC",
     "EXPIRE k 600 NX",
@@ -212,6 +213,9 @@ fn a_rate_limiter_takes_one_commit_and_a_long_run_of_writes_returns_to_the_log()
     let before = leader.applied;
     leader.pipeline(&format!("INCRBYFLOAT k 1;{}", ["INCR k"; 400].join(";")));
     assert!(leader.applied - before > 100, "an entry for each");
+    let appends = ["APPEND log x"; 100].join(";");
+    let around = format!("INCRBYFLOAT k 1;{appends};INCRBYFLOAT k 1");
+    assert!((0..20).any(|_| leader.pipeline(&around).1 <= ROUND_TRIPS_MAX));
 }
 
 /// Reads between programs are part of their transaction, but must not share its fate.

@@ -230,10 +230,11 @@ impl Programs {
             };
             let mut keys = runs.iter().flat_map(|run| &run.keys);
             let is_contended = keys.any(|key| changed.contains(key));
-            for task in client.claimed_tasks() {
+            for (place, task) in client.claimed_tasks().enumerate() {
                 // The entry was applied after the program arrived.
                 task.is_fresh = true;
-                task.is_contended = is_contended;
+                // A follower runs the first one alone, and then offers the others to the leader.
+                task.is_contended = is_contended && (place == 0 || view.leads());
             }
             self.release(claim.origin);
         }

@@ -6,7 +6,8 @@ use raft_core::replica::StateMachine;
 
 use super::*;
 use crate::base::fixtures::{assert_matches, entry_id, member};
-use crate::kv::parse::{Parsed, table};
+use crate::kv::parse::{Batch, Parsed, table};
+use crate::kv::store::Step;
 use crate::kv::store::tests::set;
 
 const TIMEOUT: Span = Span::from_millis(5_000);
@@ -363,6 +364,47 @@ fn after_a_conflict_only_the_declined_program_stays_at_the_follower() {
     }
     assert_eq!(follower.finish(), ["1: own"]);
     assert_eq!(follower.network.sent.len(), 1);
+}
+
+#[test]
+fn one_conflict_does_not_make_a_follower_commit_its_programs_one_by_one() {
+    let mut node = Node::alone();
+    (0..50).for_each(|_| node.receive(1, "incrbyfloat n 1"));
+    let requests = node.requests();
+    node.apply(set("n", 0));
+    node.carry_out(requests);
+    assert_eq!(node.finish().len(), 50);
+    assert!(node.applied < 25, "{} entries", node.applied);
+}
+
+/// The replies of joined commands come from the entry, so the job does not know their size.
+#[test]
+fn values_that_grow_before_the_entry_neither_hide_a_write_nor_block_a_link() {
+    let mut leader = Node::new(1, 1);
+    let mut follower = Node::new(2, 1);
+    let get = Step::Read(KvQuery::Get("large".into()));
+    let key = "n".into();
+    let increment = Step::Write(KvCommand::IncrBy { key, by: 1 });
+    let steps = core::iter::repeat_n(get, 9).chain([increment]);
+    let program = Program::Batch(Batch {
+        items: steps.map(Item::Step).collect(),
+        ..Batch::default()
+    });
+    let from = (Token(1), Slot::default());
+    let programs = &mut follower.programs;
+    programs.begin(from, program, 0, Reads::default(), follower.now);
+    follower.finish();
+    follower.deliver_to(&mut leader);
+    let requests = leader.requests();
+    leader.apply(set("large", "x".repeat(8 << 20)));
+    leader.carry_out(requests);
+    leader.finish();
+    assert!(leader.network.sent.iter().all(|sent| sent.len() < 4 << 10));
+    leader.deliver_to(&mut follower);
+    follower.applied = leader.applied;
+    follower.requests();
+    let (_, _, reply) = follower.programs.take_replies().remove(0);
+    assert_eq!(reply.into_array().unwrap().pop(), Some(Reply::Integer(1)));
 }
 
 #[cfg(feature = "scripts")]
