@@ -275,6 +275,7 @@ pub mod mutants {}
 #[doc = include_str!("../../docs/peer-protocol.md")]
 pub mod peer_protocol {}
 
+/// [confirms-itself]: crate::guide::rules#a-forwarded-read-confirms-itself
 /// [own-store]: crate::guide::state_machine#state-larger-than-memory
 /// [`Consistency::Linearizable`]: crate::Consistency::Linearizable
 /// [`lease_promise`]: crate::Options::lease_promise

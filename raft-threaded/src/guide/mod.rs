@@ -352,6 +352,7 @@ pub mod raft_kv {}
 pub mod remote_clients {}
 
 /// [computed-commands]: crate::guide::commands#computed-commands
+/// [pipelines]: crate::guide::commands#pipelines
 #[doc = ""]
 #[doc = include_str!("../../docs/scripts.md")]
 pub mod scripts {}
