@@ -324,9 +324,14 @@ fn a_single_node_cluster_has_a_lease_once_it_leads() {
 /// A lease also answers reads that other nodes forward.
 #[test]
 fn a_leader_with_a_lease_answers_forwarded_lease_reads_at_once() {
-    let mut subject = leader();
+    // Among three voters, the request itself would confirm the read.
+    let mut subject = Subject::with(5, leased());
+    subject.elect();
+    subject.matched(2, 1);
+    subject.matched(4, 1);
     let round = beat(&mut subject);
     subject.promised(2, round, 1, PROMISE);
+    subject.promised(4, round, 1, PROMISE);
     let question = Session {
         counter: 7,
         ..session(1)

@@ -1,8 +1,8 @@
 //! Linearizable reads (dissertation §6.4).
 
 use raft_core::{
-    Action, Body, Consistency, HardState, Index, Input, Options, Outcome, Rejection, RequestId,
-    RoleKind, Session, Span, Term,
+    Action, Body, Consistency, Entry, HardState, Index, Input, MemberChange, NodeId, Options,
+    Outcome, Payload, Rejection, RequestId, RoleKind, Session, Span, Term,
 };
 
 use super::group::{Group, add_learner, remove};
@@ -131,11 +131,17 @@ fn a_read_at_a_learner_needs_a_round() {
 #[test]
 fn in_a_joint_configuration_the_sender_must_be_a_majority_with_the_leader_in_both_sets() {
     let mut group = Group::led(3);
-    // The joint configuration is appended, and no follower acknowledges it.
-    group.lose = |envelope| matches!(envelope.body, Body::AppendEntries { .. });
-    group.changes(1, &[remove(3)]);
+    group.add_outsider(4);
+    group.changes(1, &[add_learner(4)]);
+    // No follower gets the joint configuration of the voters 1, 2, 3 and 1, 2, 4.
+    group.lose = |envelope| {
+        let is_configuration = |entry: &Entry| matches!(entry.payload, Payload::Configuration(_));
+        matches!(&envelope.body, Body::AppendEntries { entries, .. } if entries.iter().any(is_configuration))
+    };
+    group.changes(1, &[MemberChange::Promote { node: NodeId(4) }, remove(3)]);
     assert!(group.configuration(1).is_joint());
     assert!(needs_round(&mut group, 3));
+    assert!(needs_round(&mut group, 4));
     assert!(!needs_round(&mut group, 2));
 }
 

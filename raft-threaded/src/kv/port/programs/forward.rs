@@ -148,8 +148,12 @@ impl Programs {
         if view.leads() && !view.hands_over {
             return;
         }
-        let unserved = self.ready.extract_if(.., |_, origin| !view.serves(*origin));
-        for (_, origin) in Vec::from_iter(unserved) {
+        let unserved = self
+            .ready
+            .iter()
+            .filter(|(_, origin)| !view.serves(**origin));
+        for (place, origin) in Vec::from_iter(unserved.map(|(place, origin)| (*place, *origin))) {
+            self.ready.remove(&place);
             self.decline(origin);
         }
     }
