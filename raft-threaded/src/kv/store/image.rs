@@ -16,7 +16,7 @@ pub struct KvImage {
     pub(super) values: Shards,
     /// The expiry of keys, and the latest time of the clock.
     pub(super) expiries: (Shards, Span),
-    pub(super) versions: Versions,
+    pub(super) versions: Box<Versions>,
 }
 
 impl Image for KvImage {
@@ -30,7 +30,7 @@ impl Image for KvImage {
 
     fn read(source: &mut dyn Source) -> Result<Self, ImageError> {
         let values = read_pairs(source)?;
-        let versions = Versions::read(source)?;
+        let versions = Box::new(Versions::read(source)?);
         let clock = Span(u64::from_le_bytes(read_array(source)?));
         Ok(Self {
             values,

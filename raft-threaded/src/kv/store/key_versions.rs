@@ -95,6 +95,7 @@ impl Versions {
         self.recent.push(Write { hash, previous });
     }
 
+    #[inline]
     fn replace(&mut self, hash: u64, index: Index) -> Index {
         let place = place(hash);
         let page = self.pages[place / PAGE].get_or_insert_with(|| Arc::new([Index(0); PAGE]));

@@ -82,7 +82,8 @@ pub(super) const COMMANDS_VERSION: u32 = 3;
 pub struct KvStore {
     values: Shards,
     expiries: Expiries,
-    versions: Versions,
+    /// Boxed, because each output of a replica has the size of its state machine.
+    versions: Box<Versions>,
     /// The index of the entry that is being applied.
     at: Index,
     /// The version of the commands on which the members have agreed.
