@@ -219,6 +219,7 @@ pub(super) fn log_flush(connection: &mut Connection) {
 }
 
 /// Returns the request to the replica with its context, or an immediate reply.
+#[inline]
 fn request(
     parsed: Parsed,
     connection: &mut Connection,

@@ -275,6 +275,7 @@ impl KvCommand {
     }
 
     /// Returns key and value of an encoded `SET` without conditions, expiry or `GET`.
+    #[inline]
     pub(super) fn plain_set(encoded: &[u8]) -> Option<(&[u8], &[u8])> {
         let ([op::SET, 0], rest) = encoded.split_first_chunk()? else {
             return None;

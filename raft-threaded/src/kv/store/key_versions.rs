@@ -90,12 +90,13 @@ impl Versions {
     }
 
     /// Records a write of the key with this hash.
+    #[inline]
     pub(crate) fn set(&mut self, hash: u64, index: Index) {
         let previous = self.replace(hash, index).max(self.floor);
         self.recent.push(Write { hash, previous });
     }
 
-    #[inline]
+    #[inline(always)]
     fn replace(&mut self, hash: u64, index: Index) -> Index {
         let place = place(hash);
         let page = self.pages[place / PAGE].get_or_insert_with(|| Arc::new([Index(0); PAGE]));

@@ -219,6 +219,7 @@ impl KvStore {
     }
 
     /// Sets a value, and keeps the expiry of the key.
+    #[inline]
     fn put(&mut self, key: &[u8], value: &[u8]) {
         let hash = hash(key);
         self.versions.set(hash, self.at);

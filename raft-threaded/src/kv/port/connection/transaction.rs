@@ -212,6 +212,7 @@ impl Transaction {
     }
 
     /// Converts `EXEC` to a program if the log does not know all queued commands; returns any other request unchanged.
+    #[inline]
     pub(crate) fn compile(&mut self, parsed: Parsed) -> Parsed {
         let is_plain = |item: &Item| matches!(item, Item::Step(_));
         match &mut self.queued {
