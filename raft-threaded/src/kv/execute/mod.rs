@@ -116,7 +116,7 @@ impl Run {
             let mut bytes = 0;
             for logged in &self.logged {
                 let reply = &steps[logged.step];
-                let has_values = matches!(reply, Reply::Bulk(_) | Reply::Array(_));
+                let has_values = reply.has_values();
                 bytes += if has_values { reply.bytes() } else { 0 };
                 replies[logged.place] = if has_values && bytes > self.reply_bytes_max {
                     Reply::Error(GROWN.to_string())

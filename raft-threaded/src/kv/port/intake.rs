@@ -4,14 +4,17 @@ use std::collections::VecDeque;
 
 use mio::Token;
 use raft_core::Consistency;
+use raft_core::Time;
 use raft_core::record::Kind;
 use tracing::warn;
 
-use super::connection::Waiting;
+use super::connection::joining::Joining;
 use super::connection::logged_reads::Read;
+use super::connection::{Connection, Slot, Waiting};
 use super::dispatch::{About, Asked, next, send};
 use super::due_connections::Due;
 use super::notes::Subject;
+use super::programs::Programs;
 use super::{GetStatus, Requests, RespFront};
 use crate::base::clock;
 use crate::kv::parse::{Parsed, Program};
@@ -233,12 +236,11 @@ impl RespFront {
             Subject::Request
         });
         let slot = connection.asked(Waiting::Programs);
-        let (program, bytes) = connection.joined(slot, joining);
-        self.programs.begin(
+        begin_joined(
+            &mut self.programs,
+            connection,
             (token, slot),
-            program,
-            bytes,
-            connection.reads,
+            joining,
             self.due.now,
         );
         None
@@ -262,14 +264,25 @@ impl RespFront {
             let Some(Asked { slot, .. }) = self.asked.remove(id) else {
                 unreachable!("each request of a connection has a slot");
             };
-            let (program, bytes) = connection.joined(slot, joining);
-            self.programs.begin(
+            begin_joined(
+                &mut self.programs,
+                connection,
                 (token, slot),
-                program,
-                bytes,
-                connection.reads,
+                joining,
                 self.due.now,
             );
         }
     }
+}
+
+/// Starts the pending command in a slot of the connection as a program.
+fn begin_joined(
+    programs: &mut Programs,
+    connection: &mut Connection,
+    (token, slot): (Token, Slot),
+    joining: Joining,
+    now: Time,
+) {
+    let (program, bytes) = connection.joined(slot, joining);
+    programs.begin((token, slot), program, bytes, connection.reads, now);
 }

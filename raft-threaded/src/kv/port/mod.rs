@@ -222,7 +222,7 @@ impl RespFront {
 
     /// Passes on the reply to a program or a wait.
     fn complete(&mut self, token: Token, slot: Slot, reply: Reply, effect: Effect) {
-        if let Reply::Array(_) | Reply::Bulk(_) = reply {
+        if reply.has_values() {
             self.check_memory_for(token, &reply);
         }
         if let Some(connection) = self.connections.get_mut(&token) {

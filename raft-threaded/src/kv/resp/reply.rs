@@ -34,6 +34,11 @@ pub enum Reply {
 }
 
 impl Reply {
+    /// Whether it can contain stored values, and so be large.
+    pub(crate) const fn has_values(&self) -> bool {
+        matches!(self, Self::Bulk(_) | Self::Array(_))
+    }
+
     /// The status `OK`.
     pub const OK: Self = Self::Simple("OK");
 

@@ -393,7 +393,7 @@ impl KvStore {
             };
             bytes += reply.bytes();
             // The steps may be those of several clients, and each has to learn what it has written.
-            if bytes > REPLY_BYTES_MAX && matches!(reply, Reply::Bulk(_) | Reply::Array(_)) {
+            if bytes > REPLY_BYTES_MAX && reply.has_values() {
                 replies_too_large()
             } else {
                 reply
