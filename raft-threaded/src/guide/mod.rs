@@ -60,8 +60,10 @@ pub mod benchmarks_kv {}
 
 /// [back-up-and-restore]: crate::guide::operating_hosts#back-up-and-restore
 /// [custom-transports]: crate::guide::embedding#custom-transports
+/// [importing]: crate::guide::importing
 /// [one-write]: ../../../raft_core/guide/architecture/index.html#one-write
 /// [tokio_client]: crate::guide::examples::tokio_client
+/// [your-clients]: ../../../raft_sim/guide/programs/index.html#your-clients
 /// [`AsyncClient`]: crate::guide::embedding#async-programs
 /// [`AsyncRemoteClient`]: crate::AsyncRemoteClient
 /// [`AsyncSession`]: crate::AsyncSession
