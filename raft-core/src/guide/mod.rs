@@ -72,6 +72,7 @@
 /// [storing]: crate::guide::storing
 /// [upgrades]: crate::guide::state_machine#upgrades
 /// [watching]: crate::guide::watching
+/// [renamed]: crate::guide::compatibility#renamed-items
 /// [serving]: crate::guide::membership#members-that-can-serve
 /// [large-states]: crate::guide::snapshots#large-states
 #[doc = ""]
@@ -101,12 +102,22 @@ pub mod architecture {}
 #[doc = include_str!("../../docs/benchmarks.md")]
 pub mod benchmarks {}
 
+/// [barriers]: crate::guide::reads#reading-your-own-store
 /// [benchmarks]: crate::guide::benchmarks
 /// [benchmarks-hosts]: ../../../raft_threaded/guide/benchmarks_hosts/index.html
 /// [benchmarks-kv]: ../../../raft_threaded/guide/benchmarks_kv/index.html
+/// [forming]: crate::guide::forming
 /// [from-openraft]: crate::guide::from_openraft
 /// [from-raft-rs]: crate::guide::from_raft_rs
+/// [host-transports]: ../../../raft_threaded/guide/hosts/index.html#custom-transports
+/// [importing]: ../../../raft_threaded/guide/importing/index.html
+/// [large-states]: crate::guide::snapshots#large-states
+/// [lost-disk]: crate::guide::forming#replace-a-lost-disk
 /// [many-groups]: crate::guide::many_groups
+/// [operating-hosts]: ../../../raft_threaded/guide/operating_hosts/index.html
+/// [programs]: ../../../raft_sim/guide/programs/index.html
+/// [reads]: crate::guide::reads
+/// [server-transports]: ../../../raft_threaded/guide/embedding/index.html#custom-transports
 #[doc = ""]
 #[doc = include_str!("../../docs/comparison.md")]
 pub mod comparison {}
@@ -144,6 +155,7 @@ pub mod counters {}
 /// [`Node`]: crate::Node
 /// [`Notification`]: crate::replica::Notification
 /// [`no_std`]: crate::guide::files#raft-coreexamplesno_stdsrclibrs
+/// [`Options::seed`]: crate::Options::seed
 /// [`Output`]: crate::replica::Output
 /// [`PersistedAhead`]: crate::Input::PersistedAhead
 /// [`poll_notification`]: crate::replica::Replica::poll_notification
@@ -212,6 +224,8 @@ pub mod from_raft_rs {}
 
 /// [a-missing-newest-segment]: crate::guide::log_recovery#a-missing-newest-segment
 /// [actions]: crate::guide::driving#actions
+/// [barriers]: crate::guide::reads#reading-your-own-store
+/// [forming]: crate::guide::forming
 /// [idle-groups]: crate::guide::many_groups#idle-groups
 /// [leases]: crate::guide::reads#leases
 /// [membership]: crate::guide::membership
@@ -268,6 +282,7 @@ pub mod mutants {}
 /// [finalizing]: crate::guide::compatibility#finalizing-an-upgrade
 /// [forming]: crate::guide::forming#in-your-own-runtime
 /// [idle-groups]: crate::guide::many_groups#idle-groups
+/// [kept-results]: crate::guide::state_machine#repeated-requests
 /// [network]: crate::guide::driving#network
 /// [serving]: crate::guide::membership#members-that-can-serve
 /// [rollback]: ../../../raft_threaded/guide/operations/index.html#a-disk-that-went-back-in-time
@@ -319,6 +334,7 @@ pub mod snapshots {}
 /// [importing]: ../../../raft_threaded/guide/importing/index.html
 /// [images]: crate::guide::snapshots#images
 /// [large-states]: crate::guide::snapshots#large-states
+/// [lost-proposals]: crate::guide::peer_protocol#lost-proposals
 /// [network]: crate::guide::driving#network
 /// [polling-a-replica]: crate::guide::driving#polling-a-replica
 /// [reading-your-own-store]: crate::guide::reads#reading-your-own-store
