@@ -8,6 +8,7 @@
 /// [backups]: crate::guide::backups
 /// [clients]: crate::guide::clients
 /// [commands]: crate::guide::commands
+/// [core]: ../../../raft_core/guide/changelog/index.html
 /// [embedding]: crate::guide::embedding
 /// [failures]: crate::guide::failures
 /// [forming]: ../../../raft_core/guide/forming/index.html
@@ -20,6 +21,7 @@
 /// [options]: crate::guide::options
 /// [procedures]: crate::guide::procedures
 /// [remote-clients]: crate::guide::remote_clients
+/// [renamed]: ../../../raft_core/guide/compatibility/index.html#renamed-items
 /// [room]: crate::guide::operations#room-for-data
 /// [scripts]: crate::guide::scripts
 /// [upgrades]: crate::guide::upgrades
@@ -269,6 +271,7 @@ pub mod operations {}
 
 /// [change-the-password]: crate::guide::procedures#change-the-password
 /// [compatibility]: ../../../raft_core/guide/compatibility/index.html
+/// [forming]: ../../../raft_core/guide/forming/index.html
 /// [move-a-node]: crate::guide::procedures#move-a-node
 /// [replace-the-authority]: crate::guide::procedures#replace-the-authority
 /// [room-for-data]: crate::guide::operations#room-for-data
