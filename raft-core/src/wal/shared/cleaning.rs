@@ -24,7 +24,8 @@ use crate::wal::disk::{Disk, DiskError, unless_full};
 use crate::wal::space::room::Room;
 
 use super::format::{Operation, Slot, Write};
-use super::store::{Places, Store, Usage};
+use super::places::{Places, Usage};
+use super::store::Store;
 use super::{Position, SharedEvent, SharedWal};
 
 /// Bytes copied by one step, unless more were written since the last one. The next sync waits for the step.

@@ -31,7 +31,8 @@ use super::format::{
     Decoded, FooterItem, Head, Image, Operation, Place, Slot, Start, Write, decode_footer,
     decode_start, encode_start,
 };
-use super::store::{Store, Usage};
+use super::places::Usage;
+use super::store::Store;
 
 /// Boots, slots and numbers of segments from here on are refused as damage, so that counting on cannot overflow.
 const COUNTER_LIMIT: u64 = u64::MAX / 2;

@@ -2,8 +2,9 @@
 //!
 //! Read first: `docs/shared-log-format.md`.
 //!
-//! A write goes through `tasks.rs`, which decides whether it has to wait, and `appending.rs`, which finds a segment for it, to
-//! `files/`. `store.rs` has the state of each replica in memory. `cleaning.rs` frees old segments.
+//! A write goes through `tasks.rs`, which decides whether it has to wait, and `appending.rs`, which
+//! finds a segment for it, to `files/`. `store.rs` has the state of each replica in memory, and
+//! `places.rs` the positions of its records. `cleaning.rs` frees old segments.
 //!
 //! A *round* is one call of `sync` and one of `maintain`. The log is *stalled* while the disk has no space for records that are
 //! appended already; it appends no others then.
@@ -17,6 +18,8 @@ mod files;
 pub(super) mod format;
 mod interface;
 pub(super) mod loading;
+mod places;
+mod prefetch;
 mod reading;
 mod recovery;
 mod retention;
@@ -38,10 +41,11 @@ use self::cleaning::Cleaner;
 use self::files::Files;
 use self::format::Head;
 pub use self::interface::{SharedEvent, SharedSpace, SharedTask, SharedWalOptions};
+use self::places::Usage;
 use self::reading::QueuedRead;
 use self::review::Errors;
 pub use self::review::SharedReview;
-use self::store::{Store, Usage};
+use self::store::Store;
 use self::tasks::{QueuedTask, Waiting};
 
 /// The log of all replicas of a host.

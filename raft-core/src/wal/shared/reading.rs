@@ -13,7 +13,8 @@ use crate::wal::disk::{Disk, DiskError};
 
 use super::files::Files;
 use super::format::Place;
-use super::store::{Found, Store};
+use super::places::Found;
+use super::store::Store;
 use super::{SharedEvent, SharedWal};
 
 /// Bytes of entries after which a sync leaves further reads to the next one. The writes of all replicas wait for the reads.

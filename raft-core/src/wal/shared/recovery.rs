@@ -30,8 +30,9 @@ use super::cleaning::Cleaner;
 use super::files::{Files, Fresh, SegmentSize, write_beginning};
 use super::format::{Head, Slot, encode_start};
 use super::loading::{Keeping, Loaded};
+use super::places::Usage;
 use super::review::Errors;
-use super::store::{Store, Usage};
+use super::store::Store;
 use super::{SharedWal, SharedWalOptions};
 
 /// Space for new records in the segment that a start begins, which lasts while the next one is prepared. With a whole segment, a

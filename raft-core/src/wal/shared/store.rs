@@ -1,11 +1,9 @@
-//! The state of one replica in the shared log, and the places of its records: their segments and offsets.
+//! The state of one replica in the shared log.
 //!
-//! The contents of entries stay on the disk. The *base* of a log is its last compacted entry. An [`Image`] is a store as a
-//! record holds it, without places. The *start record* begins each segment, and has the images of all stores.
-//!
-//! Invariant: places ascend in index and in position. An entry is in the last place that begins at or before it.
+//! The contents of entries stay on the disk. The *base* of a log is its last compacted entry. An
+//! [`Image`] is a store as a record holds it, without the places of its records. The *start record*
+//! begins each segment, and has the images of all stores.
 
-use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -17,7 +15,8 @@ use crate::types::{Boot, ClusterId, Identity, Index, ReplicaId, StorageId, Term}
 use crate::wal::segments::segment::before;
 use crate::wal::segments::state::{Change, State};
 
-use super::format::{Image, Operation, Place, Slot, UNUSED_SEGMENT, Write};
+use super::format::{Image, Operation, Slot, UNUSED_SEGMENT, Write};
+use super::places::Places;
 
 /// The store of one replica.
 #[derive(Debug)]
@@ -211,140 +210,5 @@ impl Store {
             }
         }
         true
-    }
-}
-
-/// The number of places in each segment. A segment without any is not needed.
-#[derive(Debug)]
-pub(super) struct Usage {
-    /// Number of the oldest segment.
-    pub(super) oldest: u64,
-    /// The count for each segment from the oldest on. Later segments than these have no places.
-    counts: VecDeque<u64>,
-}
-
-impl Usage {
-    pub(super) const fn new(oldest: u64) -> Self {
-        Self {
-            oldest,
-            counts: VecDeque::new(),
-        }
-    }
-
-    /// Returns whether a store or an incomplete copy has a place in the oldest segment.
-    pub(super) fn is_oldest_needed(&self) -> bool {
-        self.counts.front().is_some_and(|count| *count > 0)
-    }
-
-    /// Notes that the oldest segment was removed.
-    pub(super) fn forget_oldest(&mut self) {
-        self.counts.pop_front();
-        self.oldest += 1;
-    }
-
-    /// Returns the count of a segment, which begins at zero.
-    #[inline]
-    fn count(&mut self, segment: u64) -> &mut u64 {
-        let position = usize::try_from(segment - self.oldest);
-        let position = position.unwrap_or_else(|_| unreachable!("all segments are in memory"));
-        if position >= self.counts.len() {
-            self.counts.resize(position + 1, 0);
-        }
-        &mut self.counts[position]
-    }
-}
-
-/// The records that hold the entries of one slot.
-#[derive(Debug, Default)]
-pub(crate) struct Places {
-    list: VecDeque<Place>,
-    /// Size of these records.
-    pub(super) bytes: u64,
-}
-
-/// The record that holds an entry.
-pub(crate) struct Found {
-    pub(crate) place: Place,
-    /// The index at which the next record takes over; `None` for the last record.
-    pub(super) next_first: Option<Index>,
-}
-
-impl Places {
-    /// Returns the number of the oldest segment with one of these records.
-    pub(crate) fn first_segment(&self) -> Option<u64> {
-        self.list.front().map(|place| place.segment)
-    }
-
-    /// Returns whether one of these records is in a segment before the one with this number.
-    pub(super) fn begins_before(&self, segment: u64) -> bool {
-        self.first_segment().is_some_and(|first| first < segment)
-    }
-
-    /// Returns the places in the newest segment, which has this number.
-    pub(super) fn in_newest(&self, segment: u64) -> impl Iterator<Item = Place> {
-        let older = self.list.partition_point(|place| place.segment < segment);
-        self.list.range(older..).copied()
-    }
-
-    /// Returns the last record that begins at or before an entry, or `None` if all begin after it. It does not check that the
-    /// log reaches that entry.
-    pub(crate) fn find(&self, index: Index) -> Option<Found> {
-        let next = self.list.partition_point(|place| place.first <= index);
-        Some(Found {
-            place: self.list[next.checked_sub(1)?],
-            next_first: self.list.get(next).map(|place| place.first),
-        })
-    }
-
-    /// Adds a record, which replaces all entries from its first one on.
-    #[inline]
-    pub(super) fn push(&mut self, place: Place, usage: &mut Usage) {
-        self.truncate(place.first, usage);
-        self.list.push_back(place);
-        self.bytes += u64::from(place.size);
-        *usage.count(place.segment) += 1;
-    }
-
-    /// Forgets the records at both ends that hold no entry of the log that `terms` describes.
-    ///
-    /// It runs after an operation such as a compaction, at the end of a copy, and at a start.
-    pub(super) fn trim(&mut self, terms: &TermRuns, usage: &mut Usage) {
-        let first = terms.base().index.next();
-        let last = terms.last().index;
-        if last < first {
-            self.clear(usage);
-        } else {
-            self.truncate(last.next(), usage);
-        }
-
-        // A place does not say where its entries end. They are all compacted if the next record begins early enough.
-        while self.list.get(1).is_some_and(|next| next.first <= first) {
-            self.uncount(self.list[0], usage);
-            self.list.pop_front();
-        }
-        // A store gives back the memory of a long log, but keeps space to grow.
-        self.list.shrink_to(2 * self.list.len());
-    }
-
-    /// Forgets all records.
-    pub(super) fn clear(&mut self, usage: &mut Usage) {
-        self.truncate(Index(0), usage);
-    }
-
-    /// Forgets the records that begin at or after an index.
-    #[inline]
-    fn truncate(&mut self, from: Index, usage: &mut Usage) {
-        while let Some(&place) = self.list.back()
-            && place.first >= from
-        {
-            self.uncount(place, usage);
-            self.list.pop_back();
-        }
-    }
-
-    /// Subtracts a record that leaves the list from the size of all, and from the count of its segment.
-    fn uncount(&mut self, place: Place, usage: &mut Usage) {
-        self.bytes -= u64::from(place.size);
-        *usage.count(place.segment) -= 1;
     }
 }

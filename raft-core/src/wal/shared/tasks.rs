@@ -26,6 +26,7 @@ use crate::wal::space::room::Room;
 use crate::wal::space::spare::full;
 
 use super::format::{Image, Operation, Place, Slot, UNUSED_SEGMENT, Write};
+use super::prefetch::PREFETCHED_TASKS;
 use super::reading::QueuedRead;
 use super::store::Store;
 use super::{SharedEvent, SharedTask, SharedWal};
@@ -95,7 +96,13 @@ impl<D: Disk> SharedWal<D> {
         let mut held_groups = BTreeSet::new();
         let mut result = Ok(());
 
-        while let Some(queued) = self.tasks.pop_front() {
+        for position in 0..self.tasks.len() {
+            if position % PREFETCHED_TASKS == 0 {
+                self.prefetch_tasks();
+            }
+            let Some(queued) = self.tasks.pop_front() else {
+                unreachable!("only this loop removes tasks");
+            };
             let QueuedTask { id, task } = &queued;
             let has_entries =
                 matches!(task, SharedTask::Persist(persist) if !persist.entries.is_empty());
