@@ -237,6 +237,11 @@ impl Outgoing {
     /// reply confirms its address.
     pub(super) fn answered(&mut self, now: Time) {
         self.unanswered = Unanswered::default();
+        // Connections work, even if none lasts until it is stable. Longer pauses would let the
+        // peer's election timeout pass. A peer that has rejected one may do so again, though.
+        if self.failure.is_none() {
+            self.backoff = Backoff::INITIAL;
+        }
         self.settle(now);
         if let State::Open(open) = &mut self.state
             && open.settled

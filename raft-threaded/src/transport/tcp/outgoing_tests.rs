@@ -108,6 +108,35 @@ fn an_error_at_a_former_address_does_not_hide_the_cause() {
     assert_eq!(peer.reached_since(now), Err(Some(cause.to_string())));
 }
 
+/// Regression: on a link that was cut twice a second, no connection became stable. The pauses grew
+/// beyond the election timeout, and the leader lost its office.
+#[test]
+fn the_pause_between_connections_grows_only_while_the_peer_does_not_answer() {
+    let pause_after_ten_cuts = |answers: bool| {
+        let mut poll = Poll::new().unwrap();
+        let (_listener, address) = listener();
+        let mut peer = peer_at(&address);
+        let mut now = Time(0);
+        let mut pause = Span(0);
+        for _ in 0..10 {
+            connect(&mut peer, now, &mut poll);
+            if answers {
+                peer.answered(now);
+            }
+            let cut = now + Span(SECOND / 2);
+            peer.fail(&ErrorKind::ConnectionReset.into(), cut, poll.registry());
+            let State::Idle(next_attempt) = peer.state else {
+                panic!("the connection has ended");
+            };
+            now = next_attempt;
+            pause = Span(now.0 - cut.0);
+        }
+        pause
+    };
+    assert_eq!(pause_after_ten_cuts(true), Span::from_millis(2));
+    assert_eq!(pause_after_ten_cuts(false), Span(SECOND));
+}
+
 /// Regression: the name server failed and then a connection, and the members had no majority until the name server
 /// was back.
 #[test]
