@@ -80,11 +80,13 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    /// Returns the result of [`Replica::export`], once there is one. A replica that halts may never have one.
+    /// Returns the result of [`Replica::export`], once there is one. A replica that halts may never
+    /// have one. Call it after each drain until then: only a present verdict refuses the export.
     ///
     /// # Errors
     ///
-    /// [`SnapshotRefusal::Nothing`] if nothing is applied yet.
+    /// [`SnapshotRefusal::Nothing`] if nothing is applied yet, [`SnapshotRefusal::Failed`] if the
+    /// state machine made no image, and [`SnapshotRefusal::WrongState`] if the state has diverged.
     pub fn take_export(&mut self) -> Option<Result<Export<S::Image>, SnapshotRefusal>> {
         let Frozen { applied, image } = *self.take_exported()?;
         let Some(image) = image else {
