@@ -178,7 +178,7 @@ pub struct Options {
     ///
     /// Once it has the log, it has ten times as long again to restore the snapshot and to apply the
     /// entries: `10 × catch_up_rounds × catch_up_timeout`, which is 1,000 s by default. It fails
-    /// sooner if its attempts to restore keep failing for `catch_up_timeout`.
+    /// sooner if its attempts to restore [keep failing](crate::guide::membership).
     ///
     /// In the driver's unit; default 10 s; at least `election_timeout`.
     pub catch_up_timeout: Span,

@@ -57,8 +57,10 @@ pub struct NodeContext {
     pub node: NodeId,
     /// Whether the node runs the [old program](Workload::has_old_program).
     pub is_old: bool,
-    /// A folder for the machine's own store, with what earlier starts have left there. It loses power with the node's log, and is emptied with
-    /// it. It fails or fills up only [on request](Workload::handles_disk_errors). In the profiles `Detected` and `Outside`, where logs lose entries, a node always finds it empty.
+    /// A folder for the machine's own store, with what earlier starts have left there. It loses
+    /// power with the node's log, and is emptied with it. Only the disk of the checker's own machine
+    /// fails or fills up, and only [on request](Workload::handles_disk_errors). In the profiles
+    /// `Detected` and `Outside`, where logs lose entries, a node always finds it empty.
     pub disk: MemoryDisk,
 }
 

@@ -194,7 +194,7 @@ fn gauges(status: &ServerStatus) -> [Plain; 40] {
             flag(troubles.states_differ)),
         ("disk_full", "Whether the log's disk is full", flag(troubles.disk_full)),
         ("disk_stalled", "Whether a write of the log exceeds the disk stall timeout", flag(troubles.disk_stalled)),
-        ("snapshots_fail", "Whether this node could not take its latest snapshot", flag(troubles.snapshots_fail)),
+        ("snapshots_fail", "Whether this node could not take or restore its latest snapshot", flag(troubles.snapshots_fail)),
         ("slow_links", "Whether this node leads, and a majority answers it late", flag(troubles.slow_links)),
         ("recovering", "Whether this node lacks entries that it had acknowledged", flag(troubles.recovering)),
         ("disk_free_bytes", "Free space on the disk of the data folder", space.map(|space| space.free_bytes)),
