@@ -31,6 +31,9 @@ const CONNECT_TIMEOUT: Span = Span(2_000_000_000);
 const ATTEMPT_MIN: Span = Span::from_millis(1_000);
 /// Time after which a connection counts as stable.
 const SETTLED_AFTER: Span = Span(1_000_000_000);
+/// The lifetime from which a connection resets the backoff, unless the peer rejects it. Longer
+/// pauses would let an election timeout pass on a link that is cut again and again.
+const USEFUL_AFTER: Span = Span::from_millis(100);
 /// Idle time before the system starts to send keep-alive probes.
 pub(super) const PEER_SILENCE: Duration = Duration::from_secs(10);
 /// Interval between these probes.
@@ -123,7 +126,7 @@ struct Open {
     established: bool,
     /// Whether the connection is stable, so that its next error is logged again.
     settled: bool,
-    /// Whether the peer has answered a message since then.
+    /// Whether the peer has answered a message since the connection was established.
     answered: bool,
     /// Whether [`Need::Identify`] was returned.
     asked: bool,
@@ -237,17 +240,14 @@ impl Outgoing {
     /// reply confirms its address.
     pub(super) fn answered(&mut self, now: Time) {
         self.unanswered = Unanswered::default();
-        // Connections work, even if none lasts until it is stable. Longer pauses would let the
-        // peer's election timeout pass. A peer that has rejected one may do so again, though.
-        if self.failure.is_none() {
-            self.backoff = Backoff::INITIAL;
-        }
         self.settle(now);
         if let State::Open(open) = &mut self.state
-            && open.settled
+            && open.established
         {
             open.answered = true;
-            self.endpoints.answered();
+            if open.settled {
+                self.endpoints.answered();
+            }
         }
     }
 
@@ -630,6 +630,9 @@ impl Outgoing {
         // There may have been no write for a long time.
         self.settle(now);
         let open_since = self.open_since();
+        if !is_rejection(error) && open_since.is_some_and(|since| now >= since + USEFUL_AFTER) {
+            self.backoff = Backoff::INITIAL;
+        }
         let lossy = self.lossy.ended(open_since, error, now);
         let error = lossy.as_ref().unwrap_or(error);
         if let Some(address) = self.address {
@@ -639,7 +642,8 @@ impl Outgoing {
         if !self.endpoints.is_former() || self.failure.is_none() {
             self.failure = Some(Failure::from(error));
         }
-        // Where the peer has answered, it is probably still found.
+        // Where the peer has answered, it is probably still found. An early answer may be that to a
+        // message of the connection before, but then the next connection gets none.
         let has_answered = matches!(&self.state, State::Open(open) if open.answered);
         self.close(registry);
         if !has_answered {

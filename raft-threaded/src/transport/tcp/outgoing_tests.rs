@@ -111,8 +111,8 @@ fn an_error_at_a_former_address_does_not_hide_the_cause() {
 /// Regression: on a link that was cut twice a second, no connection became stable. The pauses grew
 /// beyond the election timeout, and the leader lost its office.
 #[test]
-fn the_pause_between_connections_grows_only_while_the_peer_does_not_answer() {
-    let pause_after_ten_cuts = |answers: bool| {
+fn the_pause_grows_only_between_connections_that_are_brief_or_rejected() {
+    let pause_after_ten = |lifetime_ms, error: &io::Error| {
         let mut poll = Poll::new().unwrap();
         let (_listener, address) = listener();
         let mut peer = peer_at(&address);
@@ -120,21 +120,36 @@ fn the_pause_between_connections_grows_only_while_the_peer_does_not_answer() {
         let mut pause = Span(0);
         for _ in 0..10 {
             connect(&mut peer, now, &mut poll);
-            if answers {
-                peer.answered(now);
-            }
-            let cut = now + Span(SECOND / 2);
-            peer.fail(&ErrorKind::ConnectionReset.into(), cut, poll.registry());
+            let end = now + Span::from_millis(lifetime_ms);
+            peer.fail(error, end, poll.registry());
             let State::Idle(next_attempt) = peer.state else {
                 panic!("the connection has ended");
             };
             now = next_attempt;
-            pause = Span(now.0 - cut.0);
+            pause = Span(now.0 - end.0);
         }
         pause
     };
-    assert_eq!(pause_after_ten_cuts(true), Span::from_millis(2));
-    assert_eq!(pause_after_ten_cuts(false), Span(SECOND));
+    let cut = ErrorKind::ConnectionReset.into();
+    let rejection = io::Error::new(ErrorKind::ConnectionRefused, "another cluster");
+    assert_eq!(pause_after_ten(500, &cut), Span::from_millis(2));
+    assert_eq!(pause_after_ten(1, &cut), Span(SECOND));
+    assert_eq!(pause_after_ten(500, &rejection), Span(SECOND));
+}
+
+/// Regression: each early cut led to the peer's next address, where an attempt can take seconds.
+#[test]
+fn an_address_stays_after_a_cut_while_the_peer_answers() {
+    let (mut peer, mut poll, [(_first, first), (_second, second)]) = connected_peer();
+    peer.set_endpoints(&first, Some(&second), Time(0));
+    let cut = ErrorKind::ConnectionReset.into();
+    peer.answered(Time(SECOND / 4));
+    peer.fail(&cut, Time(SECOND / 2), poll.registry());
+    assert_eq!(peer.endpoints()[0], first);
+
+    connect(&mut peer, Time(SECOND), &mut poll);
+    peer.fail(&cut, Time(3 * SECOND / 2), poll.registry());
+    assert_eq!(peer.endpoints()[0], second);
 }
 
 /// Regression: the name server failed and then a connection, and the members had no majority until the name server
