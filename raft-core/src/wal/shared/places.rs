@@ -145,6 +145,9 @@ impl Places {
         // A store gives back the memory of a long log, but keeps space to grow.
         self.older.shrink_to(2 * self.older.len());
         self.newest.shrink_to(2 * self.newest.len());
+        if let Some(oldest) = self.older.front_mut() {
+            oldest.shrink_to_fit();
+        }
     }
 
     /// Forgets all records.
@@ -250,6 +253,9 @@ mod tests {
             while self.oracle.len() > 1 && self.oracle[1].first <= base.next() {
                 self.oracle.remove(0);
             }
+            let chunks = self.places.older.iter().chain([&self.places.newest]);
+            let capacity: usize = chunks.map(Vec::capacity).sum();
+            assert!(capacity <= 2 * self.oracle.len(), "memory is given back");
         }
 
         fn check(&mut self) {
