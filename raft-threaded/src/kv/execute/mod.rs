@@ -36,7 +36,8 @@ use crate::kv::store::excerpt::Base;
 use crate::kv::store::{KvStore, REPLY_BYTES_MAX, Step, Watched};
 
 /// The error for a logged read whose values have become too large for the way to the client.
-const GROWN: &str = "BUSY a value grew too large while this read was under way; send it again";
+/// It may stand in the reply to a transaction, whose writes must not be repeated.
+const GROWN: &str = "BUSY a value grew too large while this read was under way; other commands are not affected: repeat only this read";
 
 /// Where the scripts of clients run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -380,12 +380,21 @@ fn one_conflict_does_not_make_a_follower_commit_its_programs_one_by_one() {
 /// The replies of joined commands come from the entry, so the job does not know their size.
 #[test]
 fn values_that_grow_before_the_entry_neither_hide_a_write_nor_block_a_link() {
+    let key = "n".into();
+    let increment = KvCommand::IncrBy { key, by: 1 };
+    assert_eq!(reply_behind_grown_values(increment), Reply::Integer(8));
+    let take = KvCommand::GetDel("n".into());
+    assert_eq!(reply_behind_grown_values(take), Reply::Bulk("7".into()));
+}
+
+/// Returns the reply to a write at a follower, while `n` is 7. It follows reads of a value that
+/// grows meanwhile.
+fn reply_behind_grown_values(write: KvCommand) -> Reply {
     let mut leader = Node::new(1, 1);
     let mut follower = Node::new(2, 1);
+    leader.apply(set("n", 7));
     let get = Step::Read(KvQuery::Get("large".into()));
-    let key = "n".into();
-    let increment = Step::Write(KvCommand::IncrBy { key, by: 1 });
-    let steps = core::iter::repeat_n(get, 9).chain([increment]);
+    let steps = core::iter::repeat_n(get, 9).chain([Step::Write(write)]);
     let program = Program::Batch(Batch {
         items: steps.map(Item::Step).collect(),
         ..Batch::default()
@@ -404,7 +413,7 @@ fn values_that_grow_before_the_entry_neither_hide_a_write_nor_block_a_link() {
     follower.applied = leader.applied;
     follower.requests();
     let (_, _, reply) = follower.programs.take_replies().remove(0);
-    assert_eq!(reply.into_array().unwrap().pop(), Some(Reply::Integer(1)));
+    reply.into_array().unwrap().pop().unwrap()
 }
 
 #[cfg(feature = "scripts")]
