@@ -5,7 +5,6 @@
 //!
 //! Invariant: it changes nothing.
 
-use crate::entry::Entry;
 use crate::wal::disk::Disk;
 
 use super::tasks::QueuedTask;
@@ -20,24 +19,21 @@ impl<D: Disk> SharedWal<D> {
     /// The second step follows pointers that the first has loaded. Each step runs for all tasks, so
     /// that the processor waits for their cache lines at the same time.
     pub(super) fn prefetch_tasks(&self) {
-        let writes = self.tasks.iter().take(PREFETCHED_TASKS);
-        let writes = writes.filter_map(|QueuedTask { id, task }| {
-            let SharedTask::Persist(persist) = task else {
-                return None;
-            };
-            Some((self.stores.get(id.group)?, persist))
-        });
-
+        let mut writes = [None; PREFETCHED_TASKS];
         // Safe code has no instruction for prefetching, so it reads. The sum has no meaning.
         let mut sum = 0;
-        for (store, persist) in writes.clone() {
-            sum ^= store.slot ^ store.terms.base().index.0 ^ store.identity.group.0;
-            sum ^= store.terms.last().index.0;
-            sum ^= persist.entries.first().map_or(0, |entry| entry.id.index.0);
+        for (write, QueuedTask { id, task }) in writes.iter_mut().zip(&self.tasks) {
+            if let SharedTask::Persist(persist) = task
+                && let Some(entry) = persist.entries.first()
+                && let Some(store) = self.stores.get(id.group)
+            {
+                sum ^= store.slot ^ store.identity.group.0 ^ entry.id.index.0;
+                sum ^= store.terms.base().index.0 ^ store.terms.last().index.0;
+                *write = Some((store, entry));
+            }
         }
-        for (store, persist) in writes {
-            sum ^= store.places.prefetch();
-            sum ^= persist.entries.first().map_or(0, Entry::prefetch_command);
+        for (store, entry) in writes.iter().flatten() {
+            sum ^= store.places.prefetch() ^ entry.prefetch_command();
         }
         core::hint::black_box(sum);
     }
