@@ -96,6 +96,39 @@ fn a_reply_with_duplicate_or_missing_entries_is_refused() {
     assert_eq!(outcomes(&committed), expected);
 }
 
+/// A sender whose disk was rolled back may use a number again, for other proposals. With the kept
+/// reply, their callers would receive the entries of the earlier ones.
+#[test]
+fn a_kept_reply_answers_repetitions_only_until_its_number_is_used_again() {
+    let said = propose(&mut following(Options::default()), &[1]);
+    let original = sent(&said).next().unwrap().session;
+    // The lowest bit marks a repetition.
+    let repeated = Session {
+        added: Index(original.added.0 | 1),
+        ..original
+    };
+    let mut leader = Subject::new(3);
+    leader.elect();
+    leader.matched(2, 1);
+    let mut forward = |session, command: &'static [u8]| {
+        let commands = vec![Bytes::from_static(command)];
+        let message = leader.envelope(2, 1, session, Body::ForwardProposals { commands });
+        let said = bodies(&leader.settle(Input::Receive(message)));
+        let replies = said.into_iter().filter_map(|body| match body {
+            Body::ForwardProposalsReply { outcomes } => Some(outcomes),
+            _ => None,
+        });
+        Vec::from_iter(replies.flatten())
+    };
+
+    let appended = [ForwardOutcome::Appended(Index(2))];
+    assert_eq!(forward(original, b"first"), appended);
+    assert_eq!(forward(repeated, b"first"), appended);
+    assert_eq!(forward(original, b"other"), []);
+    assert_eq!(forward(repeated, b"other"), []);
+    assert_eq!(leader.last(), id(1, 2));
+}
+
 /// During a transfer, a leader keeps forwarded proposals. If the transfer fails, it appends them.
 #[test]
 fn proposals_kept_during_a_transfer_are_appended_before_later_ones() {

@@ -183,6 +183,19 @@ fn a_node_that_lost_acknowledged_entries_helps_to_elect_nobody_without_them() {
     assert_eq!(said, [Body::VoteReply { granted: true }]);
 }
 
+/// An entry of the leader's term proves that the log up to it is the leader's (§5.3).
+#[test]
+fn a_recovery_ends_once_the_last_lost_entry_is_durable_even_without_a_commit_index() {
+    let (mut subject, _) = recovering();
+    for (index, recovering) in [(2, Some(5)), (3, Some(5)), (4, Some(5)), (5, None)] {
+        let next = append(id(1, index - 1), 1, log(&[(1, index)]));
+        let next = subject.envelope(2, 1, session(1), next);
+        subject.settle(Input::Receive(next));
+        assert_eq!(subject.node.status().recovering, recovering.map(Index));
+    }
+    assert!(subject.commit() < 5);
+}
+
 /// A leader reports only acknowledged entries, so a node that is merely behind does not enter recovery.
 #[test]
 fn a_node_that_is_merely_behind_does_not_enter_recovery() {

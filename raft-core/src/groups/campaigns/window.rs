@@ -245,3 +245,161 @@ impl CampaignWindow {
         Span(self.link_timeout.0 / divisor)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec::Vec;
+
+    use super::*;
+
+    /// A ballot is prompt up to 100 ms in queues, and shows congestion above 200 ms.
+    const TIMEOUT_MILLIS: u64 = 800;
+    const VOTER: NodeId = NodeId(2);
+
+    fn at(millis: u64) -> Time {
+        Time(0) + Span::from_millis(millis)
+    }
+
+    /// Returns a window of this size, which has measured a round trip of 0 to `VOTER` at time 0.
+    fn window_of(size: u32) -> CampaignWindow {
+        let mut window = CampaignWindow::new(Span::from_millis(TIMEOUT_MILLIS));
+        window.pinged(at(0), VOTER, at(0));
+        window.size = size;
+        window
+    }
+
+    /// Returns the size after each of four equal events.
+    fn sizes_after(size: u32, event: impl Fn(&mut CampaignWindow)) -> Vec<u32> {
+        let mut window = window_of(size);
+        let mut sizes = Vec::new();
+        for _ in 0..4 {
+            event(&mut window);
+            sizes.push(window.size(at(0)));
+        }
+        sizes
+    }
+
+    #[test]
+    fn unused_permits_lapse_one_by_one_down_to_the_initial_size() {
+        let begin_alone = |window: &mut CampaignWindow| window.begin(at(1), 1, false);
+        assert_eq!(sizes_after(18, begin_alone), [17, 16, 16, 16]);
+        assert_eq!(sizes_after(5, begin_alone), [5; 4]);
+    }
+
+    #[test]
+    fn each_open_campaign_keeps_four_permits() {
+        let sizes = sizes_after(42, |window| window.begin(at(1), 10, false));
+        assert_eq!(sizes, [41, 40, 40, 40]);
+    }
+
+    #[test]
+    fn no_permit_lapses_while_replicas_wait() {
+        let sizes = sizes_after(42, |window| window.begin(at(1), 1, true));
+        assert_eq!(sizes, [42; 4]);
+    }
+
+    #[test]
+    fn a_long_time_without_campaigns_restores_the_initial_size() {
+        for size in [SMALLEST, 100] {
+            let mut window = window_of(size);
+            for (timeouts, expected) in [(7, size), (14, size), (23, INITIAL)] {
+                let now = at(timeouts * TIMEOUT_MILLIS);
+                window.begin(now, 1, true);
+                assert_eq!(window.size(now), expected, "after {timeouts} timeouts");
+            }
+        }
+    }
+
+    #[test]
+    fn a_new_link_limits_the_window_to_its_initial_size() {
+        assert_eq!(sizes_after(100, CampaignWindow::restart), [INITIAL; 4]);
+        assert_eq!(sizes_after(5, CampaignWindow::restart), [5; 4]);
+    }
+
+    #[test]
+    fn a_small_window_grows_once_in_a_round_trip_and_a_large_one_with_each_success() {
+        assert_eq!(sizes_after(2, CampaignWindow::won), [2, 3, 3, 3]);
+        assert_eq!(sizes_after(16, CampaignWindow::won), [17, 18, 19, 20]);
+    }
+
+    #[test]
+    fn only_a_ballot_that_shows_congestion_halves_the_permits_in_use() {
+        let cases = [
+            (100, true, 40),
+            (101, false, 40),
+            (200, false, 40),
+            (201, false, 15),
+        ];
+        for (millis, is_prompt, size) in cases {
+            let mut window = window_of(40);
+            assert_eq!(window.answered(at(millis), VOTER, at(0), 30), is_prompt);
+            assert_eq!(window.size(at(millis)), size, "after {millis} ms");
+        }
+    }
+
+    #[test]
+    fn campaigns_from_before_a_cut_cause_no_second_cut() {
+        let mut window = window_of(40);
+        for (begun, now, size) in [(0, 300, 20), (10, 310, 20), (300, 600, 10)] {
+            window.answered(at(now), VOTER, at(begun), 40);
+            assert_eq!(window.size(at(now)), size, "at {now} ms");
+        }
+    }
+
+    #[test]
+    fn congestion_at_the_smallest_size_causes_a_break_that_later_ballots_do_not_extend() {
+        let mut window = window_of(SMALLEST);
+        window.answered(at(300), VOTER, at(0), 2);
+        window.answered(at(700), VOTER, at(0), 1);
+        assert_eq!(window.size(at(1_499)), 0);
+        assert_eq!(window.size(at(1_500)), SMALLEST);
+    }
+
+    #[test]
+    fn a_ballot_for_an_expired_campaign_causes_a_break_unless_a_recent_reply_was_prompt() {
+        let mut window = window_of(40);
+        window.answered_too_late(at(700));
+        assert_eq!(window.size(at(700)), 40);
+
+        window.answered_too_late(at(1_000));
+        assert_eq!(window.size(at(4_199)), 0);
+        assert_eq!(window.size(at(4_200)), SMALLEST);
+    }
+
+    #[test]
+    fn silence_shrinks_the_window_unless_a_later_request_got_a_prompt_reply() {
+        let expire = |window: &mut CampaignWindow| window.unanswered(at(1_000), at(10));
+        assert_eq!(sizes_after(5, expire), [4, 3, 2, 2]);
+
+        let sizes = sizes_after(5, |window| {
+            window.pinged(at(30), VOTER, at(20));
+            expire(window);
+        });
+        assert_eq!(sizes, [6, 7, 8, 9]);
+    }
+
+    #[test]
+    fn silence_widens_the_window_once_replicas_have_waited_for_long() {
+        for (others_wait, size) in [(true, 6), (false, 4)] {
+            let mut window = window_of(5);
+            for timeouts in 1..=21 {
+                window.begin(at(timeouts * TIMEOUT_MILLIS), 1, others_wait);
+            }
+            let now = at(22 * TIMEOUT_MILLIS);
+            window.unanswered(now, at(21 * TIMEOUT_MILLIS));
+            assert_eq!(window.size(now), size, "others wait: {others_wait}");
+        }
+    }
+
+    #[test]
+    fn a_lasting_delay_counts_as_distance_only_slowly_and_up_to_half_a_timeout() {
+        for (millis, first_prompt) in [(200, Some(2)), (500, Some(8)), (501, None)] {
+            let mut window = window_of(40);
+            let found = (1..=20).find(|period| {
+                let begun = period * MEMORY_TIMEOUTS * TIMEOUT_MILLIS;
+                window.answered(at(begun + millis), VOTER, at(begun), 40)
+            });
+            assert_eq!(found, first_prompt, "a delay of {millis} ms");
+        }
+    }
+}

@@ -171,4 +171,21 @@ mod tests {
     fn a_silent_peer_gets_ever_fewer_heartbeats() {
         assert_eq!(heartbeats(|_| None), [3, 6, 9, 14, 24, 44, 84]);
     }
+
+    /// Repeated offers of a snapshot would add to the load of a slow peer.
+    #[test]
+    fn a_skipped_round_holds_repetitions_back_only_for_a_slow_or_silent_peer() {
+        for (answered_in, holds_back) in [(Some(1), false), (Some(2), true), (None, true)] {
+            let mut pace = HeartbeatPace::default();
+            assert!(pace.admits(Round(1), Need::Last, 3));
+            assert!(!pace.holds_back());
+            for round in 1..=2 {
+                if answered_in == Some(round) {
+                    pace.answered(Round(1));
+                }
+                assert!(!pace.admits(Round(round + 1), Need::Check, 3));
+            }
+            assert_eq!(pace.holds_back(), holds_back, "{answered_in:?}");
+        }
+    }
 }

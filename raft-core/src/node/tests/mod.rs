@@ -187,3 +187,12 @@ fn a_follower_appends_no_entries_of_its_own() {
     assert_eq!(node.append_unasked(NOW, Bytes::from_static(b"x")), None);
     assert_eq!(node.status().last, id(8));
 }
+
+#[test]
+fn a_node_whose_state_machine_hangs_cannot_serve_although_it_has_applied_its_log() {
+    let mut node = Node::new(NOW, Options::default(), first_of(3)).expect("the log is empty");
+    for hangs in [false, true, false] {
+        node.notify(Notice::MachineHangs(hangs));
+        assert_eq!(node.status().can_serve(), !hangs);
+    }
+}

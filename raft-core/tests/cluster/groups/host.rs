@@ -110,8 +110,12 @@ pub(super) struct Store {
 
 impl Store {
     pub(super) fn blank(identity: Identity) -> Self {
+        Self::new(identity, Configuration::default())
+    }
+
+    pub(super) fn new(identity: Identity, configuration: Configuration) -> Self {
         Self {
-            state: StoreState::new(identity, Configuration::default()),
+            state: StoreState::new(identity, configuration),
             entries: BTreeMap::new(),
             table: Table::default(),
             snapshots: TableSnapshots::default(),

@@ -186,3 +186,39 @@ fn a_late_pulse_of_an_earlier_start_that_repeats_the_newest_echo_takes_no_link_d
         assert_eq!(world.linked(1), [2]);
     }
 }
+
+fn knows_address(world: &World, host: u64, of: u64) -> bool {
+    let mut addresses = world.groups(host).client_addresses();
+    addresses.any(|known| known == (NodeId(of), "db"))
+}
+
+#[test]
+fn a_host_repeats_its_address_only_until_it_is_confirmed() {
+    let mut world = World::new(2);
+    world.lose(|work| work.packet().is_some_and(|packet| !packet.is_pulse()));
+    world.groups_mut(1).advertise("db".into());
+    world.run(500);
+    assert!(!knows_address(&world, 2, 1));
+
+    world.heal();
+    world.run(200);
+    assert!(knows_address(&world, 2, 1));
+    assert!(world.is_silent());
+
+    world.restart(2);
+    world.run(1_000);
+    assert!(knows_address(&world, 2, 1));
+    assert!(world.is_silent());
+}
+
+#[test]
+fn a_host_sends_no_address_to_an_earlier_release_or_over_a_link_that_is_down() {
+    let mut world = World::new(3);
+    world.older = Some(2);
+    world.run(500);
+    world.crash(3);
+    world.run(1_000);
+    assert_eq!(world.linked(1), [2]);
+    world.groups_mut(1).advertise("db".into());
+    assert!(world.is_silent());
+}
