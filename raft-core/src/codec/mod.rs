@@ -284,4 +284,19 @@ mod tests {
             }
         }
     }
+
+    /// The zeros are never read, so they take no memory.
+    #[test]
+    fn an_impossible_length_is_refused_in_small_and_large_images() {
+        let length = value_bytes(&(1_u64 << 63));
+        for image_bytes in [100, (64 << 20) - 1, 64 << 20] {
+            let mut image = alloc::vec![0; image_bytes];
+            image[..length.len()].copy_from_slice(&length);
+            let decoded = decode_image::<String>(&image);
+            assert!(
+                matches!(decoded, Err(DecodeError::Control(_))),
+                "{image_bytes}"
+            );
+        }
+    }
 }

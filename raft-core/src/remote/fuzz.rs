@@ -226,4 +226,15 @@ mod tests {
             check_bytes(&Vec::<u8>::arbitrary(choices), 5);
         }
     }
+
+    /// Otherwise, the fuzzer would test only the handling of failures.
+    #[test]
+    fn a_step_can_complete_a_request() {
+        let mut pair = Pair::new(None);
+        (0..3).for_each(|_| pair.exchange());
+        let open_before = pair.open_requests;
+        pair.act(3, &BytesMut::new());
+        (0..3).for_each(|_| pair.exchange());
+        assert_eq!(pair.open_requests, open_before - 1);
+    }
 }

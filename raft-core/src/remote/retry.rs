@@ -243,4 +243,16 @@ mod tests {
         assert_eq!(attempts.failed(Failure::NotHere, end, 0), Next::NotDone);
         assert_eq!(attempts.failed(Failure::Unknown, end, 0), Next::Unknown);
     }
+
+    #[test]
+    fn pauses_double_up_to_a_limit_and_vary_by_half_of_their_mean() {
+        for (random, thousandths) in [(0, 500), (500, 1_000), (999, 1_499), (1_000, 500)] {
+            let mut attempts = Attempts::at_command(1, LATE);
+            for mean_millis in [2, 4, 8, 16, 32, 64, 128, 200, 200] {
+                let pause = Span(Span::from_millis(mean_millis).0 * thousandths / 1_000);
+                let next = attempts.failed(Failure::NotDone, Time(0), random);
+                assert_eq!(next, Next::Again(pause), "{random}");
+            }
+        }
+    }
 }

@@ -4,12 +4,12 @@ use core::sync::atomic::{AtomicU64, Ordering};
 
 use raft_core::replica::{Applied, Durable, Replica, Serde, StateHash, StateMachine};
 use raft_core::{
-    Body, Bytes, ClusterId, Configuration, Identity, Index, Input, Options, Restored, Session,
-    Span, Time,
+    Body, Bytes, ClusterId, Configuration, Entry, Identity, Index, Input, Options, Payload,
+    Restored, Session, Span, Time,
 };
 
 use super::journal::Journal;
-use super::subject::{LEADS, Subject, append, command, id, sent};
+use super::subject::{LEADS, Subject, append, command, id, member, sent};
 
 pub(super) fn follower() -> Subject<Journal> {
     let mut subject = Subject::follower(Options::default(), Journal::default());
@@ -263,4 +263,28 @@ fn a_new_member_ignores_hashes_that_arrive_before_it_hears_its_leader() {
     let outputs = subject.receive(3, Session::default(), body);
     assert!(outputs.is_empty(), "{outputs:?}");
     assert_eq!(subject.replica.status().refused.unexpected(), 0);
+}
+
+#[test]
+fn a_divergence_ends_when_the_member_with_the_other_state_is_removed() {
+    let mut subject = follower();
+    receive(&mut subject, 5);
+    compare(&mut subject, 5);
+    let own = hash(&mut subject).unwrap();
+    let (.., equal) = sent(&subject.act(|replica, at| replica.hashed(at, own))).remove(0);
+    subject.receive(2, Session::default(), equal);
+    let other = Body::StateHash {
+        index: Index(5),
+        encoding: 1,
+        hash: 7,
+    };
+    subject.receive(3, Session::default(), other);
+    assert_eq!(subject.replica.divergence().unwrap().differ, [member(3)]);
+
+    let removal = Entry {
+        id: id(1, 6),
+        payload: Payload::Configuration(Configuration::of_voters([1, 2].map(member)).into()),
+    };
+    subject.receive(2, LEADS, append(id(1, 5), 6, vec![removal]));
+    assert_eq!(subject.replica.divergence(), None);
 }

@@ -488,3 +488,41 @@ fn clusters_with_consecutive_ids_have_unrelated_session_ids() {
     let mean = differences.sum::<u32>() / 63;
     assert!((30..=32).contains(&mean), "{mean} bits differ");
 }
+
+#[test]
+fn a_store_that_has_applied_solo_belongs_to_the_new_cluster() {
+    let (mut log, machine) = agreed_cluster();
+    let store = restored_with(EntryId::ZERO, log.clone());
+    let mut replica = Replica::new(Time(0), Options::default(), store, machine).unwrap();
+    let solo = Input::Solo {
+        request: RequestId(1),
+        expect: ClusterId(1),
+        cluster: ClusterId(2),
+        store: StorageId(9),
+    };
+    run_with(&mut replica, vec![solo], &mut log);
+    run_with(&mut replica, vec![Input::Campaign], &mut log);
+    let Sum { sum, durable } = replica.machine();
+    assert_eq!(durable.applied, log.last().unwrap().id);
+
+    for (cluster, fits) in [(2, true), (1, false)] {
+        let mut store = restored_with(EntryId::ZERO, log.clone());
+        store.identity = Identity {
+            cluster: ClusterId(cluster),
+            ..replica.status().identity
+        };
+        for entry in &log {
+            if let Payload::Configuration(configuration) = &entry.payload {
+                store
+                    .configurations
+                    .push((entry.id.index, configuration.clone()));
+            }
+        }
+        let machine = Sum {
+            sum: *sum,
+            durable: durable.clone(),
+        };
+        let error = Replica::new(Time(0), Options::default(), store, machine).err();
+        assert_eq!(error.is_none(), fits, "cluster {cluster}: {error:?}");
+    }
+}

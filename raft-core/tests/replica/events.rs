@@ -378,6 +378,24 @@ fn a_position_from_before_solo_is_refused_with_advice() {
 }
 
 #[test]
+fn a_refusal_says_whether_the_subscriber_or_the_cluster_is_behind() {
+    let text = |subscriber, start| {
+        let refusal = behind::<()>(after(subscriber), after(start));
+        refusal.unwrap_err().to_string()
+    };
+    let lagging = text(3, 7);
+    assert!(
+        lagging.contains("at entry 3, and events are kept only after entry 7"),
+        "{lagging}"
+    );
+    let restored = text(7, 3);
+    assert!(
+        restored.contains("at entry 7, and the cluster only at entry 3"),
+        "{restored}"
+    );
+}
+
+#[test]
 fn a_machine_without_an_outbox_is_named_as_the_cause() {
     let subject = Subject::follower(Options::default(), Journal::default());
     let answer = subject.replica.events(subject.now, after(0), &Filter::ALL);

@@ -1,15 +1,16 @@
 //! Single rounds of a formation. The test plays the disk and carries the answers.
 
-use raft_core::replica::{Formation, FormationStep, FormationWait, Replica};
+use raft_core::replica::{Formation, FormationStep, FormationWait, Output, Replica};
 use raft_core::wal::DiskError;
 use raft_core::{
-    ClusterId, Configuration, GroupId, Identity, NodeId, Options, PeerList, Restored, Time,
+    Action, ClusterId, Configuration, Event, GroupId, Identity, Input, MemberChange, NodeId,
+    Options, PeerList, Restored, Time,
 };
 
 use super::journal::Journal;
 use super::subject::member;
 
-/// A node whose list has nodes 1 and 2.
+/// A node with a list, which has nodes 1 and 2 unless a test names others.
 struct Listed {
     replica: Replica<Journal>,
     formation: Formation,
@@ -26,6 +27,10 @@ impl Listed {
     }
 
     fn new(node: u64, cluster: ClusterId, configuration: Configuration) -> Self {
+        Self::among(&[1, 2], node, cluster, configuration)
+    }
+
+    fn among(nodes: &[u64], node: u64, cluster: ClusterId, configuration: Configuration) -> Self {
         let identity = Identity {
             group: GroupId(0),
             cluster,
@@ -35,13 +40,34 @@ impl Listed {
         let options = Options::default();
         let restored = Restored::new(identity, configuration);
         let replica = Replica::new(now, options, restored, Journal::default()).unwrap();
-        let list = PeerList::new([(NodeId(1), "db1"), (NodeId(2), "db2")]).form_cluster();
+        let addresses = nodes.iter().map(|id| (NodeId(*id), format!("db{id}")));
+        let list = PeerList::new(addresses).form_cluster();
         let versions = replica.known_versions();
         let formation = Formation::new(list, &options, &replica.status(), versions, None).unwrap();
         Self {
             replica,
             formation,
             now,
+        }
+    }
+
+    /// Makes the only voter the leader.
+    fn elect(&mut self) {
+        let mut inputs = vec![Input::Campaign];
+        while let Some(input) = inputs.pop() {
+            let at = self.now;
+            self.replica.handle(Event { at, input });
+            let mut outputs = Vec::new();
+            self.replica.drain(&mut outputs);
+            for output in outputs {
+                if let Output::Action(Action::Persist(persist)) = output {
+                    inputs.push(Input::Persisted {
+                        store: persist.store,
+                        boot: persist.boot,
+                        id: persist.id,
+                    });
+                }
+            }
         }
     }
 
@@ -120,4 +146,35 @@ fn a_node_is_not_blamed_for_the_cluster_of_another_node_at_its_address() {
     node.ask(Some(Ok(())));
     node.hear(2, &Listed::only_voter(2, ClusterId(8)));
     assert_eq!(node.formation.in_other_clusters(), [NodeId(2)]);
+}
+
+/// With one addition after the other, there would be two voters, and the loss of either would stop
+/// the cluster.
+#[test]
+fn a_single_voter_adds_two_nodes_in_one_change() {
+    let nodes = [1, 2, 3];
+    let mut configuration = Configuration::of_voters([member(1)]);
+    configuration.addresses.insert(member(1), "db1".into());
+    let mut leader = Listed::among(&nodes, 1, ClusterId(7), configuration);
+    leader.elect();
+    leader.ask(Some(Ok(())));
+    let answers = [2, 3].map(|node| {
+        let mut blank = Listed::among(&nodes, node, ClusterId::NONE, Configuration::default());
+        blank.ask(Some(Ok(())));
+        (
+            NodeId(node),
+            blank.formation.report(&blank.replica.status()),
+        )
+    });
+
+    let status = leader.replica.status();
+    let step = leader.formation.answered(leader.now, &status, &answers);
+    let Some(FormationStep::Change { change, .. }) = step else {
+        panic!("expected a change, found {step:?}");
+    };
+    let additions = [2, 3].map(|node| MemberChange::AddVoter {
+        member: member(node),
+        address: format!("db{node}"),
+    });
+    assert_eq!(change.changes, additions);
 }

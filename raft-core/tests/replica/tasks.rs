@@ -145,6 +145,23 @@ fn a_snapshot_that_cannot_be_received_for_lack_of_space_makes_room() {
 }
 
 #[test]
+fn a_replica_refuses_commands_for_as_long_as_a_received_snapshot_does_not_fit() {
+    let mut subject = Subject::leader(Options::default(), Journal::default());
+    let mut backoff = SnapshotBackoff::new(&Options::default());
+    let full = SnapshotError::Full {
+        name: "snapshot".into(),
+    };
+    let done = SnapshotDone::ReceiveBegun(id(1, 9), 1_000, Err(full));
+    subject.act(|replica, at| backoff.report(replica, at, done));
+    let refusal = RequestError::Rejected(Rejection::StorageFull);
+    assert_eq!(replies(&subject.write(3)), [(3, Err(refusal))]);
+
+    subject.now = backoff.next_deadline().unwrap();
+    subject.act(|replica, at| backoff.poll(replica, at));
+    assert_eq!(replies(&subject.write(4)), [(4, Ok(1))]);
+}
+
+#[test]
 fn requests_wait_for_the_state_machine() {
     let mut subject = leader();
     subject.write(3);

@@ -418,4 +418,24 @@ mod tests {
             assert!(text.contains(advice), "{text}");
         }
     }
+
+    /// The options may spell the address of a member differently than the roster does.
+    #[test]
+    fn a_server_with_the_id_of_a_member_keeps_the_client_from_another_cluster() {
+        let [other, alias] = [0, 1];
+        for (id, moves) in [
+            (Some(NodeId(1)), false),
+            (Some(NodeId(9)), true),
+            (None, true),
+        ] {
+            let mut servers = Servers::new(&["other:7200", "alias:7200"].map(String::from));
+            servers.learn(MemberList {
+                cluster: ClusterId(1),
+                is_current: true,
+                members: vec![(NodeId(1), None)],
+            });
+            servers[alias].id = id;
+            assert_eq!(servers.check(other, ClusterId(2)).is_ok(), moves, "{id:?}");
+        }
+    }
 }

@@ -308,4 +308,24 @@ mod tests {
         let moving = uploads.map(|(bytes, unread, _, blocked)| (bytes, unread, 4, blocked));
         assert_eq!(over_with(Some(30), &moving), []);
     }
+
+    /// No other reason closes it earlier, not even a lack of memory.
+    #[test]
+    fn a_client_has_thirty_seconds_to_read_the_error_that_ends_its_connection() {
+        let over_after = |millis| {
+            let mut budget = Budget::new(100);
+            budget.count(&mut 0, 200, true, NOW);
+            let used = Use {
+                bytes: 200,
+                unread: Some(Time(0)),
+                is_blocked: true,
+                active: Time(0),
+                ended: Some(NOW),
+            };
+            budget.over(NOW + Span::from_millis(millis), &[(0, used)])
+        };
+        assert_eq!(over_after(0), []);
+        assert_eq!(over_after(29_999), []);
+        assert_eq!(over_after(30_000), [(0, Excess::Farewell)]);
+    }
 }

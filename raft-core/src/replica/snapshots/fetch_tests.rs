@@ -381,3 +381,25 @@ fn a_low_rate_delays_requests_and_giving_up() {
     assert!(!fetch.is_given_up(Time(999), &options));
     assert!(fetch.is_given_up(Time(1_000), &options));
 }
+
+#[test]
+fn a_store_counts_as_hanging_three_timeouts_after_its_oldest_write_began() {
+    let due_at = |fetch: &mut Fetch, now| {
+        fetch.follow_store(Time(now));
+        fetch.store_due(&options())
+    };
+    let due_since = |since| Some(Time(since) + options().request_timeout.times(3));
+    let (file, mut fetch) = begun(100);
+    assert!(fetch.write::<Counter>().is_some());
+    assert_eq!(due_at(&mut fetch, 1), due_since(1));
+
+    // A further write does not extend the time of the first one.
+    reply(&mut fetch, 2, &file, 10, 10);
+    assert!(fetch.write::<Counter>().is_some());
+    assert_eq!(due_at(&mut fetch, 2), due_since(1));
+
+    fetch.written(id(5), 10);
+    assert_eq!(due_at(&mut fetch, 3), due_since(3));
+    fetch.written(id(5), 20);
+    assert_eq!(due_at(&mut fetch, 4), None, "it waits only for the source");
+}

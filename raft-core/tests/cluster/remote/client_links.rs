@@ -3,7 +3,7 @@
 use raft_core::Span;
 
 use super::network::query;
-use super::script::{Kind, NOT_DONE, REPLY, Script, TIMEOUT};
+use super::script::{Kind, NOT_DONE, OWN, REPLY, Script, TIMEOUT, encode, roster};
 
 /// Checks the addresses that a client of the first host tries for a query, after that host has sent these lists of hosts.
 fn check_discovery(lists: &[&[u64]], expected: &[&str]) {
@@ -25,6 +25,13 @@ fn a_host_is_asked_for_as_long_as_another_one_names_it() {
     check_discovery(&[&[1, 2], &[1, 2, 3]], &["db1", "db2"]);
     check_discovery(&[&[1, 2], &[1]], &["db1"]);
     check_discovery(&[&[1, 2], &[1], &[1, 2]], &["db1", "db2"]);
+}
+
+/// Otherwise, the client would grow with each host that is replaced.
+#[test]
+fn a_new_host_takes_the_place_of_a_forgotten_one() {
+    check_discovery(&[&[1, 2, 3], &[1, 3, 4]], &["db1", "db4"]);
+    check_discovery(&[&[1, 2, 3], &[1, 2, 4]], &["db1", "db2"]);
 }
 
 #[test]
@@ -105,4 +112,28 @@ fn an_unanswered_attempt_counts_for_the_limit_of_a_host_even_after_an_idle_hour(
     let attempt = script.receive(1, Kind::Query);
     script.answer(1, attempt, REPLY, &[]);
     assert!(script.results[&request].is_ok());
+}
+
+/// An idle connection would occupy one of the places that its server has for clients.
+#[test]
+fn a_list_of_members_closes_the_link_to_a_former_server_unless_an_answer_is_due() {
+    for (queries, is_closed) in [(1, true), (2, false)] {
+        let mut script = Script::new(2);
+        for _ in 0..queries {
+            script.ask(None, query(1));
+        }
+        script.welcome_to_server(1, OWN);
+        let requests = script.requests_and_polls(1);
+        let first = |kind| requests.iter().find(|request| request.kind == kind);
+        script.answer(1, first(Kind::Query).unwrap().id, NOT_DONE, b"no leader");
+        script.welcome_to_server(2, OWN);
+        let attempt = script.receive(2, Kind::Query);
+        script.answer(2, attempt, REPLY, &[]);
+        assert!(!script.has_closed(1));
+
+        let poll = first(Kind::Roster).unwrap().id;
+        script.answer(1, poll, REPLY, &encode(&roster(OWN)));
+        assert_eq!(script.has_closed(1), is_closed, "{queries}");
+        assert!(!script.has_closed(2));
+    }
 }

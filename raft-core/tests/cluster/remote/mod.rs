@@ -1,5 +1,6 @@
 //! A remote client and the ports of hosts, driven by hand. The tests script the replicas.
 
+mod backups;
 mod client_links;
 mod client_outcomes;
 mod clusters;

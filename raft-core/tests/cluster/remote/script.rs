@@ -30,6 +30,8 @@ pub(super) struct Script {
     pub(super) client: Client,
     /// The address of each link that the client has asked for, in order.
     pub(super) dialed: Vec<String>,
+    /// The links that the client has closed.
+    closed: Vec<LinkId>,
     pub(super) results: BTreeMap<RequestId, Result<Reply, TaskError>>,
     /// The limit in the welcomes for requests without an answer.
     pub(super) requests_max: u32,
@@ -69,6 +71,17 @@ fn address(node: u64) -> String {
     format!("db{node}")
 }
 
+/// Returns the members of a cluster that has a leader and the nodes 1 and 2.
+pub(super) fn roster(cluster: ClusterId) -> MemberList {
+    let mut roster = MemberList::default();
+    roster.cluster = cluster;
+    roster.is_current = true;
+    for member in [1, 2] {
+        roster.members.push((NodeId(member), Some(address(member))));
+    }
+    roster
+}
+
 impl Request {
     fn decode(mut body: Bytes) -> Self {
         let id = body.get_u64_le();
@@ -103,6 +116,7 @@ impl Script {
         Self {
             client: Client::new(options, 0).expect("the options are valid"),
             dialed: Vec::new(),
+            closed: Vec::new(),
             results: BTreeMap::new(),
             requests_max: 100,
             links: BTreeMap::new(),
@@ -146,13 +160,7 @@ impl Script {
 
     /// Accepts the link to a server, whose cluster has a leader and the nodes 1 and 2.
     pub(super) fn welcome_to_server(&mut self, node: u64, cluster: ClusterId) {
-        let mut roster = MemberList::default();
-        roster.cluster = cluster;
-        roster.is_current = true;
-        for member in [1, 2] {
-            roster.members.push((NodeId(member), Some(address(member))));
-        }
-        self.welcome(node, node, &roster, None, None);
+        self.welcome(node, node, &roster(cluster), None, None);
     }
 
     /// Lets a host send the client ports of these hosts.
@@ -201,14 +209,25 @@ impl Script {
         self.handle(ClientInput::Closed(self.link(node), error));
     }
 
+    /// Returns whether the client has closed its latest link to a node.
+    pub(super) fn has_closed(&self, node: u64) -> bool {
+        self.closed.contains(&self.link(node))
+    }
+
     /// Takes the output for a node, and returns its requests apart from the polls for the members.
     pub(super) fn requests(&mut self, node: u64) -> Vec<Request> {
+        let mut requests = self.requests_and_polls(node);
+        requests.retain(|request| request.kind != Kind::Roster);
+        requests
+    }
+
+    /// Takes the output for a node, and returns all of its requests.
+    pub(super) fn requests_and_polls(&mut self, node: u64) -> Vec<Request> {
         let mut output = self.take_output(node);
         let mut requests = Vec::new();
         while let Some(body) = take_frame(&mut output, u64::MAX).expect("the frame is valid") {
             requests.push(Request::decode(body));
         }
-        requests.retain(|request| request.kind != Kind::Roster);
         requests
     }
 
@@ -285,6 +304,8 @@ impl Script {
                 self.links.insert(address, link);
             } else if let ClientOutput::Done(request, result) = output {
                 self.results.insert(request, result);
+            } else if let ClientOutput::Close(link) = output {
+                self.closed.push(link);
             }
         }
     }

@@ -188,3 +188,33 @@ fn replicas_are_told_when_the_disk_refuses_a_write_within_a_segment() {
     assert!(host.is_durable(0) && host.full.is_empty());
     host.check(&Host::start(&disk, 64).unwrap());
 }
+
+#[test]
+fn a_segment_from_the_reserve_with_few_retained_entries_is_replaced() {
+    let disk = new_disk();
+    let mut host = host_in_reserve(&disk);
+    let names = segment_names(&disk);
+    let begun_before = host.wal.stats().segments;
+    host.append_payloads(0, vec![Payload::Noop]);
+    for _ in 0..100 {
+        host.vote(0);
+        host.settle();
+    }
+    assert!(host.is_durable(0));
+    assert!(host.wal.stats().segments > begun_before);
+    assert_eq!(segment_names(&disk), names);
+    host.check(&Host::start(&disk, 1_000).unwrap());
+}
+
+#[test]
+fn an_urgent_record_that_exceeds_a_file_of_the_reserve_gets_the_space_of_others() {
+    let disk = new_disk();
+    let mut host = host_in_reserve(&disk);
+    let reserve_file_bytes = newest_segment_bytes(&disk);
+    disk.set_capacity(Some(disk.used()));
+    host.append_payloads(0, vec![Payload::Noop; 2_000]);
+    host.settle();
+    assert!(host.is_durable(0));
+    assert!(newest_segment_bytes(&disk) > reserve_file_bytes);
+    host.check(&Host::start(&disk, 1_000).unwrap());
+}

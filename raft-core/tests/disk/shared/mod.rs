@@ -312,6 +312,32 @@ fn cleaning_passes_a_damaged_record_and_keeps_it_damaged() {
     );
 }
 
+/// Without a later record, a start cannot tell damage from a write that was never acknowledged.
+#[test]
+fn damage_in_the_last_sync_refuses_the_start_if_the_log_has_rested() {
+    for rests in [false, true] {
+        let disk = new_disk();
+        let mut host = host_of(&disk, 64, 1);
+        host.append(0, 0, 1, 333);
+        host.settle();
+        if rests {
+            host.wal.rest().unwrap();
+        }
+        let raft_core::Payload::Command(command) = &host.stores[&0].log[0].payload else {
+            panic!("the entry is a command");
+        };
+        let name = segment_names(&disk).pop().unwrap();
+        let bytes = disk.file(&name).unwrap();
+        let mut windows = bytes.windows(command.len());
+        let offset = windows.position(|window| window == command).unwrap();
+        disk.flip(&name, offset as u64 * 8);
+        let error = Host::start(&disk, 64).err();
+        let is_refused =
+            matches!(&error, Some(RecoveryError::Damaged { file, .. }) if *file == name);
+        assert_eq!((error.is_some(), is_refused), (rests, rests), "{error:?}");
+    }
+}
+
 #[test]
 fn a_missing_segment_refuses_the_start() {
     let disk = new_disk();
