@@ -181,6 +181,13 @@ fn groups_of_a_host_that_is_reported_dead_elect_leaders_before_the_timeout() {
         start(&post, node, options)
     };
     let mut hosts: Vec<_> = nodes(3).into_iter().map(start_host).collect();
+    // A creation that begins earlier is repeated only after the link timeout, which is long here.
+    for host in &hosts {
+        eventually("both links", || {
+            let links = host.status()?.links;
+            (links.iter().filter(|link| link.is_up).count() == 2).then_some(())
+        });
+    }
     let groups = || (1..=100).map(GroupId);
     hosts[0]
         .create_all(groups().map(|group| (group, nodes(3))))
