@@ -260,8 +260,8 @@ mod tests {
 
         fn check(&mut self) {
             for index in (self.terms.base().index.0..=self.terms.last().index.0).map(Index) {
-                let (early, later) = (self.oracle)
-                    .split_at(self.oracle.partition_point(|place| place.first <= index));
+                let early_places = self.oracle.partition_point(|place| place.first <= index);
+                let (early, later) = self.oracle.split_at(early_places);
                 let next_first = later.first().map(|place| place.first);
                 let expected = early.last().map(|place| (place.first, next_first));
                 let found = self.places.find(index);
