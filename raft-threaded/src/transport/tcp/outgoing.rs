@@ -120,10 +120,10 @@ enum State {
 #[derive(Debug)]
 struct Open {
     stream: Stream<TcpStream>,
-    /// The time at which connecting started, and its time limit.
-    since: Time,
+    /// The time limit for connecting.
     until: Time,
-    established: bool,
+    /// The time at which connecting and the TLS handshake ended.
+    established: Option<Time>,
     /// Whether the connection is stable, so that its next error is logged again.
     settled: bool,
     /// Whether the peer has answered a message since the connection was established.
@@ -242,7 +242,7 @@ impl Outgoing {
         self.unanswered = Unanswered::default();
         self.settle(now);
         if let State::Open(open) = &mut self.state
-            && open.established
+            && open.established.is_some()
         {
             open.answered = true;
             if open.settled {
@@ -277,9 +277,11 @@ impl Outgoing {
     pub(super) fn retry_at(&self) -> Option<Time> {
         match &self.state {
             State::Idle(at) | State::Resolving(at) => Some(*at),
-            State::Open(open) if !open.established => Some(open.until),
-            State::Open(open) if open.asked || !self.endpoints.is_unproved() => None,
-            State::Open(open) => Some(open.since + SETTLED_AFTER),
+            State::Open(open) => match open.established {
+                None => Some(open.until),
+                Some(_) if open.asked || !self.endpoints.is_unproved() => None,
+                Some(since) => Some(since + SETTLED_AFTER),
+            },
         }
     }
 
@@ -299,8 +301,8 @@ impl Outgoing {
 
     const fn open_since(&self) -> Option<Time> {
         match &self.state {
-            State::Open(open) if open.established => Some(open.since),
-            State::Open(_) | State::Idle(_) | State::Resolving(_) => None,
+            State::Open(open) => open.established,
+            State::Idle(_) | State::Resolving(_) => None,
         }
     }
 
@@ -391,7 +393,7 @@ impl Outgoing {
         if self.backlog.is_empty()
             && !self.backlog.lets_pass(&self.queue, bytes)
             && let State::Open(open) = &mut self.state
-            && open.established
+            && open.established.is_some()
             && open.write_error.is_none()
         {
             let error = self.queue.write_to(&mut open.stream).err();
@@ -419,7 +421,7 @@ impl Outgoing {
             return Need::Nothing;
         }
         if let State::Open(open) = &mut self.state
-            && open.established
+            && open.established.is_some()
         {
             open.asked = true;
             return Need::Identify(self.endpoints.now().to_string());
@@ -492,9 +494,8 @@ impl Outgoing {
                 self.queue.push_frame(self.hello.clone());
                 self.state = State::Open(Open {
                     stream,
-                    since: now,
                     until,
-                    established: false,
+                    established: None,
                     settled: false,
                     answered: false,
                     asked: false,
@@ -511,7 +512,7 @@ impl Outgoing {
     pub(super) fn flush(&mut self, now: Time, registry: &Registry) -> bool {
         self.settle(now);
         self.unanswered.send(now);
-        match self.write() {
+        match self.write(now) {
             Ok(()) => true,
             Err(error) if error.kind() == ErrorKind::WouldBlock => true,
             Err(error) => {
@@ -524,9 +525,9 @@ impl Outgoing {
     /// Marks the connection as stable after some time. Rejected connections end earlier.
     fn settle(&mut self, now: Time) {
         if let State::Open(open) = &mut self.state
-            && open.established
+            && let Some(since) = open.established
             && !open.settled
-            && now >= open.since + self.lossy.proof(SETTLED_AFTER)
+            && now >= since + self.lossy.proof(SETTLED_AFTER)
         {
             open.settled = true;
             self.failure = None;
@@ -538,7 +539,7 @@ impl Outgoing {
         }
     }
 
-    fn write(&mut self) -> io::Result<()> {
+    fn write(&mut self, now: Time) -> io::Result<()> {
         let State::Open(open) = &mut self.state else {
             return Ok(());
         };
@@ -546,7 +547,7 @@ impl Outgoing {
             return Err(error);
         }
         let stream = &mut open.stream;
-        if !open.established {
+        if open.established.is_none() {
             // While the socket is connecting it has neither an address nor an error.
             if let Some(error) = stream.socket().take_error()? {
                 return Err(error);
@@ -560,7 +561,7 @@ impl Outgoing {
             if stream.is_shaking_hands() {
                 return stream.flush();
             }
-            open.established = true;
+            open.established = Some(now);
             self.failure.take_if(|failure| !failure.is_rejection);
             self.down_said = false;
             if let Some(address) = self.address {

@@ -16,7 +16,13 @@ fn listener() -> (TcpListener, String) {
 }
 
 fn connect(peer: &mut Outgoing, now: Time, poll: &mut Poll) {
-    assert_eq!(peer.dial(now, poll.registry()), Need::Nothing);
+    connect_slowly(peer, now, Span(0), poll);
+}
+
+/// Starts to connect at `start`, and establishes the connection after `duration`.
+fn connect_slowly(peer: &mut Outgoing, start: Time, duration: Span, poll: &mut Poll) {
+    assert_eq!(peer.dial(start, poll.registry()), Need::Nothing);
+    let now = start + duration;
     let mut events = mio::Events::with_capacity(8);
     while !peer.is_established() {
         poll.poll(&mut events, None).unwrap();
@@ -119,8 +125,10 @@ fn the_pause_grows_only_between_connections_that_are_brief_or_rejected() {
         let mut now = Time(0);
         let mut pause = Span(0);
         for _ in 0..10 {
-            connect(&mut peer, now, &mut poll);
-            let end = now + Span::from_millis(lifetime_ms);
+            // The time of connecting is no part of the lifetime.
+            let round_trip = Span::from_millis(150);
+            connect_slowly(&mut peer, now, round_trip, &mut poll);
+            let end = now + round_trip + Span::from_millis(lifetime_ms);
             peer.fail(error, end, poll.registry());
             let State::Idle(next_attempt) = peer.state else {
                 panic!("the connection has ended");
