@@ -45,6 +45,7 @@ fn new_node(node: u64) -> Node {
         member: member(node),
     };
     let restored = Restored::new(identity, Configuration::of_voters((1..=3).map(member)));
+    // A runtime whose nodes restart also draws `Options::seed` at each start.
     let options = Options {
         append_bytes_max: 32 << 10,
         command_bytes_max: 32 << 10,

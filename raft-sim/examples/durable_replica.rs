@@ -70,6 +70,7 @@ impl Server {
         let (log, restored) = Wal::recover(disk.clone(), WalOptions::default())?;
         let now = Time(0);
         let mut server = Self {
+            // With peers, draw `Options::seed` at each start.
             replica: Replica::new(now, Options::default(), restored, Sum::default())?,
             log,
             snapshots: SnapshotStore::open(disk.clone())?,

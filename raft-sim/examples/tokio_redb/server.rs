@@ -1,6 +1,7 @@
 //! Runs a driver on tokio. Channels stand for the network; `raft_core::codec` encodes messages for sockets.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,8 +38,10 @@ pub(crate) async fn serve(
 ) -> Result<Driver> {
     let begun = Instant::now();
     let now = || Time(0) + Span::from(begun.elapsed());
-    // Small limits, so that this short run compacts its log.
     let options = Options {
+        // Each start needs another seed. The keys of a `RandomState` are random.
+        seed: RandomState::new().hash_one(()),
+        // Small limits, so that this short run compacts its log.
         snapshot_log_bytes: 1_000,
         compact_keep_bytes: 0,
         ..Options::default()
