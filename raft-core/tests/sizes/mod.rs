@@ -1,4 +1,4 @@
-//! The two sizes of heavy tests. `raft-threaded` links to this file, because each package needs it.
+//! The two sizes of heavy tests. The other crates link to this file, because each package needs it.
 
 use std::io::Write;
 use std::{env, fs, thread};

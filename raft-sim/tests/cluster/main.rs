@@ -3,6 +3,8 @@
 #[macro_use]
 #[path = "../seeded/mod.rs"]
 mod seeded;
+#[path = "../sizes/mod.rs"]
+mod sizes;
 
 mod alone;
 mod courses;

@@ -6,7 +6,7 @@ use raft_core::replica::{
 use raft_core::{Configuration, EntryId, Span};
 use raft_sim::{Draw, Profile, Request, Simulation, Workload};
 
-const SEEDS: u64 = 16;
+use crate::sizes::sized;
 
 /// The present members, and the entries at which they have changed.
 type State = (String, Vec<u64>);
@@ -116,13 +116,13 @@ fn simulation(counts_repetitions: bool) -> Simulation<Histories> {
 
 #[test]
 fn a_machine_that_follows_the_members_is_deterministic_through_faults() {
-    simulation(false).check(0..SEEDS);
+    simulation(false).check(0..sized(4, 16));
 }
 
 #[test]
 fn it_is_deterministic_on_hosts_too() {
     let simulation = simulation(false).groups(2..=2);
-    for seed in 0..SEEDS / 4 {
+    for seed in 0..sized(1, 4) {
         assert_eq!(simulation.run(seed).violation, None, "seed {seed}");
     }
 }

@@ -47,15 +47,16 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
+/// Returns whether the running test has its short size.
+fn is_short() -> bool {
+    // The other programs have no short size, and run releases, which lack some flags.
+    matches!(env!("CARGO_CRATE_NAME"), "raft_kv" | "server") && sizes::sized(true, false)
+}
+
 /// Returns the size of log segments in short tests, or `None` for the default. With the default,
 /// each start of a node writes or reads up to 64 MiB of zeros.
 fn short_segment_bytes() -> Option<u64> {
-    // The other programs have no short size, and run releases, which lack the flag.
-    if matches!(env!("CARGO_CRATE_NAME"), "raft_kv" | "server") {
-        sizes::sized(Some(2 << 20), None)
-    } else {
-        None
-    }
+    is_short().then_some(2 << 20)
 }
 
 /// A state machine that a server can run.

@@ -8,7 +8,10 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::client::{Client, Value};
 use super::{RAFT_KV, eventually, free_port};
-use crate::support::{LONG_ELECTION_TIMEOUT, short_segment_bytes};
+use crate::support::{LONG_ELECTION_TIMEOUT, is_short, short_segment_bytes};
+
+/// Turns off huge pages. Clearing them takes a sixth of the processor time of short tests.
+const SMALL_PAGES: (&str, &str) = ("MIMALLOC_ALLOW_THP", "0");
 
 /// One node, running or not.
 #[derive(Debug)]
@@ -42,7 +45,7 @@ impl Node {
             election_timeout: Some(LONG_ELECTION_TIMEOUT),
             segment_bytes: short_segment_bytes(),
             flags: Vec::new(),
-            variable: None,
+            variable: is_short().then_some(SMALL_PAGES),
             program: RAFT_KV.into(),
             launcher: Vec::new(),
             child: None,

@@ -12,6 +12,7 @@ use super::tests::Network;
 use super::*;
 use crate::base::clock;
 use crate::base::fixtures::{listener, member};
+use crate::base::sizes::sized;
 use crate::kv::port::connection::access::Access;
 use crate::kv::port::tests::{TEST_TIMEOUT, no_status, serve};
 use crate::kv::port::{ClientLimits, RespFront};
@@ -184,8 +185,10 @@ impl Leader {
 fn each_pair_of_kinds_keeps_its_order_and_shares_its_commits() {
     let mut leader = Leader::new();
     let kinds = [SHARING, WAITING].concat();
-    for first in &kinds {
-        for second in &kinds {
+    // At the short size, each kind is followed by every fifth one.
+    let stride = sized(5, 1);
+    for (place, first) in kinds.iter().enumerate() {
+        for second in kinds.iter().skip(place % stride).step_by(stride) {
             let pair = format!("{first};{second}");
             let commands = [&pair[..]; PAIRS].join(";");
             leader.pipeline("SET k 1");
