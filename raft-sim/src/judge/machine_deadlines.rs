@@ -3,7 +3,8 @@
 use raft_core::{Index, Span};
 
 use super::invariant::Invariant;
-use super::machines::{Kind, MachineCheck, restore};
+use super::machine_images::restore;
+use super::machines::{Kind, MachineCheck};
 use super::requests::Checked;
 use crate::workload::machine::{Machine, image_bytes};
 

@@ -4,7 +4,8 @@ use raft_core::replica::{Applied, Command, Outbox};
 use raft_core::{EntryId, Index, NodeId};
 
 use super::invariant::Invariant;
-use super::machines::{Kind, MachineCheck, may_panic, restore};
+use super::machine_images::restore;
+use super::machines::{Kind, MachineCheck, may_panic};
 use super::own_store::{Logged, OwnStore, Restart, durable_at, settle};
 use super::requests::Checked;
 use super::state::Change;

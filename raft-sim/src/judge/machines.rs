@@ -3,7 +3,8 @@
 //! Six machines get every committed change. Four never restore anything: the original, its twin, one that prefers
 //! `apply_encoded`, as nodes do, and one that gets no queries. The other two keep replacing themselves by a machine that has
 //! restored their image: a new one, or one with an earlier state. Whatever they lose stays lost, until a reply shows it.
-//! `machine_restarts.rs` adds machines for the user's store and old program.
+//! `machine_images.rs` replaces these two. `machine_restarts.rs` adds machines for the user's store
+//! and old program.
 //!
 //! Invariant: machines are compared by their replies and events, and by the bytes of their images only if those are canonical.
 
@@ -18,7 +19,6 @@ use super::invariant::{Invariant, OUTSIDE_THE_LOG, PART, QUERY_CHANGES_STATE};
 use super::own_store::{OwnStore, settle};
 use super::requests::{Broken, Checked, Effects};
 use super::state::{Change, MemberHistory};
-use crate::base::hash::mix;
 use crate::base::panics::{caught, naming, quietly};
 use crate::base::text::{contrasted, one_line, shortened};
 use crate::events::class::{EMITS, agreement_text, clock_text};
@@ -26,14 +26,7 @@ use crate::events::trace::Happening;
 use crate::workload::Hooks;
 use crate::workload::coverage::{Coverage, Fact};
 use crate::workload::events::events_text;
-use crate::workload::machine::{Machine, OpId, Tagged, command_text, image_bytes, read_image};
-
-/// Images are restored after each of this many changes, then after every second of as many, and so on. So the work does not
-/// grow with the square of a large state.
-const DENSE_CHANGES: u64 = 100;
-/// The changes from which the images of a machine with a store are rarer still, and the factor.
-const FILLING_CHANGES: u64 = 1_000;
-const FILLING_FACTOR: u64 = 10;
+use crate::workload::machine::{Machine, OpId, Tagged, command_text};
 
 /// The request and its reply, if a change is a command.
 type Replied<S> = Checked<Option<(OpId, <S as StateMachine>::Reply)>>;
@@ -95,11 +88,11 @@ pub(crate) struct MachineCheck<S: Machine> {
     pub(super) effects: Option<Effects>,
     pub(crate) coverage: Coverage,
     /// The used machine that restores the next image.
-    spare: S,
+    pub(super) spare: S,
     /// The last image of the original, and its bytes in any order.
-    held: Option<(S::Image, u64)>,
+    pub(super) held: Option<(S::Image, u64)>,
     pub(super) last: EntryId,
-    restored_at: Index,
+    pub(super) restored_at: Index,
     pub(crate) clock: Span,
     /// A deadline that has passed, and the calls of `elapsed` since.
     pub(super) overdue: (Option<Span>, u64),
@@ -221,7 +214,7 @@ impl<S: Machine> MachineCheck<S> {
         let ends_batch = is_planned || !self.changes.is_multiple_of(3);
         self.settle(|kind| takes_images || (kind == Kind::Stored && ends_batch))?;
         if takes_images {
-            self.restore()?;
+            self.restore_images()?;
             if self.old_version.is_some() {
                 self.switch_program()?;
             }
@@ -237,13 +230,6 @@ impl<S: Machine> MachineCheck<S> {
         }
         self.is_stopped = false;
         Ok(answered)
-    }
-
-    /// Returns the number of changes between two images.
-    fn image_interval(&self) -> u64 {
-        // A store gets many changes only to fill its batches.
-        let is_filling = self.store.is_some() && self.changes > FILLING_CHANGES;
-        self.changes.div_ceil(DENSE_CHANGES) * if is_filling { FILLING_FACTOR } else { 1 }
     }
 
     /// Whether a leader would accept a command now.
@@ -517,72 +503,6 @@ impl<S: Machine> MachineCheck<S> {
         }
     }
 
-    /// Replaces the restored machines by others that have restored their images, by way of the bytes.
-    fn restore(&mut self) -> Checked {
-        let broken = |text| (Invariant::SnapshotsMatchLog, text);
-        if let Some((image, before)) = &self.held
-            && unordered_hash(&image_bytes(image)) != *before
-        {
-            return Err(broken(format!(
-                "the image of entry {} has changed by entry {}. It is written later, so it must not share data that the \
-                 machine changes",
-                self.restored_at, self.last.index
-            )));
-        }
-        self.coverage.note(Fact::Restored, true);
-        // The images of the other machines are needed only for a comparison.
-        let encoding = self.original().canonical_image();
-        let is_needed = |kind| {
-            encoding.is_some() || !matches!(kind, Kind::Twin | Kind::Encoded | Kind::Unqueried)
-        };
-        let mut images = self.each(
-            || "`image`".into(),
-            |kind, machine| is_needed(kind).then(|| machine.image()),
-        )?;
-        let write = |image: &Option<S::Image>| image.as_ref().map_or_else(Vec::new, image_bytes);
-        let name = || "`Image::write`".into();
-        let bytes = naming(name, || Vec::from_iter(images.iter().map(write)));
-        self.image_bytes_max = self.image_bytes_max.max(bytes[0].len() as u64);
-        self.imaged_bytes += bytes.iter().map(|bytes| bytes.len() as u64).sum::<u64>();
-        let image = images.swap_remove(0);
-        drop(images);
-        self.held = image.map(|image| (image, unordered_hash(&bytes[0])));
-        let mut others = self
-            .machines
-            .iter()
-            .zip(&bytes)
-            .filter(|((_, machine), _)| {
-                encoding.is_some() && machine.canonical_image() == encoding
-            });
-        if let Some((&(kind, _), _)) = others.find(|(_, written)| **written != bytes[0]) {
-            let finding = "writes other bytes than the original, although `canonical_image` promises equal ones";
-            return Err(self.blame(kind, finding));
-        }
-        self.machines[Kind::RestoredNew as usize].1 = self.hooks.fresh();
-        let used = &mut self.machines[Kind::RestoredUsed as usize].1;
-        core::mem::swap(used, &mut self.spare);
-        self.restored_at = self.last.index;
-        for kind in [Kind::RestoredNew, Kind::RestoredUsed] {
-            let version = self.agreed_version();
-            if let Err(error) = restore(
-                &mut self.machines[kind as usize].1,
-                &bytes[kind as usize],
-                self.last,
-                &self.members,
-                version,
-            ) {
-                let index = self.last.index;
-                let state = self.states(Kind::Original);
-                let text = format!("the image of entry {index} cannot be read back: {error}");
-                return Err(broken(text + &state));
-            }
-        }
-        self.check_deadline(
-            Kind::RestoredNew,
-            &self.machines[Kind::RestoredNew as usize].1,
-        )
-    }
-
     /// Explains why a machine differs from the original.
     pub(super) fn blame(&self, kind: Kind, finding: &str) -> Broken {
         let last = self.last.index;
@@ -659,20 +579,6 @@ impl<S: Machine> MachineCheck<S> {
         (Invariant::SnapshotsMatchLog, text)
     }
 
-    /// Returns whether the image of a new machine changes when it is told the same members again.
-    fn changes_at_repeated_members(&self) -> bool {
-        let mut machine = self.hooks.fresh();
-        let mut id = self.last;
-        let [first, second] = [(); 2].map(|()| {
-            self.members.repeat(self.last.index, &mut machine);
-            // A store may refuse to settle an entry twice.
-            id.index = id.index.next();
-            settle(&mut machine, id);
-            unordered_hash(&image_bytes(&machine.image()))
-        });
-        first != second
-    }
-
     /// Returns the states of the original and of another machine, if the workload describes them.
     pub(super) fn states(&self, other: Kind) -> String {
         let describe = |kind: Kind| self.hooks.description(&self.machines[self.place(kind)?].1);
@@ -705,28 +611,6 @@ fn first_different<T: PartialEq>(results: &[T]) -> Option<usize> {
     (1..results.len()).find(|place| results[*place] != results[0])
 }
 
-/// Restores the image of an entry as a replica does.
-pub(super) fn restore<S: Machine>(
-    machine: &mut S,
-    bytes: &[u8],
-    id: EntryId,
-    members: &MemberHistory,
-    agreed: u32,
-) -> Result<(), String> {
-    let image = read_image(machine, bytes)?;
-    let was_sound = machine.fatal_error().is_none();
-    naming(|| "`restore`".into(), || machine.restore(image));
-    if let Some(error) = machine.fatal_error().filter(|_| was_sound) {
-        return Err(error);
-    }
-    members.repeat(id.index, machine);
-    if agreed > 0 {
-        machine.version_agreed(id, agreed);
-    }
-    naming(|| "`settle` after `restore`".into(), || settle(machine, id));
-    Ok(())
-}
-
 /// Checks the encoding in which sessions keep two equal replies. Returns whether there is one.
 fn check_encoding<S: Machine>(reply: &S::Reply, equal: &S::Reply) -> Result<bool, String> {
     let bytes = S::encode_reply(reply);
@@ -741,10 +625,4 @@ fn check_encoding<S: Machine>(reply: &S::Reply, equal: &S::Reply) -> Result<bool
         )),
         Some(_) | None => Ok(bytes.is_some()),
     }
-}
-
-/// Returns a hash that does not depend on the order of the bytes, and so not on that of a hash map.
-fn unordered_hash(bytes: &[u8]) -> u64 {
-    let hashes = bytes.iter().map(|byte| mix(mix(1, u64::from(*byte)), 0));
-    hashes.fold(0, u64::wrapping_add)
 }

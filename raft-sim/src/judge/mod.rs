@@ -13,6 +13,7 @@ mod ghost;
 mod invariant;
 mod log;
 mod machine_deadlines;
+mod machine_images;
 mod machine_queries;
 mod machine_restarts;
 mod machines;
