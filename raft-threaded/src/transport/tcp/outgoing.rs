@@ -32,7 +32,8 @@ const ATTEMPT_MIN: Span = Span::from_millis(1_000);
 /// Time after which a connection counts as stable.
 const SETTLED_AFTER: Span = Span(1_000_000_000);
 /// The lifetime from which a connection resets the backoff, unless the peer rejects it. Longer
-/// pauses would let an election timeout pass on a link that is cut again and again.
+/// pauses would let an election timeout pass on a link that is cut again and again. A proxy that
+/// closes at once reaches it from this round trip on, and then gets at most five attempts a second.
 const USEFUL_AFTER: Span = Span::from_millis(100);
 /// Idle time before the system starts to send keep-alive probes.
 pub(super) const PEER_SILENCE: Duration = Duration::from_secs(10);
@@ -644,8 +645,10 @@ impl Outgoing {
             self.failure = Some(Failure::from(error));
         }
         // Where the peer has answered, it is probably still found. An early answer may be that to a
-        // message of the connection before, but then the next connection gets none.
-        let has_answered = matches!(&self.state, State::Open(open) if open.answered);
+        // message of the connection before, but then the next connection gets none. A path that
+        // drops large packets still carries the answers to small ones.
+        let has_answered =
+            lossy.is_none() && matches!(&self.state, State::Open(open) if open.answered);
         self.close(registry);
         if !has_answered {
             if self.addresses.next(self.endpoints.now()) {

@@ -118,6 +118,7 @@ fn an_error_at_a_former_address_does_not_hide_the_cause() {
 /// beyond the election timeout, and the leader lost its office.
 #[test]
 fn the_pause_grows_only_between_connections_that_are_brief_or_rejected() {
+    const ROUND_TRIP_MS: u64 = 60;
     let pause_after_ten = |lifetime_ms, error: &io::Error| {
         let mut poll = Poll::new().unwrap();
         let (_listener, address) = listener();
@@ -126,7 +127,7 @@ fn the_pause_grows_only_between_connections_that_are_brief_or_rejected() {
         let mut pause = Span(0);
         for _ in 0..10 {
             // The time of connecting is no part of the lifetime.
-            let round_trip = Span::from_millis(150);
+            let round_trip = Span::from_millis(ROUND_TRIP_MS);
             connect_slowly(&mut peer, now, round_trip, &mut poll);
             let end = now + round_trip + Span::from_millis(lifetime_ms);
             peer.fail(error, end, poll.registry());
@@ -141,7 +142,8 @@ fn the_pause_grows_only_between_connections_that_are_brief_or_rejected() {
     let cut = ErrorKind::ConnectionReset.into();
     let rejection = io::Error::new(ErrorKind::ConnectionRefused, "another cluster");
     assert_eq!(pause_after_ten(500, &cut), Span::from_millis(2));
-    assert_eq!(pause_after_ten(1, &cut), Span(SECOND));
+    // A proxy that closes at once is seen to do so after one round trip.
+    assert_eq!(pause_after_ten(ROUND_TRIP_MS, &cut), Span(SECOND));
     assert_eq!(pause_after_ten(500, &rejection), Span(SECOND));
 }
 
@@ -158,6 +160,27 @@ fn an_address_stays_after_a_cut_while_the_peer_answers() {
     connect(&mut peer, Time(SECOND), &mut poll);
     peer.fail(&cut, Time(3 * SECOND / 2), poll.registry());
     assert_eq!(peer.endpoints()[0], second);
+}
+
+/// Regression: a leader stayed at an address that dropped large packets, because its heartbeats
+/// were answered there.
+#[test]
+fn a_lossy_address_is_left_although_small_messages_are_answered() {
+    let (mut peer, mut poll, [(_first, first), (_second, second)]) = connected_peer();
+    peer.set_endpoints(&first, Some(&second), Time(0));
+    let mut now = Time(0);
+    for _ in 0..5 {
+        // A heartbeat is answered. The large append after it is lost, and blocks the stream.
+        peer.answered(now + Span::from_millis(10));
+        now = now + Span::from_millis(3_020);
+        peer.fail(&ErrorKind::TimedOut.into(), now, poll.registry());
+        if peer.endpoints()[0] == second {
+            return;
+        }
+        now = peer.retry_at().unwrap();
+        connect(&mut peer, now, &mut poll);
+    }
+    panic!("still at the first address: {:?}", peer.reached_since(now));
 }
 
 /// Regression: the name server failed and then a connection, and the members had no majority until the name server
