@@ -236,6 +236,8 @@ pub(crate) fn decode_command<T: Serialize + DeserializeOwned>(
 pub(crate) fn decode_image<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     const HUGE: usize = 1 << 30;
     const VAST: usize = HUGE.saturating_mul(16);
+    /// More than any memory. Without a limit, an impossible length would cause a panic.
+    const LAST: usize = VAST.saturating_mul(1 << 12);
     let standard = bincode::config::standard();
     let what = "an image";
     if bytes.starts_with(typed::MARKER) {
@@ -245,7 +247,7 @@ pub(crate) fn decode_image<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Decod
     match bytes.len().saturating_mul(16) {
         room if room < HUGE => decode_whole(bytes, standard.with_limit::<HUGE>(), what),
         room if room < VAST => decode_whole(bytes, standard.with_limit::<VAST>(), what),
-        _ => decode_whole(bytes, standard, what),
+        _ => decode_whole(bytes, standard.with_limit::<LAST>(), what),
     }
 }
 
@@ -289,7 +291,7 @@ mod tests {
     #[test]
     fn an_impossible_length_is_refused_in_small_and_large_images() {
         let length = value_bytes(&(1_u64 << 63));
-        for image_bytes in [100, (64 << 20) - 1, 64 << 20] {
+        for image_bytes in [100, (64 << 20) - 1, 64 << 20, 1 << 30] {
             let mut image = alloc::vec![0; image_bytes];
             image[..length.len()].copy_from_slice(&length);
             let decoded = decode_image::<String>(&image);
