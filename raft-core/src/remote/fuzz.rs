@@ -233,7 +233,8 @@ mod tests {
         let mut pair = Pair::new(None);
         (0..3).for_each(|_| pair.exchange());
         let open_before = pair.open_requests;
-        pair.act(3, &BytesMut::new());
+        let respond_with_a_value = 3;
+        pair.act(respond_with_a_value, &BytesMut::new());
         (0..3).for_each(|_| pair.exchange());
         assert_eq!(pair.open_requests, open_before - 1);
     }

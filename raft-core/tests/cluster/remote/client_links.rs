@@ -114,7 +114,7 @@ fn an_unanswered_attempt_counts_for_the_limit_of_a_host_even_after_an_idle_hour(
     assert!(script.results[&request].is_ok());
 }
 
-/// An idle connection would occupy one of the places that its server has for clients.
+/// An idle connection would occupy a connection slot of its server.
 #[test]
 fn a_list_of_members_closes_the_link_to_a_former_server_unless_an_answer_is_due() {
     for (queries, is_closed) in [(1, true), (2, false)] {
