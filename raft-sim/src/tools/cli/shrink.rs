@@ -148,7 +148,7 @@ fn test(settings: &Settings, shrunk: &Shrunk, schedule: &Schedule) -> String {
         body += &format!(
             ";\n    let mut plan = simulation.plan({});\n    \
              plan.keep(&{:?}, &{:?});\n    \
-             plan.network = crate::{:?};\n    \
+             plan.network = raft_sim::{:?};\n    \
              plan.time = raft_core::Span({});\n    \
              simulation.run_plan(&plan).assert_clean();\n",
             plan.seed, shrunk.faults, shrunk.requests, plan.network, plan.time.0
