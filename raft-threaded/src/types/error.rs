@@ -18,6 +18,8 @@ use crate::types::retry::{Failure, Retry};
 
 /// The temporary folder of an import, inside the data folder.
 pub(crate) const IMPORTING: &str = "unfinished-import";
+/// The temporary folder of a salvage or a restore.
+pub(crate) const SALVAGING: &str = "salvaging";
 
 /// Reasons why a server cannot start; the operator must act.
 #[derive(Debug, thiserror::Error)]
@@ -64,7 +66,8 @@ pub enum StartError {
         /// A file of the node.
         file: String,
     },
-    /// The folder for a new node is not empty, or a folder holds an unfinished [`import`](crate::import).
+    /// The folder for a new node is not empty, or a folder holds an unfinished
+    /// [`import`](crate::import), restore or salvage.
     #[error("the data folder {directory} {}", not_empty(file))]
     NotEmpty {
         /// The folder.
@@ -195,6 +198,11 @@ impl StartError {
 fn not_empty(file: &str) -> String {
     if file == IMPORTING {
         return "holds an unfinished import; call `import` again, or empty the folder to give up the import"
+            .to_string();
+    }
+    if file == SALVAGING {
+        return "holds an unfinished restore or salvage, and this node could form an empty cluster; repeat that \
+                command, or empty the folder to give it up"
             .to_string();
     }
     format!(

@@ -56,6 +56,23 @@ fn a_waiting_node_says_for_whom_and_the_cluster_forms_once_all_run() {
     check(&cluster, 1, "formed");
 }
 
+/// Regression: after a restore was killed, the nodes formed an empty cluster and reported it as healthy.
+#[test]
+fn a_node_with_an_unfinished_restore_forms_no_cluster() {
+    let mut cluster = empty_nodes();
+    give_list(&mut cluster, &["--form-cluster"]);
+    let unfinished = cluster.nodes[0].data.join("salvaging");
+    fs::create_dir_all(&unfinished).unwrap();
+    cluster.nodes[0].start();
+    wait_for_log(&cluster, 0, "holds an unfinished restore or salvage");
+    assert_eq!(fs::read_dir(&cluster.nodes[0].data).unwrap().count(), 1);
+
+    cluster.nodes[0].kill();
+    fs::remove_dir(unfinished).unwrap();
+    cluster.nodes.iter_mut().for_each(Node::start);
+    cluster.nodes.iter().for_each(wait_until_member);
+}
+
 /// The answers to the questions of a formation also cross encrypted connections.
 #[test]
 fn nodes_with_certificates_form_a_cluster() {

@@ -23,10 +23,10 @@ use crate::base::disk_limit::DiskLimit;
 use crate::base::random::random;
 use crate::storage::disk::file::FileDisk;
 use crate::storage::disk::private;
-use crate::storage::folder::target::{SALVAGING, has_interrupted_import};
+use crate::storage::folder::target::has_interrupted_import;
 use crate::storage::identity::{identity_in, new_member};
 use crate::types::address::{is_one_place, parse_address};
-use crate::types::error::{IMPORTING, StartError};
+use crate::types::error::{IMPORTING, SALVAGING, StartError};
 
 /// An initial member of a new cluster: its id, its data folder and its address.
 #[doc(alias("peer"))]
@@ -184,8 +184,14 @@ pub fn init_joiner(node: NodeId, data: &Path) -> Result<Identity, StartError> {
 /// # Errors
 ///
 /// If the folder belongs to another node, is in use, or has other files than those of a node.
+/// Also if it holds an unfinished import, restore or salvage, because an empty node could form an
+/// empty cluster in place of that data.
 pub fn init_if_empty(node: NodeId, data: &Path) -> Result<Identity, StartError> {
     let identity = match data.is_dir().then(|| identity_of(data)) {
+        Some(Err(StartError::NoLog { directory })) if data.join(SALVAGING).is_dir() => {
+            let file = SALVAGING.to_string();
+            return Err(StartError::NotEmpty { directory, file });
+        }
         None | Some(Err(StartError::NoLog { .. })) => return init_joiner(node, data),
         Some(found) => found?,
     };

@@ -18,10 +18,8 @@ use raft_core::wal::Disk;
 use crate::storage::disk::file::FileDisk;
 use crate::storage::disk::private;
 use crate::storage::folder::{NOBODYS, check_names, is_log, is_witness};
-use crate::types::error::{IMPORTING, StartError};
+use crate::types::error::{IMPORTING, SALVAGING, StartError};
 
-/// The temporary folder of a salvage or a restore.
-pub(crate) const SALVAGING: &str = "salvaging";
 /// The list in a temporary folder: the names of the store's files, in the order of their moves.
 const MOVES: &str = "moves";
 
@@ -192,7 +190,7 @@ mod tests {
 
     use super::*;
     use crate::storage::folder::backup::small_log;
-    use crate::storage::folder::{identity_of, init_joiner, open};
+    use crate::storage::folder::{identity_of, init_if_empty, init_joiner, open};
     use crate::storage::identity::{identity_in, new_member};
 
     /// Copies of a folder, as crashes leave it.
@@ -271,6 +269,9 @@ mod tests {
                     open(folder).unwrap_err();
                     init_joiner(NodeId(3), folder).unwrap_err();
                 }
+                // Only the moves of a salvage can have left a whole store.
+                let found = init_if_empty(NodeId(1), folder).map(|identity| identity.cluster);
+                assert_ne!(found.ok(), Some(raft_core::ClusterId::NONE));
                 let target = Target::claim_with(folder, temporary).unwrap();
                 let new = write_store(&target, 2);
                 target.fill(new).unwrap();

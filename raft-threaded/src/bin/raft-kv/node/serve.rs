@@ -8,11 +8,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use raft_core::{ClusterId, HaltReason, NodeId, PeerList};
+use raft_core::{ClusterId, HaltReason, Identity, NodeId, PeerList};
 use raft_threaded::kv::{KvOptions, KvServer, Password};
 use raft_threaded::{
-    ClientError, ServerOptions, ServerStatus, StartError, StopError, identity_of, init_joiner,
-    serve_metrics_with_reads,
+    ClientError, ServerOptions, ServerStatus, StartError, StopError, identity_of, init_if_empty,
+    init_joiner, serve_metrics_with_reads,
 };
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -92,8 +92,12 @@ pub(crate) fn run(arguments: Box<Arguments>) -> Result<(), Failure> {
     let clients = settings.client_addr;
     let clients = clients.unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], 6379)));
     let listened = [(peer_addr, "peers"), (clients, "clients")];
-    let may_be_empty = arguments.join || settings.form_cluster;
-    prepare(&data, settings.id, may_be_empty, &listened)?;
+    let create: Option<CreateFolder> = if settings.form_cluster {
+        Some(init_if_empty)
+    } else {
+        arguments.join.then_some(init_joiner)
+    };
+    prepare(&data, settings.id, create, &listened)?;
     let mut server = ServerOptions::new(&data, peer_addr);
     server.node = node;
     server.tls = tls;
@@ -179,33 +183,36 @@ fn place_of(listen: SocketAddr) -> String {
     }
 }
 
-/// Creates the data folder of a node that waits to be attached, if there is none. Fails if the folder belongs to
+/// A function that creates the data folder of an empty node.
+type CreateFolder = fn(NodeId, &Path) -> Result<Identity, StartError>;
+
+/// Creates the data folder if there is none and `create` is given. Fails if the folder belongs to
 /// another node than `asked`, without opening its log.
 fn prepare(
     data: &Path,
     asked: Option<u64>,
-    join: bool,
+    create: Option<CreateFolder>,
     listened: &[(SocketAddr, &'static str)],
 ) -> Result<(), Failure> {
+    let join = create.is_some();
     if !join && asked.is_none() {
         return Ok(());
     }
     let found = (!join || data.is_dir()).then(|| identity_of(data));
     let found = found.filter(|found| !(join && matches!(found, Err(StartError::NoLog { .. }))));
-    let Some(found) = found else {
+    if let (None, Some(create)) = (&found, create) {
         let id = asked.ok_or_else(|| not_understood(WHICH_NODE))?;
         check_free(listened)?;
-        let identity = init_joiner(NodeId(id), data)?;
+        let identity = create(NodeId(id), data)?;
         let store = identity.member.store;
         tracing::info!(
             data = %data.display(),
             %store,
             "created an empty store; if this node had data, stop it, and check --data and that its disk is mounted"
         );
-        return Ok(());
-    };
+    }
     // Without an expected id, opening the folder later reports what is wrong with it.
-    let Some(asked) = asked else {
+    let (Some(found), Some(asked)) = (found, asked) else {
         return Ok(());
     };
     let found = found?.member.node.0;
