@@ -37,7 +37,9 @@ impl Programs {
     ) -> bool {
         // A node without room could not apply the entries, or has to refuse those that add data.
         let lacks_room = view.room.is_some_and(|room| room.shortage.is_some());
-        let stays = view.leads() || view.is_disk_full || lacks_room;
+        // A node that still joins would get no reply in time. It refuses the program instead.
+        let is_member = view.configuration.contains(view.own);
+        let stays = view.leads() || view.is_disk_full || lacks_room || !is_member;
         let (Origin::Connection(token), Some(leader), false) = (origin, view.leader, stays) else {
             return false;
         };

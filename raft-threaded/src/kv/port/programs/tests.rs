@@ -326,6 +326,16 @@ fn a_program_that_the_leader_declines_runs_at_the_follower() {
     }
 }
 
+/// Regression: the leader executed them, and the clients of a node that received its first
+/// snapshot got `UNKNOWN`. The replica of such a node refuses the node's own proposals.
+#[test]
+fn a_node_that_is_no_member_yet_forwards_no_program() {
+    let mut joining = Node::new(3, 1);
+    joining.receive(1, "incrbyfloat n 1");
+    assert_eq!(joining.requests().len(), 1);
+    assert!(joining.network.sent.is_empty());
+}
+
 /// They ended as unknown, because the leader stopped before the next one had committed them.
 #[test]
 fn a_leader_that_hands_over_returns_the_programs_that_run_or_wait() {
