@@ -110,6 +110,10 @@ fn a_node_that_cannot_serve_its_clients_is_not_ready() {
         received_bytes: 1,
         total_bytes: 3,
     });
+    let restarted = with(
+        &lagging,
+        &[HealthIssue::Loading, HealthIssue::ReceivingSnapshot],
+    );
     let full = with(&well, &[HealthIssue::DiskFull]);
     let stalled = with(&well, &[HealthIssue::DiskStalled]);
     let forgetful = with(&well, &[HealthIssue::Recovering(Index(7))]);
@@ -122,6 +126,7 @@ fn a_node_that_cannot_serve_its_clients_is_not_ready() {
     for (status, reason) in [
         (cramped, "the disk is full"),
         (lagging, "receiving a snapshot: 1 of 3 bytes"),
+        (restarted, "receiving a snapshot: 1 of 3 bytes"),
         (full, "the disk is full"),
         (stalled, "takes too long"),
         (forgetful, "entries up to 7 again"),

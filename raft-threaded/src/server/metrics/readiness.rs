@@ -103,10 +103,13 @@ fn explain(trouble: &HealthIssue, status: &ServerStatus) -> String {
         HealthIssue::ReceivingSnapshot => {
             why_receiving(status).unwrap_or_else(|| trouble.to_string())
         }
-        HealthIssue::Loading => format!(
-            "the node is loading its state: it has applied entry {} of {}",
-            status.applied_index, status.commit_index
-        ),
+        // No entry is applied while the snapshot to load still arrives.
+        HealthIssue::Loading => why_receiving(status).unwrap_or_else(|| {
+            format!(
+                "the node is loading its state: it has applied entry {} of {}",
+                status.applied_index, status.commit_index
+            )
+        }),
         HealthIssue::RefusesClients => REFUSES_CLIENTS.to_string(),
         HealthIssue::LessRoom(why) => format!(
             "the node has less room than the others, so give no other node its limits: its data has {} bytes, and its limit is {}; {why}",
