@@ -194,13 +194,12 @@ fn prepare(
     create: Option<CreateFolder>,
     listened: &[(SocketAddr, &'static str)],
 ) -> Result<(), Failure> {
-    let join = create.is_some();
-    if !join && asked.is_none() {
+    if create.is_none() && asked.is_none() {
         return Ok(());
     }
-    let found = (!join || data.is_dir()).then(|| identity_of(data));
-    let found = found.filter(|found| !(join && matches!(found, Err(StartError::NoLog { .. }))));
-    if let (None, Some(create)) = (&found, create) {
+    let found = identity_of(data);
+    let is_empty = !data.is_dir() || matches!(found, Err(StartError::NoLog { .. }));
+    if let (true, Some(create)) = (is_empty, create) {
         let id = asked.ok_or_else(|| not_understood(WHICH_NODE))?;
         check_free(listened)?;
         let identity = create(NodeId(id), data)?;
@@ -210,9 +209,10 @@ fn prepare(
             %store,
             "created an empty store; if this node had data, stop it, and check --data and that its disk is mounted"
         );
+        return Ok(());
     }
     // Without an expected id, opening the folder later reports what is wrong with it.
-    let (Some(found), Some(asked)) = (found, asked) else {
+    let Some(asked) = asked else {
         return Ok(());
     };
     let found = found?.member.node.0;
