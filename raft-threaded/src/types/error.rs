@@ -201,8 +201,8 @@ fn not_empty(file: &str) -> String {
             .to_string();
     }
     if file == SALVAGING {
-        return "holds an unfinished restore or salvage, and this node could form an empty cluster; repeat that \
-                command, or empty the folder to give it up"
+        return "holds an unfinished restore or salvage, and this node could form an empty cluster; empty the \
+                folder, then repeat that command or give it up"
             .to_string();
     }
     format!(

@@ -67,6 +67,15 @@ fn a_node_with_an_unfinished_restore_forms_no_cluster() {
     wait_for_log(&cluster, 0, "holds an unfinished restore or salvage");
     assert_eq!(fs::read_dir(&cluster.nodes[0].data).unwrap().count(), 1);
 
+    // A start with `--join` alone leaves an empty store there.
+    cluster.nodes[0].kill();
+    let joiner = raft_threaded::init_joiner(raft_core::NodeId(1), &cluster.nodes[0].data);
+    joiner.unwrap();
+    cluster.nodes[0].start();
+    eventually("the node to refuse its folder", || {
+        cluster.nodes[0].has_ended().then_some(())
+    });
+
     cluster.nodes[0].kill();
     fs::remove_dir(unfinished).unwrap();
     cluster.nodes.iter_mut().for_each(Node::start);

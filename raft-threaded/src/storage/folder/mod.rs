@@ -187,13 +187,16 @@ pub fn init_joiner(node: NodeId, data: &Path) -> Result<Identity, StartError> {
 /// Also if it holds an unfinished import, restore or salvage, because an empty node could form an
 /// empty cluster in place of that data.
 pub fn init_if_empty(node: NodeId, data: &Path) -> Result<Identity, StartError> {
-    let identity = match data.is_dir().then(|| identity_of(data)) {
-        Some(Err(StartError::NoLog { directory })) if data.join(SALVAGING).is_dir() => {
-            let file = SALVAGING.to_string();
-            return Err(StartError::NotEmpty { directory, file });
-        }
-        None | Some(Err(StartError::NoLog { .. })) => return init_joiner(node, data),
-        Some(found) => found?,
+    let found = match data.is_dir().then(|| identity_of(data)) {
+        None | Some(Err(StartError::NoLog { .. })) => None,
+        Some(found) => Some(found?),
+    };
+    // `init_joiner` accepts such a folder, so it may also hold an empty store.
+    if found.is_none_or(|identity| identity.cluster == ClusterId::NONE) {
+        check_no_salvage(data)?;
+    }
+    let Some(identity) = found else {
+        return init_joiner(node, data);
     };
     if identity.member.node != node {
         return Err(StartError::WrongNode {
@@ -280,6 +283,19 @@ fn check_no_import(directory: &Path) -> Result<(), StartError> {
         });
     }
     Ok(())
+}
+
+/// Refuses a folder in which a restore or salvage runs, or was interrupted.
+fn check_no_salvage(directory: &Path) -> Result<(), StartError> {
+    if !directory.join(SALVAGING).is_dir() {
+        return Ok(());
+    }
+    // One that still runs holds the lock.
+    FileDisk::open_to_read(directory)?;
+    Err(StartError::NotEmpty {
+        directory: directory.to_path_buf(),
+        file: SALVAGING.to_string(),
+    })
 }
 
 /// Returns an error if a folder without a log belongs to a node: someone deleted or moved the log.

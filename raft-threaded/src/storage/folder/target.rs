@@ -30,7 +30,7 @@ pub(crate) struct Target<'a> {
     pub(crate) begun: PathBuf,
     /// Whether the target folder was created here. It is removed again unless it is filled.
     is_made: bool,
-    /// Whether the temporary folder has to stay, as the mark of an earlier, interrupted import.
+    /// Whether the temporary folder has to stay, as the mark of an earlier, interrupted attempt.
     keeps_mark: bool,
     /// Keeps a node or a second attempt out of the target folder.
     _lock: FileDisk,
@@ -61,7 +61,7 @@ impl<'a> Target<'a> {
         let begun = folder.join(temporary);
         let target = Self {
             folder,
-            keeps_mark: temporary == IMPORTING && begun.is_dir(),
+            keeps_mark: begun.is_dir(),
             begun,
             is_made,
             _lock: lock,
@@ -279,6 +279,26 @@ mod tests {
                 assert!(!folder.join("1.snap").exists() && !folder.join(temporary).exists());
             }
         }
+    }
+
+    /// Regression: the second attempt removed the mark, and the nodes formed an empty cluster.
+    #[test]
+    fn a_failed_attempt_keeps_the_mark_of_an_interrupted_one() {
+        for temporary in [IMPORTING, SALVAGING] {
+            let crashes = crashes_of_fill(temporary);
+            let folder = &crashes.folders[0];
+            drop(Target::claim_with(folder, temporary).unwrap());
+            let refused = init_if_empty(NodeId(1), folder).unwrap_err();
+            assert!(matches!(refused, StartError::NotEmpty { file, .. } if file == temporary));
+        }
+    }
+
+    #[test]
+    fn a_node_is_told_that_a_restore_still_uses_its_folder() {
+        let folder = tempfile::tempdir().unwrap();
+        let _restore = Target::claim(folder.path()).unwrap();
+        let refused = init_if_empty(NodeId(1), folder.path()).unwrap_err();
+        assert!(matches!(refused, StartError::InUse { .. }), "{refused}");
     }
 
     /// An earlier release does not know the list, and starts once all files are moved.

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use raft_core::{ClusterId, HaltReason, Identity, NodeId, PeerList};
+use raft_core::{ClusterId, HaltReason, NodeId, PeerList};
 use raft_threaded::kv::{KvOptions, KvServer, Password};
 use raft_threaded::{
     ClientError, ServerOptions, ServerStatus, StartError, StopError, identity_of, init_if_empty,
@@ -92,12 +92,12 @@ pub(crate) fn run(arguments: Box<Arguments>) -> Result<(), Failure> {
     let clients = settings.client_addr;
     let clients = clients.unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], 6379)));
     let listened = [(peer_addr, "peers"), (clients, "clients")];
-    let create: Option<CreateFolder> = if settings.form_cluster {
-        Some(init_if_empty)
-    } else {
-        arguments.join.then_some(init_joiner)
+    let if_empty = match (settings.form_cluster, arguments.join) {
+        (true, _) => IfEmpty::Form,
+        (false, true) => IfEmpty::Join,
+        (false, false) => IfEmpty::Fail,
     };
-    prepare(&data, settings.id, create, &listened)?;
+    prepare(&data, settings.id, if_empty, &listened)?;
     let mut server = ServerOptions::new(&data, peer_addr);
     server.node = node;
     server.tls = tls;
@@ -183,26 +183,37 @@ fn place_of(listen: SocketAddr) -> String {
     }
 }
 
-/// A function that creates the data folder of an empty node.
-type CreateFolder = fn(NodeId, &Path) -> Result<Identity, StartError>;
+/// What a node does if its data folder is missing or empty.
+#[derive(Clone, Copy, PartialEq)]
+enum IfEmpty {
+    Fail,
+    /// It waits to be attached.
+    Join,
+    /// It creates or joins the cluster of its peers.
+    Form,
+}
 
-/// Creates the data folder if there is none and `create` is given. Fails if the folder belongs to
-/// another node than `asked`, without opening its log.
+/// Creates the data folder if there is none and the node may be empty. Fails if the folder belongs
+/// to another node than `asked`, without opening its log.
 fn prepare(
     data: &Path,
     asked: Option<u64>,
-    create: Option<CreateFolder>,
+    if_empty: IfEmpty,
     listened: &[(SocketAddr, &'static str)],
 ) -> Result<(), Failure> {
-    if create.is_none() && asked.is_none() {
+    if if_empty == IfEmpty::Fail && asked.is_none() {
         return Ok(());
     }
     let found = identity_of(data);
     let is_empty = !data.is_dir() || matches!(found, Err(StartError::NoLog { .. }));
-    if let (true, Some(create)) = (is_empty, create) {
-        let id = asked.ok_or_else(|| not_understood(WHICH_NODE))?;
+    if is_empty && if_empty != IfEmpty::Fail {
+        let id = NodeId(asked.ok_or_else(|| not_understood(WHICH_NODE))?);
         check_free(listened)?;
-        let identity = create(NodeId(id), data)?;
+        let identity = if if_empty == IfEmpty::Form {
+            init_if_empty(id, data)?
+        } else {
+            init_joiner(id, data)?
+        };
         let store = identity.member.store;
         tracing::info!(
             data = %data.display(),
@@ -210,6 +221,12 @@ fn prepare(
             "created an empty store; if this node had data, stop it, and check --data and that its disk is mounted"
         );
         return Ok(());
+    }
+    // An earlier start may have created an empty store beside an unfinished restore.
+    if let (Ok(identity), IfEmpty::Form) = (&found, if_empty)
+        && identity.cluster == ClusterId::NONE
+    {
+        init_if_empty(identity.member.node, data)?;
     }
     // Without an expected id, opening the folder later reports what is wrong with it.
     let Some(asked) = asked else {
