@@ -183,7 +183,7 @@ fn place_of(listen: SocketAddr) -> String {
     }
 }
 
-/// What a node does if its data folder is missing or empty.
+/// The action of a node whose data folder is missing or empty.
 #[derive(Clone, Copy, PartialEq)]
 enum IfEmpty {
     Fail,
