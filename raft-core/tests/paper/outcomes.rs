@@ -290,6 +290,63 @@ fn a_progress_reply_extends_the_deadline_of_a_control_request() {
     );
 }
 
+/// Returns a follower with a seed, and the session in which it has forwarded request 1.
+fn seeded_follower(seed: u64) -> (Subject, Session) {
+    let mut options = Options::default();
+    options.seed = seed;
+    let mut subject = Subject::with(3, options);
+    let first = subject.envelope(2, 1, session(1), append(id(0, 0), 0, vec![]));
+    subject.settle(Input::Receive(first));
+    let request = RequestId(1);
+    let asked = subject.step(Input::StepDown { request });
+    let question = sent(&asked).next().unwrap().session;
+    (subject, question)
+}
+
+/// Regression: a leader of 9b253b3 ignored the repetitions, and a long promotion ended as unknown.
+#[test]
+fn a_repeated_control_request_has_the_form_of_the_releases() {
+    let (mut subject, question) = seeded_follower(77);
+    assert_ne!(question.added, Index(0));
+    subject.now = subject.now + Span(Options::default().election_timeout.0 - 1);
+    subject.receive(2, 1, session(1), heartbeat(0, 1));
+    subject.now = subject.now + Span(1);
+    let said = subject.step(Input::Tick);
+    let is_control = |body: &Body| matches!(body, Body::ForwardControl { .. });
+    let mut repeated = sent(&said).filter(|envelope| is_control(&envelope.body));
+    let again = repeated.next().unwrap().session;
+    assert_eq!((again.added, again.counter), (Index(1), question.counter));
+
+    let outcome = ControlOutcome::Unknown;
+    let told = subject.receive(2, 1, again, Body::ForwardControlReply { outcome });
+    assert_eq!(outcomes(&told), [(1, Outcome::Unknown)]);
+}
+
+/// Regression: the leader put the outcome of the request before the rollback into the session of
+/// the repetition.
+#[test]
+fn a_rolled_back_follower_gets_no_answer_to_an_earlier_control_request() {
+    let (_, before) = seeded_follower(77);
+    let (mut follower, after) = seeded_follower(78);
+    assert_eq!(before.counter, after.counter);
+    let again = Session {
+        added: Index(1),
+        ..after
+    };
+    let to = Some(NodeId(9));
+    let refused = Control::TransferLeadership { to };
+    let in_progress = Control::ChangeMembership(MembershipChange::new([remove(3)]));
+    for earlier in [refused, in_progress] {
+        let (mut leader, _) = asked_leader();
+        leader.receive(2, 1, before, forwarded(earlier));
+        let said = leader.receive(2, 1, again, forwarded(Control::StepDown));
+        let reply = sent(&said).next().unwrap();
+        assert_eq!(reply.session.added.0 & !3, before.added.0);
+        let told = follower.receive(2, 1, reply.session, reply.body.clone());
+        assert_eq!(outcomes(&told), []);
+    }
+}
+
 fn solo(request: u64, expect: u128, cluster: u128) -> Input {
     Input::Solo {
         request: RequestId(request),

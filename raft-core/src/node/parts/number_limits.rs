@@ -37,13 +37,13 @@ pub(crate) fn check_numbers(
     if last_round || last_number || leaps(term, envelope.term) {
         return Err(Refusal::Malformed);
     }
-    let replies = matches!(
-        body,
-        Body::ForwardProposalsReply { .. }
-            | Body::ForwardReadReply { .. }
-            | Body::ForwardControlReply { .. }
-    );
-    if replies && !ForwardSession::decode(envelope.session).is_of(receiver) {
+    let is_of = |sender| ForwardSession::decode(envelope.session).is_of(sender);
+    let is_stale = match body {
+        Body::ForwardProposalsReply { .. } | Body::ForwardReadReply { .. } => !is_of(receiver),
+        Body::ForwardControlReply { .. } => !is_of(receiver) && !is_of(receiver.without_seed()),
+        _ => false,
+    };
+    if is_stale {
         return Err(Refusal::StaleSession);
     }
     Ok(())

@@ -50,6 +50,14 @@ pub(crate) struct Forwarder {
     pub(crate) seed: u64,
 }
 
+impl Forwarder {
+    /// Returns the sender of repeated control requests. A leader of release 9b253b3 recognises a
+    /// repetition only with the epoch 0.
+    pub(crate) const fn without_seed(self) -> Self {
+        Self { seed: 0, ..self }
+    }
+}
+
 /// The session of a message that a node forwards to its leader, and of the reply.
 ///
 /// The numbers of a boot begin 2^32 above those of the boot before. A long boot reaches the numbers

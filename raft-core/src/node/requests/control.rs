@@ -81,11 +81,12 @@ impl Node {
             .leader()
             .filter(|_| self.log.configuration().contains(self.me()));
         let next = self.now + self.options.overdue_after();
+        let sender = forwarder(self).without_seed();
         let Some(cold) = self.cold.existing_mut() else {
             return;
         };
         for (leader, number, control) in cold.outgoing.repetitions((leader, term), self.now, next) {
-            let session = ForwardSession::new(term, forwarder(self), number).marked(Mark::Repeated);
+            let session = ForwardSession::new(term, sender, number).marked(Mark::Repeated);
             self.send(leader, session.encode(), Body::ForwardControl { control });
         }
     }
@@ -117,19 +118,24 @@ impl Node {
 
     /// Replies to a message that arrived before. The sender has missed a reply only if the message
     /// is marked as repeated, because the network may duplicate messages, too.
+    ///
+    /// The reply has the epoch of the first message. After a rollback, the sender may use the number
+    /// for another request, and then refuses the reply.
     fn answer_again(&mut self, origin: Member, session: Session) {
-        let repetition = ForwardSession::decode(session);
-        if repetition.mark != Mark::Repeated {
+        if ForwardSession::decode(session).mark != Mark::Repeated {
             return;
         }
         let incoming = &self.counters.get_or_insert_default().incoming;
-        if self.cold.table.has_control_of(origin, session) {
-            let session = repetition.marked(Mark::UnderWay).encode();
-            let outcome = ControlOutcome::Busy;
-            self.send(origin, session, Body::ForwardControlReply { outcome });
-        } else if let Some(outcome) = incoming.answer_to(origin, session) {
-            self.send(origin, session, Body::ForwardControlReply { outcome });
-        }
+        let open = self.cold.table.open_control_of(origin, session);
+        let (first, mark, outcome) = if let Some(first) = open {
+            (first, Mark::UnderWay, ControlOutcome::Busy)
+        } else if let Some((first, outcome)) = incoming.answer_to(origin, session) {
+            (first, Mark::Repeated, outcome)
+        } else {
+            return;
+        };
+        let session = ForwardSession::decode(first).marked(mark).encode();
+        self.send(origin, session, Body::ForwardControlReply { outcome });
     }
 
     fn take_control(&mut self, ticket: Ticket, control: Control) {

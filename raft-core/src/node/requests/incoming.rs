@@ -208,10 +208,15 @@ impl Incoming {
         *self.answers.get_or_insert(to, (session, outcome)) = (session, outcome);
     }
 
-    /// Returns the answer to a control request, if it was the last one that its sender got.
-    pub(super) fn answer_to(&self, origin: Member, session: Session) -> Option<ControlOutcome> {
-        let (asked, outcome) = self.answers.get(origin)?;
-        ((asked.term, asked.counter) == (session.term, session.counter)).then_some(*outcome)
+    /// Returns the answer to a control request with its session, if it was the last one that its
+    /// sender got.
+    pub(super) fn answer_to(
+        &self,
+        origin: Member,
+        session: Session,
+    ) -> Option<(Session, ControlOutcome)> {
+        let (asked, outcome) = *self.answers.get(origin)?;
+        ((asked.term, asked.counter) == (session.term, session.counter)).then_some((asked, outcome))
     }
 }
 

@@ -149,16 +149,17 @@ impl Table {
             .node
     }
 
-    /// Returns whether a control request of another node is still open.
-    pub(super) fn has_control_of(&self, member: Member, session: Session) -> bool {
-        self.admitted.iter().flatten().any(|request| {
+    /// Returns the session in which another node sent a control request, if that is still open.
+    pub(super) fn open_control_of(&self, member: Member, session: Session) -> Option<Session> {
+        self.admitted.iter().flatten().find_map(|request| {
             let Asker::There(exchange) = &request.asker else {
-                return false;
+                return None;
             };
             let (asker, asked) = **exchange;
-            request.standing == Standing::Handed
+            let is_same = request.standing == Standing::Handed
                 && asker == member
-                && (asked.term, asked.counter) == (session.term, session.counter)
+                && (asked.term, asked.counter) == (session.term, session.counter);
+            is_same.then_some(asked)
         })
     }
 
