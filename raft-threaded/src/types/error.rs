@@ -201,9 +201,11 @@ fn not_empty(file: &str) -> String {
             .to_string();
     }
     if file == SALVAGING {
-        return "holds an unfinished restore or salvage, and this node could form an empty cluster; empty the \
-                folder, then repeat that command or give it up"
-            .to_string();
+        return format!(
+            "holds an unfinished restore or salvage, and this node could form an empty cluster; \
+             repeat that command, or delete the subfolder {SALVAGING} to give it up. If the command \
+             needs an emptied folder, first make sure that nothing restarts this node"
+        );
     }
     format!(
         "contains {file}, but the folder of a new node must be empty; use another folder, or move its \
