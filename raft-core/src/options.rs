@@ -87,7 +87,7 @@ pub struct Options {
     /// The seed of the election jitter, which also depends on group, node, term and attempt.
     ///
     /// Draw it at each start, as the servers and hosts of `raft-threaded` do. With a fixed seed, a
-    /// node whose disk was rolled back can take the reply to an earlier request for a new one's.
+    /// node whose disk was rolled back can take the reply to an earlier proposal for a new one's.
     ///
     /// Default 0; any value; may differ between nodes.
     pub seed: u64,

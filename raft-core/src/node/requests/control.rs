@@ -120,7 +120,8 @@ impl Node {
     /// is marked as repeated, because the network may duplicate messages, too.
     ///
     /// The reply has the epoch of the first message. After a rollback, the sender may use the number
-    /// for another request, and then refuses the reply.
+    /// for another request. It then refuses the reply, unless the first message to arrive was a
+    /// repetition, which has no seed.
     fn answer_again(&mut self, origin: Member, session: Session) {
         if ForwardSession::decode(session).mark != Mark::Repeated {
             return;
