@@ -37,16 +37,24 @@ pub(crate) fn check_numbers(
     if last_round || last_number || leaps(term, envelope.term) {
         return Err(Refusal::Malformed);
     }
-    let is_of = |sender| ForwardSession::decode(envelope.session).is_of(sender);
-    let is_stale = match body {
-        Body::ForwardProposalsReply { .. } | Body::ForwardReadReply { .. } => !is_of(receiver),
-        Body::ForwardControlReply { .. } => !is_of(receiver) && !is_of(receiver.without_seed()),
-        _ => false,
-    };
-    if is_stale {
+    let replies = matches!(
+        body,
+        Body::ForwardProposalsReply { .. }
+            | Body::ForwardReadReply { .. }
+            | Body::ForwardControlReply { .. }
+    );
+    if replies && !is_reply_to(envelope, receiver) {
         return Err(Refusal::StaleSession);
     }
     Ok(())
+}
+
+/// Returns whether a reply has an epoch of this run of its receiver.
+#[inline]
+fn is_reply_to(reply: &Envelope, receiver: Forwarder) -> bool {
+    let session = ForwardSession::decode(reply.session);
+    let is_control = matches!(reply.body, Body::ForwardControlReply { .. });
+    session.is_of(receiver) || (is_control && session.is_of(receiver.without_seed()))
 }
 
 /// Returns whether the `found` term is further ahead than that of any correct node. A new store has
