@@ -20,6 +20,8 @@ use crate::types::retry::{Failure, Retry};
 pub(crate) const IMPORTING: &str = "unfinished-import";
 /// The temporary folder of a salvage or a restore.
 pub(crate) const SALVAGING: &str = "salvaging";
+/// The file that a salvage or a restore keeps while it moves its store into the data folder.
+pub(crate) const SALVAGING_MOVES: &str = "salvaging/moves";
 
 /// Reasons why a server cannot start; the operator must act.
 #[derive(Debug, thiserror::Error)]
@@ -198,6 +200,11 @@ impl StartError {
 fn not_empty(file: &str) -> String {
     if file == IMPORTING {
         return "holds an unfinished import; call `import` again, or empty the folder to give up the import"
+            .to_string();
+    }
+    if file == SALVAGING_MOVES {
+        return "holds only an unfinished restore or salvage; repeat that command, or empty the \
+                folder to give it up"
             .to_string();
     }
     if file == SALVAGING {

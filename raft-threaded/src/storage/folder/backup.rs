@@ -208,6 +208,7 @@ pub fn restore_backup_with(
     rewrite: impl FnMut(Span, &mut dyn Source, &mut dyn Sink) -> Result<(), ImageError>,
 ) -> Result<(ClusterId, EntryId), BackupError> {
     let address = parse_address(address).map_err(|error| ClientError::address(address, error))?;
+    // A claim deletes what an interrupted attempt has left, so a wrong path has to fail first.
     let (mut disk, name) = streamed(backup)?;
     let cluster = ClusterId(random().map_err(StartError::from)?);
     let identity = identity_in(cluster, new_member(node)?);

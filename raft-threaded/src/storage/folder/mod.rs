@@ -23,10 +23,10 @@ use crate::base::disk_limit::DiskLimit;
 use crate::base::random::random;
 use crate::storage::disk::file::FileDisk;
 use crate::storage::disk::private;
-use crate::storage::folder::target::has_interrupted_import;
+use crate::storage::folder::target::{has_interrupted_import, has_interrupted_salvage};
 use crate::storage::identity::{identity_in, new_member};
 use crate::types::address::{is_one_place, parse_address};
-use crate::types::error::{IMPORTING, SALVAGING, StartError};
+use crate::types::error::{IMPORTING, SALVAGING, SALVAGING_MOVES, StartError};
 
 /// An initial member of a new cluster: its id, its data folder and its address.
 #[doc(alias("peer"))]
@@ -298,10 +298,17 @@ fn check_no_salvage(directory: &Path) -> Result<(), StartError> {
     })
 }
 
-/// Returns an error if a folder without a log belongs to a node: someone deleted or moved the log.
+/// Returns an error if a folder without a log belongs to a node: someone deleted or moved the log,
+/// or a restore or salvage was interrupted after it had moved only the snapshot.
 fn without_log(directory: &Path, names: &[String]) -> Option<StartError> {
     let snapshot = names.iter().find(|name| name.ends_with(".snap"));
     let file = snapshot.or_else(|| names.iter().find(|name| is_witness(name)))?;
+    if has_interrupted_salvage(directory) {
+        return Some(StartError::NotEmpty {
+            directory: directory.to_path_buf(),
+            file: SALVAGING_MOVES.to_string(),
+        });
+    }
     Some(StartError::LogMissing {
         directory: directory.to_path_buf(),
         file: file.clone(),

@@ -145,9 +145,19 @@ impl Drop for Target<'_> {
 /// Returns whether a folder holds nothing but an import that was interrupted, or still runs. Such
 /// a folder is not that of an empty node: only another import may use it.
 pub(super) fn has_interrupted_import(folder: &Path) -> bool {
+    has_only_attempt(folder, IMPORTING)
+}
+
+/// Returns whether a folder holds nothing but a restore or salvage that was interrupted, or still
+/// runs.
+pub(super) fn has_interrupted_salvage(folder: &Path) -> bool {
+    has_only_attempt(folder, SALVAGING)
+}
+
+fn has_only_attempt(folder: &Path, temporary: &str) -> bool {
     // Few folders have the mark, so look for it before listing anything.
-    folder.join(IMPORTING).is_dir()
-        && other_names(folder, IMPORTING)
+    folder.join(temporary).is_dir()
+        && other_names(folder, temporary)
             .is_ok_and(|names| names.iter().all(|name| NOBODYS.contains(&name.as_str())))
 }
 
@@ -189,7 +199,7 @@ mod tests {
     use raft_core::{Configuration, NodeId};
 
     use super::*;
-    use crate::storage::folder::backup::small_log;
+    use crate::storage::folder::backup::{restore_backup, small_log};
     use crate::storage::folder::{identity_of, init_if_empty, init_joiner, open};
     use crate::storage::identity::{identity_in, new_member};
 
@@ -291,6 +301,46 @@ mod tests {
             let refused = init_if_empty(NodeId(1), folder).unwrap_err();
             assert!(matches!(refused, StartError::NotEmpty { file, .. } if file == temporary));
         }
+    }
+
+    /// Regression: with only the snapshot moved, the error advised to replace the node.
+    #[test]
+    fn a_crash_before_the_log_is_moved_is_reported_as_an_unfinished_restore() {
+        let mut crashes = crashes_of_fill(SALVAGING);
+        crashes.folders.retain(|folder| {
+            let names = FileDisk::look_into(folder).unwrap();
+            folder.join("1.snap").exists() && !names.iter().any(|name| is_log(name))
+        });
+        let [folder] = crashes.folders.as_slice() else {
+            panic!("expected one such state, found {:?}", crashes.folders);
+        };
+        for refused in [
+            open(folder).unwrap_err(),
+            init_joiner(NodeId(1), folder).unwrap_err(),
+            init_if_empty(NodeId(1), folder).unwrap_err(),
+        ] {
+            let list = format!("{SALVAGING}/{MOVES}");
+            assert!(matches!(&refused, StartError::NotEmpty { file, .. } if *file == list));
+            assert!(
+                refused
+                    .to_string()
+                    .ends_with("empty the folder to give it up")
+            );
+        }
+
+        // The restore did not move this snapshot, so it belongs to a node that has lost its log.
+        fs::write(folder.join("2.snap"), "").unwrap();
+        assert!(matches!(open(folder), Err(StartError::LogMissing { .. })));
+    }
+
+    /// The files may be the only copy of a backup that came through a pipe.
+    #[test]
+    fn a_restore_without_its_backup_keeps_the_files_of_an_interrupted_one() {
+        let crashes = crashes_of_fill(SALVAGING);
+        let all_moved = &crashes.folders[crashes.folders.len() - 2];
+        let missing = crashes.root.path().join("missing.backup");
+        restore_backup(&missing, (NodeId(1), "127.0.0.1:1"), all_moved).unwrap_err();
+        assert_eq!(identity_of(all_moved).unwrap().member.node, NodeId(1));
     }
 
     #[test]
