@@ -1,8 +1,8 @@
-//! Memory of real processes under continuous writes while one follower is down.
+//! Memory of real processes: it stays bounded under load, and goes back to the system afterwards.
 
 #![cfg(target_os = "linux")]
 
-use crate::support::{Client, Cluster, Value, request};
+use crate::support::{Client, Cluster, Value, eventually, request};
 
 /// Outstanding writes.
 const PIPELINE: usize = 500;
@@ -40,16 +40,18 @@ fn write(client: &mut Client, writes: usize) {
     }
 }
 
+/// Returns `VmRSS` of a process, in KiB.
+fn resident_of(process: &str) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap();
+    let line = status.lines().find(|line| line.starts_with("VmRSS:"));
+    let field = line.unwrap().split_whitespace().nth(1);
+    field.unwrap().parse().unwrap()
+}
+
 /// Returns `VmRSS` of every running node, in KiB.
 fn resident(cluster: &Cluster) -> Vec<u64> {
     let running = cluster.nodes.iter().filter(|node| node.is_started());
-    let resident = running.map(|node| {
-        let process = node.status("process_id").unwrap();
-        let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap();
-        let line = status.lines().find(|line| line.starts_with("VmRSS:"));
-        let field = line.unwrap().split_whitespace().nth(1);
-        field.unwrap().parse().unwrap()
-    });
+    let resident = running.map(|node| resident_of(&node.status("process_id").unwrap()));
     resident.collect()
 }
 
@@ -113,4 +115,36 @@ fn idle_clients_keep_no_large_buffers() {
     }
     let after = resident(&cluster)[0];
     assert!(after < before + (64 << 10), "from {before} to {after} KiB");
+}
+
+/// Regression: a node with ample room kept the memory of deleted values, and of a script's buffers,
+/// for as long as it was idle. Other processes lacked that memory, and alerts counted it.
+#[test]
+fn an_idle_node_returns_freed_memory_to_the_system() {
+    const VALUES: u8 = 128;
+    const VALUE_KIB: u16 = 1 << 10;
+
+    let mut cluster = Cluster::new(1);
+    // A snapshot would free memory of its own, which prompts the allocator.
+    cluster.nodes[0].flags = vec!["--snapshot-log-mib=1024".to_string()];
+    cluster.start_all();
+    cluster.wait_for_leader();
+    let process = cluster.nodes[0].status("process_id").unwrap();
+    let mut client = Client::connect(cluster.nodes[0].client).unwrap();
+    let value = "v".repeat(usize::from(VALUE_KIB) << 10);
+    let mut deletion = vec!["DEL".to_string()];
+    for number in 0..VALUES {
+        let key = format!("key:{number}");
+        assert_eq!(client.call(&["SET", &key, &value]).unwrap(), Value::ok());
+        deletion.push(key);
+    }
+    let full_kib = resident_of(&process);
+
+    let deleted = client.call(&deletion).unwrap();
+    assert_eq!(deleted, Value::Integer(VALUES.into()));
+    let deleted_kib = u64::from(VALUES) * u64::from(VALUE_KIB);
+    // The node gets no further request, because that could prompt the allocator too.
+    eventually("the return of half of the deleted memory", || {
+        (resident_of(&process) + deleted_kib / 2 < full_kib).then_some(())
+    });
 }

@@ -104,8 +104,9 @@ fn resident_bytes() -> u64 {
     Resident::read().map_or(0, |resident| resident.anonymous_bytes)
 }
 
-/// Frees a block that has pages of its own. mimalloc returns unused pages to the system only when it frees another one. A node
-/// that refuses writes frees none, so deleted data would count against it for ever.
+/// Frees a block that has pages of its own. mimalloc returns unused pages to the system after a
+/// second, but only when it frees another one. A node that is idle or refuses writes frees none. It
+/// would keep the memory of deleted data and of large requests, and count it against its limit.
 fn let_allocator_purge() {
     drop(std::hint::black_box(Vec::<u8>::with_capacity(1 << 20)));
 }
@@ -219,6 +220,7 @@ impl Quota {
         now: Time,
     ) {
         if now >= self.measure_at {
+            let_allocator_purge();
             self.measure_limits(status, now);
             self.measure_memory(store);
         }
@@ -476,9 +478,6 @@ impl Quota {
             Some(plan) => Some(plan.guard),
             None => status.memory_limit_bytes.map(MemoryGuard::new),
         };
-        if self.free().memory_bytes < AMPLE_BYTES {
-            let_allocator_purge();
-        }
         // Snapshots contain the sessions. Only the default quota keeps them from taking all room.
         let sessions = self.plan.map_or(0, |_| self.session_bytes);
         self.disk_limit = status.space.map_or(u64::MAX, |space| {
