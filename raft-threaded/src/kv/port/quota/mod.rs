@@ -220,6 +220,7 @@ impl Quota {
         now: Time,
     ) {
         if now >= self.measure_at {
+            // An idle node gets here too, because the timers of Raft cause turns.
             let_allocator_purge();
             self.measure_limits(status, now);
             self.measure_memory(store);
