@@ -415,6 +415,7 @@ impl Front<KvStore> for RespFront {
 
     fn register(&mut self, registry: &Registry, wakeup: &Arc<Wakeup>) -> io::Result<()> {
         self.programs.start(wakeup)?;
+        self.quota.start()?;
         registry.register(&mut *self.listener, LISTENER, Interest::READABLE)
     }
 

@@ -11,13 +11,17 @@
 //! to [`Size::data_bytes`], and only to writes that store a value after it was reached.
 
 mod in_flight;
+mod purge;
 mod shortage;
+
+use std::io;
 
 use raft_core::replica::Replica;
 use raft_core::{Member, RequestId, Span, Status, Time};
 use tracing::warn;
 
 use self::in_flight::{InFlight, Write};
+use self::purge::{Purger, let_allocator_purge};
 use self::shortage::{Full, FullPeers, INTERVAL};
 pub(super) use self::shortage::{MESSAGE, Shortage};
 use super::limits::{self, MemoryGuard, MemoryPlan, UsableSpace};
@@ -98,17 +102,11 @@ pub(super) struct Quota {
     /// When to tell the peers again that this node has no room.
     tell_at: Option<Time>,
     warnings: LogLimit,
+    purger: Option<Purger>,
 }
 
 fn resident_bytes() -> u64 {
     Resident::read().map_or(0, |resident| resident.anonymous_bytes)
-}
-
-/// Frees a block that has pages of its own. mimalloc returns unused pages to the system after a
-/// second, but only when it frees another one. A node that is idle or refuses writes frees none. It
-/// would keep the memory of deleted data and of large requests, and count it against its limit.
-fn let_allocator_purge() {
-    drop(std::hint::black_box(Vec::<u8>::with_capacity(1 << 20)));
 }
 
 const fn command_of(request: &Request<KvStore>) -> Option<&KvCommand> {
@@ -141,6 +139,12 @@ impl Quota {
             disk_limit: u64::MAX,
             ..Self::default()
         }
+    }
+
+    /// Starts the thread without which freed memory would still count as used.
+    pub(super) fn start(&mut self) -> io::Result<()> {
+        self.purger = Some(Purger::start()?);
+        Ok(())
     }
 
     /// Returns the size of the data, and the size at which data like it reaches the first limit.
@@ -220,8 +224,6 @@ impl Quota {
         now: Time,
     ) {
         if now >= self.measure_at {
-            // An idle node gets here too, because the timers of Raft cause turns.
-            let_allocator_purge();
             self.measure_limits(status, now);
             self.measure_memory(store);
         }
