@@ -95,7 +95,7 @@
 //! | --- | --- | --- |
 //! | `raft-replica`, `raft-standby` | both | one of them owns the replicas and the connections to peers; the other takes over during a slow call of a state machine |
 //! | `raft-log` | both | writes and syncs the log |
-//! | `raft-resources` | both | measures disk space and memory, and watches the expiry of certificates |
+//! | `raft-resources` | both | measures disk space and memory, prompts the allocator to return freed memory, and watches the expiry of certificates |
 //! | `raft-snapshots`, `raft-chunks` | server | write snapshots, and read them for other nodes |
 //! | `raft-history` | server | writes the [history and the recordings](guide::incidents) |
 //! | `raft-timer` | process | wakes an [`AsyncSession`] for a retry; it ends when it is idle |

@@ -37,6 +37,16 @@ impl Resident {
     }
 }
 
+/// Prompts the allocator to return freed memory to the system, by freeing a block that has pages of
+/// its own.
+///
+/// mimalloc returns unused pages after a second, but only when it frees another page. A process
+/// that is idle or refuses writes frees none. The calling thread does the work, for about a quarter
+/// of the allocator's arenas per call.
+pub(crate) fn let_allocator_purge() {
+    drop(std::hint::black_box(Vec::<u8>::with_capacity(1 << 20)));
+}
+
 /// Returns the memory that this process may use, if the system is Linux.
 pub(crate) fn memory_limit_bytes() -> Option<u64> {
     let machine = fs::read_to_string("/proc/meminfo").ok()?;

@@ -14,7 +14,7 @@ use crate::base::clock;
 use crate::base::disk_limit::DiskLimit;
 use crate::base::inbox::Outlet;
 use crate::base::mutex::lock;
-use crate::base::process::{memory_bytes, memory_limit_bytes};
+use crate::base::process::{let_allocator_purge, memory_bytes, memory_limit_bytes};
 use crate::base::threads::spawn;
 use crate::net::certificate_expiry::Expiry;
 use crate::net::stream::Security;
@@ -181,6 +181,9 @@ impl Watch {
         log: &Outlet<LogEvent>,
     ) {
         while dropped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            // Purging gigabytes can take as long as an election timeout. Without this prompt, the
+            // memory would stay until the driving thread frees a page, and that thread would purge.
+            let_allocator_purge();
             // The lock is taken only afterwards, because the driving thread needs it and a measurement can block.
             let measured = self.measure();
             *lock(latest) = measured;

@@ -415,7 +415,6 @@ impl Front<KvStore> for RespFront {
 
     fn register(&mut self, registry: &Registry, wakeup: &Arc<Wakeup>) -> io::Result<()> {
         self.programs.start(wakeup)?;
-        self.quota.start()?;
         registry.register(&mut *self.listener, LISTENER, Interest::READABLE)
     }
 

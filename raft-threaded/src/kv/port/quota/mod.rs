@@ -11,23 +11,19 @@
 //! to [`Size::data_bytes`], and only to writes that store a value after it was reached.
 
 mod in_flight;
-mod purge;
 mod shortage;
-
-use std::io;
 
 use raft_core::replica::Replica;
 use raft_core::{Member, RequestId, Span, Status, Time};
 use tracing::warn;
 
 use self::in_flight::{InFlight, Write};
-use self::purge::{Purger, let_allocator_purge};
 use self::shortage::{Full, FullPeers, INTERVAL};
 pub(super) use self::shortage::{MESSAGE, Shortage};
 use super::limits::{self, MemoryGuard, MemoryPlan, UsableSpace};
 use super::{GetStatus, Requests};
 use crate::base::log_limit::LogLimit;
-use crate::base::process::Resident;
+use crate::base::process::{Resident, let_allocator_purge};
 use crate::kv::execute::Room;
 use crate::kv::store::freeing::is_freeing;
 use crate::kv::store::projection::Change;
@@ -102,7 +98,6 @@ pub(super) struct Quota {
     /// When to tell the peers again that this node has no room.
     tell_at: Option<Time>,
     warnings: LogLimit,
-    purger: Option<Purger>,
 }
 
 fn resident_bytes() -> u64 {
@@ -139,12 +134,6 @@ impl Quota {
             disk_limit: u64::MAX,
             ..Self::default()
         }
-    }
-
-    /// Starts the thread without which freed memory would still count as used.
-    pub(super) fn start(&mut self) -> io::Result<()> {
-        self.purger = Some(Purger::start()?);
-        Ok(())
     }
 
     /// Returns the size of the data, and the size at which data like it reaches the first limit.
@@ -481,6 +470,10 @@ impl Quota {
             Some(plan) => Some(plan.guard),
             None => status.memory_limit_bytes.map(MemoryGuard::new),
         };
+        // Freed memory counts against the limit, so scarce memory cannot wait for the next prompt.
+        if self.free().memory_bytes < AMPLE_BYTES {
+            let_allocator_purge();
+        }
         // Snapshots contain the sessions. Only the default quota keeps them from taking all room.
         let sessions = self.plan.map_or(0, |_| self.session_bytes);
         self.disk_limit = status.space.map_or(u64::MAX, |space| {
