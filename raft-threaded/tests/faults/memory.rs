@@ -40,10 +40,10 @@ fn write(client: &mut Client, writes: usize) {
     }
 }
 
-/// Returns `VmRSS` of a process, in KiB.
-fn resident_of(process: &str) -> u64 {
+/// Returns a size from the status of a process, such as `VmRSS`, in KiB.
+fn size_kib(process: &str, name: &str) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap();
-    let line = status.lines().find(|line| line.starts_with("VmRSS:"));
+    let line = status.lines().find(|line| line.starts_with(name));
     let field = line.unwrap().split_whitespace().nth(1);
     field.unwrap().parse().unwrap()
 }
@@ -51,7 +51,7 @@ fn resident_of(process: &str) -> u64 {
 /// Returns `VmRSS` of every running node, in KiB.
 fn resident(cluster: &Cluster) -> Vec<u64> {
     let running = cluster.nodes.iter().filter(|node| node.is_started());
-    let resident = running.map(|node| resident_of(&node.status("process_id").unwrap()));
+    let resident = running.map(|node| size_kib(&node.status("process_id").unwrap(), "VmRSS"));
     resident.collect()
 }
 
@@ -138,13 +138,28 @@ fn an_idle_node_returns_freed_memory_to_the_system() {
         assert_eq!(client.call(&["SET", &key, &value]).unwrap(), Value::ok());
         deletion.push(key);
     }
-    let full_kib = resident_of(&process);
+    let full_kib = size_kib(&process, "VmRSS");
 
     let deleted = client.call(&deletion).unwrap();
     assert_eq!(deleted, Value::Integer(VALUES.into()));
     let deleted_kib = u64::from(VALUES) * u64::from(VALUE_KIB);
     // The node gets no further request, because that could prompt the allocator too.
     eventually("the return of half of the deleted memory", || {
-        (resident_of(&process) + deleted_kib / 2 < full_kib).then_some(())
+        (size_kib(&process, "VmRSS") + deleted_kib / 2 < full_kib).then_some(())
     });
+}
+
+/// Regression: under `ulimit -v`, glibc's arenas took 768 MiB of 2 GiB. A follower at its default
+/// quota aborted when it installed a snapshot.
+#[test]
+fn addresses_without_data_fit_into_the_eighth_that_the_memory_limit_leaves() {
+    const LIMIT_KIB: u64 = 2 << 20;
+
+    let mut cluster = Cluster::new(1);
+    cluster.nodes[0].limit(&format!("-v {LIMIT_KIB}"));
+    cluster.start_all();
+    cluster.wait_for_leader();
+    let process = cluster.nodes[0].status("process_id").unwrap();
+    let without_data_kib = size_kib(&process, "VmSize") - size_kib(&process, "VmData");
+    assert!(without_data_kib < LIMIT_KIB / 8, "{without_data_kib} KiB");
 }

@@ -26,6 +26,7 @@ macro_rules! eprintln {
 #[path = "../../../tests/seeded/mod.rs"]
 mod seeded;
 
+mod allocator;
 mod args;
 mod bench;
 mod clock;
@@ -48,10 +49,6 @@ use self::commands::{backup, check, cluster, init, members, record, solo_reset, 
 use self::failure::{finish, note_output};
 use self::node::{local, serve};
 use self::request::target::Target;
-
-// The server passes allocations between threads in every round, which mimalloc frees cheaply.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// A replicated key-value server for Redis clients.
 ///
@@ -220,6 +217,9 @@ fn main() -> ExitCode {
     #[cfg(feature = "scripts")]
     if std::env::args_os().nth(1) == Some("script-worker".into()) {
         return raft_threaded::kv::run_script_worker();
+    }
+    if std::env::args_os().nth(1) == Some("serve".into()) {
+        allocator::limit_reserved_addresses();
     }
     raft_threaded::kv::name_commands();
     // With a handler, a write beyond `ulimit -f` returns an error instead of ending the process.
