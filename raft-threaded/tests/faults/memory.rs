@@ -18,6 +18,8 @@ const KIB_MAX: u64 = (96 + 32) << 10;
 /// Limit of the growth between the first and the last measurement, in which 150 MiB are written. The recorded events may
 /// take all of their memory in that time.
 const GROWTH_KIB_MAX: u64 = (16 + 32) << 10;
+/// The lowest `ulimit -v` that the manual allows.
+const ADDRESSES_KIB: u64 = 2 << 20;
 
 /// Overwrites the same keys until `writes` writes are acknowledged.
 fn write(client: &mut Client, writes: usize) {
@@ -153,13 +155,30 @@ fn an_idle_node_returns_freed_memory_to_the_system() {
 /// quota aborted when it installed a snapshot.
 #[test]
 fn addresses_without_data_fit_into_the_eighth_that_the_memory_limit_leaves() {
-    const LIMIT_KIB: u64 = 2 << 20;
-
     let mut cluster = Cluster::new(1);
-    cluster.nodes[0].limit(&format!("-v {LIMIT_KIB}"));
+    cluster.nodes[0].limit(&format!("-v {ADDRESSES_KIB}"));
     cluster.start_all();
     cluster.wait_for_leader();
     let process = cluster.nodes[0].status("process_id").unwrap();
     let without_data_kib = size_kib(&process, "VmSize") - size_kib(&process, "VmData");
-    assert!(without_data_kib < LIMIT_KIB / 8, "{without_data_kib} KiB");
+    assert!(
+        without_data_kib < ADDRESSES_KIB / 8,
+        "{without_data_kib} KiB"
+    );
+}
+
+/// The node executes itself again, and operators find it by the name of the link that they started.
+#[test]
+fn a_node_keeps_its_process_name_under_a_limit_of_addresses() {
+    let mut cluster = Cluster::new(1);
+    let node = &mut cluster.nodes[0];
+    let link = node.data.with_file_name("linked-kv");
+    std::os::unix::fs::symlink(&node.program, &link).unwrap();
+    node.program = link;
+    node.limit(&format!("-v {ADDRESSES_KIB}"));
+    cluster.start_all();
+    cluster.wait_for_leader();
+    let process = cluster.nodes[0].status("process_id").unwrap();
+    let name = std::fs::read_to_string(format!("/proc/{process}/comm")).unwrap();
+    assert_eq!(name, "linked-kv\n");
 }

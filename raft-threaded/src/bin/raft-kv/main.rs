@@ -26,12 +26,13 @@ macro_rules! eprintln {
 #[path = "../../../tests/seeded/mod.rs"]
 mod seeded;
 
-mod allocator;
 mod args;
 mod bench;
 mod clock;
 mod commands;
 mod failure;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod glibc;
 mod node;
 mod pages;
 mod request;
@@ -49,6 +50,10 @@ use self::commands::{backup, check, cluster, init, members, record, solo_reset, 
 use self::failure::{finish, note_output};
 use self::node::{local, serve};
 use self::request::target::Target;
+
+// The server passes allocations between threads in every round, which mimalloc frees cheaply.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// A replicated key-value server for Redis clients.
 ///
@@ -218,8 +223,9 @@ fn main() -> ExitCode {
     if std::env::args_os().nth(1) == Some("script-worker".into()) {
         return raft_threaded::kv::run_script_worker();
     }
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
     if std::env::args_os().nth(1) == Some("serve".into()) {
-        allocator::limit_reserved_addresses();
+        glibc::limit_arenas();
     }
     raft_threaded::kv::name_commands();
     // With a handler, a write beyond `ulimit -f` returns an error instead of ending the process.
