@@ -18,16 +18,22 @@ use signal_hook::consts::SIGPIPE;
 
 /// glibc's limit for the number of its arenas. It reads the variable only when a program starts.
 const ARENAS_MAX: &str = "MALLOC_ARENA_MAX";
+/// Marks the second start. [`ARENAS_MAX`] cannot, because glibc ignores or removes it for a program
+/// with file capabilities or a set user id.
+const IS_SECOND_START: &str = "_RAFT_KV_SECOND_START";
 
 /// Executes this program again with a single arena, if `ulimit -v` is set and the user has not
 /// chosen their number. The process keeps its id. The call must precede any reading of input.
 pub(super) fn limit_arenas() {
     let is_chosen = env::var_os(ARENAS_MAX).is_some_and(|value| !value.is_empty());
-    if is_chosen || getrlimit(Resource::As).current.is_none() {
+    let is_limited = getrlimit(Resource::As).current.is_some();
+    if !is_limited || is_chosen || env::var_os(IS_SECOND_START).is_some() {
         return;
     }
     let error = match original_command() {
-        Ok(mut command) => command.env(ARENAS_MAX, "1").exec(),
+        Ok(mut command) => command
+            .envs([(ARENAS_MAX, "1"), (IS_SECOND_START, "1")])
+            .exec(),
         Err(error) => error,
     };
     // A failed `exec` no longer ignores this signal, so a client that leaves would end the node.
