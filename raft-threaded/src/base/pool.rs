@@ -281,7 +281,8 @@ mod tests {
         subject.wait_until(|queue| queue.jobs.len() == 1);
         assert_eq!(subject.threads(), THREADS_MAX);
         subject.pass(ALL_BLOCKED_AFTER.times(2));
-        subject.wait_until(|queue| queue.jobs.is_empty() && queue.idle > 0);
+        // Two threads may have started, so an idle one does not show that the last job has ended.
+        subject.wait_until(|queue| queue.jobs.is_empty() && queue.working.len() == THREADS_MAX);
         assert_eq!(subject.results.take(), Some(7));
         drop(closed);
         subject.wait_until(|queue| queue.idle == queue.threads);
