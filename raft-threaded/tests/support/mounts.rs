@@ -51,7 +51,9 @@ pub fn mount_small_disk(folder: &Path, bytes: u64) -> PathBuf {
 /// Takes all free space of a small file system. Returns the file that has it.
 pub fn fill_file_system(mounted: &Path) -> PathBuf {
     let filler = mounted.join("filler");
-    let mut file = fs::File::create(&filler).unwrap();
+    // A repeated call must not free the space of the first one.
+    let file = fs::File::options().create(true).append(true).open(&filler);
+    let mut file = file.unwrap();
     std::io::copy(&mut std::io::repeat(0), &mut file).unwrap_err();
     filler
 }

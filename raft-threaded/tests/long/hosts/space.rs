@@ -229,7 +229,9 @@ fn requests_for_new_stores_name_the_full_disk() {
     shorten(&filler, 400 << 10);
     assert_eq!(full.restore(GroupId(1), &backup), Err(expected));
 
-    // New stores fit until the segments that the log has are used up.
+    // New stores fit until the segments that the log has are used up. Another one needs the free
+    // space of three. Cleaning frees at most two, so the disk must have no other free space.
+    fill_file_system(&mounted);
     let no_space = HostError::Groups(GroupsError::NoSpace(NodeId(2)));
     let mut unused = (2..10_000).map(GroupId);
     let failure = unused.find_map(|group| full.create(group, &ALL[1..2]).err());
