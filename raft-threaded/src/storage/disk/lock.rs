@@ -287,11 +287,25 @@ fn newest_segment(directory: &Path) -> Option<String> {
 /// that to this user. Nothing else reveals a release up to 0.1.1 then.
 fn is_deleted_lock_held(directory: FileId) -> bool {
     let locks = fs::read_to_string("/proc/locks").unwrap_or_default();
-    locks.lines().any(|line| {
+    let mut holders = lock_holders(&locks).into_iter();
+    holders.any(|process| has_deleted_lock(process, directory))
+}
+
+/// Returns the processes that hold an exclusive `flock`, from the text of `/proc/locks`.
+///
+/// Each is returned once: a process with many servers has many locks, and many handles to search.
+fn lock_holders(locks: &str) -> Vec<&str> {
+    let mut holders = Vec::new();
+    for line in locks.lines() {
         // For example "1: FLOCK ADVISORY WRITE 2001 08:01:7864554 0 EOF", of process 2001.
         let fields: Vec<&str> = line.split_whitespace().collect();
-        matches!(fields[..], [_, "FLOCK", _, "WRITE", process, ..] if has_deleted_lock(process, directory))
-    })
+        if let [_, "FLOCK", _, "WRITE", process, ..] = fields[..]
+            && !holders.contains(&process)
+        {
+            holders.push(process);
+        }
+    }
+    holders
 }
 
 /// Returns whether a process has both this directory and a deleted lock file in it open.
