@@ -40,8 +40,8 @@ fn words(line: &str) -> Vec<&str> {
 fn shebang_lines_and_limits_are_obeyed_and_only_limits_undo_writes() {
     let cluster = Cluster::started(1);
     let mut client = Client::connect(cluster.nodes[0].client).unwrap();
-    let memory =
-        "redis.call('set', 'b', 1) local t = {} for i = 1, 200 do t[i] = ('x'):rep(1e6) .. i end";
+    let memory = "redis.call('set', 'b', 1) local t = {} \
+                  for i = 1, 200 do t[i] = ('x'):rep(1e3):rep(1e3) .. i end";
     let writes =
         "redis.call('set', 'b', 1) for i = 1, 3 do redis.call('setrange', i, 7e6, 'x') end";
     let value = "redis.call('set', 'b', ('x'):rep(9e6))";
@@ -148,7 +148,7 @@ fn a_script_that_ends_its_series_leaves_the_others_in_order() {
         ),
         ("error('late')", true),
         (
-            "local t = {} for i = 1, 200 do t[i] = ('x'):rep(1e6) .. i end",
+            "local t = {} for i = 1, 200 do t[i] = ('x'):rep(1e3):rep(1e3) .. i end",
             false,
         ),
     ] {

@@ -23,8 +23,17 @@ use super::{PATIENCE, eventually, free_port};
 /// The program under test.
 pub const RAFT_KV: &str = env!("CARGO_BIN_EXE_raft-kv");
 
+/// Turns off huge pages. Clearing them takes a sixth of the processor time of short tests.
+const SMALL_PAGES: (&str, &str) = ("MIMALLOC_ALLOW_THP", "0");
+
 pub fn raft_kv() -> Command {
-    Command::new(RAFT_KV)
+    command_of(Path::new(RAFT_KV))
+}
+
+fn command_of(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.envs([SMALL_PAGES]);
+    command
 }
 
 /// Output and exit status of a run.
@@ -40,7 +49,7 @@ pub fn run(arguments: &[&str]) -> Ran {
 }
 
 fn run_with(program: &Path, arguments: &[&str]) -> Ran {
-    let output = Command::new(program).args(arguments).output().unwrap();
+    let output = command_of(program).args(arguments).output().unwrap();
     Ran {
         success: output.status.success(),
         code: output.status.code(),

@@ -7,11 +7,8 @@ use raft_core::Span;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::client::{Client, Value};
-use super::{RAFT_KV, eventually, free_port};
+use super::{RAFT_KV, SMALL_PAGES, eventually, free_port};
 use crate::support::{LONG_ELECTION_TIMEOUT, is_short, short_segment_bytes};
-
-/// Turns off huge pages. Clearing them takes a sixth of the processor time of short tests.
-const SMALL_PAGES: (&str, &str) = ("MIMALLOC_ALLOW_THP", "0");
 
 /// One node, running or not.
 #[derive(Debug)]

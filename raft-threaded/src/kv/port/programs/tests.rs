@@ -583,7 +583,7 @@ fn scripts_of_a_series_see_the_writes_before_them() {
         "eval return~redis.call('incr','n') 0",
         "eval return~tonumber(redis.call('incrbyfloat',KEYS[1],1)) 1 n",
     ];
-    let refused = "eval redis.call('incr',KEYS[1])~return~string.rep('x',2^27) 1 n";
+    let refused = "eval redis.call('incr',KEYS[1])~return~('x'):rep(2^10):rep(2^17) 1 n";
     let mut node = Node::alone();
     node.apply(set("n", 0));
     let mut expected = Vec::new();
