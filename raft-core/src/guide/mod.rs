@@ -145,6 +145,7 @@ pub mod counters {}
 /// [a-full-disk]: crate::guide::log_format#a-full-disk
 #[doc = concat!("[driving-loop]: data:image/svg+xml;base64,", include_str!("driving-loop.svg.base64"))]
 /// [storing]: crate::guide::storing
+/// [the-carrier]: crate::guide::peer_protocol#the-carrier
 /// [`Action`]: crate::Action
 /// [`Admin`]: crate::replica::Admin
 /// [`custom_runtime`]: crate::guide::examples::custom_runtime
