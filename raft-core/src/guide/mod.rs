@@ -62,25 +62,19 @@
 
 /// [a-full-disk]: crate::guide::log_format#a-full-disk
 /// [a-missing-newest-segment]: crate::guide::log_recovery#a-missing-newest-segment
-/// [disk-space]: crate::guide::log_format#disk-space
-/// [forming]: crate::guide::forming
-/// [many-active-groups]: crate::guide::many_groups#many-active-groups
-/// [many-groups]: crate::guide::many_groups
+/// [actions]: crate::guide::driving#actions
+/// [another-cluster]: crate::guide::state_machine#a-durable-store-from-another-cluster
 /// [one-id-two-groups]: crate::guide::many_groups#one-id-two-groups
-/// [procedures]: crate::guide::many_groups#procedures
-/// [shared-log-format]: crate::guide::shared_log_format
-/// [storing]: crate::guide::storing
-/// [upgrades]: crate::guide::state_machine#upgrades
-/// [watching]: crate::guide::watching
-/// [renamed]: crate::guide::compatibility#renamed-items
+/// [promise]: crate::guide::compatibility#the-promise
 /// [serving]: crate::guide::membership#members-that-can-serve
-/// [large-states]: crate::guide::snapshots#large-states
+/// [upgrades]: crate::guide::state_machine#upgrades
+/// [upgrading]: crate::guide::compatibility#upgrading
 #[doc = ""]
 #[doc = include_str!("../../CHANGELOG.md")]
 pub mod changelog {}
 
 /// [checklist]: crate::guide::driving#checklist
-/// [compatibility]: crate::guide::compatibility
+/// [compatibility]: crate::guide::compatibility#finalizing-an-upgrade
 /// [degradation]: ../../../raft_sim/guide/degradation/index.html
 /// [failures]: ../../../raft_threaded/guide/failures/index.html
 #[doc = concat!("[layers]: data:image/svg+xml;base64,", include_str!("layers.svg.base64"))]
@@ -122,22 +116,18 @@ pub mod benchmarks {}
 #[doc = include_str!("../../docs/comparison.md")]
 pub mod comparison {}
 
-/// [a-full-disk]: crate::guide::log_format#a-full-disk
-/// [a-missing-newest-segment]: crate::guide::log_recovery#a-missing-newest-segment
 /// [changelog]: crate::guide::changelog
-/// [one-id-two-groups]: crate::guide::many_groups#one-id-two-groups
 /// [peer-protocol]: crate::guide::peer_protocol
-/// [salvage-damaged-logs]: ../../../raft_threaded/guide/procedures/index.html#salvage-damaged-logs
+/// [shared-log-format]: crate::guide::shared_log_format
 /// [sim-changelog]: ../../../raft_sim/guide/changelog/index.html
-/// [the-default-quota]: ../../../raft_threaded/guide/operations/index.html#the-default-quota
 /// [threaded-changelog]: ../../../raft_threaded/guide/changelog/index.html
 /// [upgrade]: ../../../raft_threaded/guide/procedures/index.html#upgrade
 /// [upgrade-the-hosts]: ../../../raft_threaded/guide/operating_hosts/index.html#upgrade-the-hosts
+/// [wal-format]: crate::guide::log_format
 #[doc = ""]
 #[doc = include_str!("../../docs/compatibility.md")]
 pub mod compatibility {}
 
-/// [compatibility]: crate::guide::compatibility
 #[doc = ""]
 #[doc = include_str!("../../docs/counters.md")]
 pub mod counters {}
@@ -256,7 +246,7 @@ pub mod many_groups {}
 /// [forming]: crate::guide::forming
 /// [importing]: crate::guide::storing#importing-an-existing-state
 #[doc = concat!("[joint-change]: data:image/svg+xml;base64,", include_str!("joint-change.svg.base64"))]
-/// [older]: crate::guide::compatibility#notes-on-011-and-earlier
+/// [readiness]: crate::guide::peer_protocol#readiness
 /// [`Admin`]: crate::replica::Admin
 /// [`Input::Init`]: crate::Input::Init
 /// [`Input::Solo`]: crate::Input::Solo
@@ -279,7 +269,7 @@ pub mod mutants {}
 /// [`HostMessage`]: crate::groups::HostMessage
 /// [`Packet`]: crate::groups::Packet
 /// [`Session`]: crate::Session
-/// [compatibility]: crate::guide::compatibility#releases-and-formats
+/// [compatibility]: crate::guide::compatibility#formats
 /// [finalizing]: crate::guide::compatibility#finalizing-an-upgrade
 /// [forming]: crate::guide::forming#in-your-own-runtime
 /// [idle-groups]: crate::guide::many_groups#idle-groups
@@ -380,7 +370,6 @@ pub mod storing {}
 
 /// [forming]: crate::guide::forming#in-your-own-runtime
 /// [a-missing-newest-segment]: crate::guide::log_recovery#a-missing-newest-segment
-/// [compatibility]: crate::guide::compatibility
 /// [golden]: crate::guide::files#raft-coretestsdiskgoldenrs
 /// [requirements]: ../../../raft_threaded/guide/operations/index.html#requirements
 /// [shared-log-format]: crate::guide::shared_log_format
@@ -389,7 +378,6 @@ pub mod storing {}
 #[doc = include_str!("../../docs/wal-format.md")]
 pub mod log_format {}
 
-/// [compatibility]: crate::guide::compatibility
 /// [starting]: crate::guide::shared_log_format#starting
 /// [wal-format]: crate::guide::log_format
 #[doc = ""]

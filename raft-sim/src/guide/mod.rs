@@ -5,17 +5,12 @@
 //! Start at [the index of the manual](../../raft_core/guide/index.html).
 #![allow(rustdoc::redundant_explicit_links, reason = "a forge needs them")]
 
-/// [degradation]: crate::guide::degradation
-/// [fuzzing]: crate::guide::fuzzing
-/// [many-groups]: crate::guide::simulator#many-groups
-/// [programs]: crate::guide::programs
-/// [subscribers]: crate::guide::simulator#subscribers
-/// [your-own-runtime]: crate::guide::programs#your-own-runtime
+/// [core]: ../../../raft_core/guide/changelog/index.html
+/// [formats]: ../../../raft_core/guide/compatibility/index.html#formats
 #[doc = ""]
 #[doc = include_str!("../../CHANGELOG.md")]
 pub mod changelog {}
 
-/// [compatibility]: ../../../raft_core/guide/compatibility/index.html
 /// [many-groups]: ../../../raft_core/guide/many_groups/index.html
 #[doc = ""]
 #[doc = include_str!("../../docs/degradation.md")]

@@ -5,27 +5,11 @@
 //! Start at [the index of the manual](../../raft_core/guide/index.html).
 #![allow(rustdoc::redundant_explicit_links, reason = "a forge needs them")]
 
-/// [backups]: crate::guide::backups
-/// [clients]: crate::guide::clients
-/// [commands]: crate::guide::commands
 /// [core]: ../../../raft_core/guide/changelog/index.html
-/// [embedding]: crate::guide::embedding
-/// [failures]: crate::guide::failures
-/// [forming]: ../../../raft_core/guide/forming/index.html
-/// [hosts]: crate::guide::hosts
-/// [importing]: crate::guide::importing
-/// [incidents]: crate::guide::incidents
-/// [monitoring]: crate::guide::monitoring
-/// [notes]: ../../../raft_core/guide/compatibility/index.html#servers-and-clients
-/// [operating-hosts]: crate::guide::operating_hosts
-/// [options]: crate::guide::options
-/// [procedures]: crate::guide::procedures
-/// [remote-clients]: crate::guide::remote_clients
-/// [renamed]: ../../../raft_core/guide/compatibility/index.html#renamed-items
+/// [finalizing]: ../../../raft_core/guide/compatibility/index.html#finalizing-an-upgrade
+/// [lock]: crate::guide::operations#the-lock-of-a-data-folder
 /// [room]: crate::guide::operations#room-for-data
-/// [scripts]: crate::guide::scripts
-/// [upgrades]: crate::guide::upgrades
-/// [watching]: crate::guide::watching
+/// [upgrading]: ../../../raft_core/guide/compatibility/index.html#upgrading
 #[doc = ""]
 #[doc = include_str!("../../CHANGELOG.md")]
 pub mod changelog {}
@@ -98,7 +82,6 @@ pub mod clients {}
 
 /// [agree]: crate::guide::procedures#enable-new-features
 /// [clusters-on-several-machines]: crate::guide::raft_kv#clusters-on-several-machines
-/// [compatibility]: ../../../raft_core/guide/compatibility/index.html
 /// [limits]: crate::guide::scripts#limits
 /// [quota]: crate::guide::operations#room-for-data
 /// [scripts]: crate::guide::scripts
@@ -234,7 +217,7 @@ pub mod log_messages {}
 #[doc = include_str!("../../docs/monitoring.md")]
 pub mod monitoring {}
 
-/// [compatibility]: ../../../raft_core/guide/compatibility/index.html
+/// [compatibility]: ../../../raft_core/guide/compatibility/index.html#upgrading
 /// [disk-space]: crate::guide::hosts#disk-space
 /// [hosts]: crate::guide::hosts
 /// [the-cluster-of-hosts]: crate::guide::remote_clients#the-cluster-of-hosts
@@ -248,7 +231,6 @@ pub mod operating_hosts {}
 /// [administration]: crate::guide::embedding#administration
 /// [all-addresses]: ../../../raft_core/guide/forming/index.html#change-all-addresses
 /// [authority]: crate::guide::procedures#replace-the-authority
-/// [compatibility]: ../../../raft_core/guide/compatibility/index.html
 /// [delete]: crate::guide::procedures#delete-data-when-there-is-no-room
 /// [encrypt]: crate::guide::procedures#turn-on-encryption
 /// [full-disk]: crate::guide::procedures#free-a-full-disk
@@ -270,7 +252,6 @@ pub mod operating_hosts {}
 pub mod operations {}
 
 /// [change-the-password]: crate::guide::procedures#change-the-password
-/// [compatibility]: ../../../raft_core/guide/compatibility/index.html
 /// [forming]: ../../../raft_core/guide/forming/index.html
 /// [move-a-node]: crate::guide::procedures#move-a-node
 /// [replace-the-authority]: crate::guide::procedures#replace-the-authority
@@ -290,7 +271,7 @@ pub mod options {}
 /// [backup]: crate::guide::backups#take-a-backup
 /// [certify]: crate::guide::files#raft-threadeddeploycertifysh
 /// [changing-options]: crate::guide::options
-/// [compatibility]: ../../../raft_core/guide/compatibility/index.html
+/// [compatibility]: ../../../raft_core/guide/compatibility/index.html#upgrading
 /// [different-data]: crate::guide::operations#different-data-on-the-nodes
 /// [disks]: crate::guide::operations#full-or-stalled-disks
 /// [encryption]: crate::guide::operations#encryption
@@ -342,7 +323,6 @@ pub mod raft_kv {}
 /// [async-programs]: crate::guide::embedding#async-programs
 /// [calls-that-hang]: crate::guide::failures#calls-that-hang
 /// [client-handles]: crate::guide::choosing#client-handles
-/// [compatibility]: ../../../raft_core/guide/compatibility/index.html
 /// [encryption]: crate::guide::operations#encryption
 /// [hosts]: crate::guide::hosts
 /// [watching]: crate::guide::watching
@@ -362,7 +342,7 @@ pub mod remote_clients {}
 #[doc = include_str!("../../docs/scripts.md")]
 pub mod scripts {}
 
-/// [compatibility]: ../../../raft_core/guide/compatibility/index.html
+/// [compatibility]: ../../../raft_core/guide/compatibility/index.html#finalizing-an-upgrade
 /// [rolling_upgrade]: crate::guide::examples::rolling_upgrade
 /// [testing]: ../../../raft_sim/guide/testing/index.html
 /// [upgrade-the-hosts]: crate::guide::operating_hosts#upgrade-the-hosts
