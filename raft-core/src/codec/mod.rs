@@ -41,6 +41,10 @@ pub const FORMAT_VERSION: u16 = 1;
 /// cluster depends on needs a new [`FORMAT_VERSION`], or has to wait until every node supports it.
 pub const FORMAT_MINOR: u16 = 6;
 
+/// The advice to a node or client that is known to run a release before the last one.
+#[doc(hidden)]
+pub const UPGRADE_ADVICE: &str = "upgrade all nodes and clients to 0.1.2 first";
+
 /// The largest size of a control part, and of a configuration in an entry.
 const CONTROL_BYTES_MAX: usize = 4 << 20;
 

@@ -70,10 +70,6 @@ use self::turns::schedule::Schedule;
 use self::turns::serve::Scratch;
 pub use crate::types::ReplicaId;
 
-// The name before 0.1.2.
-#[doc(no_inline)]
-pub use self::ProcedureError as Obstacle;
-
 /// The replicas of one host, at most one of each group.
 ///
 /// Pass all inputs that have arrived to [`Groups::handle`], then call [`Groups::drain`] and carry out its outputs.
@@ -97,6 +93,8 @@ pub struct Groups<S: StateMachine> {
     schedule: Schedule,
     /// The link to each other host with which this one exchanges pulses.
     links: VecMap<NodeId, Link>,
+    /// Whether any link has ever been outdated. Until then, messages need no check of their link.
+    has_met_outdated_host: bool,
     /// When the next pulses are sent.
     pulse_due: Time,
     /// The next pulse, or an earlier timeout of a link.
@@ -133,7 +131,8 @@ pub struct Groups<S: StateMachine> {
     /// The outputs that the next drain returns.
     outbox: Vec<GroupsOutput<S>>,
     scratch: Scratch<S>,
-    /// The number of inputs that were meant for another host, or for a replica that is not here.
+    /// The number of inputs that were meant for another host or for a replica that is not here, or
+    /// came from an outdated host.
     dropped: u64,
 }
 
@@ -163,6 +162,7 @@ impl<S: StateMachine> Groups<S> {
             prepared_replies: Vec::new(),
             schedule: Schedule::default(),
             links: VecMap::new(),
+            has_met_outdated_host: false,
             pulse_due: at,
             links_due: at,
             by_host: HostIndex::default(),
@@ -441,6 +441,10 @@ impl<S: StateMachine> Groups<S> {
 
     /// Passes a message to its replica. No message creates one, so a deleted replica cannot return.
     fn on_envelope(&mut self, envelope: Box<Envelope>) {
+        if self.is_outdated(envelope.from.member.node) {
+            self.dropped += 1;
+            return;
+        }
         let slot_index = self.slots.of_group(envelope.from.group);
         // The message may be meant for an earlier store of the group on this host, which was another member.
         let is_addressee = |slot_index: &SlotIndex| self.slots[*slot_index].member() == envelope.to;
@@ -496,7 +500,9 @@ impl<S: StateMachine> Groups<S> {
     /// Passes a message between hosts to its handler, unless it is meant for another host.
     fn on_message(&mut self, message: HostMessage) {
         let HostMessage { from, to, content } = message;
-        if to != self.node {
+        // Pulses pass, because they show when the host is upgraded.
+        let is_refused = self.is_outdated(from) && !matches!(content, Content::Pulse(_));
+        if to != self.node || is_refused {
             self.dropped += 1;
             return;
         }

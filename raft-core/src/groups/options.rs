@@ -73,7 +73,7 @@ pub struct GroupsOptions {
     /// Default 65,536.
     pub requests_max: u32,
     /// Whether `Create` and `CheckUnused` need the answer of every linked host that the group id is free. Otherwise they go on
-    /// without hosts that are silent or run release 0.1.0, and a group that is only on such hosts gets a twin.
+    /// without hosts that are silent, and a group that is only on such hosts gets a twin.
     ///
     /// Default false.
     pub requires_all_answers: bool,

@@ -32,7 +32,7 @@ pub(crate) trait Operator: Send + Sync {
 /// return one, and [the guide](crate::guide::operating_hosts) shows the procedures.
 ///
 /// The calls block. Each can be repeated, at any host, after an error or a crash at any step. Unless it says otherwise, a call
-/// succeeds only if all hosts have answered. It fails at once while one of them runs release 0.1.0.
+/// succeeds only if all hosts have answered.
 #[derive(Clone)]
 pub struct HostAdmin(pub(crate) Arc<dyn Operator>);
 

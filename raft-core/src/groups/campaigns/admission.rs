@@ -274,7 +274,7 @@ impl<S: StateMachine> Groups<S> {
             return;
         }
         let voters = self.slots[slot_index].replica.node().other_voters();
-        let can_answer = |voter: &Member| self.links.get(&voter.node).is_some_and(Link::can_answer);
+        let can_answer = |voter: &Member| self.links.get(&voter.node).is_some_and(Link::is_up);
         let Some(voter) = voters.into_iter().find(can_answer) else {
             return;
         };

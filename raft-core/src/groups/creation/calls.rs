@@ -19,7 +19,7 @@ use rand_core::Rng;
 
 use crate::groups::protocol::link::{Link, PeerVersion};
 use crate::groups::protocol::packet::{Content, NoStore, Store};
-use crate::groups::{Groups, GroupsError, GroupsOptions, ReplicaId, draw_id, generator};
+use crate::groups::{Groups, GroupsError, ReplicaId, draw_id, generator};
 use crate::membership::change::MEMBERS_MAX;
 use crate::replica::StateMachine;
 use crate::types::collections::{IdMap, VecMap, set_of};
@@ -216,7 +216,7 @@ impl Call {
     }
 
     /// Returns the error of a call whose time is over while these questions are open.
-    fn timeout_error(&self, questions: &[Question], options: &GroupsOptions) -> GroupsError {
+    fn timeout_error(&self, questions: &[Question]) -> GroupsError {
         // No better explanation was found.
         if let Purpose::Explain(error) = self.purpose {
             return error;
@@ -224,7 +224,7 @@ impl Call {
         let Some(Question { host, content }) = questions.first() else {
             unreachable!("a call without a result waits for a host");
         };
-        if options.requires_all_answers && matches!(content, Content::AskClusters { .. }) {
+        if matches!(content, Content::AskClusters { .. }) {
             GroupsError::NotSurveyed(*host)
         } else {
             GroupsError::NoAnswer(*host)
@@ -271,8 +271,8 @@ impl<S: StateMachine> Groups<S> {
         host: NodeId,
         error: GroupsError,
     ) {
-        // A host whose link is down cannot answer, and one of version 0 would take the question for a request to create a store.
-        if !self.links.get(&host).is_some_and(Link::can_answer) {
+        // A host whose link is down cannot answer.
+        if !self.links.get(&host).is_some_and(Link::is_up) {
             return self.finish(request, Err(error));
         }
         self.open_call(Call {
@@ -376,7 +376,7 @@ impl<S: StateMachine> Groups<S> {
             return;
         };
         if self.now >= call.until {
-            let error = call.timeout_error(&questions, &self.options);
+            let error = call.timeout_error(&questions);
             return self.end_call(number, Err(error));
         }
 
@@ -460,7 +460,7 @@ impl<S: StateMachine> Groups<S> {
         questions
     }
 
-    /// Sends these questions. Those of a survey go only to hosts that are known to understand them.
+    /// Sends these questions. Those of a survey go only to hosts whose version is known to be current.
     fn ask(&mut self, questions: Vec<Question>) {
         for Question { host, content } in questions {
             let is_for_survey = matches!(content, Content::AskClusters { .. });
@@ -608,7 +608,7 @@ impl<S: StateMachine> Groups<S> {
         let Some(survey) = &call.survey else {
             return;
         };
-        let may_be_missed = |host: &NodeId| survey.may_have_missed(*host, &self.links);
+        let may_be_missed = |host: &NodeId| survey.may_have_missed(*host);
         let has_gap = call.hosts.keys().any(may_be_missed);
         if !has_gap && !survey.is_outdated(self.now, &self.options) {
             return;

@@ -14,7 +14,7 @@ use core::mem::take;
 
 use crate::groups::GroupsError;
 use crate::groups::options::GroupsOptions;
-use crate::groups::protocol::link::{Link, PeerVersion};
+use crate::groups::protocol::link::Link;
 use crate::types::collections::VecMap;
 use crate::types::{ClusterId, NodeId, Span, Time};
 
@@ -96,7 +96,8 @@ impl Survey {
         self.round += 1;
     }
 
-    /// Returns the hosts whose answers are missing and worth waiting for. With `requires_all_answers`, every missing one is.
+    /// Returns the hosts whose answers are missing and worth waiting for. With `requires_all_answers`, every
+    /// missing one is.
     pub(super) fn awaited(
         &self,
         now: Time,
@@ -109,7 +110,9 @@ impl Survey {
             if !self.lacks_answer_of(host) {
                 continue;
             }
-            if options.requires_all_answers || self.may_still_answer(now, link, round_timeout) {
+            // An outdated host is alive, and may well serve the group.
+            let is_required = options.requires_all_answers || link.is_outdated();
+            if is_required || self.may_still_answer(now, link, round_timeout) {
                 awaited.push(host);
             }
         }
@@ -127,10 +130,6 @@ impl Survey {
 
     /// Returns whether the host behind a link may answer before this round has waited for `round_timeout`.
     fn may_still_answer(&self, now: Time, link: &Link, round_timeout: Span) -> bool {
-        // A host of version 0 does not know the question.
-        if link.peer_version == PeerVersion::Older {
-            return false;
-        }
         // A new link has had no time to come up. Programs often create their groups right after a start.
         let is_new = now < link.created + round_timeout;
         (link.is_up() || is_new) && now < self.begun + round_timeout
@@ -143,13 +142,7 @@ impl Survey {
     }
 
     /// Returns whether the survey has found nothing, but lacks an answer of this host in one of its rounds. The group may have been there.
-    ///
-    /// A host of version 0 does not count, because it would not answer another survey either.
-    pub(super) fn may_have_missed(&self, host: NodeId, links: &VecMap<NodeId, Link>) -> bool {
-        let version = links.get(&host).map(|link| link.peer_version);
-        if version == Some(PeerVersion::Older) {
-            return false;
-        }
+    pub(super) fn may_have_missed(&self, host: NodeId) -> bool {
         let Stage::SecondRound { answered, .. } = &self.stage else {
             return false;
         };

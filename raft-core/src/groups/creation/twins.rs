@@ -64,7 +64,7 @@ impl<S: StateMachine> Groups<S> {
     /// Returns a linked host whose replica of a group belongs to another cluster than the replica here. The two have the same
     /// id and different contents, so clients get answers of either. Delete one of the two groups.
     ///
-    /// It is known a few pulses after the link has come up. Hosts of release 0.1.0 are not asked.
+    /// It is known a few pulses after the link has come up.
     #[must_use]
     pub fn twin(&self, group: GroupId) -> Option<NodeId> {
         let lowest = Twin {
@@ -147,7 +147,7 @@ impl<S: StateMachine> Groups<S> {
         let twins = &mut self.twins;
         twins.queues.retain(|host, queue| {
             // The host is asked about all groups when its link comes up again.
-            if !self.links.get(host).is_some_and(Link::can_answer) {
+            if !self.links.get(host).is_some_and(Link::is_up) {
                 return false;
             }
 

@@ -80,7 +80,7 @@ impl<S: StateMachine> Groups<S> {
 
     fn is_unnamed(&self, link: &Link) -> bool {
         let due = link.up_since + self.options.link_timeout.times(ADVERTISE_TIMEOUTS);
-        let has_no_port = link.is_up() && (!link.has_procedures() || self.now >= due);
+        let has_no_port = link.is_up() && self.now >= due;
         link.is_listed() && link.address.is_none() && !has_no_port
     }
 
@@ -92,8 +92,7 @@ impl<S: StateMachine> Groups<S> {
 
         let mut messages = Vec::new();
         for (host, link) in &self.links {
-            // `Advertise` came with the version that brought procedures. An older host could not decode it.
-            if link.is_up() && link.has_procedures() && !link.knows_our_address {
+            if link.is_up() && !link.knows_our_address {
                 messages.push((*host, Content::Advertise(address.clone())));
             }
         }

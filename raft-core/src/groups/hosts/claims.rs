@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 use rand_core::Rng;
 
 use crate::event::{Input, LinkState};
-use crate::groups::protocol::link::{Claim, Link, PeerVersion, Pulse};
+use crate::groups::protocol::link::{Claim, Link, Pulse};
 use crate::groups::protocol::packet::{Content, HostMessage};
 use crate::groups::replicas::slot::{Slot, SlotIndex};
 use crate::groups::{Groups, GroupsOutput};
@@ -56,6 +56,14 @@ impl<S: StateMachine> Groups<S> {
     /// Returns the hosts with which this one exchanges pulses, and whether each link is up.
     pub fn links(&self) -> impl Iterator<Item = (NodeId, bool)> {
         self.links.iter().map(|(host, link)| (*host, link.is_up()))
+    }
+
+    /// Returns whether the pulses of a host show a release that is too old. All of its packets are
+    /// dropped, and no group is created while it is linked.
+    #[must_use]
+    #[inline]
+    pub fn is_outdated(&self, host: NodeId) -> bool {
+        self.has_met_outdated_host && self.links.get(&host).is_some_and(Link::is_outdated)
     }
 
     /// Takes down the links whose time is over, and appends pulses to `outputs` if they are due. A drain begins with this once
@@ -147,12 +155,13 @@ impl<S: StateMachine> Groups<S> {
         link.receive(self.now, pulse, next_session, claim_changed);
         let is_up = link.is_up();
         let version = link.peer_version;
+        self.has_met_outdated_host |= link.is_outdated();
 
         if is_up != was_up {
             self.link_changed(host);
         }
         // While the link was down, either host may have created a group with an id that the other one uses.
-        if is_up && !was_up && version == PeerVersion::Current {
+        if is_up && !was_up {
             self.compare_all_clusters(host);
         }
         // Some questions are sent only to hosts of a known version.

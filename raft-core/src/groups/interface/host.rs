@@ -176,11 +176,8 @@ pub enum GroupsError {
         "host {0} did not confirm its store in time; check that host and its disk, and repeat the request"
     )]
     NoAnswer(NodeId),
-    /// The program on a host refused a new store, or its replica of the group has halted. Hosts of release 0.1.0 also
-    /// answer so if their disk is full.
-    #[error(
-        "the program on host {0} refused a store for the group, or its replica has halted; a host of release 0.1.0 also refuses if its disk is full"
-    )]
+    /// The program on a host refused a new store, or its replica of the group has halted.
+    #[error("the program on host {0} refused a store for the group, or its replica has halted")]
     Refused(NodeId),
     /// A host has reached `replicas_max`.
     #[error("host {0} has reached `replicas_max`; delete replicas there, or raise it")]
@@ -232,9 +229,10 @@ pub enum GroupsError {
     /// The group of a replica to insert has another one here that has not halted, or its store is being created or deleted.
     #[error("this host already has a replica of group {0}, or is creating or deleting one")]
     Occupied(GroupId),
-    /// With `requires_all_answers`, a linked host did not say in time whether it has a group with this id. No group was created.
+    /// A linked host did not say in time whether it has a group with this id. Its answer is needed if it is outdated, or with
+    /// `requires_all_answers`. No group was created.
     #[error(
-        "host {0} did not say whether it has this group id, as `requires_all_answers` demands; start or upgrade it, or remove it from the list of hosts"
+        "host {0} did not say whether it has this group id; start or upgrade it, or remove it from the list of hosts"
     )]
     NotSurveyed(NodeId),
     /// A host has no space for a new store, or for the contents with which it would catch up. The request can be repeated.

@@ -104,8 +104,6 @@ pub struct Report {
 /// The reason why a procedure, or its work on one group, has failed. It can be repeated once the cause is gone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
-// Some formats write the name of a type, so it stays as released.
-#[serde(rename = "Obstacle")]
 pub enum ProcedureError {
     /// There is no link to a host.
     #[error("host {0} is not known here; pass it to `set_hosts` first")]
@@ -113,9 +111,6 @@ pub enum ProcedureError {
     /// A list of hosts is not valid.
     #[error("expected 1 to {MEMBERS_MAX} hosts, each once, and at least one voter")]
     InvalidHosts,
-    /// A linked host runs a release without procedures.
-    #[error("host {0} runs an earlier release, which lacks this call; upgrade it first")]
-    Outdated(NodeId),
     /// Too many procedures run at this host.
     #[error("too many procedures run at this host; try again when some have ended")]
     Busy,

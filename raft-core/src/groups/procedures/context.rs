@@ -78,16 +78,6 @@ impl Context<'_> {
         }
     }
 
-    /// Fails if a host is known to run a release without procedures. That is known only while its link is up.
-    pub(super) fn check_version(&self, host: NodeId) -> Result<(), ProcedureError> {
-        match self.links.get(&host) {
-            Some(link) if link.is_up() && !link.has_procedures() => {
-                Err(ProcedureError::Outdated(host))
-            }
-            Some(_) | None => Ok(()),
-        }
-    }
-
     /// Returns the length of `count` link timeouts.
     pub(super) const fn link_timeouts(&self, count: u64) -> Span {
         self.options.link_timeout.times(count)
@@ -98,15 +88,13 @@ impl Context<'_> {
         self.random.next_u64()
     }
 
-    /// Sends an order, unless the host is not known to understand it. Orders may be lost anyway.
+    /// Sends an order, which may be lost.
     pub(super) fn send(&mut self, to: NodeId, order: Order) {
-        if to == self.node || self.links.get(&to).is_some_and(Link::has_procedures) {
-            let content = Content::Order(Box::new(order));
-            self.sent.push(Message { to, content });
-        }
+        let content = Content::Order(Box::new(order));
+        self.sent.push(Message { to, content });
     }
 
-    /// Asks a host to create a blank store for a group. Hosts of all releases understand that.
+    /// Asks a host to create a blank store for a group.
     pub(super) fn ask_for_store(&mut self, to: NodeId, call: u64, group: GroupId) {
         let content = Content::Prepare { call, group };
         self.sent.push(Message { to, content });

@@ -10,7 +10,6 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use crate::event::Input;
-use crate::groups::protocol::link::Link;
 use crate::groups::protocol::messages::Order;
 use crate::groups::replicas::stores::Caller;
 use crate::groups::{Groups, ReplicaId};
@@ -44,8 +43,7 @@ pub(super) struct ProbeWrite {
 }
 
 impl Probes {
-    /// Sends a probe to each of these hosts. Those of an earlier release do not know probes, and are
-    /// trusted.
+    /// Sends a probe to each of these hosts.
     pub(super) fn send(context: &mut Context<'_>, hosts: &[NodeId]) -> Self {
         let mut probes = Self {
             call: context.new_call(),
@@ -56,7 +54,7 @@ impl Probes {
         for &host in hosts {
             if !context.reaches(host) {
                 probes.unreached.push(host);
-            } else if context.links.get(&host).is_none_or(Link::has_probes) {
+            } else {
                 probes.awaited.insert(host);
                 context.send(host, Order::ProbeDisk { call: probes.call });
             }

@@ -9,7 +9,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 
-use crate::groups::interface::procedures::{GroupHosts, GroupInfo, ProcedureError};
+use crate::groups::interface::procedures::{GroupHosts, GroupInfo};
 use crate::groups::protocol::messages::{Claim, Leading, Order, Page, View};
 use crate::membership::configuration::Configuration;
 use crate::types::collections::{IdMap, VecMap};
@@ -188,17 +188,10 @@ impl Collector {
     }
 
     /// Asks for the pages that are due, and returns the inventory once no host is worth waiting for.
-    ///
-    /// # Errors
-    ///
-    /// If a host cannot be asked, because it runs an earlier release.
-    pub(super) fn poll(
-        &mut self,
-        context: &mut Context<'_>,
-    ) -> Result<Option<Inventory>, ProcedureError> {
-        self.ask_hosts(context)?;
+    pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Option<Inventory> {
+        self.ask_hosts(context);
         if !self.awaited.is_empty() {
-            return Ok(None);
+            return None;
         }
 
         let mut found = core::mem::take(&mut self.found);
@@ -213,18 +206,16 @@ impl Collector {
         if context.is_minority(|host| found.has_answered(host)) {
             found.cut_off = Some(context.node);
         }
-        Ok(Some(found))
+        Some(found)
     }
 
-    /// Sends the orders for the pages that are due, and stops waiting for hosts that have left or are silent. Fails at a host that
-    /// runs an earlier release.
-    fn ask_hosts(&mut self, context: &mut Context<'_>) -> Result<(), ProcedureError> {
+    /// Sends the orders for the pages that are due, and stops waiting for hosts that have left or are silent.
+    fn ask_hosts(&mut self, context: &mut Context<'_>) {
         // A host that is gone for good does not count as silent, or no procedure would ever be complete.
         self.awaited.retain(|host, _| !context.has_left(*host));
 
         let timeout = context.link_timeouts(1);
         for (&host, cursor) in &mut self.awaited {
-            context.check_version(host)?;
             if context.now >= cursor.since + timeout {
                 self.found.has_aged = true;
             }
@@ -249,7 +240,6 @@ impl Collector {
 
         self.awaited
             .retain(|host, _| !self.found.silent.contains(host));
-        Ok(())
     }
 
     /// Starts over with a new call, for the second and last round. `first` is the result of the first one.

@@ -146,7 +146,7 @@ impl Passes {
                     self.stage = Stage::Collecting(Collector::new(context, hosts, ALL_GROUPS));
                 }
                 Stage::Collecting(collector) => {
-                    let Some(mut inventory) = collector.poll(context)? else {
+                    let Some(mut inventory) = collector.poll(context) else {
                         return Ok(false);
                     };
                     if self.needs_fresher(&inventory) {
@@ -258,7 +258,7 @@ impl Purpose {
     /// Returns the hosts for the inventory of a pass.
     fn hosts_to_ask(&self, context: &Context<'_>) -> Vec<NodeId> {
         match self {
-            // It needs no other host, so it also works beside earlier releases.
+            // It needs no other host.
             Self::HandOver { .. } => Vec::from([context.node]),
             Self::Balance | Self::CheckStop { .. } => context.hosts().collect(),
         }

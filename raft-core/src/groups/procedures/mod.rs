@@ -238,14 +238,14 @@ impl Running {
                     self.stage = first_stage(context, procedure, &mut self.exchange, report)?;
                 }
                 Stage::Listing(collector) => {
-                    let Some(inventory) = collector.poll(context)? else {
+                    let Some(inventory) = collector.poll(context) else {
                         return Ok(false);
                     };
                     *report = list(inventory);
                     return Ok(true);
                 }
                 Stage::Planning(collector) => {
-                    let Some(inventory) = collector.poll(context)? else {
+                    let Some(inventory) = collector.poll(context) else {
                         return Ok(false);
                     };
                     let exchange = self.exchange.as_mut();
@@ -298,13 +298,6 @@ fn first_stage(
     exchange: &mut Option<Exchange>,
     report: &mut Report,
 ) -> Result<Stage, ProcedureError> {
-    // Only a hand-over sends no orders to other hosts, so it works beside any release.
-    if !matches!(procedure, Procedure::HandOver(_)) {
-        for host in context.hosts() {
-            context.check_version(host)?;
-        }
-    }
-
     let now = context.now;
     let passes = |purpose| Stage::Passes(Passes::new(now, purpose));
     match procedure {

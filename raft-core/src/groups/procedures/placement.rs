@@ -299,8 +299,8 @@ fn step_towards(
         return Ok(Step::Wait(ProcedureError::Unsound(host)));
     }
     check_space(stores, present, &target)?;
-    // The leader has waited for the new voters, unless it runs an earlier release. One may also
-    // have restarted since, and be loading again.
+    // The leader has waited for the new voters, but one may have restarted since, and be loading
+    // again.
     let cannot_serve = |view: &View| !view.is_fit && !view.is_disk_full;
     if has_wanted_members && let Some(host) = needed_voter(stores, &target, cannot_serve) {
         return Ok(Step::Wait(ProcedureError::Unfit(host)));

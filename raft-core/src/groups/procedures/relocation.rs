@@ -207,7 +207,7 @@ impl Relocation {
         if let Some(refusal) = self.refusal.take() {
             return Err(refusal);
         }
-        let Some(mut inventory) = self.poll_inventory(context)? else {
+        let Some(mut inventory) = self.poll_inventory(context) else {
             return Ok(None);
         };
 
@@ -309,10 +309,7 @@ impl Relocation {
     }
 
     /// Begins an inventory of the group once the pause is over, and returns it when it is complete.
-    fn poll_inventory(
-        &mut self,
-        context: &mut Context<'_>,
-    ) -> Result<Option<Inventory>, ProcedureError> {
+    fn poll_inventory(&mut self, context: &mut Context<'_>) -> Option<Inventory> {
         if self.collector.is_none() && context.is_due_or_schedule(self.resume_at) {
             let mut collector = Collector::claiming(context, Claim::Group(self.group));
             if !self.has_claimed_all {
@@ -321,16 +318,11 @@ impl Relocation {
             }
             self.collector = Some(collector);
         }
-        let Some(collector) = &mut self.collector else {
-            return Ok(None);
-        };
-        let Some(inventory) = collector.poll(context)? else {
-            return Ok(None);
-        };
+        let inventory = self.collector.as_mut()?.poll(context)?;
 
         self.collector = None;
         self.has_claimed_all = inventory.silent.is_empty();
-        Ok(Some(inventory))
+        Some(inventory)
     }
 
     /// Schedules the next inventory, after twice the last pause and at most a link timeout.

@@ -25,10 +25,8 @@ const CLAIMS_MAX: u64 = 2 * REPLICAS_MAX;
 
 /// The version of the messages between hosts.
 const VERSION: u64 = 3;
-/// The version from which hosts carry out the orders of procedures, and tell each other their client ports.
-const PROCEDURES_VERSION: u64 = 2;
-/// The version from which hosts probe their disks on request, and know that a host can be closed.
-const PROBES_VERSION: u64 = 3;
+/// The lowest version that another host may have: that of the last release.
+const VERSION_MIN: u64 = 3;
 
 /// The receiver of a claim: its group and its store.
 pub(in crate::groups) type Receiver = (GroupId, StorageId);
@@ -70,8 +68,8 @@ pub(in crate::groups) struct Pulse {
 
 /// The encoding of a [`Pulse`], which has no field for the version.
 ///
-/// From version 1 on, the last change withdraws a claim on [`WirePulse::VERSION_STORE`], with the
-/// version in place of the group. Hosts of version 0 find no such claim, and send no such change.
+/// The last change withdraws a claim on [`WirePulse::VERSION_STORE`], with the version in place of
+/// the group. A pulse without that change has version 0.
 #[derive(Serialize, Deserialize)]
 #[serde(rename = "Pulse")]
 struct WirePulse {
@@ -121,14 +119,13 @@ impl From<WirePulse> for Pulse {
     }
 }
 
-/// The kinds of messages that the other end of a link knows.
+/// The version of the other end of a link, as its latest pulse has shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::groups) enum PeerVersion {
     /// No pulse has arrived yet.
     Unknown,
-    /// It has version 0, so it neither confirms calls nor names its clusters.
-    Older,
-    /// It has version 1 or a later one.
+    /// It is too old. Its link does not come up, and all of its packets are dropped.
+    Outdated,
     Current,
 }
 
@@ -137,8 +134,6 @@ pub(in crate::groups) enum PeerVersion {
 pub(in crate::groups) struct Link {
     pub(in crate::groups) created: Time,
     pub(in crate::groups) peer_version: PeerVersion,
-    /// The version in the other end's last pulse.
-    version_number: u64,
     /// The address of the other end's client port.
     pub(in crate::groups) address: Option<String>,
     /// Whether the other end has confirmed the address of this host's client port.
@@ -181,7 +176,6 @@ impl Link {
         Self {
             created,
             peer_version: PeerVersion::Unknown,
-            version_number: 0,
             address: None,
             knows_our_address: false,
             sent: Stamp { session, number: 0 },
@@ -217,20 +211,8 @@ impl Link {
                 .is_none_or(|received| now >= received + timeout)
     }
 
-    /// Returns whether the link is up, and the other host knows `AskClusters` and `Confirm`. One of version 0 creates a store
-    /// for any `Prepare`, so it cannot merely be asked about one.
-    pub(in crate::groups) fn can_answer(&self) -> bool {
-        self.is_up() && self.peer_version == PeerVersion::Current
-    }
-
-    /// Returns whether the other host carries out the orders of procedures, and exchanges the addresses of client ports.
-    pub(in crate::groups) const fn has_procedures(&self) -> bool {
-        self.version_number >= PROCEDURES_VERSION
-    }
-
-    /// Returns whether the other host knows `Order::ProbeDisk`, and the answers of a closed host.
-    pub(in crate::groups) const fn has_probes(&self) -> bool {
-        self.version_number >= PROBES_VERSION
+    pub(in crate::groups) fn is_outdated(&self) -> bool {
+        self.peer_version == PeerVersion::Outdated
     }
 
     /// Returns when the link goes down or ends, unless pulses arrive.
@@ -287,6 +269,11 @@ impl Link {
         next_session: impl FnOnce() -> u64,
         claim_changed: impl FnMut(GroupId),
     ) {
+        if pulse.version < VERSION_MIN {
+            self.peer_version = PeerVersion::Outdated;
+            return;
+        }
+        self.peer_version = PeerVersion::Current;
         self.received = Some(now);
         let echoed = self.echoed_number(pulse);
 
@@ -308,11 +295,6 @@ impl Link {
         }
 
         self.echo = Some(pulse.stamp);
-        self.version_number = pulse.version;
-        self.peer_version = match self.version_number {
-            0 => PeerVersion::Older,
-            _ => PeerVersion::Current,
-        };
 
         // Only an echo shows that the link works in both directions. The first one takes it up.
         let Some(echoed) = echoed else {

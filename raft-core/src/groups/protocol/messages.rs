@@ -42,7 +42,7 @@ pub(crate) enum Order {
     },
     /// Deletes a store if it is still in this state.
     Discard { group: GroupId, store: StoreState },
-    /// Asks for an answer once a write has reached the disk. It exists since version 3.
+    /// Asks for an answer once a write has reached the disk.
     ProbeDisk { call: u64 },
 }
 
@@ -65,7 +65,7 @@ pub(crate) enum Answer {
         call: u64,
         result: Result<(), Option<ChangeRefusal>>,
     },
-    /// The answer to [`Order::Inspect`] of a host that is closed. It exists since version 3.
+    /// The answer to [`Order::Inspect`] of a host that is closed.
     PageOfClosedHost(Page),
 }
 

@@ -40,9 +40,6 @@ pub struct HostMessage {
 }
 
 /// The content of a [`HostMessage`]. A `call` is a random number that the reply repeats.
-///
-/// The kinds from `Confirm` on exist since version 1, and those from `Order` on since version 2. They are sent only to hosts whose
-/// pulses have that version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::groups) enum Content {
     /// Keeps the link up, and carries changes of claims.
@@ -105,9 +102,9 @@ pub(in crate::groups) enum NoStore {
     Refused,
     /// It has reached `replicas_max`.
     Full,
-    /// Its disk is full. This reason exists since version 1.
+    /// Its disk is full.
     NoSpace,
-    /// It is closed to new replicas. This reason exists since version 3.
+    /// It is closed to new replicas.
     Closed,
 }
 

@@ -186,33 +186,14 @@ impl<S: StateMachine> Groups<S> {
         }
 
         let (host, call) = caller;
-        match self.version_of(host) {
-            // The next step depends on the version. The caller asks again.
-            PeerVersion::Unknown => {}
-            // It does not know `Confirm`.
-            PeerVersion::Older => self.create_store(caller, group),
-            // The request may be late or repeated, so the caller has to confirm it.
-            PeerVersion::Current => {
-                if let Some(ticket) = self.ticket_for(group) {
-                    self.send(host, Content::Confirm { call, ticket });
-                }
-            }
+        // A host whose version is not known yet may be outdated. It asks again.
+        let is_current = |link: &Link| link.peer_version == PeerVersion::Current;
+        if host != self.node && !self.links.get(&host).is_some_and(is_current) {
+            return;
         }
-    }
-
-    /// Returns whether a host, which may be this one, can be told that this one is closed.
-    pub(in crate::groups) fn knows_closing(&self, host: NodeId) -> bool {
-        host == self.node || self.links.get(&host).is_some_and(Link::has_probes)
-    }
-
-    /// Returns which messages a host knows, which may be this one.
-    fn version_of(&self, host: NodeId) -> PeerVersion {
-        if host == self.node {
-            return PeerVersion::Current;
-        }
-        match self.links.get(&host) {
-            Some(link) => link.peer_version,
-            None => PeerVersion::Unknown,
+        // The request may be late or repeated, so the caller has to confirm it.
+        if let Some(ticket) = self.ticket_for(group) {
+            self.send(host, Content::Confirm { call, ticket });
         }
     }
 
@@ -322,20 +303,8 @@ impl<S: StateMachine> Groups<S> {
         }
     }
 
-    /// Sends a caller this host's store or the reason why there is none, in a form that its version can decode.
-    fn reply(&mut self, (host, call): Caller, mut store: Result<Store, NoStore>) {
-        if store == Err(NoStore::NoSpace) {
-            match self.version_of(host) {
-                PeerVersion::Current => {}
-                // It could not decode this reason.
-                PeerVersion::Older => store = Err(NoStore::Refused),
-                // The caller asks again.
-                PeerVersion::Unknown => return,
-            }
-        }
-        if store == Err(NoStore::Closed) && !self.knows_closing(host) {
-            store = Err(NoStore::Refused);
-        }
+    /// Sends a caller this host's store, or the reason why there is none.
+    fn reply(&mut self, (host, call): Caller, store: Result<Store, NoStore>) {
         self.send(host, Content::Prepared { call, store });
     }
 

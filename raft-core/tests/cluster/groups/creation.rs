@@ -209,14 +209,6 @@ fn a_host_without_space_for_the_first_entry_is_named() {
 }
 
 #[test]
-fn a_host_of_version_0_gets_a_reason_that_it_can_decode() {
-    let mut world = World::with(2, |host, program| program.lacks_space = host == 2);
-    world.older = Some(1);
-    let refused = Err(GroupsError::Refused(NodeId(2)));
-    assert_eq!(world.create(1, 1, &[1, 2]), refused);
-}
-
-#[test]
 fn a_halted_replica_refuses_a_creation() {
     let mut world = World::new(3).with_groups(1, ALL);
     world.tell(3, 1, Input::StorageFailed);

@@ -1,6 +1,6 @@
 //! Links between hosts, and the pulses that keep them up.
 
-use raft_core::groups::{GroupsInput, Packet};
+use raft_core::groups::{GroupsError, GroupsInput, Packet};
 use raft_core::{Input, NodeId};
 
 use super::wire::encoded;
@@ -212,13 +212,38 @@ fn a_host_repeats_its_address_only_until_it_is_confirmed() {
 }
 
 #[test]
-fn a_host_sends_no_address_to_an_earlier_release_or_over_a_link_that_is_down() {
-    let mut world = World::new(3);
-    world.older = Some(2);
+fn a_host_sends_no_address_over_a_link_that_is_down() {
+    let mut world = World::new(2);
     world.run(500);
-    world.crash(3);
+    world.crash(2);
     world.run(1_000);
-    assert_eq!(world.linked(1), [2]);
+    assert!(world.linked(1).is_empty());
     world.groups_mut(1).advertise("db".into());
     assert!(world.is_silent());
+}
+
+#[test]
+fn an_outdated_host_is_refused_until_it_is_upgraded() {
+    let mut world = World::new(3).with_groups(1, &[1, 2, 3]);
+    world.outdated = Some(3);
+    world.restart(3);
+    world.run(3_000);
+    assert!(world.groups(1).is_outdated(NodeId(3)) && !world.groups(1).is_outdated(NodeId(2)));
+    assert_eq!(world.linked(1), [2]);
+
+    // The messages of its replica are dropped, so that has no majority together with host 1.
+    world.crash(2);
+    world.tell(3, 1, Input::Campaign);
+    world.run(5_000);
+    assert_eq!(world.leaders_by_host(1), [0, 0, 0]);
+    // It may have any group, although it gives no answer.
+    let unanswered = Err(GroupsError::NotSurveyed(NodeId(3)));
+    assert_eq!(world.create(1, 2, &[1]), unanswered);
+
+    world.outdated = None;
+    world.restart(3);
+    world.run(5_000);
+    assert_eq!(world.linked(1), [3]);
+    assert_eq!(world.leaders_by_host(1).iter().sum::<usize>(), 1);
+    assert_eq!(world.create(1, 2, &[1, 3]), Ok(()));
 }

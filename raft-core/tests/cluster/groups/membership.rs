@@ -89,14 +89,8 @@ fn an_attachment_fails_at_a_host_that_cannot_take_the_group() {
 fn an_attachment_that_does_not_catch_up_names_a_full_disk() {
     let not_caught_up = refused(ChangeRefusal::NotCaughtUp(NodeId(2)));
     let no_space = Err(GroupsError::NoSpace(NodeId(2)));
-    for (is_full, older, expected) in [
-        (true, None, no_space),
-        (false, None, not_caught_up),
-        (true, Some(2), not_caught_up),
-    ] {
-        let mut world = World::new(2);
-        world.older = older;
-        world = world.with_groups(1, &[1]);
+    for (is_full, expected) in [(true, no_space), (false, not_caught_up)] {
+        let mut world = World::new(2).with_groups(1, &[1]);
         world.lose(|work| work.host == 1 && work.body().is_some());
         let attached = world.begin_attach(1, 1, 2);
         world.run(600);

@@ -271,32 +271,6 @@ fn a_list_has_the_groups_of_several_pages() {
 }
 
 #[test]
-fn beside_an_earlier_release_only_the_hand_over_works() {
-    let mut world = World::new(4);
-    world.older = Some(3);
-    let mut world = world.with_groups(4, &[1, 2, 3]);
-    let procedures = [
-        LIST,
-        set_hosts(1, &[1, 2, 4]),
-        remove(1),
-        drain(1, &[4]),
-        replace(1, 4),
-        Procedure::Balance,
-        Procedure::CheckStop(NodeId(1)),
-    ];
-    for procedure in procedures {
-        assert_eq!(
-            world.call(1, procedure),
-            Err(ProcedureError::Outdated(NodeId(3)))
-        );
-    }
-    assert_eq!(world.hosts_with(1), [1, 2, 3]);
-    world.complete(1, Procedure::HandOver(Span::from_millis(5_000)));
-    world.run(10);
-    assert_eq!(world.leaders_by_host(4), [0, 2, 2, 0]);
-}
-
-#[test]
 fn a_balancing_passes_leadership_along_hosts_that_share_no_group() {
     let mut world = World::new(3).with_groups(4, &[1, 2]);
     for group in 5..=6 {

@@ -61,7 +61,6 @@ fn a_report_ends_with_the_boot_of_its_sender() {
     assert_eq!(successor(&mut world), [2]);
 }
 
-/// A leader of release 951e40cc looks the same to its follower.
 #[test]
 fn a_group_goes_idle_even_if_no_report_is_ever_confirmed() {
     let mut world = avoiding_host_2();

@@ -181,8 +181,7 @@ fn a_host_that_gives_no_answer_blocks_a_creation_only_if_all_answers_are_require
     let sends_only_pulses: fn(&mut World) = |world| {
         world.lose(|work| work.host == 3 && work.packet().is_some_and(|packet| !packet.is_pulse()))
     };
-    let is_older: fn(&mut World) = |world| world.older = Some(3);
-    for (fault, millis_max) in [(dies, 20), (is_older, 20), (sends_only_pulses, 2_300)] {
+    for (fault, millis_max) in [(dies, 20), (sends_only_pulses, 2_300)] {
         let mut world = World::with(3, |host, program| {
             program.host.requires_all_answers = host == 2
         });
@@ -195,19 +194,6 @@ fn a_host_that_gives_no_answer_blocks_a_creation_only_if_all_answers_are_require
         assert_eq!(world.create(2, 2, &[1, 2]), unanswered);
         assert_eq!(check_unused(&mut world, 2, 2), unanswered);
         assert_eq!(world.groups(1).status().replicas, 1);
-    }
-}
-
-#[test]
-fn hosts_of_both_versions_create_and_attach_each_other() {
-    for at in [1, 2] {
-        let mut world = World::new(3);
-        world.older = Some(2);
-        world.create(at, 1, &[1, 2]).unwrap();
-        world.create(at, 2, &[at]).unwrap();
-        world.settle();
-        assert_eq!(world.attach(at, 2, 3 - at), Ok(()));
-        world.settle();
     }
 }
 

@@ -22,15 +22,13 @@ fn version() -> Vec<u8> {
     [&[3, 254][..], &[255; 16], &[0]].concat()
 }
 
-/// Returns a packet from or to a host of version 0: a pulse loses its version, and later kinds must not occur.
-pub(super) fn as_of_version_0(packet: &Packet) -> Packet {
+/// Returns a packet as a host with an outdated version sends it.
+pub(super) fn as_outdated(packet: &Packet) -> Packet {
     let mut bytes = encoded(packet);
     if packet.is_pulse() {
         assert!(bytes.ends_with(&version()));
         let position = bytes.len() - version().len();
-        bytes[position] = 0;
-    } else if let Packet::Host(_) = packet {
-        assert!(bytes[3] <= 3, "version 0 does not know {packet:?}");
+        bytes[position] -= 1;
     }
     decode(&bytes).unwrap()
 }

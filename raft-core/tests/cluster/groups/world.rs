@@ -11,7 +11,7 @@ use raft_core::{
 };
 
 use super::host::{Host, Journal, Program};
-use super::wire::as_of_version_0;
+use super::wire::as_outdated;
 
 /// An output of a host that is still to be carried out.
 pub(super) struct Work {
@@ -71,8 +71,8 @@ pub(super) enum Fate {
 pub(super) struct World {
     pub(super) now: Time,
     pub(super) hosts: BTreeMap<u64, Host>,
-    /// A host that exchanges only the messages of release 951e40cc.
-    pub(super) older: Option<u64>,
+    /// A host whose pulses have an outdated version.
+    pub(super) outdated: Option<u64>,
     rule: Box<dyn FnMut(&Work) -> Fate>,
     queue: BTreeMap<(Time, u64), Work>,
     pub(super) held: Vec<Work>,
@@ -117,7 +117,7 @@ impl World {
         let mut world = Self {
             now: Time(0),
             hosts: (1..=count).map(|number| (number, host(number))).collect(),
-            older: None,
+            outdated: None,
             rule: Box::new(|_| Fate::After(vec![1])),
             queue: BTreeMap::new(),
             held: Vec::new(),
@@ -283,10 +283,10 @@ impl World {
     }
 
     fn enqueue(&mut self, mut work: Work) {
-        if self.older.is_some_and(|host| work.touches(host))
+        if self.outdated == Some(work.host)
             && let GroupsOutput::Send(packet) = &mut work.output
         {
-            *packet = as_of_version_0(packet);
+            *packet = as_outdated(packet);
         }
         let (host, packet) = (work.host, work.packet().cloned());
         let is_message = packet.as_ref().is_some_and(|packet| !packet.is_pulse());

@@ -36,6 +36,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use raft_core::codec::UPGRADE_ADVICE;
 use raft_core::collections::{IdMap, map_of};
 use raft_core::groups::{Groups, GroupsInput, GroupsOutput, Packet, ReplicaId};
 use raft_core::replica::{Output, Replica, StateMachine};
@@ -44,7 +45,7 @@ use raft_core::{
     Action, Alert, Configuration, Envelope, GroupId, HaltReason, Input, Member, NodeId,
     Observation, Refusal, RequestId, RoleKind, Time,
 };
-use tracing::{Level, error};
+use tracing::{Level, error, warn};
 
 use self::addresses::Addresses;
 use self::call_budget::CallDebt;
@@ -489,7 +490,14 @@ impl<S: SendMachine> LocalReplicas for Replicas<S> {
     fn receive_opaque(&mut self, now: Time, from: Member, message: Bytes) {
         match Packet::decode(&message) {
             Ok(packet) if packet.sender() == from.node => {
-                self.groups.handle(now, GroupsInput::Receive(packet))
+                let was_outdated = self.groups.is_outdated(from.node);
+                self.groups.handle(now, GroupsInput::Receive(packet));
+                if !was_outdated && self.groups.is_outdated(from.node) {
+                    warn!(
+                        host = from.node.0,
+                        "refusing a host whose release is too old: {UPGRADE_ADVICE}"
+                    );
+                }
             }
             Ok(_) | Err(_) => self.refused_messages += 1,
         }

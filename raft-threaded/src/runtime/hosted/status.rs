@@ -6,6 +6,7 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
+use raft_core::codec::UPGRADE_ADVICE;
 use raft_core::groups::ReplicaId;
 use raft_core::replica::Standing;
 use raft_core::{GroupId, Members, NodeId, RoleKind, Term, Time};
@@ -67,6 +68,10 @@ impl<S: SendMachine> Replicas<S> {
         for (host, is_up) in self.groups.links() {
             let trouble = if is_up {
                 None
+            } else if self.groups.is_outdated(host) {
+                Some(format!(
+                    "it runs a release that is too old: {UPGRADE_ADVICE}"
+                ))
             } else {
                 Some(why_down(io.transport.contact(host_member(host), io.now)))
             };
