@@ -8,6 +8,7 @@ use alloc::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::codec::UPGRADE_ADVICE;
 use crate::entry::Entry;
 use crate::event::Input;
 use crate::membership::change::{ChangeRefusal, Laggards};
@@ -452,6 +453,9 @@ pub enum Refusal {
     /// The entries of the log that are not durable yet have reached `Options::undurable_bytes_max`.
     #[error("too many bytes wait for the disk")]
     Undurable,
+    /// The sender runs a release that is too old for this one.
+    #[error("its sender runs a release that is too old: {UPGRADE_ADVICE}")]
+    Outdated,
 }
 
 /// A condition that needs the attention of an operator.

@@ -219,20 +219,20 @@ pub enum Body {
     },
     /// The reply if the requested snapshot does not exist.
     NoSnapshot,
-    /// Asks a member for the versions of commands that its program knows. Since minor version 1 of the format.
+    /// Asks a member for the versions of commands that its program knows.
     AskVersions,
-    /// The reply to that. Since minor version 1 of the format.
+    /// The reply to that.
     KnownVersions {
         /// The latest versions that the program knows.
         versions: Versions,
     },
-    /// Asks a replica to hash its state after an entry. Since minor version 1 of the format. To the leader, it is a request
+    /// Asks a replica to hash its state after an entry. To the leader, it is a request
     /// for an early comparison.
     CompareStates {
         /// The entry.
         index: Index,
     },
-    /// The hash of the sender's state after an entry. Since minor version 1 of the format.
+    /// The hash of the sender's state after an entry.
     StateHash {
         /// The entry.
         index: Index,
@@ -242,20 +242,19 @@ pub enum Body {
         hash: u64,
     },
     /// Tells the leader how suitable the sender is as its successor. Without this message, the leader assumes a healthy
-    /// state machine and its own priority. Echoes the session of a heartbeat. Since minor version 2 of the format.
+    /// state machine and its own priority. Echoes the session of a heartbeat.
     Fitness {
         /// The priority of the sender, but no more than the leader's or 1.
         priority: u32,
         /// Whether its state machine keeps up with the log, and is not known to be wrong.
         is_healthy: bool,
     },
-    /// Tells a replica that its state was found to be wrong, because it may have restarted since. Since minor version 2 of
-    /// the format.
+    /// Tells a replica that its state was found to be wrong, because it may have restarted since.
     StateWrong {
         /// The entry after which its state differed from that of a majority of the voters.
         index: Index,
     },
-    /// Tells a replica where the sender serves clients. Since minor version 4 of the format.
+    /// Tells a replica where the sender serves clients.
     ClientAddress {
         /// The address, which is empty if the sender serves none.
         address: String,
@@ -461,12 +460,12 @@ pub enum Control {
     },
     /// Make the leader step down.
     StepDown,
-    /// Agree on a version of the commands. Since minor version 1 of the format.
+    /// Agree on a version of the commands.
     AgreeVersion {
         /// The version.
         commands: u32,
     },
-    /// Change the membership of a cluster that has agreed on a version. Since minor version 1 of the format.
+    /// Change the membership of a cluster that has agreed on a version.
     AddMembers {
         /// The change.
         change: Box<MembershipChange>,

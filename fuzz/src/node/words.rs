@@ -61,7 +61,8 @@ pub(super) fn message(
         Some(asked) => asked.session,
         None => Session {
             term,
-            added: Index(choices.int_in_range(0..=1)?),
+            // Bit 32 is set in all messages with proposals.
+            added: Index(choices.int_in_range(0..=1)? | 1 << 32),
             counter: choices.int_in_range(0..=2)?,
         },
     };

@@ -198,9 +198,9 @@ impl RecordedNode {
         self.node.admits(envelope)
     }
 
-    pub(crate) fn refuse_malformed(&mut self, from: Member) {
-        self.put(|_, out| Other::Refuse(Some(from), Refusal::Malformed).put(out));
-        self.node.notify(Notice::Malformed(from));
+    pub(crate) fn refuse(&mut self, from: Member, refusal: Refusal) {
+        self.put(|_, out| Other::Refuse(Some(from), refusal).put(out));
+        self.node.notify(Notice::RefusedFrom(from, refusal));
     }
 
     pub(crate) fn count_refused(&mut self, refusal: Refusal) {

@@ -82,7 +82,7 @@ impl<'a> Replay<'a> {
                 self.node.admits(&envelope);
             }
             Call::Refuse { from, refusal } => match from {
-                Some(from) => self.node.notify(Notice::Malformed(from)),
+                Some(from) => self.node.notify(Notice::RefusedFrom(from, refusal)),
                 None => self.node.notify(Notice::Refused(refusal)),
             },
             Call::Say { to, session, body } => self.node.say(to, session, body),

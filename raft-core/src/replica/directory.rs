@@ -7,6 +7,7 @@ use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use crate::action::Refusal;
 use crate::membership::change::ADDRESS_BYTES_MAX;
 use crate::message::{Body, Envelope, Session};
 use crate::types::collections::VecMap;
@@ -39,7 +40,7 @@ fn session(boot: Boot) -> Session {
 
 impl<S: StateMachine> Replica<S> {
     /// Tells the other members the address at which this node serves clients, and learns theirs. The address can have any
-    /// form, and the [length](crate::ADDRESS_BYTES_MAX) of an address for peers. Nodes with a message format before 1.4 do not answer.
+    /// form, and the [length](crate::ADDRESS_BYTES_MAX) of an address for peers.
     pub fn advertise(&mut self, at: Time, address: String) {
         let directory = Directory {
             own: address,
@@ -120,7 +121,7 @@ impl<S: StateMachine> Replica<S> {
     pub(super) fn receive_address(&mut self, envelope: &Envelope, address: &str, is_reply: bool) {
         let from = envelope.from.member;
         if address.len() > ADDRESS_BYTES_MAX {
-            return self.node.refuse_malformed(from);
+            return self.node.refuse(from, Refusal::Malformed);
         }
         if !is_reply {
             let address = self

@@ -245,7 +245,7 @@ fn control_messages_keep_their_bytes() {
     check("outcomes", OUTCOMES, &without_envelopes(outcomes));
 }
 
-/// The release 56d1120 ignores these messages. They are sent only after a request for an agreement on a version.
+/// These messages are sent only after a request for an agreement on a version.
 #[test]
 fn version_messages_keep_their_bytes() {
     let versions = Versions {
@@ -272,7 +272,6 @@ fn version_messages_keep_their_bytes() {
     check("versions", VERSIONS, &without_envelopes(nodes));
 }
 
-/// The release 56d1120 ignores these messages.
 #[test]
 fn state_comparison_messages_keep_their_bytes() {
     let index = Index(9);
@@ -287,7 +286,6 @@ fn state_comparison_messages_keep_their_bytes() {
     check("states", STATES, &without_envelopes(states));
 }
 
-/// Releases before 951e40cc ignore these messages.
 #[test]
 fn messages_of_minor_version_2_keep_their_bytes() {
     let fitness = Body::Fitness {
@@ -302,7 +300,6 @@ fn messages_of_minor_version_2_keep_their_bytes() {
     );
 }
 
-/// Releases before 951e40cc ignore this message.
 #[test]
 fn the_message_of_minor_version_4_keeps_its_bytes() {
     let (address, is_reply) = (":72".to_string(), true);
@@ -498,7 +495,7 @@ const SEGMENT: &str = "726166742d77616c01000100000000000200000000000000030000000
     0fb000201040101a10002010000000000000003000000040000000000000000000000000400000000000000010\
     3000000040000000000000002060000007365740101a10000000000000000001ee5efc2900100004559416b05 \
     403x00 6757221f080000001ee5efc20400000004000000fb0004";
-const COURSE: &str = "b579a5ec";
+const COURSE: &str = "f9d8f9f6";
 const CHANGES: &str = "06f6eb485b000000d3bdcfcb0600000004000000fb00020013000000010104070404030101a100000001030d01\
     a10008000000000000000300000004000000000000000000000000040000000000000001030000000400000000\
     00000002060000007365740101a1000000000000000091b174ca1b00000006f6eb480600000004000000fb0002\

@@ -5,7 +5,9 @@ use raft_core::{
     Rejection, RequestId, Session,
 };
 
-use super::subject::{Subject, append, bodies, id, log, outcomes, persists, sent, session};
+use super::subject::{
+    Subject, append, bodies, id, log, outcomes, persists, proposals_session, sent, session,
+};
 
 /// Returns node 1 as a follower of node 2 in term 1.
 fn following(options: Options) -> Subject {
@@ -152,10 +154,7 @@ fn keeps_order(requests_max: u32) {
     };
     subject.settle(transfer);
     let forwarded = |subject: &Subject, counter, command: &'static [u8]| {
-        let numbered = Session {
-            counter,
-            ..session(1)
-        };
+        let numbered = proposals_session(counter);
         let commands = vec![Bytes::from_static(command)];
         Input::Receive(subject.envelope(3, 1, numbered, Body::ForwardProposals { commands }))
     };

@@ -190,6 +190,7 @@ fn only_refusals_that_need_attention_count_as_unexpected() {
         stale_session: 32,
         undurable: 64,
         stale_completions: 128,
+        outdated: 256,
     };
-    assert_eq!(refused.unexpected(), 15);
+    assert_eq!(refused.unexpected(), 15 + 256);
 }

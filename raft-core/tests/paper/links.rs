@@ -109,6 +109,9 @@ fn an_idle_leader_rarely_sends_heartbeats_to_a_peer_that_takes_no_entries() {
 
 /// Delivers a numbered message with these proposals from both followers to node 1, and lets a second pass.
 fn forward(group: &mut Group, counter: u64, commands: &[Bytes]) {
+    // In its sequence, it follows the number before it. Each loss has begun another pass.
+    let pass = counter / 2;
+    let added = raft_core::Index(1 << 32 | pass << 33 | 1 << 37);
     for node in [2, 3] {
         let mut earlier = group.sent.iter();
         let earlier = earlier.find(|sent| sent.from.member == member(node));
@@ -116,6 +119,7 @@ fn forward(group: &mut Group, counter: u64, commands: &[Bytes]) {
             term: Term(1),
             session: Session {
                 counter,
+                added,
                 ..session(1)
             },
             body: Body::ForwardProposals {

@@ -6,7 +6,9 @@ use raft_core::{
 };
 
 use super::group::Group;
-use super::subject::{Subject, append, bodies, fetching, halted, heartbeat, id, session, snapshot};
+use super::subject::{
+    Subject, append, bodies, fetching, halted, heartbeat, id, proposals_session, session, snapshot,
+};
 
 const SECOND: Span = Span(1_000_000_000);
 
@@ -124,10 +126,7 @@ fn a_forwarded_message_with_the_last_possible_number_is_ignored() {
     let mut subject = Subject::new(3);
     subject.elect();
     let ask = |subject: &mut Subject, counter| {
-        let session = Session {
-            counter,
-            ..session(1)
-        };
+        let session = proposals_session(counter);
         let commands = vec![Bytes::from_static(b"x")];
         subject.receive(2, 1, session, Body::ForwardProposals { commands });
         subject.last().index

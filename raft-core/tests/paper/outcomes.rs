@@ -305,9 +305,8 @@ fn seeded_follower(seed: u64) -> (Subject, Session) {
     (subject, question)
 }
 
-/// Regression: a leader of 9b253b3 ignored the repetitions, and a long promotion ended as unknown.
 #[test]
-fn a_repeated_control_request_has_the_form_of_the_releases() {
+fn a_repeated_control_request_has_the_epoch_of_the_first() {
     let (mut subject, question) = seeded_follower(77);
     assert_ne!(question.added, Index(0));
     subject.now = subject.now + Span(Options::default().election_timeout.0 - 1);
@@ -317,7 +316,7 @@ fn a_repeated_control_request_has_the_form_of_the_releases() {
     let is_control = |body: &Body| matches!(body, Body::ForwardControl { .. });
     let mut repeated = sent(&said).filter(|envelope| is_control(&envelope.body));
     let again = repeated.next().unwrap().session;
-    assert_eq!((again.added, again.counter), (Index(1), question.counter));
+    assert_eq!(again, repeated_as(question));
 
     let outcome = ControlOutcome::Unknown;
     let told = subject.receive(2, 1, again, Body::ForwardControlReply { outcome });
@@ -331,21 +330,48 @@ fn a_rolled_back_follower_gets_no_answer_to_an_earlier_control_request() {
     let (_, before) = seeded_follower(77);
     let (mut follower, after) = seeded_follower(78);
     assert_eq!(before.counter, after.counter);
-    let again = Session {
-        added: Index(1),
-        ..after
-    };
     let to = Some(NodeId(9));
     let refused = Control::TransferLeadership { to };
     let in_progress = Control::ChangeMembership(MembershipChange::new([remove(3)]));
     for earlier in [refused, in_progress] {
-        let (mut leader, _) = asked_leader();
-        leader.receive(2, 1, before, forwarded(earlier));
-        let said = leader.receive(2, 1, again, forwarded(Control::StepDown));
-        let reply = sent(&said).next().unwrap();
-        assert_eq!(reply.session.added.0 & !3, before.added.0);
-        let told = follower.receive(2, 1, reply.session, reply.body.clone());
-        assert_eq!(outcomes(&told), []);
+        // The first message to arrive may be a repetition.
+        for first in [before, repeated_as(before)] {
+            let (mut leader, _) = asked_leader();
+            leader.receive(2, 1, first, forwarded(earlier.clone()));
+            let said = leader.receive(2, 1, repeated_as(after), forwarded(Control::StepDown));
+            let reply = sent(&said).next().unwrap();
+            assert_eq!(reply.session.added.0 & !3, before.added.0);
+            let told = follower.receive(2, 1, reply.session, reply.body.clone());
+            assert_eq!(outcomes(&told), []);
+        }
+    }
+}
+
+/// A follower of 0.1.2 repeats a request with the epoch 0.
+#[test]
+fn a_leader_answers_a_repetition_without_the_seed() {
+    let (_, question) = seeded_follower(77);
+    let (mut leader, _) = asked_leader();
+    let to = Some(NodeId(9));
+    leader.receive(
+        2,
+        1,
+        question,
+        forwarded(Control::TransferLeadership { to }),
+    );
+    let again = Session {
+        added: Index(1),
+        ..question
+    };
+    let said = leader.receive(2, 1, again, forwarded(Control::TransferLeadership { to }));
+    assert_eq!(sent(&said).next().unwrap().session, repeated_as(question));
+}
+
+/// Returns the session of a request with the mark of a repetition.
+fn repeated_as(first: Session) -> Session {
+    Session {
+        added: Index(first.added.0 | 1),
+        ..first
     }
 }
 

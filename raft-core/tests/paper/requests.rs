@@ -6,7 +6,8 @@ use raft_core::{
 };
 
 use super::subject::{
-    Subject, append, bodies, halted, id, log, member, outcomes, read_of, sent, session,
+    Subject, append, bodies, halted, id, log, member, outcomes, proposals_session, read_of, sent,
+    session,
 };
 
 fn following(leader: u64) -> Subject {
@@ -121,10 +122,7 @@ fn a_forwarded_proposal_without_a_reply_ends_unknown() {
 fn a_forwarded_proposal_is_appended_once_and_never_forwarded_again() {
     let mut subject = Subject::new(3);
     subject.elect();
-    let session = Session {
-        counter: 7,
-        ..session(1)
-    };
+    let session = proposals_session(7);
     let body = || Body::ForwardProposals {
         commands: vec![Bytes::from_static(b"x")],
     };
@@ -162,8 +160,29 @@ fn session_2() -> Session {
 fn a_proposal_for_a_term_this_boot_never_led_is_ignored() {
     let mut subject = following(2);
     let commands = vec![Bytes::from_static(b"x")];
-    let asked = subject.receive(3, 1, session(1), Body::ForwardProposals { commands });
+    let asked = subject.receive(
+        3,
+        1,
+        proposals_session(0),
+        Body::ForwardProposals { commands },
+    );
     assert_eq!(bodies(&asked), []);
+}
+
+/// Releases before the last one forward their proposals in no sequence.
+#[test]
+fn a_proposal_of_an_outdated_follower_is_refused_with_an_alert() {
+    let mut subject = Subject::new(3);
+    subject.elect();
+    let commands = vec![Bytes::from_static(b"x")];
+    let said = subject.receive(2, 1, session(1), Body::ForwardProposals { commands });
+    let alert = raft_core::Alert::Refused {
+        from: member(2),
+        refusal: raft_core::Refusal::Outdated,
+    };
+    assert!(alert.to_string().ends_with("to 0.1.2 first"), "{alert}");
+    assert_eq!(said, [Action::Alert(alert)]);
+    assert_eq!(subject.last(), id(1, 1));
 }
 
 /// Regression: the largest counter overflowed the window.
@@ -172,10 +191,7 @@ fn no_message_counter_makes_a_leader_panic() {
     let mut subject = Subject::new(3);
     subject.elect();
     for counter in [u64::MAX, 0, 1 << 63, 127, 128, 129, u64::MAX] {
-        let session = Session {
-            counter,
-            ..session(1)
-        };
+        let session = proposals_session(counter);
         let commands = vec![Bytes::from_static(b"x")];
         subject.receive(2, 1, session, Body::ForwardProposals { commands });
     }

@@ -55,6 +55,16 @@ pub(crate) fn snapshot(term: u64, index: u64) -> SnapshotMeta {
     }
 }
 
+/// Returns the session of a follower's message with proposals in term 1. It need not wait for an
+/// earlier message, because the sequence in its upper 32 bits names none.
+pub(crate) const fn proposals_session(counter: u64) -> Session {
+    Session {
+        term: Term(1),
+        added: Index(u64::MAX << 37 | 1 << 32),
+        counter,
+    }
+}
+
 /// Returns a session of replication or of an election, as a peer would name it.
 pub(crate) fn session(term: u64) -> Session {
     Session {

@@ -7,7 +7,8 @@ use raft_core::{
 
 use super::group::Group;
 use super::subject::{
-    Subject, append, bodies, heartbeat, id, lease_read_of, log, outcomes, read_of, sent, session,
+    Subject, append, bodies, heartbeat, id, lease_read_of, log, outcomes, proposals_session,
+    read_of, sent, session,
 };
 
 const SECOND: Span = Span(1_000_000_000);
@@ -292,10 +293,7 @@ fn the_number_of_messages_kept_during_a_transfer_is_limited() {
     let (request, to) = (RequestId(1), Some(NodeId(2)));
     subject.step(Input::TransferLeadership { request, to });
     for counter in 1..=3 {
-        let message = raft_core::Session {
-            counter,
-            ..session(1)
-        };
+        let message = proposals_session(counter);
         let commands = vec![Bytes::from_static(b"x")];
         let said = subject.receive(3, 1, message, Body::ForwardProposals { commands });
         let refused = Body::ForwardProposalsReply {
@@ -318,10 +316,7 @@ fn a_deposed_leader_returns_the_proposals_it_kept() {
         request: transfer,
         to,
     });
-    let counter = raft_core::Session {
-        counter: 7,
-        ..session(1)
-    };
+    let counter = proposals_session(7);
     let commands = vec![Bytes::from_static(b"x"), Bytes::from_static(b"y")];
     let kept = subject.receive(3, 1, counter, Body::ForwardProposals { commands });
     assert_eq!(bodies(&kept), []);

@@ -8,7 +8,7 @@ use raft_core::{
 
 use super::comparisons::{follower, receive};
 use super::journal::Journal;
-use super::subject::{LEADS, Subject, append, id, member, sent, taken};
+use super::subject::{FETCHES, LEADS, Subject, append, id, member, sent, taken};
 
 const SECOND: Span = Span(1_000_000_000);
 
@@ -55,7 +55,7 @@ fn a_snapshot_of_a_wrong_state_that_is_finished_late_is_not_served() {
         at_least: Index(1),
         offset: 0,
     };
-    let outputs = subject.receive(3, Session::default(), question);
+    let outputs = subject.receive(3, FETCHES, question);
     let served = outputs.iter().find_map(|output| match output {
         Output::ReadChunk(read) => Some(read.id),
         _ => None,

@@ -5,11 +5,10 @@ use raft_core::replica::{
     SESSION_WINDOW, Sequence, Serde, Serial, SessionId, StateMachine, Task, command_of,
 };
 use raft_core::{
-    Action, Body, Bytes, Event, ForwardOutcome, Input, Options, Payload, RequestId, Session, Term,
-    Time,
+    Action, Body, Bytes, Event, ForwardOutcome, Input, Options, Payload, RequestId, Term, Time,
 };
 
-use super::subject::{LEADS, Subject, id, replies, sent};
+use super::subject::{Subject, id, proposals_session, replies, sent};
 
 /// A command of one byte. It ignores what follows, so its encoding can differ from the bytes that it came from.
 struct First(u8);
@@ -256,19 +255,20 @@ fn forward(
     let commands = commands.to_vec();
     let outputs = subject.receive(
         2,
-        Session { counter, ..LEADS },
+        proposals_session(counter),
         Body::ForwardProposals { commands },
     );
     let answer = sent(&outputs)
         .into_iter()
         .find_map(|(_, _, body)| match body {
-            Body::ForwardProposalsReply { outcomes } => Some(outcomes),
+            // The others are receipts.
+            Body::ForwardProposalsReply { outcomes } if !outcomes.is_empty() => Some(outcomes),
             _ => None,
         });
     answer.unwrap_or_default()
 }
 
-/// Followers of release 0.1.1 forward the bytes of an input without a check.
+/// A follower that drives a bare node forwards the bytes of an input without a check.
 #[test]
 fn a_leader_appends_no_forwarded_request_at_which_a_member_would_halt() {
     let mut subject = Subject::leader(Options::default(), Machine);

@@ -304,3 +304,19 @@ fn receiving_reports_the_snapshot_in_transfer_and_its_size() {
     let receiving = subject.replica.receiving().unwrap();
     assert_eq!((receiving.id, receiving.total), (OFFERED, 8));
 }
+
+/// Releases before the last one send parts of their own length.
+#[test]
+fn a_part_that_is_longer_than_its_request_is_refused() {
+    let mut subject = follower();
+    let exchange = asking(&mut subject);
+    let length = usize::try_from(exchange.added.0).unwrap() + 1;
+    let long = Body::SnapshotChunk {
+        id: OFFERED,
+        offset: 0,
+        total: 1 << 30,
+        bytes: vec![0; length].into(),
+    };
+    assert!(store(&subject.receive(3, exchange, long)).is_empty());
+    assert_eq!(subject.replica.status().refused.outdated, 1);
+}

@@ -4,11 +4,12 @@ use raft_core::record::{Occasion, Recording};
 use raft_core::replica::{Output, RequestError, SnapshotRefusal};
 use raft_core::{
     Body, Bytes, EntryId, ForwardOutcome, Index, Input, Options, Rejection, RequestId, Session,
-    Versions,
 };
 
 use super::journal::Journal;
-use super::subject::{LEADS, Subject, append, asked, command, id, replies, sent, snapshot_results};
+use super::subject::{
+    LEADS, Subject, append, asked, command, id, proposals_session, replies, sent, snapshot_results,
+};
 
 /// Returns a follower that accepts this many requests and has applied the entries 1 and 2.
 fn follower(requests_max: u32) -> Subject<Journal> {
@@ -148,7 +149,7 @@ fn waiting_and_later_requests_fail_when_a_node_halts() {
 fn a_leader_refuses_forwarded_commands_that_it_does_not_know() {
     let mut subject = Subject::leader(Options::default(), Journal::default());
     let forward = |counter, command: &[u8]| {
-        let exchange = Session { counter, ..LEADS };
+        let exchange = proposals_session(counter);
         let commands = vec![Bytes::copy_from_slice(command)];
         (exchange, Body::ForwardProposals { commands })
     };
@@ -157,7 +158,7 @@ fn a_leader_refuses_forwarded_commands_that_it_does_not_know() {
     let outputs = subject.receive(2, exchange, unknown);
     let outcomes = vec![ForwardOutcome::CommandUnknown];
     let answer = (2, exchange, Body::ForwardProposalsReply { outcomes });
-    assert_eq!(sent(&outputs), [answer]);
+    assert_eq!(sent(&outputs).last(), Some(&answer));
     assert_eq!(subject.replica.status().last.index, last);
     let (exchange, known) = forward(2, &[0, 7]);
     subject.receive(2, exchange, known);
@@ -180,32 +181,6 @@ fn a_leader_repeats_its_refusal_of_the_first_forwarded_message() {
             sent(&outputs).iter().any(|(.., body)| *body == refusal),
             "{exchange:?}"
         );
-    }
-}
-
-/// Regression: `agree_version(0)` during an upgrade logged an agreement that allowed nothing new. Members of the earlier
-/// release forget an agreement on version 0 when they restart from a durable store, and can then attach no node.
-#[test]
-fn version_0_is_agreed_only_if_all_members_can_end_sessions() {
-    for (records, last) in [(1, 1), (2, 2)] {
-        let mut subject = Subject::leader(Options::default(), Journal::default());
-        let outputs = subject.act(|replica, at| replica.agree_version(at, RequestId(1), 0));
-        let versions = Versions {
-            commands: 0,
-            records,
-        };
-        let mut answered = Vec::new();
-        for (node, session, body) in sent(&outputs) {
-            if matches!(body, Body::AskVersions) {
-                answered = subject.receive(node, session, Body::KnownVersions { versions });
-            }
-        }
-        assert!(
-            answered
-                .iter()
-                .any(|output| matches!(output, Output::Done { .. }))
-        );
-        assert_eq!(subject.replica.status().last.index, Index(last));
     }
 }
 

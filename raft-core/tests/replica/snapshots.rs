@@ -8,7 +8,7 @@ use raft_core::{
 };
 
 use super::journal::Journal;
-use super::subject::{LEADS, Subject, id, member, sent, snapshot_results, taken};
+use super::subject::{FETCHES, LEADS, Subject, id, member, sent, snapshot_results, taken};
 
 fn leader(options: Options) -> Subject<Journal> {
     Subject::leader(options, Journal::default())
@@ -92,16 +92,16 @@ fn entries_applied_during_a_snapshot_count_towards_the_next() {
 
 /// Lets node 2 request a part of the latest snapshot.
 fn fetch(subject: &mut Subject<Journal>) -> ReadChunk {
-    fetch_part(subject, Session::default(), None)
+    fetch_part(subject, None)
 }
 
-fn fetch_part(subject: &mut Subject<Journal>, session: Session, id: Option<EntryId>) -> ReadChunk {
+fn fetch_part(subject: &mut Subject<Journal>, id: Option<EntryId>) -> ReadChunk {
     let question = Body::FetchSnapshot {
         id,
         at_least: Index(1),
         offset: 0,
     };
-    let outputs = subject.receive(2, session, question);
+    let outputs = subject.receive(2, FETCHES, question);
     let read = outputs.iter().find_map(|output| match output {
         Output::ReadChunk(read) => Some(*read),
         _ => None,
@@ -115,6 +115,26 @@ fn retained(outputs: &[Output<Journal>]) -> Vec<Vec<EntryId>> {
         _ => None,
     });
     retained.collect()
+}
+
+/// Releases before the last one name no length.
+#[test]
+fn a_request_of_an_outdated_peer_is_refused() {
+    let mut subject = leader(Options::default());
+    take(&mut subject);
+    let question = Body::FetchSnapshot {
+        id: None,
+        at_least: Index(1),
+        offset: 0,
+    };
+    let without_length = Session {
+        added: Index(0),
+        ..FETCHES
+    };
+    let outputs = subject.receive(2, without_length, question);
+    let is_read = |output: &Output<Journal>| matches!(output, Output::ReadChunk(_));
+    assert!(!outputs.iter().any(is_read));
+    assert_eq!(subject.replica.status().refused.outdated, 1);
 }
 
 #[test]
@@ -155,11 +175,11 @@ fn a_peer_that_asks_for_a_removed_snapshot_learns_that_it_is_gone() {
     let (new, outputs) = take(&mut subject);
     assert_eq!(retained(&outputs), [[new]]);
 
-    let read = fetch_part(&mut subject, LEADS, Some(old));
+    let read = fetch_part(&mut subject, Some(old));
     // The request has a deadline until the disk answers. The invariants check that this drain does not skip it.
     assert_eq!(sent(&subject.tell(Input::Tick)), []);
     let outputs = subject.act(|replica, at| replica.chunk_read(at, &read, None));
-    assert_eq!(sent(&outputs), [(2, LEADS, Body::NoSnapshot)]);
+    assert_eq!(sent(&outputs), [(2, FETCHES, Body::NoSnapshot)]);
     assert!(taken(&outputs).is_empty(), "the latest one is intact");
 }
 
@@ -170,7 +190,7 @@ fn a_damaged_snapshot_is_replaced() {
     let (damaged, _) = take(&mut subject);
     let read = fetch(&mut subject);
     let outputs = subject.act(|replica, at| replica.chunk_read(at, &read, None));
-    assert_eq!(sent(&outputs), [(2, Session::default(), Body::NoSnapshot)]);
+    assert_eq!(sent(&outputs), [(2, FETCHES, Body::NoSnapshot)]);
     let snapshot = taken(&outputs).remove(0);
     assert!(snapshot.id > damaged);
 
@@ -179,8 +199,8 @@ fn a_damaged_snapshot_is_replaced() {
         at_least: Index(1),
         offset: 0,
     };
-    let outputs = subject.receive(2, Session::default(), question);
-    assert_eq!(sent(&outputs), [(2, Session::default(), Body::NoSnapshot)]);
+    let outputs = subject.receive(2, FETCHES, question);
+    assert_eq!(sent(&outputs), [(2, FETCHES, Body::NoSnapshot)]);
     assert!(taken(&outputs).is_empty(), "one at a time");
 
     let id = snapshot.id;
@@ -224,7 +244,7 @@ fn empty_parts_are_not_sent_and_missing_snapshots_are_reported() {
     assert_eq!(sent(&outputs), []);
     let read = fetch(&mut subject);
     let outputs = subject.act(|replica, at| replica.chunk_read(at, &read, None));
-    assert_eq!(sent(&outputs), [(2, Session::default(), Body::NoSnapshot)]);
+    assert_eq!(sent(&outputs), [(2, FETCHES, Body::NoSnapshot)]);
 }
 
 /// Otherwise, a slow or dead peer would keep the disk full.

@@ -42,6 +42,23 @@ pub(crate) fn append(previous: EntryId, commit: u64, entries: Vec<Entry>) -> Bod
     }
 }
 
+/// Returns the session of a follower's message with proposals in term 1. It need not wait for an
+/// earlier message, because the sequence in its upper 32 bits names none.
+pub(crate) const fn proposals_session(counter: u64) -> Session {
+    Session {
+        term: Term(1),
+        added: Index(u64::MAX << 37 | 1 << 32),
+        counter,
+    }
+}
+
+/// The session of a request for a part of a snapshot, of at most 1,000 bytes.
+pub(crate) const FETCHES: Session = Session {
+    term: Term(0),
+    added: Index(1_000),
+    counter: 1,
+};
+
 /// The session of the leader of term 1 with each of its followers.
 pub(crate) const LEADS: Session = Session {
     term: Term(1),

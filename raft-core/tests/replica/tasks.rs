@@ -8,7 +8,9 @@ use raft_core::{
 };
 
 use super::journal::Journal;
-use super::subject::{LEADS, Subject, append, command, id, replies, sent, taken};
+use super::subject::{
+    LEADS, Subject, append, command, id, proposals_session, replies, sent, taken,
+};
 
 type Replies = Vec<(u64, Result<usize, RequestError>)>;
 
@@ -217,10 +219,7 @@ fn forwarded_proposals_wait_for_a_call_of_the_state_machine() {
     let mut subject = leader();
     subject.write(3);
     let done = call(&mut subject);
-    let exchange = Session {
-        counter: 1,
-        ..LEADS
-    };
+    let exchange = proposals_session(1);
     let commands = vec![Bytes::from_static(&[0, 7]), Bytes::from_static(&[0, 8])];
     let outputs = subject.receive(2, exchange, Body::ForwardProposals { commands });
     assert_eq!(sent(&outputs), []);
@@ -238,10 +237,7 @@ fn an_unknown_command_is_refused_even_after_waiting() {
     let mut subject = leader();
     subject.write(3);
     let done = call(&mut subject);
-    let exchange = Session {
-        counter: 1,
-        ..LEADS
-    };
+    let exchange = proposals_session(1);
     let commands = vec![Bytes::from_static(&[0, 251])];
     subject.receive(2, exchange, Body::ForwardProposals { commands });
     let outcomes = vec![ForwardOutcome::CommandUnknown];

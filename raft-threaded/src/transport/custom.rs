@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use tracing::{debug, warn};
 
 use super::batches::{self, Batches};
-use super::handshake::{HOSTS, Hello, HelloError, Introduction, decode_with_more, encode, peer_of};
+use super::handshake::{HOSTS, Hello, HelloError, Introduction, decode, encode, peer_of};
 use super::tcp::who_is::AskError;
 use super::{
     Inquiry, LARGEST_WAITING, PeerTransport, RECEIVED_BYTES_MAX, REPORT_BYTES_MAX, TransportEvent,
@@ -181,7 +181,7 @@ pub(crate) struct CustomTransport {
     /// The address of this node in the configuration.
     address: String,
     addresses: VecMap<Member, Addresses>,
-    /// The frame that follows the identity in answers, or nothing. Earlier releases do not read it.
+    /// The frame that follows the identity in answers, or nothing.
     report: Bytes,
     transport: Box<dyn Transport>,
     letters: Inbox<Arrival>,
@@ -250,7 +250,7 @@ impl CustomTransport {
             Ok(frame) => frame.ok_or_else(|| "truncated letter".to_string()),
             Err(error) => Err(error.to_string()),
         };
-        let head = decode_with_more(&next(HEAD_BYTES_MAX)?);
+        let head = decode(&next(HEAD_BYTES_MAX)?);
         let (head, versions) = head.map_err(|error| error.to_string())?;
         match head {
             Head::Message(_) if self.is_host() => {
@@ -290,6 +290,7 @@ impl CustomTransport {
             let refusal = match error {
                 HelloError::Cluster { .. } => Refusal::Foreign,
                 HelloError::Misaddressed { .. } => Refusal::Misaddressed,
+                HelloError::Outdated { .. } => Refusal::Outdated,
                 HelloError::NotAPeer
                 | HelloError::Encrypted
                 | HelloError::Version { .. }

@@ -1,7 +1,7 @@
 //! The first frame on a connection between nodes: their identities and format versions.
 
 use bytes::Buf;
-use raft_core::codec::{CODEC_ID, FORMAT_MINOR, FORMAT_VERSION};
+use raft_core::codec::{CODEC_ID, FORMAT_MINOR, FORMAT_VERSION, UPGRADE_ADVICE};
 use raft_core::{Boot, ClusterId, GroupId, Identity, Member, NodeId, StorageId, Versions};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -11,10 +11,8 @@ use crate::base::advice::Advised;
 const MAGIC: [u8; 8] = *b"raft-tcp";
 /// The start of the body of a frame with an opaque message. Like [`MAGIC`], it is too high for the length of an envelope.
 pub(super) const OPAQUE: [u8; 8] = *b"raft-opq";
-/// The first minor version of the format that has fragments.
-const FRAGMENTS_MINOR: u16 = 5;
-/// The first one that has bundles.
-const BUNDLES_MINOR: u16 = 6;
+/// The lowest minor version of the format that a peer may have: that of the last release.
+const MINOR_MIN: u16 = 6;
 
 /// The group in the hello of a host with many groups. Servers and hosts therefore refuse each other.
 pub(super) const HOSTS: GroupId = GroupId(u64::MAX);
@@ -67,15 +65,14 @@ pub struct Hello {
     pub address: String,
 }
 
-/// The situation of a dialer, which follows its opening. Nodes with minor format version 0 send none.
+/// The situation of a dialer, which follows its opening.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Situation {
     /// The port on which it listens for peers.
     pub(crate) port: u16,
     /// Whether it is stopping.
     pub(crate) is_stopping: bool,
-    /// Whether it takes opaque messages. Since minor version 3.
-    #[serde(skip)]
+    /// Whether it takes opaque messages.
     pub(crate) takes_opaque: bool,
 }
 
@@ -86,7 +83,7 @@ pub struct Introduction {
     pub identity: Identity,
     /// The boot of the node.
     pub boot: Boot,
-    /// The versions of commands that its program knows. Nodes with minor format version 0 do not tell them.
+    /// The versions of commands that its program knows. They are encoded after the other words.
     #[serde(skip)]
     pub versions: Versions,
 }
@@ -114,6 +111,14 @@ pub enum HelloError {
         minor: u16,
         /// The id of its codec.
         codec: u8,
+    },
+    /// The other node runs a release that is too old.
+    #[error(
+        "format {FORMAT_VERSION}.{minor}, expected at least {FORMAT_VERSION}.{MINOR_MIN}: {UPGRADE_ADVICE}"
+    )]
+    Outdated {
+        /// Its minor format version.
+        minor: u16,
     },
     /// The hello cannot be decoded.
     #[error("invalid hello: {0}")]
@@ -175,17 +180,12 @@ impl Opening {
 
     /// Encodes the opening of a dialer in this situation.
     pub(crate) fn encode_with(&self, situation: Situation) -> Vec<u8> {
-        encode(&(self, situation, situation.takes_opaque))
+        encode(&(self, situation))
     }
 
     /// Decodes an opening and the situation of the dialer.
     pub(crate) fn decode(bytes: &[u8]) -> Result<(Self, Situation), HelloError> {
-        if open(bytes)?.0 < 3 {
-            return decode_with_more(bytes);
-        }
-        let (opening, mut situation, takes_opaque): (Self, Situation, bool) = decode(bytes)?;
-        situation.takes_opaque = takes_opaque;
-        Ok((opening, situation))
+        decode(bytes)
     }
 
     /// Returns whether a frame's body is an opening. Messages never start with the magic number: as a length it would
@@ -203,7 +203,7 @@ impl Introduction {
 
     /// Decodes an introduction.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, HelloError> {
-        let (introduction, versions) = decode_with_more(bytes)?;
+        let (introduction, versions) = decode(bytes)?;
         Ok(Self {
             versions,
             ..introduction
@@ -239,6 +239,9 @@ fn open(bytes: &[u8]) -> Result<(u16, &[u8]), HelloError> {
             codec,
         });
     }
+    if minor < MINOR_MIN {
+        return Err(HelloError::Outdated { minor });
+    }
     Ok((minor, rest))
 }
 
@@ -256,29 +259,9 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, HelloError>
     }
 }
 
-/// Decodes words after which others follow, unless the sender uses minor version 0.
-pub(super) fn decode_with_more<T: DeserializeOwned, M: DeserializeOwned + Default>(
-    bytes: &[u8],
-) -> Result<(T, M), HelloError> {
-    match open(bytes)? {
-        (0, _) => Ok((decode(bytes)?, M::default())),
-        _ => decode(bytes),
-    }
-}
-
 /// Returns whether the sender uses a later minor version, whose messages may be unknown here.
 pub(super) fn is_of_later_version(bytes: &[u8]) -> bool {
     open(bytes).is_ok_and(|(minor, _)| minor > FORMAT_MINOR)
-}
-
-/// Returns whether the sender can reassemble fragments.
-pub(super) fn takes_fragments(bytes: &[u8]) -> bool {
-    open(bytes).is_ok_and(|(minor, _)| minor >= FRAGMENTS_MINOR)
-}
-
-/// Returns whether the sender can read bundles.
-pub(super) fn takes_bundles(bytes: &[u8]) -> bool {
-    open(bytes).is_ok_and(|(minor, _)| minor >= BUNDLES_MINOR)
 }
 
 impl Hello {
@@ -361,30 +344,18 @@ mod tests {
         assert_eq!(Introduction::decode(&bytes), Ok(introduction));
     }
 
-    /// Nodes of the first release send no versions, and ignore them.
     #[test]
-    fn an_introduction_of_minor_version_0_has_no_versions() {
-        let introduction = introduction(Versions::default());
-        let mut bytes = encode(&introduction);
-        bytes[10] = 0;
-        assert_eq!(Introduction::decode(&bytes), Ok(introduction));
-    }
-
-    /// Nodes of the first release do not tell their situation, and ignore it.
-    #[test]
-    fn an_opening_of_minor_version_0_is_accepted() {
-        let opening = Opening::Peer(hello(7, NODE));
-        let mut bytes = encode(&opening);
-        bytes[10] = 0;
-        assert_eq!(Opening::decode(&bytes), Ok((opening, Situation::default())));
-    }
-
-    #[test]
-    fn a_node_of_minor_version_2_takes_no_opaque_messages() {
-        let opening = Opening::Peer(hello(7, NODE));
-        let mut bytes = encode(&(&opening, Situation::default()));
-        bytes[10] = 2;
-        assert_eq!(Opening::decode(&bytes), Ok((opening, Situation::default())));
+    fn greetings_of_an_outdated_format_are_refused_with_advice() {
+        let mut opening = Opening::Peer(hello(7, NODE)).encode();
+        let mut introduction = introduction(Versions::default()).encode();
+        for minor in 0..6 {
+            opening[10] = minor;
+            introduction[10] = minor;
+            let refusal = Opening::decode(&opening).unwrap_err();
+            assert_eq!(Introduction::decode(&introduction).unwrap_err(), refusal);
+            let expected = format!("format 1.{minor}, expected at least 1.6: {UPGRADE_ADVICE}");
+            assert_eq!(refusal.to_string(), expected);
+        }
     }
 
     #[test]

@@ -9,9 +9,8 @@ use crate::types::{Span, Time};
 
 use super::own_health::HANDOVER_TIMEOUTS;
 
-/// Reports of its priority after which a follower goes idle without a confirmation. Leaders of
-/// release 0.1.0 send none, and thousands of groups must not keep their heartbeats throughout an
-/// upgrade.
+/// Reports of its priority after which a follower goes idle without a confirmation. A leader of
+/// priority 0 cannot confirm a higher one, and a learner would keep its group awake for ever.
 const REPORTS_MAX: u8 = 20;
 
 /// The part of a follower's suitability as a leader that only the follower knows.

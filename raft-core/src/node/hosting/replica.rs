@@ -13,8 +13,8 @@ use crate::types::{ClusterId, EntryId, Identity, Index, Member, StorageId, Term,
 /// A fact that only the replica or its host knows.
 #[derive(Debug)]
 pub(crate) enum Notice {
-    /// Another replica sent a message that no correct replica sends.
-    Malformed(Member),
+    /// The replica refused a message of another one.
+    RefusedFrom(Member, Refusal),
     /// The driver refused a message.
     Refused(Refusal),
     /// A peer asked for a new part of a snapshot, which is progress.
@@ -89,7 +89,7 @@ pub(crate) fn unanswered_after(node: &Node) -> Option<Index> {
 impl Node {
     pub(crate) fn notify(&mut self, notice: Notice) {
         match notice {
-            Notice::Malformed(from) => self.refuse(from, Refusal::Malformed),
+            Notice::RefusedFrom(from, refusal) => self.refuse(from, refusal),
             Notice::Refused(refusal) => _ = self.diagnostics.make_mut().count_refusal(refusal),
             Notice::Fetching(member) => {
                 if let Some(peer) = self.role.peer_mut(member)

@@ -1,7 +1,6 @@
 //! A leader's questions whether the voters of a change can serve (`health/readiness.rs`).
 //!
-//! Earlier versions drop the question. A member that keeps answering heartbeats, but no question,
-//! counts as ready: it is judged by its log alone.
+//! A member that gives no answer is never promoted: its log alone says nothing of its state machine.
 //!
 //! Invariant: an answer counts only for the boot that gave it, and only if it belongs to a question
 //! of this change.
@@ -16,12 +15,6 @@ use crate::node::parts::leader_view::LeaderView;
 use crate::node::parts::progress::ProgressState;
 use crate::types::collections::VecMap;
 use crate::types::{Boot, Index, Member, Time};
-
-/// The questions that a member has to ignore, while other messages of it arrive, before it counts
-/// as an earlier version. If a quarter of all messages is lost, that is wrong twice in a million.
-const IGNORED_MIN: u8 = 16;
-/// The election timeouts for which it has to do so, because answers may only be late.
-const IGNORED_TIMEOUTS: u64 = 4;
 
 /// The questions of one change, and their answers.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
@@ -41,8 +34,6 @@ struct Asked {
     /// The stamps of the first and of the latest question.
     first: Time,
     latest: Time,
-    /// The questions after which it has sent other messages.
-    ignored: u8,
     /// The answer with the latest stamp.
     answer: Option<(Time, Readiness)>,
 }
@@ -94,17 +85,12 @@ impl Inquiry {
                 .filter(|asked| asked.boot == boot)
             {
                 Some(asked) if now < asked.latest + view.options.heartbeat_interval => continue,
-                Some(asked) => {
-                    let was_heard = peer.last_contact >= asked.latest;
-                    asked.ignored = asked.ignored.saturating_add(was_heard.into());
-                    asked.latest = now;
-                }
+                Some(asked) => asked.latest = now,
                 None => {
                     let asked = Asked {
                         boot,
                         first: now,
                         latest: now,
-                        ignored: 0,
                         answer: None,
                     };
                     self.asked.insert(*member, asked);
@@ -168,13 +154,7 @@ impl Inquiry {
         }
         let boot = view.peer(member)?.boot?;
         let asked = self.asked.get(&member).filter(|asked| asked.boot == boot)?;
-        if let Some((_, readiness)) = asked.answer {
-            return Some(readiness);
-        }
-        let patience = view.options.election_timeout.times(IGNORED_TIMEOUTS);
-        let is_earlier_version =
-            asked.ignored >= IGNORED_MIN && asked.latest >= asked.first + patience;
-        is_earlier_version.then_some(Readiness::Ready)
+        asked.answer.map(|(_, readiness)| readiness)
     }
 
     /// Returns whether the change only removes voters that do not serve anyway. The group is then

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::membership::change::{ChangeRefusal, Laggards, MEMBERS_MAX, MembershipChange};
 use crate::membership::configuration::Configuration;
-use crate::membership::versions::{SESSION_ENDS, Versions};
+use crate::membership::versions::Versions;
 use crate::message::Control;
 use crate::node::parts::leader_view::LeaderView;
 use crate::types::collections::VecMap;
@@ -226,13 +226,11 @@ impl Survey {
         }
         let is_expired = view.now >= self.until;
         let versions = Versions { records, ..wanted };
-        // Releases before 951e40cc make no agreement on version 0, and it would allow nothing new.
-        let is_useless = versions == agreed || versions.commands == 0 && records < SESSION_ENDS;
         match Laggards::new(&lacking) {
             Some(_) if silent && !is_expired => SurveyOutcome::Pending,
             Some(laggards) => SurveyOutcome::Outdated(laggards),
             None if is_expired => SurveyOutcome::Expired(self.commands),
-            None if is_useless => SurveyOutcome::Unchanged,
+            None if versions == agreed => SurveyOutcome::Unchanged,
             None => SurveyOutcome::Agreed(versions),
         }
     }

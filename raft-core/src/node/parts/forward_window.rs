@@ -17,11 +17,6 @@ pub(crate) struct ForwardWindow {
 }
 
 impl ForwardWindow {
-    /// Returns whether the number before the largest one is missing.
-    pub(crate) const fn has_gap(&self) -> bool {
-        self.seen & 0b10 == 0
-    }
-
     /// Records a number. Returns true if it is new.
     pub(crate) fn accept(&mut self, number: u64) -> bool {
         if number >= self.next {

@@ -43,18 +43,10 @@ pub(crate) fn check_numbers(
             | Body::ForwardReadReply { .. }
             | Body::ForwardControlReply { .. }
     );
-    if replies && !is_reply_to(envelope, receiver) {
+    if replies && !ForwardSession::decode(envelope.session).is_of(receiver) {
         return Err(Refusal::StaleSession);
     }
     Ok(())
-}
-
-/// Returns whether a reply has an epoch of this run of its receiver.
-#[inline]
-fn is_reply_to(reply: &Envelope, receiver: Forwarder) -> bool {
-    let session = ForwardSession::decode(reply.session);
-    let is_control = matches!(reply.body, Body::ForwardControlReply { .. });
-    session.is_of(receiver) || (is_control && session.is_of(receiver.without_seed()))
 }
 
 /// Returns whether the `found` term is further ahead than that of any correct node. A new store has

@@ -12,7 +12,7 @@ use crate::message::{Body, DiskHealth, Envelope, Session};
 use crate::types::{Boot, Index, Round, Span, Term};
 
 /// A member's report of its disk to members that do not lead. It travels as the reply to no
-/// heartbeat, which the first release ignores.
+/// heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DiskReport(pub(crate) DiskHealth);
 
@@ -50,14 +50,6 @@ pub(crate) struct Forwarder {
     pub(crate) seed: u64,
 }
 
-impl Forwarder {
-    /// Returns the sender of repeated control requests. A leader of release 9b253b3 recognises a
-    /// repetition only with the epoch 0.
-    pub(crate) const fn without_seed(self) -> Self {
-        Self { seed: 0, ..self }
-    }
-}
-
 /// The session of a message that a node forwards to its leader, and of the reply.
 ///
 /// The numbers of a boot begin 2^32 above those of the boot before. A long boot reaches the numbers
@@ -70,7 +62,7 @@ pub(crate) struct ForwardSession {
     epoch: u64,
     number: u64,
     pub(crate) mark: Mark,
-    /// `None` in other messages than proposals, and in those of releases before 0.1.2.
+    /// `None` in other messages than proposals.
     pub(crate) sequence: Option<Sequence>,
 }
 

@@ -24,6 +24,8 @@ pub struct Refused {
     pub second_leader: u64,
     /// Appends that arrived while too many bytes waited for the disk, or while it was full.
     pub undurable: u64,
+    /// Messages of a release that is too old.
+    pub outdated: u64,
     /// Completions of the log lane from another boot of this node.
     pub stale_completions: u64,
 }
@@ -41,7 +43,7 @@ impl Refused {
     /// `Status::disk`.
     #[must_use]
     pub const fn unexpected(&self) -> u64 {
-        self.foreign + self.misaddressed + self.malformed + self.second_leader
+        self.foreign + self.misaddressed + self.malformed + self.second_leader + self.outdated
     }
 
     pub(super) const fn none() -> Self {
@@ -53,6 +55,7 @@ impl Refused {
             malformed: 0,
             second_leader: 0,
             undurable: 0,
+            outdated: 0,
             stale_completions: 0,
         }
     }
@@ -67,6 +70,7 @@ impl Refused {
             Refusal::Malformed => &mut self.malformed,
             Refusal::SecondLeader => &mut self.second_leader,
             Refusal::Undurable => &mut self.undurable,
+            Refusal::Outdated => &mut self.outdated,
         };
         *counter += 1;
         *counter

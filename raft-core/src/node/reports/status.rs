@@ -143,8 +143,7 @@ impl<'a> Status<'a> {
     }
 
     /// Returns the other members whose disk is full, as far as this node knows. A leader knows it
-    /// of all that answer it; the others are told by these members, unless those run the first
-    /// release of 0.1.0.
+    /// of all that answer it; the others are told by these members.
     pub fn full_disks(&self) -> impl Iterator<Item = Member> + 'a {
         let now = self.now;
         let found = self.contacts();

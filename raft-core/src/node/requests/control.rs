@@ -81,7 +81,7 @@ impl Node {
             .leader()
             .filter(|_| self.log.configuration().contains(self.me()));
         let next = self.now + self.options.overdue_after();
-        let sender = forwarder(self).without_seed();
+        let sender = forwarder(self);
         let Some(cold) = self.cold.existing_mut() else {
             return;
         };
@@ -120,8 +120,7 @@ impl Node {
     /// is marked as repeated, because the network may duplicate messages, too.
     ///
     /// The reply has the epoch of the first message. After a rollback, the sender may use the number
-    /// for another request. It then refuses the reply, unless the first message to arrive was a
-    /// repetition, which has no seed.
+    /// for another request. It then refuses the reply, because its seed has changed.
     fn answer_again(&mut self, origin: Member, session: Session) {
         if ForwardSession::decode(session).mark != Mark::Repeated {
             return;

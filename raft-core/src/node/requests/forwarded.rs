@@ -52,11 +52,14 @@ impl Node {
         envelope: &Envelope,
         content: Forwarded<'_>,
     ) {
+        let origin = envelope.from.member;
+        let session = envelope.session;
+        if ForwardSession::decode(session).sequence.is_none() {
+            return self.refuse(origin, Refusal::Outdated);
+        }
         if !self.can_answer_forwarded(envelope) {
             return;
         }
-        let origin = envelope.from.member;
-        let session = envelope.session;
         let incoming = &mut self.counters.get_or_insert_default().incoming;
         let arrival = incoming.accept_proposals(envelope);
         if arrival == Arrival::Old {

@@ -168,10 +168,6 @@ impl Node {
         }
         let outgoing = &self.cold.outgoing;
         let asked = outgoing.asked(Kind::Proposals, envelope.from.member, session);
-        // Leaders of earlier releases also answer a gap probe.
-        if outcomes.is_empty() && asked.is_none() {
-            return;
-        }
         let after = asked.map_or(Index(0), |sent| sent.after);
         let fits = |count| count == outcomes.len() && are_ascending(after, outcomes);
         let Some(sent) = self.take_answered(Kind::Proposals, envelope, fits) else {

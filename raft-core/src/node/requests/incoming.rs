@@ -1,9 +1,8 @@
 //! The leader's side of forwarding: the messages that it has accepted, answered, or holds.
 //!
-//! Invariant: a forwarded message is accepted at most once. Proposals in a sequence are accepted
-//! only in the order of their numbers.
+//! Invariant: a forwarded message is accepted at most once. Proposals are accepted only in the
+//! order of their numbers.
 
-use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
@@ -64,9 +63,7 @@ struct Proposer {
 /// The numbers of the messages that were accepted from one member.
 #[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
 struct Order {
-    /// The messages of a release before 0.1.2, which repeats none. They may come in any order.
-    window: Option<Box<ForwardWindow>>,
-    /// The last message of a sequence.
+    /// The last accepted message.
     accepted: u64,
     /// The last pass in which a probe has shown a gap, until another message is accepted.
     lossy_pass: Option<u8>,
@@ -78,9 +75,9 @@ impl Order {
     fn accept(&mut self, session: Session, awaits_gaps: bool) -> Arrival {
         let number = session.counter;
         let ForwardSession { mark, sequence, .. } = ForwardSession::decode(session);
+        // The node refuses a message without a sequence.
         let Some(Sequence { previous, .. }) = sequence else {
-            let is_new = self.window.get_or_insert_default().accept(number);
-            return if is_new { Arrival::New } else { Arrival::Old };
+            return Arrival::Old;
         };
         let accepted = self.accepted;
         // A message that seems to be missing may have been accepted before the rollback.
@@ -160,14 +157,13 @@ impl Incoming {
             return false;
         };
         let Some(Sequence { pass, .. }) = ForwardSession::decode(probe.session).sequence else {
-            let window = order.window.as_deref();
-            return arrival == Arrival::New && window.is_some_and(ForwardWindow::has_gap);
+            return false;
         };
         // On a slow link, several probes arrive before the repetition that the first has caused.
         matches!(arrival, Arrival::Early { .. }) && order.lossy_pass.replace(pass) != Some(pass)
     }
 
-    /// Keeps the reply to a message with proposals, if its sender can ask for it again.
+    /// Keeps the reply to a message with proposals, because its sender may ask for it again.
     pub(in crate::node) fn note_reply(
         &mut self,
         to: Member,
@@ -175,9 +171,7 @@ impl Incoming {
         outcomes: &[ForwardOutcome],
         options: &Options,
     ) {
-        if ForwardSession::decode(session).sequence.is_some()
-            && let Some((_, Proposer { replies, .. })) = self.proposals.0.get_mut(to)
-        {
+        if let Some((_, Proposer { replies, .. })) = self.proposals.0.get_mut(to) {
             replies.keep(session, outcomes, options.requests_max as usize);
         }
     }

@@ -3,8 +3,8 @@
 //! Read first: "Lost proposals" on the page on the peer protocol. `incoming.rs` has the leader's
 //! side.
 //!
-//! Invariant: a message is repeated only after a receipt of its leader in its term. Leaders that
-//! accept messages out of order send none, so no repetition overtakes a later message.
+//! Invariant: a message is repeated only after a receipt of its leader in its term. That leader
+//! accepts messages only in order, so no repetition overtakes a later message.
 
 use alloc::vec::Vec;
 

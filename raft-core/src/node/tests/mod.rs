@@ -126,7 +126,10 @@ fn foreign_messages_and_messages_to_a_halted_node_are_refused() {
     foreign.from.cluster = ClusterId(2);
     assert!(node.admits(&own));
     assert!(!node.admits(&foreign));
-    node.notify(Notice::Malformed(own.from.member));
+    node.notify(Notice::RefusedFrom(
+        own.from.member,
+        crate::Refusal::Malformed,
+    ));
     let refused = node.status().refused;
     assert_eq!((refused.foreign, refused.malformed), (1, 1));
     let input = Input::StorageFailed;

@@ -162,7 +162,7 @@ impl<S: StateMachine> Executor<S> {
         if self.agreed != Versions::default() {
             bytes.extend_from_slice(&self.agreed.to_bytes());
         }
-        // Earlier releases cannot read it.
+        // `Kept::decode` expects it only after this agreement.
         if self.agreed.records >= CLUSTER_NAMES {
             origin.put(&mut bytes);
         }

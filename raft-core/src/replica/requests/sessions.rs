@@ -104,9 +104,8 @@ impl<S: StateMachine> Replica<S> {
     /// Ends a session that its client no longer needs, and frees its replies. A later [`Replica::drain`] returns
     /// [`Output::Registered`] or an error. The request can be repeated.
     ///
-    /// The first two releases of 0.1.0 do not know this kind of entry. So until the members have
-    /// [agreed](Replica::agree_version) with a later release, the call returns `false` and has no output, and
-    /// the session ends after `Options::session_timeout`.
+    /// Until the members have [agreed](Replica::agree_version) on this kind of entry, the call returns
+    /// `false` and has no output, and the session ends after `Options::session_timeout`.
     pub fn end_session(&mut self, at: Time, request: RequestId, session: SessionId) -> bool {
         let is_agreed = self.agreed.versions.records >= SESSION_ENDS;
         if is_agreed {

@@ -24,9 +24,6 @@ const SILENT_TIMEOUTS: u64 = 4;
 const STORE_TIMEOUTS: u64 = 3;
 /// Limit for the length of a part; no node sends longer ones.
 const PART_BYTES_MAX: u64 = 8 << 20;
-/// The most requests to a source of an earlier version. With its default options, it drops further
-/// ones, and each would be repeated only after a timeout.
-const FIXED_PARTS_MAX: u32 = 16;
 
 /// Progress of a snapshot that this node is receiving.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,7 +81,8 @@ enum Stage {
 struct Parts {
     id: EntryId,
     total: u64,
-    lengths: Lengths,
+    /// The longest part that the source sends, once a reply was shorter than its request.
+    source_limit: Option<u64>,
     /// The store has written everything before this offset.
     written: u64,
     /// Everything before this offset has been passed to the store.
@@ -93,49 +91,6 @@ struct Parts {
     next: u64,
     /// The parts between `handed` and `next`, without gaps.
     open: VecMap<u64, Open>,
-}
-
-/// The lengths of parts that a source sends, as far as its replies have shown.
-#[derive(Clone, Copy, Debug)]
-enum Lengths {
-    AsRequested,
-    /// Its own limit is lower than a request was.
-    UpTo(u64),
-    /// It runs an earlier version, and ignores the length in a request.
-    Fixed(u64),
-}
-
-impl Lengths {
-    /// Returns the lengths after a part of `found` bytes that differs from its request.
-    const fn after(self, wanted: u64, found: u64) -> Self {
-        if found > wanted || matches!(self, Self::Fixed(_)) {
-            Self::Fixed(found)
-        } else {
-            Self::UpTo(found)
-        }
-    }
-
-    const fn longest(self, options: &Options) -> u64 {
-        match self {
-            Self::AsRequested => options.snapshot_chunk_bytes,
-            Self::UpTo(length) | Self::Fixed(length) => length,
-        }
-    }
-
-    /// Returns the length of the next part.
-    fn next(self, flow: &Flow, options: &Options) -> u64 {
-        match self {
-            Self::AsRequested | Self::UpTo(_) => flow.part_bytes(self.longest(options)),
-            Self::Fixed(length) => length,
-        }
-    }
-
-    fn requests_max(self, options: &Options) -> usize {
-        match self {
-            Self::AsRequested | Self::UpTo(_) => options.snapshot_chunks_max as usize,
-            Self::Fixed(_) => options.snapshot_chunks_max.min(FIXED_PARTS_MAX) as usize,
-        }
-    }
 }
 
 /// A part that was requested.
@@ -206,7 +161,7 @@ impl Fetch {
         {
             // The new source has not received any requests, and its parts may have a different length.
             parts.forget_open();
-            parts.lengths = Lengths::AsRequested;
+            parts.source_limit = None;
         }
         self.source = source;
     }
@@ -292,7 +247,7 @@ impl Fetch {
     }
 
     /// Returns whether the request for this offset was replaced by one for another length. The
-    /// reply to the first would look like that of a source that ignores lengths.
+    /// reply to the first would not fit the present request.
     pub(super) fn has_asked_again(&self, offset: u64, earlier_length: u64) -> bool {
         let Stage::Receiving(parts) = &self.stage else {
             return false;
@@ -320,24 +275,19 @@ impl Fetch {
                 if id.index < self.at_least.index {
                     return Taken::Malformed;
                 }
-                let wanted = first_length(options);
-                let lengths = if length == wanted {
-                    Lengths::AsRequested
-                } else {
-                    Lengths::AsRequested.after(wanted, length)
-                };
+                let source_limit = (length < first_length(options)).then_some(length);
                 let arrival = Arrival {
                     length,
                     took: now - self.heard,
                     was_alone: true,
                 };
-                self.flow
-                    .arrived(arrival, lengths.longest(options), options);
+                let longest = source_limit.unwrap_or(options.snapshot_chunk_bytes);
+                self.flow.arrived(arrival, longest, options);
                 self.heard = now;
                 self.stage = Stage::Beginning(Parts {
                     id,
                     total,
-                    lengths,
+                    source_limit,
                     written: 0,
                     handed: 0,
                     next: length,
@@ -354,8 +304,7 @@ impl Fetch {
                 let Some(arrival) = parts.take(now, offset, bytes) else {
                     return Taken::No;
                 };
-                self.flow
-                    .arrived(arrival, parts.lengths.longest(options), options);
+                self.flow.arrived(arrival, parts.longest(options), options);
                 self.heard = now;
                 Taken::Yes
             }
@@ -487,10 +436,15 @@ impl Fetch {
 
 /// Returns the length of the first part, which is requested before anything is known of the link.
 fn first_length(options: &Options) -> u64 {
-    Lengths::AsRequested.next(&Flow::new(), options)
+    Flow::new().part_bytes(options.snapshot_chunk_bytes)
 }
 
 impl Parts {
+    /// Returns the length of the longest part to request.
+    fn longest(&self, options: &Options) -> u64 {
+        self.source_limit.unwrap_or(options.snapshot_chunk_bytes)
+    }
+
     fn forget_open(&mut self) {
         self.open.clear();
         self.next = self.handed;
@@ -512,12 +466,13 @@ impl Parts {
     /// Returns the length of the next part, if it may be requested. The window limits the parts on
     /// their way. Those that the store has not written yet have a limit, too.
     fn next_length(&self, flow: &Flow, options: &Options) -> Option<u64> {
-        let length = self.lengths.next(flow, options).min(self.total - self.next);
+        let longest = self.longest(options);
+        let length = flow.part_bytes(longest).min(self.total - self.next);
         let awaited_bytes: u64 = self.awaited().map(|(length, _)| length).sum();
         let fits_window = awaited_bytes == 0 || awaited_bytes + length <= flow.window;
 
-        let requests_max = self.lengths.requests_max(options);
-        let allowed_bytes = self.lengths.longest(options) * requests_max as u64;
+        let requests_max = options.snapshot_chunks_max as usize;
+        let allowed_bytes = longest * requests_max as u64;
         let unwritten_max = flow.unwritten_bytes_max().min(allowed_bytes);
         let has_room =
             self.next - self.written < unwritten_max && self.awaited().count() < requests_max;
@@ -576,11 +531,13 @@ impl Parts {
             return None;
         };
         let found = bytes.len() as u64;
-        if found != wanted {
-            // The later requests leave gaps or overlap, so everything after this part is requested
-            // again.
+        if found > wanted {
+            return None;
+        }
+        if found < wanted {
+            // The later requests leave gaps, so everything after this part is requested again.
             self.open.retain(|start, _| *start < offset);
-            self.lengths = self.lengths.after(wanted, found);
+            self.source_limit = Some(found);
             self.next = offset + found;
         }
         self.open.insert(offset, Open::Here(bytes));

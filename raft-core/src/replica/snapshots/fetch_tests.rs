@@ -122,7 +122,7 @@ properties! {
     /// limit.
     fn a_file_arrives_complete_despite_lost_replies(length: u16, stride: u8, has: u16, luck: Vec<bool>) -> bool {
         let length = u64::from(length % 2_000) + 1;
-        let stride = u64::from(stride) + 1;
+        let stride = u64::from(stride) % options().snapshot_chunk_bytes + 1;
         let has = u64::from(has) % (length + 1);
         let file = file(length);
         let mut fetch = begin(&options(), &file, stride, has);
@@ -310,25 +310,13 @@ fn shorter_parts_than_expected_cause_requests_for_the_gaps() {
     assert_eq!(questions(&mut fetch, 1), [44, 48, 52]);
 }
 
-/// A source of an earlier version sends parts of its own length, and reads at most 16 at once.
 #[test]
-fn a_source_that_ignores_lengths_is_asked_for_few_parts_of_its_own_length() {
-    let options = Options {
-        snapshot_chunks_max: 64,
-        ..options()
-    };
-    let file = file(10_000);
-    let mut fetch = begin(&options, &file, 10, 0);
-    let requests = |fetch: &mut Fetch| {
-        fetch.flow.window = 10_000;
-        let asked = core::iter::from_fn(|| fetch.question(Time(1), &options));
-        Vec::from_iter(asked.map(|request| (request.offset, request.length)))
-    };
-    assert_eq!(requests(&mut fetch).len(), 63);
-    assert_eq!(reply(&mut fetch, 1, &file, 25, 10), Taken::Yes);
-    let expected = (0..15).map(|number| (35 + 25 * number, 25));
-    assert_eq!(requests(&mut fetch), Vec::from_iter(expected));
-    assert!(fetch.has_asked_again(60, 10) && !fetch.has_asked_again(60, 25));
+fn the_reply_to_a_request_that_was_replaced_is_recognized() {
+    let (file, mut fetch) = requested(100, 40, &[40, 50, 60, 70]);
+    assert_eq!(reply(&mut fetch, 1, &file, 5, 40), Taken::Yes);
+    assert_eq!(questions(&mut fetch, 1), [45, 50, 55]);
+    assert!(fetch.has_asked_again(50, 10) && !fetch.has_asked_again(50, 5));
+    assert_eq!(reply(&mut fetch, 1, &file, 10, 50), Taken::No);
 }
 
 /// The last part is shorter than the others, which must not reduce the length of later requests.

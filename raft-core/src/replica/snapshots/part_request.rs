@@ -1,7 +1,6 @@
 //! The request for a part of a snapshot, with the length that the receiver wants.
 //!
-//! `Body::FetchSnapshot` has no field for a length, so it travels in the session. A source of an
-//! earlier version only echoes the session, and sends a part of its own length. The carrier of
+//! `Body::FetchSnapshot` has no field for a length, so it travels in the session. The carrier of
 //! extensions does not suit: the first request has to be small already, and a separate message with
 //! the length could be lost or overtaken.
 
@@ -36,7 +35,7 @@ impl PartRequest {
     }
 }
 
-/// Returns the length that a request with this session asks for. Earlier versions name none.
-pub(super) fn wanted_length(session: Session) -> Option<u64> {
-    Some(session.added.0).filter(|length| *length > 0)
+/// Returns the length that a request with this session asks for.
+pub(super) const fn wanted_length(session: Session) -> u64 {
+    session.added.0
 }

@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use crate::action::Refusal;
 use crate::event::Input;
 use crate::message::{Body, Envelope, Session};
 use crate::node::Node;
@@ -157,6 +158,9 @@ impl<S: StateMachine> Replica<S> {
     }
 
     fn serve(&mut self, asked: Asked, session: Session, offset: u64) {
+        if wanted_length(session) == 0 {
+            return self.node.refuse(asked.from, Refusal::Outdated);
+        }
         self.end_foreign_transfers();
         let latest = self.node.snapshots().durable();
         let damaged = asked.id.or(latest).filter(|id| self.is_damaged(*id));
@@ -180,7 +184,7 @@ impl<S: StateMachine> Replica<S> {
                     session,
                     id,
                     offset,
-                    bytes_max: wanted_length(session).map_or(longest, |length| length.min(longest)),
+                    bytes_max: wanted_length(session).min(longest),
                 }));
             }
             Served::Missing => self.node.say(asked.from, session, Body::NoSnapshot),
@@ -266,7 +270,11 @@ impl<S: StateMachine> Replica<S> {
         let Some(fetch) = &mut self.transfer.fetch else {
             return;
         };
-        if wanted_length(session).is_some_and(|length| fetch.has_asked_again(offset, length)) {
+        let wanted = wanted_length(session);
+        if bytes.len() as u64 > wanted {
+            return self.node.refuse(fetch.source, Refusal::Outdated);
+        }
+        if fetch.has_asked_again(offset, wanted) {
             return;
         }
         match fetch.take((self.now, &self.options), id, offset, total, bytes.clone()) {
@@ -275,7 +283,7 @@ impl<S: StateMachine> Replica<S> {
                 self.begun.push(Output::BeginReceive { id, total });
             }
             Taken::Yes | Taken::No => {}
-            Taken::Malformed => self.node.refuse_malformed(fetch.source),
+            Taken::Malformed => self.node.refuse(fetch.source, Refusal::Malformed),
         }
     }
 

@@ -1,6 +1,6 @@
 //! The reserve: zero-filled files that become segments when the disk has no space for new ones.
 //!
-//! Free space is no reserve, because snapshots and other programs take it. Earlier releases ignore these files.
+//! Free space is no reserve, because snapshots and other programs take it.
 //!
 //! Both kinds of log use it in two steps: `choose` opens a file, and `take` renames it to the *spare*, the file of the next segment.
 //! [`Room`] is the class of a record: `Whole` and `Scarce` may take no file, `Carried` (commands that hold up an urgent entry) the

@@ -89,7 +89,6 @@ fn a_command_on_a_failed_connection_is_repeated_on_the_next_one() {
     check_all_applied(&world, &requests);
 }
 
-/// Releases before 0.1.2 accept messages in any order, and send no receipts.
 #[test]
 fn nothing_is_repeated_without_a_receipt() {
     let mut world = World::new(3);

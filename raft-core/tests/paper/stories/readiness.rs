@@ -329,22 +329,15 @@ fn a_change_ends_even_if_a_silent_member_keeps_restarting() {
     assert_eq!(net.outcomes[&request], refusal(2));
 }
 
-/// An earlier version drops the questions.
+/// Regression: after 16 questions without an answer, a member that was still loading became a voter.
 #[test]
-fn a_member_that_never_answers_is_judged_by_its_log() {
-    let mut net = Net::led(1);
+fn a_member_that_never_answers_is_not_promoted() {
+    let mut options = Options::default();
+    (options.catch_up_timeout, options.catch_up_rounds) = (ms(2_000), 3);
+    let mut net = Net::stopped(1, options).begun();
     net.lose(|_, _, body| is_carrier(body));
     net.start_blank(2);
-    net.slow_restore.insert(2);
-    let began = net.now;
-    net.changed(1, [add_voter(2)]);
-    assert!(net.now - began < ms(6_000));
-}
-
-#[test]
-fn a_member_that_has_answered_once_is_never_taken_for_an_earlier_version() {
-    let (mut net, _) = adding_a_voter_that_loads();
-    net.lose(|_, _, body| is_carrier(body));
-    net.pass(ms(60_000));
+    let request = net.change(1, [add_voter(2)]);
+    assert_eq!(net.outcome(request), refusal(2));
     assert_eq!(net.voters(1), [1]);
 }

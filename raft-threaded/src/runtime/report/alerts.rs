@@ -138,7 +138,8 @@ pub(crate) fn urgency(alert: &Alert) -> Level {
             Refusal::Foreign
             | Refusal::Misaddressed
             | Refusal::Malformed
-            | Refusal::SecondLeader => Level::WARN,
+            | Refusal::SecondLeader
+            | Refusal::Outdated => Level::WARN,
         },
     }
 }
@@ -173,7 +174,11 @@ fn words(alert: &Alert, own: Member, disk: DiskHealth) -> String {
         Alert::Forgot { .. } => {
             format!("{alert}; this leader sends the entries again; check the disk of that node")
         }
-        Alert::StatesDiffer { .. } => alert.to_string(),
+        Alert::StatesDiffer { .. }
+        | Alert::Refused {
+            refusal: Refusal::Outdated,
+            ..
+        } => alert.to_string(),
         Alert::SnapshotOverdue { peer } => format!(
             "node {} waits for a snapshot, which this node has not taken yet; its state is large, or its disk is slow or full",
             peer.node
@@ -266,6 +271,7 @@ mod tests {
             (Refusal::Misaddressed, Level::WARN),
             (Refusal::Malformed, Level::WARN),
             (Refusal::SecondLeader, Level::WARN),
+            (Refusal::Outdated, Level::WARN),
             (Refusal::EarlierBoot, Level::DEBUG),
             (Refusal::StaleSession, Level::DEBUG),
             (Refusal::Undurable, Level::DEBUG),

@@ -276,7 +276,7 @@ pub(crate) fn writes_fail(
         });
         return Some(named.collect::<Vec<_>>().join(", "));
     }
-    // Nodes of the first release (commit 56d1120) do not tell the others that their disk is full.
+    // The reports of the full disks may not have arrived here, but the leader has refused writes.
     let node = leader.node;
     if status.leader_full {
         return Some(format!(

@@ -110,8 +110,7 @@ impl<S: StateMachine> Client<S> {
     ///
     /// [`ChangeRefusal::MembersOutdated`](raft_core::ChangeRefusal::MembersOutdated) names members that do not know the
     /// version or did not answer: a member that is down may return with an earlier program. Nothing was changed. After
-    /// `Unknown` or `Stopped` repeat the call. `Unknown` is also the answer if the leader runs the first release of
-    /// version 0.1.0.
+    /// `Unknown` or `Stopped` repeat the call.
     pub fn agree_version(&self, version: u32) -> Result<EntryId, ClientError> {
         self.requests.agree_version(version).wait()
     }

@@ -147,8 +147,8 @@ impl<S: StateMachine> Client<S> {
         self.requests.register().wait()
     }
 
-    /// Ends a session of [`Client::register`]. Until the members have [agreed](Client::agree_version) with the third
-    /// release of 0.1.0 or a later one, it has no effect, and the session expires.
+    /// Ends a session of [`Client::register`]. Until the members have [agreed](Client::agree_version) on this
+    /// kind of entry, it has no effect, and the session expires.
     ///
     /// # Errors
     ///

@@ -66,11 +66,6 @@ enum Form {
     Fragments(Header),
 }
 
-/// Returns whether a frame is so long that it should be sent in fragments.
-pub(super) fn needs_fragments(frame: &Encoded<'_>) -> bool {
-    frame.len() > (FRAME_HEADER_BYTES + FRAGMENT_BYTES_MAX) as u64
-}
-
 impl Backlog {
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
@@ -109,7 +104,6 @@ impl Backlog {
         queue: &mut Queue,
         group: GroupId,
         frame: Encoded<'_>,
-        in_fragments: bool,
         bytes_max: u64,
     ) -> bool {
         let bytes = frame.len();
@@ -121,7 +115,7 @@ impl Backlog {
             return false;
         }
         let lane = self.lanes.entry(group).or_default();
-        lane.messages.push_back(Message::new(frame, in_fragments));
+        lane.messages.push_back(Message::new(frame));
         lane.bytes += bytes;
         self.group_bytes += bytes;
         if lane.messages.len() == 1 {
@@ -225,14 +219,15 @@ impl Backlog {
 }
 
 impl Message {
-    fn new(frame: Encoded<'_>, in_fragments: bool) -> Self {
+    fn new(frame: Encoded<'_>) -> Self {
+        let needs_fragments = frame.len() > (FRAME_HEADER_BYTES + FRAGMENT_BYTES_MAX) as u64;
         let mut head = BytesMut::with_capacity(frame.head_len());
         frame.put_head(&mut head);
         Self {
             head: head.freeze(),
             bytes: frame.len(),
             bulk: frame.bulk,
-            form: if in_fragments {
+            form: if needs_fragments {
                 Form::NeedsSlot
             } else {
                 Form::Whole

@@ -20,9 +20,8 @@ struct Link {
 impl Link {
     fn send(&mut self, group: u64, control: &[u8], bulk_bytes: usize) -> bool {
         let frame = Encoded::new(control, vec![7; bulk_bytes].into());
-        let splits = needs_fragments(&frame);
         self.backlog
-            .push_of_group(&mut self.queue, GroupId(group), frame, splits, BYTES_MAX)
+            .push_of_group(&mut self.queue, GroupId(group), frame, BYTES_MAX)
     }
 
     fn pulse(&mut self, body: &[u8]) {

@@ -1,6 +1,6 @@
-//! Bundles of small messages, which share a frame and its checksum. Since minor version 6 of the format.
+//! Bundles of small messages, which share a frame and its checksum.
 //!
-//! The body of the frame begins with `raft-bdl`, which is too high for the length of an envelope, so earlier versions skip it.
+//! The body of the frame begins with `raft-bdl`, which is too high for the length of an envelope.
 //! Each message follows its length, a `u32` in little-endian order.
 //!
 //! Invariant: no payload keeps a bundle in memory. A state machine may keep a command for good.

@@ -1,15 +1,15 @@
 //! Tests of hosts on real sockets. A link is slow because its receiver does not read, and delays are counted in bytes.
 
-use std::io::{Read, Write};
+use std::io::Read;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use mio::{Events, Poll};
-use raft_core::{AppendOutcome, ClusterId, EntryId, GroupId, Index, codec};
+use raft_core::{AppendOutcome, ClusterId, EntryId, GroupId, Index};
 
 use super::*;
 use crate::net::frame::take_frame;
-use crate::transport::fixtures::{envelope, hello, identity, introduction, listener, member};
+use crate::transport::fixtures::{envelope, identity, introduction, listener, member};
 use crate::transport::handshake::{Opening, host_identity, host_member};
 
 const NOW: Time = Time(1);
@@ -216,20 +216,12 @@ fn a_new_connection_does_not_continue_the_fragments_of_the_last_one() {
     assert!(hosts[1].has(0, &chunk(1, 2, 1, 100_000)));
 }
 
-/// Returns the first frame of a message to a host whose hello, if any, has this minor version.
-fn first_frame(minor: Option<u8>, message: Envelope) -> Bytes {
+/// Returns the first frame of a message to a host.
+fn first_frame(message: Envelope) -> Bytes {
     let mut hosts = [Host::new(1, Security::default())];
     let (port, address) = listener();
     let own = hosts[0].address();
-    hosts[0].dial(&[own.clone(), address.to_string()]);
-    let mut dialer = std::net::TcpStream::connect(own).unwrap();
-    if let Some(minor) = minor {
-        let from = host_identity(NodeId(2), ClusterId(7));
-        let mut opening = Opening::Peer(hello(from, peer(1), "")).encode();
-        opening[10] = minor;
-        dialer.write_all(&small_frame(&opening)).unwrap();
-        run_until(&mut hosts, |hosts| hosts[0].hellos() == 1);
-    }
+    hosts[0].dial(&[own, address.to_string()]);
     hosts[0].send(message);
     let (mut stream, _) = port.accept().unwrap();
     stream.set_nonblocking(true).unwrap();
@@ -246,19 +238,6 @@ fn first_frame(minor: Option<u8>, message: Envelope) -> Bytes {
     frames.remove(0)
 }
 
-#[test]
-fn only_hosts_from_minor_version_5_on_get_fragments() {
-    for minor in [None, Some(3), Some(4)] {
-        let decoded = codec::decode_envelope(&first_frame(minor, chunk(1, 2, 1, 100_000)));
-        assert!(decoded == Ok(chunk(1, 2, 1, 100_000)), "{minor:?}");
-    }
-    for minor in [5, 6] {
-        assert!(
-            first_frame(Some(minor), chunk(1, 2, 1, 100_000)).starts_with(&fragments::FRAGMENT)
-        );
-    }
-}
-
 fn acknowledgement(index: u64) -> Envelope {
     Envelope {
         body: Body::AppendReply(AppendOutcome::Matched(Index(index))),
@@ -267,14 +246,9 @@ fn acknowledgement(index: u64) -> Envelope {
 }
 
 #[test]
-fn only_hosts_from_minor_version_6_on_get_bundles() {
-    for minor in [None, Some(4), Some(5)] {
-        let decoded = codec::decode_envelope(&first_frame(minor, acknowledgement(1)));
-        assert_eq!(decoded, Ok(acknowledgement(1)), "{minor:?}");
-    }
-    for minor in [6, 7] {
-        assert!(first_frame(Some(minor), acknowledgement(1)).starts_with(&bundles::BUNDLE));
-    }
+fn large_messages_travel_in_fragments_and_small_ones_in_bundles() {
+    assert!(first_frame(chunk(1, 2, 1, 100_000)).starts_with(&fragments::FRAGMENT));
+    assert!(first_frame(acknowledgement(1)).starts_with(&bundles::BUNDLE));
 }
 
 /// The link is full after some of them, and the others wait in the backlog.

@@ -1,10 +1,10 @@
-//! Fragments of large messages, between which other frames can pass. Since minor version 5 of the format.
+//! Fragments of large messages, between which other frames can pass.
 //!
 //! Each fragment is a frame with its own checksum. Its body has these fields, with numbers in little-endian order:
 //!
 //! | field | meaning |
 //! | --- | --- |
-//! | `raft-frg` | too high for the length of an envelope, so earlier versions skip the frame |
+//! | `raft-frg` | too high for the length of an envelope |
 //! | slot (`u8`) | which of the incomplete messages it continues; the slot is free again after the last fragment |
 //! | total (`u32`) | the length of the message |
 //! | offset (`u32`) | the number of bytes in its earlier fragments |

@@ -18,7 +18,6 @@ use crate::net::stream::Stream;
 use crate::transport::TransportEvent;
 use crate::transport::handshake::{
     Hello, HelloError, Introduction, OPAQUE, Opening, Situation, is_of_later_version, peer_of,
-    takes_bundles, takes_fragments,
 };
 
 /// Maximum length of a frame before the dialer has sent its hello.
@@ -45,10 +44,6 @@ pub(super) struct Incoming {
     pub(super) hello: Option<Hello>,
     /// The situation of the dialer according to it.
     pub(super) situation: Situation,
-    /// Whether the version of the dialer can reassemble fragments.
-    pub(super) takes_fragments: bool,
-    /// Whether it can read bundles.
-    pub(super) takes_bundles: bool,
     /// The number of messages that were skipped because this version does not know them. `None` unless the dialer
     /// runs a later version.
     unknown: Option<u64>,
@@ -138,8 +133,6 @@ impl Incoming {
             from: None,
             hello: None,
             situation: Situation::default(),
-            takes_fragments: false,
-            takes_bundles: false,
             unknown: None,
             ending: false,
         }
@@ -287,8 +280,6 @@ impl Incoming {
             Some(_) | None => {
                 let opening = Opening::decode(body)?;
                 self.unknown = is_of_later_version(body).then_some(0);
-                self.takes_fragments = takes_fragments(body);
-                self.takes_bundles = takes_bundles(body);
                 return self.open(own, opening);
             }
         };

@@ -32,7 +32,6 @@ use raft_core::{Body, Configuration, Envelope, Identity, Member, NodeId, Refusal
 use tracing::field::display;
 use tracing::{debug, info, warn};
 
-use self::backlog::needs_fragments;
 use self::bundles::{SpareEnvelopes, suits_bundle};
 use self::copied_store::{CopiedStores, Origin, copy_of};
 use self::heartbeat_repeater::Timing;
@@ -69,7 +68,7 @@ pub(crate) struct Tcp {
     listener: Listener,
     listener_token: Token,
     tokens: Tokens,
-    /// The length limit of opaque messages. Releases up to 0.1.1 receive no longer ones.
+    /// The length limit of opaque messages.
     frame_bytes_max: u64,
     queue_bytes_max: u64,
     security: Security,
@@ -87,7 +86,7 @@ pub(crate) struct Tcp {
     scratch: Vec<u8>,
     /// When a member last looked for an earlier store of this node.
     wanted_at: Option<Time>,
-    /// The frame that follows the identity in answers. Earlier releases do not read it.
+    /// The frame that follows the identity in answers.
     report: Option<Bytes>,
     /// Whether accepting a connection failed and has to be retried.
     accept_again: bool,
@@ -273,14 +272,7 @@ impl PeerTransport for Tcp {
         // An entry may be from a time, or from a leader, with a higher `command_bytes_max`.
         self.queue_bytes_max = self.queue_bytes_max.max(LARGEST_WAITING * frame.len());
         let is_queued = if is_host {
-            let takes = |from: &Incoming| from.from == Some(to) && from.takes_fragments;
-            let in_fragments = needs_fragments(&frame) && self.incoming.values().any(takes);
-            peer.push_of_group(
-                envelope.from.group,
-                frame,
-                in_fragments,
-                self.queue_bytes_max,
-            )
+            peer.push_of_group(envelope.from.group, frame, self.queue_bytes_max)
         } else {
             peer.push(frame, self.queue_bytes_max)
         };
@@ -448,9 +440,6 @@ impl PeerTransport for Tcp {
                 let stops = incoming.situation.is_stopping;
                 self.peers.greeted(hello, now, || tokens.take());
                 self.peers.note_stopping(hello.from.member, stops);
-                if let Some(peer) = self.peers.get_mut(hello.from.member) {
-                    peer.takes_bundles = incoming.takes_bundles;
-                }
             }
             match turn {
                 Ok(Turn::Done) => {}

@@ -64,8 +64,6 @@ pub(super) struct Outgoing {
     queue: Queue,
     /// Always empty unless the peer is a host.
     backlog: Backlog,
-    /// Whether the latest hello of the peer had a version with bundles.
-    pub(super) takes_bundles: bool,
     /// Recent errors that were logged at a higher level; repetitions are not.
     told: Vec<String>,
     /// Rejections that were logged. A peer can reject one stable connection after another.
@@ -162,7 +160,6 @@ impl Outgoing {
             down_said: false,
             queue: Queue::default(),
             backlog: Backlog::default(),
-            takes_bundles: false,
             told: Vec::new(),
             rejections: LogLimit::default(),
             unanswered: Unanswered::default(),
@@ -365,22 +362,18 @@ impl Outgoing {
         &mut self,
         group: GroupId,
         frame: Encoded<'_>,
-        in_fragments: bool,
         bytes_max: u64,
     ) -> bool {
         self.make_room(frame.len());
         self.is_open()
             && self
                 .backlog
-                .push_of_group(&mut self.queue, group, frame, in_fragments, bytes_max)
+                .push_of_group(&mut self.queue, group, frame, bytes_max)
     }
 
     /// Returns the queue if a small message may join a bundle there. On a busy link, messages take turns in the backlog instead.
     #[inline]
     pub(super) fn queue_for_bundle(&mut self) -> Option<&mut Queue> {
-        if !self.takes_bundles {
-            return None;
-        }
         if !self.backlog.lets_pass(&self.queue, ENTRY_BYTES_MAX) {
             self.make_room(ENTRY_BYTES_MAX);
         }

@@ -45,6 +45,10 @@ pub(super) fn refusal(error: &IncomingError) -> Option<(Refusal, String)> {
             );
             return Some((Refusal::Foreign, advice));
         }
+        IncomingError::Hello(HelloError::Outdated { .. }) => {
+            let advice = "the page on compatibility has the steps".to_string();
+            return Some((Refusal::Outdated, advice));
+        }
         IncomingError::Hello(HelloError::NotAPeer) | IncomingError::Frame(_) => {
             "use the client address for clients"
         }
