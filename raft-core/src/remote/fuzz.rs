@@ -109,7 +109,7 @@ impl Pair {
     #[inline]
     fn new(group: Option<GroupId>) -> Self {
         let mut options = PortOptions::new(NodeId(1));
-        options.is_host = group.is_some();
+        options.host_cluster = group.map(|_| ClusterId(1));
         let mut client =
             Client::new(ClientOptions::new(["a:1"]), 0).expect("the default options are valid");
         let ahead = Position {

@@ -91,10 +91,6 @@ pub use self::port::work::{Receipt, Response, Work, WorkId};
 pub use self::retry::Failure;
 pub use self::subscriber::Subscriber;
 
-// The names before 0.1.2.
-#[doc(no_inline)]
-pub use self::{AdminRequest as Order, MemberList as Roster};
-
 /// Rules that the other ports and clients of `raft-threaded` share. They are no part of the public API.
 #[doc(hidden)]
 pub mod internal {

@@ -18,8 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::host_status::GroupTroubles;
 
-/// The version of these messages. Clients of version 0 cannot decode the errors `CutOff`, `Closed`
-/// and `Refilled`.
+/// The version of these messages.
 pub(super) const VERSION: u32 = 1;
 
 /// A message of the client: it announces a job, or asks for its state.
@@ -31,8 +30,7 @@ pub(super) struct Request {
     pub(super) job: Option<Job>,
     /// The position of the bytes after this request in the upload of the job.
     pub(super) offset: u64,
-    /// The client's [`VERSION`]. Releases before 0.1.2 send none.
-    #[serde(default)]
+    /// The client's [`VERSION`]. Without it, a host of 0.1.2 replaces some errors by vaguer ones.
     pub(super) version: u32,
 }
 
@@ -122,40 +120,6 @@ impl State {
             Self::Ended(Err(JobError::Other(_))) => true,
         };
         JobState::Ended { may_depend_on_host }
-    }
-
-    /// Replaces the errors that a client of version 0 cannot decode by the nearest ones that it can.
-    pub(super) fn for_version_0(mut self) -> Self {
-        match &mut self {
-            Self::Running {
-                progress: Some(report),
-                ..
-            }
-            | Self::Ended(Ok(Outcome::Report(report))) => {
-                let silent = report.silent.first().copied();
-                for (_, error) in &mut report.unfinished {
-                    *error = known_in_version_0(*error, silent);
-                }
-            }
-            Self::Ended(Err(JobError::Obstacle(error)))
-                if known_in_version_0(*error, None) != *error =>
-            {
-                return Self::Ended(Err(JobError::Other(error.to_string())));
-            }
-            Self::Unknown | Self::Running { .. } | Self::Ended(_) => {}
-        }
-        self
-    }
-}
-
-/// Returns an error that a client of version 0 knows. `silent` is a host that has not answered.
-#[expect(clippy::wildcard_enum_match_arm, reason = "the enum is open")]
-fn known_in_version_0(error: ProcedureError, silent: Option<NodeId>) -> ProcedureError {
-    match error {
-        ProcedureError::CutOff(own) => ProcedureError::NoAnswer(silent.unwrap_or(own)),
-        ProcedureError::Closed(host) => ProcedureError::Refused(host),
-        ProcedureError::Refilled(_) => ProcedureError::Contended,
-        known => known,
     }
 }
 

@@ -191,8 +191,7 @@ pub struct RemoteOptions {
     /// Default: none.
     pub group: Option<GroupId>,
     /// The cluster to which the hosts must belong, as given to [`init_host`](crate::init_host).
-    /// This also protects the first connection. It rules out hosts of 0.1.1 and earlier, which do
-    /// not name their cluster.
+    /// This also protects the first connection.
     ///
     /// Default: none. The client stays with the first cluster that a host names.
     pub host_cluster: Option<ClusterId>,

@@ -35,7 +35,7 @@ impl Client {
         for host in &mut self.hosts {
             host.named_as = ids.get(&host.address).copied().or(host.named_as);
         }
-        // A host of an earlier release sends no report.
+        // The driver of the port need not report its links.
         if let Some(report) = take_connectivity(&mut message) {
             self.learn_connectivity(link, report);
         }

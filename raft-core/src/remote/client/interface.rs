@@ -7,7 +7,6 @@ use bytes::Bytes;
 
 use super::error::TaskError;
 use super::task::Reply;
-use crate::remote::format::messages::MINOR;
 use crate::remote::link_id::LinkId;
 use crate::{ClusterId, RequestId, Span};
 
@@ -17,15 +16,14 @@ use crate::{ClusterId, RequestId, Span};
 pub struct ClientOptions {
     /// The addresses of the client ports. For groups, name all hosts to which a replica may move.
     pub nodes: Vec<String>,
-    /// Whether the client learns the addresses of all members from servers, and those of all hosts from hosts with format 1.4.
+    /// Whether the client learns the addresses of all members from servers, and those of all hosts from hosts.
     ///
     /// Default: true.
     pub follows_members: bool,
     /// The cluster that each host has to [name](crate::remote::PortOptions::host_cluster). It does
     /// not apply to servers.
     ///
-    /// Default: none. The client then stays with the first cluster that a host names, and also uses
-    /// hosts that name none.
+    /// Default: none. The client then stays with the first cluster that a host names.
     pub host_cluster: Option<ClusterId>,
     /// Whether each group begins at another host. Otherwise all begin at the first one.
     ///
@@ -35,9 +33,6 @@ pub struct ClientOptions {
     ///
     /// Default: 2 s, longer than an election usually takes.
     pub patience: Span,
-    /// The latest minor version of the format to use, so that the simulator can mix versions.
-    #[doc(hidden)]
-    pub minor: u16,
 }
 
 impl ClientOptions {
@@ -49,7 +44,6 @@ impl ClientOptions {
             host_cluster: None,
             spreads_groups: false,
             patience: Span::from_millis(2_000),
-            minor: MINOR,
         }
     }
 }

@@ -9,7 +9,7 @@ use alloc::string::String;
 use bytes::BytesMut;
 
 use crate::remote::format::frame::put_frame;
-use crate::remote::format::messages::{Answer, PING, Request, Terms, WITHDRAW_MINOR};
+use crate::remote::format::messages::{Answer, PING, Request, Terms};
 use crate::remote::format::send_buffer::SendBuffer;
 use crate::{ClusterId, GroupId, RequestId, Span, Time};
 
@@ -22,7 +22,7 @@ pub(super) struct Link {
     pub(super) address: String,
     /// The index of its server.
     pub(super) server: usize,
-    /// The group in the hello. A host before format 1.4 serves no other one.
+    /// The group in the hello; `None` if the link leads to a server.
     pub(super) group: Option<GroupId>,
     /// `None` before the welcome.
     pub(super) terms: Option<Terms>,
@@ -89,13 +89,6 @@ impl Channel {
 }
 
 impl Link {
-    /// Returns whether both ends have format 1.4, in which requests name their groups and can be withdrawn. False before the welcome.
-    pub(super) fn is_recent(&self) -> bool {
-        self.terms
-            .as_ref()
-            .is_some_and(|terms| terms.minor >= WITHDRAW_MINOR)
-    }
-
     /// Returns whether the link is open, and no request waits for it or for an answer on it.
     pub(super) fn is_unused(&self) -> bool {
         self.terms.is_some()
@@ -146,10 +139,7 @@ impl Link {
 
     /// Appends an attempt to the output, and counts it until its answer arrives. `number` is its id on the wire.
     pub(super) fn begin_attempt(&mut self, number: u64, attempt: Attempt, mut request: Request) {
-        // An older host takes the group from the hello.
-        if let Some(group) = attempt.group
-            && self.is_recent()
-        {
+        if let Some(group) = attempt.group {
             request = Request::InGroup(group, attempt.cluster, request.into());
         }
         self.put(number, &request);
@@ -189,7 +179,7 @@ impl Link {
     pub(super) fn ping(&mut self, within: Span, now: Time) {
         if self.terms.is_some() && self.pinged.is_none() && self.heard + within <= now {
             self.pinged = Some(now);
-            // A port of any version answers this by itself: an older one refuses the unknown kind.
+            // The port answers this by itself.
             self.put(PING, &Request::Withdraw(Span(0)));
         }
     }

@@ -1,7 +1,6 @@
 //! Opens and closes the links of a client.
 //!
-//! The first group that needs a host names itself in the hello. If the welcome has format 1.4, all groups share that link.
-//! Otherwise each opens its own.
+//! The first group that needs a host names itself in the hello. All groups share that link.
 //!
 //! A `key` names a group of hosts, or with `None` a cluster of servers. `link.terms` is set when the welcome is accepted. A link is
 //! *silent* once a ping has had no answer for half the patience. `Client::failed` fails one attempt, and usually leads to another.
@@ -24,15 +23,12 @@ use super::servers::Reach;
 use super::{Client, group_of};
 use crate::remote::format::calls::MemberList;
 use crate::remote::format::frame::{put_frame, take_frame};
-use crate::remote::format::messages::{
-    HELLO_BYTES_MAX, Hello, Refusal, Terms, WITHDRAW_MINOR, Welcome, minor_for,
-};
-use crate::remote::format::reason::Reason;
+use crate::remote::format::messages::{HELLO_BYTES_MAX, Hello, Terms, Welcome};
 use crate::remote::link_id::LinkId;
 use crate::remote::retry::Failure;
 use crate::{ClusterId, Connectivity, GroupId, NodeId, RequestId, Span};
 
-/// The number of silent links of a group to one server that are kept for late replies.
+/// The number of silent links to one server that are kept for late replies.
 const SILENT_MAX: usize = 4;
 /// The longest text at the start of a stream that says nothing: the length of a welcome that was cut short may look like letters.
 const ACCIDENTAL_TEXT_BYTES_MAX: usize = 2;
@@ -49,10 +45,8 @@ pub(super) struct Host {
     pub(super) named: Vec<NamedPort>,
     /// Whether it was learned, and no host names it any more.
     pub(super) is_forgotten: bool,
-    /// The link that all groups use. An old host has none.
+    /// The link that all groups use.
     pub(super) shared: Option<LinkId>,
-    /// Whether its last answer to a hello had a format before 1.4.
-    pub(super) is_old: bool,
     /// Whether it could not be reached, and has answered no hello since.
     pub(super) is_silent: bool,
     /// Its last report of its links, while the shared link lasts.
@@ -140,7 +134,6 @@ impl Client {
         self.opening.insert(link.opens_by, id);
 
         let hello = Hello {
-            minor: minor_for(self.options.minor, link.group),
             password,
             group: link.group,
         };
@@ -158,31 +151,20 @@ impl Client {
             Ok(None) => return Ok(()),
             Err(_) => return Err(foreign(&link.input)),
         };
-        match Welcome::decode(body) {
-            Err(refusal) => Err(Failed::refusal(Failure::NotHere, refusal)),
-            // An older server ignores the group, and would apply the commands to its own state.
-            Ok(Welcome::Accepted(terms)) if terms.group() != link.group => {
-                Err(Failed::refusal(Failure::NotHere, Refusal::NoHost))
+        let welcome = Welcome::decode(body);
+        let welcome = welcome.map_err(|refusal| Failed::refusal(Failure::NotHere, refusal))?;
+        if link.group.is_some() {
+            let server = link.server;
+            if let Welcome::Accepted(terms) = &welcome {
+                self.bind_host(terms.host_cluster)?;
             }
-            Ok(Welcome::Accepted(terms)) => {
-                let server = link.server;
-                if link.group.is_some()
-                    && let Some(host) = &terms.member
-                {
-                    self.bind_host(server, host)?;
-                }
-                self.note_format(id, terms.minor);
-                self.accepted(id, terms)
-            }
-            Ok(Welcome::Refused {
-                minor,
-                failure,
-                why,
-            }) => {
-                // An old host may refuse only the group in the hello, so the other groups first move to links of their own.
-                self.note_format(id, minor);
-                Err(Failed::new(failure, Reason::of_refusal(why).into()))
-            }
+            // A refusal is a sign of life, too.
+            self.hosts[server].is_silent = false;
+            self.rate_hosts();
+        }
+        match welcome {
+            Welcome::Accepted(terms) => self.accepted(id, terms),
+            Welcome::Refused { failure, why } => Err(Failed::new(failure, Cause::Refusal(why))),
         }
     }
 
@@ -223,14 +205,12 @@ impl Client {
         }
     }
 
-    /// Returns whether two links exist, lead to the same address, and serve the same groups there.
+    /// Returns whether two links exist, and lead to the same address.
     fn have_same_target(&self, first: LinkId, second: LinkId) -> bool {
         let (Some(first), Some(second)) = (self.links.get(&first), self.links.get(&second)) else {
             return false;
         };
-        // With format 1.4, a link serves all groups, whichever its hello has named.
-        let only_group = |link: &Link| if link.is_recent() { None } else { link.group };
-        first.address == second.address && only_group(first) == only_group(second)
+        first.address == second.address
     }
 
     /// Closes the silent links for which no request waits. Runs at the end of each drain.
@@ -271,46 +251,11 @@ impl Client {
         self.opening.insert(link.opens_by, id);
         self.links.insert(id, Box::new(link));
 
-        // Other groups queue on this link even before its welcome. `note_format` moves them if the host turns out to be old.
-        if group.is_some() && !self.hosts[server].is_old {
+        // Other groups queue on this link even before its welcome.
+        if group.is_some() {
             self.hosts[server].shared = Some(id);
         }
         id
-    }
-
-    /// Notes the format in which a host has answered a hello, and moves the groups that this link does not serve to other links.
-    /// Closes this link if the groups already share another one.
-    fn note_format(&mut self, id: LinkId, minor: u16) {
-        let Some(link) = self.links.get(&id) else {
-            return;
-        };
-        // A link without a group leads to a server, not to a host.
-        let Some(own_group) = link.group else {
-            return;
-        };
-        let host = &mut self.hosts[link.server];
-        host.is_old = minor < WITHDRAW_MINOR;
-        host.is_silent = false;
-
-        let moved = if host.is_old {
-            // The link serves only the group in its hello.
-            if host.shared == Some(id) {
-                host.shared = None;
-            }
-            self.detach(id, |group| group != Some(own_group))
-        } else if host.shared.is_some_and(|shared| shared != id) {
-            // The host was upgraded, and another group has found that out first. All groups use its link.
-            let queued = self.detach(id, |_| true);
-            self.remove_link(id);
-            queued
-        } else {
-            host.shared = Some(id);
-            Vec::new()
-        };
-        self.rate_hosts();
-        for request in moved {
-            self.advance(request);
-        }
     }
 
     /// Opens a link for requests after its welcome, and learns the server's id, cluster and members. Returns an error if the server
@@ -319,7 +264,7 @@ impl Client {
         let Some(link) = self.links.get_mut(&id) else {
             return Ok(());
         };
-        let cluster = terms.cluster();
+        let cluster = terms.roster.cluster;
         // The channel without a group is that for a cluster of servers. The welcome of a host has an empty roster.
         let is_server = link.channels.contains_key(&None);
         if is_server {
@@ -333,21 +278,18 @@ impl Client {
         for (key, channel) in &mut link.channels {
             let servers = &mut group_of(&mut self.groups, *key).servers;
             servers.note_attempt(link.server, Reach::Connected);
-            servers[link.server].id = terms.node();
+            servers[link.server].id = Some(terms.node);
             channel.cluster = cluster;
         }
         if link.group.is_some() {
-            self.hosts[link.server].id = terms.node();
+            self.hosts[link.server].id = Some(terms.node);
         }
-        let roster = terms.member.as_ref().map(|member| member.roster.clone());
+        let roster = terms.roster.clone();
         link.terms = Some(terms);
         link.named_cluster = cluster;
         self.opening.remove(link.opens_by, id);
 
-        if is_server
-            && self.options.follows_members
-            && let Some(roster) = roster
-        {
+        if is_server && self.options.follows_members {
             self.learn_from_welcome(roster);
         }
         Ok(())
@@ -393,20 +335,13 @@ impl Client {
         }
     }
 
-    /// Takes the chosen groups off a link, and returns their queued requests. The caller has to queue these elsewhere, or fail them.
-    fn detach(
-        &mut self,
-        id: LinkId,
-        is_chosen: impl Fn(Option<GroupId>) -> bool,
-    ) -> Vec<RequestId> {
+    /// Takes all groups off a link, and returns their queued requests. The caller has to fail these.
+    fn detach(&mut self, id: LinkId) -> Vec<RequestId> {
         let mut queued = Vec::new();
         let Some(link) = self.links.get_mut(&id) else {
             return queued;
         };
         for (key, channel) in &mut link.channels {
-            if !is_chosen(*key) {
-                continue;
-            }
             let server = &mut group_of(&mut self.groups, *key).servers[link.server];
             if server.link == Some(id) {
                 server.link = None;
@@ -414,8 +349,7 @@ impl Client {
             queued.extend(core::mem::take(&mut channel.queue));
         }
         // A channel stays while answers may arrive for it.
-        link.channels
-            .retain(|key, channel| !is_chosen(*key) || channel.attempts > 0);
+        link.channels.retain(|_, channel| channel.attempts > 0);
         queued
     }
 
@@ -454,7 +388,7 @@ impl Client {
             self.rate_hosts();
         }
 
-        let queued = self.detach(id, |_| true);
+        let queued = self.detach(id);
         for (request, number) in sent {
             // A request that has ended, or has gone on to another server, is not affected.
             if self.latest(request, number).is_some() {

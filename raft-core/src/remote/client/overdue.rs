@@ -125,7 +125,7 @@ impl Client {
     }
 
     /// Looks at an attempt without an answer, which happens once in half the patience. Pings its port. If the attempt is overdue,
-    /// withdraws it where the port supports that, and otherwise decides between waiting and the next server.
+    /// withdraws a query or a command. Any other request waits or goes to the next server.
     fn check_sent(&mut self, id: RequestId, mut sent: Sent) {
         self.ping(sent.link);
         let half_patience = self.half_patience();
@@ -139,17 +139,12 @@ impl Client {
 
         let needs_decision = sent.overdue <= self.now && !sent.is_withdrawn;
         if needs_decision {
-            // `is_recent` is about the format: withdrawals need 1.4.
-            if may_hang && link.is_recent() {
+            if may_hang {
                 // The port's answer tells whether the request may move on. It keeps one that has only just arrived.
                 sent.is_withdrawn = true;
                 link.put(sent.attempt, &Request::Withdraw(half_patience));
             } else if link.is_moving(self.options.patience, self.now) {
                 // The request or its answer may be behind a large message, so it waits on.
-            } else if may_hang && kind.is_query() {
-                // An older port cannot tell, so the query stays. Its node fails the queries that have not begun within its request
-                // timeout.
-                self.steer_away(id);
             } else {
                 self.failed(id, Failed::NO_ANSWER);
                 return;

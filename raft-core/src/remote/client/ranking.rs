@@ -160,12 +160,7 @@ impl Client {
             .hosts
             .iter()
             .any(|host| !host.is_silent && !host.is_forgotten);
-        if !is_any_alive
-            || ask.tried.is_empty()
-            || !ask.may_succeed
-            || ask.route.node.is_some()
-            || host.is_old
-        {
+        if !is_any_alive || ask.tried.is_empty() || !ask.may_succeed || ask.route.node.is_some() {
             return None;
         }
 
@@ -277,7 +272,7 @@ impl Client {
         self.advance(id);
         // Most hosts may be dead. Probing all at once costs the patience only once.
         if self.hosts[present].standing != Standing::Good {
-            self.probe(key, |host| !host.is_silent && !host.is_old);
+            self.probe(key, |host| !host.is_silent);
         }
     }
 }

@@ -170,7 +170,7 @@ impl Servers {
     /// Checks that the client may use a server that names the cluster `found`. Runs only for a cluster of servers, never for
     /// hosts. After an error, the caller closes the link, and the server counts as unreachable.
     ///
-    /// `found` is [`ClusterId::NONE`] if the server runs an earlier release, is still starting, or belongs to no cluster. Once a
+    /// `found` is [`ClusterId::NONE`] if the server is still starting, or belongs to no cluster. Once a
     /// cluster is known, such a server is accepted only at a given address.
     ///
     /// `NotHere` means that the failure lasts: a request ends if all servers fail so in one round. `NotDone` may pass, so it lets

@@ -119,8 +119,8 @@ impl Client {
         ask.check_server(terms, cluster)?;
 
         // The welcome of a host does not name the replica's cluster, nor does that of a starting
-        // server. Servers before format 1.2 cannot be asked.
-        let can_ask = cluster == ClusterId::NONE && terms.member.is_some();
+        // server.
+        let can_ask = cluster == ClusterId::NONE;
         let may_be_foreign = ask.group.is_none()
             && link.named_cluster == ClusterId::NONE
             && self.groups[&None].servers.knows_cluster();
@@ -298,19 +298,13 @@ impl Ask {
     /// Checks that this request may be sent to a server, which belongs to the cluster `found`; [`ClusterId::NONE`] if that is not
     /// known. An error fails only this attempt, and the link stays open.
     fn check_server(&self, terms: &Terms, found: ClusterId) -> Result<(), Failed> {
-        // A server that does not introduce itself has a format before 1.2.
-        if matches!(self.kind, Kind::Call(..)) && terms.member.is_none() {
-            let why = "the server runs an earlier release of this library, which lacks this call: upgrade it";
-            return Err(Failed::refusal(Failure::NotHere, why));
-        }
         // An order that names a node goes only to that node.
         if let Kind::Call(Call::Order(Some(node), _), _) = self.kind
-            && terms.node() != Some(node)
+            && terms.node != node
         {
             return Err(Failed::new(Failure::NotHere, Cause::OtherNode(node)));
         }
 
-        // Servers before format 1.2 name no cluster, and may be members of the same one as later servers.
         let expected = self.cluster;
         if expected == found || expected == ClusterId::NONE || found == ClusterId::NONE {
             return Ok(());

@@ -1,4 +1,4 @@
-//! The requests of format "client 1.2", and their replies. They share the kind 4 of [`super`].
+//! The calls of clients, and their replies. They share the kind 4 of [`super`].
 //!
 //! A request is a [`Call`], followed by bytes. A reply is a value, followed by bytes. Calls and values have the standard
 //! encoding of bincode, and at most 128 KiB. Variants are only appended; a server refuses those that it does not know.
@@ -25,8 +25,6 @@ use serde::{Deserialize, Serialize};
 use crate::replica::{Batch, Emitted, Position, WatchRefusal};
 use crate::{ClusterId, Connectivity, EntryId, Index, MembershipChange, NodeId, Span};
 
-/// The minor version of the format that has calls.
-pub(crate) const CALLS_MINOR: u16 = 2;
 /// The longest key or prefix of a filter.
 pub(crate) const FILTER_BYTES_MAX: usize = 4 << 10;
 /// The longest time for which a server keeps a poll.
@@ -58,8 +56,6 @@ pub(crate) enum Call {
 /// A request of an administrator. The reply to a change is its entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-// Some formats write the name of a type, so it stays as released.
-#[serde(rename = "Order")]
 pub enum AdminRequest {
     /// The reply is the [`MemberList`], followed by the status in JSON.
     Status,
@@ -101,8 +97,6 @@ pub struct Joiner {
 /// The members of a cluster as one node knows them, for the clients that follow it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-// Some formats write the name of a type, so it stays as released.
-#[serde(rename = "Roster")]
 pub struct MemberList {
     /// The node's cluster.
     pub cluster: ClusterId,

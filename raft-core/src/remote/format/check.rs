@@ -22,7 +22,10 @@ const REQUEST_BYTES_MAX: u64 = 64;
 /// If the format violates this.
 #[inline]
 pub(crate) fn check_client_frames(bytes: &[u8], piece: usize) {
-    let hello = Hello::new(Bytes::new());
+    let hello = Hello {
+        password: Bytes::new(),
+        group: None,
+    };
     let mut stream = frame(|out| hello.put(out));
     // With a valid frame around them, the bytes reach the decoder.
     put_frame(&mut stream, |out| out.put_slice(bytes));

@@ -6,9 +6,10 @@ use alloc::string::{String, ToString};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 
-use super::calls::{self, CALLS_MINOR, MemberList};
+use super::calls::{self, MemberList};
 use super::frame::{FrameError, frame};
 use super::wrong_protocol::refuse_http;
+use crate::codec::UPGRADE_ADVICE;
 use crate::remote::retry::Failure;
 use crate::replica::{Sequence, Serial, SessionId};
 use crate::{ClusterId, Consistency, EntryId, GroupId, Index, NodeId, Span, Term};
@@ -19,10 +20,8 @@ pub(super) const MAGIC: [u8; 8] = *b"raft-cli";
 pub(crate) const MAJOR: u16 = 1;
 /// The latest minor version of the format.
 pub(crate) const MINOR: u16 = 5;
-/// The minor version in which a host names its cluster of hosts.
-const HOST_CLUSTER_MINOR: u16 = 5;
-/// The minor version in which requests can be withdrawn, and name their groups.
-pub(crate) const WITHDRAW_MINOR: u16 = 4;
+/// The lowest minor version that the other end may have: that of the last release.
+const MINOR_MIN: u16 = 5;
 /// The id of a ping, and of its answer.
 pub(crate) const PING: u64 = 0;
 
@@ -60,8 +59,6 @@ mod answer_kind {
 /// The first message of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Hello {
-    /// The client's minor version.
-    pub(crate) minor: u16,
     pub(crate) password: Bytes,
     pub(crate) group: Option<GroupId>,
 }
@@ -70,36 +67,24 @@ pub(crate) struct Hello {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Welcome {
     Accepted(Terms),
-    Refused {
-        minor: u16,
-        failure: Failure,
-        why: String,
-    },
+    Refused { failure: Failure, why: String },
 }
 
 /// The limits of a server for one connection, and its place in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Terms {
-    /// The minor version of the connection.
-    pub(crate) minor: u16,
     /// The longest command or query.
     pub(crate) request_bytes_max: u64,
     /// The number of requests that may be without an answer, besides polls.
     pub(crate) requests_max: u32,
     /// The size of these requests from which no more are read.
     pub(crate) waiting_bytes_max: u64,
-    /// `None` for a server before 1.2, which knows no calls.
-    pub(crate) member: Option<Introduction>,
-}
-
-/// The part of a welcome in which a server tells its place in the cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Introduction {
     pub(crate) node: NodeId,
+    /// Empty at a host, and at a server that is still starting.
     pub(crate) roster: MemberList,
     /// At a host, the group of the hello.
     pub(crate) group: Option<GroupId>,
-    /// At a host since 1.5, its cluster of hosts.
+    /// At a host, its cluster of hosts.
     pub(crate) host_cluster: Option<ClusterId>,
 }
 
@@ -156,6 +141,10 @@ pub(crate) enum Refusal {
     Tls(String),
     #[error("the other end has format {major}.{minor}, expected {MAJOR}.x: run the same version")]
     Version { major: u16, minor: u16 },
+    #[error(
+        "one end has format {MAJOR}.{minor}, expected at least {MAJOR}.{MINOR_MIN}: {UPGRADE_ADVICE}"
+    )]
+    Outdated { minor: u16 },
     #[error("{0}")]
     Frame(#[from] FrameError),
     #[error("a message is incomplete or has an invalid field")]
@@ -168,7 +157,7 @@ pub(crate) enum Refusal {
     NoGroup,
     #[error("this port belongs to a server, which has no groups: unset `RemoteOptions::group`")]
     NoHost,
-    /// The host lacks the group in the hello, or its replica has halted. Only a connection before format 1.4 is refused for that.
+    /// The replica of a server has halted.
     #[error("{0}")]
     NoReplica(String),
     #[error("the password of this connection is no longer valid")]
@@ -207,12 +196,9 @@ impl From<TryGetError> for Refusal {
 impl Refusal {
     /// Returns the last bytes of a refused connection, in a form that the client probably understands.
     ///
-    /// `minor` is the minor version of the connection, or that of the port before a hello. It tells a client whether a host is too old
-    /// for its groups to share a connection.
-    ///
     /// The code of the failure counts only in place of a welcome. After the welcome, a client takes only the text, and the outcome of
     /// its requests without an answer is unknown.
-    pub(crate) fn answer(&self, minor: u16) -> BytesMut {
+    pub(crate) fn answer(&self) -> BytesMut {
         let sentence = self.to_string();
         let failure = match self {
             Self::Foreign(Protocol::Http) => return refuse_http(&sentence).as_bytes().into(),
@@ -231,10 +217,11 @@ impl Refusal {
             | Self::Frame(_)
             | Self::Malformed
             | Self::Excess(_) => Failure::NotDone,
-            // These last until a setting changes, or until the host gets a working replica of the group.
+            // These last until a setting changes, or until the server has a working replica.
             Self::Encrypted
             | Self::Tls(_)
             | Self::Version { .. }
+            | Self::Outdated { .. }
             | Self::WrongPassword
             | Self::NoPassword
             | Self::NoGroup
@@ -243,7 +230,6 @@ impl Refusal {
             | Self::RemovedPassword => Failure::NotHere,
         };
         let refused = Welcome::Refused {
-            minor,
             failure,
             why: sentence,
         };
@@ -251,40 +237,28 @@ impl Refusal {
     }
 }
 
-/// Returns the minor version of a hello or welcome, if `latest` is the latest that may be used. Version 1.3 added only the group, so
-/// before 1.4 a message without one has the version 1.2.
-pub(crate) const fn minor_for(latest: u16, group: Option<GroupId>) -> u16 {
-    match group {
-        None if latest < WITHDRAW_MINOR => CALLS_MINOR,
-        Some(_) | None => latest,
-    }
-}
-
 /// Appends the magic and the version.
-fn put_prefix(minor: u16, out: &mut BytesMut) {
+fn put_prefix(out: &mut BytesMut) {
     out.put_slice(&MAGIC);
     out.put_u16_le(MAJOR);
-    out.put_u16_le(minor);
+    out.put_u16_le(MINOR);
 }
 
-/// Removes the magic and the version, and returns the minor version. Refuses another magic or major version.
-fn take_prefix(body: &mut Bytes) -> Result<u16, Refusal> {
+/// Removes the magic and the version. Refuses another magic or major version, and an outdated minor one.
+fn take_prefix(body: &mut Bytes) -> Result<(), Refusal> {
     if !body.starts_with(&MAGIC) {
         return Err(Refusal::Foreign(Protocol::Other));
     }
     body.advance(MAGIC.len());
     let major = body.try_get_u16_le()?;
     let minor = body.try_get_u16_le()?;
-    if major == MAJOR {
-        Ok(minor)
-    } else {
-        Err(Refusal::Version { major, minor })
+    if major != MAJOR {
+        return Err(Refusal::Version { major, minor });
     }
-}
-
-/// Removes the optional group of a hello or welcome. A message of a version before 1.3 ends before it, and has none.
-fn take_group(body: &mut Bytes) -> Option<GroupId> {
-    calls::take::<Option<GroupId>>(body).flatten()
+    if minor < MINOR_MIN {
+        return Err(Refusal::Outdated { minor });
+    }
+    Ok(())
 }
 
 fn put_session(SessionId(session): SessionId, out: &mut BytesMut) {
@@ -329,23 +303,14 @@ pub(super) const fn failure(code: u8) -> Result<Failure, Refusal> {
 }
 
 impl Hello {
-    /// Returns the hello of a client with format 1.2.
-    pub(crate) const fn new(password: Bytes) -> Self {
-        Self {
-            minor: CALLS_MINOR,
-            password,
-            group: None,
-        }
-    }
-
     /// Appends the body of the hello's frame.
     pub(crate) fn put(&self, out: &mut BytesMut) {
-        put_prefix(self.minor, out);
+        put_prefix(out);
         // A longer password than fits is refused by the server.
         let password = &self.password[..self.password.len().min(u16::MAX.into())];
         out.put_u16_le(u16::try_from(password.len()).unwrap_or(u16::MAX));
         out.put_slice(password);
-        // Without a group, the hello ends here, as before version 1.3.
+        // Without a group, the hello ends here.
         if self.group.is_some() {
             out.put_slice(&calls::encode(&self.group, &[]));
         }
@@ -353,89 +318,45 @@ impl Hello {
 
     /// Decodes the body of a client's first frame. Ignores further fields, which a later minor version may append.
     pub(crate) fn decode(mut body: Bytes) -> Result<Self, Refusal> {
-        let minor = take_prefix(&mut body)?;
+        take_prefix(&mut body)?;
         let length = usize::from(body.try_get_u16_le()?);
         if body.len() < length {
             return Err(Refusal::Malformed);
         }
         Ok(Self {
-            minor,
             password: body.split_to(length),
-            group: take_group(&mut body),
+            group: calls::take::<Option<GroupId>>(&mut body).flatten(),
         })
     }
 }
 
 impl Terms {
-    /// Appends the fields of a welcome after its code, as far as its minor version has them.
+    /// Appends the fields of a welcome after its code.
     fn put(&self, out: &mut BytesMut) {
         out.put_u64_le(self.request_bytes_max);
         out.put_u32_le(self.requests_max);
-        let Some(Introduction {
-            node,
-            roster,
-            group,
-            host_cluster,
-        }) = &self.member
-        else {
-            return;
-        };
-        out.put_slice(&calls::encode(&(node, roster), &[]));
-        if self.minor >= WITHDRAW_MINOR {
-            out.put_slice(&calls::encode(&(group, self.waiting_bytes_max), &[]));
-        } else if group.is_some() {
-            out.put_slice(&calls::encode(group, &[]));
-        }
-        if self.minor >= HOST_CLUSTER_MINOR
-            && let Some(cluster) = host_cluster
-        {
+        out.put_slice(&calls::encode(&(self.node, &self.roster), &[]));
+        out.put_slice(&calls::encode(&(self.group, self.waiting_bytes_max), &[]));
+        if let Some(cluster) = &self.host_cluster {
             out.put_slice(&calls::encode(cluster, &[]));
         }
     }
 
-    /// Decodes the fields of a welcome after its code. Without those of later versions, it has no member and no limit on waiting bytes.
-    fn decode(minor: u16, mut body: Bytes) -> Result<Self, Refusal> {
-        let mut terms = Self {
-            minor,
-            request_bytes_max: body.try_get_u64_le()?,
-            requests_max: body.try_get_u32_le()?,
-            waiting_bytes_max: u64::MAX,
-            member: None,
-        };
-        if minor >= CALLS_MINOR
-            && let Some((node, roster)) = calls::take(&mut body)
-        {
-            let group = take_group(&mut body);
-            if minor >= WITHDRAW_MINOR
-                && let Some(limit) = calls::take(&mut body)
-            {
-                terms.waiting_bytes_max = limit;
-            }
-            let host_cluster = calls::take(&mut body).filter(|_| minor >= HOST_CLUSTER_MINOR);
-            terms.member = Some(Introduction {
-                node,
-                roster,
-                group,
-                host_cluster,
-            });
-        }
-        Ok(terms)
-    }
-
-    /// Returns the node, if the welcome names it.
-    pub(crate) fn node(&self) -> Option<NodeId> {
-        self.member.as_ref().map(|member| member.node)
-    }
-
-    /// Returns the group, if the welcome names one. Only a host does.
-    pub(crate) fn group(&self) -> Option<GroupId> {
-        self.member.as_ref().and_then(|member| member.group)
-    }
-
-    /// Returns the cluster that the welcome names, or [`ClusterId::NONE`].
-    pub(crate) fn cluster(&self) -> ClusterId {
-        let member = self.member.as_ref();
-        member.map_or(ClusterId::NONE, |member| member.roster.cluster)
+    /// Decodes the fields of a welcome after its code.
+    fn decode(mut body: Bytes) -> Result<Self, Refusal> {
+        let request_bytes_max = body.try_get_u64_le()?;
+        let requests_max = body.try_get_u32_le()?;
+        let (node, roster) = calls::take(&mut body).ok_or(Refusal::Malformed)?;
+        let (group, waiting_bytes_max) = calls::take(&mut body).ok_or(Refusal::Malformed)?;
+        Ok(Self {
+            request_bytes_max,
+            requests_max,
+            waiting_bytes_max,
+            node,
+            roster,
+            group,
+            host_cluster: calls::take(&mut body),
+        })
     }
 }
 
@@ -449,16 +370,12 @@ impl Welcome {
     pub(crate) fn put(&self, out: &mut BytesMut) {
         match self {
             Self::Accepted(terms) => {
-                put_prefix(terms.minor, out);
+                put_prefix(out);
                 out.put_u8(ACCEPTED);
                 terms.put(out);
             }
-            Self::Refused {
-                minor,
-                failure,
-                why,
-            } => {
-                put_prefix(*minor, out);
+            Self::Refused { failure, why } => {
+                put_prefix(out);
                 out.put_u8(code(*failure));
                 out.put_slice(why.as_bytes());
             }
@@ -467,11 +384,10 @@ impl Welcome {
 
     /// Decodes the body of a frame. An error means that it is no valid welcome; a server's refusal is `Ok(Self::Refused)`.
     pub(crate) fn decode(mut body: Bytes) -> Result<Self, Refusal> {
-        let minor = take_prefix(&mut body)?;
+        take_prefix(&mut body)?;
         match body.try_get_u8()? {
-            ACCEPTED => Terms::decode(minor, body).map(Self::Accepted),
+            ACCEPTED => Terms::decode(body).map(Self::Accepted),
             code => Ok(Self::Refused {
-                minor,
                 failure: failure(code)?,
                 why: text(&body),
             }),

@@ -5,8 +5,8 @@
 //!
 //! | body | fields |
 //! | --- | --- |
-//! | hello, the client's first | magic `raft-cli`, major and minor version (`u16` each), length of the password (`u16`), password; since 1.3 the group |
-//! | welcome, the server's first | magic, major and minor version, 0, longest request (`u64`), most requests without an answer (`u32`); since 1.2 the node's id and its roster, as a value of [`calls`]; since 1.3 the group; since 1.4 the most bytes of requests without an answer, as a value; since 1.5 the cluster of hosts, as a value, if the port has one |
+//! | hello, the client's first | magic `raft-cli`, major and minor version (`u16` each), length of the password (`u16`), password; at a host, the group |
+//! | welcome, the server's first | magic, major and minor version, 0, longest request (`u64`), most requests without an answer (`u32`); as values of [`calls`]: the node's id, its roster, the group of the hello, the most bytes of requests without an answer, and at a host the cluster of hosts |
 //! | refusal, instead of it or before the end | magic, major and minor version, code of the failure (`u8`), text in UTF-8 |
 //! | request | id (`u64`), kind (`u8`), fields |
 //! | answer, in any order | id of the request, kind (`u8`), fields |
@@ -16,33 +16,30 @@
 //! | begin a session | 0 | |
 //! | command | 1 | session as term and index, sequence, lowest sequence without a reply (`u64` each), encoded command |
 //! | query | 2 | consistency (`u8`): 0 linearizable, 1 with a lease; encoded query |
-//! | end a session, since 1.1 | 3 | term and index (`u64` each); the answer is an empty reply |
-//! | call, since 1.2 | 4 | see [`calls`] |
-//! | withdraw the request with this id, since 1.4 | 5 | nanoseconds for which the port must have had it (`u64`) |
-//! | request to a group, since 1.4 | 6 | group (`u64`), its cluster or 0 (`u128`); kind from 0 to 4, and its fields |
+//! | end a session | 3 | term and index (`u64` each); the answer is an empty reply |
+//! | call | 4 | see [`calls`] |
+//! | withdraw the request with this id | 5 | nanoseconds for which the port must have had it (`u64`) |
+//! | request to a group | 6 | group (`u64`), its cluster or 0 (`u128`); kind from 0 to 4, and its fields |
 //!
 //! | answer | kind | fields |
 //! | --- | --- | --- |
 //! | reply | 0 | encoded reply |
 //! | new session | 1 | term and index (`u64` each) |
 //! | failure | 2 to 7, see `messages::failure` | text in UTF-8 |
-//! | the group belongs to another cluster, since 1.4 | 8 | |
-//! | result of a withdrawal, since 1.4 | 9 | 0 released, 1 executing, 2 delayed (`u8`); the request still gets its own answer |
+//! | the group belongs to another cluster | 8 | |
+//! | result of a withdrawal | 9 | 0 released, 1 executing, 2 delayed (`u8`); the request still gets its own answer |
 //!
-//! The group is an optional value of [`calls`]. Before 1.4, messages without one have the minor version 2.
-//! A client sends no request unless the welcome repeats its group, which that of an older server does not. If both ends have 1.4,
-//! each request to a host names its group, and the limits apply to each group. Otherwise the connection serves only the group of the hello.
+//! The group is an optional value of [`calls`]. A connection to a host serves all groups: each request names its group, and the
+//! limits apply to each group. A request that names none is for the group of the hello.
 //!
-//! The id 0 belongs to no request. A client withdraws it to learn whether a port of any version is alive, and a port that cannot
-//! read on answers it unasked, with an empty reply. Since 1.4, a host also sends the client ports of all hosts with this id, after
-//! its welcome and whenever they change: a reply whose value is the list of their ids and addresses. A
-//! second value may follow, which older clients ignore: the number of hosts that it reaches, the ids
-//! of those that it does not, and the ids of those whose ports it has not learned yet.
+//! The id 0 belongs to no request. A client withdraws it to learn whether a port is alive, and a port that cannot read on answers
+//! it unasked, with an empty reply. A host also sends the client ports of all hosts with this id, after its welcome and whenever
+//! they change: a reply whose value is the list of their ids and addresses. A second value may follow: the number of hosts that it
+//! reaches, the ids of those that it does not, and the ids of those whose ports it has not learned yet.
 //!
-//! Another major version is refused. In a later minor version, a hello or welcome may be longer, and there may be more
-//! kinds of requests and answers. A server uses only the answers of the client's minor version.
-//! An older server ignores the rest of a longer hello, and refuses a request of an unknown kind without ending the
-//! connection.
+//! Another major version is refused, and so is a minor version below 5. In a later one, a hello or welcome may be longer, and there
+//! may be more kinds of requests and answers. A server ignores the rest of a longer hello, and refuses a request of an unknown kind
+//! without ending the connection.
 //!
 //! Invariant: before a client has sent the password, it learns nothing but the version, and can make the server store
 //! no more than a hello.

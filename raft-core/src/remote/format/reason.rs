@@ -1,4 +1,4 @@
-//! Decodes the text with which a server explains a refusal or a failure.
+//! Decodes the text with which a server explains a failure.
 //!
 //! The format has a code for the consequence of a failure, but none for its reason. So the words
 //! below are part of the format: released servers send them, and released clients look for them.
@@ -19,19 +19,15 @@ pub(crate) enum Reason {
 }
 
 impl Reason {
-    /// Decodes the text of a refused connection.
-    pub(crate) fn of_refusal(text: String) -> Self {
+    /// Decodes the text of a failed request, and drops its words on the outcome. The reason may
+    /// explain another request, whose outcome is known.
+    pub(crate) fn of_failure(text: &str) -> Self {
+        let text = text.trim_start_matches(OUTCOME_UNKNOWN).to_string();
         if text.starts_with(NO_REPLICA) {
             Self::NoReplica(text)
         } else {
             Self::Other(text)
         }
-    }
-
-    /// Decodes the text of a failed request, and drops its words on the outcome. The reason may
-    /// explain another request, whose outcome is known.
-    pub(crate) fn of_failure(text: &str) -> Self {
-        Self::of_refusal(text.trim_start_matches(OUTCOME_UNKNOWN).to_string())
     }
 }
 
@@ -47,7 +43,7 @@ mod tests {
         let missing = Absence::NoReplica(GroupId(7)).to_string();
         let expected = Reason::NoReplica(missing.clone());
         assert_eq!(Reason::of_failure(&missing), expected);
-        assert_eq!(Reason::of_refusal(missing), expected);
+        assert_eq!(Reason::of_failure(&missing), expected);
 
         let halted = Absence::Halted.to_string();
         assert_eq!(Reason::of_failure(&halted), Reason::Other(halted));

@@ -51,7 +51,10 @@ fn answer(choices: &mut Gen) -> Answer {
 }
 
 fn hello() -> Hello {
-    Hello::new(Bytes::from("sesame"))
+    Hello {
+        password: Bytes::from("sesame"),
+        group: None,
+    }
 }
 
 #[test]
@@ -121,14 +124,14 @@ fn clients_of_other_protocols_get_an_error_in_theirs() {
     ] {
         let refusal = read(stream, stream.len()).1.unwrap();
         assert_eq!(refusal, Refusal::Foreign(found));
-        assert!(refusal.answer(MINOR).starts_with(answer), "{refusal}");
+        assert!(refusal.answer().starts_with(answer), "{refusal}");
     }
     let tls = [22, 3, 1, 2, 0, 1, 0, 1];
     assert_eq!(read(&tls, 8).1, Some(Refusal::Encrypted));
 }
 
 #[test]
-fn later_minor_versions_are_accepted_and_major_ones_refused() {
+fn later_minor_versions_are_accepted_and_outdated_or_major_ones_refused() {
     let later = |major: u16, minor: u16| {
         let mut body = BytesMut::new();
         hello().put(&mut body);
@@ -141,25 +144,23 @@ fn later_minor_versions_are_accepted_and_major_ones_refused() {
     };
     let minor = MINOR + 1;
     let expected = vec![
-        Received::Hello(Hello { minor, ..hello() }),
+        Received::Hello(hello()),
         Received::Request(7, Request::Other(99)),
     ];
     assert_eq!(later(MAJOR, minor), (expected, None));
     let major = MAJOR + 1;
     let refusal = Refusal::Version { major, minor: 0 };
     assert_eq!(later(major, 0), (vec![], Some(refusal)));
+    for minor in 0..5 {
+        let refusal = Refusal::Outdated { minor };
+        assert!(refusal.to_string().ends_with("to 0.1.2 first"));
+        assert_eq!(later(MAJOR, minor), (vec![], Some(refusal)));
+    }
 }
 
 /// Clients and servers of different releases talk to each other.
 #[test]
-fn the_encoding_of_version_1_0_is_stable() {
-    let terms = Terms {
-        request_bytes_max: 1 << 24,
-        requests_max: 1_024,
-        minor: 2,
-        waiting_bytes_max: u64::MAX,
-        member: None,
-    };
+fn the_encoding_of_commands_and_failures_is_stable() {
     let serial = Serial {
         session: SessionId(EntryId::of(2, 5)),
         sequence: Sequence(3),
@@ -168,14 +169,6 @@ fn the_encoding_of_version_1_0_is_stable() {
     let command = Request::Command(serial, Bytes::from("x"));
     let refused = Answer::Failed(Failure::Refused, "no".to_string());
     let check = |put: &dyn Fn(&mut BytesMut), expected: &[u8]| assert_eq!(frame(put), expected);
-    check(
-        &|out| hello().put(out),
-        b"\x14\0\0\0\xe7\xd5\x8b\x72raft-cli\x01\0\x02\0\x06\0sesame",
-    );
-    check(
-        &|out| Welcome::Accepted(terms.clone()).put(out),
-        b"\x19\0\0\0\x11\x3e\x9b\x3araft-cli\x01\0\x02\0\0\0\0\0\x01\0\0\0\0\0\x04\0\0",
-    );
     check(
         &|out| command.put(7, out),
         b"*\0\0\0\x1f\xa6O8\x07\0\0\0\0\0\0\0\x01\x02\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\
@@ -189,7 +182,7 @@ fn the_encoding_of_version_1_0_is_stable() {
 
 /// Variants of calls are only appended, and the fields of their types never change.
 #[test]
-fn the_encoding_of_version_1_2_is_stable() {
+fn the_encoding_of_calls_is_stable() {
     use crate::replica::{Batch, Emitted, Position, WatchRefusal};
 
     let cluster = ClusterId(9);
@@ -250,7 +243,7 @@ fn the_encoding_of_version_1_2_is_stable() {
 }
 
 #[test]
-fn the_encoding_of_version_1_4_is_stable() {
+fn the_encoding_of_groups_and_withdrawals_is_stable() {
     let body = |put: &dyn Fn(&mut BytesMut)| frame(put).split_off(FRAME_HEADER_BYTES).freeze();
     let in_group = Request::InGroup(GroupId(2), ClusterId(3), Request::Register.into());
     for (request, expected) in [
@@ -274,52 +267,38 @@ fn the_encoding_of_version_1_4_is_stable() {
         assert_eq!(bytes[8..], *expected);
         assert_eq!(Answer::decode(bytes), Ok((7, answer)));
     }
-    let welcome = Welcome::Accepted(Terms {
-        minor: 4,
-        request_bytes_max: 5,
-        requests_max: 6,
-        waiting_bytes_max: 7,
-        member: Some(Introduction {
-            node: NodeId(1),
-            roster: MemberList::default(),
-            group: None,
-            host_cluster: None,
-        }),
-    });
-    let bytes = body(&|out| welcome.put(out));
-    assert_eq!(
-        *bytes,
-        *b"raft-cli\x01\0\x04\0\0\x05\0\0\0\0\0\0\0\x06\0\0\0\x01\0\0\0\0\x07"
-    );
-    assert_eq!(Welcome::decode(bytes), Ok(welcome));
 }
 
 #[test]
-fn the_encoding_of_version_1_5_is_stable_and_earlier_clients_get_their_own() {
-    let welcome = |minor, host_cluster| {
-        Welcome::Accepted(Terms {
-            minor,
-            request_bytes_max: 5,
-            requests_max: 6,
-            waiting_bytes_max: 7,
-            member: Some(Introduction {
-                node: NodeId(1),
-                roster: MemberList::default(),
-                group: Some(GroupId(2)),
-                host_cluster,
-            }),
-        })
+fn the_encoding_of_hellos_and_welcomes_is_stable() {
+    let body = |put: &dyn Fn(&mut BytesMut)| frame(put).split_off(FRAME_HEADER_BYTES).freeze();
+    let start = b"raft-cli\x01\0\x05\0";
+    for (group, end) in [(None, &b""[..]), (Some(GroupId(2)), b"\x01\x02")] {
+        let hello = Hello { group, ..hello() };
+        let expected = [start, &b"\x06\0sesame"[..], end].concat();
+        assert_eq!(body(&|out| hello.put(out)), expected);
+    }
+
+    let of_server = Terms {
+        request_bytes_max: 5,
+        requests_max: 6,
+        waiting_bytes_max: 7,
+        node: NodeId(1),
+        roster: MemberList::default(),
+        group: None,
+        host_cluster: None,
     };
-    let body = |welcome: &Welcome| frame(|out| welcome.put(out)).split_off(FRAME_HEADER_BYTES);
-    let cluster = Some(ClusterId(9));
-    let latest = welcome(5, cluster);
-    assert_eq!(
-        *body(&latest),
-        *b"raft-cli\x01\0\x05\0\0\x05\0\0\0\0\0\0\0\x06\0\0\0\x01\0\0\0\x01\x02\x07\x09"
-    );
-    assert_eq!(Welcome::decode(body(&latest).freeze()), Ok(latest));
-    for minor in [3, 4] {
-        assert_eq!(body(&welcome(minor, cluster)), body(&welcome(minor, None)));
+    let of_host = Terms {
+        group: Some(GroupId(2)),
+        host_cluster: Some(ClusterId(9)),
+        ..of_server.clone()
+    };
+    let shared = b"\0\x05\0\0\0\0\0\0\0\x06\0\0\0\x01\0\0\0";
+    for (terms, end) in [(of_server, &b"\0\x07"[..]), (of_host, b"\x01\x02\x07\x09")] {
+        let welcome = Welcome::Accepted(terms);
+        let bytes = body(&|out| welcome.put(out));
+        assert_eq!(bytes, [start, &shared[..], end].concat());
+        assert_eq!(Welcome::decode(bytes), Ok(welcome));
     }
 }
 

@@ -14,9 +14,7 @@ use super::connection::{Connection, Stage};
 use super::interface::{Access, Backend, PortOutput};
 use crate::remote::format::calls::MemberList;
 use crate::remote::format::frame::put_frame;
-use crate::remote::format::messages::{
-    Answer, Hello, Introduction, PING, Refusal, Terms, WITHDRAW_MINOR, Welcome, minor_for,
-};
+use crate::remote::format::messages::{Answer, Hello, PING, Refusal, Terms, Welcome};
 use crate::remote::format::send_buffer::SendBuffer;
 use crate::remote::retry::Failure;
 use crate::{Span, Time};
@@ -37,7 +35,6 @@ impl Connection {
         shared: &mut Shared,
         backend: &mut impl Backend,
     ) -> Result<(), Refusal> {
-        self.minor = minor_for(hello.minor.min(shared.options.minor), hello.group);
         self.group = hello.group;
         self.password = hello.password;
 
@@ -69,16 +66,13 @@ impl Connection {
 
         let options = &shared.options;
         let welcome = Welcome::Accepted(Terms {
-            minor: self.minor,
             request_bytes_max: options.request_bytes_max,
             requests_max: options.requests_max,
             waiting_bytes_max: options.waiting_bytes_max as u64,
-            member: Some(Introduction {
-                node: options.node,
-                roster,
-                group: self.group,
-                host_cluster: options.host_cluster,
-            }),
+            node: options.node,
+            roster,
+            group: self.group,
+            host_cluster: options.host_cluster,
         });
         put_frame(&mut self.output.bytes, |out| welcome.put(out));
         self.tell_hosts(shared);
@@ -87,8 +81,7 @@ impl Connection {
 
     /// Sends the client ports of all hosts if they are news. The client then knows them before any refusal for a group that has moved.
     pub(super) fn tell_hosts(&mut self, shared: &Shared) {
-        let can_learn = self.stage == Stage::Client && self.minor >= WITHDRAW_MINOR;
-        if can_learn && !shared.hosts.is_empty() && !self.knows_hosts {
+        if self.stage == Stage::Client && !shared.hosts.is_empty() && !self.knows_hosts {
             self.knows_hosts = true;
             let message = [&shared.hosts[..], &shared.connectivity].concat();
             self.answer(PING, &Answer::Reply(message.into()));
@@ -120,9 +113,7 @@ impl Connection {
             // This refusal is sent without encryption, and no answer may go with it.
             self.output = SendBuffer::default();
         }
-        self.output
-            .bytes
-            .extend_from_slice(&refusal.answer(self.minor));
+        self.output.bytes.extend_from_slice(&refusal.answer());
         shared
             .outputs
             .push(PortOutput::Refused(self.link, refusal.to_string()));
@@ -155,29 +146,28 @@ impl Connection {
     }
 
     /// Returns the roster for the welcome, which is empty at a host. Refuses a client that mistakes a host for a server or the other
-    /// way round, and an old client whose only group this host cannot serve.
+    /// way round.
     fn first_roster(
         &self,
         shared: &mut Shared,
         backend: &mut impl Backend,
     ) -> Result<MemberList, Refusal> {
-        let is_host = shared.options.is_host;
+        let is_host = shared.options.is_host();
         match self.group {
             None if is_host => return Err(Refusal::NoGroup),
             Some(_) if !is_host => return Err(Refusal::NoHost),
             None | Some(_) => {}
         }
-        // Since format 1.4, the connection serves all groups, so it does not depend on the one in the hello.
-        if is_host && self.minor >= WITHDRAW_MINOR {
+        // The connection serves all groups, so it does not depend on the one in the hello.
+        if is_host {
             return Ok(MemberList::default());
         }
 
         match shared.topic(self.group, backend).roster.clone() {
-            Ok(Some(mut roster)) if !is_host => {
+            Ok(Some(mut roster)) => {
                 roster.members.truncate(WELCOME_MEMBERS_MAX);
                 Ok(roster)
             }
-            // The host does not have the group, or its replica has halted.
             Err(absence) if absence.failure() == Failure::NotHere => {
                 Err(Refusal::NoReplica(absence.to_string()))
             }

@@ -43,8 +43,6 @@ pub(super) struct Connection {
     pub(super) next: Option<Incoming>,
     pub(super) output: SendBuffer,
     throughput: Throughput,
-    /// The minor version that both ends know.
-    pub(super) minor: u16,
     pub(super) password: Bytes,
     pub(super) check_password_at: Time,
     /// Whether the client was sent the present list of hosts.
@@ -118,7 +116,6 @@ impl Connection {
             next: None,
             output: SendBuffer::default(),
             throughput: Throughput::default(),
-            minor: shared.options.minor,
             password: Bytes::new(),
             check_password_at: Time::NEVER,
             knows_hosts: false,

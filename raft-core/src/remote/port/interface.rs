@@ -4,7 +4,6 @@ use alloc::string::String;
 
 use super::work::{Response, Work, WorkId};
 use crate::remote::format::calls::MemberList;
-use crate::remote::format::messages::MINOR;
 use crate::remote::format::reason::NO_REPLICA;
 use crate::remote::link_id::LinkId;
 use crate::remote::retry::Failure;
@@ -17,10 +16,8 @@ use crate::{ClusterId, GroupId, NodeId, Span};
 pub struct PortOptions {
     /// The node of the port.
     pub node: NodeId,
-    /// Whether the node is a host, whose clients name their groups.
-    pub is_host: bool,
-    /// The id that all hosts of this cluster share. Set it on each host: without it, clients cannot
-    /// tell this host from one of another cluster that has taken over its address.
+    /// For the port of a host, the id that all hosts of its cluster share; `None` for a server. By
+    /// it, clients tell this host from one of another cluster that has taken over its address.
     pub host_cluster: Option<ClusterId>,
     /// Whether there is a password for [`Access::Admin`]. The error for a refused order tells that.
     pub has_administration: bool,
@@ -39,9 +36,6 @@ pub struct PortOptions {
     pub handshake_timeout: Span,
     /// The time after which a connection without traffic is closed.
     pub idle_timeout: Span,
-    /// The latest minor version of the format to use, so that the simulator can mix versions.
-    #[doc(hidden)]
-    pub minor: u16,
 }
 
 impl PortOptions {
@@ -50,7 +44,6 @@ impl PortOptions {
     pub const fn new(node: NodeId) -> Self {
         Self {
             node,
-            is_host: false,
             host_cluster: None,
             has_administration: false,
             clients_max: 1_024,
@@ -60,8 +53,12 @@ impl PortOptions {
             memory_bytes_max: 256 << 20,
             handshake_timeout: Span::from_millis(10_000),
             idle_timeout: Span::from_millis(600_000),
-            minor: MINOR,
         }
+    }
+
+    /// Returns whether the node is a host, whose clients name their groups.
+    pub(super) const fn is_host(&self) -> bool {
+        self.host_cluster.is_some()
     }
 }
 

@@ -16,7 +16,7 @@ use super::polls::{Poll, Wanted};
 use super::replies::Target;
 use super::work::{NO_ENCODING, Operation, Read};
 use crate::remote::format::calls::{self, AdminRequest, Call, FILTER_BYTES_MAX};
-use crate::remote::format::messages::{Answer, MAJOR, Refusal, Request, WITHDRAW_MINOR};
+use crate::remote::format::messages::{Answer, MAJOR, MINOR, Refusal, Request};
 use crate::remote::retry::Failure;
 use crate::replica::{Filter, WatchRefusal};
 use crate::{ClusterId, Span};
@@ -43,24 +43,21 @@ impl Connection {
             cluster: self.cluster,
             is_named: false,
         };
-        // On a connection with an earlier format, `parse` refuses these two kinds.
-        if self.minor >= WITHDRAW_MINOR {
-            if let Request::Withdraw(age) = request {
-                let withdrawal = self.withdraw(id, age, shared);
-                self.answer(id, &Answer::Withdrawn(withdrawal));
-                return Ok(());
+        if let Request::Withdraw(age) = request {
+            let withdrawal = self.withdraw(id, age, shared);
+            self.answer(id, &Answer::Withdrawn(withdrawal));
+            return Ok(());
+        }
+        if let Request::InGroup(group, cluster, inner) = request {
+            if !shared.options.is_host() {
+                return Err(Refusal::NoHost);
             }
-            if let Request::InGroup(group, cluster, inner) = request {
-                if !shared.options.is_host {
-                    return Err(Refusal::NoHost);
-                }
-                target = Target {
-                    group: Some(group),
-                    cluster,
-                    is_named: true,
-                };
-                request = *inner;
-            }
+            target = Target {
+                group: Some(group),
+                cluster,
+                is_named: true,
+            };
+            request = *inner;
         }
         // The answers to two requests with the same id could not be told apart.
         if self.pending.contains_key(&id) {
@@ -68,7 +65,7 @@ impl Connection {
         }
 
         let bytes = request.bytes();
-        let parsed = parse(request, shared.options.minor);
+        let parsed = parse(request);
         if !matches!(parsed, Ok(Parsed::Poll(..))) {
             shared.requests += 1;
         }
@@ -185,21 +182,20 @@ fn check_members(
     Err(Answer::Failed(Failure::NotDone, why))
 }
 
-/// Turns a request into work or a poll. An error is the answer to one that this port cannot serve. `minor` is the port's version, for
-/// the text of that answer.
-fn parse(request: Request, minor: u16) -> Result<Parsed, Answer> {
+/// Turns a request into work or a poll. An error is the answer to one that this port cannot serve.
+fn parse(request: Request) -> Result<Parsed, Answer> {
     let operation = match request {
         Request::Register => Operation::Register,
         Request::End(session) => Operation::End(session),
         Request::Command(serial, bytes) => Operation::Command(serial, bytes),
         Request::Query(consistency, bytes) => Operation::Query(Read::Plain(consistency), bytes),
-        Request::Call(bytes) => return parse_call(bytes, minor),
+        Request::Call(bytes) => return parse_call(bytes),
         Request::Withdraw(_) | Request::InGroup(..) => {
-            let why = "this request needs a connection with format client 1.4";
+            let why = "a request to a group cannot contain this kind of request";
             return Err(refused(why));
         }
         Request::Other(kind) => {
-            let why = unknown(minor, format_args!("request of kind {kind}"));
+            let why = unknown(format_args!("request of kind {kind}"));
             return Err(refused(why));
         }
     };
@@ -207,13 +203,10 @@ fn parse(request: Request, minor: u16) -> Result<Parsed, Answer> {
 }
 
 /// Decodes a call and the bytes after it into work or a poll. An error is the answer to an unknown call, or to a filter that is too long.
-fn parse_call(mut bytes: Bytes, minor: u16) -> Result<Parsed, Answer> {
+fn parse_call(mut bytes: Bytes) -> Result<Parsed, Answer> {
     let Some(call) = calls::take(&mut bytes) else {
         // A server with a later release may know the call.
-        return Err(Answer::Failed(
-            Failure::NotHere,
-            unknown(minor, "such call"),
-        ));
+        return Err(Answer::Failed(Failure::NotHere, unknown("such call")));
     };
     Ok(match call {
         Call::Stale => Parsed::Work(Operation::Query(Read::Stale, bytes)),
@@ -252,8 +245,8 @@ fn refused(why: impl Display) -> Answer {
 }
 
 /// Returns the text for a kind of request or a call that the server's version lacks.
-fn unknown(minor: u16, what: impl Display) -> String {
-    format!("the server has format client {MAJOR}.{minor}, which has no {what}")
+fn unknown(what: impl Display) -> String {
+    format!("the server has format client {MAJOR}.{MINOR}, which has no {what}")
 }
 
 #[cfg(test)]

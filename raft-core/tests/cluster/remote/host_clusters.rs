@@ -8,10 +8,10 @@ use super::network::query;
 use super::script::{Kind, NOT_DONE, OTHER, OWN, REPLY, Script, TIMEOUT};
 
 /// Returns whether a query goes on from host 1 to the host `id` at the address of host 2.
-fn uses_second(given: u64, first: Option<ClusterId>, id: u64, second: Option<ClusterId>) -> bool {
+fn uses_second(given: u64, id: u64, second: Option<ClusterId>) -> bool {
     let mut script = Script::new(given);
     script.ask(Some(0), query(1));
-    script.welcome_as(1, 1, first);
+    script.welcome_as(1, 1, Some(OWN));
     script.name_hosts(1, &[1, 2]);
     let attempt = script.receive(1, Kind::Query);
     script.answer(1, attempt, NOT_DONE, b"no leader");
@@ -25,18 +25,16 @@ fn given_and_learned_addresses_serve_only_the_first_cluster() {
     for given in [1, 2] {
         // A host may be replaced by one with another id.
         for id in [2, 9] {
-            assert!(uses_second(given, Some(OWN), id, Some(OWN)));
-            assert!(!uses_second(given, Some(OWN), id, Some(OTHER)));
+            assert!(uses_second(given, id, Some(OWN)));
+            assert!(!uses_second(given, id, Some(OTHER)));
         }
     }
 }
 
 #[test]
-fn beside_an_earlier_release_a_learned_address_needs_the_learned_id() {
-    for (first, second) in [(None, None), (None, Some(OWN)), (Some(OWN), None)] {
-        assert!(uses_second(1, first, 2, second));
-        assert!(!uses_second(1, first, 9, second));
-        assert!(uses_second(2, first, 9, second));
+fn a_host_that_names_no_cluster_gets_no_request() {
+    for given in [1, 2] {
+        assert!(!uses_second(given, 2, None));
     }
 }
 

@@ -144,7 +144,7 @@ impl Network {
         let addresses = (0..hosts).map(|host| host.to_string());
         let hosts = (1..=hosts).map(|node| {
             let mut options = PortOptions::new(NodeId(node));
-            options.is_host = true;
+            options.host_cluster = Some(ClusterId(1));
             options.memory_bytes_max = memory_bytes_max;
             options.request_bytes_max = memory_bytes_max as u64 / 4;
             Host::new(options)

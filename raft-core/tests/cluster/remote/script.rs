@@ -1,4 +1,4 @@
-//! Drives one client against servers whose messages a test writes by hand, in format 1.4 or 1.5.
+//! Drives one client against servers whose messages a test writes by hand.
 
 use std::collections::BTreeMap;
 
@@ -149,7 +149,7 @@ impl Script {
             node,
             &MemberList::default(),
             Some(GroupId(group)),
-            None,
+            Some(OWN),
         );
     }
 
@@ -179,7 +179,7 @@ impl Script {
         unnamed: &[u64],
     ) {
         self.is_batching = true;
-        self.welcome_as(node, node, None);
+        self.welcome_as(node, node, Some(OWN));
         self.is_batching = false;
         self.report_links(node, hosts, unreached, unnamed);
     }
@@ -256,9 +256,8 @@ impl Script {
         assert!(!self.take_output(node).is_empty(), "there is no hello");
 
         // The magic, the version, and the code for an accepted client.
-        let minor = if host_cluster.is_some() { 5 } else { 4 };
         let mut body = b"raft-cli".to_vec();
-        body.extend([1, 0, minor, 0, 0]);
+        body.extend([1, 0, 5, 0, 0]);
         let bytes_max = u64::MAX;
         body.extend(bytes_max.to_le_bytes());
         body.extend(self.requests_max.to_le_bytes());

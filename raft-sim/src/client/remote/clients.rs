@@ -15,7 +15,7 @@ use raft_core::{GroupId, Index, NodeId, RequestId, Span, Time};
 
 use super::call::{Call, Kind, Read, Value, decode_padded};
 use super::link::{FarEnd, Link, NEVER, Stream};
-use super::ports::{OLD_MINOR, address_of, applied_in};
+use super::ports::{address_of, applied_in};
 use super::site::RemoteSite;
 use crate::client::mishap::RemoteMishap;
 use crate::client::site::WAY;
@@ -73,9 +73,6 @@ impl RemoteSite {
         let mut options = ClientOptions::new(nodes.iter().copied().map(address_of));
         options.follows_members = self.settings.percent(80);
         options.spreads_groups = self.settings.percent(50);
-        if self.settings.percent(self.old_percent) {
-            options.minor = OLD_MINOR;
-        }
         self.clients.push(ClientProcess {
             client: Client::new(options, self.settings.number()).expect("the options are valid"),
             calls: IdMap::new(),

@@ -24,7 +24,7 @@ use crate::workload::{Idle, RemoteMachine, Workload};
 
 /// Three servers or hosts, each with a [`Port`](raft_core::remote::Port). Commands may have up to 256 KiB.
 ///
-/// The seed determines the limits of the ports, the rate of the links, and which ends have only format 1.3. It also gives calls
+/// The seed determines the limits of the ports, and the rate of the links. It also gives calls
 /// their mishaps: a link is slow, stalls or is reset, a node fails or restarts, sessions expire, a query takes long, or commands and
 /// replies are large.
 ///

@@ -22,9 +22,6 @@ use crate::workload::erased::{ErasedMachine, ErasedReply};
 use crate::workload::machine::{Watched, Witnessed, place};
 use crate::world::{Cluster, WorkDone};
 
-/// The minor version of the format before withdrawals and shared connections.
-pub(super) const OLD_MINOR: u16 = 3;
-
 pub(super) struct Server {
     options: PortOptions,
     pub(super) process: Option<PortProcess>,
@@ -149,17 +146,14 @@ impl Backend for Replicas<'_> {
 
 impl Server {
     /// Draws small limits, so that few calls reach them.
-    pub(super) fn new(node: NodeId, is_host: bool, old_percent: u64, draw: &mut Draw) -> Self {
+    pub(super) fn new(node: NodeId, is_host: bool, draw: &mut Draw) -> Self {
         let mut options = PortOptions::new(node);
-        options.is_host = is_host;
+        options.host_cluster = is_host.then_some(ClusterId(1));
         options.request_bytes_max = 400 << 10;
         options.memory_bytes_max = draw.pick(&[512 << 10, 1 << 20]);
         options.waiting_bytes_max = draw.pick(&[32 << 10, 256 << 10, options.waiting_bytes_max]);
         options.requests_max = draw.pick(&[8, options.requests_max, options.requests_max]);
         options.idle_timeout = draw.pick(&[Span::from_millis(3_000), options.idle_timeout]);
-        if draw.percent(old_percent) {
-            options.minor = OLD_MINOR;
-        }
         Self {
             options,
             process: None,

@@ -130,13 +130,10 @@ impl RemoteSite {
             .count();
         let lacks_nodes = 2 * impaired >= members.len()
             || matches!(call.kind, Kind::Backup(node, _) if self.is_impaired(node, call.group, now) || !members.contains(&node));
-        // With format 1.3, a client cannot tell its query from the one that hangs.
-        let is_blind = self.old_percent > 0 && matches!(call.kind, Kind::Query(..));
         let mut slow_queries = members
             .iter()
             .flat_map(|node| self.slow_queries(*node, call.group));
-        let waits_for_query =
-            slow_queries.any(|query| is_blind || query.job.query == Some(call.number));
+        let waits_for_query = slow_queries.any(|query| query.job.query == Some(call.number));
         lacks_nodes
             || waits_for_query
             || self.mishaps.replaced == now

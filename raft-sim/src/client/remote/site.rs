@@ -58,8 +58,6 @@ pub(super) struct RemoteSite {
     /// When to look at the calls without a result again.
     pub(super) progress_due: Time,
     pub(super) settings: Draw,
-    /// The share of clients and ports with format 1.3.
-    pub(super) old_percent: u64,
     pub(super) draw: Draw,
     /// Lines of the story besides the calls and the present cluster.
     pub(super) notes: Vec<(Time, String)>,
@@ -76,13 +74,12 @@ impl RemoteSite {
         let launch = move |now: Time| launch(&runner, mix(seed, now.0), keep, now);
         let run = launch(Time(1));
         let mut settings = Draw::new(seed, SETTINGS);
-        let old_percent = settings.pick(&[0, 0, 40]);
         let is_hosted = run.cluster.world.is_hosted();
         let servers = run
             .cluster
             .world
             .nodes()
-            .map(|node| Server::new(node, is_hosted, old_percent, &mut settings));
+            .map(|node| Server::new(node, is_hosted, &mut settings));
         Self {
             servers: servers.collect(),
             run,
@@ -100,7 +97,6 @@ impl RemoteSite {
             rounds: 0,
             progress_due: Time(0),
             settings,
-            old_percent,
             draw: Draw::new(seed, LINKS),
             notes: Vec::new(),
         }

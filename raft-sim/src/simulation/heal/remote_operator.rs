@@ -14,7 +14,7 @@ use raft_core::remote::{
     LinkError, LinkId, MemberList, Port, PortInput, PortOptions, PortOutput, Reply, Response, Work,
 };
 use raft_core::replica::{EventLog, WatchRefusal};
-use raft_core::{Bytes, GroupId, NodeId, RequestId, Span, Time};
+use raft_core::{Bytes, ClusterId, GroupId, NodeId, RequestId, Span, Time};
 use serde::{Deserialize, Serialize};
 
 use crate::workload::machine::Machine;
@@ -197,7 +197,7 @@ impl RemoteOperator {
                 groups.advertise(address_of(host));
             }
             let mut options = PortOptions::new(host);
-            options.is_host = true;
+            options.host_cluster = Some(ClusterId(1));
             let port = HostPort {
                 port: Port::new(options),
                 announced: BTreeMap::new(),

@@ -17,9 +17,8 @@ use crate::outcome::{Code, Failure, Outcome, joined, table};
 /// The pause between two attempts at a check.
 const CHECK_PAUSE: Duration = Duration::from_millis(500);
 
-/// The fields of a host's status that the commands use. Earlier releases lack some.
-#[derive(Default, Deserialize)]
-#[serde(default)]
+/// The fields of a host's status that the commands use.
+#[derive(Deserialize)]
 struct Status {
     cluster: ClusterId,
     version: String,
@@ -126,7 +125,7 @@ pub(crate) fn replicas(hosts: &Connection, group: GroupId) -> Result<Outcome, Fa
             host.to_string(),
             status.role,
             status.term.to_string(),
-            joined(status.last_term),
+            status.last_term.to_string(),
             status.last_index.to_string(),
             status.applied_index.to_string(),
         ]);

@@ -38,9 +38,8 @@ pub struct RemoteStatus {
     pub leader: Option<NodeId>,
     /// The last entry applied to the state machine.
     pub applied_index: u64,
-    /// The [term of the last entry](crate::NodeStatus::last_term) of the log; unknown if the node
-    /// runs 0.1.1 or earlier.
-    pub last_term: Option<Term>,
+    /// The [term of the last entry](crate::NodeStatus::last_term) of the log.
+    pub last_term: Term,
     /// The index of that entry.
     pub last_index: u64,
     /// The members according to the node's log.

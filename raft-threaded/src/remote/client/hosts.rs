@@ -18,8 +18,7 @@ use crate::types::admin_error::AdminError;
 use crate::types::host_status::GroupTroubles;
 use crate::types::remote_error::RemoteError;
 
-/// A client of all groups of some hosts, with one thread and one connection to each host. A host that runs 0.1.0 needs one
-/// connection for each group.
+/// A client of all groups of some hosts, with one thread and one connection to each host.
 ///
 /// All calls but [`RemoteHosts::group`] need the [password for administration](crate::ClientPort::admin_password) in the options.
 /// [`RemoteOptions::timeout`] limits the time in which no host answers, and not that of a whole call.
@@ -75,7 +74,7 @@ impl RemoteHosts {
     ///
     /// # Errors
     ///
-    /// As [`RemoteHosts::status`], or if the host runs release 0.1.1 or an earlier one.
+    /// As [`RemoteHosts::status`].
     pub fn troubles(&self, host: NodeId) -> Result<Vec<GroupTroubles>, AdminError> {
         match self.jobs().run_on(Some(host), &Job::Troubles)? {
             Outcome::Troubles(troubles) => Ok(troubles),

@@ -194,7 +194,7 @@ impl JobClient {
         part: &[u8],
     ) -> Result<(Reply, State), AdminError> {
         let task = follower.task(request.encode(part));
-        let reply = self.0.wait(task, Ok).map_err(explain)?;
+        let reply = self.0.wait(task, Ok)?;
         let state = serde_json::from_slice(&reply.clone().into_bytes()).map_err(|error| {
             AdminError::Failed(format!(
                 "cannot read the answer of the host: {error}; run the same version on both"
@@ -288,21 +288,6 @@ impl Upload<'_> {
             .map_err(|error| AdminError::Failed(format!("cannot read the backup: {error}")))?;
         Ok(part)
     }
-}
-
-/// Replaces the refusal of an earlier release by advice, and returns any other error as it is.
-///
-/// Release 0.1.0 refuses the connection for lack of [`JOB_GROUP`], which the caller has never named.
-/// Later ones cannot decode the jobs that they lack. Neither has a code, so only the text shows it.
-fn explain(error: RemoteError) -> RemoteError {
-    if let RemoteError::Refused(why) = &error
-        && (why.contains(&JOB_GROUP.to_string()) || why.contains("unknown variant"))
-    {
-        return RemoteError::Refused(
-            "the host runs an earlier release, which lacks this call; upgrade it first".into(),
-        );
-    }
-    error
 }
 
 #[cfg(test)]

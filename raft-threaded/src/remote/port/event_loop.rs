@@ -130,7 +130,6 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
         warn_of_low_limit(options.clients_max);
         let mut limits = options.limits(node);
         if let Owner::Host(host) = &owner {
-            limits.is_host = true;
             limits.host_cluster = Some(host.cluster());
         }
         let (to_results, results) = unbounded();
@@ -147,7 +146,7 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
         Self::announce(&mut replicas, address, to_hosts).map_err(system)?;
 
         let driver = Self {
-            other_hosts: (!limits.is_host).then_some(0),
+            other_hosts: limits.host_cluster.is_none().then_some(0),
             port: Port::new(limits),
             replicas,
             security: ports.security.clone(),

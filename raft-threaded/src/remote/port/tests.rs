@@ -123,7 +123,7 @@ fn query(id: u64, query: &[u8]) -> Bytes {
 
 /// Connects and sends a hello, then `more`.
 fn connect(address: SocketAddr, more: &[u8]) -> TcpStream {
-    let sent = [&small_frame(b"raft-cli\x01\0\x02\0\0\0"), more].concat();
+    let sent = [&small_frame(b"raft-cli\x01\0\x05\0\0\0"), more].concat();
     let mut stream = TcpStream::connect(address).unwrap();
     stream.write_all(&sent).unwrap();
     stream

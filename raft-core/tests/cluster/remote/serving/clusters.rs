@@ -74,7 +74,7 @@ fn the_first_position_binds_a_connection_to_its_cluster() {
 /// The groups of a host may belong to different clusters.
 #[test]
 fn the_position_of_a_named_group_does_not_bind_the_connection() {
-    let mut driver = Driver::new(|options| options.is_host = true);
+    let mut driver = Driver::new(|options| options.host_cluster = Some(ClusterId(1)));
     let link = driver.connect();
     let position = wire::in_group(7, &wire::position());
     assert_eq!(cluster_after(&mut driver, link, &position), None);

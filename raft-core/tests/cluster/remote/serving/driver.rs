@@ -63,7 +63,7 @@ impl Driver {
     /// Connects a client, which reads its welcome.
     pub(super) fn connect(&mut self) -> LinkId {
         let link = self.port.accept(self.now);
-        let group = self.port.options().is_host.then_some(0);
+        let group = self.port.options().host_cluster.map(|_| 0);
         self.upload(link, &wire::hello(group));
         self.read(link);
         link

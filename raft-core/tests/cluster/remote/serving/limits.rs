@@ -1,8 +1,8 @@
 //! The limits on the number, the size and the memory of requests.
 
-use raft_core::Time;
 use raft_core::remote::PortOutput;
 use raft_core::remote::internal::Budget;
+use raft_core::{ClusterId, Time};
 
 use super::driver::Driver;
 use super::wire;
@@ -20,7 +20,7 @@ fn small_port() -> Driver {
 #[test]
 fn a_request_beyond_the_limit_of_its_group_waits_for_an_answer() {
     let mut driver = Driver::new(|options| {
-        options.is_host = true;
+        options.host_cluster = Some(ClusterId(1));
         options.requests_max = 2;
     });
     let link = driver.connect();
@@ -53,7 +53,7 @@ fn answered_requests_do_not_count_as_waiting_bytes() {
 #[test]
 fn a_host_takes_a_command_of_exactly_the_largest_size() {
     let mut driver = Driver::new(|options| {
-        options.is_host = true;
+        options.host_cluster = Some(ClusterId(1));
         options.request_bytes_max = LARGE_BYTES as u64;
     });
     let link = driver.connect();

@@ -1,7 +1,7 @@
 //! The number of queries that run at once, and the withdrawal of requests.
 
-use raft_core::Span;
 use raft_core::remote::{Failure, LinkId, PortInput, Response};
+use raft_core::{ClusterId, Span};
 
 use super::driver::Driver;
 use super::wire;
@@ -41,7 +41,7 @@ fn the_window_of_queries_doubles_in_each_round() {
 #[test]
 fn queries_reserve_their_whole_replies_again_after_the_output_was_full() {
     let mut driver = Driver::new(|options| {
-        options.is_host = true;
+        options.host_cluster = Some(ClusterId(1));
         options.waiting_bytes_max = ROOM_BYTES;
     });
     let link = driver.connect();

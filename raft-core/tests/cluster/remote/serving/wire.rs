@@ -1,4 +1,4 @@
-//! Writes requests and reads answers in the format "client 1.4", independently of the library's own code.
+//! Writes requests and reads answers in the format "client 1.5", independently of the library's own code.
 
 use bytes::{Buf, BufMut};
 use raft_core::remote::AdminRequest;
@@ -36,7 +36,7 @@ fn encode(value: &impl Serialize) -> Vec<u8> {
 pub(super) fn hello(group: Option<u64>) -> Vec<u8> {
     let mut body = b"raft-cli".to_vec();
     body.put_u16_le(1);
-    body.put_u16_le(4);
+    body.put_u16_le(5);
     body.put_u16_le(0);
     body.extend(encode(&group));
     frame(&body)
