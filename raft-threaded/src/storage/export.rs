@@ -1,7 +1,7 @@
 //! Backups of a node whose disk has no space for a snapshot: a thread encodes the state as fast as a client reads it.
 //!
 //! A client reads an export like a snapshot, under an id that it has drawn. Its term is 0, which no entry has. So the
-//! protocols need no further request, and earlier releases answer that there is no such snapshot.
+//! protocols need no further request.
 //!
 //! Invariant: only a few parts are in memory, and the thread ends when nobody reads on.
 

@@ -19,11 +19,12 @@ fn files(folder: &Path) -> BTreeMap<PathBuf, SystemTime> {
         .collect()
 }
 
-/// Locks a folder as releases up to 0.1.1 do. Returns the handles that they keep, if it is free.
-fn lock_as_older_release(data: &Path) -> Option<[File; 2]> {
+/// Locks only the file `lock`, as a process on another machine of a network file system does.
+/// Returns the locked file, if it was free.
+fn lock_as_other_machine(data: &Path) -> Option<File> {
     let file = File::create(data.join("lock")).unwrap();
     file.try_lock().ok()?;
-    Some([file, File::open(data).unwrap()])
+    Some(file)
 }
 
 /// Checks that each command finds a folder in use.
@@ -60,7 +61,7 @@ fn check_all_refused(data: &Path) {
 fn a_folder_stays_locked_if_its_lock_file_is_deleted_or_replaced() {
     let mut cluster = Cluster::started(1);
     let data = cluster.nodes[0].data.clone();
-    assert!(lock_as_older_release(&data).is_none());
+    assert!(lock_as_other_machine(&data).is_none());
     fs::remove_file(data.join("lock")).unwrap();
     check_all_refused(&data);
     set(&cluster, 0, "deleted");
@@ -69,30 +70,25 @@ fn a_folder_stays_locked_if_its_lock_file_is_deleted_or_replaced() {
     fs::write(data.join("lock"), "").unwrap();
     check_all_refused(&data);
     set(&cluster, 0, "replaced");
-    assert!(lock_as_older_release(&data).is_none());
+    assert!(lock_as_other_machine(&data).is_none());
     cluster.nodes[0].stop();
     cluster.start_all();
     check(&cluster, 0, "deleted");
     check(&cluster, 0, "replaced");
 }
 
-#[cfg(target_os = "linux")]
 #[test]
-fn an_older_release_keeps_its_folder_with_and_without_its_lock_file() {
+fn a_process_on_another_machine_keeps_its_folder() {
     let cluster = Cluster::new(1);
     let data = &cluster.nodes[0].data;
-    let _older = lock_as_older_release(data).unwrap();
-    check_all_refused(data);
-    fs::remove_file(data.join("lock")).unwrap();
+    let _other = lock_as_other_machine(data).unwrap();
     let before = files(data);
     check_all_refused(data);
     assert_eq!(files(data), before);
-    fs::write(data.join("lock"), "").unwrap();
-    check_all_refused(data);
 }
 
 #[test]
-fn no_sync_succeeds_after_an_older_release_has_opened_the_log() {
+fn no_sync_succeeds_after_another_machine_has_opened_the_log() {
     for has_ended in [false, true] {
         let folder = tempfile::tempdir().unwrap();
         let mut disk = FileDisk::open(folder.path()).unwrap();
@@ -101,14 +97,14 @@ fn no_sync_succeeds_after_an_older_release_has_opened_the_log() {
         disk.rename("spare", "01.wal").unwrap();
         disk.sync(&file).unwrap();
 
-        let [older, _] = lock_as_older_release(folder.path()).unwrap();
+        let other = lock_as_other_machine(folder.path()).unwrap();
         if has_ended {
             fs::write(folder.path().join("02.wal"), "").unwrap();
-            older.unlock().unwrap();
+            other.unlock().unwrap();
         }
         let said = disk.sync(&file).unwrap_err().to_string();
         assert!(said.contains("another process has opened"), "{said}");
-        older.unlock().unwrap();
+        other.unlock().unwrap();
         disk.sync(&file).unwrap_err();
         disk.rename("01.wal", "02.wal").unwrap_err();
     }

@@ -1,8 +1,8 @@
 //! The lock that keeps other processes out of a data folder.
 //!
 //! It is taken on the directory, which cannot vanish while it has a log, and on the file `lock`.
-//! Releases up to 0.1.1 know only the file. A network file system may refuse to lock a directory,
-//! or keep that lock to one machine.
+//! A network file system needs the file: it may refuse to lock a directory, or keep that lock to
+//! one machine.
 //!
 //! Invariant: [`Tenure::verify`] fails once the path leads to another folder, or a process that
 //! the locks did not keep out has opened the log. It follows each sync, so that such a process
@@ -115,10 +115,6 @@ impl FolderLock {
 
         let id = FileId::of(&handle.metadata().map_err(data)?);
         let lock_path = directory.join(LOCK_NAME);
-        // A lock file proves nothing: it may have been created after the locked one was deleted.
-        if newest_segment(directory).is_some() && is_deleted_lock_held(id) {
-            return Err(in_use());
-        }
         let file = match only_reads {
             true => open_existing(&lock_path),
             false => private::options().create(true).open(&lock_path).map(Some),
@@ -229,7 +225,7 @@ impl Tenure {
             None if had_file => warn!(
                 file = %self.lock_path.display(),
                 "the lock file was deleted; create it again as an empty file of this user, to keep \
-                 out older releases and other machines"
+                 out other machines"
             ),
             None | Some(Err(TryLockError::Error(_))) => {}
         }
@@ -281,52 +277,6 @@ fn newest_segment(directory: &Path) -> Option<String> {
     let entries = fs::read_dir(directory).ok()?.flatten();
     let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
     names.filter(|name| is_segment(name)).max()
-}
-
-/// Returns whether a process holds a deleted lock file of this directory, as far as Linux shows
-/// that to this user. Nothing else reveals a release up to 0.1.1 then.
-fn is_deleted_lock_held(directory: FileId) -> bool {
-    let locks = fs::read_to_string("/proc/locks").unwrap_or_default();
-    let mut holders = lock_holders(&locks).into_iter();
-    holders.any(|process| has_deleted_lock(process, directory))
-}
-
-/// Returns the processes that hold an exclusive `flock`, from the text of `/proc/locks`.
-///
-/// Each is returned once: a process with many servers has many locks, and many handles to search.
-fn lock_holders(locks: &str) -> Vec<&str> {
-    let mut holders = Vec::new();
-    for line in locks.lines() {
-        // For example "1: FLOCK ADVISORY WRITE 2001 08:01:7864554 0 EOF", of process 2001.
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        if let [_, "FLOCK", _, "WRITE", process, ..] = fields[..]
-            && !holders.contains(&process)
-        {
-            holders.push(process);
-        }
-    }
-    holders
-}
-
-/// Returns whether a process has both this directory and a deleted lock file in it open.
-fn has_deleted_lock(process: &str, directory: FileId) -> bool {
-    let Ok(handles) = fs::read_dir(format!("/proc/{process}/fd")) else {
-        return false;
-    };
-    let open: Vec<(PathBuf, PathBuf)> = handles
-        .flatten()
-        .filter_map(|handle| Some((handle.path(), handle.path().read_link().ok()?)))
-        .collect();
-    let deleted_name = format!("{LOCK_NAME} (deleted)");
-    let mut locks = open
-        .iter()
-        .filter(|(_, path)| path.ends_with(&deleted_name));
-    locks.any(|(_, lock_path)| {
-        let mut folders = open
-            .iter()
-            .filter(|(_, path)| lock_path.parent() == Some(path));
-        folders.any(|(handle, _)| FileId::at(handle).is_ok_and(|found| found == directory))
-    })
 }
 
 #[cfg(test)]

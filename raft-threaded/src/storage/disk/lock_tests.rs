@@ -6,20 +6,6 @@ fn take(directory: &Path) -> Result<FolderLock, StartError> {
     FolderLock::take(directory, &File::open(directory).unwrap(), false)
 }
 
-/// Regression: each start searched the handles of a process once for each of its locks.
-#[test]
-fn a_process_with_several_locks_is_searched_once() {
-    let locks = "\
-1: FLOCK  ADVISORY  WRITE 2001 08:01:7864554 0 EOF
-1: -> FLOCK  ADVISORY  WRITE 2002 08:01:7864554 0 EOF
-2: FLOCK  ADVISORY  WRITE 2003 08:01:7864555 0 EOF
-3: FLOCK  ADVISORY  WRITE 2001 08:01:7864556 0 EOF
-4: FLOCK  ADVISORY  READ 2004 08:01:7864557 0 EOF
-5: POSIX  ADVISORY  WRITE 2005 08:01:7864558 0 EOF
-";
-    assert_eq!(lock_holders(locks), ["2001", "2003"]);
-}
-
 /// Regression: a program that created a folder and started a server in it sometimes got the error
 /// that the folder is in use. Another thread was starting a process, which briefly held a copy of
 /// the lock's handle.
