@@ -58,7 +58,7 @@ fn mock(read: &str, status: &Value) -> String {
 fn check_with(read: &str, changes: &Value) -> Ran {
     let first = json!({
         "id": 1, "standing": "member", "leader": 1, "voters": [1, 2], "cluster_id": "a", "configuration_id": "1.1",
-        "disk": "healthy",
+        "version": "0.2.0", "troubles": [],
     });
     let mut second = first.clone();
     second["id"] = 2.into();
@@ -70,18 +70,12 @@ fn check_with(read: &str, changes: &Value) -> Ran {
 
 #[test]
 fn each_problem_of_one_node_fails_the_check() {
-    assert!(check_with(":0", &json!({"halted": null})).success);
+    assert!(check_with(":0", &json!({})).success);
     expect_problem(&check_with("-CLUSTERDOWN no", &json!({})), "a read fails");
     for (changes, problem) in [
-        (json!({"halted": "x"}), "halted: x"),
-        (json!({"no_leader": "x"}), "no leader: x"),
-        (json!({"writes_fail": "x"}), "writes fail: x"),
-        (json!({"divergence": {"text": "x"}}), "states differ: x"),
+        (json!({"version": "0.1.1"}), "to 0.1.2 first"),
+        (json!({"troubles": null}), "to 0.1.2 first"),
         (json!({"membership_change": "x"}), "in progress: x"),
-        (json!({"snapshot_failure": "x"}), "snapshots fail: x"),
-        (json!({"recovering": 7}), "lost entries"),
-        (json!({"disk": "stalled"}), "its disk is stalled"),
-        (json!({"space": {"almost_full": true}}), "is almost full"),
         (json!({"cluster_id": "b"}), "differ in `cluster_id`"),
         (json!({"leader": 2}), "differ in `leader`"),
         (json!({"configuration_id": "1.2"}), "`configuration_id`"),
@@ -93,26 +87,17 @@ fn each_problem_of_one_node_fails_the_check() {
 }
 
 #[test]
-fn a_server_with_a_list_of_troubles_decides_which_fail_the_check() {
+fn the_server_decides_which_troubles_fail_the_check() {
     let with = |trouble: Value| check_with(":0", &json!({"troubles": [trouble]}));
     assert!(with(json!({"kind": "later", "text": "x", "fails_check": false})).success);
     let unknown = json!({"kind": "later", "text": "it is on fire", "fails_check": true});
     expect_problem(&with(unknown), "it is on fire");
     expect_problem(&with(json!({"kind": "without_verdict"})), "without_verdict");
-    let changing = json!({"troubles": [], "membership_change": "x"});
-    expect_problem(&check_with(":0", &changing), "in progress: x");
 }
 
 /// For each alert: whether the check fails or warns, a part of its text, and the changes in the status of a node.
 const VERDICTS: &str = r#"
-NoLeader | fails | no leader | {"no_leader": "x"}
-WritesFail | fails | writes fail | {"writes_fail": "x"}
 ClustersDiffer | fails | cluster_id | {"cluster_id": "b"}
-StatesDiffer | fails | states differ | {"divergence": {"text": "x"}}
-SnapshotsFail | fails | snapshots fail | {"snapshot_failure": "x"}
-DiskStalled | fails | stalled | {"disk": "stalled"}
-PasswordFileUnused | fails | after a restart: x | {"unused_passwords": "x"}
-CertificateRefused | fails | after a restart: x | {"certificates": {"unused": "x"}}
 MemberUnreachable | warns | node 3 does not answer | {"members": [{"id": 3, "reachable": false, "trouble": null}]}
 MemberBehind | warns | node 3 lags | {"troubles": [{"kind": "lagging", "text": "node 3 lags", "fails_check": false}]}
 LeaderUnstable | warns | changed 6 times | {"leader_changes": {"silence": 4, "ended": 2}, "leader_change": {"seconds_ago": 9}}
@@ -131,6 +116,16 @@ fn each_condition_with_an_alert_fails_the_check_or_is_a_warning() {
     assert_eq!(check_with(":0", &json!({"refused_clients": 0})).err, "");
     // These have tests of their own.
     let mut known = vec!["NodeDown", "NoFailureTolerated", "FeaturesNotEnabled"];
+    // The server gives the verdict on these, which `kv::port::commands::troubles` tests.
+    known.extend([
+        "NoLeader",
+        "WritesFail",
+        "StatesDiffer",
+        "SnapshotsFail",
+        "DiskStalled",
+        "PasswordFileUnused",
+        "CertificateRefused",
+    ]);
     for line in VERDICTS.trim().lines() {
         let [alert, verdict, text, changes] = Vec::from_iter(line.split(" | "))[..] else {
             panic!("expected four columns, found {line}");
@@ -154,11 +149,11 @@ fn each_condition_with_an_alert_fails_the_check_or_is_a_warning() {
 /// Regression: `check` said nothing while new clients got no session, or about a node that an upgrade had left out.
 #[test]
 fn refused_sessions_and_different_versions_are_warnings() {
-    let ran = check_with(":0", &json!({"refuses_sessions": true, "version": "0.1.1"}));
+    let ran = check_with(":0", &json!({"refuses_sessions": true, "version": "0.1.2"}));
     assert!(ran.success, "{}", ran.err);
     for warning in [
         "refuses requests of sessions",
-        "versions: 0.1.1 on node 2; an earlier one on node 1",
+        "versions: 0.1.2 on node 2; 0.2.0 on node 1",
     ] {
         assert!(ran.err.contains(warning), "{}", ran.err);
     }
@@ -169,7 +164,7 @@ fn a_broken_link_fails_the_check_only_if_the_next_failure_could_be_an_outage() {
     for (voters, is_healthy) in [(3, false), (4, true), (5, true)] {
         let status = |id: u64| {
             let members = json!([{"id": 3, "reachable": id != 2, "trouble": "cannot be reached"}]);
-            json!({"id": id, "standing": "member", "voters": Vec::from_iter(1..=voters), "members": members})
+            json!({"id": id, "standing": "member", "voters": Vec::from_iter(1..=voters), "members": members, "troubles": []})
         };
         let nodes: Vec<String> = (1..=voters).map(|id| mock(":0", &status(id))).collect();
         let ran = check(&nodes);

@@ -95,7 +95,7 @@ pub(crate) fn page<'a, Keys: Iterator<Item = Place<'a>>>(
     let mut found_bytes = 0;
     // The number of keys that were found before the cursor `last`, unless the page begins there.
     let mut found_before = None;
-    for (looked_at, (hash, key)) in (0_u64..).zip(keys_from(first_hash(cursor))) {
+    for (looked_at, (hash, key)) in (0_u64..).zip(keys_from(cursor << CURSOR_SHIFT)) {
         // Return keys with the same cursor together. So a later page never has the cursor 0, which ends the scan.
         let next = hash >> CURSOR_SHIFT;
         if (looked_at >= count || found_bytes >= PAGE_BYTES_MAX) && next != last {
@@ -130,16 +130,6 @@ pub(crate) fn page<'a, Keys: Iterator<Item = Place<'a>>>(
     reply(0, found)
 }
 
-/// Returns the hash at which a scan continues.
-const fn first_hash(cursor: u64) -> u64 {
-    if cursor >> (u64::BITS - 1 - CURSOR_SHIFT) == 0 {
-        cursor << CURSOR_SHIFT
-    } else {
-        // A node with an earlier version returned a whole hash: let its scans continue after an upgrade.
-        cursor
-    }
-}
-
 fn reply(cursor: u64, found: Vec<Reply>) -> Reply {
     Reply::Array(vec![Reply::text(cursor.to_string()), Reply::Array(found)])
 }
@@ -147,7 +137,6 @@ fn reply(cursor: u64, found: Vec<Reply>) -> Reply {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::store::hash;
     use crate::kv::store::tests::with;
 
     /// Returns the next cursor and the keys of one page.
@@ -179,10 +168,6 @@ mod tests {
     fn scan_cursors_fit_into_a_javascript_number() {
         let values = with(0..2_000);
         scanned(&values, 1);
-        // A cursor of an earlier version is a whole hash.
-        let all = scanned(&values, 10_000);
-        let key = all[1_000].clone().into_bytes().expect("a key is a text");
-        assert_eq!(next_page(&values, hash(&key), 10_000).1, all[1_000..]);
     }
 
     #[test]

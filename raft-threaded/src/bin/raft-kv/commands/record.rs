@@ -105,7 +105,7 @@ fn ask(target: &Target) -> Result<Vec<Bytes>, Failure> {
         match more.and_then(|reply| Ok(pieces(reply)?)) {
             Ok(more) if more.is_empty() => break,
             Ok(more) => all.extend(more),
-            // The node runs an earlier version, or its disk does not answer. Its recording is worth most then.
+            // The disk of the node does not answer. Its recording is worth most then.
             Err(error) => {
                 eprintln!("raft-kv: warning: the saved files are missing or incomplete: {error}");
                 break;

@@ -106,7 +106,7 @@ pub(super) fn different_versions<'a>(
     (nodes.len() > 1).then(|| format!("the nodes run different versions: {places}"))
 }
 
-/// Returns the rows that are sentences. Older servers do not send all fields.
+/// Returns the rows that are sentences.
 fn details(status: &Value, now: u64) -> Vec<(&'static str, String)> {
     let mut rows = Vec::new();
     if let Some(version) = status["version"].as_str() {
@@ -398,8 +398,6 @@ mod tests {
         let expected = "full: free up to 1.5 MiB at --data; until then the node refuses writes";
         assert_eq!(disk_trouble(&missing).unwrap(), expected);
         assert!(trouble("stalled").unwrap().starts_with("stalled: "));
-        // An older server does not send the field.
-        assert_eq!(disk_trouble(&json!({})), None);
         // Regression: a disk without free space was healthy until the prepared files of the log were full.
         let soon = json!({ "disk": "healthy", "space": { "almost_full": true } });
         assert!(disk_trouble(&soon).unwrap().starts_with("almost full: "));
@@ -548,7 +546,5 @@ mod tests {
             "recording: node-1/recordings/node-1-1766412345678.rec",
         ];
         check(&status, &expected);
-        // An older server.
-        check(&json!({}), &[]);
     }
 }

@@ -1,5 +1,7 @@
 //! Translation of the server's errors for people: command names become those of `raft-kv`, error prefixes go.
 
+use raft_core::codec::UPGRADE_ADVICE;
+
 use super::{PASSWORD, TLS_CA};
 
 /// RESP commands, and the `raft-kv` commands that send them.
@@ -43,7 +45,7 @@ pub(super) fn for_people(error: &str) -> String {
     }
     let is_unknown = |command: &str| error.starts_with(&format!("unknown command '{command}'"));
     if let Some((_, verb)) = VERBS.iter().find(|(command, _)| is_unknown(command)) {
-        return format!("that node runs a release without `raft-kv {verb}`: ask an upgraded node");
+        return format!("that node runs a release without `raft-kv {verb}`: {UPGRADE_ADVICE}");
     }
     let mut text = error.replace(" (FORCE)", " (--force)");
     for (command, verb) in VERBS {

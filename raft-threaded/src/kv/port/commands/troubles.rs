@@ -43,8 +43,9 @@ pub(super) fn status_json(
     })
 }
 
-fn listed(trouble: &HealthIssue, status: &ServerStatus) -> Listed {
-    let (kind, fails_check) = match trouble {
+/// Returns the kind of a trouble, and whether it fails `raft-kv check`.
+const fn verdict(trouble: &HealthIssue) -> (&'static str, bool) {
+    match trouble {
         HealthIssue::Halted(_) => ("halted", true),
         HealthIssue::WrongState => ("wrong_state", true),
         HealthIssue::Twin(_) => ("twin", true),
@@ -73,7 +74,11 @@ fn listed(trouble: &HealthIssue, status: &ServerStatus) -> Listed {
         HealthIssue::SlowMachine(_) => ("slow_machine", false),
         // `check` asks each voter itself, and a learner counts only if the operator names it.
         HealthIssue::Lagging(_) => ("lagging", false),
-    };
+    }
+}
+
+fn listed(trouble: &HealthIssue, status: &ServerStatus) -> Listed {
+    let (kind, fails_check) = verdict(trouble);
     let text = if let (HealthIssue::NoLeader, Some(why)) = (trouble, &status.no_leader) {
         format!("{trouble}: {why}")
     } else if let (HealthIssue::DiskFull, Some(limit)) = (trouble, &status.node.disk_limit) {
@@ -88,5 +93,28 @@ fn listed(trouble: &HealthIssue, status: &ServerStatus) -> Listed {
         kind,
         text,
         fails_check,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: a node that would not start again passed the check.
+    #[test]
+    fn the_troubles_behind_critical_alerts_fail_the_check() {
+        for trouble in [
+            HealthIssue::NoLeader,
+            HealthIssue::WritesFail(String::new()),
+            HealthIssue::StatesDiffer(String::new()),
+            HealthIssue::SnapshotsFail(String::new()),
+            HealthIssue::DiskStalled,
+            HealthIssue::DiskAlmostFull,
+            HealthIssue::CannotRestart(String::new()),
+            HealthIssue::CertificateRefused(String::new()),
+        ] {
+            let (kind, fails_check) = verdict(&trouble);
+            assert!(fails_check, "{kind}");
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! The messages with which a follower has its programs run at the leader. Since wire format 1.3.
+//! The messages with which a follower has its programs run at the leader.
 //!
 //! Each is an array in the encoding of `resp::binary`: the connection's token and the number of the message at the
 //! follower, a kind, and the fields of [`Content`]. Commands travel as their words, so versions need not share types.

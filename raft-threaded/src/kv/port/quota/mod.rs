@@ -348,9 +348,9 @@ impl Quota {
     fn scarce_room(&self) -> Room {
         let (mut capacity, mut scarcest) = self.capacity();
         if let Some(peers) = self.of_cluster
-            && let Some(lower) = peers.capacity.filter(|theirs| *theirs < capacity)
+            && peers.capacity < capacity
         {
-            capacity = lower;
+            capacity = peers.capacity;
             scarcest = peers.shortage;
         }
         let size = self.size + self.in_flight.added();

@@ -1,7 +1,6 @@
 //! The reasons why a node has no room, and what it knows about the room of its peers.
 //!
-//! A message is [`MESSAGE`] alone if the sender has room. Otherwise three fields follow, of which
-//! earlier releases send and read only the first one or two:
+//! A message is [`MESSAGE`] alone if the sender has room. Otherwise three fields follow:
 //!
 //! | bytes | content |
 //! | --- | --- |
@@ -63,20 +62,22 @@ pub(super) fn message(shortage: Option<Shortage>, capacity: u64) -> Vec<u8> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Full {
     pub(super) shortage: Shortage,
-    /// The memory of the data at which its memory or disk is full, if it tells that.
-    pub(super) capacity: Option<u64>,
+    /// The memory of the data at which its memory or disk is full.
+    pub(super) capacity: u64,
 }
 
 impl Full {
     fn decode(message: &[u8]) -> Option<Self> {
-        let (resource, rest) = message.get(1..)?.split_first()?;
-        let shortage = match (resource, rest.get(size_of::<u64>())) {
-            (0, Some(1)) => Shortage::Memory,
-            (0, _) => Shortage::Quota,
-            (1, _) => Shortage::Disk,
+        let [MESSAGE, is_disk, capacity @ .., is_memory] = message.first_chunk::<11>()? else {
+            return None;
+        };
+        let shortage = match (is_disk, is_memory) {
+            (0, 0) => Shortage::Quota,
+            (0, 1) => Shortage::Memory,
+            (1, 0) => Shortage::Disk,
             _ => return None,
         };
-        let capacity = rest.first_chunk().copied().map(u64::from_le_bytes);
+        let capacity = u64::from_le_bytes(*capacity);
         Some(Self { shortage, capacity })
     }
 }
@@ -125,16 +126,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_begin_as_those_of_earlier_releases() {
-        let full = |shortage, capacity| Some(Full { shortage, capacity });
+    fn messages_have_their_documented_bytes_and_decode_to_themselves() {
         let memory = message(Some(Shortage::Memory), 7);
         assert_eq!(memory, b"q\0\x07\0\0\0\0\0\0\0\x01");
-        assert_eq!(Full::decode(&memory[..10]), full(Shortage::Quota, Some(7)));
-        assert_eq!(Full::decode(b"q\x01"), full(Shortage::Disk, None));
         assert_eq!(Full::decode(&message(None, 7)), None);
         for shortage in Shortage::ALL {
             let decoded = Full::decode(&message(Some(shortage), 7));
-            assert_eq!(decoded, full(shortage, Some(7)));
+            assert_eq!(
+                decoded,
+                Some(Full {
+                    shortage,
+                    capacity: 7
+                })
+            );
         }
     }
 }

@@ -2,9 +2,10 @@
 
 mod warnings;
 
+use raft_core::codec::UPGRADE_ADVICE;
 use serde_json::Value;
 
-use super::status::{different_versions, disk_state, shown};
+use super::status::{different_versions, shown};
 use crate::failure::Failure;
 use crate::request::{STATUS_TIMEOUT, ask_status, call, confirming_read};
 use crate::{args, tolerance};
@@ -28,17 +29,8 @@ pub(crate) struct Arguments {
     nodes: Vec<String>,
 }
 
-/// For servers without a list of troubles: the fields that are null on a healthy node, and what they mean otherwise.
-const TROUBLE_FIELDS: [(&str, &str); 8] = [
-    ("/halted", "halted"),
-    ("/no_leader", "no leader"),
-    ("/writes_fail", "writes fail"),
-    ("/divergence/text", "states differ"),
-    ("/snapshot_failure", "snapshots fail"),
-    ("/recovering", "its disk lost entries, up to"),
-    ("/unused_passwords", "it would not serve after a restart"),
-    ("/certificates/unused", "it would not serve after a restart"),
-];
+/// The versions that a cluster has to leave before it gets this one.
+const OUTDATED_VERSIONS: [&str; 2] = ["0.1.0", "0.1.1"];
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let mut problems = Vec::new();
@@ -82,10 +74,15 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 
 /// Returns the problems that a node reports.
 fn of_node(status: &Value) -> Vec<String> {
-    let mut problems: Vec<String> = match status["troubles"].as_array() {
-        Some(troubles) => troubles.iter().filter_map(of_trouble).collect(),
-        None => of_fields(status).collect(),
+    let is_outdated = OUTDATED_VERSIONS
+        .iter()
+        .any(|old| status["version"] == *old);
+    let Some(troubles) = status["troubles"].as_array().filter(|_| !is_outdated) else {
+        return vec![format!(
+            "it runs a release that is too old: {UPGRADE_ADVICE}"
+        )];
     };
+    let mut problems = Vec::from_iter(troubles.iter().filter_map(of_trouble));
     // This is no trouble of the node, but the next procedure has to wait for its end.
     if let Some(change) = status["membership_change"].as_str() {
         problems.push(format!("a membership change is in progress: {change}"));
@@ -98,18 +95,6 @@ fn of_node(status: &Value) -> Vec<String> {
 fn of_trouble(trouble: &Value) -> Option<String> {
     let fails_check = trouble["fails_check"].as_bool().unwrap_or(true);
     fails_check.then(|| shown(&trouble["text"], &trouble.to_string()))
-}
-
-/// Returns the problems of an older server, which sends no list of troubles, and perhaps not all of these fields.
-fn of_fields(status: &Value) -> impl Iterator<Item = String> {
-    let troubles = TROUBLE_FIELDS.iter().filter_map(|(field, meaning)| {
-        let detail = status.pointer(field).filter(|detail| !detail.is_null())?;
-        Some(format!("{meaning}: {}", shown(detail, "")))
-    });
-    let disk = disk_state(status).filter(|disk| *disk != "healthy");
-    let full = (status["refuses_clients"] == true).then(|| "it refuses new clients".to_string());
-    let disk = disk.map(|disk| format!("its disk is {disk}"));
-    troubles.chain(disk).chain(full)
 }
 
 /// Adds the problems that only a comparison of the nodes shows.

@@ -95,7 +95,6 @@ pub(super) fn of_node(status: &Value) -> Vec<String> {
 
 /// Returns the warning that only the statuses of all nodes justify.
 pub(super) fn of_cluster(statuses: &[Value]) -> Option<String> {
-    // A node of an earlier release reports no version, which is lower than any.
     let versions = |field| statuses.iter().map(move |status| status[field].as_u64());
     let known = versions("commands_version").min()??;
     let agreed = versions("agreed_version").max()??;
