@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::{has_command, programs, released};
+use super::programs;
 use crate::support::{Cluster, Promise, RAFT_KV, check, done_with, set};
 
 /// The program `operator` inspects a node of the program `server`, and makes a new cluster from its backup.
@@ -15,9 +15,6 @@ fn operate(operator: &Path, server: &Path) {
     assert!(done_with(operator, &["status", "--to", &to]).contains("leader"));
     assert!(done_with(operator, &["members", "--to", &to]).contains("voter"));
     done_with(operator, &["snapshot", "--to", &to]);
-    if released().is_some_and(|folder| !has_command(&folder.join("raft-kv"), "backup")) {
-        return;
-    }
 
     let backup = cluster.folder.path().join("backup").display().to_string();
     done_with(operator, &["backup", "--to", &to, &backup]);

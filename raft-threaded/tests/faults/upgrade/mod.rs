@@ -1,35 +1,28 @@
 //! Rolling upgrades and downgrades of a cluster under load.
 //!
-//! `.ci/compat/upgrade` runs this test with the folder of a released version in `RAFT_RELEASED`. Without that variable,
+//! `.ci/compat/upgrade` runs this test with the folder of the last release in `RAFT_RELEASED`. Without that variable,
 //! all nodes run the current version, and each is restarted once. No request may fail.
 
+mod agreement;
 mod commands;
 mod embedded;
 mod quota;
 mod remote;
 mod rolled_back;
-mod versions;
 mod writer;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use crate::clients::Clients;
 use crate::support::{
-    Cluster, Node, Promise, RAFT_KV, Value, ask, done, eventually, let_lead, order, reply_to, shown,
+    Cluster, Node, Promise, RAFT_KV, Value, ask, done, eventually, let_lead, reply_to, shown,
 };
 use writer::Writer;
 
 /// Returns the folder with the programs of a released version, which is named after its commit.
 fn released() -> Option<PathBuf> {
     std::env::var_os("RAFT_RELEASED").map(PathBuf::from)
-}
-
-/// Returns whether a version of `raft-kv` has a command.
-fn has_command(program: &Path, command: &str) -> bool {
-    let help = Command::new(program).args([command, "--help"]).output();
-    help.unwrap().status.success()
 }
 
 /// Returns the initial version of all nodes and its replacements: the current and the old one in turn, `RAFT_UPGRADES` times.
@@ -170,7 +163,7 @@ fn work_together(cluster: &mut Cluster, load: &Load) {
             cluster.nodes[3].status("id").is_some()
         });
         done(&["attach", "--learner", "--to", &to, &place]);
-        promote_joiner(cluster, &to, leader);
+        promote_joiner(cluster, &to);
         let snapshot = cluster.nodes[3].status("snapshot_id");
         assert!(
             snapshot.is_some_and(|id| id != "null"),
@@ -185,14 +178,8 @@ fn work_together(cluster: &mut Cluster, load: &Load) {
 }
 
 /// Makes node 4 a voter, while it may still receive a long log.
-fn promote_joiner(cluster: &mut Cluster, to: &str, leader: usize) {
-    let ran = order(&["promote", "--to", to, "4"]);
-    // A leader of the first release does not report that a forwarded order is in progress, so the request may time out.
-    let is_first_release = released().is_some_and(|folder| {
-        folder.ends_with("56d1120") && cluster.nodes[leader].program.starts_with(folder)
-    });
-    let goes_on = is_first_release && ran.err.contains("UNKNOWN ");
-    assert!(ran.success || goes_on, "{}{}", ran.out, ran.err);
+fn promote_joiner(cluster: &mut Cluster, to: &str) {
+    done(&["promote", "--to", to, "4"]);
     wait_for(cluster, "the joiner to be a voter", |cluster| {
         cluster.nodes[3].status("voters").as_deref() == Some("[1,2,3,4]")
     });

@@ -3,9 +3,7 @@
 use std::path::Path;
 
 use super::{programs, replace, write};
-use crate::support::{
-    Cluster, Promise, RAFT_KV, ask, done_with, eventually, free_port, get, reply_to, shown,
-};
+use crate::support::{Cluster, Promise, RAFT_KV, ask, eventually, free_port, get, reply_to, shown};
 
 const QUOTA_MIB: u64 = 4;
 
@@ -26,11 +24,9 @@ fn fill(cluster: &Cluster, value_bytes: usize) {
 
 fn upgrade_with_values_of(value_bytes: usize) {
     let _processor = crate::processor::share();
-    let _promise = Promise("a configured quota admits what it admitted in any release".to_string());
+    let _promise =
+        Promise("a configured quota admits what it admitted in the last release".to_string());
     let programs = programs();
-    if !done_with(&programs[0], &["serve", "--help"]).contains("--quota-mib") {
-        return println!("this release has no quota");
-    }
     let mut cluster = Cluster::new(3);
     let probes = [(); 3].map(|()| free_port());
     for (node, port) in cluster.nodes.iter_mut().zip(probes) {

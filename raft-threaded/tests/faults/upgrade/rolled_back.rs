@@ -1,7 +1,6 @@
 //! Downgrades of a node that knows that its disk has lost entries.
 //!
-//! The mark of the loss is a commit index above the last entry. Releases before 951e40cc then take the whole log
-//! for committed.
+//! The mark of the loss is a commit index above the last entry. A start then takes the whole log for committed.
 
 use std::fs;
 use std::path::PathBuf;

@@ -32,7 +32,7 @@ impl AllGroups {
 
     /// Writes, reads and watches in these groups.
     pub(super) fn check(&mut self, groups: &[GroupId]) {
-        // A host before format 1.4 refuses the whole connection that this request opens, while other groups wait for it.
+        // This request may open the connection that the other groups share. Its refusal must not affect them.
         let unknown = self.client(UNKNOWN).to_async().position();
         eventually("a round without a gap", || self.round(groups).then_some(()));
         let error = unknown.wait().unwrap_err();

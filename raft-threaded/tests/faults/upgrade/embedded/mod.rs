@@ -28,12 +28,11 @@ const TEMPORARY: GroupId = GroupId(GROUPS + 1);
 /// The node that is killed instead of stopped, so that the other version finds a log that was not closed.
 const KILLED: usize = 1;
 
-/// Returns the version before the upgrade, or `None` if the release has no build of [`program`].
-fn old_version() -> Option<Version> {
+/// Returns the version before the upgrade.
+fn old_version() -> Version {
     match released() {
-        None => Some(Version::Current),
-        Some(folder) if folder.join("no-hosts").exists() => None,
-        Some(folder) => Some(Version::Released(folder.join("embedded"))),
+        None => Version::Current,
+        Some(folder) => Version::Released(folder.join("embedded")),
     }
 }
 
@@ -254,15 +253,12 @@ fn upgrade_and_downgrade(kind: Kind) {
     if program::run() {
         return;
     }
-    let Some(old) = old_version() else {
-        return println!("this release has no hosts, events or remote administration");
-    };
+    let old = old_version();
     let mut cluster = Cluster::start(kind, &old);
     for version in &sequence(old, Version::Current)[1..] {
         cluster.replace(0, version);
         if kind == Kind::Hosts {
-            let lacks_procedures = released().is_some_and(|folder| folder.ends_with("951e40c"));
-            procedures::check(&cluster.machines, BUSY, lacks_procedures);
+            procedures::check(&cluster.machines, BUSY);
         }
         cluster.work_together(0, 1);
         cluster.work_together(1, 0);

@@ -1,7 +1,7 @@
 //! A program that runs a server, a host, or remote clients of either, and follows the orders of a test.
 //!
-//! The test runs this code as the current version. `.ci/compat/released` builds the same file against each released version
-//! that has hosts, so it may use only their API.
+//! The test runs this code as the current version. `.ci/compat/released` builds the same file against the last release, so it
+//! may use only the API of both.
 //!
 //! The standard input is a socket. Each order and each answer is a line of JSON. Any panic ends the process.
 
@@ -20,8 +20,8 @@ use std::time::Duration;
 use raft_core::replica::{Applied, Described, Filter, Outbox, Simple, SimpleMachine};
 use raft_core::{ClusterId, GroupId, NodeId, Options};
 use raft_threaded::{
-    Client, ClientPort, Force, Host, HostOptions, Password, RemoteAdmin, RemoteClient,
-    RemoteOptions, Seat, Server, ServerOptions, WatchError, init, init_host,
+    Client, ClientPort, Force, Host, HostOptions, InitialMember, Password, RemoteAdmin,
+    RemoteClient, RemoteOptions, Server, ServerOptions, WatchError, init, init_host,
 };
 use serde::{Deserialize, Serialize};
 
@@ -196,7 +196,7 @@ fn node_options() -> Options {
 
 fn client_port(machine: &Machine) -> ClientPort {
     let mut port = ClientPort::new(machine.clients);
-    port.admin_password = Password::new(ADMIN_PASSWORD);
+    port.admin_password = Some(Password::from_secret(ADMIN_PASSWORD).unwrap());
     port
 }
 
@@ -213,7 +213,7 @@ fn follow_in_group(client: &Client<Simple<Counters>>, order: &Order) -> Outcome 
 fn run_server(machines: &[Machine], own: &Machine) {
     // The server that starts first creates the folders of all.
     if !own.data.exists() {
-        let seats = machines.iter().map(|machine| Seat {
+        let seats = machines.iter().map(|machine| InitialMember {
             node: machine.node,
             data: machine.data.clone(),
             address: machine.peers.to_string(),
@@ -294,7 +294,7 @@ fn run_client(machines: &[Machine], group: Option<GroupId>, counter: u64) {
     options.group = group;
     options.timeout = PATIENCE;
     let client = RemoteClient::new(options.clone()).unwrap();
-    options.password = Password::new(ADMIN_PASSWORD);
+    options.password = Some(Password::from_secret(ADMIN_PASSWORD).unwrap());
     let admin = RemoteAdmin::new(options).unwrap();
 
     let progress = Arc::new(Progress::default());

@@ -3,21 +3,11 @@
 mod program;
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
-
-use raft_core::Bytes;
-use raft_core::replica::{Filter, Position};
-use raft_threaded::{Password, RemoteAdmin, RemoteClient, RemoteOptions};
 
 use super::released;
 use crate::support::{Authority, Promise, free_port};
-
-/// Returns the released build of [`program`]. Versions without `RemoteClient` have none.
-fn released_program() -> Option<PathBuf> {
-    let folder = released()?;
-    (!folder.join("no-remote").exists()).then(|| folder.join("remote"))
-}
 
 /// Runs a check without and with encryption, each time with a new folder and a free address.
 fn with_and_without_tls(check: impl Fn(&Path, SocketAddr)) {
@@ -42,44 +32,10 @@ fn command(program: &Path, verb: &str, folder: &Path, address: SocketAddr) -> Co
     command
 }
 
-fn later_calls_fail_with_the_reason(folder: &Path, server: SocketAddr) {
-    let mut options = RemoteOptions::new([server.to_string()]);
-    options.password = Password::new("sesame");
-    options.tls_ca = Some(folder.join("ca.pem")).filter(|file| file.exists());
-    let client = RemoteClient::<program::Notes>::new(options.clone()).unwrap();
-    let (cluster, group, index) = Default::default();
-    let after = Position {
-        cluster,
-        group,
-        index,
-        events: 0,
-    };
-    for error in [
-        client.query_stale(&0).unwrap_err().to_string(),
-        client.query_with_position(&0).unwrap_err().to_string(),
-        client
-            .watch::<Bytes>(after, Filter::ALL)
-            .wait()
-            .unwrap_err()
-            .to_string(),
-        RemoteAdmin::new(options)
-            .unwrap()
-            .members()
-            .unwrap_err()
-            .to_string(),
-    ] {
-        assert!(
-            error.ends_with("earlier release of this library, which lacks this call: upgrade it"),
-            "{error}"
-        );
-    }
-    client.query(&0).unwrap();
-}
-
 /// Without a released program, this checks that [`program`] itself works.
 #[test]
 fn remote_clients_work_with_the_servers_of_the_other_version() {
-    let Some(released) = released_program() else {
+    let Some(released) = released().map(|folder| folder.join("remote")) else {
         return with_and_without_tls(|folder, address| {
             let _server = program::serve(folder, address);
             program::check(folder, address);
@@ -94,10 +50,6 @@ fn remote_clients_work_with_the_servers_of_the_other_version() {
         let mut server = command(&released, "serve", folder, address);
         let mut server = server.stdin(Stdio::piped()).spawn().unwrap();
         program::check(folder, address);
-        // These calls were released together with hosts.
-        if released.with_file_name("no-hosts").exists() {
-            later_calls_fail_with_the_reason(folder, address);
-        }
         // This closes its standard input.
         assert!(server.wait().unwrap().success());
     });

@@ -1,7 +1,7 @@
 //! A program with a client port, and a `RemoteClient` that checks it.
 //!
-//! The test calls these functions as the current version. `.ci/compat/released` builds the same file against each released
-//! version, so it may use only their API.
+//! The test calls these functions as the current version. `.ci/compat/released` builds the same file against the last
+//! release, so it may use only the API of both.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -11,8 +11,8 @@ use std::time::Duration;
 use raft_core::replica::{Applied, Serde, StateMachine, decode_reply, encode_reply};
 use raft_core::{Bytes, Consistency, NodeId};
 use raft_threaded::{
-    ClientPort, Password, RemoteClient, RemoteError, RemoteOptions, Seat, Server, ServerOptions,
-    TlsOptions, init,
+    ClientPort, InitialMember, Password, RemoteClient, RemoteError, RemoteOptions, Server,
+    ServerOptions, TlsOptions, init,
 };
 
 const PASSWORD: &str = "sesame";
@@ -73,7 +73,7 @@ pub(crate) fn serve(folder: &Path, clients: SocketAddr) -> Server<Notes> {
     let mut options = ServerOptions::new(&data, peers.parse().unwrap());
     options.tls = tls(folder);
     let (node, address) = (NodeId(1), peers.to_string());
-    init(&[Seat {
+    init(&[InitialMember {
         node,
         data,
         address,
@@ -81,7 +81,7 @@ pub(crate) fn serve(folder: &Path, clients: SocketAddr) -> Server<Notes> {
     .unwrap();
     let server = Server::start(options, Notes::default()).unwrap();
     let mut port = ClientPort::new(clients);
-    port.password = Password::new(PASSWORD);
+    port.password = Some(Password::from_secret(PASSWORD).unwrap());
     port.request_bytes_max = REQUEST_BYTES_MAX as u64;
     port.requests_max = REQUESTS_MAX;
     server.serve_clients(port).unwrap();
@@ -92,7 +92,7 @@ pub(crate) fn serve(folder: &Path, clients: SocketAddr) -> Server<Notes> {
 pub(crate) fn check(folder: &Path, server: SocketAddr) {
     let connect = |password: &'static str| {
         let mut options = RemoteOptions::new([server.to_string()]);
-        options.password = Password::new(password);
+        options.password = Some(Password::from_secret(password).unwrap());
         options.tls_ca = tls(folder).map(|tls| tls.ca);
         options.timeout = Duration::from_secs(60);
         RemoteClient::<Notes>::new(options).unwrap()
