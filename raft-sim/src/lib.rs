@@ -150,17 +150,6 @@ pub use self::workload::{NodeContext, Request, Workload};
 pub use self::world::player::Play;
 pub use self::world::{Cluster, Network};
 
-// The names before 0.1.2.
-#[doc(no_inline)]
-pub use self::{AdminCommand as Order, AdminCommandError as OrderError};
-
 #[cfg(any(doc, doctest))]
 #[rustfmt::skip]
 pub mod guide;
-
-/// The released paths of the guide without its pages, so that editing a page rebuilds nothing.
-#[cfg(not(any(doc, doctest)))]
-pub mod guide {
-    /// See `docs/programs.md`.
-    pub mod programs {}
-}

@@ -160,10 +160,6 @@ pub mod custom_transport {
     pub use crate::transport::{
         FrameError, Hello, HelloError, Introduction, Mailbox, Opening, Transport,
     };
-
-    // The name before 0.1.2.
-    #[doc(no_inline)]
-    pub use self::Transport as Courier;
 }
 
 #[cfg(feature = "raft-kv")]
@@ -252,10 +248,3 @@ pub use self::types::status::{
     MemberStatus, NodeStatus, ReceivingStatus, ReplicationStatus, ServerStatus, SpaceStatus,
 };
 pub use self::types::trouble::HealthIssue;
-
-// The names before 0.1.2.
-#[doc(no_inline)]
-pub use self::{
-    HealthIssue as Trouble, InitialMember as Seat, MemberRole as Part, SoloOutcome as Alone,
-    Transport as Courier,
-};

@@ -193,10 +193,6 @@ use crate::options::Options;
 use crate::record::{Occasion, RecordedNode};
 use crate::types::{EntryId, Identity, Index, RequestId, Term, Time};
 
-// The name before 0.1.2.
-#[doc(no_inline)]
-pub use self::HealthIssue as Trouble;
-
 /// A node and its state machine. The [module](self#example) has a complete example.
 ///
 /// # Methods by task

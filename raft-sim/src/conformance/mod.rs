@@ -57,10 +57,6 @@ use self::cluster::Cluster;
 use self::seat::LastCall;
 use crate::base::panics;
 
-// The names before 0.1.2.
-#[doc(no_inline)]
-pub use self::{Capability as Part, ContractViolation as Mistake};
-
 /// A runtime under test: the driver of one node, and its storage.
 ///
 /// The nodes use the election timeout of [`Options::default`], or a shorter one.

@@ -14,7 +14,6 @@ mod links;
 mod machine_types;
 mod mangled;
 mod members;
-mod old_names;
 mod registers;
 mod scenarios;
 mod seeds;

@@ -69,22 +69,6 @@ impl Password {
         Ok(Self(Passwords::Given([secret].into())))
     }
 
-    /// Returns a password of any bytes, or `None` if there are none. A port with `None` admits everybody, so prefer
-    /// [`Password::from_secret`].
-    ///
-    /// ```
-    /// use raft_threaded::Password;
-    ///
-    /// assert!(Password::new("open sesame").is_some());
-    /// assert_eq!(Password::new(""), None);
-    /// ```
-    #[must_use]
-    pub fn new(password: impl Into<Bytes>) -> Option<Self> {
-        Some(password.into())
-            .filter(|password| !password.is_empty())
-            .map(|password| Self(Passwords::Given([password].into())))
-    }
-
     /// Reads a text file in which each line is a password. Servers accept all of them, and clients send the first. A
     /// changed file is used within about a second. While it is invalid, the previous passwords stay in use.
     ///
@@ -232,7 +216,7 @@ mod tests {
                 Err(PasswordError::Empty)
             ));
         }
-        assert_eq!(Password::from_secret(" a ").ok(), Password::new(" a "));
+        assert!(Password::from_secret(" a ").unwrap().is(b" a "));
     }
 
     /// Regression: a node accepted only one password, so clients and nodes had to change it in the same moment.

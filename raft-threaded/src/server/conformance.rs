@@ -42,10 +42,6 @@ use crate::server::client::Client;
 use crate::types::error::{ClientError, StartError};
 use crate::types::membership::{Joiner, MemberRole};
 
-// The name before 0.1.2.
-#[doc(no_inline)]
-pub use self::TestEnvironment as Ground;
-
 /// Time limit for each step of the test.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// A command length that exceeds every buffer of a transport.

@@ -123,7 +123,7 @@ impl ServerOptions {
 /// | task | methods |
 /// | --- | --- |
 /// | start | [`init`](crate::init) or [`init_joiner`](crate::init_joiner) once, then [`Server::start`] |
-/// | start over a custom transport | [`Server::start_with_transport`], formerly [`Server::start_with_courier`] |
+/// | start over a custom transport | [`Server::start_with_transport`] |
 /// | form a cluster, replace lost disks, change all addresses | [`init_if_empty`](crate::init_if_empty), [`Server::set_peers`], [`Server::waiting_for`] |
 /// | send commands and queries, change the members | [`Server::client`]; from other processes: [`Server::serve_clients`] |
 /// | act only while leading | [`Server::leadership`] |
@@ -182,19 +182,6 @@ where
             let post = post.map_err(StartError::system("cannot set up the transport"))?;
             Ok(Box::new(post))
         })
-    }
-
-    /// The name of [`Server::start_with_transport`] before 0.1.2.
-    ///
-    /// # Errors
-    ///
-    /// As [`Server::start_with_transport`].
-    pub fn start_with_courier<C: Transport + 'static>(
-        options: ServerOptions,
-        machine: S,
-        connect: impl FnOnce(Mailbox) -> io::Result<C>,
-    ) -> Result<Self, StartError> {
-        Self::start_with_transport(options, machine, connect)
     }
 
     pub(crate) fn start_with_front<F: Front<S> + 'static>(

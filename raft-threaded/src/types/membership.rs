@@ -25,8 +25,6 @@ pub struct Joiner {
 /// The role of a member in its cluster: voter or learner.
 #[doc(alias("Role", "suffrage"))]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-// Some formats write the name of a type, so it stays as released.
-#[serde(rename = "Part")]
 pub enum MemberRole {
     /// Receives all entries and votes, after it has caught up.
     Voter,

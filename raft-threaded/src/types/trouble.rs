@@ -13,8 +13,6 @@ use crate::types::status::ServerStatus;
 /// A reason why a replica needs attention. [The guide](crate::guide::monitoring#troubles) lists them by seriousness.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, thiserror::Error)]
 #[non_exhaustive]
-// Some formats write the name of a type, so it stays as released.
-#[serde(rename = "Trouble")]
 pub enum HealthIssue {
     /// It has stopped for this reason. Restart the host once the cause is gone, or replace the replica
     /// if the others have a leader.

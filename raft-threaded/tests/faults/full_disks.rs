@@ -285,9 +285,9 @@ fn a_host_whose_disk_another_program_has_filled_starts_elects_backs_up_and_delet
 
     let port = ([127, 0, 0, 1], free_port()).into();
     let mut port = ClientPort::new(port);
-    port.admin_password = Password::new("admin");
+    port.admin_password = Some(Password::from_secret("admin").unwrap());
     let mut options = RemoteOptions::new([host.serve_clients(port).unwrap().to_string()]);
-    options.password = Password::new("admin");
+    options.password = Some(Password::from_secret("admin").unwrap());
     (options.group, options.timeout) = (Some(GroupId(8)), PATIENCE);
     let file = hosts.folder.path().join("remote");
     let admin = RemoteAdmin::new(options).unwrap();

@@ -51,7 +51,7 @@ fn serve() -> bool {
     server.keep_events(EVENT_BYTES_MAX).unwrap();
     let mut port = ClientPort::new(clients.parse().unwrap());
     port.advertise = Some(advertised.to_string());
-    port.admin_password = Password::new("admin");
+    port.admin_password = Some(Password::from_secret("admin").unwrap());
     server.serve_clients(port).unwrap();
     std::io::read_to_string(std::io::stdin()).unwrap();
     true
@@ -138,7 +138,7 @@ impl Cluster {
             .collect();
         cluster.options.timeout = Duration::from_secs(120);
         let mut options = cluster.options.clone();
-        options.password = Password::new("admin");
+        options.password = Some(Password::from_secret("admin").unwrap());
         let admin = RemoteAdmin::new(options).unwrap();
         admin.init(first.node, first.address).unwrap();
         for joiner in [second, third] {

@@ -314,7 +314,7 @@ fn the_port_tells_a_hanging_query_from_those_behind_it() {
     gate.close(1, "query");
     let answers = [(); 2].map(|()| {
         let mut stream = TcpStream::connect(address).unwrap();
-        send_frame(&mut stream, &[b"raft-cli\x01\0\x04\0\0\0\0"]);
+        send_frame(&mut stream, &[b"raft-cli\x01\0\x05\0\0\0\0"]);
         receive_frame(&mut stream);
         send_frame(&mut stream, &[&id, QUERY]);
         gate.wait_for_call();

@@ -18,7 +18,7 @@ fn password_in(text: impl AsRef<[u8]>) -> Result<Password, String> {
 
 #[test]
 fn debug_output_hides_the_password() {
-    let password = Password::new("sesame");
+    let password = Some(Password::from_secret("sesame").unwrap());
     assert!(!format!("{password:?}").contains("sesame"));
 }
 
@@ -32,7 +32,11 @@ fn only_lines_that_are_meant_as_passwords_are_accepted() {
         "# the password\nsesame\n  # old\n#\n// note\n; note\n",
         "```\nsesame\n```\n~\n-----\n>>>>>>> main\n",
     ] {
-        assert_eq!(password_in(text).ok(), Password::new("sesame"), "{text:?}");
+        assert_eq!(
+            password_in(text).ok(),
+            Some(Password::from_secret("sesame").unwrap()),
+            "{text:?}"
+        );
     }
     let joined = password_in("\u{feff}new\n\u{feff}old\n").unwrap();
     assert_eq!(Ok(joined), password_in("new\nold"));
@@ -45,7 +49,11 @@ fn only_lines_that_are_meant_as_passwords_are_accepted() {
         "!@#$",
         "//x",
     ] {
-        assert_eq!(password_in(line).ok(), Password::new(line), "{line:?}");
+        assert_eq!(
+            password_in(line).ok(),
+            Some(Password::from_secret(line).unwrap()),
+            "{line:?}"
+        );
     }
 }
 

@@ -119,7 +119,7 @@ fn an_embedded_client_port_with_a_password_warns_of_the_peer_port() {
     let mut port = ClientPort::new((Ipv4Addr::LOCALHOST, 0).into());
     server.serve_clients(port.clone()).unwrap();
     assert!(!log().contains(&warning));
-    port.password = Password::new("sesame");
+    port.password = Some(Password::from_secret("sesame").unwrap());
     server.serve_clients(port).unwrap();
     assert!(log().contains(&warning), "{}", log());
 }

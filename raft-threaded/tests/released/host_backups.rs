@@ -20,10 +20,10 @@ fn start(data: &Path) -> ([TextHost; 2], RemoteHosts) {
     hosts::init(data);
     let hosts = hosts::start(data, |_, _| {});
     let mut port = ClientPort::new(([127, 0, 0, 1], 0).into());
-    port.admin_password = Password::new("admin");
+    port.admin_password = Some(Password::from_secret("admin").unwrap());
     let serve = |host: &TextHost| host.serve_clients(port.clone()).unwrap().to_string();
     let mut options = RemoteOptions::new(hosts.iter().map(serve));
-    options.password = Password::new("admin");
+    options.password = Some(Password::from_secret("admin").unwrap());
     options.timeout = PATIENCE;
     let remote = RemoteHosts::new(options).unwrap();
     eventually("both hosts to answer", || {

@@ -102,10 +102,10 @@ fn interrupted() -> Interrupted {
     write(&server, [2]);
 
     let mut port = ClientPort::new(([127, 0, 0, 1], free_port()).into());
-    port.admin_password = Password::new("admin");
+    port.admin_password = Some(Password::from_secret("admin").unwrap());
     let address = server.serve_clients(port.clone()).unwrap();
     let mut options = RemoteOptions::new([address.to_string()]);
-    (options.password, options.timeout) = (Password::new("admin"), PATIENCE);
+    (options.password, options.timeout) = (Some(Password::from_secret("admin").unwrap()), PATIENCE);
     let (admin, file) = (
         RemoteAdmin::new(options).unwrap(),
         folder.path().join("backup"),

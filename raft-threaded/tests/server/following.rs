@@ -114,8 +114,8 @@ fn a_port_on_all_interfaces_is_advertised_with_the_host_for_peers() {
     let options = ServerOptions::new(data, ([127, 0, 0, 1], peers).into());
     let server = Server::start(options, Counter::default()).unwrap();
     let mut port = ClientPort::new("0.0.0.0:0".parse().unwrap());
-    port.password = raft_threaded::Password::new("client");
-    port.admin_password = raft_threaded::Password::new("admin");
+    port.password = Some(raft_threaded::Password::from_secret("client").unwrap());
+    port.admin_password = Some(raft_threaded::Password::from_secret("admin").unwrap());
     let clients = server.serve_clients(port.clone()).unwrap().port();
     let mut options = RemoteOptions::new([format!("127.0.0.1:{clients}")]);
     options.password = port.admin_password;

@@ -35,7 +35,7 @@ impl Ledgers {
 
     fn start_with(nodes: u64, options: NetworkOptions) -> Self {
         let cluster = Self::new(nodes, options, |port| {
-            port.admin_password = Password::new("admin")
+            port.admin_password = Some(Password::from_secret("admin").unwrap())
         });
         for node in 1..=nodes {
             let admin = cluster.admin(node);
@@ -133,7 +133,7 @@ impl Ledgers {
 
     pub(crate) fn admin(&self, node: u64) -> RemoteAdmin {
         let mut options = self.options(node);
-        options.password = Password::new("admin");
+        options.password = Some(Password::from_secret("admin").unwrap());
         RemoteAdmin::new(options).unwrap()
     }
 }

@@ -21,7 +21,6 @@ mod ledgers;
 mod mistakes;
 mod mixed;
 mod network;
-mod old_names;
 mod remote;
 mod remote_admin;
 mod remote_guards;

@@ -98,10 +98,11 @@ fn each_command_takes_effect_once_despite_leader_restarts() {
     let folder = tempfile::tempdir().unwrap();
     let authority = Authority::new(folder.path(), "authority");
     let nodes = Nodes::new(folder.path(), Some(&authority));
-    let protect = |port: &mut ClientPort| port.password = Password::new("sesame");
+    let protect =
+        |port: &mut ClientPort| port.password = Some(Password::from_secret("sesame").unwrap());
     let mut servers = nodes.start_all(protect);
     let mut options = nodes.options();
-    options.password = Password::new("sesame");
+    options.password = Some(Password::from_secret("sesame").unwrap());
     options.tls_ca = Some(authority.file);
     let client = client(options);
     let (stop, stopped) = crossbeam_channel::bounded::<()>(0);
@@ -199,14 +200,14 @@ fn a_refused_client_gets_the_reason() {
     let folder = tempfile::tempdir().unwrap();
     let nodes = Nodes::new(folder.path(), None);
     let protect = |port: &mut ClientPort| {
-        port.password = Password::new("sesame");
+        port.password = Some(Password::from_secret("sesame").unwrap());
         port.clients_max = 1;
         port.request_bytes_max = 100;
     };
     let servers = nodes.start_all(protect);
     let at = |port: SocketAddr, password: &str| {
         let mut options = RemoteOptions::new([port.to_string()]);
-        options.password = Password::new(password.to_string());
+        options.password = Password::from_secret(password.to_string()).ok();
         options.timeout = Duration::from_secs(60);
         options
     };
@@ -251,7 +252,7 @@ fn a_refused_client_gets_the_reason() {
     let one = client(staying);
     one.propose(&Serde(1)).unwrap();
     let mut options = nodes.options();
-    options.password = Password::new("sesame");
+    options.password = Some(Password::from_secret("sesame").unwrap());
     client(options).propose(&Serde(1)).unwrap();
     assert!(refused() > Some(6), "the full server was not asked");
     let mut options = at(first, "sesame");

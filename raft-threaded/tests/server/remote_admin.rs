@@ -26,7 +26,10 @@ fn administration_is_off_by_default_and_has_its_own_password() {
     assert!(why.contains("remote administration is off"), "{why}");
 
     let on = Ledgers::with(1, |port| {
-        (port.password, port.admin_password) = (Password::new("client"), Password::new("admin"))
+        (port.password, port.admin_password) = (
+            Some(Password::from_secret("client").unwrap()),
+            Some(Password::from_secret("admin").unwrap()),
+        )
     });
     for (password, expected) in [
         ("client", "not the one for administration"),
@@ -34,14 +37,17 @@ fn administration_is_off_by_default_and_has_its_own_password() {
         ("", "a password is required"),
     ] {
         let mut options = on.options(1);
-        options.password = Password::new(password);
+        options.password = Password::from_secret(password).ok();
         let why = refusal(RemoteAdmin::new(options).unwrap().detach(&[NodeId(1)]));
         assert!(why.contains(expected), "{why}");
     }
     assert_eq!(on.admin(1).members().unwrap().len(), 1);
 
     let mut port = ClientPort::new("127.0.0.1:0".parse().unwrap());
-    (port.password, port.admin_password) = (Password::new("same"), Password::new("same"));
+    (port.password, port.admin_password) = (
+        Some(Password::from_secret("same").unwrap()),
+        Some(Password::from_secret("same").unwrap()),
+    );
     let error = on.servers[&1].serve_clients(port).unwrap_err().to_string();
     assert!(error.contains("must differ"), "{error}");
     let mut port = ClientPort::new("127.0.0.1:0".parse().unwrap());
@@ -176,7 +182,10 @@ fn a_request_is_not_refused_while_a_server_is_down() {
     cluster.servers.remove(&3);
     let mut options = cluster.options(3);
     options.nodes.push(cluster.addresses[&1].clone());
-    (options.password, options.timeout) = (Password::new("admin"), Duration::from_secs(1));
+    (options.password, options.timeout) = (
+        Some(Password::from_secret("admin").unwrap()),
+        Duration::from_secs(1),
+    );
     let result = RemoteAdmin::new(options).unwrap().status(NodeId(3));
     assert!(
         matches!(result, Err(RemoteError::NotDone { .. })),
@@ -194,7 +203,8 @@ fn a_removed_password_ends_the_rights_of_an_open_connection() {
     port.admin_password = Some(Password::from_file(&file).unwrap());
     let mut options = cluster.options(1);
     options.nodes = vec![cluster.servers[&1].serve_clients(port).unwrap().to_string()];
-    (options.password, options.follows_members) = (Password::new("former"), false);
+    (options.password, options.follows_members) =
+        (Some(Password::from_secret("former").unwrap()), false);
     let admin = RemoteAdmin::new(options).unwrap();
     admin.members().unwrap();
     std::fs::write(&file, "the present one").unwrap();

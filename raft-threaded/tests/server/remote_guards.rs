@@ -26,11 +26,11 @@ fn an_administrator_reaches_a_full_port() {
     cluster.admin(1).status(NodeId(1)).unwrap();
 }
 
-/// An empty secret opened the port, and its clients worked as if it checked their passwords.
+/// A port had lost its password, and its clients worked as if it checked theirs.
 #[test]
 fn a_port_without_its_password_is_noticed() {
     let before = log().len();
-    let cluster = Ledgers::with(1, |port| port.password = Password::new(""));
+    let cluster = Ledgers::with(1, |port| port.password = None);
     let mut options = cluster.options(1);
     options.password = secret("sesame");
     LedgerClient::new(options).unwrap().position().unwrap();

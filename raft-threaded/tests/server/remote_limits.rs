@@ -196,7 +196,7 @@ fn options_work_or_are_refused_at_once() {
 fn a_wrong_password_is_reported_before_a_server_that_is_down() {
     let (_folder, server, _) = serve(Padding::<true>::default());
     let mut port = port();
-    port.password = Password::new("sesame");
+    port.password = Some(Password::from_secret("sesame").unwrap());
     let up = server.serve_clients(port).unwrap().to_string();
     // It does not listen, and keeps other tests from taking its port.
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();

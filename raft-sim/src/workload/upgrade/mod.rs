@@ -12,10 +12,6 @@ use crate::base::draw::Draw;
 use crate::workload::answers::Answers;
 use crate::workload::{NodeContext, RemoteMachine, Request, Workload};
 
-// The name before 0.1.2.
-#[doc(no_inline)]
-pub use self::VersionedMachine as Programs;
-
 /// The workload of a rolling upgrade: `Simulation::new(Upgrade::new(old, new))`.
 ///
 /// In each run, the nodes get the new program one by one, some go back, all are upgraded, and the members agree on the new version.

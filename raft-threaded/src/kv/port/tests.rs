@@ -307,7 +307,7 @@ fn a_disconnect_noticed_with_a_full_buffer_closes_the_connection() {
 #[test]
 fn commands_before_authentication_are_refused() {
     let mut port = TestPort::with_access(Access {
-        password: Password::new("sesame"),
+        password: Some(Password::from_secret("sesame").unwrap()),
         open_orders: true,
     });
     let long = "x".repeat(20_000);
@@ -327,7 +327,7 @@ fn commands_before_authentication_are_refused() {
 #[test]
 fn unauthenticated_connections_make_room_for_new_ones() {
     let mut port = TestPort::with_access(Access {
-        password: Password::new("sesame"),
+        password: Some(Password::from_secret("sesame").unwrap()),
         open_orders: false,
     });
     let address = port.front.listener.local_addr().unwrap();

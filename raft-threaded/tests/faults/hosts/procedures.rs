@@ -24,7 +24,7 @@ const CALLS_MAX: u32 = 3;
 
 fn administrator(ports: Vec<String>) -> RemoteHosts {
     let mut options = RemoteOptions::new(ports);
-    options.password = Password::new(ADMIN_PASSWORD);
+    options.password = Some(Password::from_secret(ADMIN_PASSWORD).unwrap());
     RemoteHosts::new(options).unwrap()
 }
 

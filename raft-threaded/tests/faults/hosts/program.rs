@@ -143,7 +143,7 @@ pub(super) fn serve() -> bool {
         .init();
     let settings: Settings = serde_json::from_str(&settings).unwrap();
     let mut port = ClientPort::new((Ipv4Addr::LOCALHOST, settings.client_port).into());
-    port.admin_password = Password::new(ADMIN_PASSWORD);
+    port.admin_password = Some(Password::from_secret(ADMIN_PASSWORD).unwrap());
     let host = Host::start(options(settings), |_| Some(Simple(Appender::default())));
     let host = Arc::new(host.unwrap());
     host.serve_clients(port).unwrap();

@@ -384,14 +384,14 @@ fn a_group_without_a_majority_continues_at_the_replica_with_the_highest_last_ent
     }
 
     let mut options = hosts.options(1);
-    options.password = Password::new("admin");
+    options.password = Some(Password::from_secret("admin").unwrap());
     let admin = RemoteAdmin::new(options).unwrap();
     let mut ranked = Vec::from_iter(survivors);
     ranked.sort_by_cached_key(|host| {
         eventually("equal local and remote statuses", || {
             let local = host.groups().next()?;
             let remote = admin.status(host.id()).unwrap();
-            let last = (remote.last_term?, remote.last_index);
+            let last = (remote.last_term, remote.last_index);
             (last == (local.last_term, local.last_index)).then_some(last)
         })
     });

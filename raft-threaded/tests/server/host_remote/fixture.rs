@@ -132,7 +132,7 @@ impl Hosts {
         let authority = is_protected.then(|| Authority::new(folder.path(), "authority"));
         let peer = |id| (NodeId(id), format!("127.0.0.1:{}", free_port()));
         let peers: Vec<_> = (1..=count).map(peer).collect();
-        let password = Password::new("sesame").filter(|_| is_protected);
+        let password = is_protected.then(|| Password::from_secret("sesame").unwrap());
         let mut settings = Vec::new();
         let (mut hosts, mut addresses) = (Vec::new(), Vec::new());
         for (node, address) in peers.clone() {
@@ -148,7 +148,7 @@ impl Hosts {
                 .map(|authority| authority.certify(&data, &[&name]));
             let mut port = ClientPort::new(([127, 0, 0, 1], free_port()).into());
             port.password.clone_from(&password);
-            port.admin_password = Password::new("admin");
+            port.admin_password = Some(Password::from_secret("admin").unwrap());
             addresses.push(port.listen.to_string());
             hosts.push(start_host(node, &options, &port));
             settings.push((options, port));
@@ -223,7 +223,7 @@ impl Hosts {
     pub(crate) fn administrator(&self, known: usize) -> RemoteHosts {
         let mut options = self.options.clone();
         options.nodes.truncate(known);
-        options.password = Password::new("admin");
+        options.password = Some(Password::from_secret("admin").unwrap());
         RemoteHosts::new(options).unwrap()
     }
 

@@ -56,7 +56,7 @@ fn one_protected_port_keeps_the_commands_and_events_of_groups_apart() {
     // Without the password, a client does not learn which groups exist.
     for group in [1, 9] {
         let mut options = hosts.options(group);
-        options.password = Password::new("wrong");
+        options.password = Some(Password::from_secret("wrong").unwrap());
         check_refused(options, "the password is wrong");
     }
 }
@@ -71,7 +71,7 @@ fn an_administrator_acts_on_one_group() {
     let mut options = hosts.options(2);
     let refused = RemoteAdmin::new(options.clone()).unwrap().members();
     assert!(refused.unwrap_err().to_string().contains("administration"));
-    options.password = Password::new("admin");
+    options.password = Some(Password::from_secret("admin").unwrap());
     let admin = RemoteAdmin::new(options).unwrap();
     let members = admin.members().unwrap();
     assert_eq!(
@@ -148,17 +148,16 @@ fn a_client_with_the_wrong_kind_of_port_or_an_unknown_group_is_told_so() {
     assert_eq!(server.status().unwrap().refused_clients, Some(1));
 }
 
-/// A server before format 1.3 ignores the end of the hello, and would apply the commands to its own state.
+/// An outdated server may ignore the end of the hello, and would apply the commands to its own state.
 #[test]
-fn a_client_with_a_group_sends_no_request_to_an_older_server() {
+fn a_client_sends_no_request_to_an_outdated_server() {
     let frame = |body: &[u8]| {
         let header = [u32::try_from(body.len()).unwrap(), crc32fast::hash(body)];
         [header.map(u32::to_le_bytes).as_flattened(), body].concat()
     };
     let limits = b"\0\0\0\0\x01\0\0\0\0\0\x04\0\0";
-    // Since 1.2 with node 1 and an empty roster of cluster 9.
-    for (minor, member) in [(1, &b""[..]), (2, b"\x01\x09\x01\0")] {
-        let welcome = frame(&[&b"raft-cli\x01\0"[..], &[minor, 0], limits, member].concat());
+    for minor in 0..5 {
+        let welcome = frame(&[&b"raft-cli\x01\0"[..], &[minor, 0], limits].concat());
         let listener = TcpListener::bind(any_port()).unwrap();
         let mut options = RemoteOptions::new([listener.local_addr().unwrap().to_string()]);
         (options.group, options.patience) = (Some(GroupId(5)), PATIENCE);
@@ -169,7 +168,7 @@ fn a_client_with_a_group_sends_no_request_to_an_older_server() {
             received
         };
         let server = thread::Builder::new().spawn(serve).unwrap();
-        check_refused(options, "unset `RemoteOptions::group`");
+        check_refused(options, "upgrade all nodes and clients to 0.1.2 first");
         let hello = frame(b"raft-cli\x01\0\x05\0\0\0\x01\x05");
         assert_eq!(server.join().unwrap(), hello);
     }

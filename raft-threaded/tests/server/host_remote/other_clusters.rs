@@ -65,7 +65,7 @@ fn a_new_administrator_who_names_the_cluster_leaves_another_one_alone() {
     let mut options = ours.options.clone();
     options.nodes.remove(0);
     options.host_cluster = Some(CLUSTER);
-    options.password = Password::new("admin");
+    options.password = Some(Password::from_secret("admin").unwrap());
     options.timeout = Duration::from_millis(200);
     let of_servers = Lists::new(options.clone());
     assert!(matches!(of_servers, Err(RemoteError::Refused(_))));

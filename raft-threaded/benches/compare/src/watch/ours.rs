@@ -81,7 +81,7 @@ impl Node {
         let options = ServerOptions::new(&self.data, local(self.peers));
         let server = Server::start(options, Simple(Store::default()))?;
         let mut port = ClientPort::new(local(self.clients));
-        port.admin_password = Password::new(ADMIN_PASSWORD);
+        port.admin_password = Some(Password::from_secret(ADMIN_PASSWORD).unwrap());
         server.serve_clients(port)?;
         io::copy(&mut io::stdin(), &mut io::sink())?;
         Ok(server.shutdown()?)
@@ -140,7 +140,10 @@ impl Cluster {
     /// A process ends, or the wait takes more than a minute.
     pub(super) fn settle(&mut self) -> Result<usize, Failure> {
         let mut options = RemoteOptions::new(self.ports().map(|port| local(port).to_string()));
-        (options.password, options.timeout) = (Password::new(ADMIN_PASSWORD), ANSWER_PATIENCE);
+        (options.password, options.timeout) = (
+            Some(Password::from_secret(ADMIN_PASSWORD).unwrap()),
+            ANSWER_PATIENCE,
+        );
         let admin = RemoteAdmin::new(options)?;
         eventually(&self.stage, "a leader that all others follow", || {
             self.processes.iter_mut().try_for_each(Process::check)?;

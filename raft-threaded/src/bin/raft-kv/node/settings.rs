@@ -611,7 +611,10 @@ mod tests {
                 ..Settings::default()
             };
             let access = settings.access().unwrap();
-            assert!(access.password == Password::new(password), "{password:?}");
+            assert!(
+                access.password == Some(Password::from_secret(password).unwrap()),
+                "{password:?}"
+            );
         }
     }
 
