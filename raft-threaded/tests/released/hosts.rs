@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::support::{done, eventually, free_port};
 
 pub(super) const HOSTS: [NodeId; 2] = [NodeId(1), NodeId(2)];
+pub(super) const CLUSTER: ClusterId = ClusterId(7);
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 const BACKUP: &str = "group.backup";
 
@@ -73,9 +74,9 @@ pub(super) type TextHost = Host<Simple<Texts>>;
 type TextClient = Client<Simple<Texts>>;
 
 /// Creates the data folders of both hosts.
-pub(super) fn init(folder: &Path) {
+pub(super) fn init(folder: &Path, cluster: ClusterId) {
     for host in HOSTS {
-        init_host(host, ClusterId(7), &folder.join(format!("host-{host}"))).unwrap();
+        init_host(host, cluster, &folder.join(format!("host-{host}"))).unwrap();
     }
 }
 
@@ -152,7 +153,7 @@ fn fill_until_cleaned(hosts: &[TextHost; 2], client: &TextClient) {
 }
 
 pub(super) fn write(folder: &Path) {
-    init(folder);
+    init(folder, CLUSTER);
     let hosts = start(folder, |_, _| {});
     let copied = create(&hosts, COPIED, &HOSTS);
     add(&copied, "größer");

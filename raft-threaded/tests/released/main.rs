@@ -1,4 +1,4 @@
-//! Released versions: every later one opens their data whole, and knows their names of flags, metrics and commands.
+//! The data of every release opens whole, and the flags, commands and metrics of the latest one work.
 //!
 //! Each folder in `data` is named after the commit that wrote it. `.ci/compat/record` adds one at a release.
 
@@ -11,7 +11,10 @@
 
 mod agreed;
 mod backups;
+mod breaks;
 mod bytes;
+mod database;
+mod formation;
 mod histories;
 mod host_backups;
 mod hosts;
@@ -20,6 +23,8 @@ mod lifetimes;
 mod names;
 mod processors;
 mod program;
+mod recent_writes;
+mod stores;
 #[path = "../support/mod.rs"]
 mod support;
 
@@ -98,8 +103,9 @@ struct Data {
 const BEFORE_9B253B3: &[&str] = &["56d1120"];
 const BEFORE_951E40C: &[&str] = &["56d1120", "9b253b3"];
 const BEFORE_A9A3493: &[&str] = &["56d1120", "9b253b3", "951e40c"];
+const BEFORE_C518E6F: &[&str] = &["56d1120", "9b253b3", "951e40c", "a9a3493"];
 
-const DATA: [Data; 9] = [
+const DATA: [Data; 14] = [
     Data {
         folder: "kv",
         title: "the log and the snapshots of raft-kv",
@@ -163,6 +169,41 @@ const DATA: [Data; 9] = [
         write: host_backups::write,
         check: host_backups::check,
     },
+    Data {
+        folder: "interrupted-backup",
+        title: "the clusters in the list of an interrupted backup_all",
+        lacking: BEFORE_C518E6F,
+        write: host_backups::write_interrupted,
+        check: host_backups::check_interrupted,
+    },
+    Data {
+        folder: "recent-writes",
+        title: "version 3 of the commands of raft-kv",
+        lacking: BEFORE_C518E6F,
+        write: recent_writes::write,
+        check: recent_writes::check,
+    },
+    Data {
+        folder: "formation",
+        title: "the records of nodes with a list of peers",
+        lacking: BEFORE_C518E6F,
+        write: formation::write,
+        check: formation::check,
+    },
+    Data {
+        folder: "stores",
+        title: "the sessions and the cluster in a state machine's own store",
+        lacking: BEFORE_C518E6F,
+        write: stores::write,
+        check: stores::check,
+    },
+    Data {
+        folder: "database",
+        title: "the rows of a log in a database",
+        lacking: BEFORE_C518E6F,
+        write: database::write,
+        check: database::check,
+    },
 ];
 
 #[test]
@@ -174,8 +215,8 @@ fn data_written_by_every_released_version_opens_whole() {
         let name = version.file_name().into_string().unwrap();
         for data in DATA.iter().filter(|data| !data.lacking.contains(&&*name)) {
             let _promise = Promise(format!(
-                "data written by the released version ({name}) opens whole in every later version, and later versions \
-                 write what {name} can read: {}. This change needs a migration, or must keep the bytes.",
+                "the data of release {name} opens whole in every later version: {}. This change \
+                 needs a migration, or must keep the bytes.",
                 data.title
             ));
             let folder = tempfile::tempdir().unwrap();

@@ -1,68 +1,99 @@
-//! Command lines, settings, metrics and RESP commands of the released versions keep working.
+//! The command lines, settings, RESP commands, metrics and fields of the latest release work.
 //!
-//! `.ci/compat/record` adds the names of each release to the lists beside this file. Never edit them to make a test pass.
+//! `.ci/compat/record` writes the lists beside this file. Never edit them: a name that is removed
+//! gets an upgrade step in the changelog, and a line in `.ci/compat/breaks.txt`.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use raft_core::{GroupId, NodeId};
 use raft_threaded::resp::Reply;
 use serde_json::Value as Json;
 
-use super::hosts;
 use super::support::{
-    Authority, Client, Cluster, Promise, Value, ask, eventually, free_port, get, metrics_as,
-    raft_kv, run, shown,
+    Authority, Client, Cluster, Promise, RAFT_KV, Value, ask, eventually, free_port, get,
+    metrics_as, raft_kv, run, shown,
 };
+use super::{breaks, hosts};
 
-/// Fails if a line of the list no longer holds.
-fn check(promise: &str, list: &str, holds: impl Fn(&str) -> bool) {
-    let broken: Vec<&str> = list.lines().filter(|line| !holds(line)).collect();
-    assert!(
-        broken.is_empty(),
-        "promise broken: {promise} of the released versions must keep working: {}\n\
-         Keep the old name as an alias of the new one.",
-        broken.join(", ")
-    );
+fn list_file(list: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/released")
+        .join(list)
+}
+
+fn read(list: &str) -> String {
+    let names = std::fs::read_to_string(list_file(list)).unwrap();
+    assert!(!names.is_empty(), "the list {list} is empty");
+    names
+}
+
+/// Replaces a list if `RAFT_RECORD_LISTS` is set: a new release is being recorded.
+fn record(list: &str, names: &BTreeSet<String>) {
+    if std::env::var_os("RAFT_RECORD_LISTS").is_some() {
+        let lines: String = names.iter().map(|name| format!("{name}\n")).collect();
+        std::fs::write(list_file(list), lines).unwrap();
+    }
+}
+
+/// Checks that the names of a list are among those that this version shows.
+fn check_shown(kind: &str, list: &str, shown: &BTreeSet<String>) {
+    record(list, shown);
+    breaks::check(kind, read(list).lines(), |name| shown.contains(name));
+}
+
+/// Returns whether a program knows all words of a recorded command line. It executes none.
+fn understands(program: &str, line: &str) -> bool {
+    let help = |words: &[&str]| {
+        let output = Command::new(program).args(words).arg("--help").output();
+        output.unwrap()
+    };
+    let words: Vec<&str> = line.split(' ').collect();
+    match &words[..] {
+        // Clap does not take `--help` for the value of the flag, and says that there is none.
+        [.., flag, value] if value.starts_with('<') => {
+            let errors = help(&words[..words.len() - 1]).stderr;
+            String::from_utf8_lossy(&errors).contains(&format!("a value is required for '{flag} <"))
+        }
+        _ => help(&words).status.success(),
+    }
 }
 
 #[test]
-fn command_lines_of_the_released_versions_are_understood() {
-    let lines = include_str!("command-lines");
-    check("command lines", lines, |line| {
-        let words: Vec<&str> = line.split(' ').collect();
-        match &words[..] {
-            // Clap does not take `--help` for the value of the flag, and says that there is none.
-            [words @ .., flag, value] if value.starts_with('<') => {
-                let ran = run(&[words, &[flag, "--help"]].concat());
-                ran.err
-                    .contains(&format!("a value is required for '{flag} <"))
-            }
-            _ => run(&[&words[..], &["--help"]].concat()).success,
-        }
+fn command_lines_of_the_released_raft_kv_are_understood() {
+    let lines = read("command-lines");
+    breaks::check("raft-kv", lines.lines(), |line| understands(RAFT_KV, line));
+}
+
+#[cfg(feature = "raft-hosts")]
+#[test]
+fn command_lines_of_the_released_raft_hosts_are_understood() {
+    let lines = read("host-command-lines");
+    breaks::check("raft-hosts", lines.lines(), |line| {
+        understands(env!("CARGO_BIN_EXE_raft-hosts"), line)
     });
 }
 
 #[test]
-fn settings_files_of_the_released_versions_are_understood() {
+fn settings_of_the_release_are_understood() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("node.toml");
-    let flags = include_str!("command-lines").lines();
-    let settings = flags.filter_map(|line| line.strip_prefix("serve --")?.split(' ').next());
-    let settings: BTreeSet<String> = settings
+    let is_known = |setting: &str| {
+        // No setting is a list, so a known one is refused for its value.
+        std::fs::write(&file, format!("{setting} = []\n")).unwrap();
+        let ran = run(&["serve", "--config", file.to_str().unwrap()]);
+        ran.err.contains("are not right") && !ran.err.contains("unknown field")
+    };
+    let lines = read("command-lines");
+    let settings: BTreeSet<&str> = lines
+        .lines()
+        .filter_map(|line| line.strip_prefix("serve --")?.split(' ').next())
         .filter(|flag| !["join", "config"].contains(flag))
-        .flat_map(|flag| [flag.to_string(), flag.replace('-', "_")])
         .collect();
-    check(
-        "settings",
-        &Vec::from_iter(settings).join("\n"),
-        |setting| {
-            // No setting is a list, so a known one is refused for its value.
-            std::fs::write(&file, format!("{setting} = []\n")).unwrap();
-            let ran = run(&["serve", "--config", file.to_str().unwrap()]);
-            ran.err.contains("are not right") && !ran.err.contains("unknown field")
-        },
-    );
+    breaks::check("setting", settings, |setting| {
+        is_known(setting) && is_known(&setting.replace('-', "_"))
+    });
 }
 
 /// Returns the names and arities that `COMMAND` lists. A negative arity is a minimum, as in Redis.
@@ -82,11 +113,10 @@ fn described_commands(cluster: &Cluster) -> BTreeSet<String> {
 }
 
 #[test]
-fn resp_commands_of_the_released_versions_are_answered() {
+fn resp_commands_of_the_release_are_answered() {
     let cluster = Cluster::started(1);
     record("commands", &described_commands(&cluster));
-    let commands = include_str!("commands");
-    check("RESP commands", commands, |command| {
+    breaks::check("command", read("commands").lines(), |command| {
         let (name, arity) = command.split_once(' ').unwrap();
         let arity: i64 = arity.parse().unwrap();
         // As few words as the command takes. Other errors are fine: the words make no sense.
@@ -104,17 +134,6 @@ fn resp_commands_of_the_released_versions_are_answered() {
     });
 }
 
-/// Adds names to a list if `RAFT_LISTS` names its folder: a new release is being recorded.
-fn record(list: &str, names: &BTreeSet<String>) {
-    if let Some(folder) = std::env::var_os("RAFT_LISTS") {
-        let file = Path::new(&folder).join(list);
-        let earlier = std::fs::read_to_string(&file).unwrap();
-        let all = earlier.lines().chain(names.iter().map(String::as_str));
-        let lines: BTreeSet<String> = all.map(|name| format!("{name}\n")).collect();
-        std::fs::write(file, String::from_iter(lines)).unwrap();
-    }
-}
-
 /// A cluster that shows its optional metrics and fields: it is encrypted, and its nodes have compared their states.
 struct Observed {
     cluster: Cluster,
@@ -126,7 +145,7 @@ struct Observed {
 
 impl Observed {
     fn start() -> Self {
-        let _promise = Promise("the metrics of the released versions keep working".to_string());
+        let _promise = Promise("the metrics of the release keep working".to_string());
         let mut cluster = Cluster::new(3);
         let authority = Authority::new(cluster.folder.path(), "ca");
         let ports = [(); 3].map(|()| free_port());
@@ -207,28 +226,18 @@ fn paths(path: &str, json: &Json) -> Vec<String> {
     }
 }
 
-/// Checks that a port has all metrics of a list in both formats. `file` is the name of the list.
-fn check_metrics(promise: &str, port: u16, file: &str, list: &str) {
-    for format in [
-        "application/openmetrics-text;version=1.0.0",
-        "text/plain;version=0.0.4",
-    ] {
-        let metrics = metrics(port, format);
-        record(file, &metrics);
-        check(promise, list, |metric| metrics.contains(metric));
-    }
+/// Returns the metrics that a port has in both formats.
+fn metrics_in_both_formats(port: u16) -> BTreeSet<String> {
+    let open_metrics = metrics(port, "application/openmetrics-text;version=1.0.0");
+    &open_metrics & &metrics(port, "text/plain;version=0.0.4")
 }
 
 #[test]
-fn metrics_and_fields_of_the_released_versions_are_shown() {
+fn metrics_and_fields_of_the_release_are_shown() {
     let observed = Observed::start();
-    let list = include_str!("metrics");
-    check_metrics("metrics", observed.metrics, "metrics", list);
-    let fields = observed.fields();
-    record("fields", &fields);
-    check("fields", include_str!("fields"), |field| {
-        fields.contains(field)
-    });
+    let metrics = metrics_in_both_formats(observed.metrics);
+    check_shown("metric", "metrics", &metrics);
+    check_shown("field", "fields", &observed.fields());
 }
 
 #[test]
@@ -236,7 +245,7 @@ fn metrics_and_fields_of_the_released_hosts_are_shown() {
     let folder = tempfile::tempdir().unwrap();
     // Encrypted hosts also show their certificates.
     let authority = Authority::new(folder.path(), "ca");
-    hosts::init(folder.path());
+    hosts::init(folder.path(), hosts::CLUSTER);
     let [host, _other] = hosts::start(folder.path(), |node, options| {
         options.tls = Some(authority.certify(&options.data, &[&format!("raft-node-{node}")]));
     });
@@ -248,15 +257,12 @@ fn metrics_and_fields_of_the_released_hosts_are_shown() {
     });
 
     let address = host.serve_metrics(([127, 0, 0, 1], 0).into()).unwrap();
-    let list = include_str!("host-metrics");
-    check_metrics("metrics of hosts", address.port(), "host-metrics", list);
+    let metrics = metrics_in_both_formats(address.port());
+    check_shown("host-metric", "host-metrics", &metrics);
 
     let status = serde_json::to_value(status).unwrap();
     let group = serde_json::to_value(host.groups().next().unwrap()).unwrap();
     let fields = [paths("HostStatus ", &status), paths("GroupStatus ", &group)];
     let fields = BTreeSet::from_iter(fields.concat());
-    record("host-fields", &fields);
-    check("fields of hosts", include_str!("host-fields"), |field| {
-        fields.contains(field)
-    });
+    check_shown("host-field", "host-fields", &fields);
 }
