@@ -276,8 +276,8 @@ fn explore_reports_whether_the_search_was_complete() {
     );
 }
 
-/// `.ci/compat/record` writes the command lines. Never edit them: one that is removed gets an upgrade
-/// step in the changelog, and a line in `.ci/compat/breaks.txt`.
+/// `.ci/compat/record` writes the command lines. Never edit them: one that is removed gets an
+/// upgrade step in the changelog, and a line in `.ci/compat/breaks.txt`.
 #[test]
 fn command_lines_of_the_released_version_are_understood() {
     let lines = include_str!("../released/command-lines").lines();

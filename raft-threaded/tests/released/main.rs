@@ -1,4 +1,5 @@
-//! The data of every release opens whole, and the flags, commands and metrics of the latest one work.
+//! The data of every release opens whole, and the flags, commands and metrics of the latest
+//! one work.
 //!
 //! Each folder in `data` is named after the commit that wrote it. `.ci/compat/record` adds one at a release.
 

@@ -37,7 +37,7 @@ fn transaction(watched: &'static str) -> KvCommand {
 }
 
 pub(super) fn write(folder: &Path) {
-    // The port for clients would renew the watched versions, and leave the replay nothing to decide.
+    // The port for clients would renew the watched versions, so the replay would decide nothing.
     let server = Server::start(begin(folder.join("node-1")), KvStore::default()).unwrap();
     let client = server.client();
     eventually("the agreement", || client.agree_version(3).ok());
