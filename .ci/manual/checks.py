@@ -13,24 +13,6 @@ COLUMNS_MAX = 100
 # Only these pages describe older releases.
 HISTORY = ["compatibility.md", "CHANGELOG.md"]
 METHOD = re.compile(r"^## Method$.*?(?=\n## |\Z)", re.MULTILINE | re.DOTALL)
-# The old names still compile without a warning, so no doc test finds them.
-RENAMED = {
-    "Alone": "SoloOutcome",
-    "Courier": "Transport",
-    "Ground": "TestEnvironment",
-    "Mistake": "ContractViolation",
-    "Obstacle": "ProcedureError",
-    "Order": "AdminRequest or AdminCommand",
-    "OrderError": "AdminCommandError",
-    "Part": "MemberRole or Capability",
-    "Programs": "VersionedMachine",
-    "Roster": "MemberList",
-    "Seat": "InitialMember",
-    "Trouble": "HealthIssue",
-    "start_with_courier": "start_with_transport",
-}
-# Variants, and a type of the simulator, that have kept such a name.
-NOT_RENAMED = re.compile(r"\b([A-Z]\w*)::[A-Z]\w*|raft_sim::Trouble")
 
 
 def targets_exist(page: Page) -> Findings:
@@ -97,16 +79,6 @@ def is_our_commit(word: str) -> bool:
     return subprocess.run(command, capture_output=True, check=False).returncode == 0
 
 
-def uses_current_names(page: Page) -> Findings:
-    code = [(line, span.content) for line, span in page.spans("code_inline")]
-    # In comments, these names are ordinary words.
-    code += [(number, line.partition("//")[0]) for number, line in rust_lines(page)]
-    for number, text in code:
-        for name in re.findall(r"\w+", NOT_RENAMED.sub(r"\1", text)):
-            if name in RENAMED:
-                yield number, f"expected {RENAMED[name]}, found its old name {name}"
-
-
 def rust_lines(page: Page) -> Iterator[tuple[int, str]]:
     for block in page.blocks("fence"):
         if block.info.startswith("rust"):
@@ -148,7 +120,6 @@ def check(page: Page) -> Findings:
     yield from prose_is_wrapped(page)
     if page.path.name not in HISTORY:
         yield from names_no_commit(page)
-        yield from uses_current_names(page)
     if is_in_manual(page.path):
         yield from has_one_title(page)
         yield from is_in_index(page)

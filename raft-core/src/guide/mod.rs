@@ -66,6 +66,7 @@
 /// [another-cluster]: crate::guide::state_machine#a-durable-store-from-another-cluster
 /// [one-id-two-groups]: crate::guide::many_groups#one-id-two-groups
 /// [promise]: crate::guide::compatibility#the-promise
+/// [reserved-values]: crate::guide::peer_protocol#reserved-values
 /// [serving]: crate::guide::membership#members-that-can-serve
 /// [upgrades]: crate::guide::state_machine#upgrades
 /// [upgrading]: crate::guide::compatibility#upgrading
