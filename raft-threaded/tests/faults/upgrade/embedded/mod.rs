@@ -216,8 +216,11 @@ impl Cluster {
     fn administer(&mut self, client: usize, place: usize, other: usize) {
         let node = self.machines[place].node;
         let backup: PathBuf = self.folder.path().join("backup");
-        self.nodes[other].repeat(&Order::Lead(BUSY));
-        self.clients[client].repeat(&Order::Transfer(node));
+        // A transfer that times out may still take effect, and its repetition would be refused.
+        eventually("a transfer of leadership", || {
+            self.nodes[other].repeat(&Order::Lead(BUSY));
+            self.clients[client].ask(&Order::Transfer(node)).ok()
+        });
         self.clients[client].repeat(&Order::Backup(node, backup.clone()));
         if self.kind == Kind::Hosts {
             let host = &mut self.nodes[other];

@@ -104,7 +104,8 @@ impl Process {
         format!("{name} ({:?})", self.version)
     }
 
-    fn ask(&mut self, order: &Order) -> Answer {
+    /// Gives an order once.
+    pub(super) fn ask(&mut self, order: &Order) -> Answer {
         // If the process has ended, the missing answer says so.
         let line = serde_json::to_string(order).unwrap();
         let _ = writeln!(self.socket.get_ref(), "{line}");
