@@ -148,7 +148,9 @@ impl Joining {
 impl Connection {
     /// Converts a command that follows pending programs, if it can join them.
     pub(crate) fn join(&mut self, parsed: &Parsed) -> Option<Joining> {
-        if !self.is_waiting_for(Waiting::Programs) || self.joined_in_a_row >= RUN_MAX {
+        let may_join = self.is_waiting_for(Waiting::Programs)
+            || self.is_waiting_for(Waiting::ReadPrograms) && matches!(parsed, Parsed::Read(_));
+        if !may_join || self.joined_in_a_row >= RUN_MAX {
             return None;
         }
         // A read that may be stale must also work without a leader.
@@ -182,10 +184,10 @@ impl Connection {
     ) -> Option<Vec<Joining>> {
         let can_follow = match Waiting::of_program(program) {
             Waiting::Programs => true,
-            Waiting::Reads => {
+            Waiting::ReadPrograms => {
                 matches!(self.reads, Reads::Fresh(_)) && Joining::of_read_only(program).is_some()
             }
-            Waiting::Writes | Waiting::SingleQuery | Waiting::Admin => false,
+            Waiting::Reads | Waiting::Writes | Waiting::SingleQuery | Waiting::Admin => false,
         };
         // Commands never wait for the scripts after them, so those need a job of their own. A script
         // that may write then has the following commands join it; one that only reads does not.

@@ -7,6 +7,7 @@
 use raft_core::RequestId;
 use raft_core::replica::RequestError;
 
+use super::Waiting;
 use crate::kv::parse::Program;
 use crate::kv::resp::Reply;
 use crate::kv::store::{KvCommand, KvQuery, KvStore, Step, Watched};
@@ -84,6 +85,14 @@ pub(super) fn only_reply(mut reply: Reply) -> Reply {
 }
 
 impl Read {
+    /// Returns the kind of request as which it is repeated.
+    pub(super) const fn kind(&self) -> Waiting {
+        match self {
+            Self::Query(_) => Waiting::Reads,
+            Self::Program(_) => Waiting::ReadPrograms,
+        }
+    }
+
     /// Returns the reply to the read from the reply to its transaction, or the error for which it
     /// has to be repeated.
     pub(super) fn unpack(&self, reply: Reply, effect: Effect) -> Result<Reply, Reply> {

@@ -151,7 +151,7 @@ impl Connection {
             }
         }
         self.pending = repeated.len();
-        self.waiting = Some(Waiting::Reads);
+        self.waiting = repeated.first().map(|(_, read)| read.kind());
         self.encode();
         repeated
     }

@@ -195,32 +195,42 @@ impl Replies {
             .words(start, self.entries.get(before).map_or(0, noted))
     }
 
-    /// Returns the failed reads that can be repeated without the log, because no later command has changed the store.
-    /// The others get their error as the reply.
+    /// Returns the next failed reads that can be repeated without the log, because no later command has changed the store.
+    /// They are of one kind, so that they keep their order. The rest waits for the next call.
     ///
     /// Call this when all requests have ended.
     pub(crate) fn repeat(&mut self) -> Vec<(Slot, Read)> {
-        self.failed = 0;
-        let mut repeated = Vec::new();
-        let mut changed = false;
-        for (number, entry) in self.entries.iter_mut().enumerate().rev() {
-            changed |= entry.wrote;
+        self.give_up_overtaken_reads();
+        let mut repeated: Vec<(Slot, Read)> = Vec::new();
+        for (entry, number) in self.entries.iter_mut().zip(self.first..) {
             let Some(logged) = entry.read.take_if(|logged| logged.error.is_some()) else {
                 continue;
             };
-            let LoggedRead { read, error } = *logged;
-            match error {
-                Some(error) if changed => {
-                    let error = logged_reads::lost(error);
-                    self.bytes += error.bytes();
-                    self.shared_bytes += shared_bytes(&error);
-                    entry.reply = Some(error);
-                }
-                Some(_) | None => repeated.push((Slot(self.first + number as u64), read)),
+            if let Some((_, first)) = repeated.first()
+                && first.kind() != logged.read.kind()
+            {
+                entry.read = Some(logged);
+                break;
+            }
+            self.failed -= 1;
+            repeated.push((Slot(number), logged.read));
+        }
+        repeated
+    }
+
+    /// Gives the failed reads before a command that may have changed the store their errors as replies.
+    fn give_up_overtaken_reads(&mut self) {
+        let last_write = self.entries.iter().rposition(|entry| entry.wrote);
+        for entry in self.entries.iter_mut().take(last_write.unwrap_or(0)) {
+            let failed = entry.read.take_if(|logged| logged.error.is_some());
+            if let Some(error) = failed.and_then(|logged| logged.error) {
+                let error = logged_reads::lost(error);
+                self.failed -= 1;
+                self.bytes += error.bytes();
+                self.shared_bytes += shared_bytes(&error);
+                entry.reply = Some(error);
             }
         }
-        repeated.reverse();
-        repeated
     }
 
     /// Removes the first reply, if it is finished.

@@ -6,6 +6,8 @@ use crate::kv::parse::{Parsed, Program, Script};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Waiting {
     Reads,
+    /// Programs that only read. They run on other threads, so a later plain read would overtake them.
+    ReadPrograms,
     Writes,
     /// Commands that a single node computes, and that may write.
     Programs,
@@ -19,7 +21,7 @@ impl Waiting {
     /// Returns the requests with which a program may be pending.
     pub(crate) const fn of_program(program: &Program) -> Self {
         if program.only_reads() {
-            Self::Reads
+            Self::ReadPrograms
         } else if let Program::Script(Script::Exists(_)) = program {
             // Earlier scripts are forgotten if they do not compile.
             Self::SingleQuery

@@ -61,6 +61,8 @@ struct Leader {
     refusal: Option<ClientError>,
     /// The write of another client, which precedes each entry.
     rival: Option<KvCommand>,
+    /// The write of another client, which follows each query.
+    rival_of_reads: Option<KvCommand>,
 }
 
 impl Leader {
@@ -82,6 +84,7 @@ impl Leader {
             client: BufReader::new(client),
             refusal: None,
             rival: None,
+            rival_of_reads: None,
         }
     }
 
@@ -147,7 +150,11 @@ impl Leader {
                     self.rival.clone().map(|rival| self.apply(rival));
                     Ok(self.apply(command))
                 }
-                (Request::Query(_, query), _) => Ok(self.store.query(&query)),
+                (Request::Query(_, query), _) => {
+                    let reply = self.store.query(&query);
+                    self.rival_of_reads.clone().map(|rival| self.apply(rival));
+                    Ok(reply)
+                }
                 other => panic!("{other:?} is not expected"),
             };
             self.front.answer(id, result.map(Answer::Reply));
@@ -205,6 +212,56 @@ fn each_pair_of_kinds_keeps_its_order_and_shares_its_commits() {
             let is_quick = attempts.any(|round_trips| !shares || round_trips <= ROUND_TRIPS_MAX);
             assert!(is_quick, "{pair} waits for commits one by one");
         }
+    }
+}
+
+/// Returns the last number in the replies to a command, which may be a transaction.
+fn last_number(reply: &Reply) -> Option<i64> {
+    if let Reply::Array(parts) = reply {
+        return parts.iter().rev().find_map(last_number);
+    }
+    if let Reply::Integer(number) = reply {
+        return Some(*number);
+    }
+    let text = reply.clone().into_bytes()?;
+    str::from_utf8(&text).ok()?.parse().ok()
+}
+
+/// Regression: `GETRANGE` and then `GET` returned 17 and then 16, while another client counted up.
+#[test]
+fn no_command_sees_an_older_state_than_the_one_before_it() {
+    let kinds = [
+        "GET k",
+        "MGET other k",
+        "GETRANGE k 0 9",
+        "INCR k",
+        "MULTI;GET k;EXEC",
+        "MULTI;GETRANGE k 0 9;EXEC",
+        #[cfg(feature = "scripts")]
+        "EVAL_RO return(redis.call('get',KEYS[1])) 1 k",
+        #[cfg(feature = "scripts")]
+        "EVAL return(redis.call('get','k')) 0",
+    ];
+    let mut leader = Leader::new();
+    leader.pipeline("SET k 1");
+    let key = "k".into();
+    leader.rival_of_reads = Some(KvCommand::IncrBy { key, by: 1 });
+    let mut check = |start: &str, refusal: Option<ClientError>, pair: &str| {
+        leader.refusal = refusal;
+        let (replies, _) = leader.pipeline(&format!("{start};{pair};{pair}"));
+        let numbers = Vec::from_iter(replies.iter().filter_map(last_number));
+        assert!(numbers.is_sorted(), "{start};{pair}: {numbers:?}");
+        numbers.len()
+    };
+    for first in kinds {
+        for second in kinds {
+            assert_eq!(check("PING", None, &format!("{first};{second}")), 4);
+        }
+    }
+    // These reads join a write, and are repeated after its refusal.
+    for pair in ["GET k;GETRANGE k 0 9", "GETRANGE k 0 9;GET k"] {
+        let refusal = Some(Rejection::StorageFull.into());
+        assert_eq!(check("INCRBYFLOAT other 1", refusal, pair), 4);
     }
 }
 
