@@ -96,7 +96,7 @@ fn connection_commands_of_client_libraries_are_answered() {
         FUNCTION STATS -> (error) ERR unknown subcommand 'STATS' of FUNCTION
         COMMAND GETKEYS MSET a 1 b 2 -> ["a" "b"]
         COMMAND LIST FILTERBY PATTERN getd* -> ["getdel"]
-        COMMAND INFO get nothing -> [["get" (integer) 2 [readonly fast] (integer) 1 (integer) 1 (integer) 1] (nil)]
+        COMMAND INFO get nothing -> [["get" (integer) 2 [readonly fast] (integer) 1 (integer) 1 (integer) 1 [] [] [] []] (nil)]
         "#,
     );
 }

@@ -85,6 +85,11 @@ fn one(spec: &Spec) -> Reply {
         Reply::Integer(first),
         Reply::Integer(last),
         Reply::Integer(step),
+        // Clients of Redis 7 expect ACL categories, tips, key specifications and subcommands.
+        Reply::Array(Vec::new()),
+        Reply::Array(Vec::new()),
+        Reply::Array(Vec::new()),
+        Reply::Array(Vec::new()),
     ])
 }
 
