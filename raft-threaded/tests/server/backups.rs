@@ -1,4 +1,4 @@
-//! Backups from another process, of a node that restarts or is replaced during the call.
+//! Backups of a node that is behind, or that restarts or is replaced during the call.
 
 use std::path::PathBuf;
 use std::thread::{self, JoinHandle};
@@ -163,4 +163,36 @@ fn a_backup_fails_if_the_cluster_is_replaced_during_the_call() {
     let error = backup.call.join().unwrap().unwrap_err().to_string();
     assert!(error.contains("the request is for cluster"), "{error}");
     assert!(!backup.file.exists());
+}
+
+/// Regression: the backup of a node that was behind succeeded, and lacked acknowledged writes.
+#[test]
+fn a_local_backup_has_all_acknowledged_writes_or_fails() {
+    let folder = tempfile::tempdir().unwrap();
+    let members = [1, 2, 3].map(|node| InitialMember {
+        node: NodeId(node),
+        data: folder.path().join(format!("node-{node}")),
+        address: format!("127.0.0.1:{}", free_port()),
+    });
+    init(&members).unwrap();
+    let [first, second, third] = members.each_ref().map(|seat| start(seat, Held::default()));
+    write(&third, [1]);
+    eventually("a snapshot", || third.client().snapshot().ok());
+    third.shutdown().unwrap();
+    write(&first, [2]);
+    let written = eventually("a position", || first.client().position().ok());
+    drop((first, second));
+
+    let third = start(&members[2], Held::default());
+    let [file, stale] = ["backup", "stale"].map(|name| folder.path().join(name));
+    let last = eventually("a stale backup", || {
+        third.client().backup_stale(&stale).ok()
+    });
+    assert!(last.index < written.index);
+    third.client().backup(&file).unwrap_err();
+    assert!(!file.exists());
+
+    let _first = start(&members[0], Held::default());
+    let last = eventually("a backup", || third.client().backup(&file).ok());
+    assert!(last.index >= written.index);
 }

@@ -205,14 +205,25 @@ impl<S: StateMachine> Client<S> {
     /// Writes a backup of this node's state to a new file while the node goes on, even if its own disk is full. Returns the last
     /// entry in it.
     ///
-    /// The backup has only what this node has applied: on a node that is detached, cut off or behind, the call succeeds,
-    /// and acknowledged writes are missing. If a [`Client::query`] on this node succeeds first, the backup has all writes
-    /// that were acknowledged before. [`restore_backup`](crate::restore_backup) makes a new cluster from it.
+    /// It has all writes that were acknowledged before the call, so it needs a leader.
+    /// [`restore_backup`](crate::restore_backup) makes a new cluster from it.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::read_barrier`]. Also if the state cannot be encoded, or the file cannot be
+    /// written. An existing file is not replaced.
+    pub fn backup(&self, to: &Path) -> Result<EntryId, BackupError> {
+        self.read_barrier()?;
+        self.backup_stale(to)
+    }
+
+    /// Writes a backup of what this node has applied, even without a leader. Acknowledged writes
+    /// may be missing.
     ///
     /// # Errors
     ///
     /// If the state cannot be encoded, or the file cannot be written. An existing file is not replaced.
-    pub fn backup(&self, to: &Path) -> Result<EntryId, BackupError> {
+    pub fn backup_stale(&self, to: &Path) -> Result<EntryId, BackupError> {
         let read = |id, offset| {
             let part = self.requests.read_snapshot(id, offset).wait()?;
             Ok::<_, BackupError>(part?)
