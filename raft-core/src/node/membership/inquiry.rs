@@ -141,8 +141,7 @@ impl Inquiry {
         let has_time = |limit| view.now < self.began + limit;
         match self.readiness(view, member) {
             Some(Readiness::Ready) => Prospect::Serves,
-            Some(Readiness::Loading) if has_time(limit) => Prospect::Awaited,
-            None if has_time(view.options.load_timeout()) => Prospect::Awaited,
+            Some(Readiness::Loading) | None if has_time(limit) => Prospect::Awaited,
             Some(Readiness::Loading | Readiness::Failed) | None => Prospect::DoesNotServe,
         }
     }
@@ -154,7 +153,12 @@ impl Inquiry {
         }
         let boot = view.peer(member)?.boot?;
         let asked = self.asked.get(&member).filter(|asked| asked.boot == boot)?;
-        asked.answer.map(|(_, readiness)| readiness)
+        if let Some((_, readiness)) = asked.answer {
+            return Some(readiness);
+        }
+        // A member that loads says so at once. Only that earns it the long time for loading.
+        let is_silent = asked.latest >= asked.first + view.options.catch_up_timeout;
+        is_silent.then_some(Readiness::Failed)
     }
 
     /// Returns whether the change only removes voters that do not serve anyway. The group is then

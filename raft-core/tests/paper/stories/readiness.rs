@@ -332,12 +332,24 @@ fn a_change_ends_even_if_a_silent_member_keeps_restarting() {
 /// Regression: after 16 questions without an answer, a member that was still loading became a voter.
 #[test]
 fn a_member_that_never_answers_is_not_promoted() {
-    let mut options = Options::default();
-    (options.catch_up_timeout, options.catch_up_rounds) = (ms(2_000), 3);
-    let mut net = Net::stopped(1, options).begun();
+    let mut net = Net::led(1);
     net.lose(|_, _, body| is_carrier(body));
     net.start_blank(2);
+    let began = net.now;
     let request = net.change(1, [add_voter(2)]);
     assert_eq!(net.outcome(request), refusal(2));
     assert_eq!(net.voters(1), [1]);
+    assert!(net.now - began < Options::default().catch_up_timeout.times(3));
+}
+
+/// The change must not keep the operator from removing that voter for as long as a load may take.
+#[test]
+fn a_change_that_needs_a_voter_that_never_answers_fails_soon() {
+    let mut net = Net::led(3);
+    net.lose(|_, to, body| to == 3 && is_carrier(body));
+    let began = net.now;
+    let request = net.change(1, [remove(2)]);
+    assert_eq!(net.outcome(request), refusal(3));
+    assert!(net.now - began < Options::default().request_timeout.times(2));
+    net.changed(1, [remove(3)]);
 }

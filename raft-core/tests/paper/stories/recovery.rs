@@ -134,7 +134,7 @@ fn a_restarted_node_still_votes_for_all_entries_and_then_leads_itself() {
     assert_eq!(net.leader(), Some(3));
 }
 
-/// A start takes every entry up to the stored commit index for committed, also one that a leader replaced.
+/// The mark says that the whole log is committed, which is false for an entry that a leader replaced.
 #[test]
 fn a_loss_is_not_marked_on_a_disk_with_a_conflicting_tail() {
     for tail in [2, 20] {
