@@ -117,6 +117,22 @@ fn retained(outputs: &[Output<Journal>]) -> Vec<Vec<EntryId>> {
     retained.collect()
 }
 
+#[test]
+fn no_part_is_longer_than_its_request() {
+    let mut subject = leader(Options::default());
+    take(&mut subject);
+    let read = fetch(&mut subject);
+    let chunk = Some(Chunk {
+        total: 5_000,
+        bytes: vec![0; 5_000].into(),
+    });
+    let outputs = subject.act(|replica, at| replica.chunk_read(at, &read, chunk));
+    let [(2, _, Body::SnapshotChunk { bytes, .. })] = &sent(&outputs)[..] else {
+        panic!("expected one part for node 2");
+    };
+    assert_eq!(bytes.len() as u64, FETCHES.added.0);
+}
+
 /// Releases before the last one name no length.
 #[test]
 fn a_request_of_an_outdated_peer_is_refused() {

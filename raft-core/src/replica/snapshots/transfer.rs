@@ -224,7 +224,9 @@ impl<S: StateMachine> Replica<S> {
         let body = match chunk.filter(|_| !self.is_wrong) {
             // The request was for an offset after the end.
             Some(Chunk { bytes, .. }) if bytes.is_empty() => return,
-            Some(Chunk { total, bytes }) => {
+            Some(Chunk { total, mut bytes }) => {
+                // The peer would refuse a longer part, which a driver's own store may return.
+                bytes.truncate(usize::try_from(read.bytes_max).unwrap_or(usize::MAX));
                 self.node.note_snapshot_bytes(total);
                 Body::SnapshotChunk {
                     id: read.id,
