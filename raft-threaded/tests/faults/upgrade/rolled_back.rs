@@ -1,6 +1,6 @@
 //! Downgrades of a node that knows that its disk has lost entries.
 //!
-//! The mark of the loss is a commit index above the last entry. A start then takes the whole log for committed.
+//! The mark of the loss is a commit index above the last entry. The other version has to read it as that.
 
 use std::fs;
 use std::path::PathBuf;

@@ -3,7 +3,6 @@
 //! Read first: [`program`], which every process runs. Its clients write, read, watch and administer, and no call may fail.
 
 mod all_groups;
-mod procedures;
 mod process;
 mod program;
 
@@ -232,6 +231,19 @@ impl Cluster {
         std::fs::remove_file(backup).unwrap();
     }
 
+    /// Lets the client of each version run admin jobs at a host of each version.
+    fn run_jobs(&mut self) {
+        let folder = self.folder.path().join("backups");
+        for client in &mut self.clients {
+            for machine in &self.machines[..2] {
+                let listed = client.repeat(&Order::RunJobs(machine.node, folder.clone()));
+                assert_eq!(listed, GROUPS);
+                assert!(folder.join(format!("{BUSY}.backup")).exists());
+                std::fs::remove_dir_all(&folder).unwrap();
+            }
+        }
+    }
+
     /// Ends the load, and checks that every node has all acknowledged writes, once each.
     fn finish(mut self) {
         let mut expected = Vec::new();
@@ -261,7 +273,7 @@ fn upgrade_and_downgrade(kind: Kind) {
     for version in &sequence(old, Version::Current)[1..] {
         cluster.replace(0, version);
         if kind == Kind::Hosts {
-            procedures::check(&cluster.machines, BUSY);
+            cluster.run_jobs();
         }
         cluster.work_together(0, 1);
         cluster.work_together(1, 0);

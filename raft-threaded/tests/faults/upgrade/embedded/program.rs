@@ -11,7 +11,7 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
@@ -21,7 +21,7 @@ use raft_core::replica::{Applied, Described, Filter, Outbox, Simple, SimpleMachi
 use raft_core::{ClusterId, GroupId, NodeId, Options};
 use raft_threaded::{
     Client, ClientPort, Force, Host, HostOptions, InitialMember, Password, RemoteAdmin,
-    RemoteClient, RemoteOptions, Server, ServerOptions, WatchError, init, init_host,
+    RemoteClient, RemoteHosts, RemoteOptions, Server, ServerOptions, WatchError, init, init_host,
 };
 use serde::{Deserialize, Serialize};
 
@@ -88,6 +88,8 @@ pub(crate) enum Order {
     CountRounds,
     Transfer(NodeId),
     Backup(NodeId, PathBuf),
+    /// Run admin jobs at this host, and save a backup of all groups in this folder.
+    RunJobs(NodeId, PathBuf),
     /// End the load, and return the counter.
     Finish,
 }
@@ -295,7 +297,7 @@ fn run_client(machines: &[Machine], group: Option<GroupId>, counter: u64) {
     options.timeout = PATIENCE;
     let client = RemoteClient::new(options.clone()).unwrap();
     options.password = Some(Password::from_secret(ADMIN_PASSWORD).unwrap());
-    let admin = RemoteAdmin::new(options).unwrap();
+    let admin = RemoteAdmin::new(options.clone()).unwrap();
 
     let progress = Arc::new(Progress::default());
     let work = {
@@ -308,12 +310,38 @@ fn run_client(machines: &[Machine], group: Option<GroupId>, counter: u64) {
         Order::CountRounds => Ok(progress.rounds.load(Ordering::Relaxed)),
         Order::Transfer(node) => Ok(admin.transfer_leadership(Some(node))?.0),
         Order::Backup(node, file) => Ok(admin.backup(node, &file)?.index.0),
+        Order::RunJobs(node, folder) => run_jobs(machines, node, options.clone(), &folder),
         Order::Finish => {
             progress.is_finished.store(true, Ordering::Relaxed);
             Ok(thread.take().unwrap().join().unwrap())
         }
         _ => panic!("{order:?} is for another role"),
     });
+}
+
+/// Runs admin jobs that change nothing at one host, and a backup of all groups. Returns the number
+/// of groups that the host lists.
+fn run_jobs(
+    machines: &[Machine],
+    node: NodeId,
+    mut options: RemoteOptions,
+    folder: &Path,
+) -> Outcome {
+    let group = options.group.take().expect("only hosts have jobs");
+    let all_hosts = RemoteHosts::new(options.clone())?;
+    let own = machines.iter().filter(|machine| machine.node == node);
+    options.nodes = Vec::from_iter(own.map(|machine| machine.clients.to_string()));
+    options.follows_members = false;
+    let host = RemoteHosts::new(options)?;
+
+    let all = Vec::from_iter(machines.iter().map(|machine| machine.node));
+    host.admin().set_group_hosts(group, &all)?;
+    host.status(node)?;
+    host.troubles(node)?;
+    let listed = host.admin().list()?.groups.len();
+    // A backup is read at the leader of each group, so it needs the ports of all hosts.
+    all_hosts.backup_all(folder, |_| {})?;
+    Ok(listed as u64)
 }
 
 /// Raises a counter again and again, and checks each kind of call against it. Returns its last value. No call may fail.
