@@ -89,6 +89,26 @@ fn a_request_behind_a_large_one_is_sent_as_soon_as_that_is_written() {
     assert_ne!(large, small);
 }
 
+/// Regression: a burst of queries left a node whose state machine hung only a few at a time,
+/// because each failure counted as progress.
+#[test]
+fn queued_requests_leave_a_node_that_only_fails_others() {
+    let mut script = Script::new(2);
+    script.requests_max = 1;
+    for _ in 0..5 {
+        script.ask(Some(0), query(1));
+    }
+    script.welcome_to_host(1, 0);
+    let first = script.receive(1, Kind::Query);
+    script.pass(Span::from_millis(900));
+    script.answer(1, first, NOT_DONE, b"no leader");
+    // The second query now has the only place at host 1. The others have waited for the patience.
+    script.pass(Span::from_millis(1_100));
+    script.requests_max = 100;
+    script.welcome_to_host(2, 0);
+    assert_eq!(script.requests(2).len(), 4);
+}
+
 /// A client forgets the groups that were idle for an hour when it begins to use a new one.
 #[test]
 fn an_unanswered_attempt_counts_for_the_limit_of_a_host_even_after_an_idle_hour() {

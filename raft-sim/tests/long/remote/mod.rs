@@ -13,18 +13,6 @@ fn clients_and_ports_pass_all_checks() {
     ClientSimulation::new(mixed_load).check(0..8);
 }
 
-/// A burst of queries left a node whose state machine hung only a few at a time, because each withdrawal counted as progress.
-#[test]
-fn queued_requests_leave_a_node_that_only_fails_others() {
-    ClientSimulation::new(mixed_load).check(2_006..2_007);
-}
-
-/// With format 1.3, queries at a node that was cut off timed out one after another.
-#[test]
-fn queued_queries_fail_with_the_one_before_them() {
-    ClientSimulation::new(mixed_load).check(3_925..3_926);
-}
-
 #[test]
 fn a_command_that_is_repeated_after_any_error_is_found_and_shrunk() {
     let simulation = ClientSimulation::new(|environment: &Environment| {

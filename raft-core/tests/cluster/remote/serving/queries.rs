@@ -38,6 +38,22 @@ fn the_window_of_queries_doubles_in_each_round() {
     }
 }
 
+/// Regression: queries at a node that was cut off timed out one after another.
+#[test]
+fn queued_queries_fail_with_the_one_before_them() {
+    let mut driver = Driver::new(|_| {});
+    let link = driver.connect();
+    for id in 1..=5 {
+        driver.send(link, id, &wire::query());
+    }
+    let first = driver.take_work();
+    let response = Response::failed(Failure::NotDone, "no leader");
+    driver.handle(PortInput::Done(first.id(), response));
+    let kinds = Vec::from_iter(driver.read(link).iter().map(|answer| answer.kind));
+    assert_eq!(kinds, [wire::NOT_DONE; 5]);
+    assert!(driver.take_works().is_empty());
+}
+
 #[test]
 fn queries_reserve_their_whole_replies_again_after_the_output_was_full() {
     let mut driver = Driver::new(|options| {
