@@ -119,6 +119,7 @@ pub mod comparison {}
 
 /// [changelog]: crate::guide::changelog
 /// [peer-protocol]: crate::guide::peer_protocol
+/// [serving]: crate::guide::membership#members-that-can-serve
 /// [shared-log-format]: crate::guide::shared_log_format
 /// [sim-changelog]: ../../../raft_sim/guide/changelog/index.html
 /// [threaded-changelog]: ../../../raft_threaded/guide/changelog/index.html

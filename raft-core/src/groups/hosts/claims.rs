@@ -58,8 +58,8 @@ impl<S: StateMachine> Groups<S> {
         self.links.iter().map(|(host, link)| (*host, link.is_up()))
     }
 
-    /// Returns whether the pulses of a host show a release that is too old. All of its packets are
-    /// dropped, and no group is created while it is linked.
+    /// Returns whether the last pulse of a host showed a release that is too old. All of its packets
+    /// are dropped, and no group is created until it is upgraded or no longer listed.
     #[must_use]
     #[inline]
     pub fn is_outdated(&self, host: NodeId) -> bool {

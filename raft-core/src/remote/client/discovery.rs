@@ -2,7 +2,7 @@
 //!
 //! A host is a node with replicas of many groups. It sends its list after its welcome, and whenever the list changes. `Client::hosts`
 //! begins with the hosts in the options. A host has a link from the moment at which the client begins to connect, not only after
-//! the welcome. Only the link that the groups share counts: not a silent one, nor those to a host before format 1.4.
+//! the welcome. Only the link that the groups share counts: not a silent one.
 //!
 //! Invariant: a host has the same index in all groups. An address from the options is never forgotten, and a learned one only
 //! when no host with a link names it, or when it turns out to be another spelling of a host in the options.

@@ -59,7 +59,7 @@ const FORGET_AFTER: Span = Span::from_millis(3_600_000);
 
 /// A client of one cluster of servers, or of all groups of a cluster of hosts. See the [module](crate::remote) for the contract.
 ///
-/// It has one link to each host, or one for each group to a host before format 1.4. It does not limit the number of requests.
+/// It has one link to each host. It does not limit the number of requests.
 #[derive(Debug)]
 pub struct Client {
     options: ClientOptions,

@@ -43,7 +43,6 @@ mod tests {
         let missing = Absence::NoReplica(GroupId(7)).to_string();
         let expected = Reason::NoReplica(missing.clone());
         assert_eq!(Reason::of_failure(&missing), expected);
-        assert_eq!(Reason::of_failure(&missing), expected);
 
         let halted = Absence::Halted.to_string();
         assert_eq!(Reason::of_failure(&halted), Reason::Other(halted));
