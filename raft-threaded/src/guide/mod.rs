@@ -198,6 +198,7 @@ pub mod incidents {}
 /// [salvage]: crate::guide::procedures#salvage-damaged-logs
 /// [types-that-change]: crate::guide::upgrades#types-that-change
 /// [waiting]: ../../../raft_core/guide/forming/index.html#a-node-that-waits
+/// [upgrading]: ../../../raft_core/guide/compatibility/index.html#upgrading
 #[doc = ""]
 #[doc = include_str!("../../docs/log-messages.md")]
 pub mod log_messages {}

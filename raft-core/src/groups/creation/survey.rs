@@ -110,7 +110,7 @@ impl Survey {
             if !self.lacks_answer_of(host) {
                 continue;
             }
-            // An outdated host cannot be asked, and may have the group, even while it is stopped.
+            // An outdated host cannot be asked, but it runs, and may well serve the group.
             let is_required = options.requires_all_answers || link.is_outdated();
             if is_required || self.may_still_answer(now, link, round_timeout) {
                 awaited.push(host);

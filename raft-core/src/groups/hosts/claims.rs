@@ -58,8 +58,8 @@ impl<S: StateMachine> Groups<S> {
         self.links.iter().map(|(host, link)| (*host, link.is_up()))
     }
 
-    /// Returns whether the last pulse of a host showed a release that is too old. All of its packets
-    /// are dropped, and no group is created until it is upgraded or no longer listed.
+    /// Returns whether a host runs, and its pulses show a release that is too old. All of its packets
+    /// are dropped, and creations and procedures fail meanwhile.
     #[must_use]
     #[inline]
     pub fn is_outdated(&self, host: NodeId) -> bool {
@@ -86,7 +86,8 @@ impl<S: StateMachine> Groups<S> {
     /// Takes down the links without a recent echo, and removes those that neither host lists any more.
     fn expire_links(&mut self) {
         let mut expired = Vec::new();
-        for (host, link) in &self.links {
+        for (host, link) in &mut self.links {
+            link.expire_version(self.now, self.options.link_timeout);
             if link.deadline(self.options.link_timeout) <= self.now {
                 expired.push(*host);
             }

@@ -7,6 +7,7 @@ use core::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
+use crate::codec::UPGRADE_ADVICE;
 use crate::membership::change::{ChangeRefusal, MEMBERS_MAX};
 use crate::types::collections::set_of;
 use crate::types::{ClusterId, GroupId, NodeId, Span};
@@ -111,6 +112,9 @@ pub enum ProcedureError {
     /// A list of hosts is not valid.
     #[error("expected 1 to {MEMBERS_MAX} hosts, each once, and at least one voter")]
     InvalidHosts,
+    /// A linked host runs a release that is too old, and is refused. Nothing was changed.
+    #[error("host {0} runs a release that is too old: {UPGRADE_ADVICE}")]
+    Outdated(NodeId),
     /// Too many procedures run at this host.
     #[error("too many procedures run at this host; try again when some have ended")]
     Busy,

@@ -298,6 +298,15 @@ fn first_stage(
     exchange: &mut Option<Exchange>,
     report: &mut Report,
 ) -> Result<Stage, ProcedureError> {
+    // An outdated host would look like a dead one, for which the advice is to replace or forget it.
+    // Only a hand-over needs no other host.
+    let outdated = context.links.iter().find(|(_, link)| link.is_outdated());
+    if let Some((host, _)) = outdated
+        && !matches!(procedure, Procedure::HandOver(_))
+    {
+        return Err(ProcedureError::Outdated(*host));
+    }
+
     let now = context.now;
     let passes = |purpose| Stage::Passes(Passes::new(now, purpose));
     match procedure {

@@ -122,7 +122,7 @@ impl From<WirePulse> for Pulse {
 /// The version of the other end of a link, as its latest pulse has shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::groups) enum PeerVersion {
-    /// No pulse has arrived yet.
+    /// No pulse has arrived yet, or an outdated host has fallen silent.
     Unknown,
     /// It is too old. Its link does not come up, and all of its packets are dropped.
     Outdated,
@@ -134,6 +134,8 @@ pub(in crate::groups) enum PeerVersion {
 pub(in crate::groups) struct Link {
     pub(in crate::groups) created: Time,
     pub(in crate::groups) peer_version: PeerVersion,
+    /// The arrival of the last pulse with an outdated version.
+    outdated_at: Time,
     /// The address of the other end's client port.
     pub(in crate::groups) address: Option<String>,
     /// Whether the other end has confirmed the address of this host's client port.
@@ -176,6 +178,7 @@ impl Link {
         Self {
             created,
             peer_version: PeerVersion::Unknown,
+            outdated_at: Time(0),
             address: None,
             knows_our_address: false,
             sent: Stamp { session, number: 0 },
@@ -213,6 +216,14 @@ impl Link {
 
     pub(in crate::groups) fn is_outdated(&self) -> bool {
         self.peer_version == PeerVersion::Outdated
+    }
+
+    /// Lets an outdated host that has been silent for a timeout count as any other silent one, so
+    /// that it can be replaced.
+    pub(in crate::groups) fn expire_version(&mut self, now: Time, timeout: Span) {
+        if self.is_outdated() && now >= self.outdated_at + timeout {
+            self.peer_version = PeerVersion::Unknown;
+        }
     }
 
     /// Returns when the link goes down or ends, unless pulses arrive.
@@ -271,6 +282,7 @@ impl Link {
     ) {
         if pulse.version < VERSION_MIN {
             self.peer_version = PeerVersion::Outdated;
+            self.outdated_at = now;
             return;
         }
         self.peer_version = PeerVersion::Current;

@@ -142,9 +142,9 @@ pub(crate) enum Refusal {
     #[error("the other end has format {major}.{minor}, expected {MAJOR}.x: run the same version")]
     Version { major: u16, minor: u16 },
     #[error(
-        "one end has format {MAJOR}.{minor}, expected at least {MAJOR}.{MINOR_MIN}: {UPGRADE_ADVICE}"
+        "the {sender} has format {MAJOR}.{minor}, expected at least {MAJOR}.{MINOR_MIN}: {UPGRADE_ADVICE}"
     )]
-    Outdated { minor: u16 },
+    Outdated { sender: &'static str, minor: u16 },
     #[error("{0}")]
     Frame(#[from] FrameError),
     #[error("a message is incomplete or has an invalid field")]
@@ -245,7 +245,7 @@ fn put_prefix(out: &mut BytesMut) {
 }
 
 /// Removes the magic and the version. Refuses another magic or major version, and an outdated minor one.
-fn take_prefix(body: &mut Bytes) -> Result<(), Refusal> {
+fn take_prefix(body: &mut Bytes, sender: &'static str) -> Result<(), Refusal> {
     if !body.starts_with(&MAGIC) {
         return Err(Refusal::Foreign(Protocol::Other));
     }
@@ -256,7 +256,7 @@ fn take_prefix(body: &mut Bytes) -> Result<(), Refusal> {
         return Err(Refusal::Version { major, minor });
     }
     if minor < MINOR_MIN {
-        return Err(Refusal::Outdated { minor });
+        return Err(Refusal::Outdated { sender, minor });
     }
     Ok(())
 }
@@ -318,7 +318,7 @@ impl Hello {
 
     /// Decodes the body of a client's first frame. Ignores further fields, which a later minor version may append.
     pub(crate) fn decode(mut body: Bytes) -> Result<Self, Refusal> {
-        take_prefix(&mut body)?;
+        take_prefix(&mut body, "client")?;
         let length = usize::from(body.try_get_u16_le()?);
         if body.len() < length {
             return Err(Refusal::Malformed);
@@ -384,7 +384,7 @@ impl Welcome {
 
     /// Decodes the body of a frame. An error means that it is no valid welcome; a server's refusal is `Ok(Self::Refused)`.
     pub(crate) fn decode(mut body: Bytes) -> Result<Self, Refusal> {
-        take_prefix(&mut body)?;
+        take_prefix(&mut body, "server")?;
         match body.try_get_u8()? {
             ACCEPTED => Terms::decode(body).map(Self::Accepted),
             code => Ok(Self::Refused {

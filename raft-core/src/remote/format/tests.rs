@@ -152,7 +152,10 @@ fn later_minor_versions_are_accepted_and_outdated_or_major_ones_refused() {
     let refusal = Refusal::Version { major, minor: 0 };
     assert_eq!(later(major, 0), (vec![], Some(refusal)));
     for minor in 0..5 {
-        let refusal = Refusal::Outdated { minor };
+        let refusal = Refusal::Outdated {
+            sender: "client",
+            minor,
+        };
         assert!(refusal.to_string().ends_with("to 0.1.2 first"));
         assert_eq!(later(MAJOR, minor), (vec![], Some(refusal)));
     }

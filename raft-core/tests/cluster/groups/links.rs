@@ -1,7 +1,7 @@
 //! Links between hosts, and the pulses that keep them up.
 
-use raft_core::groups::{GroupsError, GroupsInput, Packet};
-use raft_core::{Input, NodeId};
+use raft_core::groups::{GroupsError, GroupsInput, Packet, Procedure, ProcedureError};
+use raft_core::{Input, NodeId, Span};
 
 use super::wire::encoded;
 use super::world::{World, nodes};
@@ -246,4 +246,22 @@ fn an_outdated_host_is_refused_until_it_is_upgraded() {
     assert_eq!(world.linked(1), [3]);
     assert_eq!(world.leaders_by_host(1).iter().sum::<usize>(), 1);
     assert_eq!(world.create(1, 2, &[1, 3]), Ok(()));
+}
+
+/// Regression: procedures advised to take it off the list of hosts, as if it were dead.
+#[test]
+fn procedures_name_an_outdated_host_for_as_long_as_it_runs() {
+    let mut world = World::new(3).with_groups(1, &[1, 2]);
+    world.outdated = Some(3);
+    world.restart(3);
+    world.run(3_000);
+    let refusal = world.call(1, Procedure::Balance).unwrap_err();
+    assert_eq!(refusal, ProcedureError::Outdated(NodeId(3)));
+    assert!(refusal.to_string().ends_with("to 0.1.2 first"));
+    world.complete(1, Procedure::HandOver(Span::from_millis(5_000)));
+
+    world.crash(3);
+    world.run(3_000);
+    assert!(!world.groups(1).is_outdated(NodeId(3)));
+    assert_eq!(world.create(1, 2, &[1, 2]), Ok(()));
 }

@@ -70,7 +70,7 @@ impl<S: SendMachine> Replicas<S> {
                 None
             } else if self.groups.is_outdated(host) {
                 Some(format!(
-                    "it was last heard with a release that is too old: {UPGRADE_ADVICE}"
+                    "it runs a release that is too old: {UPGRADE_ADVICE}"
                 ))
             } else {
                 Some(why_down(io.transport.contact(host_member(host), io.now)))
