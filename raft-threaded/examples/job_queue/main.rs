@@ -169,8 +169,6 @@ fn serve(number: &str, folder: &Path, port: u16) -> Result<(), Box<dyn Error>> {
         match line.split_once(' ').unwrap_or((&line, "")) {
             ("role", _) => println!("{}", server.status().ok_or("stopped")?.role),
             ("backup", file) => {
-                // After this query, the server has everything that any server has acknowledged.
-                client.query(usize::MAX)?;
                 let last = client.backup(Path::new(file))?;
                 println!("{file} has everything up to entry {last}");
             }

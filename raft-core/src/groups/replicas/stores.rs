@@ -7,8 +7,7 @@
 //! A new store takes the messages `Prepare`, `Confirm` with the ticket, `Confirmed` and `Prepared`. `creation/calls.rs` has the side of the
 //! caller, which repeats its request until it has an answer. A store is *blank* until it belongs to a cluster.
 //!
-//! `twins.unopened` has the stores whose replicas the driver could not start. A host of `PeerVersion::Older` runs a release
-//! without tickets, and one of `Unknown` has sent no pulse yet.
+//! `twins.unopened` has the stores whose replicas the driver could not start.
 //!
 //! Invariant: a host has at most one store of a group, including those that are being created or deleted.
 

@@ -71,6 +71,8 @@ pub(crate) enum Computed {
     },
     Keys(Bytes),
     RandomKey,
+    /// A plain read that has to stay behind the computed reads of its connection.
+    Query(KvQuery),
 }
 
 /// The conditions of `EXPIRE`.
@@ -101,16 +103,22 @@ impl Computed {
     pub(crate) const fn only_reads(&self) -> bool {
         matches!(
             self,
-            Self::GetRange { .. } | Self::ExpireTime { .. } | Self::Keys(_) | Self::RandomKey
+            Self::GetRange { .. }
+                | Self::ExpireTime { .. }
+                | Self::Keys(_)
+                | Self::RandomKey
+                | Self::Query(_)
         )
     }
 
-    /// Returns the key of a command that only reads one.
-    pub(crate) const fn key_read(&self) -> Option<&Bytes> {
+    /// Returns the keys of a command that only reads those.
+    pub(crate) fn keys_read(&self) -> &[Bytes] {
         if let Self::GetRange { key, .. } | Self::ExpireTime { key, .. } = self {
-            Some(key)
+            core::slice::from_ref(key)
+        } else if let Self::Query(query) = self {
+            query.keys()
         } else {
-            None
+            &[]
         }
     }
 
@@ -131,6 +139,7 @@ impl Computed {
             | Self::ExpireTime { key, .. }
             | Self::Keys(key) => key.len(),
             Self::RandomKey => 0,
+            Self::Query(query) => query.keys().iter().map(Bytes::len).sum(),
         }
     }
 
@@ -183,6 +192,7 @@ impl Computed {
                 let unit = i64::try_from(unit.0 / MILLISECOND.0).unwrap_or(1);
                 Ok(Reply::Integer(end.saturating_add(unit / 2) / unit))
             }
+            Self::Query(query) => state.answer(query),
             Self::Keys(pattern) => state.count(|store| scan::keys(store, pattern)),
             Self::RandomKey => {
                 let point = random().map_or(0, |draw| u64::try_from(draw >> 65).unwrap_or(0));

@@ -12,7 +12,7 @@ use crate::kv::store::{KvQuery, Step};
 /// Adds the keys that a program names. It may use others, too.
 pub(crate) fn declare_keys<'a>(program: &'a Program, keys: &mut Vec<&'a Bytes>) {
     match program {
-        Program::Computed(computed) => keys.extend(computed.key_read()),
+        Program::Computed(computed) => keys.extend(computed.keys_read()),
         Program::Command(words) => {
             let spec = table::find(words).into_iter();
             keys.extend(spec.flat_map(|spec| spec.keys_in(words)));

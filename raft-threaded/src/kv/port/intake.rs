@@ -17,7 +17,7 @@ use super::notes::Subject;
 use super::programs::Programs;
 use super::{GetStatus, Requests, RespFront};
 use crate::base::clock;
-use crate::kv::parse::{Parsed, Program};
+use crate::kv::parse::{Parsed, Program, Reads};
 use crate::kv::resp::Reply;
 use crate::runtime::request::{Request, RequestIds};
 
@@ -128,7 +128,8 @@ impl RespFront {
                 }
                 Read::Program(program) => {
                     let bytes = program.bytes();
-                    let reads = connection.reads;
+                    // The connection may have allowed stale reads only after this one.
+                    let reads = Reads::Fresh(Consistency::Linearizable);
                     self.programs
                         .begin((token, slot), program, bytes, reads, self.due.now);
                 }
@@ -216,6 +217,10 @@ impl RespFront {
         let connection = self.connections.get_mut(&token)?;
         if connection.may_take(&parsed) {
             self.work_here(token, parsed, status);
+            return None;
+        }
+        if let Some(program) = connection.join_reads(&parsed) {
+            self.work_here(token, Parsed::Program(program), status);
             return None;
         }
         let Some(mut joining) = connection.join(&parsed) else {

@@ -205,8 +205,8 @@ impl<S: StateMachine> Client<S> {
     /// Writes a backup of this node's state to a new file while the node goes on, even if its own disk is full. Returns the last
     /// entry in it.
     ///
-    /// It has all writes that were acknowledged before the call, so it needs a leader.
-    /// [`restore_backup`](crate::restore_backup) makes a new cluster from it.
+    /// It has all writes that were acknowledged before the call, so this node has to catch up with a
+    /// leader. [`restore_backup`](crate::restore_backup) makes a new cluster from it.
     ///
     /// # Errors
     ///

@@ -81,7 +81,8 @@ impl Node {
         let options = ServerOptions::new(&self.data, local(self.peers));
         let server = Server::start(options, Simple(Store::default()))?;
         let mut port = ClientPort::new(local(self.clients));
-        port.admin_password = Some(Password::from_secret(ADMIN_PASSWORD).unwrap());
+        port.admin_password =
+            Some(Password::from_secret(ADMIN_PASSWORD).expect("the password is not empty"));
         server.serve_clients(port)?;
         io::copy(&mut io::stdin(), &mut io::sink())?;
         Ok(server.shutdown()?)
@@ -141,7 +142,7 @@ impl Cluster {
     pub(super) fn settle(&mut self) -> Result<usize, Failure> {
         let mut options = RemoteOptions::new(self.ports().map(|port| local(port).to_string()));
         (options.password, options.timeout) = (
-            Some(Password::from_secret(ADMIN_PASSWORD).unwrap()),
+            Some(Password::from_secret(ADMIN_PASSWORD).expect("the password is not empty")),
             ANSWER_PATIENCE,
         );
         let admin = RemoteAdmin::new(options)?;

@@ -148,9 +148,7 @@ impl Joining {
 impl Connection {
     /// Converts a command that follows pending programs, if it can join them.
     pub(crate) fn join(&mut self, parsed: &Parsed) -> Option<Joining> {
-        let may_join = self.is_waiting_for(Waiting::Programs)
-            || self.is_waiting_for(Waiting::ReadPrograms) && matches!(parsed, Parsed::Read(_));
-        if !may_join || self.joined_in_a_row >= RUN_MAX {
+        if !self.is_waiting_for(Waiting::Programs) || self.joined_in_a_row >= RUN_MAX {
             return None;
         }
         // A read that may be stale must also work without a leader.
@@ -173,6 +171,19 @@ impl Connection {
             | Parsed::Admin(_)
             | Parsed::Local(_) => None,
         }
+    }
+
+    /// Converts a read that follows programs that only read, if it can join them. Unlike a
+    /// transaction, it stays at this node, so it does not share the fate of the leader.
+    pub(crate) fn join_reads(&self, parsed: &Parsed) -> Option<Program> {
+        let Parsed::Read(query) = parsed else {
+            return None;
+        };
+        let may_join = self.is_waiting_for(Waiting::ReadPrograms)
+            && self.joined_in_a_row < RUN_MAX
+            && matches!(self.reads, Reads::Fresh(_))
+            && fits(&Step::Read(query.clone()));
+        may_join.then(|| Program::Computed(Computed::Query(query.clone())))
     }
 
     /// Makes way for a program: converts the requests before it, which were not sent yet. Returns

@@ -129,7 +129,7 @@ pub(crate) fn convert(
     true
 }
 
-/// Returns the error for a read that failed after later writes were sent.
+/// Returns the error for a read that failed after later commands were sent.
 pub(super) fn lost(error: Reply) -> Reply {
     if let Reply::Error(error) = &error {
         return Reply::Error(format!("{error}; this was a read, so repeat it"));

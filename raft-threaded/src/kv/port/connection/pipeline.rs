@@ -5,6 +5,7 @@ use raft_core::RequestId;
 use super::logged_reads::{self, Effect, Read};
 use super::slowlog::SlowLog;
 use super::{Connection, Slot, Waiting};
+use crate::kv::compute::commands::Computed;
 use crate::kv::parse::{Local, Parsed, Program, Reads};
 use crate::kv::resp::Reply;
 use crate::kv::store::{KvQuery, KvStore};
@@ -36,7 +37,10 @@ impl Connection {
     /// Whether a request of this kind may be sent now.
     fn may_ask(&self, kind: Waiting) -> bool {
         let is_alone = self.pending == 0 && !self.replies.has_failed();
+        // A program first confirms its state by a query, which follows the pending ones.
+        let follows_reads = kind == Waiting::ReadPrograms && self.is_waiting_for(Waiting::Reads);
         is_alone
+            || follows_reads
             || self.is_waiting_for(kind) && !matches!(kind, Waiting::SingleQuery | Waiting::Admin)
     }
 
@@ -91,7 +95,11 @@ impl Connection {
         }
         let slot = self.asked(Waiting::of_program(program));
         self.programs.add(slot, bytes);
-        self.joined_in_a_row = 0;
+        if matches!(program, Program::Computed(Computed::Query(_))) {
+            self.joined_in_a_row += 1;
+        } else {
+            self.joined_in_a_row = 0;
+        }
         slot
     }
 

@@ -49,6 +49,8 @@ struct Entry {
     reply: Option<Reply>,
     /// Whether the command may have changed the store.
     wrote: bool,
+    /// Whether it is a read in the log that has succeeded.
+    has_read: bool,
     /// Whether it is a write that runs as the only step of a transaction.
     is_wrapped: bool,
     read: Option<Box<LoggedRead>>,
@@ -167,7 +169,10 @@ impl Replies {
         entry.wrote &= effect != Effect::None;
         if let Some(logged) = &mut entry.read {
             match logged.read.unpack(reply, effect) {
-                Ok(unpacked) => reply = unpacked,
+                Ok(unpacked) => {
+                    reply = unpacked;
+                    entry.has_read = true;
+                }
                 Err(error) => {
                     logged.error = Some(error);
                     self.failed += 1;
@@ -195,8 +200,8 @@ impl Replies {
             .words(start, self.entries.get(before).map_or(0, noted))
     }
 
-    /// Returns the next failed reads that can be repeated without the log, because no later command has changed the store.
-    /// They are of one kind, so that they keep their order. The rest waits for the next call.
+    /// Returns the next failed reads that can be repeated without the log, because no later command has changed or read the
+    /// store. They are of one kind, so that they keep their order. The rest waits for the next call.
     ///
     /// Call this when all requests have ended.
     pub(crate) fn repeat(&mut self) -> Vec<(Slot, Read)> {
@@ -218,10 +223,12 @@ impl Replies {
         repeated
     }
 
-    /// Gives the failed reads before a command that may have changed the store their errors as replies.
+    /// Gives the failed reads their errors as replies, if a later command has changed or read the
+    /// store. A repetition would see a newer state than that command.
     fn give_up_overtaken_reads(&mut self) {
-        let last_write = self.entries.iter().rposition(|entry| entry.wrote);
-        for entry in self.entries.iter_mut().take(last_write.unwrap_or(0)) {
+        let has_used_store = |entry: &Entry| entry.wrote || entry.has_read;
+        let last_use = self.entries.iter().rposition(has_used_store);
+        for entry in self.entries.iter_mut().take(last_use.unwrap_or(0)) {
             let failed = entry.read.take_if(|logged| logged.error.is_some());
             if let Some(error) = failed.and_then(|logged| logged.error) {
                 let error = logged_reads::lost(error);

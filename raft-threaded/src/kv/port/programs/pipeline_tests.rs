@@ -161,15 +161,20 @@ impl Leader {
         }
     }
 
-    /// Sends commands with semicolons between them. Returns the replies and the round trips.
-    fn pipeline(&mut self, commands: &str) -> (Vec<Reply>, usize) {
-        let count = commands.split(';').count();
-        let all_parsed = self.front.commands + count as u64;
+    /// Sends commands with semicolons between them.
+    fn send(&mut self, commands: &str) {
         let mut bytes = Vec::new();
         for command in commands.split(';') {
             write_request(&Vec::from_iter(command.split(' ')), &mut bytes);
         }
         self.client.get_mut().write_all(&bytes).unwrap();
+    }
+
+    /// Sends commands, and returns their replies and the round trips.
+    fn pipeline(&mut self, commands: &str) -> (Vec<Reply>, usize) {
+        let count = commands.split(';').count();
+        let all_parsed = self.front.commands + count as u64;
+        self.send(commands);
         let mut round_trips = 0;
         loop {
             let requests = self.requests();
@@ -263,6 +268,40 @@ fn no_command_sees_an_older_state_than_the_one_before_it() {
         let refusal = Some(Rejection::StorageFull.into());
         assert_eq!(check("INCRBYFLOAT other 1", refusal, pair), 4);
     }
+}
+
+/// Regression: the repetition took the consistency that a later `READONLY` had set.
+#[test]
+fn a_repeated_read_confirms_its_state() {
+    let mut leader = Leader::new();
+    leader.pipeline("SET k 1");
+    leader.refusal = Some(Rejection::StorageFull.into());
+    let key = "k".into();
+    leader.rival_of_reads = Some(KvCommand::IncrBy { key, by: 1 });
+    let (replies, _) = leader.pipeline("INCRBYFLOAT other 1;GETRANGE k 0 9;READONLY");
+    // Only a query lets the rival write.
+    assert!(last_number(&replies[1]) > Some(1), "{replies:?}");
+}
+
+/// Regression: the first read was repeated, and returned a newer value than the second.
+#[test]
+fn a_failed_read_is_not_repeated_after_a_later_one_has_succeeded() {
+    let mut leader = Leader::new();
+    leader.pipeline("SET k 1");
+    leader.send("SET other 1;GET k;GET k");
+    let mut requests = Vec::new();
+    while requests.len() < 3 {
+        leader.poll(Duration::from_millis(10));
+        requests.extend(leader.requests());
+    }
+    let last = requests.split_off(2);
+    leader.refusal = Some(Rejection::NoQuorum.into());
+    leader.carry_out(requests);
+    leader.refusal = None;
+    leader.carry_out(last);
+    assert!(leader.requests().is_empty());
+    let numbers = [(); 3].map(|()| last_number(&read_reply(&mut leader.client).unwrap()));
+    assert_eq!(numbers, [None, None, Some(1)]);
 }
 
 #[test]
