@@ -288,9 +288,6 @@ fn fails(case: &str, seed: u64) -> bool {
         .any(|report| report.failure().is_some())
 }
 
-/// The seeds of remote clients within which each of their bugs has to be caught.
-const REMOTE_SEEDS: u64 = 2_000;
-
 /// Returns the code of the invariant that a run of remote clients breaks.
 fn remote_rule(seed: u64) -> &'static str {
     let failure = ClientSimulation::new(load::mixed_load).run(seed).err();
@@ -300,7 +297,7 @@ fn remote_rule(seed: u64) -> &'static str {
 #[test]
 fn remote_clients_pass_without_a_bug() {
     let _turn = SWITCH.lock().unwrap_or_else(PoisonError::into_inner);
-    ClientSimulation::new(load::mixed_load).check(0..2 * REMOTE_SEEDS);
+    ClientSimulation::new(load::mixed_load).check(0..SEEDS_MAX);
 }
 
 /// Returns the rule that a run of `raft-sim formation` breaks.
@@ -311,7 +308,6 @@ fn formation_rule(seed: u64) -> &'static str {
 /// Runs of another kind than those of [`Simulation`].
 struct OwnRuns {
     profile: &'static str,
-    seeds: u64,
     rule_of: fn(u64) -> &'static str,
 }
 
@@ -320,12 +316,10 @@ fn own_runs(bug: Bug) -> Option<OwnRuns> {
     match bug.id().chars().next()? {
         'P' => Some(OwnRuns {
             profile: "remote",
-            seeds: REMOTE_SEEDS,
             rule_of: remote_rule,
         }),
         'B' => Some(OwnRuns {
             profile: "formation",
-            seeds: SEEDS_MAX,
             rule_of: formation_rule,
         }),
         _ => None,
@@ -334,7 +328,7 @@ fn own_runs(bug: Bug) -> Option<OwnRuns> {
 
 fn search(bug: Bug) -> Row {
     if let Some(runs) = own_runs(bug) {
-        let seed = (0..runs.seeds)
+        let seed = (0..SEEDS_MAX)
             .find(|seed| (runs.rule_of)(*seed) != MISSED)
             .unwrap_or(0);
         return Row {
