@@ -74,7 +74,14 @@ fn with_checksums(choices: &mut Unstructured<'_>) -> arbitrary::Result<()> {
 fn restores(mut from: MemoryDisk) -> bool {
     let disk = MemoryDisk::new();
     let address = "db7:7101";
-    let restored = restore_backup((&mut from, NAME), disk.clone(), NEW, address, OPTIONS);
+    let restored = restore_backup(
+        (&mut from, NAME),
+        disk.clone(),
+        NEW,
+        address,
+        core::time::Duration::ZERO,
+        OPTIONS,
+    );
     let Ok(last) = restored else {
         return false;
     };

@@ -156,6 +156,9 @@ pub enum Input {
         cluster: ClusterId,
         /// The new store id, also drawn at random. Votes and promises of the old store id end.
         store: StorageId,
+        /// The least term of the new cluster: [`Term::after_recovery`] of the node's term. The other
+        /// nodes may have had later leaders, whose fencing tokens this node does not know.
+        term_min: Term,
     },
     /// Erase the node's state, so that the node can be attached to a cluster. Resolved exactly once; then the node
     /// halts.

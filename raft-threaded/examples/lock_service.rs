@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Serialize, Deserialize)]
 struct Held {
     by: String,
-    token: u64,
+    token: EntryId,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -43,12 +43,12 @@ enum Command {
     },
     Release {
         lock: String,
-        token: u64,
+        token: EntryId,
     },
 }
 
 /// The token of the lock, or the name of its holder.
-type Reply = Result<u64, String>;
+type Reply = Result<EntryId, String>;
 
 impl StateMachine for Locks {
     type Command = Described<Command>;
@@ -61,8 +61,9 @@ impl StateMachine for Locks {
                 if let Some(held) = self.held.get(&lock) {
                     return Err(held.by.clone());
                 }
-                // Log indexes only increase, so the index of the entry can serve as the token.
-                let token = entry.id.index.0;
+                // Ids are ordered by term first, so they also increase across the restore of a
+                // backup. The index alone would go back.
+                let token = entry.id;
                 self.deadlines.set(lock.clone(), lasts);
                 self.held.insert(lock, Held { by, token });
                 Ok(token)
@@ -82,7 +83,7 @@ impl StateMachine for Locks {
 
     fn query(&self, lock: &String) -> Reply {
         let held = self.held.get(lock);
-        held.map_or(Ok(0), |held| Err(held.by.clone()))
+        held.map_or(Ok(EntryId::ZERO), |held| Err(held.by.clone()))
     }
 
     fn next_deadline(&self) -> Option<Span> {
@@ -116,10 +117,10 @@ impl StateMachine for Locks {
 
 /// The resource that the lock protects, for example a file on another machine. It remembers the highest token.
 #[derive(Default)]
-struct Printer(Mutex<u64>);
+struct Printer(Mutex<EntryId>);
 
 impl Printer {
-    fn print(&self, token: u64, text: &str) {
+    fn print(&self, token: EntryId, text: &str) {
         // Check the token and print under one mutex, so that no newer holder can print in between.
         let mut newest = self
             .0
@@ -135,7 +136,7 @@ impl Printer {
 }
 
 /// Retries until the lock is free.
-fn acquire(session: &mut Session<Locks>, by: &str) -> Result<u64, Box<dyn Error>> {
+fn acquire(session: &mut Session<Locks>, by: &str) -> Result<EntryId, Box<dyn Error>> {
     let command = Described(Command::Acquire {
         lock: "printer".to_string(),
         by: by.to_string(),
@@ -185,6 +186,6 @@ fn main() -> Result<(), Box<dyn Error>> {
         Err(other) => println!("bob's lock had expired, and {other} holds it"),
     }
     let free = session(&servers[1]).query(&"printer".to_string())?;
-    assert_eq!(free, Ok(0), "the lock is free again");
+    assert_eq!(free, Ok(EntryId::ZERO), "the lock is free again");
     Ok(())
 }

@@ -212,6 +212,7 @@ enum InputForm {
         expect: ClusterId,
         cluster: ClusterId,
         store: StorageId,
+        term_min: Term,
     },
     Reset {
         request: RequestId,

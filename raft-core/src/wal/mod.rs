@@ -70,15 +70,14 @@ pub use self::snapshots::error::SnapshotError;
 pub use self::snapshots::image::SnapshotReader;
 pub(crate) use self::snapshots::image::write_snapshot;
 pub use self::snapshots::store::{Chunk, SnapshotStore};
-pub use self::tools::backup::{
-    RESTORE_TERM_STEP, restore_backup, restore_backup_with, verify_backup,
-};
 pub(crate) use self::tools::backup::{create_store, first_meta};
+pub use self::tools::backup::{restore_backup, restore_backup_with, verify_backup};
 pub use self::tools::inspection::{
     InspectedFile, InspectedRecord, InspectedSegment, InspectedSnapshot, inspect,
 };
 pub use self::tools::salvage::{Contradiction, SalvageError, Salvaged, salvage};
 pub use self::tools::shared_inspection::InspectedHostFile;
+pub use crate::types::recovery_term::RESTORE_TERM_STEP;
 
 /// Version of the format of log files.
 pub const LOG_VERSION: u16 = segments::segment::VERSION;

@@ -71,6 +71,7 @@ fn a_solo_request_whose_vote_went_ahead_ends_once_its_entries_are_durable() {
         expect: ClusterId(1),
         cluster: ClusterId(2),
         store: StorageId(901),
+        term_min: Term(0),
     });
     subject.step(Input::StorageFull);
     let elected = persisted_ahead(&mut subject, &asked);

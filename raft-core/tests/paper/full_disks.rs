@@ -427,6 +427,7 @@ fn solo_after_a_timeout_is_not_held_up_by_a_command_without_space() {
         expect: ClusterId(1),
         cluster: ClusterId(2),
         store: StorageId(900),
+        term_min: raft_core::Term(0),
     });
     let mut all = rig.run(actions);
     for _ in 0..10 {

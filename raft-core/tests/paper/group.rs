@@ -218,6 +218,7 @@ impl Group {
                 expect: ClusterId(expect),
                 cluster: ClusterId(2),
                 store: StorageId(900 + u128::from(node)),
+                term_min: raft_core::Term(0),
             },
         );
         self.requests

@@ -227,6 +227,7 @@ fn a_store_that_left_its_cluster_uses_its_own_cluster_id() {
         expect: ClusterId(1),
         cluster: ClusterId(2),
         store: StorageId(901),
+        term_min: Term(0),
     });
     let said = subject.settle(Input::ChangeMembership {
         request: RequestId(2),

@@ -381,6 +381,7 @@ fn solo(request: u64, expect: u128, cluster: u128) -> Input {
         expect: raft_core::ClusterId(expect),
         cluster: raft_core::ClusterId(cluster),
         store: StorageId(900 + cluster),
+        term_min: raft_core::Term(0),
     }
 }
 

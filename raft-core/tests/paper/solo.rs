@@ -16,6 +16,7 @@ fn solo(request: u64, expect: u128) -> Input {
         expect: ClusterId(expect),
         cluster: ClusterId(2),
         store: StorageId(901),
+        term_min: raft_core::Term(0),
     }
 }
 
@@ -43,6 +44,26 @@ fn a_survivor_continues_alone_with_all_its_entries() {
         (identity.cluster, identity.member.store),
         (ClusterId(2), StorageId(901))
     );
+}
+
+/// The survivor had missed later leaders, so its fencing token was lower than theirs.
+#[test]
+fn a_survivor_leads_in_the_term_that_its_driver_demands() {
+    let mut subject = Subject::from_store(
+        3,
+        Restored::new(identity(1), Configuration::of_voters([1, 2, 3].map(member))),
+        Options::default(),
+    );
+    let term_min = raft_core::Term(1 << 50);
+    subject.settle(Input::Solo {
+        request: RequestId(1),
+        expect: ClusterId(1),
+        cluster: ClusterId(2),
+        store: StorageId(901),
+        term_min,
+    });
+    let status = subject.node.status();
+    assert_eq!((status.role, status.term), (RoleKind::Leader, term_min));
 }
 
 /// Regression: a node was restored from a backup, into a new store. As a cluster of one it had no address, and no node

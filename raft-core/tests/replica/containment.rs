@@ -123,6 +123,7 @@ fn a_verdict_outlasts_solo() {
         expect: ClusterId(1),
         cluster: ClusterId(2),
         store: StorageId(9),
+        term_min: Term(0),
     });
     let is_done = outputs
         .iter()

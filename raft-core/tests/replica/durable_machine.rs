@@ -499,6 +499,7 @@ fn a_store_that_has_applied_solo_belongs_to_the_new_cluster() {
         expect: ClusterId(1),
         cluster: ClusterId(2),
         store: StorageId(9),
+        term_min: Term(0),
     };
     run_with(&mut replica, vec![solo], &mut log);
     run_with(&mut replica, vec![Input::Campaign], &mut log);

@@ -367,6 +367,7 @@ fn a_position_from_before_solo_is_refused_with_advice() {
         expect: ClusterId(1),
         cluster: ClusterId(2),
         store: StorageId(9),
+        term_min: raft_core::Term(0),
     });
     let refusal = places(&subject, after(2)).unwrap_err();
     assert!(matches!(refusal, WatchRefusal::OtherCluster { .. }));

@@ -158,6 +158,7 @@ fn a_node_that_continues_alone_ends_its_transfers() {
         expect: ClusterId(1),
         cluster: ClusterId(2),
         store: StorageId(9),
+        term_min: raft_core::Term(0),
     });
     assert_eq!(subject.replica.receiving(), None);
 }

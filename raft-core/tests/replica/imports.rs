@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::replica::{
@@ -98,7 +99,14 @@ fn a_replica_starts_from_an_imported_state_above_the_old_index_and_term() {
     let mut options = ImportOptions::default();
     options.last_index = Index(500);
     options.last_term = Term(7);
-    let first = FirstSnapshot::new(&Simple(Sum(1_000)), IDENTITY, "db1", &options).unwrap();
+    let first = FirstSnapshot::new(
+        &Simple(Sum(1_000)),
+        IDENTITY,
+        "db1",
+        Duration::ZERO,
+        &options,
+    )
+    .unwrap();
     let (job, state) = first.into_parts();
     let mut table = Table::default();
     let done = TableSnapshots::default().run(job, &mut table).unwrap();
@@ -126,7 +134,7 @@ fn an_import_needs_a_cluster_id_and_an_address_that_fits() {
             ..IDENTITY
         };
         let options = ImportOptions::default();
-        FirstSnapshot::new(&Simple(Sum(1)), identity, address, &options).err()
+        FirstSnapshot::new(&Simple(Sum(1)), identity, address, Duration::ZERO, &options).err()
     };
     let no_cluster = FirstSnapshotError::NoCluster;
     assert_eq!(refusal(ClusterId::NONE, "db1"), Some(no_cluster));

@@ -233,6 +233,7 @@ impl<R: Runtime> Cluster<R> {
             expect,
             cluster,
             store,
+            term_min: raft_core::Term(0),
         };
         let is_done = |run: &Self| run.seats[place].durable.0.cluster == cluster;
         self.reach("a cluster of one", is_done, |run| run.request(place, solo))?;

@@ -127,6 +127,7 @@ impl AdminCommand {
                     expect: clusters.0,
                     cluster: clusters.1,
                     store: next.store,
+                    term_min: raft_core::Term(0),
                 });
             }
             Self::Transfer { to } => return Some(Input::TransferLeadership { request, to }),

@@ -160,6 +160,7 @@ impl<S: Machine> World<S> {
             expect: identity.cluster,
             cluster,
             store: member.store,
+            term_min: raft_core::Term(0),
         }];
         while let Some(input) = inputs.pop() {
             let at = self.now;

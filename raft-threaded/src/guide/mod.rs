@@ -18,7 +18,6 @@ pub mod changelog {}
 /// [procedures]: crate::guide::procedures
 /// [reasons]: crate::guide::procedures#check-the-cluster
 /// [salvage]: crate::guide::procedures#salvage-damaged-logs
-/// [work-for-one-node]: crate::guide::embedding#work-for-one-node
 #[doc = ""]
 #[doc = include_str!("../../docs/backups.md")]
 pub mod backups {}
@@ -174,6 +173,7 @@ pub mod hosts {}
 /// [`holds_data`]: raft_core::replica::StateMachine::holds_data
 /// [`Host::import`]: crate::Host::import
 /// [`import`]: crate::import
+/// [tokens]: crate::guide::embedding#tokens-after-a-recovery
 #[doc = ""]
 #[doc = include_str!("../../docs/importing.md")]
 pub mod importing {}

@@ -4,6 +4,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use raft_core::codec::{decode_entries, encode_entries};
 use raft_core::replica::{
@@ -99,7 +100,7 @@ pub(super) fn write(folder: &Path) {
     let mut position = ImportOptions::default();
     position.last_term = Term(7);
     position.last_index = Index(1_000);
-    let first = FirstSnapshot::new(&machine, IDENTITY, ADDRESS, &position).unwrap();
+    let first = FirstSnapshot::new(&machine, IDENTITY, ADDRESS, Duration::ZERO, &position).unwrap();
     let (job, mut state) = first.into_parts();
     let mut table = Table(folder.to_path_buf());
     TableSnapshots::default().run(job, &mut table).unwrap();

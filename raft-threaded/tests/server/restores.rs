@@ -2,8 +2,8 @@
 
 use raft_core::{NodeId, Span};
 use raft_threaded::{
-    ClientError, Force, InitialMember, Joiner, MemberRole, Retry, Server, init, init_joiner,
-    restore_backup, solo_stopped,
+    ClientError, Force, ImportOptions, InitialMember, Joiner, MemberRole, Retry, Server, import,
+    init, init_joiner, restore_backup, salvage, solo_stopped,
 };
 
 use crate::support::{Counter, add, eventually, free_port, server_options, sum};
@@ -60,7 +60,53 @@ fn tokens_grow_across_a_restore_and_solo() {
     assert_eq!(sum(&joined.client()), (1, 1));
     drop((server, joined));
 
+    // The other node continues alone first, and has leaders that this one does not know.
+    solo_stopped(&new.data, None, Force::Yes).unwrap();
+    let highest = (0..3).map(|_| token(&start(&new))).max().unwrap();
+    assert!(highest > restored, "{highest} after {restored}");
     solo_stopped(&joiner.data, None, Force::Yes).unwrap();
     let alone = token(&start(&joiner));
-    assert!(alone > restored + 1_000_000, "{alone} after {restored}");
+    assert!(alone > highest, "{alone} after {highest}");
+}
+
+/// Each recovery began at the term of its data, so one from older data lowered the tokens.
+#[test]
+fn tokens_grow_across_recoveries_from_the_same_data() {
+    let folder = tempfile::tempdir().unwrap();
+    let seat = |name: &str| InitialMember {
+        node: NodeId(1),
+        data: folder.path().join(name),
+        address: format!("127.0.0.1:{}", free_port()),
+    };
+    let (old, backup) = (seat("old"), folder.path().join("backup"));
+    init(std::slice::from_ref(&old)).unwrap();
+    let survivor = start(&old);
+    add(&survivor.client(), 1);
+    survivor.client().backup(&backup).unwrap();
+    let mut tokens = vec![token(&survivor)];
+
+    for round in 0..2 {
+        let new = seat(&format!("restored-{round}"));
+        restore_backup(&backup, (new.node, &new.address), &new.data).unwrap();
+        tokens.push(token(&start(&new)));
+
+        let new = seat(&format!("imported-{round}"));
+        let (machine, options) = (Counter::default(), ImportOptions::default());
+        import(&new.data, (new.node, &new.address), &machine, &options).unwrap();
+        tokens.push(token(&start(&new)));
+    }
+
+    let cluster = survivor.identity().cluster;
+    survivor.client().solo(cluster, Force::No).unwrap();
+    add(&survivor.client(), 1);
+    tokens.push(token(&survivor));
+    drop(survivor);
+
+    for round in 0..2 {
+        let new = seat(&format!("salvaged-{round}"));
+        salvage(std::slice::from_ref(&old.data), new.node, &new.data).unwrap();
+        solo_stopped(&new.data, None, Force::Yes).unwrap();
+        tokens.push(token(&start(&new)));
+    }
+    assert!(tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
 }

@@ -120,6 +120,7 @@ impl Node {
         expect: ClusterId,
         cluster: ClusterId,
         store: StorageId,
+        term_min: Term,
     ) {
         let Some(ticket) = self.admit(request, Standing::Handed) else {
             return;
@@ -135,7 +136,7 @@ impl Node {
             return;
         }
         let address = address_of(self.me(), self.log.configuration()).cloned();
-        self.become_cluster_of_one(ticket, cluster, store, address);
+        self.become_cluster_of_one(ticket, cluster, store, address, term_min);
     }
 
     pub(in crate::node) fn on_init(
@@ -157,7 +158,7 @@ impl Node {
         if let Some(cold) = self.cold.existing_mut() {
             cold.joining = Joining::NONE;
         }
-        self.become_cluster_of_one(ticket, cluster, store, Some(address));
+        self.become_cluster_of_one(ticket, cluster, store, Some(address), Term(0));
     }
 
     /// Appends the first entry of a new cluster. Its term gets no leader: all voters write the same
@@ -200,10 +201,12 @@ impl Node {
         cluster: ClusterId,
         store: StorageId,
         address: Option<String>,
+        term_min: Term,
     ) {
         let Some(term) = self.next_term() else {
             return;
         };
+        let term = term.max(term_min);
         self.note_leader_lost(LeaderChangeReason::Left);
         self.become_follower(term, None);
         // The new configuration would wait behind them.

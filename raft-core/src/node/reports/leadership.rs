@@ -24,8 +24,8 @@ pub struct Leadership {
     pub leader: Option<Member>,
     /// The fencing token, if the node leads and its state machine has applied everything that
     /// earlier leaders acknowledged, and is not known to be wrong. It is the term: each leader has
-    /// a greater one than all leaders before it. [`restore_backup`](crate::wal::restore_backup)
-    /// says how far that holds across a restore.
+    /// a greater one than all leaders before it, also
+    /// [across a recovery](Term::after_recovery).
     pub token: Option<Term>,
 }
 

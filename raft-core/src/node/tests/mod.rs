@@ -157,6 +157,7 @@ fn the_replica_sees_its_nodes_new_identity() {
         expect: ClusterId(1),
         cluster,
         store,
+        term_min: Term(0),
     };
     node.step(Event { at: NOW, input });
     assert_eq!(node.speaks_as(), (cluster, store));

@@ -6,6 +6,7 @@
 //! replaces that store, and every replica begins with the same image.
 
 use alloc::boxed::Box;
+use core::time::Duration;
 
 use crate::membership::change::ADDRESS_BYTES_MAX;
 use crate::replica::machine::panics::named;
@@ -98,7 +99,8 @@ pub struct FirstSnapshot<I> {
 
 impl<I: Image> FirstSnapshot<I> {
     /// Takes the image of a machine, which stays unchanged. `identity` needs new, random ids for the
-    /// cluster and the store. Peers will reach the node at `address`.
+    /// cluster and the store. Peers will reach the node at `address`. `since_1970` is the present
+    /// time by the calendar, which puts the terms above those of earlier imports and recoveries.
     ///
     /// The cluster begins without sessions, with its clock at 0, and with version 0 of the commands.
     ///
@@ -109,6 +111,7 @@ impl<I: Image> FirstSnapshot<I> {
         machine: &S,
         identity: Identity,
         address: &str,
+        since_1970: Duration,
         options: &ImportOptions,
     ) -> Result<Self, FirstSnapshotError> {
         if identity.cluster == ClusterId::NONE {
@@ -127,9 +130,10 @@ impl<I: Image> FirstSnapshot<I> {
             }),
             machine: call(machine, "StateMachine::image", S::image)?,
         };
+        let term = id.term.max(Term::of_calendar(since_1970));
         Ok(Self {
             identity,
-            meta: first_meta(id, id.term, identity.member, address),
+            meta: first_meta(id, term, identity.member, address),
             image,
         })
     }

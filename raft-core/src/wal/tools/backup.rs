@@ -2,6 +2,7 @@
 
 use alloc::string::ToString;
 use alloc::sync::Arc;
+use core::time::Duration;
 
 use crate::membership::configuration::Configuration;
 use crate::snapshot::SnapshotMeta;
@@ -16,10 +17,6 @@ use crate::wal::snapshots::file::SnapshotFile;
 use crate::wal::snapshots::image::SnapshotReader;
 
 use super::salvage::{SalvageError, Store};
-
-/// The number of terms that a restore skips, because the old cluster may have gone on after the backup. It takes years of
-/// uninterrupted elections to use so many.
-pub const RESTORE_TERM_STEP: u64 = 1_000_000_000;
 
 /// The highest term of a backup that can be restored. New members refuse terms above twice as much.
 const TERM_MAX: u64 = 1 << 61;
@@ -41,9 +38,8 @@ pub fn verify_backup<D: Disk>(disk: &mut D, name: &str) -> Result<SnapshotMeta, 
 /// the replicated clock goes on, but all client sessions have ended: in both clusters, later sessions may get the same
 /// ids.
 ///
-/// Its term is [`RESTORE_TERM_STEP`] above that of the backup, so its [tokens](crate::Leadership::token) are greater than
-/// those of the old cluster. They are not greater than those of another cluster that was restored from the same backup, or
-/// from an earlier one: after a restore, take a new backup.
+/// `since_1970` is the present time by the calendar. It makes the [tokens](crate::Leadership::token) greater than those of
+/// the old cluster and of earlier restores: see [`Term::after_recovery`].
 ///
 /// # Errors
 ///
@@ -53,9 +49,18 @@ pub fn restore_backup<D: Disk, E: Disk + Clone>(
     to: E,
     identity: Identity,
     address: &str,
+    since_1970: Duration,
     options: WalOptions,
 ) -> Result<EntryId, SalvageError> {
-    restore_backup_with(backup, to, identity, address, options, |_, _, _| Ok(()))
+    restore_backup_with(
+        backup,
+        to,
+        identity,
+        address,
+        since_1970,
+        options,
+        |_, _, _| Ok(()),
+    )
 }
 
 /// Does the same as [`restore_backup`], and changes the image of the state machine on the way: for example, to drop what has
@@ -72,6 +77,7 @@ pub fn restore_backup_with<D: Disk, E: Disk + Clone>(
     to: E,
     identity: Identity,
     address: &str,
+    since_1970: Duration,
     options: WalOptions,
     mut rewrite: impl FnMut(Span, &mut dyn Source, &mut dyn Sink) -> Result<(), ImageError>,
 ) -> Result<EntryId, SalvageError> {
@@ -82,7 +88,7 @@ pub fn restore_backup_with<D: Disk, E: Disk + Clone>(
         return Err(SnapshotError::from(ImageError::Malformed(why)).into());
     }
     // Also in the snapshot, which may be the next backup.
-    let term = Term(term.0 + RESTORE_TERM_STEP);
+    let term = term.after_recovery(since_1970);
     let meta = first_meta(id, term, identity.member, address);
     let mut reader = SnapshotReader::new(file, id)?;
     let last = create_store(to, identity, &meta, options, &mut |sink| {

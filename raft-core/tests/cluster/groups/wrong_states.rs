@@ -207,6 +207,7 @@ fn a_refused_solo_keeps_a_stored_verdict() {
             expect: replica.identity().cluster,
             cluster: ClusterId(77),
             store: StorageId(78),
+            term_min: raft_core::Term(0),
         };
         replica.handle(Event { at, input });
     });

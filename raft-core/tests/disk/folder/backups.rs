@@ -5,6 +5,8 @@
 use std::sync::Arc;
 
 use raft_core::replica::{Image, ReplicaImage, Serde, Sessions};
+use std::time::Duration;
+
 use raft_core::wal::{
     Disk, RESTORE_TERM_STEP, SnapshotStore, Wal, WalOptions, restore_backup, verify_backup,
 };
@@ -75,7 +77,14 @@ fn a_restored_backup_starts_a_new_cluster_with_its_state() {
     let (mut backup, disk) = (backup(), MemoryDisk::new());
     assert_eq!(verify_backup(&mut backup, NAME).unwrap().id, LAST);
     let from = (&mut backup, NAME);
-    let last = restore_backup(from, disk.clone(), NEW, "db7:7101", options());
+    let last = restore_backup(
+        from,
+        disk.clone(),
+        NEW,
+        "db7:7101",
+        Duration::ZERO,
+        options(),
+    );
     assert_eq!(last.unwrap(), LAST);
     disk.lose_power(0);
 
@@ -105,7 +114,14 @@ fn a_backup_with_any_damaged_byte_is_refused() {
             .unwrap();
         assert!(verify_backup(&mut damaged, NAME).is_err(), "byte {place}");
         let new = MemoryDisk::new();
-        let made = restore_backup((&mut damaged, NAME), new, NEW, "db7:7101", options());
+        let made = restore_backup(
+            (&mut damaged, NAME),
+            new,
+            NEW,
+            "db7:7101",
+            Duration::ZERO,
+            options(),
+        );
         assert!(made.is_err(), "byte {place}");
         damaged
             .write_at(&file, place as u64, &bytes[place..=place])
@@ -121,7 +137,15 @@ fn each_restore_skips_the_terms_that_the_old_cluster_may_have_used() {
     let (mut from, mut name) = (backup(), NAME.to_string());
     for restores in 1..=3 {
         let disk = MemoryDisk::new();
-        restore_backup((&mut from, &name), disk.clone(), NEW, "db7:7101", options()).unwrap();
+        restore_backup(
+            (&mut from, &name),
+            disk.clone(),
+            NEW,
+            "db7:7101",
+            Duration::ZERO,
+            options(),
+        )
+        .unwrap();
         let (_, restored) = Wal::recover(disk.clone(), options()).unwrap();
         assert_eq!(restored.hard_state.term.0, 6 + restores * RESTORE_TERM_STEP);
         // The snapshot of the new cluster is the next backup.
@@ -130,7 +154,14 @@ fn each_restore_skips_the_terms_that_the_old_cluster_may_have_used() {
         from = disk;
     }
     let from = (&mut backup_in(Term(u64::MAX - 1)), NAME);
-    let refused = restore_backup(from, MemoryDisk::new(), NEW, "db7:7101", options());
+    let refused = restore_backup(
+        from,
+        MemoryDisk::new(),
+        NEW,
+        "db7:7101",
+        Duration::ZERO,
+        options(),
+    );
     let said = refused.unwrap_err().to_string();
     assert!(said.contains("its term is"), "{said}");
 }

@@ -5,6 +5,7 @@ use raft_core::replica::{Admin, SnapshotRefusal};
 use raft_core::{ClusterId, Input, Outcome, RequestId, RoleKind, StorageId};
 
 use super::{Group, SendMachine};
+use crate::base::clock::since_1970;
 use crate::base::random::random;
 use crate::runtime::front::Front;
 use crate::runtime::main_loop::io::Io;
@@ -96,6 +97,7 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
                     expect: expect.unwrap_or(status.identity.cluster),
                     cluster: ClusterId(draw()?),
                     store: StorageId(draw()?),
+                    term_min: status.term.after_recovery(since_1970()),
                 };
                 self.input(io.now, input);
             }

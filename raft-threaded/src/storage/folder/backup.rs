@@ -13,6 +13,7 @@ use raft_core::replica::{Image, ImageError, ReplicaImage, Sink, Source};
 use raft_core::wal::{self, Chunk, Disk, DiskError, SnapshotError, SnapshotStore, Wal, WalOptions};
 use raft_core::{ClusterId, EntryId, Identity, Index, NodeId, Restored, Span};
 
+use crate::base::clock::since_1970;
 use crate::base::random::random;
 use crate::base::text;
 use crate::storage::disk::file::FileDisk;
@@ -180,8 +181,8 @@ pub(super) fn small_log() -> WalOptions {
 /// Returns the new cluster and the last entry of the backup. Start the node, then attach others.
 /// The backup may be a pipe.
 ///
-/// The replicated clock goes on, and all client sessions have ended. The term is [`wal::RESTORE_TERM_STEP`] above that of
-/// the backup, so fencing tokens go on growing. Take a new backup afterwards: restoring the same one again repeats them.
+/// The replicated clock goes on, and all client sessions have ended. Fencing tokens
+/// [go on growing](raft_core::Term::after_recovery), also if the backup was restored before.
 ///
 /// # Errors
 ///
@@ -220,6 +221,7 @@ pub fn restore_backup_with(
         new.clone(),
         identity,
         &address,
+        since_1970(),
         WalOptions::default(),
         rewrite,
     );
@@ -237,7 +239,14 @@ pub(crate) fn restore_snapshot(
 ) -> Result<Restored, BackupError> {
     let (mut disk, name) = opened(backup)?;
     let options = small_log();
-    let restored = wal::restore_backup((&mut disk, &name), folder.clone(), identity, "", options);
+    let restored = wal::restore_backup(
+        (&mut disk, &name),
+        folder.clone(),
+        identity,
+        "",
+        since_1970(),
+        options,
+    );
     restored.map_err(|error| not_restored(folder.path(), error))?;
     Ok(into_group_store(folder)?)
 }
@@ -268,7 +277,14 @@ pub fn load_backup<I: Image>(backup: &Path) -> Result<(EntryId, ReplicaImage<I>)
     let new = MemoryDisk::new();
     let identity = identity_in(ClusterId(1), new_member(NodeId(1))?);
     let from = (&mut disk, name.as_str());
-    let last = wal::restore_backup(from, new.clone(), identity, "", WalOptions::default());
+    let last = wal::restore_backup(
+        from,
+        new.clone(),
+        identity,
+        "",
+        since_1970(),
+        WalOptions::default(),
+    );
     let last = last.map_err(|error| not_restored(backup, error))?;
     let mut snapshots = SnapshotStore::open(new).map_err(SnapshotError::from)?;
     Ok((last, snapshots.image(last)?))
@@ -301,6 +317,7 @@ pub fn read_backup(
         MemoryDisk::new(),
         identity,
         "",
+        since_1970(),
         small_log(),
         drop_image,
     )

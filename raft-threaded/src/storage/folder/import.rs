@@ -10,6 +10,7 @@ use raft_core::replica::{FirstSnapshot, FirstSnapshotError, ImportOptions, State
 use raft_core::wal::{RecoveryError, SnapshotError, WalOptions};
 use raft_core::{ClusterId, EntryId, Identity, NodeId, Restored};
 
+use crate::base::clock::since_1970;
 use crate::base::random::random;
 use crate::storage::disk::file::FileDisk;
 use crate::storage::folder::backup::{into_group_store, small_log};
@@ -105,7 +106,7 @@ pub fn import<S: StateMachine>(
     let address = parse_address(address).unwrap_or_else(|_| address.to_string());
     let cluster = ClusterId(random().map_err(StartError::from)?);
     let identity = identity_in(cluster, new_member(node)?);
-    let snapshot = FirstSnapshot::new(machine, identity, &address, options)?;
+    let snapshot = FirstSnapshot::new(machine, identity, &address, since_1970(), options)?;
 
     let new = FileDisk::open(&target.begun)?;
     let created = snapshot.create_store(new.clone(), WalOptions::default());
@@ -123,7 +124,7 @@ pub(crate) fn import_snapshot<S: StateMachine>(
     options: &ImportOptions,
     folder: FileDisk,
 ) -> Result<Restored, ImportError> {
-    let snapshot = FirstSnapshot::new(&machine, identity, "", options)?;
+    let snapshot = FirstSnapshot::new(&machine, identity, "", since_1970(), options)?;
     let created = snapshot.create_store(folder.clone(), small_log());
     created.map_err(|error| not_created(folder.path(), error))?;
     Ok(into_group_store(folder)?)

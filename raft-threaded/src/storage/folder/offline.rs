@@ -12,6 +12,7 @@ use raft_core::{
     Outcome, RequestId, RestoreError, Restored, StorageId, Time,
 };
 
+use crate::base::clock::since_1970;
 use crate::base::random::random;
 use crate::storage::disk::file::FileDisk;
 use crate::storage::folder::{open, open_to_read, recovery, saved_recordings};
@@ -94,11 +95,11 @@ pub fn solo_stopped_at(
         expect: expect.unwrap_or(previewed.status().identity.cluster),
         cluster: ClusterId(random().map_err(StartError::from)?),
         store: StorageId(random().map_err(StartError::from)?),
+        term_min: previewed.status().term.after_recovery(since_1970()),
     };
     rehearse(previewed, solo.clone())?;
 
-    // The other nodes may have had later leaders, whose fencing tokens this node does not know.
-    let mut stopped = Stopped::open(data, raft_core::wal::RESTORE_TERM_STEP)?;
+    let mut stopped = Stopped::open(data)?;
     force.check(Admin::check_solo(&stopped.node.status()))?;
     // All durable entries of an only voter are committed.
     let only_voter = Admin::check_solo(&stopped.node.status()).is_ok();
@@ -135,11 +136,9 @@ struct Stopped {
 }
 
 impl Stopped {
-    fn open(data: &Path, skipped_terms: u64) -> Result<Self, StoppedError> {
+    fn open(data: &Path) -> Result<Self, StoppedError> {
         let disk = open(data)?;
-        let (wal, mut restored) = recover(data, disk.clone())?;
-        let term = &mut restored.hard_state.term;
-        term.0 = term.0.saturating_add(skipped_terms);
+        let (wal, restored) = recover(data, disk.clone())?;
         Ok(Self {
             wal,
             snapshots: SnapshotStore::open(disk)?,

@@ -96,6 +96,24 @@ fn an_administrator_acts_on_one_group() {
     assert_eq!(push(&hosts.client(3), 30), [20, 30]);
 }
 
+/// Each restore began at the same term, so the second one repeated the fencing tokens of the first.
+#[test]
+fn each_restore_of_a_group_has_greater_terms() {
+    let hosts = Hosts::start(1, false);
+    let (host, group) = (&hosts.hosts[0], GroupId(1));
+    let file = hosts.folder.path().join("backup");
+    hosts.create(1, &[1]);
+    push(&hosts.client(1), 0);
+    host.client(group).unwrap().backup(&file).unwrap();
+    let terms = [1, 2].map(|number| {
+        host.delete(group, Force::Yes).unwrap();
+        host.restore(group, &file).unwrap();
+        push(&hosts.client(1), number);
+        host.client(group).unwrap().status().unwrap().term
+    });
+    assert!(terms[0] + 100 < terms[1], "{terms:?}");
+}
+
 /// The welcome of a host names no cluster. The old client's write got the reply to another client, and was never applied.
 #[test]
 fn no_handle_reaches_a_group_that_was_restored_again() {
