@@ -31,7 +31,6 @@ impl Stage {
             Network::bad()
         };
         let options = Options {
-            seed: seed.into(),
             // Small enough that logs are compacted and snapshots are sent.
             snapshot_log_bytes: 2_000,
             compact_keep_bytes: 500,
@@ -39,7 +38,7 @@ impl Stage {
             ..Options::default()
         };
         Self {
-            cluster: Cluster::with_spares(VOTERS, SPARES, network, options),
+            cluster: Cluster::with_spares(VOTERS, SPARES, seed.into(), network, options),
         }
     }
 

@@ -53,7 +53,7 @@ impl Host {
                     check_invariants: true,
                     ..Options::default()
                 };
-                let replica = Replica::new(self.now, options, restored, Processors::new(()));
+                let replica = Replica::new(self.now, options, restored, Processors::new(()), 0);
                 let inserted = self.groups.insert(self.now, replica.expect("it is blank"));
                 inserted.expect("the host has asked for it");
             }

@@ -43,7 +43,8 @@ fn empty() -> (&'static [u8], &'static [u8]) {
             member,
         };
         let restored = Restored::new(identity, Configuration::of_voters([member]));
-        let node = Node::new(Time(0), Options::default(), restored).expect("a new store is valid");
+        let node =
+            Node::new(Time(0), Options::default(), restored, 0).expect("a new store is valid");
         let mut node = RecordedNode::new(node);
         node.record(1 << 20);
         let file = node.recording(&Occasion::new("", Time(0), 0));

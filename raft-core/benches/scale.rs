@@ -74,7 +74,7 @@ struct Alone {
 
 impl Alone {
     fn new() -> Self {
-        let replica = Replica::new(Time(1), Options::default(), restored(1, 1), Nothing);
+        let replica = Replica::new(Time(1), Options::default(), restored(1, 1), Nothing, 0);
         let mut alone = Self {
             replica: replica.expect("a new node"),
             outputs: Vec::new(),

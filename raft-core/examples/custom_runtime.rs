@@ -16,6 +16,7 @@
 )]
 
 use std::collections::BTreeSet;
+use std::hash::{BuildHasher, RandomState};
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::mpsc::{Sender, channel};
 use std::thread;
@@ -45,13 +46,13 @@ fn new_node(node: u64) -> Node {
         member: member(node),
     };
     let restored = Restored::new(identity, Configuration::of_voters((1..=3).map(member)));
-    // A runtime whose nodes restart also draws `Options::seed` at each start.
+    let seed = RandomState::new().hash_one(()).into(); // a new random number at each start
     let options = Options {
         append_bytes_max: 32 << 10,
         command_bytes_max: 32 << 10,
         ..Options::default()
     };
-    Node::new(Time(0), options, restored).expect("the restored state is consistent")
+    Node::new(Time(0), options, restored, seed).expect("the restored state is consistent")
 }
 
 struct Runtime {

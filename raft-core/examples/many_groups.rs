@@ -11,6 +11,7 @@
 )]
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -79,10 +80,14 @@ struct Host {
     inbox: Vec<GroupsInput<Counter>>,
 }
 
+/// Returns a new random number, which each start needs. The keys of a `RandomState` are random.
+fn draw_seed() -> u128 {
+    RandomState::new().hash_one(()).into()
+}
+
 impl Host {
     fn new(node: NodeId) -> Self {
-        // A real host draws the seed from the operating system at every start.
-        let groups = Groups::new(Time(0), node, GroupsOptions::default(), node.0.into());
+        let groups = Groups::new(Time(0), node, GroupsOptions::default(), draw_seed());
         let mut groups = groups.expect("the default options are legal");
         groups.set_hosts(&HOSTS);
         Self {
@@ -122,7 +127,7 @@ impl Host {
     fn create_store(&mut self, now: Time, identity: Identity) {
         let mut state = StoreState::new(identity, Configuration::default());
         let restored = state.start([], 0).expect("the log is empty");
-        let replica = Replica::new(now, self.options.clone(), restored, Counter(0));
+        let replica = Replica::new(now, self.options.clone(), restored, Counter(0), draw_seed());
         let replica = replica.expect("the default options are legal");
         self.groups.insert(now, replica).expect("it was asked for");
         let entries = BTreeMap::new();

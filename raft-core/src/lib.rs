@@ -24,6 +24,8 @@
 //! `Input::Receive` delivers theirs.
 //!
 //! ```
+//! use std::hash::{BuildHasher, RandomState};
+//!
 //! use raft_core::{
 //!     Action, Bytes, ClusterId, Configuration, Event, GroupId, Identity, Input, Member, Node, NodeId,
 //!     Options, Outcome, RequestId, Restored, StorageId, Time,
@@ -32,7 +34,8 @@
 //! let member = Member { node: NodeId(1), store: StorageId(0xa1) };
 //! let identity = Identity { group: GroupId(0), cluster: ClusterId(0xc1), member };
 //! let restored = Restored::new(identity, Configuration::of_voters([member]));
-//! let mut node = Node::new(Time(0), Options::default(), restored)?;
+//! let seed = RandomState::new().hash_one(()).into(); // a new random number at each start
+//! let mut node = Node::new(Time(0), Options::default(), restored, seed)?;
 //!
 //! let mut inputs = std::collections::VecDeque::from([Input::Campaign]);
 //! let mut proposed = false;

@@ -84,13 +84,6 @@ pub struct Options {
     ///
     /// In the driver's unit; default 5 s; at least `election_timeout`.
     pub request_timeout: Span,
-    /// The seed of the election jitter, which also depends on group, node, term and attempt.
-    ///
-    /// Draw it at each start, as the servers and hosts of `raft-threaded` do. With a fixed seed, a
-    /// node whose disk was rolled back can take the reply to an earlier proposal for a new one's.
-    ///
-    /// Default 0; any value; may differ between nodes.
-    pub seed: u64,
     /// The largest command, including the header that a replica adds: 1 byte, or 26 bytes in a session.
     ///
     /// It applies only to new commands. The transport has to carry the entries that an earlier,
@@ -246,7 +239,6 @@ impl Default for Options {
             heartbeat_interval: Span::from_millis(50),
             election_timeout: Span::from_millis(250),
             request_timeout: Span::from_millis(5_000),
-            seed: 0,
             command_bytes_max: 16 * MIB,
             append_bytes_max: MIB,
             inflight_appends_max: 256,

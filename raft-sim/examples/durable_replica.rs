@@ -13,6 +13,7 @@
 )]
 
 use std::error::Error;
+use std::hash::{BuildHasher, RandomState};
 
 use raft_core::replica::{
     Applied, Output, Replica, RequestError, Serde, SnapshotDone, StateMachine,
@@ -69,9 +70,9 @@ impl Server {
     fn start(disk: &MemoryDisk) -> Result<Self, Box<dyn Error>> {
         let (log, restored) = Wal::recover(disk.clone(), WalOptions::default())?;
         let now = Time(0);
+        let seed = RandomState::new().hash_one(()).into(); // a new random number at each start
         let mut server = Self {
-            // With peers, draw `Options::seed` at each start.
-            replica: Replica::new(now, Options::default(), restored, Sum::default())?,
+            replica: Replica::new(now, Options::default(), restored, Sum::default(), seed)?,
             log,
             snapshots: SnapshotStore::open(disk.clone())?,
             now,

@@ -64,6 +64,8 @@ struct Folders {
 struct Driver {
     groups: Groups<List>,
     options: Arc<Options>,
+    /// The random number of this start, which the replicas share.
+    seed: u128,
     log: SharedWal<MemoryDisk>,
     snapshots: BTreeMap<StorageId, SnapshotStore<MemoryDisk>>,
     outputs: VecDeque<GroupsOutput<List>>,
@@ -77,6 +79,7 @@ impl Driver {
         let mut driver = Self {
             groups: Groups::new(at, setup.node, setup.host_options, setup.seed)?,
             options: setup.replica_options.into(),
+            seed: setup.seed,
             log,
             snapshots: BTreeMap::new(),
             outputs: VecDeque::new(),
@@ -97,7 +100,13 @@ impl Driver {
         let folder = folders.snapshots.entry(store).or_default();
         self.snapshots
             .insert(store, SnapshotStore::open(folder.clone())?);
-        let replica = Replica::new(at, self.options.clone(), restored, List::default())?;
+        let replica = Replica::new(
+            at,
+            self.options.clone(),
+            restored,
+            List::default(),
+            self.seed,
+        )?;
         self.groups.insert(at, replica)?;
         Ok(())
     }

@@ -151,11 +151,11 @@ impl Runtime for Driver {
         self.options = options;
     }
 
-    fn start(&mut self, at: Time, new: &Restored) -> Result<(), String> {
+    fn start(&mut self, at: Time, new: &Restored, seed: u128) -> Result<(), String> {
         self.journal.records.push(Record::Boot);
         self.journal.sync();
         let restored = self.journal.restore(new);
-        let node = Node::new(at, self.options, restored);
+        let node = Node::new(at, self.options, restored, seed);
         self.node = Some(node.map_err(|error| error.to_string())?);
         Ok(())
     }

@@ -67,7 +67,7 @@ fn with<T>(bug: Bug, work: impl FnOnce() -> T) -> T {
 fn profile(bug: Bug) -> Profile {
     if matches!(
         bug,
-        Bug::L24 | Bug::L25 | Bug::L26 | Bug::E26 | Bug::E27 | Bug::E30
+        Bug::L24 | Bug::L25 | Bug::L26 | Bug::E26 | Bug::E27 | Bug::E30 | Bug::R28
     ) {
         return Profile::Outside;
     }

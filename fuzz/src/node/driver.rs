@@ -65,7 +65,7 @@ impl Driver {
         let restored = Restored::new(identity, Configuration::of_voters((1..=3).map(member)));
         let now = Time(1_000_000_000);
         Self {
-            node: Node::new(now, options, restored).expect("the options are legal"),
+            node: Node::new(now, options, restored, 0).expect("the options are legal"),
             now,
             lane: VecDeque::new(),
             state: VecDeque::new(),

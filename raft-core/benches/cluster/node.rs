@@ -33,7 +33,7 @@ pub(crate) fn node(id: u64, nodes: u64) -> Node {
 
 /// Returns the same with other options, which groups may share.
 pub(crate) fn node_with(id: u64, nodes: u64, options: impl Into<Arc<Options>>) -> Node {
-    Node::new(Time(1), options, restored(id, nodes)).expect("a new node")
+    Node::new(Time(1), options, restored(id, nodes), 0).expect("a new node")
 }
 
 /// Returns the state of a new node.

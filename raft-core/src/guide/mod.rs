@@ -148,7 +148,6 @@ pub mod counters {}
 /// [`Node`]: crate::Node
 /// [`Notification`]: crate::replica::Notification
 /// [`no_std`]: crate::guide::files#raft-coreexamplesno_stdsrclibrs
-/// [`Options::seed`]: crate::Options::seed
 /// [`Output`]: crate::replica::Output
 /// [`PersistedAhead`]: crate::Input::PersistedAhead
 /// [`poll_notification`]: crate::replica::Replica::poll_notification

@@ -72,7 +72,8 @@ impl Node {
     pub(super) fn draw_election_deadline(&mut self) -> Time {
         self.attempt += 1;
         let shortest = self.options.election_timeout;
-        let seed = self.options.seed;
+        // The low half of the seed is enough to keep nodes out of step.
+        let seed = u64::try_from(self.seed() & u128::from(u64::MAX)).unwrap_or(0);
         let term = self.hard_state.term;
         let chance = jitter(seed, self.identity, term, self.attempt, shortest);
         self.timeout = Span(shortest.0 + chance.0);

@@ -145,11 +145,18 @@ pub struct Node {
     log: CurrentLog,
     /// Number of the latest election timer; each number gives a different jitter.
     attempt: u64,
+    /// The random number of this start.
+    seed: Seed,
     /// Promises to leaders neither to vote nor to campaign, on which their leases rely.
     promise: Promise,
     counters: Option<Box<Counters>>,
     diagnostics: LazyBox<Diagnostics>,
 }
+
+/// Packed, so that it does not raise the alignment of a node.
+#[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
+#[repr(Rust, packed(8))]
+struct Seed(u128);
 
 /// Role of a node in its term, with the state that only this role has.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
@@ -227,6 +234,10 @@ impl Node {
     /// Creates a node from the contents of its store. It starts as a follower without a known
     /// leader. Many groups can share one `Arc` of options.
     ///
+    /// `seed` is a new random number at each start. It varies the election timeouts, and it tells
+    /// the replies to this start's requests from those to an earlier start's. The store cannot
+    /// supply it, because a disk that was rolled back would supply the same number again.
+    ///
     /// # Errors
     ///
     /// Returns an error if an option is out of range or the restored parts contradict each other.
@@ -234,11 +245,17 @@ impl Node {
         at: Time,
         options: impl Into<Arc<Options>>,
         restored: Restored,
+        seed: u128,
     ) -> Result<Self, RestoreError> {
-        Self::with(at, options.into(), restored)
+        Self::with(at, options.into(), restored, seed)
     }
 
-    fn with(at: Time, options: Arc<Options>, restored: Restored) -> Result<Self, RestoreError> {
+    fn with(
+        at: Time,
+        options: Arc<Options>,
+        restored: Restored,
+        seed: u128,
+    ) -> Result<Self, RestoreError> {
         options.validate()?;
         let last = restored.terms.last();
         let (begins, configurations) = restored.check()?;
@@ -254,6 +271,7 @@ impl Node {
             hard_state: CurrentHardState::restored(restored.hard_state),
             role: CurrentRole::at_start(at),
             attempt: restored.boot.first_number(),
+            seed: Seed(seed),
             skipped_elections: SkippedElections::default(),
             log: CurrentLog::restored(entries, commit_index, configurations),
             persistence: Persistence::new(last.index),
@@ -281,6 +299,12 @@ impl Node {
         node.restore_loss();
         node.role = CurrentRole::at_start(node.draw_election_deadline());
         Ok(node)
+    }
+
+    /// Returns the seed that the node was started with.
+    #[must_use]
+    pub const fn seed(&self) -> u128 {
+        self.seed.0
     }
 
     /// Returns when to pass the next `Input::Tick` if no other event comes first; `None` after a

@@ -10,7 +10,8 @@
 //! # let member = Member { node: NodeId(1), store: StorageId(0xa1) };
 //! # let identity = Identity { group: GroupId(0), cluster: ClusterId(0xc1), member };
 //! # let restored = Restored::new(identity, Configuration::of_voters([member]));
-//! let mut node = RecordedNode::new(Node::new(Time(0), Options::default(), restored)?);
+//! # let seed = 0;
+//! let mut node = RecordedNode::new(Node::new(Time(0), Options::default(), restored, seed)?);
 //! node.record(1 << 20);
 //! node.step(Event { at: Time(5), input: Input::Campaign });
 //!

@@ -41,6 +41,8 @@
 //! A sum in a cluster of one, without a disk. `raft-sim/examples/durable_replica.rs` adds the log and snapshots.
 //!
 //! ```
+//! use std::hash::{BuildHasher, RandomState};
+//!
 //! use raft_core::replica::{Applied, Output, Replica, RequestError, Serde, StateMachine};
 //! use raft_core::{Action, Configuration, Event, Input, Options, RequestId, Restored, Time};
 //! # use raft_core::{ClusterId, GroupId, Identity, Member, NodeId, StorageId};
@@ -88,7 +90,8 @@
 //! # let member = Member { node: NodeId(1), store: StorageId(0xa1) };
 //! # let identity = Identity { group: GroupId(0), cluster: ClusterId(0xc1), member };
 //! let restored = Restored::new(identity, Configuration::of_voters([member]));
-//! let mut replica = Replica::new(NOW, Options::default(), restored, Sum(40))?;
+//! let seed = RandomState::new().hash_one(()).into(); // a new random number at each start
+//! let mut replica = Replica::new(NOW, Options::default(), restored, Sum(40), seed)?;
 //! replica.handle(Event { at: NOW, input: Input::Campaign });
 //! settle(&mut replica);
 //!
@@ -268,7 +271,7 @@ use crate::types::{EntryId, Identity, Index, RequestId, Term, Time};
 /// # let member = Member { node: NodeId(1), store: StorageId(0xa1) };
 /// # let identity = Identity { group: GroupId(0), cluster: ClusterId(0xc1), member };
 /// # let restored = Restored::new(identity, Configuration::of_voters([member]));
-/// # let mut replica = Replica::new(Time(0), Options::default(), restored, Idle).unwrap();
+/// # let mut replica = Replica::new(Time(0), Options::default(), restored, Idle, 0).unwrap();
 /// # replica.defer_calls();
 /// # replica.compare_states(Span::from_millis(1_000));
 /// # settle(&mut replica, &mut Vec::new(), || panic!("an idle replica has no work"));
@@ -356,7 +359,7 @@ pub struct Replica<S: StateMachine> {
 
 impl<S: StateMachine> Replica<S> {
     /// Creates a replica from the contents of a store. The machine starts empty and is filled from snapshot and log,
-    /// unless it has a durable store of its own.
+    /// unless it has a durable store of its own. `seed` is a new random number at each start, as for [`Node::new`].
     ///
     /// # Errors
     ///
@@ -367,6 +370,7 @@ impl<S: StateMachine> Replica<S> {
         options: impl Into<Arc<Options>>,
         mut restored: Restored,
         mut machine: S,
+        seed: u128,
     ) -> Result<Self, RestoreError> {
         let options = options.into();
         let own = named("StateMachine::durable", None, || machine.durable());
@@ -375,7 +379,7 @@ impl<S: StateMachine> Replica<S> {
         let durable = opened.store;
         let snapshot = restored.snapshot.as_ref().map(|snapshot| snapshot.id);
         let members = apply::members::at_start(&restored, durable.holds());
-        let mut node = Node::new(at, options.clone(), restored)?;
+        let mut node = Node::new(at, options.clone(), restored, seed)?;
         if let Some((id, configuration)) = members {
             apply::members::tell(&mut machine, id, &configuration);
         }

@@ -172,7 +172,7 @@ impl Ours {
             let restored = Restored::new(identity, Configuration::of_voters((1..=3).map(member)));
             let (bytes, version) = (0, setup.version);
             let options = setup.options.clone();
-            let replica = Replica::new(Time(0), options, restored, Sum { bytes, version });
+            let replica = Replica::new(Time(0), options, restored, Sum { bytes, version }, 0);
             let id = groups.insert(Time(0), replica.expect("a new store"));
             id.expect("a new group")
         };

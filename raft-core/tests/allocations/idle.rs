@@ -42,7 +42,7 @@ impl Group {
                 },
                 Configuration::of_voters((1..=voters).map(member)),
             );
-            Node::new(Time(1), options.clone(), restored).unwrap()
+            Node::new(Time(1), options.clone(), restored, 0).unwrap()
         };
         let mut group = Self {
             nodes: (1..=voters).map(node).collect(),
@@ -149,10 +149,10 @@ fn kept(node: usize, lived: impl Fn(&mut Group)) -> u64 {
 }
 
 #[test]
-fn a_follower_of_an_idle_group_uses_at_most_1000_bytes() {
+fn a_follower_of_an_idle_group_uses_at_most_1024_bytes() {
     for node in [1, 2] {
         let bytes = kept(node, |_| {});
-        assert!(bytes <= 1_000, "node {node}: {bytes}");
+        assert!(bytes <= 1_024, "node {node}: {bytes}");
     }
 }
 

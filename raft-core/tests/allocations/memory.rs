@@ -86,7 +86,7 @@ impl Group {
                 member: member(id),
             };
             let restored = Restored::new(identity, Configuration::of_voters((1..=3).map(member)));
-            Replica::new(Time(1), options(), restored, Sum::default()).unwrap()
+            Replica::new(Time(1), options(), restored, Sum::default(), 0).unwrap()
         };
         let mut group = Self {
             replicas: (1..=3).map(replica).collect(),

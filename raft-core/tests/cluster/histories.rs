@@ -169,7 +169,7 @@ fn recorded(calls: u64) -> RecordedNode {
         member: Member { node, store },
     };
     let restored = Restored::new(identity, Configuration::of_voters([identity.member]));
-    let node = Node::new(Time(0), Options::default(), restored).expect("a new store is valid");
+    let node = Node::new(Time(0), Options::default(), restored, 0).expect("a new store is valid");
     let mut recorded = RecordedNode::new(node);
     recorded.record(64 << 10);
     for call in 1..=calls {

@@ -161,11 +161,10 @@ fn answer(cluster: &mut Cluster<Journal>, request: RequestId) -> Result<Vec<u64>
 /// Returns a cluster whose nodes keep hardly any entries in memory that are not on their disks.
 fn with_little_memory(seed: u64) -> Cluster<Journal> {
     let options = Options {
-        seed,
         undurable_bytes_max: 2_000,
         ..Options::default()
     };
-    Cluster::with_options(3, Network::default(), options)
+    Cluster::with_options(3, seed, Network::default(), options)
 }
 
 #[test]

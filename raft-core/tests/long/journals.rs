@@ -36,9 +36,8 @@ impl StateMachine for Journal {
 pub(crate) const SECOND: Span = Span(1_000_000_000);
 
 /// Options for frequent snapshots and a short log.
-pub(crate) fn small(seed: u64) -> Options {
+pub(crate) fn small() -> Options {
     Options {
-        seed,
         snapshot_log_bytes: 2_000,
         compact_keep_bytes: 300,
         compact_wait_bytes_max: 600,

@@ -105,9 +105,9 @@ fn a_new_voter_is_added_despite_a_slow_snapshot_transfer() {
             snapshot_chunk_bytes: 1_024,
             // The snapshot takes 200 seconds.
             snapshot_bytes_per_timeout: 50,
-            ..small(1)
+            ..small()
         };
-        let mut cluster = Journals::with_spares(3, 1, Network::default(), options);
+        let mut cluster = Journals::with_spares(3, 1, 1, Network::default(), options);
         let leader = cluster.elect();
         fill(&mut cluster, leader, 4_000);
         let taken = cluster.snapshot(leader);
@@ -131,7 +131,7 @@ fn a_new_voter_is_added_despite_a_slow_snapshot_transfer() {
 /// An idle leader replicates to the new voter immediately (rabbitmq/ra #584).
 #[test]
 fn a_new_voter_is_added_at_once_in_an_idle_cluster() {
-    let mut cluster = Journals::with_spares(3, 1, Network::default(), Options::default());
+    let mut cluster = Journals::with_spares(3, 1, 0, Network::default(), Options::default());
     write(&mut cluster, 0..50);
     let leader = cluster.elect();
     let taken = cluster.snapshot(leader);
@@ -146,7 +146,7 @@ fn a_new_voter_is_added_at_once_in_an_idle_cluster() {
 #[test]
 fn a_learner_can_be_removed_during_a_snapshot_and_added_again() {
     for seed in 0..10 {
-        let mut cluster = Journals::with_spares(3, 1, Network::default(), small(seed));
+        let mut cluster = Journals::with_spares(3, 1, seed, Network::default(), small());
         write(&mut cluster, 0..200);
         let leader = cluster.elect();
         let node = NodeId(4);
@@ -171,7 +171,7 @@ fn a_learner_can_be_removed_during_a_snapshot_and_added_again() {
 #[test]
 fn replication_resumes_after_a_followers_disk_was_full() {
     for seed in 0..3 {
-        let mut cluster = Journals::with_options(3, Network::default(), small(seed));
+        let mut cluster = Journals::with_options(3, seed, Network::default(), small());
         let leader = cluster.elect();
         write(&mut cluster, 0..20);
         let follower = others(&cluster, leader)[0];
@@ -188,7 +188,7 @@ fn replication_resumes_after_a_followers_disk_was_full() {
 /// A dead follower does not block compaction (typesense #2821).
 #[test]
 fn a_dead_follower_does_not_block_snapshots_or_compaction() {
-    let mut cluster = Journals::with_options(3, Network::default(), small(3));
+    let mut cluster = Journals::with_options(3, 3, Network::default(), small());
     let leader = cluster.elect();
     let dead = others(&cluster, leader)[0];
     cluster.kill(dead);
@@ -203,9 +203,9 @@ fn a_follower_catches_up_by_snapshot_during_steady_writes() {
     let options = Options {
         snapshot_chunk_bytes: 512,
         snapshot_bytes_per_timeout: 5_000,
-        ..small(1)
+        ..small()
     };
-    let mut cluster = Journals::with_options(3, Network::default(), options);
+    let mut cluster = Journals::with_options(3, 1, Network::default(), options);
     let leader = cluster.elect();
     let away = others(&cluster, leader)[0];
     cluster.kill(away);

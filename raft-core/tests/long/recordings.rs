@@ -112,7 +112,7 @@ fn alone(options: Options) -> RecordedNode {
         member,
     };
     let restored = Restored::new(identity, Configuration::of_voters([member]));
-    let node = Node::new(Time(0), options, restored).expect("a new store is valid");
+    let node = Node::new(Time(0), options, restored, 0).expect("a new store is valid");
     RecordedNode::new(node)
 }
 

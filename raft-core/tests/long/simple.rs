@@ -54,7 +54,7 @@ impl<const COMPARES: bool> SimpleMachine for Backlog<COMPARES> {
 }
 
 fn cluster<const COMPARES: bool>() -> (Cluster<Simple<Backlog<COMPARES>>>, NodeId) {
-    let mut cluster = Cluster::with_options(3, Network::default(), Options::default());
+    let mut cluster = Cluster::with_options(3, 0, Network::default(), Options::default());
     let leader = cluster.elect();
     (cluster, leader)
 }

@@ -28,7 +28,7 @@ fn check(cluster: &mut Cluster<Journal>) {
 
 #[test]
 fn a_follower_isolated_for_long_catches_up_by_snapshot() {
-    let mut cluster = Cluster::<Journal>::with_options(3, Network::default(), small(1));
+    let mut cluster = Cluster::<Journal>::with_options(3, 1, Network::default(), small());
     let leader = cluster.elect();
     let isolated = others(&cluster, leader)[0];
     let rest = others(&cluster, isolated);
@@ -47,7 +47,7 @@ fn a_follower_isolated_for_long_catches_up_by_snapshot() {
 
 #[test]
 fn a_node_that_was_down_for_long_catches_up_by_snapshot() {
-    let mut cluster = Cluster::<Journal>::with_options(3, Network::default(), small(2));
+    let mut cluster = Cluster::<Journal>::with_options(3, 2, Network::default(), small());
     let leader = cluster.elect();
     let away = others(&cluster, leader)[0];
     cluster.lose_power(away);
@@ -63,7 +63,8 @@ fn a_node_that_was_down_for_long_catches_up_by_snapshot() {
 
 #[test]
 fn an_operator_can_request_a_snapshot() {
-    let mut cluster = Cluster::<Journal>::with_options(3, Network::default(), Options::default());
+    let mut cluster =
+        Cluster::<Journal>::with_options(3, 0, Network::default(), Options::default());
     write(&mut cluster, 0..10);
     let leader = cluster.elect();
     let request = cluster.snapshot(leader);
@@ -75,7 +76,7 @@ fn an_operator_can_request_a_snapshot() {
 
 /// Runs random faults with small, frequent snapshots.
 fn survive(seed: u64, nodes: u64) {
-    let mut cluster = Cluster::<Journal>::with_options(nodes, Network::bad(), small(seed));
+    let mut cluster = Cluster::<Journal>::with_options(nodes, seed, Network::bad(), small());
     let all = cluster.nodes();
     let pick = |cluster: &mut Cluster<Journal>| all[cluster.draw(nodes) as usize];
     for step in 0..500 {

@@ -58,11 +58,8 @@ struct Subject(Cluster<Sum>);
 
 impl Subject {
     fn new() -> Self {
-        let options = Options {
-            seed: 5,
-            ..Options::default()
-        };
-        let mut subject = Self(Cluster::with_spares(3, 1, Network::default(), options));
+        let options = Options::default();
+        let mut subject = Self(Cluster::with_spares(3, 1, 5, Network::default(), options));
         for node in 1..=4 {
             subject.install(node, 1);
         }

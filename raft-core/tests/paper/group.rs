@@ -62,7 +62,7 @@ impl Group {
     /// Starts a node whose log begins with this configuration.
     pub(crate) fn add(&mut self, node: u64, configuration: Configuration) {
         let restored = Restored::new(identity(node), configuration);
-        let made = Node::new(self.now, self.options, restored).unwrap();
+        let made = Node::new(self.now, self.options, restored, 0).unwrap();
         self.nodes.insert(node, made);
     }
 

@@ -291,12 +291,8 @@ fn a_progress_reply_extends_the_deadline_of_a_control_request() {
 }
 
 /// Returns a follower with a seed, and the session in which it has forwarded request 1.
-fn seeded_follower(seed: u64) -> (Subject, Session) {
-    let options = Options {
-        seed,
-        ..Options::default()
-    };
-    let mut subject = Subject::with(3, options);
+fn seeded_follower(seed: u128) -> (Subject, Session) {
+    let mut subject = Subject::with_seed(3, seed);
     let first = subject.envelope(2, 1, session(1), append(id(0, 0), 0, vec![]));
     subject.settle(Input::Receive(first));
     let request = RequestId(1);

@@ -136,7 +136,7 @@ fn a_node_of_priority_zero_leads_only_while_no_other_can() {
         group.add(node, voters.clone());
     }
     let restored = Restored::new(identity(3), voters);
-    let node = Node::new(group.now, passive, restored).unwrap();
+    let node = Node::new(group.now, passive, restored, 0).unwrap();
     group.nodes.insert(3, node);
     group.lead(1);
     group.cut.insert(2);

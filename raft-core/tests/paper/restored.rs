@@ -23,7 +23,7 @@ fn wrong(change: impl FnOnce(&mut Restored)) -> Option<RestoreError> {
         ..empty(3)
     };
     change(&mut restored);
-    Node::new(Time(0), Options::default(), restored).err()
+    Node::new(Time(0), Options::default(), restored, 0).err()
 }
 
 fn gap(expected: u64, found: u64) -> Option<RestoreError> {

@@ -44,7 +44,7 @@ fn restart(group: &mut Group, boot: u64, entries: u64) {
         tail: Vec::from_iter((1..=entries).map(|index| command(1, index))),
         ..empty(3)
     };
-    let node = Node::new(group.now, Options::default(), restored).unwrap();
+    let node = Node::new(group.now, Options::default(), restored, 0).unwrap();
     group.nodes.insert(3, node);
 }
 

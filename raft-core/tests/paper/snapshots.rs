@@ -234,7 +234,7 @@ fn a_log_without_its_snapshot_is_refused() {
             snapshot,
             ..empty(3)
         };
-        Node::new(Time(0), Options::default(), restored).err()
+        Node::new(Time(0), Options::default(), restored, 0).err()
     };
     assert_eq!(make(id(2, 5), Some(snapshot(2, 5))), None);
     assert_eq!(make(id(2, 5), Some(snapshot(2, 6))), None);

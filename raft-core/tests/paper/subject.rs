@@ -144,6 +144,13 @@ impl Subject {
         Self::with_options(voters, HardState::default(), vec![], options)
     }
 
+    /// Returns node 1 with an empty disk and this seed.
+    pub(crate) fn with_seed(voters: u64, seed: u128) -> Self {
+        let now = Self::START;
+        let node = Node::new(now, Options::default(), empty(voters), seed).unwrap();
+        Self { node, now, voters }
+    }
+
     /// Returns node 1 with a log that is only on disk.
     pub(crate) fn with_log_on_disk(voters: u64, hard_state: HardState, entries: &[Entry]) -> Self {
         let mut terms = TermRuns::new(EntryId::ZERO);
@@ -223,7 +230,7 @@ impl Subject {
 
     fn of(voters: u64, restored: Restored, options: Options, now: Time) -> Self {
         Self {
-            node: Node::new(now, options, restored).unwrap(),
+            node: Node::new(now, options, restored, 0).unwrap(),
             now,
             voters,
         }

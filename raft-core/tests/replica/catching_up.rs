@@ -246,11 +246,9 @@ impl Group {
         let at = self.at();
         let disk = &mut self.sites[site].disk;
         disk.boot = disk.boot.next();
-        let options = Options {
-            seed: site as u64,
-            ..self.options
-        };
-        let replica = Replica::new(at, options, disk.restored(), Journal::default()).unwrap();
+        let seed = site as u128;
+        let replica =
+            Replica::new(at, self.options, disk.restored(), Journal::default(), seed).unwrap();
         self.sites[site].life = Some(Life {
             replica,
             log: VecDeque::new(),

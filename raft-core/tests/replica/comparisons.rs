@@ -251,8 +251,14 @@ fn a_new_member_ignores_hashes_that_arrive_before_it_hears_its_leader() {
         ..subject.replica.status().identity
     };
     let blank = Restored::new(identity, Configuration::default());
-    subject.replica =
-        Replica::new(subject.now, Options::default(), blank, Journal::default()).unwrap();
+    subject.replica = Replica::new(
+        subject.now,
+        Options::default(),
+        blank,
+        Journal::default(),
+        0,
+    )
+    .unwrap();
     subject.replica.compare_states(Span(1_000_000_000));
     subject.tell(Input::Tick);
     let body = Body::StateHash {

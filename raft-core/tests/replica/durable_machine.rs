@@ -124,7 +124,7 @@ fn machine(sum: u64, applied: EntryId) -> Sum {
 }
 
 fn start(machine: Sum) -> Result<Replica<Sum>, RestoreError> {
-    Replica::new(Time(0), Options::default(), restored(), machine)
+    Replica::new(Time(0), Options::default(), restored(), machine, 0)
 }
 
 /// Makes the node leader and applies its log; returns the replies.
@@ -214,7 +214,7 @@ fn a_snapshot_is_restored_only_if_the_machine_is_behind_it() {
             ..restored_with(id(1, 2), whole.tail[2..].to_vec())
         };
         let machine = machine((1..=applied).sum(), id(1, applied));
-        let mut replica = Replica::new(Time(0), Options::default(), store, machine).unwrap();
+        let mut replica = Replica::new(Time(0), Options::default(), store, machine, 0).unwrap();
         let mut outputs = Vec::new();
         replica.drain(&mut outputs);
         let restores = |output: &Output<Sum>| matches!(output, Output::RestoreSnapshot { .. });
@@ -230,7 +230,7 @@ fn a_snapshot_is_restored_only_if_the_machine_is_behind_it() {
 fn a_resent_command_is_not_executed_twice_after_a_restart() {
     let mut log = Vec::new();
     let store = restored_with(EntryId::ZERO, Vec::new());
-    let mut replica = Replica::new(Time(0), Options::default(), store, Sum::default()).unwrap();
+    let mut replica = Replica::new(Time(0), Options::default(), store, Sum::default(), 0).unwrap();
     run_with(&mut replica, vec![Input::Campaign], &mut log);
     replica.register(Time(0), RequestId(1));
     run_with(&mut replica, vec![Input::Tick], &mut log);
@@ -248,7 +248,7 @@ fn a_resent_command_is_not_executed_twice_after_a_restart() {
     let (sum, durable) = (*sum, durable.clone());
     let store = restored_with(EntryId::ZERO, log);
     let machine = Sum { sum, durable };
-    let mut replica = Replica::new(Time(0), Options::default(), store, machine).unwrap();
+    let mut replica = Replica::new(Time(0), Options::default(), store, machine, 0).unwrap();
     run(&mut replica, vec![Input::Campaign]);
     assert!(replica.sessions().contains(session));
     replica.propose_in(Time(0), RequestId(2), serial, &Serde(5));
@@ -268,7 +268,7 @@ fn a_machine_with_changed_sessions_is_refused() {
 fn agreed_cluster() -> (Vec<Entry>, Sum) {
     let mut log = Vec::new();
     let store = restored_with(EntryId::ZERO, Vec::new());
-    let mut replica = Replica::new(Time(0), Options::default(), store, Sum::default()).unwrap();
+    let mut replica = Replica::new(Time(0), Options::default(), store, Sum::default(), 0).unwrap();
     run_with(&mut replica, vec![Input::Campaign], &mut log);
     replica.propose(Time(0), RequestId(1), &Serde(1));
     run_with(&mut replica, vec![Input::Tick], &mut log);
@@ -303,7 +303,7 @@ fn after_an_agreement_a_machine_of_another_cluster_or_group_is_refused() {
         let mut store = restored_with(EntryId::ZERO, log);
         store.identity.cluster = ClusterId(cluster);
         store.identity.group = GroupId(group);
-        let error = Replica::new(Time(0), Options::default(), store, machine).err();
+        let error = Replica::new(Time(0), Options::default(), store, machine, 0).err();
         let is_refused = matches!(error, Some(RestoreError::StateMachine { .. }));
         assert_eq!((error.is_none(), is_refused), (fits, !fits), "{error:?}");
     }
@@ -314,7 +314,7 @@ fn after_an_agreement_a_machine_of_another_cluster_or_group_is_refused() {
 fn the_sessions_in_a_log_do_not_depend_on_the_present_cluster() {
     let mut store = restored_with(EntryId::ZERO, agreed_cluster().0);
     store.identity.cluster = ClusterId(2);
-    let mut replica = Replica::new(Time(0), Options::default(), store, Sum::default()).unwrap();
+    let mut replica = Replica::new(Time(0), Options::default(), store, Sum::default(), 0).unwrap();
     run(&mut replica, vec![Input::Campaign]);
     assert_eq!(replica.machine().sum, 3);
 }
@@ -387,7 +387,7 @@ fn no_snapshot_is_taken_before_replay_reaches_the_machines_state() {
         tail: Vec::new(),
         ..whole.clone()
     };
-    let mut replica = Replica::new(Time(0), options, on_disk, machine(10, id(1, 4))).unwrap();
+    let mut replica = Replica::new(Time(0), options, on_disk, machine(10, id(1, 4)), 0).unwrap();
     let mut taken = Vec::new();
     // Return a single entry first, then the rest.
     for entries in [&whole.tail[..1], &whole.tail[1..]] {
@@ -407,7 +407,7 @@ fn after_an_agreement_a_store_that_names_no_cluster_is_refused() {
     let mut foreign = machine(1_000, log.last().unwrap().id);
     foreign.durable.sessions = kept();
     let store = restored_with(EntryId::ZERO, log);
-    let mut replica = Replica::new(Time(0), Options::default(), store, foreign).unwrap();
+    let mut replica = Replica::new(Time(0), Options::default(), store, foreign, 0).unwrap();
     run(&mut replica, vec![Input::Campaign]);
     replica.query(Time(0), RequestId(1), ());
     assert_eq!(run(&mut replica, vec![Input::Tick]), [0; 0]);
@@ -442,7 +442,7 @@ fn a_store_of_the_former_cluster_is_accepted_only_if_it_ends_before_solo() {
         ]
         .concat();
         let machine = agreed_machine(3, &origin);
-        let error = Replica::new(Time(0), Options::default(), log, machine).err();
+        let error = Replica::new(Time(0), Options::default(), log, machine, 0).err();
         let mismatch = RestoreError::StateMachine {
             found: id(1, 2),
             base: EntryId::ZERO,
@@ -456,7 +456,7 @@ fn a_store_of_the_former_cluster_is_accepted_only_if_it_ends_before_solo() {
 fn term_of_first_session(cluster: u128) -> u64 {
     let mut store = restored_with(EntryId::ZERO, Vec::new());
     store.identity.cluster = ClusterId(cluster);
-    let mut replica = Replica::new(Time(0), Options::default(), store, Sum::default()).unwrap();
+    let mut replica = Replica::new(Time(0), Options::default(), store, Sum::default(), 0).unwrap();
     run(&mut replica, vec![Input::Campaign]);
     replica.agree_version(Time(0), RequestId(1), 0);
     run(&mut replica, vec![Input::Tick]);
@@ -493,7 +493,7 @@ fn clusters_with_consecutive_ids_have_unrelated_session_ids() {
 fn a_store_that_has_applied_solo_belongs_to_the_new_cluster() {
     let (mut log, machine) = agreed_cluster();
     let store = restored_with(EntryId::ZERO, log.clone());
-    let mut replica = Replica::new(Time(0), Options::default(), store, machine).unwrap();
+    let mut replica = Replica::new(Time(0), Options::default(), store, machine, 0).unwrap();
     let solo = Input::Solo {
         request: RequestId(1),
         expect: ClusterId(1),
@@ -523,7 +523,7 @@ fn a_store_that_has_applied_solo_belongs_to_the_new_cluster() {
             sum: *sum,
             durable: durable.clone(),
         };
-        let error = Replica::new(Time(0), Options::default(), store, machine).err();
+        let error = Replica::new(Time(0), Options::default(), store, machine, 0).err();
         assert_eq!(error.is_none(), fits, "cluster {cluster}: {error:?}");
     }
 }

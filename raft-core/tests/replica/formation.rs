@@ -39,7 +39,7 @@ impl Listed {
         let now = Time(0);
         let options = Options::default();
         let restored = Restored::new(identity, configuration);
-        let replica = Replica::new(now, options, restored, Journal::default()).unwrap();
+        let replica = Replica::new(now, options, restored, Journal::default(), 0).unwrap();
         let addresses = nodes.iter().map(|id| (NodeId(*id), format!("db{id}")));
         let list = PeerList::new(addresses).form_cluster();
         let versions = replica.known_versions();

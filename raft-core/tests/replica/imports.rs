@@ -114,7 +114,7 @@ fn a_replica_starts_from_an_imported_state_above_the_old_index_and_term() {
 
     let mut state = StoreState::decode(&state.encode()).unwrap();
     let restored = state.start([], 0).unwrap();
-    let mut replica = Replica::new(NOW, Options::default(), restored, Simple(Sum(0))).unwrap();
+    let mut replica = Replica::new(NOW, Options::default(), restored, Simple(Sum(0)), 0).unwrap();
     settle(&mut replica, &mut table);
     let input = Input::Campaign;
     replica.handle(Event { at: NOW, input });

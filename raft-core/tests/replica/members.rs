@@ -94,7 +94,7 @@ fn check_start(snapshot: Option<u64>, stored: Option<u64>, expected: &[&str]) {
         stored: stored.map(|index| id(1, index)),
         ..Calls::default()
     };
-    let mut replica = Replica::new(Time(0), Options::default(), log, machine).unwrap();
+    let mut replica = Replica::new(Time(0), Options::default(), log, machine, 0).unwrap();
     let mut outputs = Vec::new();
     replica.drain(&mut outputs);
     for output in outputs {

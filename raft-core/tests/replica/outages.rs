@@ -21,7 +21,7 @@ fn voter() -> Node {
         member: member(1),
     };
     let restored = Restored::new(identity, Configuration::of_voters([1, 2, 3].map(member)));
-    Node::new(Time(0), Options::default(), restored).unwrap()
+    Node::new(Time(0), Options::default(), restored, 0).unwrap()
 }
 
 fn at(millis: u64) -> Time {

@@ -27,7 +27,7 @@ fn recorded(options: Options, configuration: Configuration) -> RecordedNode {
         member: member(1),
     };
     let restored = Restored::new(identity, configuration);
-    let mut node = RecordedNode::new(Node::new(Time(0), options, restored).unwrap());
+    let mut node = RecordedNode::new(Node::new(Time(0), options, restored, 0).unwrap());
     node.drain(&mut Vec::new());
     node.record(MEMORY_BYTES);
     node.record_commands();

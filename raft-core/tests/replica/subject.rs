@@ -87,7 +87,7 @@ impl<S: StateMachine> Subject<S> {
         let restored = Restored::new(identity, configuration);
         let now = Time(1_000_000_000);
         Self {
-            replica: Replica::new(now, options, restored, machine).unwrap(),
+            replica: Replica::new(now, options, restored, machine, 0).unwrap(),
             now,
             stalls: false,
             written: None,

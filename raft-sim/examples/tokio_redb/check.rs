@@ -74,14 +74,14 @@ pub(crate) struct Tested {
 
 impl Tested {
     /// Starts the driver. The first start of a run also sets up the store.
-    fn open(&self, at: Time, new: &Restored) -> store::Result<Driver> {
+    fn open(&self, at: Time, new: &Restored, seed: u128) -> store::Result<Driver> {
         let is_first = self.file.lock().bytes.is_empty();
         let mut database = Database::builder().create_with_backend(self.file.clone())?;
         if is_first {
             let state = StoreState::new(new.identity, new.configuration.clone());
             database = Store::create(database, state)?;
         }
-        Driver::start(at, self.options, database)
+        Driver::start(at, self.options, database, seed)
     }
 
     fn driver(&self) -> &Driver {
@@ -102,8 +102,8 @@ impl Runtime for Tested {
         self.options = options;
     }
 
-    fn start(&mut self, at: Time, new: &Restored) -> Result<(), String> {
-        let driver = self.open(at, new);
+    fn start(&mut self, at: Time, new: &Restored, seed: u128) -> Result<(), String> {
+        let driver = self.open(at, new, seed);
         self.driver = Some(driver.map_err(|error| error.to_string())?);
         Ok(())
     }

@@ -54,10 +54,15 @@ pub(crate) struct Driver {
 }
 
 impl Driver {
-    pub(crate) fn start(at: Time, options: Options, database: Database) -> Result<Self> {
+    pub(crate) fn start(
+        at: Time,
+        options: Options,
+        database: Database,
+        seed: u128,
+    ) -> Result<Self> {
         let (store, restored) = Store::open(database, options.tail_bytes_max)?;
         Ok(Self {
-            replica: Replica::new(at, options, restored, List::default())?,
+            replica: Replica::new(at, options, restored, List::default(), seed)?,
             store,
             snapshots: TableSnapshots::default(),
             outputs: VecDeque::new(),

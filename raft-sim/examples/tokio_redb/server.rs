@@ -39,14 +39,13 @@ pub(crate) async fn serve(
     let begun = Instant::now();
     let now = || Time(0) + Span::from(begun.elapsed());
     let options = Options {
-        // Each start needs another seed. The keys of a `RandomState` are random.
-        seed: RandomState::new().hash_one(()),
         // Small limits, so that this short run compacts its log.
         snapshot_log_bytes: 1_000,
         compact_keep_bytes: 0,
         ..Options::default()
     };
-    let mut driver = block_in_place(|| Driver::start(now(), options, database))?;
+    let seed = RandomState::new().hash_one(()).into(); // a new random number at each start
+    let mut driver = block_in_place(|| Driver::start(now(), options, database, seed))?;
     let (mut clients, mut requests) = (BTreeMap::<_, oneshot::Sender<usize>>::new(), 0);
     loop {
         // The database blocks, so other tasks move to another thread meanwhile.

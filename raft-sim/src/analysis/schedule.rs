@@ -102,14 +102,12 @@ impl Schedule {
             time: Span(0),
             profile: Profile::Quiet,
         };
-        let mut schedule = Self {
+        Self {
             plan: Plan::draw(0, &scope),
             plant: None,
             requests: BTreeMap::new(),
             lines: Vec::new(),
-        };
-        schedule.plan.options.seed = 0;
-        schedule
+        }
     }
 
     /// Parses a schedule.
@@ -177,6 +175,7 @@ impl Schedule {
                 self.plan.wal_options.tail_bytes_max =
                     number(bytes, "log_tail_bytes_max and a number")?;
             }
+            ["option", "seed", seed] => self.plan.seed = number(seed, "seed and a number")?,
             ["option", name, value] => set_option(&mut self.plan.options, name, value)?,
             _ => self.take_step(line, words)?,
         }
@@ -257,6 +256,9 @@ impl fmt::Display for Schedule {
             if value.is_u64() && default.get(&name) != Some(&value) {
                 writeln!(f, "option {name} {value}")?;
             }
+        }
+        if self.plan.seed != 0 {
+            writeln!(f, "option seed {}", self.plan.seed)?;
         }
         let WalOptions {
             segment_bytes,

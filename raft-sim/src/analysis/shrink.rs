@@ -323,10 +323,7 @@ impl<S: Machine> ScheduleShrinker<'_, S> {
         };
         lines = without_times(lines, |lines| fails(&shrunk.plan, lines));
         let mut plan = shrunk.plan.clone();
-        plan.options = Options {
-            seed: plan.seed,
-            ..Options::default()
-        };
+        plan.options = Options::default();
         if fails(&plan, &lines) == Some(true) {
             shrunk.plan.options = plan.options;
         }

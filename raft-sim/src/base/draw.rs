@@ -85,3 +85,11 @@ impl Draw {
         of[usize::try_from(place).unwrap_or(0)]
     }
 }
+
+/// Draws the seed with which a node starts. Each `start` gives another one.
+///
+/// The low half, which varies the election timeouts, is `timing`. So a schedule can state it, and keeps its timeouts when
+/// shrinking removes other starts.
+pub(crate) fn seed_of_start(timing: u64, start: u64) -> u128 {
+    u128::from(Draw::new(timing, start).number()) << 64 | u128::from(timing)
+}

@@ -62,11 +62,12 @@ use crate::base::panics;
 /// The nodes use the election timeout of [`Options::default`], or a shorter one.
 pub trait Runtime {
     /// Starts the node with the contents of its storage. If the storage is empty, the node starts with `new`.
+    /// `seed` is for the node. It stands for the randomness of the operating system, and differs at every start.
     ///
     /// # Errors
     ///
     /// A description of the reason why the node cannot start. It fails the test.
-    fn start(&mut self, at: Time, new: &Restored) -> Result<(), String>;
+    fn start(&mut self, at: Time, new: &Restored, seed: u128) -> Result<(), String>;
 
     /// Returns the status of the node, also after it has halted.
     fn status(&self) -> Status<'_>;

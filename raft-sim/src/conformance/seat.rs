@@ -13,6 +13,7 @@ use raft_core::{
 use super::durable::{Crash, Durable};
 use super::history::{History, brief};
 use super::{Capability, Out, Runtime, advice};
+use crate::base::draw::seed_of_start;
 
 /// The cluster that the nodes form.
 pub(super) const CLUSTER: ClusterId = ClusterId(1);
@@ -123,7 +124,9 @@ impl<R: Runtime> Seat<R> {
     /// Starts the node, and compares its state with what it must have stored.
     pub(super) fn start(&mut self, at: Time, history: &mut History) -> Result<(), String> {
         self.ask("start");
-        let started = self.runtime.start(at, &self.new);
+        // No two starts of a node have the same time.
+        let seed = seed_of_start(0, at.0);
+        let started = self.runtime.start(at, &self.new, seed);
         started.map_err(|error| advice::failed_start(&error, self.crash.is_some()))?;
         self.down_until = None;
         self.compared = None;

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use raft_core::{
-    Configuration, EntryId, HardState, Index, Member, NodeId, PersistId, Restored, Term, Time,
+    Configuration, EntryId, HardState, Index, Member, NodeId, PersistId, Restored, Session, Term,
+    Time,
 };
 
 use super::chain::{Chain, Link};
@@ -48,6 +49,9 @@ pub(super) struct Ghost {
     pub(super) lane: VecDeque<Pending>,
     /// Votes in the latest terms.
     pub(super) votes: BTreeMap<Term, NodeId>,
+    /// The session of the first proposal that the node forwarded in each boot, and whether this boot is among them.
+    pub(super) first_forwards: Vec<Session>,
+    pub(super) has_forwarded: bool,
     /// Term and indexes that the node reported in this boot.
     pub(super) term: Term,
     pub(super) commit: Index,

@@ -149,6 +149,9 @@ rules! {
     M1 StoreMatchesLog
     /// The old and the new program behave alike, until the members agree on the new version.
     M2 ProgramsAgree
+    /// No two starts of a node forward proposals in the same session, even if its disk was rolled back. Otherwise the
+    /// leader's reply to one proposal would acknowledge another.
+    R1 StartsStayApart
 }
 
 impl Invariant {

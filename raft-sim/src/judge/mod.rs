@@ -164,7 +164,11 @@ impl<S: Machine> Judge<S> {
 
     /// Records a violation. Only the first one is kept, because it may cause the later ones.
     pub(crate) fn report(&mut self, node: Option<NodeId>, invariant: Invariant, text: String) {
-        let excused = self.lenient && invariant != Invariant::NothingPanics;
+        let holds_on_any_disk = matches!(
+            invariant,
+            Invariant::NothingPanics | Invariant::StartsStayApart
+        );
+        let excused = self.lenient && !holds_on_any_disk;
         let slot = if excused {
             &mut self.excused
         } else {
@@ -294,6 +298,7 @@ impl<S: Machine> Judge<S> {
         if self.is_stranger(node) {
             return;
         }
+        self.ghost_mut(node).has_forwarded = false;
         if let Err(text) = self.ghost_mut(node).recovered(restored) {
             self.report(Some(node), Invariant::RecoversWhatWasSynced, text);
             // Nodes whose disks lose data on purpose are excused, and go on.

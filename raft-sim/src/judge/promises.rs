@@ -2,7 +2,7 @@
 //!
 //! Invariant: a promise is compared with the node's durable state, not with the state in its memory.
 
-use raft_core::{AppendOutcome, Body, Envelope, Index, NodeId, Span, Status, Term};
+use raft_core::{AppendOutcome, Body, Envelope, Index, NodeId, Session, Span, Status, Term};
 
 use super::invariant::Invariant;
 use super::{Judge, TERMS_KEPT, keep_latest};
@@ -37,12 +37,12 @@ impl<S: Machine> Judge<S> {
                 self.acknowledge(node, envelope.term, session.term, *matched);
                 self.promise(node, *promised);
             }
+            Body::ForwardProposals { .. } => self.forward(node, session),
             Body::RequestPreVote { .. }
             | Body::PreVoteReply { .. }
             | Body::VoteReply { granted: false }
             | Body::AppendReply(AppendOutcome::Conflict { .. })
             | Body::StaleTerm
-            | Body::ForwardProposals { .. }
             | Body::ForwardProposalsReply { .. }
             | Body::ForwardRead { .. }
             | Body::ForwardReadReply { .. }
@@ -64,6 +64,22 @@ impl<S: Machine> Judge<S> {
             | Body::StateWrong { .. }
             | Body::ClientAddress { .. }
             | Body::Fitness { .. } => {}
+        }
+    }
+
+    /// Checks the session of forwarded proposals. A boot counts its sessions up, so its first one stands for all.
+    fn forward(&mut self, node: NodeId, session: Session) {
+        let ghost = self.ghost_mut(node);
+        if ghost.has_forwarded {
+            return;
+        }
+        ghost.has_forwarded = true;
+        let is_reused = ghost.first_forwards.contains(&session);
+        ghost.first_forwards.push(session);
+        if is_reused {
+            let text =
+                format!("it forwards a proposal in a session of an earlier start: {session:?}");
+            self.report(Some(node), Invariant::StartsStayApart, text);
         }
     }
 

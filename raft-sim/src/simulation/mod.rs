@@ -145,7 +145,7 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     /// Gives all nodes the options of your program. By default each seed draws its own, with small limits.
     ///
     /// The longest faults then outlast your election and request timeouts, if [`Simulation::time`] allows that. The seed
-    /// of each run replaces that of the options, and may draw priorities. About half of the seeds lower
+    /// of each run may draw priorities. About half of the seeds lower
     /// `snapshot_log_bytes`, `compact_keep_bytes` and `compact_wait_bytes_max`, so that short runs have snapshots.
     /// `request_timeout`, `disk_stall_timeout` and `catch_up_timeout` are at most 1,000 election timeouts.
     ///

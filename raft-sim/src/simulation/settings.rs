@@ -118,6 +118,7 @@ impl Settings {
         Setup {
             old_version,
             damages_logs: matches!(plan.profile, Profile::Detected | Profile::Outside),
+            seed: plan.seed,
             cluster: CLUSTER,
             hosting: groups.map(|groups| plan.hosting(groups, self.shares_log)),
             nodes: plan.nodes,

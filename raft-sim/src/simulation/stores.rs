@@ -144,7 +144,7 @@ impl<S: Machine + 'static> Run<S> {
         !lies && !has_lost_store && self.cluster.world.judge.excused.is_none()
     }
 
-    /// Excuses later violations of this cluster, except panics.
+    /// Excuses later violations of this cluster, except panics and reused sessions.
     pub(super) fn excuse(&mut self) {
         self.cluster.world.judge.lenient = true;
     }

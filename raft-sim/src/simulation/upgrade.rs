@@ -26,7 +26,7 @@ const STEP_WAIT: Span = Span::from_millis(5_000);
 impl Plan {
     /// Whether the programs of the nodes change during the run: in every eleventh one.
     pub(crate) fn has_upgrades(&self) -> bool {
-        let drawn = self.profile.is_swarm() && self.options.seed % 11 == 7;
+        let drawn = self.profile.is_swarm() && self.seed % 11 == 7;
         uses(self.methods(), Methods::VERSIONS).unwrap_or(drawn)
     }
 

@@ -50,7 +50,7 @@ impl MachineStore {
         if let Ok(machine) = Watched::stored(machine, disk.clone())
             && machine.durable() != Some(Durable::default())
         {
-            let started = Replica::new(Time(0), Options::default(), log.clone(), machine);
+            let started = Replica::new(Time(0), Options::default(), log.clone(), machine, 0);
             assert!(
                 matches!(started, Err(RestoreError::StateMachine { .. })),
                 "a replica refuses a state machine whose entries are not in its log"

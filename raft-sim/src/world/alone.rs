@@ -145,7 +145,8 @@ impl<S: Machine> World<S> {
         self.recovered(node, &restored);
         let identity = restored.identity;
         let votes = |alone: &Node| alone.status().configuration.is_voter(identity.member);
-        let alone = Node::new(self.now, self.setup.options, restored);
+        let seed = self.setup.seed.into();
+        let alone = Node::new(self.now, self.setup.options, restored, seed);
         let Some(mut alone) = alone.ok().filter(votes) else {
             return;
         };

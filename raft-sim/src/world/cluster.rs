@@ -130,21 +130,17 @@ impl<S: Machine + Default + 'static> Cluster<S> {
     /// If a log cannot be created in memory, which is a bug.
     #[must_use]
     pub fn new(nodes: u64, seed: u64, network: Network) -> Self {
-        let options = Options {
-            seed,
-            ..Options::default()
-        };
-        Self::with_options(nodes, network, options)
+        Self::with_options(nodes, seed, network, Options::default())
     }
 
-    /// Creates a cluster with the given options. Their seed determines the run.
+    /// Creates a cluster with the given options.
     ///
     /// # Panics
     ///
     /// If the options are invalid.
     #[must_use]
-    pub fn with_options(nodes: u64, network: Network, options: Options) -> Self {
-        Self::with_spares(nodes, 0, network, options)
+    pub fn with_options(nodes: u64, seed: u64, network: Network, options: Options) -> Self {
+        Self::with_spares(nodes, 0, seed, network, options)
     }
 
     /// Creates a cluster with additional servers that are not members yet. Their numbers follow those of the voters.
@@ -154,8 +150,15 @@ impl<S: Machine + Default + 'static> Cluster<S> {
     ///
     /// If the options are invalid.
     #[must_use]
-    pub fn with_spares(nodes: u64, spares: u64, network: Network, options: Options) -> Self {
-        let setup = Setup::plain(nodes, spares, options);
+    pub fn with_spares(
+        nodes: u64,
+        spares: u64,
+        seed: u64,
+        network: Network,
+        options: Options,
+    ) -> Self {
+        let mut setup = Setup::plain(nodes, spares, options);
+        setup.seed = seed;
         let mut cluster = Self::stopped(setup, network);
         for node in cluster.nodes() {
             cluster.start(node).expect("a new log opens");
@@ -186,7 +189,7 @@ impl<S: Machine> Cluster<S> {
             others: others.map(world_of).collect(),
             broken: None,
             endings: IdMap::new(),
-            rng: ChaCha8Rng::seed_from_u64(setup.options.seed),
+            rng: ChaCha8Rng::seed_from_u64(setup.seed),
             world: world_of(GroupId(0)),
             network,
             queue: BinaryHeap::new(),

@@ -12,6 +12,7 @@ use super::server::{Owner, Process};
 use super::snapshot_lane::SnapshotLane;
 use super::state::World;
 use crate::base::disk::MemoryDisk;
+use crate::base::draw::seed_of_start;
 use crate::base::panics::naming;
 use crate::events::trace::Happening;
 use crate::judge::Invariant;
@@ -38,7 +39,7 @@ impl<S: Machine> World<S> {
         let disk = server.disk.clone();
         let recover = || Wal::recover(disk.clone(), setup.wal_options);
         let (mut wal, restored) = refusing_once(&disk, setup.disk_traits, recover)?;
-        if setup.options.seed.is_multiple_of(2) {
+        if setup.seed.is_multiple_of(2) {
             wal.keep_files(FILES_KEPT);
         }
         self.start_replica(at, node, restored, Some(wal))
@@ -49,7 +50,7 @@ impl<S: Machine> World<S> {
         if self.setup.slow_calls > Span(0) {
             replica.defer_calls();
         }
-        if self.setup.options.seed % 8 == 5 {
+        if self.setup.seed % 8 == 5 {
             replica.skip_numbers(NUMBERS_USED);
         }
         if self.setup.snapshot_distance_factor > 0 {
@@ -103,10 +104,11 @@ impl<S: Machine> World<S> {
         let priority = self.setup.priorities.get(place(node)).copied();
         let options = Options {
             priority: priority.unwrap_or(self.setup.options.priority),
-            seed: self.server(node).seed.unwrap_or(self.setup.options.seed),
             ..self.setup.options
         };
-        match Replica::new(at, options, restored, machine) {
+        let timing = self.server(node).seed.unwrap_or(self.setup.seed);
+        let seed = seed_of_start(timing, self.counts.starts);
+        match Replica::new(at, options, restored, machine, seed) {
             Ok(mut replica) => {
                 self.configure(&mut replica);
                 if let Some(index) = verdict {

@@ -21,6 +21,8 @@ pub(crate) const WAL_OPTIONS: WalOptions = WalOptions {
 
 /// The configuration of a new world.
 pub(crate) struct Setup<S: Machine> {
+    /// The seed of the run.
+    pub(crate) seed: u64,
     /// The initial cluster. Hosts choose their own.
     pub(crate) cluster: ClusterId,
     pub(crate) nodes: u64,
@@ -78,6 +80,7 @@ impl<S: Machine> Setup<S> {
     /// The same for the state machine of a workload.
     pub(crate) fn with_hooks(nodes: u64, spares: u64, options: Options, hooks: Hooks<S>) -> Self {
         Self {
+            seed: 0,
             cluster: CLUSTER,
             nodes,
             spares,

@@ -153,7 +153,7 @@ impl<S: Machine> World<S> {
             stores_verdicts: true,
             horizon: Arc::default(),
             subscribers: Default::default(),
-            event_bytes_max: BUDGETS[(setup.options.seed % 3) as usize],
+            event_bytes_max: BUDGETS[(setup.seed % 3) as usize],
             drains: 0,
             requester: setup.hooks.clone().requester(),
             setup,

@@ -48,11 +48,8 @@ impl StateMachine for Sums {
 }
 
 fn cluster(nodes: u64, seed: u64) -> Cluster<Sums> {
-    let options = Options {
-        seed,
-        ..Options::default()
-    };
-    let mut cluster = Cluster::with_options(nodes, Network::default(), options);
+    let options = Options::default();
+    let mut cluster = Cluster::with_options(nodes, seed, Network::default(), options);
     cluster.compare_states(SECOND);
     cluster
 }
@@ -184,7 +181,7 @@ fn equal_states_are_never_reported() {
 /// Regression: a leader that knew its state to be wrong sent it to a new node, and the wrong state had the majority.
 #[test]
 fn a_wrong_leader_hands_over_and_keeps_its_state_to_itself() {
-    let mut cluster = Cluster::<Sums>::with_spares(3, 1, Network::default(), Options::default());
+    let mut cluster = Cluster::<Sums>::with_spares(3, 1, 0, Network::default(), Options::default());
     cluster.compare_states(SECOND);
     write_for(&mut cluster, 2);
     let wrong = cluster.elect();

@@ -94,7 +94,7 @@ fn alone_with(cluster: u128, input: Input) -> (NodeId, Bytes) {
     };
     let restored = Restored::new(identity, Configuration::of_voters([identity.member]));
     let options = Options::default();
-    let node_of = Node::new(Time(0), options, restored).expect("a new store is valid");
+    let node_of = Node::new(Time(0), options, restored, 0).expect("a new store is valid");
     let mut recorded = RecordedNode::new(node_of);
     recorded.record(1 << 20);
     let at = Time(1);

@@ -396,7 +396,7 @@ fn the_checker_forgets_a_configuration_that_was_truncated() {
         snapshot_log_bytes: 4_096,
         ..Options::default()
     };
-    let mut cluster: Cluster<Registers> = Cluster::with_options(3, Network::default(), options);
+    let mut cluster: Cluster<Registers> = Cluster::with_options(3, 0, Network::default(), options);
     let old = cluster.elect();
     cluster.run_for(Span(SECOND));
     let mut others = cluster.nodes();

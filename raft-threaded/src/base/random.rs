@@ -1,4 +1,4 @@
-//! Randomness from the operating system, for the ids of clusters and stores.
+//! Randomness from the operating system, for seeds and the ids of clusters and stores.
 
 /// The operating system provides no random numbers.
 #[derive(Debug)]

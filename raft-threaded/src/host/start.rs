@@ -328,9 +328,6 @@ fn complete_options(options: &mut HostOptions) -> Result<(), StartError> {
     options.node.validate().map_err(RestoreError::from)?;
     options.log.validate().map_err(RestoreError::from)?;
 
-    // Mix in randomness, so that hosts with the same seed do not time out in step.
-    options.node.seed ^= u64::try_from(random()? >> 64).unwrap_or(0);
-
     // For idle groups, the pulses between hosts replace the heartbeats, and a silent link replaces the election timeout.
     options.groups.pulse_interval = options.node.heartbeat_interval;
     options.groups.link_timeout = options.node.election_timeout;

@@ -191,7 +191,7 @@ mod tests {
     fn state(token: Option<u64>) -> Leadership {
         let identity = crate::base::fixtures::identity(1);
         let restored = Restored::new(identity, Configuration::of_voters([identity.member]));
-        let node = Node::new(Time(0), Options::default(), restored).unwrap();
+        let node = Node::new(Time(0), Options::default(), restored, 0).unwrap();
         let mut state = node.leadership(Time(0));
         state.token = token.map(Term);
         state

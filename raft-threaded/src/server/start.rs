@@ -75,14 +75,13 @@ pub(crate) fn start_replica<
     F: Front<S> + 'static,
     D: Disk + Clone + Send + 'static,
 >(
-    (mut options, restored): (Options, Restored),
+    (options, restored): (Options, Restored),
     served: (S, F),
     mut store: AbortableStore<D>,
     wakeup: &Arc<Wakeup>,
     shared: Option<Arc<SharedThread>>,
 ) -> Result<Started<S>, StartError> {
-    // Mix in randomness, so that nodes with the same seed do not time out in step.
-    options.seed ^= u64::try_from(random()? >> 64).unwrap_or(0);
+    let seed = random()?;
     report(&restored);
     let stored = store.stored_beside(restored.identity.member.store);
     let stored = stored.map_err(RecoveryError::from)?;
@@ -99,6 +98,7 @@ pub(crate) fn start_replica<
             snapshots,
             wakeup,
             has_threads,
+            seed,
         )
     };
     let replica = MachineFailure::catch("StateMachine", replica).map_err(StartError::from);

@@ -53,9 +53,9 @@ pub trait Board {
     fn told(&mut self, request: RequestId, outcome: &Outcome);
 }
 
-/// Runs the node until it halts; returns the reason.
-pub fn run(board: &mut impl Board, restored: Restored, options: Options) -> HaltReason {
-    let node = Node::new(board.now(), options, restored);
+/// Runs the node until it halts; returns the reason. Take `seed` from the board's random number generator at each start.
+pub fn run(board: &mut impl Board, restored: Restored, options: Options, seed: u128) -> HaltReason {
+    let node = Node::new(board.now(), options, restored, seed);
     let mut node = node.expect("the flash memory holds a consistent state");
     let mut actions = Vec::new();
     loop {

@@ -44,10 +44,20 @@ impl DiskReport {
 /// One run of a node that forwards messages.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Forwarder {
-    pub(crate) boot: Boot,
-    /// Its `Options::seed`. A disk that was rolled back repeats a boot, but a driver that draws the
-    /// seed at each start does not repeat that.
-    pub(crate) seed: u64,
+    boot: Boot,
+    /// The epoch of its first messages. A disk that was rolled back repeats a boot, so this follows
+    /// from the seed.
+    first_epoch: u64,
+}
+
+impl Forwarder {
+    pub(crate) fn new(boot: Boot, seed: u128) -> Self {
+        // Every bit of the seed counts, also for a driver that varies only the high ones.
+        let pieces = (0..u128::BITS).step_by(EPOCH_BITS as usize);
+        let folded = pieces.fold(0, |folded, shift| folded ^ (seed >> shift));
+        let first_epoch = u64::try_from(folded & u128::from(ones(EPOCH_BITS))).unwrap_or(0);
+        Self { boot, first_epoch }
+    }
 }
 
 /// The session of a message that a node forwards to its leader, and of the reply.
@@ -120,7 +130,7 @@ impl ForwardSession {
         let epochs = number.saturating_sub(sender.boot.first_number()) >> 32;
         Self {
             term,
-            epoch: epochs.wrapping_add(sender.seed) & ones(EPOCH_BITS),
+            epoch: epochs.wrapping_add(sender.first_epoch) & ones(EPOCH_BITS),
             number,
             mark: Mark::None,
             sequence: None,
@@ -225,8 +235,17 @@ impl<'a> Forwarded<'a> {
 mod tests {
     use super::*;
 
-    const fn sender(boot: Boot, seed: u64) -> Forwarder {
-        Forwarder { boot, seed }
+    const fn sender(boot: Boot, first_epoch: u64) -> Forwarder {
+        Forwarder { boot, first_epoch }
+    }
+
+    #[test]
+    fn seeds_that_differ_in_any_one_bit_give_different_sessions() {
+        let boot = Boot(7);
+        let session = ForwardSession::new(Term(3), Forwarder::new(boot, 0), boot.first_number());
+        for bit in 0..u128::BITS {
+            assert!(!session.is_of(Forwarder::new(boot, 1 << bit)), "bit {bit}");
+        }
     }
 
     #[test]

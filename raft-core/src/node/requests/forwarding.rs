@@ -317,10 +317,7 @@ impl Node {
 /// Returns what tells the sessions of this run of a node from those of its earlier runs.
 #[inline]
 pub(in crate::node) fn forwarder(node: &Node) -> Forwarder {
-    Forwarder {
-        boot: node.boot,
-        seed: node.options.seed,
-    }
+    Forwarder::new(node.boot, node.seed())
 }
 
 /// Repeats the messages whose proposals or reply were lost, as a leader's receipt shows.

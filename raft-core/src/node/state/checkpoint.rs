@@ -18,6 +18,7 @@ struct Saved {
     hard_state: CurrentHardState,
     role: CurrentRole,
     attempt: u64,
+    seed: Seed,
     skipped_elections: SkippedElections,
     timeout: Span,
     log: CurrentLog,

@@ -183,6 +183,7 @@ impl Hash for Node {
             hard_state,
             role,
             attempt,
+            seed,
             skipped_elections,
             timeout,
             log,
@@ -202,7 +203,7 @@ impl Hash for Node {
             is_known_voter: _,
             outbox,
         } = self;
-        (options, identity, boot, now, hard_state, role).hash(state);
+        (options, seed, identity, boot, now, hard_state, role).hash(state);
         (attempt, skipped_elections, timeout, log, persistence).hash(state);
         (promise, freshness, apply, counters).hash(state);
         (boots, disk, claim, is_stopped, outbox).hash(state);

@@ -31,7 +31,7 @@ impl Subject {
         };
 
         let now = Time(1_000);
-        let node = Node::new(now, options, first_of(3)).expect("the options are valid");
+        let node = Node::new(now, options, first_of(3), 0).expect("the options are valid");
         Self { node, now }
     }
 

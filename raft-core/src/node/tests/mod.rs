@@ -99,7 +99,7 @@ pub(super) fn node(base: u64) -> Node {
         check_invariants: true,
         ..Options::default()
     };
-    Node::new(NOW, options, restored).expect("the restored log is consistent")
+    Node::new(NOW, options, restored, 0).expect("the restored log is consistent")
 }
 
 /// Shows that the checker detects a violation.
@@ -194,7 +194,7 @@ fn a_follower_appends_no_entries_of_its_own() {
 
 #[test]
 fn a_node_whose_state_machine_hangs_cannot_serve_although_it_has_applied_its_log() {
-    let mut node = Node::new(NOW, Options::default(), first_of(3)).expect("the log is empty");
+    let mut node = Node::new(NOW, Options::default(), first_of(3), 0).expect("the log is empty");
     for hangs in [false, true, false] {
         node.notify(Notice::MachineHangs(hangs));
         assert_eq!(node.status().can_serve(), !hangs);

@@ -102,7 +102,7 @@ mod tests {
         let leader = identity(2);
         let own = identity(1);
         let restored = Restored::new(own, Configuration::of_voters([leader.member]));
-        let mut node = Node::new(Time(0), Options::default(), restored).unwrap();
+        let mut node = Node::new(Time(0), Options::default(), restored, 0).unwrap();
         let mut after = |seconds: u64, input| {
             let at = Time(0) + Span::from_millis(seconds * 1_000);
             let _ = node.step(Event { at, input });

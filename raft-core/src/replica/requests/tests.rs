@@ -51,7 +51,7 @@ type Replies = Vec<(RequestId, Result<u64, RequestError>)>;
 
 impl Driver {
     fn new(voters: u64, options: Options) -> Self {
-        let replica = Replica::new(Time(1), options, first_of(voters), Counter(0));
+        let replica = Replica::new(Time(1), options, first_of(voters), Counter(0), 0);
         Self {
             replica: replica.expect("the options are legal"),
             is_alone: voters == 1,

@@ -135,7 +135,7 @@ fn check_replica_ignores_carriers(replica: &mut Replica<Journal>) {
 
 #[test]
 fn a_carrier_survives_the_codec() {
-    let node = Node::new(Time(0), Options::default(), restored()).unwrap();
+    let node = Node::new(Time(0), Options::default(), restored(), 0).unwrap();
     for carrier in carriers(identity(2), Boot(1), &node.status()) {
         let mut frame = Vec::new();
         codec::encode_control(&carrier, &mut frame);
@@ -147,7 +147,7 @@ fn a_carrier_survives_the_codec() {
 
 #[test]
 fn a_node_ignores_a_carrier() {
-    let mut node = Node::new(Time(0), Options::default(), restored()).unwrap();
+    let mut node = Node::new(Time(0), Options::default(), restored(), 0).unwrap();
     node.step(arrival(snapshot_offer()));
     assert_eq!(node.status().leader, Some(identity(2).member));
 
@@ -162,7 +162,7 @@ fn a_node_ignores_a_carrier() {
 #[test]
 fn a_replica_ignores_a_carrier_even_from_the_source_of_its_snapshot() {
     let machine = Journal::default();
-    let mut replica = Replica::new(Time(0), Options::default(), restored(), machine).unwrap();
+    let mut replica = Replica::new(Time(0), Options::default(), restored(), machine, 0).unwrap();
     step(&mut replica, event(Input::Tick));
     check_replica_ignores_carriers(&mut replica);
 

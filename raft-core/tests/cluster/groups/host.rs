@@ -66,6 +66,8 @@ impl StateMachine for Journal {
 pub(super) struct Program {
     pub(super) host: GroupsOptions,
     pub(super) replica: Options,
+    /// The seed of its replicas.
+    pub(super) seed: u128,
     pub(super) listed: Vec<NodeId>,
     pub(super) version: u32,
     pub(super) refuses_stores: bool,
@@ -134,7 +136,8 @@ impl Store {
             is_faulty: program.is_faulty,
             ..Journal::default()
         };
-        let mut replica = Replica::new(at, program.replica, restored, machine).unwrap();
+        let mut replica =
+            Replica::new(at, program.replica, restored, machine, program.seed).unwrap();
         if program.defers_calls {
             replica.defer_calls();
         }

@@ -26,7 +26,7 @@ fn blank() -> Restored {
 }
 
 fn node(restored: Restored) -> Node {
-    Node::new(Time(0), Options::default(), restored).unwrap()
+    Node::new(Time(0), Options::default(), restored, 0).unwrap()
 }
 
 /// Gives a node an input, and completes its writes.

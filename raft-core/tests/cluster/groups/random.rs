@@ -94,7 +94,8 @@ fn check_group(world: &World, group: u64) -> &[u64] {
 fn run(seed: u64) -> World {
     let dice = Dice(Rc::new(Cell::new(seed)));
     let mut world = World::with(HOSTS, |_, program| {
-        (program.replica.seed, program.defers_calls) = (seed, dice.below(2) == 0);
+        program.seed = seed.into();
+        program.defers_calls = dice.below(2) == 0;
         program.replica.priority = [0, 1, 1, 1, 2][usize::try_from(dice.below(5)).unwrap()];
         (
             program.replica.snapshot_log_bytes,

@@ -274,7 +274,7 @@ fn a_new_store_with_voters_is_refused() {
     let (mut world, identity) = (World::new(1), blank(1, 1));
     let restored = Restored::new(identity, Configuration::of_voters([identity.member]));
     let (now, options) = (world.now, Options::default());
-    let replica = Replica::new(now, options, restored, Journal::default()).unwrap();
+    let replica = Replica::new(now, options, restored, Journal::default(), 0).unwrap();
     let error = world.groups_mut(1).insert(now, replica).unwrap_err();
     assert_eq!(error, GroupsError::NotBlank(GroupId(1)));
 }

@@ -164,7 +164,6 @@ fn another_seed_tells_the_commands_after_a_rollback_from_those_before() {
     pipeline(&mut world, 1, 100);
     world.kill(FOLLOWER);
     world.servers[FOLLOWER].disk.become_image(&image);
-    world.servers[FOLLOWER].options.seed += 1;
     world.start(FOLLOWER);
 
     world.lose(|envelope| envelope.from.member == member(FOLLOWER));

@@ -208,7 +208,9 @@ impl World {
             token: Arc::default(),
             padding: self.image_padding,
         };
-        let mut replica = Replica::new(self.now, *options, restored, machine).unwrap();
+        // The high half differs at each start, and leaves the election timeouts as they are.
+        let seed = u128::from(self.now.0) << 64;
+        let mut replica = Replica::new(self.now, *options, restored, machine, seed).unwrap();
         replica.apply_from_memory();
         if self.defers_calls {
             replica.defer_calls();

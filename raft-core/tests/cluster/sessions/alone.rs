@@ -94,7 +94,7 @@ fn restored(boot: u64, log: &[Entry]) -> Restored {
 impl Alone {
     /// Returns a replica that is already leader.
     pub(crate) fn new(options: Options) -> Self {
-        let replica = Replica::new(Time(1), options, restored(1, &[]), Journal::default());
+        let replica = Replica::new(Time(1), options, restored(1, &[]), Journal::default(), 0);
         let mut alone = Self {
             replica: replica.unwrap(),
             now: Time(1),
@@ -113,7 +113,7 @@ impl Alone {
     pub(crate) fn restart(&mut self) {
         self.boot += 1;
         let restored = restored(self.boot, &self.log);
-        let replica = Replica::new(self.now, self.options, restored, Journal::default());
+        let replica = Replica::new(self.now, self.options, restored, Journal::default(), 0);
         self.replica = replica.unwrap();
         self.input(Input::Campaign);
     }

@@ -71,11 +71,8 @@ const SECOND: Span = Span::from_millis(1_000);
 const SOON: Span = Span::from_millis(100);
 
 fn cluster(seed: u64) -> Cluster<Kept> {
-    let options = Options {
-        seed,
-        ..Options::default()
-    };
-    Cluster::with_options(3, Network::default(), options)
+    let options = Options::default();
+    Cluster::with_options(3, seed, Network::default(), options)
 }
 
 /// Stores a number for this long; returns the time of the reply.
@@ -130,11 +127,10 @@ fn every_node_answers_the_remaining_time_between_clock_entries() {
 fn an_idle_state_machine_causes_no_clock_entries() {
     // A machine that uses the clock gets eight entries in each session timeout.
     let options = Options {
-        seed: 3,
         session_timeout: SECOND.times(30),
         ..Options::default()
     };
-    let mut cluster = Cluster::with_options(3, Network::default(), options);
+    let mut cluster = Cluster::with_options(3, 3, Network::default(), options);
     let leader = cluster.elect();
     cluster.run_for(SECOND);
     let last = |cluster: &Cluster<Kept>| cluster.status(leader).last.index;

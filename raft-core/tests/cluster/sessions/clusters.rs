@@ -108,10 +108,9 @@ fn an_inactive_session_ends_on_all_nodes_despite_leader_changes() {
     let timeout = Span(40 * SECOND.0);
     let options = Options {
         session_timeout: timeout,
-        seed: 3,
         ..Options::default()
     };
-    let mut cluster = Cluster::<Journal>::with_options(3, Network::default(), options);
+    let mut cluster = Cluster::<Journal>::with_options(3, 3, Network::default(), options);
     let leader = cluster.elect();
     let (silent, active) = (
         register(&mut cluster, leader),
@@ -153,10 +152,9 @@ fn the_session_clock_is_never_ahead_of_real_time() {
         let options = Options {
             // The leader records the time every 625 ms.
             session_timeout: Options::default().request_timeout,
-            seed,
             ..Options::default()
         };
-        let mut cluster = Cluster::<Journal>::with_options(3, Network::default(), options);
+        let mut cluster = Cluster::<Journal>::with_options(3, seed, Network::default(), options);
         let leader = cluster.elect();
         let session = register(&mut cluster, leader);
         let begun = cluster.now();

@@ -92,7 +92,7 @@ fn a_restored_backup_starts_a_new_cluster_with_its_state() {
     let mut store = SnapshotStore::open(disk).unwrap();
     let image: ReplicaImage<Serde<String>> = store.image(LAST).unwrap();
     assert_eq!(image.machine().0, "state");
-    let node = Node::new(Time(0), Options::default(), restored).unwrap();
+    let node = Node::new(Time(0), Options::default(), restored, 0).unwrap();
     let status = node.status();
     assert_eq!(status.identity, NEW);
     assert_eq!(status.configuration.voters, [NEW.member].into());

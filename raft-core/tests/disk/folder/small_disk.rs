@@ -73,7 +73,7 @@ impl Server {
             ..Options::default()
         };
         let mut server = Self {
-            replica: Replica::new(Time(0), options, restored, Values::default()).unwrap(),
+            replica: Replica::new(Time(0), options, restored, Values::default(), 0).unwrap(),
             log,
             snapshots: SnapshotStore::open(disk.clone()).unwrap(),
             now: Time(0),

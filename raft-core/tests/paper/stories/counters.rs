@@ -125,7 +125,7 @@ fn each_group_draws_its_own_election_timeouts() {
             .min_by_key(|((_, disk), _)| {
                 let mut restored = (**disk).clone().open();
                 restored.identity.group = GroupId(group);
-                Node::new(Time(0), Options::default(), restored)
+                Node::new(Time(0), Options::default(), restored, 0)
                     .unwrap()
                     .next_deadline()
             });

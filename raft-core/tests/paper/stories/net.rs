@@ -215,7 +215,7 @@ impl Net {
         let restored = self.disks.get_mut(&node).unwrap().open();
         self.nodes.insert(
             node,
-            Node::new(self.now, self.options[&node], restored).unwrap(),
+            Node::new(self.now, self.options[&node], restored, 0).unwrap(),
         );
         self.input(node, Input::Tick);
     }

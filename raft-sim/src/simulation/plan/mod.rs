@@ -169,10 +169,7 @@ impl Plan {
             nodes,
             spares: 0,
             profile: scope.profile,
-            options: Options {
-                seed,
-                ..Options::default()
-            },
+            options: Options::default(),
             priorities: Vec::new(),
             wal_options: WAL_OPTIONS,
             network: Network::default(),
@@ -188,11 +185,11 @@ impl Plan {
             Profile::Reference => plan.network = reference_network(),
             Profile::Tolerated | Profile::Detected | Profile::Outside => {
                 draw_options(&mut draw, &mut plan.options);
-                draw_leases(&mut plan.options);
-                draw_snapshots(&mut plan.options);
-                draw_long_transfers(&mut plan.options);
-                draw_rest(&mut plan.options, &mut plan.wal_options);
-                plan.clients = draw_sessions(&mut plan.options);
+                draw_leases(seed, &mut plan.options);
+                draw_snapshots(seed, &mut plan.options);
+                draw_long_transfers(seed, &mut plan.options);
+                draw_rest(seed, &mut plan.options, &mut plan.wal_options);
+                plan.clients = draw_sessions(seed, &mut plan.options);
                 match uses(plan.methods(), Methods::ENCODE_REPLY) {
                     Some(true) => plan.clients = plan.clients.max(1),
                     Some(false) => plan.options.session_reply_bytes_max = 0,
@@ -256,7 +253,7 @@ impl Plan {
     /// Every seventh seed with tolerated faults has such a combination, and any 1,792 consecutive seeds have all 256.
     #[must_use]
     pub fn methods(&self) -> Option<Methods> {
-        let seed = self.options.seed;
+        let seed = self.seed;
         // An odd factor reaches every value, and changes most bits from one run to the next.
         let bits = !(seed / 7).to_le_bytes()[0].wrapping_mul(157);
         (self.profile == Profile::Tolerated && seed % 7 == 6).then_some(Methods(bits))
@@ -273,14 +270,14 @@ impl Plan {
     /// Whether state machines have their own durable stores. Only with tolerated faults: such a store may contain
     /// entries that a damaged log has lost, and the node then cannot continue.
     pub(crate) fn keeps_state(&self) -> bool {
-        let drawn = Draw::new(self.options.seed, STORES).percent(15);
+        let drawn = Draw::new(self.seed, STORES).percent(15);
         self.profile == Profile::Tolerated
             && uses(self.methods(), Methods::DURABLE).unwrap_or(drawn)
     }
 
     /// Returns the longest duration of a call of a state machine while its node goes on, or zero if calls take no time.
     pub(crate) fn slow_calls(&self) -> Span {
-        let mut draw = Draw::new(self.options.seed, CALLS);
+        let mut draw = Draw::new(self.seed, CALLS);
         let drawn = self.profile.is_swarm() && !draw.percent(75);
         let is_used = uses(self.methods(), Methods::SLOW_CALLS);
         if !is_used.unwrap_or(drawn) {
@@ -296,7 +293,7 @@ impl Plan {
 
     /// Returns the behaviour of disks, file systems and machines that is independent of faults.
     pub(crate) fn disk_traits(&self) -> DiskTraits {
-        let mut draw = Draw::new(self.options.seed, DISKS);
+        let mut draw = Draw::new(self.seed, DISKS);
         if !self.profile.is_swarm() || draw.percent(60) {
             return DiskTraits::default();
         }
@@ -313,7 +310,7 @@ impl Plan {
 
     /// Whether requests and slow writes are aimed at changes of leadership.
     pub(super) fn aims(&self) -> bool {
-        self.profile.is_swarm() && Draw::new(self.options.seed, AIMS).percent(30)
+        self.profile.is_swarm() && Draw::new(self.seed, AIMS).percent(30)
     }
 
     /// Keeps only the faults and requests at these positions.
@@ -468,8 +465,8 @@ fn draw_told(network: &mut Network, seed: u64) {
 }
 
 /// Draws lease options for some runs.
-fn draw_leases(options: &mut Options) {
-    let mut draw = Draw::new(options.seed, LEASES);
+fn draw_leases(seed: u64, options: &mut Options) {
+    let mut draw = Draw::new(seed, LEASES);
     if draw.percent(30) {
         let election = options.election_timeout.0;
         options.lease_promise = Span(election / draw.pick(&[1, 2, 4]));
@@ -483,8 +480,8 @@ fn draw_many(seed: u64, nodes: u64) -> u64 {
 }
 
 /// Draws the remaining options.
-fn draw_rest(options: &mut Options, wal_options: &mut WalOptions) {
-    let mut draw = Draw::new(options.seed, REST);
+fn draw_rest(seed: u64, options: &mut Options, wal_options: &mut WalOptions) {
+    let mut draw = Draw::new(seed, REST);
     if draw.percent(25) {
         options.command_bytes_max = 1_000;
         options.session_reply_bytes_max = draw.pick(&[0, 16, 64]);
@@ -512,8 +509,8 @@ fn draw_options(draw: &mut Draw, options: &mut Options) {
 }
 
 /// In some runs, snapshots are taken constantly, and each transfer takes longer than any timeout.
-fn draw_long_transfers(options: &mut Options) {
-    let mut draw = Draw::new(options.seed, LONG);
+fn draw_long_transfers(seed: u64, options: &mut Options) {
+    let mut draw = Draw::new(seed, LONG);
     if !draw.percent(10) {
         return;
     }
@@ -526,8 +523,8 @@ fn draw_long_transfers(options: &mut Options) {
 }
 
 /// Draws the number of clients with sessions. Sessions end if there are too many, or if a client is idle for long.
-fn draw_sessions(options: &mut Options) -> u64 {
-    let mut draw = Draw::new(options.seed, SESSIONS);
+fn draw_sessions(seed: u64, options: &mut Options) -> u64 {
+    let mut draw = Draw::new(seed, SESSIONS);
     if draw.percent(60) {
         return 0;
     }
@@ -537,8 +534,8 @@ fn draw_sessions(options: &mut Options) -> u64 {
 }
 
 /// Draws snapshot options. Half of all runs take snapshots constantly.
-fn draw_snapshots(options: &mut Options) {
-    let mut draw = Draw::new(options.seed, SNAPSHOTS);
+fn draw_snapshots(seed: u64, options: &mut Options) {
+    let mut draw = Draw::new(seed, SNAPSHOTS);
     if draw.percent(50) {
         return;
     }

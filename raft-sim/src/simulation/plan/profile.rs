@@ -16,8 +16,8 @@ pub enum Profile {
     /// that detects such a fault stops taking part.
     Detected,
     /// `Tolerated`, and disks that lie about syncs, return to an older image or are cloned. Acknowledged writes can
-    /// be lost under any protocol. Nodes must not panic, and must raise an alert if they see evidence; the report
-    /// counts the alerts.
+    /// be lost under any protocol. Nodes must not panic or reuse a session, and must raise an alert if they see
+    /// evidence; the report counts the alerts.
     Outside,
     /// A fixed load for measurements: five nodes, heartbeats every 50 ms, 20 requests a second, few faults.
     Reference,

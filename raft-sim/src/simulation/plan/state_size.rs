@@ -9,7 +9,7 @@ use crate::world::StateCosts;
 impl Plan {
     /// Returns the costs of the state while the faults last, if it is large in this run.
     pub(in crate::simulation) fn state_costs(&self) -> Option<StateCosts> {
-        let mut draw = Draw::new(self.options.seed, STATE_SIZE);
+        let mut draw = Draw::new(self.seed, STATE_SIZE);
         if !self.profile.is_swarm() || !draw.percent(20) {
             return None;
         }

@@ -34,7 +34,6 @@ pub(crate) fn assert_usable(options: &Options) {
 impl Plan {
     pub(in crate::simulation) fn use_options(&mut self, mut options: Options) {
         let drawn = self.options;
-        options.seed = drawn.seed;
         // No run writes enough for a snapshot with the distances of production.
         if drawn.snapshot_log_bytes < Options::default().snapshot_log_bytes {
             options.snapshot_log_bytes = options.snapshot_log_bytes.min(drawn.snapshot_log_bytes);

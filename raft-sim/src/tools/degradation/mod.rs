@@ -111,7 +111,7 @@ fn run_cases(
             inputs: Arc::default(),
         },
         hooks: workload.hooks,
-        options: Options { seed, ..options },
+        options,
     };
     let mut dead_runs = DeadRuns::new();
     let report = |&case| {

@@ -122,6 +122,7 @@ impl<S: Machine + 'static> Testbed<S> {
         let timeout = options.election_timeout;
         let command_bytes = subject.command_bytes()?;
         let mut setup = Setup::with_hooks(shape.voters, spares, options, subject.hooks.clone());
+        setup.seed = subject.source.seed;
         setup.slow_calls = Span(timeout.0 / 100);
         setup.wal_options.segment_bytes = (28 * command_bytes).next_multiple_of(4 << 10);
         setup.hosting = shape
@@ -134,7 +135,7 @@ impl<S: Machine + 'static> Testbed<S> {
             (Some(hosting), Population::Many) => (hosting.groups, 8),
         };
         let interval = Span(timeout.0 / requests_per_timeout);
-        let mut draw = Draw::new(options.seed, SEVERITY);
+        let mut draw = Draw::new(setup.seed, SEVERITY);
         let network = Network {
             delay_min: timeout.0 / draw.between(100, 1_000),
             sync_max: timeout.0 / draw.between(50, 1_000),

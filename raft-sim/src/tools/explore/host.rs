@@ -226,7 +226,7 @@ impl Host {
 
     fn start(at: Time, mut store: Store) -> Self {
         store.boot = store.boot.next();
-        let node = Node::new(at, options(), store.restored());
+        let node = Node::new(at, options(), store.restored(), 0);
         let fail = |error| panic!("a node cannot start from its store: {error}");
         Self {
             node: node.unwrap_or_else(fail),

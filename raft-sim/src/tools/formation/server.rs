@@ -79,14 +79,11 @@ impl Server {
             ..WalOptions::default()
         };
         let (log, restored) = Wal::recover(disk.clone(), log_options)?;
-        let mut options = Options {
-            seed,
-            ..Options::default()
-        };
+        let mut options = Options::default();
         options.heartbeat_interval = options.heartbeat_interval.times(2);
         let mut snapshots = SnapshotStore::open(disk.clone())?;
         let stored = snapshots.stored_formation()?;
-        let replica = Replica::new(now, options, restored, Numbers::default())?;
+        let replica = Replica::new(now, options, restored, Numbers::default(), seed.into())?;
         let status = replica.status();
         let versions = replica.known_versions();
         let formation = Formation::new(list, &options, &status, versions, stored.as_deref())?;

@@ -121,11 +121,8 @@ impl Run {
         let graph = course.graph;
         let seed = [graph.bits.into(), course.leader.0, course.round];
         let seed = seed.into_iter().fold(graph.nodes().into(), mix);
-        let options = Options {
-            seed,
-            ..Options::default()
-        };
-        let setup = Setup::plain(graph.nodes().into(), 0, options);
+        let mut setup = Setup::plain(graph.nodes().into(), 0, Options::default());
+        setup.seed = seed;
         Self {
             cluster: Cluster::stopped(setup, Network::default()),
             command: "a+=1".parse().expect("a command"),

@@ -118,7 +118,8 @@ fn events(
 ) -> Lane {
     let node = recording.identity().member.node;
     let replay = recording.replay();
-    let seed = replay.node().options().seed;
+    // Its low half determines the election timeouts.
+    let seed = u64::try_from(replay.node().seed() & u128::from(u64::MAX)).unwrap_or(0);
     let start = [Step::Seed { node, seed }, Step::Start { node }];
     let mut lane = Lane::from(start.map(|step| (begin, Event::plain(step))));
 
@@ -292,7 +293,7 @@ impl Incident {
 
         let mut schedule = Schedule::empty();
         schedule.plan.nodes = voters.len() as u64;
-        schedule.plan.options = Options { seed: 0, ..options };
+        schedule.plan.options = options;
         if voters.values().any(|own| *own != options.priority) {
             schedule.plan.priorities = voters.values().copied().collect();
         }

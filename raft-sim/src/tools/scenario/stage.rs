@@ -68,10 +68,15 @@ impl Stage {
         let nodes = nodes.ok_or_else(|| wrong(first, line))?;
         let mut options = Options::default();
         let mut spares = 0;
+        let mut seed = 0;
         for word in words {
             if let Some(number) = word.strip_prefix("spares=") {
                 let number = number.parse().ok().filter(|number| *number <= 64);
                 spares = number.ok_or_else(|| wrong("at most 64 spares", word))?;
+                continue;
+            }
+            if let Some(number) = word.strip_prefix("seed=") {
+                seed = number.parse().map_err(|_| wrong("a number", word))?;
                 continue;
             }
             let (name, value) = word.split_once('=').ok_or_else(|| wrong(first, word))?;
@@ -81,7 +86,8 @@ impl Stage {
         options
             .validate()
             .map_err(|error| wrong("options within their limits", error))?;
-        let setup = Setup::plain(nodes, spares, options);
+        let mut setup = Setup::plain(nodes, spares, options);
+        setup.seed = seed;
         Ok(Self {
             world: World::new(setup),
             now: Time(1),

@@ -290,7 +290,7 @@ impl Runtime for Driver {
         self.options = options;
     }
 
-    fn start(&mut self, at: Time, new: &Restored) -> Result<(), String> {
+    fn start(&mut self, at: Time, new: &Restored, seed: u128) -> Result<(), String> {
         let restored = self
             .store
             .start(self.bug, new, self.options.tail_bytes_max)?;
@@ -299,7 +299,7 @@ impl Runtime for Driver {
         } else {
             at
         };
-        let node = Node::new(at, self.options, restored);
+        let node = Node::new(at, self.options, restored, seed);
         self.node = Some(node.map_err(|error| error.to_string())?);
         Ok(())
     }

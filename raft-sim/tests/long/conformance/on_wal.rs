@@ -72,7 +72,7 @@ impl Driver {
         }
     }
 
-    fn open(&mut self, at: Time, new: &Restored) -> Result<Running, Box<dyn Error>> {
+    fn open(&mut self, at: Time, new: &Restored, seed: u128) -> Result<Running, Box<dyn Error>> {
         if self.disk.names().is_empty() {
             Wal::create(&mut self.disk, new.identity, &new.configuration)?;
         }
@@ -83,7 +83,7 @@ impl Driver {
         };
         let (log, restored) = Wal::recover(self.disk.clone(), options)?;
         Ok(Running {
-            replica: Replica::new(at, self.options, restored, Commands::default())?,
+            replica: Replica::new(at, self.options, restored, Commands::default(), seed)?,
             log,
             snapshots: SnapshotStore::open(self.disk.clone())?,
             outputs: VecDeque::new(),
@@ -147,8 +147,11 @@ impl Runtime for Driver {
         self.options = options;
     }
 
-    fn start(&mut self, at: Time, new: &Restored) -> Result<(), String> {
-        self.running = Some(self.open(at, new).map_err(|error| error.to_string())?);
+    fn start(&mut self, at: Time, new: &Restored, seed: u128) -> Result<(), String> {
+        self.running = Some(
+            self.open(at, new, seed)
+                .map_err(|error| error.to_string())?,
+        );
         Ok(())
     }
 

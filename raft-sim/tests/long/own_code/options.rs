@@ -61,11 +61,7 @@ fn servers_hosts_and_clients_pass_with_fast_and_slow_options() {
 fn plans_have_the_options_and_faults_that_outlast_their_timeouts() {
     let options = options_of(5);
     let plans = Vec::from_iter((0..20).map(|seed| simulation(options).plan(seed)));
-    let seed_apart = |own: Options| Options {
-        seed: options.seed,
-        ..own
-    };
-    assert!(plans.iter().any(|plan| seed_apart(plan.options) == options));
+    assert!(plans.iter().any(|plan| plan.options == options));
     assert!(
         plans
             .iter()

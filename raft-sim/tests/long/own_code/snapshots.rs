@@ -52,7 +52,7 @@ fn write_alone<const CANONICAL: bool>(snapshot_log_bytes: u64) {
         ..Options::default()
     };
     let mut cluster: Cluster<Forgetful<CANONICAL>> =
-        Cluster::with_options(1, Network::default(), options);
+        Cluster::with_options(1, 0, Network::default(), options);
     let alone = cluster.elect();
     for _ in 0..100 {
         let request = cluster.propose(alone, Serde(()));
@@ -87,7 +87,7 @@ fn a_snapshot_taken_during_log_replay_is_recognized() {
         tail_bytes_max: 0,
         ..Options::default()
     };
-    let mut cluster: Cluster<Registers> = Cluster::with_options(2, Network::default(), options);
+    let mut cluster: Cluster<Registers> = Cluster::with_options(2, 0, Network::default(), options);
     let alone = cluster.elect();
     let newcomer = NodeId(3 - alone.0);
     let write = |cluster: &mut Cluster<Registers>| {

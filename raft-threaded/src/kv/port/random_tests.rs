@@ -240,7 +240,7 @@ impl World {
         let (front, poll, wakeup) = serve(listener, Access::default(), CLIENTS, &limits);
         let identity = identity_with(1, 1, 1);
         let restored = Restored::new(identity, Configuration::of_voters([identity.member]));
-        let replica = Replica::new(Time(1), Options::default(), restored, KvStore::default());
+        let replica = Replica::new(Time(1), Options::default(), restored, KvStore::default(), 0);
         let clients = 0..CLIENTS;
         let clients = clients.map(|client| Client::connect(address, &poll, Token(client)));
         Self {

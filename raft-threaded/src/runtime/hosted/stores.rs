@@ -32,6 +32,7 @@ use crate::base::channel::{Receiver, Sender, bounded};
 use crate::base::clock;
 use crate::base::disk_limit::DiskLimit;
 use crate::base::mutex::lock;
+use crate::base::random::random;
 use crate::runtime::group::requests::discard;
 use crate::runtime::group::{SendMachine, id_of};
 use crate::runtime::main_loop::io::Io;
@@ -142,10 +143,17 @@ impl<S: SendMachine> Setup<S> {
 
     /// Creates the replica of a store, or returns why there is none. It calls the program's code.
     fn replica(&self, restored: Restored) -> Result<Replica<S>, String> {
+        let seed = random().map_err(|error| format!("cannot draw a seed: {}", error.0))?;
         let create = || {
             let machine = (self.machine)(restored.identity.group);
             let machine = machine.ok_or("the program has returned no state machine for it")?;
-            let replica = Replica::new(clock::now(), Arc::clone(&self.options), restored, machine);
+            let replica = Replica::new(
+                clock::now(),
+                Arc::clone(&self.options),
+                restored,
+                machine,
+                seed,
+            );
             replica.map_err(|error| error.to_string())
         };
         let mut replica = match MachineFailure::catch("Host::start(machine)", create) {

@@ -78,10 +78,11 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
         snapshots: SnapshotWorkers<S::Image>,
         wakeup: &Arc<Wakeup>,
         has_threads: bool,
+        seed: u128,
     ) -> Result<(Self, CallOutlet<S>), RestoreError> {
         let StoredBeside { verdict, formation } = stored;
         let to = id_of(&restored);
-        let mut replica = Replica::new(clock::now(), options, restored, machine)?;
+        let mut replica = Replica::new(clock::now(), options, restored, machine, seed)?;
         replica.contain_panics();
         replica.apply_from_memory();
         replica.time_calls(clock::now);

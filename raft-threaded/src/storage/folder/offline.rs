@@ -20,6 +20,9 @@ use crate::types::address::parse_address;
 use crate::types::error::{ClientError, StartError};
 use crate::types::membership::{Force, SoloOutcome};
 
+/// A node that only changes its folder sends no messages, so any seed will do.
+const OFFLINE_SEED: u128 = 0;
+
 /// Reasons why a stopped node was not changed.
 #[derive(Debug, thiserror::Error)]
 pub enum StoppedError {
@@ -142,7 +145,7 @@ impl Stopped {
         Ok(Self {
             wal,
             snapshots: SnapshotStore::open(disk)?,
-            node: Node::new(Time(0), Options::default(), restored)?,
+            node: Node::new(Time(0), Options::default(), restored, OFFLINE_SEED)?,
         })
     }
 
@@ -190,7 +193,7 @@ fn refused(outcome: Outcome) -> StoppedError {
 pub fn reset_stopped(data: &Path, force: Force) -> Result<Identity, StoppedError> {
     force.check(Admin::check_reset(&preview(data)?.status()))?;
     let (mut wal, restored) = recover(data, open(data)?)?;
-    let node = Node::new(Time(0), Options::default(), restored)?;
+    let node = Node::new(Time(0), Options::default(), restored, OFFLINE_SEED)?;
     force.check(Admin::check_reset(&node.status()))?;
     saved_recordings::remove_all(data).map_err(|error| StartError::data(data, error))?;
     wal.wipe(StorageId(random().map_err(StartError::from)?))?;
@@ -203,7 +206,12 @@ pub fn reset_stopped(data: &Path, force: Force) -> Result<Identity, StoppedError
 fn preview(data: &Path) -> Result<Node, StoppedError> {
     let restored = Wal::peek_state(&mut open_to_read(data)?, WalOptions::default());
     let restored = restored.map_err(|error| recovery(data, error))?;
-    Ok(Node::new(Time(0), Options::default(), restored)?)
+    Ok(Node::new(
+        Time(0),
+        Options::default(),
+        restored,
+        OFFLINE_SEED,
+    )?)
 }
 
 /// Fails if the preview of a node rejects a request. Nothing is read or written for it.

@@ -42,7 +42,7 @@ fn replica() -> Replica<Stateless> {
         member,
     };
     let restored = Restored::new(identity, Configuration::of_voters([member]));
-    Replica::new(Time(0), Options::default(), restored, Stateless).expect("a valid state")
+    Replica::new(Time(0), Options::default(), restored, Stateless, 0).expect("a valid state")
 }
 
 /// Lets a replica of [`CLUSTER`] answer a request for its position. Returns the cluster to which the next query is bound.

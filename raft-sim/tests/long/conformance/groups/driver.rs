@@ -22,6 +22,7 @@ const OWN: RequestId = RequestId(0);
 pub(super) struct Driver {
     bug: Bug,
     options: Options,
+    seed: u128,
     database: Database,
     folders: BTreeMap<StorageId, MemoryDisk>,
     has_lost_power: bool,
@@ -61,7 +62,7 @@ impl Driver {
         let folder = self.folders.entry(name).or_default().clone();
         self.snapshots
             .insert(store, SnapshotStore::open(folder).expect("the disk works"));
-        let replica = Replica::new(at, self.options, restored, Commands::default());
+        let replica = Replica::new(at, self.options, restored, Commands::default(), self.seed);
         let mut replica = replica.map_err(|error| error.to_string())?;
         if matches!(self.bug, Bug::DefersCalls | Bug::IgnoresTasks) {
             replica.defer_calls();
@@ -166,6 +167,7 @@ impl Runtime for Driver {
         let groups = Groups::new(at, setup.node, setup.host_options, seed);
         self.groups = Some(groups.map_err(|error| error.to_string())?);
         self.options = setup.replica_options;
+        self.seed = setup.seed;
         if self.bug != Bug::SetsHostsOnce || !self.has_lost_power {
             self.groups_mut().set_hosts(&setup.hosts);
         }

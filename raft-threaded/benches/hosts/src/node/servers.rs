@@ -21,8 +21,6 @@ impl Servers {
         let start = |(group, state)| {
             let (folder, address) = plan.server(node, group);
             let mut options = ServerOptions::new(folder, address);
-            // With the same seed, all clusters would draw the same election timeouts.
-            options.node.seed = address.port().into();
             if plan.groups > 1 {
                 options.log.segment_bytes = SMALL_SEGMENT_BYTES;
                 options.node.election_timeout = LONG_ELECTION_TIMEOUT;
