@@ -29,8 +29,7 @@ pub struct GroupsOptions {
     /// The time for which `Create` and `Attach` wait for other hosts, and `Attach` for each new leader. A host works on 512
     /// new requests at once, and the time of the others runs from their turn. A procedure gives up a group after this time without progress.
     ///
-    /// Default 30 s; at least `link_timeout`. Use at least 16 link timeouts: a lost question usually takes one to be repeated, and
-    /// `Create` waits at most half of this time for a host that may have the group id (see `requires_all_answers`).
+    /// Default 30 s; at least `link_timeout`. Use at least 16 link timeouts: a lost question usually takes one to be repeated.
     pub call_timeout: Span,
     /// The maximum number of replicas, and that of pending `Create` and `Attach` requests.
     /// At a start, a driver has to raise it to the number of its stores, as `Host` does.
@@ -72,10 +71,11 @@ pub struct GroupsOptions {
     ///
     /// Default 65,536.
     pub requests_max: u32,
-    /// Whether `Create` and `CheckUnused` need the answer of every linked host that the group id is free. Otherwise they go on
-    /// without hosts that are silent, and a group that is only on such hosts gets a twin.
+    /// Whether `Create` and `CheckUnused` need the answer of every known host that the group id is
+    /// free. Turning this off accepts a risk: they go on without hosts that are silent, and a group
+    /// that is only on such hosts gets a twin.
     ///
-    /// Default false.
+    /// Default true.
     pub requires_all_answers: bool,
     /// The interval at which the host compares its leaders with its share of the groups. If they differ by more than one group and
     /// 2 %, it runs [`Procedure::Balance`](super::Procedure::Balance). Each such attempt in a row doubles the interval, up to 32 times.
@@ -114,7 +114,7 @@ impl Default for GroupsOptions {
             tail_bytes_max: 256 << 20,
             undurable_bytes_max: 64 << 20,
             requests_max: 65_536,
-            requires_all_answers: false,
+            requires_all_answers: true,
             balance_interval: Span(0),
             snapshot_distance_factor: 0,
         }

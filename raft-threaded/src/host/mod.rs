@@ -133,8 +133,10 @@ where
     ///
     /// If a host is unknown, refuses, has a full disk, or does not answer within `call_timeout`. A repetition with the same hosts, at any host,
     /// continues the same group. Once a member has been moved or replaced, it fails with `OtherCluster`, as it does if any
-    /// linked host has another group with this id. Hosts that do not answer are left out, unless
-    /// [`requires_all_answers`](raft_core::groups::GroupsOptions::requires_all_answers) is set.
+    /// host has another group with this id.
+    ///
+    /// It also fails while any known host is silent, because that host may have the group. Forget a
+    /// host that is gone for good with [`Host::set_hosts`].
     pub fn create(&self, group: GroupId, hosts: &[NodeId]) -> Result<(), HostError> {
         self.create_all([(group, hosts.to_vec())])
     }

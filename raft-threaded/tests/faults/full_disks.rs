@@ -321,6 +321,8 @@ fn a_replica_that_cannot_compact_blocks_no_other_while_its_entries_fit() {
         (0..stuck_commands).for_each(|_| _ = write(&client(&running[0], 0), 100_000));
         drop(running);
         // Group 0 has no majority from now on.
+        let options = hosts.options.get_mut(&1).unwrap();
+        options.groups.requires_all_answers = false;
         let host = hosts.start_texts(1, false);
         create(&host, 1..21, &ALL[..1]);
         (0..130).for_each(|round| _ = write(&client(&host, 2 + round % 19), 100_000));

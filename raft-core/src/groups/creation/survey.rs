@@ -96,8 +96,9 @@ impl Survey {
         self.round += 1;
     }
 
-    /// Returns the hosts whose answers are missing and worth waiting for. With `requires_all_answers`, every
-    /// missing one is.
+    /// Returns the hosts whose answers are missing and worth waiting for. With
+    /// `requires_all_answers`, every missing one is, until the group is found: from then on, the
+    /// call creates no store, so it cannot make a twin.
     pub(super) fn awaited(
         &self,
         now: Time,
@@ -105,13 +106,14 @@ impl Survey {
         options: &GroupsOptions,
     ) -> Vec<NodeId> {
         let round_timeout = round_timeout(options);
+        let requires_all = options.requires_all_answers && self.found.is_empty();
         let mut awaited = Vec::new();
         for (&host, link) in links {
-            if !self.lacks_answer_of(host) {
+            if !self.lacks_answer_of(host) || link.has_left() {
                 continue;
             }
             // An outdated host cannot be asked, but it runs, and may well serve the group.
-            let is_required = options.requires_all_answers || link.is_outdated();
+            let is_required = requires_all || link.is_outdated();
             if is_required || self.may_still_answer(now, link, round_timeout) {
                 awaited.push(host);
             }

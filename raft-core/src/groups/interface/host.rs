@@ -229,10 +229,9 @@ pub enum GroupsError {
     /// The group of a replica to insert has another one here that has not halted, or its store is being created or deleted.
     #[error("this host already has a replica of group {0}, or is creating or deleting one")]
     Occupied(GroupId),
-    /// A linked host did not say in time whether it has a group with this id. Its answer is needed if it is outdated, or with
-    /// `requires_all_answers`. No group was created.
+    /// A known host did not say in time whether it has a group with this id. No group was created.
     #[error(
-        "host {0} did not say whether it has this group id; start or upgrade it, or remove it from the list of hosts"
+        "host {0} did not say whether it has this group id, so nothing was created; start or upgrade that host, or, if it is gone for good, forget it: pass the list of hosts without it to `set_hosts` or `raft-hosts set-hosts`"
     )]
     NotSurveyed(NodeId),
     /// A host has no space for a new store, or for the contents with which it would catch up. The request can be repeated.

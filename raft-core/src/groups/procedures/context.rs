@@ -51,8 +51,7 @@ impl Context<'_> {
         if host == self.node {
             return false;
         }
-        let link = self.links.get(&host);
-        link.is_none_or(|link| !link.is_listed() && !link.is_up())
+        self.links.get(&host).is_none_or(Link::has_left)
     }
 
     /// Returns whether these hosts are no majority of all. Hosts that have left or are lost do not

@@ -200,6 +200,12 @@ impl Link {
         self.up.is_some()
     }
 
+    /// Returns whether the other host is gone for good: the operator has taken it off the list, and
+    /// it does not answer.
+    pub(in crate::groups) fn has_left(&self) -> bool {
+        !self.is_listed() && !self.is_up()
+    }
+
     /// Notes that the process of the other host has ended, so that no late pulse is expected.
     pub(in crate::groups) const fn note_ended(&mut self) {
         self.received = None;

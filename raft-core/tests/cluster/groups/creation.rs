@@ -236,6 +236,7 @@ fn stores_in_creation_count_towards_the_limit_of_replicas() {
 fn a_creation_waits_for_a_silent_host_until_its_timeout() {
     let mut world = World::with(3, |_, program| {
         (program.host.call_timeout, program.host.replicas_max) = (Span::from_millis(1_000), 1);
+        program.host.requires_all_answers = false;
     });
     world.crash(3);
     let request = world.begin_create(1, 1, ALL);

@@ -245,6 +245,7 @@ fn an_outdated_host_is_refused_until_it_is_upgraded() {
     world.run(5_000);
     assert_eq!(world.linked(1), [3]);
     assert_eq!(world.leaders_by_host(1).iter().sum::<usize>(), 1);
+    world.restart(2);
     assert_eq!(world.create(1, 2, &[1, 3]), Ok(()));
 }
 
@@ -263,5 +264,6 @@ fn procedures_name_an_outdated_host_for_as_long_as_it_runs() {
     world.crash(3);
     world.run(3_000);
     assert!(!world.groups(1).is_outdated(NodeId(3)));
-    assert_eq!(world.create(1, 2, &[1, 2]), Ok(()));
+    let report = world.call(1, Procedure::Balance).unwrap();
+    assert_eq!(report.silent, [NodeId(3)].into());
 }

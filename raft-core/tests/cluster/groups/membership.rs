@@ -66,7 +66,10 @@ fn only_a_host_that_knows_the_agreed_version_is_attached() {
 
 #[test]
 fn an_attachment_fails_at_a_host_that_cannot_take_the_group() {
-    let mut world = World::with(3, |host, program| program.refuses_stores = host == 3);
+    let mut world = World::with(3, |host, program| {
+        program.refuses_stores = host == 3;
+        program.host.requires_all_answers = false;
+    });
     world = world.with_groups(1, &[1]);
     world.lose(|work| work.touches(1));
     assert_eq!(world.create(2, 1, &[2]), Ok(()));

@@ -242,7 +242,8 @@ fn more_creations_than_the_window_of_calls_all_succeed() {
 #[test]
 fn calls_to_a_dead_host_leave_the_window_to_later_ones() {
     let mut world = World::with(3, |_, program| {
-        program.host.call_timeout = Span::from_millis(4_000)
+        program.host.call_timeout = Span::from_millis(4_000);
+        program.host.requires_all_answers = false;
     });
     world.run(500);
     world.crash(3);

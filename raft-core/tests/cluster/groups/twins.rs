@@ -3,11 +3,21 @@
 use raft_core::groups::{GroupsError, GroupsInput};
 use raft_core::{ClusterId, GroupId, Identity, Member, NodeId, Span, StorageId};
 
-use super::world::{Fate, World};
+use super::procedures::{replace, set_hosts};
+use super::world::{Fate, World, nodes};
+
+/// Returns hosts whose creations go on without those that are silent.
+fn skipping_silent_hosts(count: u64) -> World {
+    World::with(count, |_, program| program.host.requires_all_answers = false)
+}
 
 /// Returns four hosts. Group 1 was created on hosts 1 and 2, has a value, and has moved to hosts 3 and 4.
 fn with_a_moved_group() -> World {
-    let mut world = World::new(4).with_groups(1, &[1, 2]);
+    move_a_group(World::new(4))
+}
+
+fn move_a_group(world: World) -> World {
+    let mut world = world.with_groups(1, &[1, 2]);
     world.write(1, 1, 7).unwrap();
     for (old, new) in [(1, 3), (2, 4)] {
         world.attach(old, 1, new).unwrap();
@@ -101,7 +111,7 @@ fn a_group_that_moves_between_the_answers_is_found() {
 /// Regression: the survey left out the only host of the group, which was empty when it returned. It got a twin.
 #[test]
 fn a_group_that_moves_from_a_host_that_was_left_out_is_found() {
-    let mut world = World::new(3).with_groups(1, &[1]);
+    let mut world = skipping_silent_hosts(3).with_groups(1, &[1]);
     world.hold(|work| work.touches(1) && work.touches(3));
     world.run(3_000);
     let request = world.begin_create(3, 1, &[1]);
@@ -137,7 +147,7 @@ fn an_answer_of_the_first_round_does_not_count_for_the_second() {
 
 #[test]
 fn a_host_that_returns_during_the_second_round_is_asked() {
-    let mut world = with_a_moved_group();
+    let mut world = move_a_group(skipping_silent_hosts(4));
     [3, 4].into_iter().for_each(|host| world.crash(host));
     world.run(3_000);
     let request = world.begin_create(1, 1, &[1, 2]);
@@ -153,7 +163,7 @@ fn a_host_that_returns_during_the_second_round_is_asked() {
 
 #[test]
 fn hosts_that_return_while_a_creation_waits_are_asked() {
-    let mut world = with_a_moved_group();
+    let mut world = move_a_group(skipping_silent_hosts(4));
     [2, 3, 4].into_iter().for_each(|host| world.crash(host));
     world.run(1_000);
     let request = world.begin_create(1, 1, &[1, 2]);
@@ -173,6 +183,38 @@ fn the_id_of_a_group_is_unused_once_no_host_has_it() {
         world.delete(host, 1, true).unwrap();
     }
     assert_eq!(check_unused(&mut world, 1, 1), Ok(()));
+}
+
+/// Regression: a program created a tenant's group if it was missing. While the group's only host
+/// restarted, that made a second one, and both took writes.
+#[test]
+fn a_creation_fails_while_a_host_is_silent_until_that_is_forgotten() {
+    let mut world = World::new(3).with_groups(1, &[3]);
+    world.crash(3);
+    world.run(5_000);
+    let unanswered = GroupsError::NotSurveyed(NodeId(3));
+    assert_eq!(world.create(1, 1, &[1]), Err(unanswered));
+    assert_eq!(check_unused(&mut world, 2, 1), Err(unanswered));
+    assert_eq!(world.hosts_with(1), [3]);
+    assert!(unanswered.to_string().contains("`raft-hosts set-hosts`"));
+
+    world.groups_mut(1).set_hosts(&nodes(&[1, 2]));
+    assert_eq!(world.create(1, 1, &[1]), Ok(()));
+}
+
+#[test]
+fn a_silent_host_prevents_no_move_replacement_or_repeated_creation() {
+    let mut world = World::new(5).with_groups(2, &[1, 2, 3]);
+    world.create(1, 3, &[1, 2]).unwrap();
+    world.crash(3);
+    world.run(5_000);
+    assert_eq!(world.create(4, 3, &[1, 2]), Ok(()));
+    assert_eq!(world.attach(1, 3, 4), Ok(()));
+
+    let moved = world.call(1, set_hosts(1, &[1, 2, 5])).unwrap();
+    assert_eq!((moved.finished, world.voters(1, 1)), (1, vec![1, 2, 5]));
+    world.complete(1, replace(3, 4));
+    assert_eq!(world.voters(1, 2), [1, 2, 4]);
 }
 
 #[test]
@@ -201,7 +243,10 @@ fn a_host_that_gives_no_answer_blocks_a_creation_only_if_all_answers_are_require
 fn twins_are_known_from_when_their_hosts_are_linked_until_one_is_deleted() {
     // The twins are beyond the first question.
     const GROUPS: u64 = 1_001;
-    let mut world = World::with(2, |_, program| program.replica.check_invariants = false);
+    let mut world = World::with(2, |_, program| {
+        program.replica.check_invariants = false;
+        program.host.requires_all_answers = false;
+    });
     world.lose(|work| work.touches(2));
     world.run(3_000);
     for group in 1..GROUPS {
@@ -284,7 +329,6 @@ fn a_question_about_twins_is_repeated_once_in_each_link_timeout() {
 #[test]
 fn a_host_that_answers_the_survey_but_creates_no_store_is_not_blamed_for_the_survey() {
     let mut world = World::with(2, |_, program| {
-        program.host.requires_all_answers = true;
         program.host.call_timeout = Span::from_millis(1_000);
     });
     world.hold(|work| work.host == 2 && work.packet().is_none());

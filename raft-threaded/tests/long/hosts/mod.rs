@@ -536,6 +536,9 @@ fn mistakes_get_errors_with_their_causes() {
     let other = &hosts.options[&2].data;
     std::fs::remove_dir_all(other).unwrap();
     init_host(NodeId(2), ClusterId(8), other).unwrap();
+    // The host of the other cluster counts as silent.
+    let options = hosts.options.get_mut(&1).unwrap();
+    options.groups.requires_all_answers = false;
     (1..=2).for_each(|id| hosts.start(id));
     eventually("the cause", || {
         let trouble = hosts.host(1).status().unwrap().links.pop()?.trouble?;

@@ -32,13 +32,6 @@ fn neither_a_repeated_creation_nor_a_restore_makes_a_twin_of_a_group_that_has_mo
     let backup = hosts.folder.path().join("backup");
     assert_eq!(hosts.sum(2, 0), 5);
     hosts.client(2, 0).backup(&backup).unwrap();
-    // Otherwise the result would depend on the speed of this machine.
-    hosts
-        .options
-        .get_mut(&1)
-        .unwrap()
-        .groups
-        .requires_all_answers = true;
     hosts.stop(1);
     hosts.start(1);
     let host = hosts.host(1);
@@ -57,6 +50,10 @@ fn neither_a_repeated_creation_nor_a_restore_makes_a_twin_of_a_group_that_has_mo
 #[test]
 fn a_twin_that_was_created_while_a_host_was_down_is_trouble_until_it_is_deleted() {
     let mut hosts = with_a_moved_group();
+    let options = hosts.options.get_mut(&1).unwrap();
+    options.groups.requires_all_answers = false;
+    hosts.stop(1);
+    hosts.start(1);
     hosts.stop(2);
     hosts.host(1).create(GROUP, &[NodeId(1)]).unwrap();
     hosts.start(2);
@@ -78,8 +75,6 @@ fn a_twin_that_was_created_while_a_host_was_down_is_trouble_until_it_is_deleted(
 fn a_store_whose_replica_did_not_start_keeps_its_id() {
     let mut hosts = with_a_moved_group();
     assert_eq!(hosts.sum(2, 0), 5);
-    let options = hosts.options.get_mut(&1).unwrap();
-    options.groups.requires_all_answers = true;
     let refuses = &hosts.probes[&2].refuses;
     refuses.store(true, std::sync::atomic::Ordering::SeqCst);
     for host in [1, 2] {
