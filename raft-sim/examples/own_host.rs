@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use raft_core::groups::{Groups, GroupsInput, GroupsOutput, ReplicaId};
+use raft_core::groups::{Groups, GroupsInput, GroupsOutput, ReplicaId, Roster};
 use raft_core::replica::{Applied, Notification, Output, Replica, Serde, StateMachine};
 use raft_core::wal::{SharedEvent, SharedTask, SharedWal, SharedWalOptions, SnapshotStore};
 use raft_core::{
@@ -59,6 +59,8 @@ struct Folders {
     log: MemoryDisk,
     /// One for each store, so that a successor never finds the snapshots of a deleted replica.
     snapshots: BTreeMap<StorageId, MemoryDisk>,
+    /// The hosts that this one knows. A real driver replaces a file atomically.
+    roster: Roster,
 }
 
 struct Driver {
@@ -84,7 +86,7 @@ impl Driver {
             snapshots: BTreeMap::new(),
             outputs: VecDeque::new(),
         };
-        driver.groups.set_hosts(&setup.hosts);
+        driver.groups.restore_hosts(&folders.roster, &setup.hosts);
         for restored in stores {
             driver.insert(at, restored, folders)?;
         }
@@ -113,7 +115,7 @@ impl Driver {
 
     fn step(&mut self, at: Time, folders: &mut Folders, out: &mut Out) -> Fallible<bool> {
         if let Some(output) = self.outputs.pop_front() {
-            self.carry_out(at, output, out);
+            self.carry_out(at, output, folders, out);
             self.log.write()?;
             return Ok(true);
         }
@@ -130,7 +132,13 @@ impl Driver {
         Ok(has_more || self.log.has_work() || !self.outputs.is_empty())
     }
 
-    fn carry_out(&mut self, at: Time, output: GroupsOutput<List>, out: &mut Out) {
+    fn carry_out(
+        &mut self,
+        at: Time,
+        output: GroupsOutput<List>,
+        folders: &mut Folders,
+        out: &mut Out,
+    ) {
         match output {
             GroupsOutput::Send(packet) => out.send(packet),
             GroupsOutput::Replica(id, Output::Action(action)) => match action {
@@ -167,6 +175,7 @@ impl Driver {
                 self.log.push(id, SharedTask::Open(blank.into()));
             }
             GroupsOutput::DeleteStore(id) => self.log.push(id, SharedTask::Delete),
+            GroupsOutput::RosterChanged => folders.roster = self.groups.roster().clone(),
             GroupsOutput::Done { request, result } => out.done(request, result),
             _ => {}
         }

@@ -83,7 +83,7 @@ fn simulation(bug: Bug) -> Simulation<RegisterWorkload> {
         // These show only in a remote call on healed hosts, so long faults add nothing.
         let is_after_healing = matches!(
             bug,
-            Bug::O11 | Bug::O12 | Bug::O13 | Bug::O14 | Bug::O15 | Bug::O16
+            Bug::O11 | Bug::O12 | Bug::O13 | Bug::O14 | Bug::O15 | Bug::O16 | Bug::O17
         );
         let millis = if is_after_healing { 100 } else { 20_000 };
         let simulation = simulation.groups(2..=30).time(Span::from_millis(millis));

@@ -10,7 +10,7 @@
 // | `turns/` | scheduling and draining the replicas |
 // | `replicas/` | the table of replicas, with their stores, budgets and permits |
 // | `protocol/` | packets and pulses between hosts |
-// | `hosts/` | links, claims and addresses of the other hosts |
+// | `hosts/` | the roster, and the links, claims and addresses of the other hosts |
 // | `campaigns/` | limits on concurrent elections |
 // | `creation/` | new groups, and the uniqueness of their ids |
 // | `procedures/` | moving, draining and balancing groups |
@@ -53,6 +53,7 @@ use self::campaigns::admission::Campaigns;
 use self::creation::calls::Calls;
 use self::creation::twins::Twins;
 use self::hosts::host_index::HostIndex;
+use self::hosts::known_hosts::KnownHosts;
 pub use self::interface::host::{GroupsError, GroupsInput, GroupsOutput, GroupsStatus};
 pub use self::interface::procedures::{GroupHosts, GroupInfo, Procedure, ProcedureError, Report};
 pub use self::options::GroupsOptions;
@@ -60,6 +61,7 @@ use self::procedures::Procedures;
 use self::protocol::link::Link;
 use self::protocol::packet::{Content, NoStore};
 pub use self::protocol::packet::{HostMessage, Packet};
+pub use self::protocol::roster::Roster;
 use self::replicas::budget::Usage;
 use self::replicas::mailbox::Mailbox;
 use self::replicas::permits::Permits;
@@ -91,6 +93,7 @@ pub struct Groups<S: StateMachine> {
     prepared_replies: Vec<Box<Envelope>>,
     /// The replicas that wait for a turn, and the timers of the others.
     schedule: Schedule,
+    known_hosts: KnownHosts,
     /// The link to each other host with which this one exchanges pulses.
     links: VecMap<NodeId, Link>,
     /// Whether any link has ever been outdated. Until then, messages need no check of their link.
@@ -161,6 +164,7 @@ impl<S: StateMachine> Groups<S> {
             uses_mailboxes: false,
             prepared_replies: Vec::new(),
             schedule: Schedule::default(),
+            known_hosts: KnownHosts::new(node),
             links: VecMap::new(),
             has_met_outdated_host: false,
             pulse_due: at,
@@ -499,7 +503,12 @@ impl<S: StateMachine> Groups<S> {
 
     /// Passes a message between hosts to its handler, unless it is meant for another host.
     fn on_message(&mut self, message: HostMessage) {
-        let HostMessage { from, to, content } = message;
+        let HostMessage {
+            from,
+            to,
+            content,
+            note,
+        } = message;
         // Pulses pass, because they show when the host is upgraded.
         let is_refused = self.is_outdated(from) && !matches!(content, Content::Pulse(_));
         if to != self.node || is_refused {
@@ -507,6 +516,9 @@ impl<S: StateMachine> Groups<S> {
             return;
         }
 
+        if let Some(note) = note {
+            self.on_roster_note(from, note);
+        }
         match content {
             Content::Pulse(pulse) => self.on_pulse(from, &pulse),
             Content::Prepare { call, group } => self.on_prepare((from, call), group),
@@ -539,7 +551,14 @@ impl<S: StateMachine> Groups<S> {
     /// Sends a message to a host. One to this host does not reach the driver: the next drain handles it.
     fn send(&mut self, to: NodeId, content: Content) {
         let from = self.node;
-        let message = HostMessage { from, to, content };
+        let link = self.links.get(&to);
+        let note = link.and_then(|link| self.known_hosts.note_for(link, &content));
+        let message = HostMessage {
+            from,
+            to,
+            content,
+            note,
+        };
         if to == from {
             self.loopback.push(message);
         } else {

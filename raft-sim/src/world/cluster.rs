@@ -9,6 +9,7 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 
 use raft_core::collections::IdMap;
 use raft_core::groups::Packet;
+use raft_core::groups::Roster;
 use raft_core::replica::{Replica, RequestError, SessionId, SnapshotRefusal};
 use raft_core::wal::RecoveryError;
 use raft_core::{
@@ -61,6 +62,10 @@ pub struct Cluster<S: Machine> {
     pub(super) capacities: Vec<Capacity>,
     /// The disk of each host's shared log, if hosts have such logs.
     pub(super) shared_disks: Vec<MemoryDisk>,
+    /// The roster that each host has stored.
+    pub(super) rosters: Vec<Roster>,
+    /// A host that the others do not list when they start, as if it had been added later.
+    pub(crate) unlisted: Option<NodeId>,
     /// Messages that may arrive again much later.
     pub(super) old: Vec<Flight>,
     /// Copies of the packets between hosts, apart from pulses.
@@ -186,6 +191,8 @@ impl<S: Machine> Cluster<S> {
         let disks = (1..=hosts).map(|host| new_disk(NodeId(host), setup.disk_traits));
         Self {
             shared_disks: disks.collect(),
+            rosters: vec![Roster::default(); nodes],
+            unlisted: None,
             others: others.map(world_of).collect(),
             broken: None,
             endings: IdMap::new(),

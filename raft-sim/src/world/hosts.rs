@@ -315,7 +315,9 @@ impl<S: Machine> Cluster<S> {
         let at = self.local(node);
         let seed = u128::from(self.rng.next_u64());
         let mut groups = Groups::new(at, node, hosting.options, seed).expect("legal options");
-        groups.set_hosts(&self.nodes());
+        let mut listed = self.nodes();
+        listed.retain(|host| Some(*host) != self.unlisted);
+        groups.restore_hosts(&self.rosters[place(node)], &listed);
         let uses_batches = seed.is_multiple_of(2);
         self.world.hosts[place(node)] = Some(Host {
             groups,
@@ -435,6 +437,11 @@ impl<S: Machine> Cluster<S> {
             GroupsOutput::Ended { request, result } => self.end_procedure(node, request, *result),
             // The ports of a remote operator look for changes themselves.
             GroupsOutput::AddressesChanged => {}
+            GroupsOutput::RosterChanged => {
+                if let Some(groups) = self.world.host(node) {
+                    self.rosters[place(node)] = groups.roster().clone();
+                }
+            }
             GroupsOutput::Discard { group, store } => round.discarded.push((group, store)),
             request => self.on_store_request(node, request),
         }

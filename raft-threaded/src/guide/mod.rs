@@ -147,6 +147,7 @@ pub mod failures {}
 /// [idle-groups]: ../../../raft_core/guide/many_groups/index.html#idle-groups
 /// [importing]: crate::guide::importing
 /// [incidents]: crate::guide::incidents
+/// [known-hosts]: crate::guide::operating_hosts#known-hosts
 /// [one-write]: ../../../raft_core/guide/architecture/index.html#one-write
 /// [operating-hosts]: crate::guide::operating_hosts
 /// [replace-a-host]: crate::guide::operating_hosts#replace-a-host

@@ -42,6 +42,7 @@ pub struct HostAdmin(pub(crate) Arc<dyn Operator>);
 )]
 impl HostAdmin {
     /// Lists all groups in [`Report::groups`]. It also succeeds without the hosts in [`Report::silent`], which may have further ones.
+    /// [`Report::unfinished`] names the ids that two groups have.
     pub fn list(&self) -> Result<Report, AdminError> {
         let all = Procedure::List(GroupId(0)..=GroupId(u64::MAX));
         self.0.run(all, &mut |_| {})

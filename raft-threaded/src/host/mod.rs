@@ -100,11 +100,16 @@ where
         HostAdmin(Arc::new(self.handle.clone()))
     }
 
-    /// Replaces the list of hosts until the next start, see [`HostOptions::hosts`](options::HostOptions::hosts).
+    /// Durably replaces the list of all hosts. Each known host that it lacks is forgotten:
+    /// creations, backups and procedures no longer wait for it, and it gets no new replicas.
+    ///
+    /// The other hosts learn which hosts were added or forgotten, also those that are down now. The
+    /// addresses apply only to this host.
     ///
     /// # Errors
     ///
-    /// If an address is invalid, if an address or a host is given twice, or if the host has stopped.
+    /// If an address is invalid, if an address or a host is given twice, if the data folder cannot be
+    /// written, or if the host has stopped.
     pub fn set_hosts(
         &self,
         hosts: impl IntoIterator<Item = (NodeId, String)>,

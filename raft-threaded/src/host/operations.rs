@@ -56,7 +56,7 @@ impl<S: SendMachine> Drop for CancelOnDrop<'_, S> {
 }
 
 impl<S: SendMachine> HostHandle<S> {
-    /// Checks a new list of hosts, and waits until the driving thread uses it.
+    /// Checks a new list of hosts, and waits until the driving thread uses it, and it is durable.
     pub(crate) fn set_hosts(
         &self,
         hosts: impl IntoIterator<Item = (NodeId, String)>,
@@ -64,8 +64,12 @@ impl<S: SendMachine> HostHandle<S> {
         let HostList { hosts, repeated } = collect_hosts(hosts);
         let hosts = parse_hosts(&hosts, repeated, self.address_form)
             .map_err(|error| HostError::Hosts(error.to_string()))?;
-        self.call(|replicas, io| replicas.set_hosts(io, hosts))?;
-        Ok(())
+        let file = self.call(|replicas, io| {
+            replicas.set_hosts(io, hosts);
+            Arc::clone(&replicas.hosts_file)
+        })?;
+        file.flush()
+            .map_err(|error| HostError::HostsNotStored(error.to_string()))
     }
 
     /// Durably closes the host to new replicas, or opens it.

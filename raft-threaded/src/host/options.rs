@@ -26,6 +26,9 @@ pub struct HostOptions {
     pub listen: SocketAddr,
     /// All hosts with their addresses, as `host:port` or in the form of a custom transport. Include
     /// this one: hosts that do not list it yet answer there.
+    ///
+    /// This adds to the hosts in the data folder, and replaces their addresses. Only
+    /// [`Host::set_hosts`](crate::Host::set_hosts) forgets a host, or adds a forgotten one again.
     pub hosts: BTreeMap<NodeId, String>,
     /// Encryption of connections, and authentication of hosts.
     ///

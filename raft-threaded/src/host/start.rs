@@ -36,6 +36,7 @@ use crate::server::ports::Ports;
 use crate::server::start::{LOG_EVENTS_WAITING, poller};
 use crate::storage::disk::file::FileDisk;
 use crate::storage::folder::closed_mark::is_marked;
+use crate::storage::folder::hosts_file::{HostsFile, StoredHosts};
 use crate::storage::folder::snapshot_folders::{SNAPSHOTS, remove_leftovers};
 use crate::storage::folder::{check_unused, open, recovery};
 use crate::storage::log::writer::LogEvent;
@@ -194,6 +195,12 @@ where
         let unusable = |error| log_error(data, error);
         let (node, cluster) = SharedWal::peek(&mut disk).map_err(unusable)?;
         let security = security(&options, node)?;
+        let mut stored = StoredHosts::read(data).map_err(|error| StartError::data(data, error))?;
+        let hosts_file = HostsFile::new(data, stored.clone());
+        // The program may have had another kind of transport.
+        stored
+            .addresses
+            .retain(|_, address| address_form.parse(address).is_ok());
 
         // Listen before opening the log: a start that fails because the port is in use must not consume a boot number.
         let mut ports = Ports::new(security.clone());
@@ -224,6 +231,7 @@ where
         let mut replicas = Replicas::new(
             groups,
             setup,
+            hosts_file,
             &wakeup,
             &Arc::new((disk.clone(), pools_alive)),
         );
@@ -237,7 +245,9 @@ where
         let log_gauge = LogGauge::new(Arc::clone(&changes), &options.log);
         let resources = watch_resources(&options, &disk, changes, security, log_outlet.clone());
         let mut io = Io::new(registry, transport, resources);
-        replicas.set_hosts(&mut io, hosts);
+        replicas.restore_hosts(&mut io, stored, hosts);
+        // A host has to start on a full disk, too. A pool then reports the error, and tries again.
+        let _ = replicas.hosts_file.flush();
         let handle = HostHandle::new(&replicas, &own, &options.data, address_form);
 
         // The log has a thread of its own, which takes its jobs from the main loop.

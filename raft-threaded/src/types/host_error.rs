@@ -21,6 +21,10 @@ pub enum HostError {
     /// The list of hosts is invalid, and was not changed.
     #[error("{0}")]
     Hosts(String),
+    /// The host uses the new list of hosts, but its data folder could not record it. The call can be
+    /// repeated.
+    #[error("the list of hosts is in use, but cannot be stored: {0}")]
+    HostsNotStored(String),
     /// A new store could not be made, and nothing is left of it.
     #[error("cannot create a store of group {group}: {cause}")]
     Store {

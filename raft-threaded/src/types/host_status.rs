@@ -43,7 +43,7 @@ pub struct HostStatus {
     pub links: Vec<LinkStatus>,
     /// Whether it misses more of the listed hosts than it reaches. Remote clients then avoid it.
     pub cut_off: bool,
-    /// Whether it is [closed](crate::Host::set_closed) to new replicas.
+    /// Whether it is [closed](crate::Host::set_closed) to new replicas, or was forgotten.
     pub closed: bool,
     /// The size of all entries in memory.
     pub tail_bytes: u64,

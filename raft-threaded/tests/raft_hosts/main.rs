@@ -86,6 +86,8 @@ fn a_dead_host_fails_the_checks_and_keeps_others_from_stopping() {
     assert_eq!(status["hosts"].as_array().unwrap().len(), 2);
     assert_eq!(run(&hosts, "list", 1)["silent"], json!([3]));
     run(&hosts, "check", 1);
+    assert_eq!(run(&hosts, "backup saved", 1)["silent"], json!([3]));
+    assert_eq!(run(&hosts, "backup saved --stale", 0)["finished"], 1);
     assert_eq!(run(&hosts, "stop 2", 1)["unfinished"][0]["group"], 0);
     assert!(hosts.hosts[1].client(GroupId(0)).is_ok() && hosts.hosts[1].status().is_some());
 }

@@ -21,38 +21,12 @@ use crate::groups::replicas::slot::{Slot, SlotIndex};
 use crate::groups::{Groups, GroupsOutput};
 use crate::node::Partner;
 use crate::replica::StateMachine;
-use crate::types::{Identity, NodeId, Time};
+use crate::types::{Identity, NodeId};
 
-/// The number of links from which pulses of hosts that are not listed are ignored. It bounds the memory that they can take.
+/// The number of links from which pulses of hosts that are not known are ignored. It bounds the memory that they can take.
 const LINKS_MAX: usize = 1_024;
 
 impl<S: StateMachine> Groups<S> {
-    /// Sets the hosts with which this one exchanges pulses. The list may include this host.
-    ///
-    /// Two hosts have a link if either lists the other. Groups on two hosts without one keep their heartbeats.
-    pub fn set_hosts(&mut self, hosts: &[NodeId]) {
-        // A link to a host that is no longer listed ends after a timeout, unless that host's pulses say that it lists this one.
-        for (host, link) in &mut self.links {
-            if !hosts.contains(host) {
-                link.ends = link.ends.min(self.now + self.options.link_timeout);
-            }
-        }
-
-        for &host in hosts {
-            if host == self.node {
-                continue;
-            }
-            // A new link is down. Leaders have to learn that, or they would send heartbeats until the host appears.
-            if !self.links.contains_key(&host) {
-                self.link_changed(host);
-            }
-            let new_link = Link::new(self.now, self.random.next_u64(), Time::NEVER);
-            let link = self.links.get_or_insert(host, new_link);
-            // An existing link keeps its state, but no longer ends.
-            link.ends = Time::NEVER;
-        }
-    }
-
     /// Returns the hosts with which this one exchanges pulses, and whether each link is up.
     pub fn links(&self) -> impl Iterator<Item = (NodeId, bool)> {
         self.links.iter().map(|(host, link)| (*host, link.is_up()))
@@ -107,10 +81,12 @@ impl<S: StateMachine> Groups<S> {
     /// Appends a pulse for each link to `outputs`, whether the link is up or down.
     fn send_pulses(&mut self, outputs: &mut Vec<GroupsOutput<S>>) {
         for (host, link) in &mut self.links {
+            let content = Content::Pulse(link.next_pulse());
             let message = HostMessage {
                 from: self.node,
                 to: *host,
-                content: Content::Pulse(link.next_pulse()),
+                note: self.known_hosts.note_for(link, &content),
+                content,
             };
             outputs.push(GroupsOutput::Send(message.into()));
         }
@@ -130,12 +106,13 @@ impl<S: StateMachine> Groups<S> {
 
     /// Handles the pulse of a host, and queues the replicas that its claims or a change of its link concern.
     pub(in crate::groups) fn on_pulse(&mut self, host: NodeId, pulse: &Pulse) {
-        // A host that lists this one gets a link even if it is not listed here. Each such pulse prolongs the link.
+        // A host that lists this one becomes known. A forgotten one only gets a link, which each such pulse prolongs.
         let ends = self.now + self.options.link_timeout;
         let is_new = !self.links.contains_key(&host) && host != self.node;
         if is_new && pulse.is_listed && self.links.len() < LINKS_MAX {
             let link = Link::new(self.now, self.random.next_u64(), ends);
             self.links.insert(host, link);
+            self.meet_host(host);
         }
         let Some(link) = self.links.get_mut(&host) else {
             return;
@@ -168,6 +145,7 @@ impl<S: StateMachine> Groups<S> {
         // Some questions are sent only to hosts of a known version.
         if version != previous_version {
             self.repeat_calls_with(host);
+            self.procedures.resume(self.now);
         }
     }
 
@@ -203,7 +181,7 @@ impl<S: StateMachine> Groups<S> {
     }
 
     /// Queues the replicas that a change of the link to a host concerns. If the link has come up, it gets all of their claims.
-    fn link_changed(&mut self, host: NodeId) {
+    pub(super) fn link_changed(&mut self, host: NodeId) {
         let is_up = self.links.get(&host).is_some_and(Link::is_up);
         if is_up {
             self.campaigns.link_came_up();

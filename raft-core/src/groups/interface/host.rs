@@ -152,6 +152,9 @@ pub enum GroupsOutput<S: StateMachine> {
     /// [`Groups::client_addresses`] or [`Groups::connectivity`] may have changed. It comes only after
     /// [`Groups::advertise`].
     AddressesChanged,
+    /// Durably store [`Groups::roster`] for the next start. It comes only after
+    /// [`Groups::restore_hosts`].
+    RosterChanged,
 }
 
 /// The reason why a request to a host has failed. The program has to act.
@@ -240,7 +243,9 @@ pub enum GroupsError {
     )]
     NoSpace(NodeId),
     /// A host is [closed](Groups::set_closed) to new replicas.
-    #[error("host {0} is closed to new replicas; open it, or choose another host")]
+    #[error(
+        "host {0} is closed to new replicas; open it, pass it to `set_hosts` if it was forgotten, or choose another host"
+    )]
     Closed(NodeId),
 }
 

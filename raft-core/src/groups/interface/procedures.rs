@@ -22,7 +22,8 @@ const NAMED_MAX: usize = 3;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Procedure {
-    /// Lists the groups with these ids in [`Report::groups`].
+    /// Lists the groups with these ids in [`Report::groups`]. Ids with twins are also
+    /// [`Report::unfinished`], because the list describes only one of the two groups.
     List(RangeInclusive<GroupId>),
     /// Gives each group these hosts, in one joint change. Lost stores on them are replaced, and stores on other hosts are deleted.
     SetHosts(BTreeMap<GroupId, GroupHosts>),
@@ -197,7 +198,9 @@ pub enum ProcedureError {
     )]
     CutOff(NodeId),
     /// A host is [closed](crate::groups::Groups::set_closed) to new replicas.
-    #[error("host {0} is closed to new replicas; open it, or choose another host")]
+    #[error(
+        "host {0} is closed to new replicas; open it, pass it to `set_hosts` if it was forgotten, or choose another host"
+    )]
     Closed(NodeId),
     /// The host that is to be emptied gets new replicas as fast as they are moved.
     #[error("host {0} keeps getting new replicas; close it, and repeat the call")]
@@ -273,7 +276,7 @@ impl fmt::Display for Report {
         for host in &self.silent {
             write!(f, "; host {host} did not answer")?;
             if self.cut_off.is_none() {
-                f.write_str(": start it or mend its network, or remove it from the list of hosts")?;
+                f.write_str(": start it or mend its network, or forget it: give `set-hosts` the list without it")?;
             }
         }
         for (group, obstacle) in self.unfinished.iter().take(NAMED_MAX) {

@@ -11,7 +11,7 @@ use rand_core::Rng;
 
 use crate::groups::interface::procedures::ProcedureError;
 use crate::groups::options::GroupsOptions;
-use crate::groups::protocol::link::Link;
+use crate::groups::protocol::link::{Link, PeerVersion};
 use crate::groups::protocol::messages::Order;
 use crate::groups::protocol::packet::Content;
 use crate::types::collections::VecMap;
@@ -66,6 +66,13 @@ impl Context<'_> {
     /// Returns whether a host is this one, or its link is up.
     pub(super) fn reaches(&self, host: NodeId) -> bool {
         host == self.node || self.links.get(&host).is_some_and(Link::is_up)
+    }
+
+    /// Returns whether a host is this one, or has sent a pulse. An earlier order would lack the note
+    /// of the roster, so its answer might not name the hosts that this one has missed.
+    pub(super) fn knows_version_of(&self, host: NodeId) -> bool {
+        let link = self.links.get(&host);
+        link.is_none_or(|link| link.peer_version != PeerVersion::Unknown)
     }
 
     /// Fails unless a host is this one, or has a link to it. The link may be down.

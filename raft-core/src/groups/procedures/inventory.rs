@@ -35,6 +35,8 @@ pub(super) struct Collector {
     claim: Option<Claim>,
     /// The hosts that have not sent their last page, and are still waited for.
     awaited: VecMap<NodeId, Cursor>,
+    /// Whether it also asks the hosts that become known meanwhile, as from the answers of others.
+    asks_all_hosts: bool,
     found: Inventory,
     has_next_round: bool,
     /// The groups that the first of two rounds has found.
@@ -112,8 +114,10 @@ impl Cursor {
 impl Collector {
     /// Begins an inventory of all linked hosts.
     pub(super) fn of_all_hosts(context: &mut Context<'_>, groups: RangeInclusive<GroupId>) -> Self {
-        let hosts = Vec::from_iter(context.hosts());
-        Self::new(context, &hosts, groups)
+        Self {
+            asks_all_hosts: true,
+            ..Self::new(context, &[], groups)
+        }
     }
 
     /// Begins an inventory of all linked hosts, which also supersedes their older procedures.
@@ -140,6 +144,7 @@ impl Collector {
             call: context.new_call(),
             groups,
             claim: None,
+            asks_all_hosts: false,
             found: Inventory::default(),
             has_next_round: false,
             earlier: IdMap::new(),
@@ -211,6 +216,9 @@ impl Collector {
 
     /// Sends the orders for the pages that are due, and stops waiting for hosts that have left or are silent.
     fn ask_hosts(&mut self, context: &mut Context<'_>) {
+        if self.asks_all_hosts {
+            self.await_new_hosts(context);
+        }
         // A host that is gone for good does not count as silent, or no procedure would ever be complete.
         self.awaited.retain(|host, _| !context.has_left(*host));
 
@@ -223,7 +231,7 @@ impl Collector {
             let deadline = cursor.deadline(context, host);
             if context.is_due_or_schedule(deadline) {
                 self.found.silent.insert(host);
-            } else if context.is_due_or_schedule(cursor.ask_at) {
+            } else if context.knows_version_of(host) && context.is_due_or_schedule(cursor.ask_at) {
                 // The order or its answer may be lost, so it is repeated.
                 cursor.ask_at = context.now + timeout;
                 context.schedule(cursor.ask_at);
@@ -242,14 +250,23 @@ impl Collector {
             .retain(|host, _| !self.found.silent.contains(host));
     }
 
+    /// Begins to wait for each linked host that this round has not asked yet.
+    fn await_new_hosts(&mut self, context: &Context<'_>) {
+        for host in context.hosts() {
+            if !self.found.has_answered(host) && !self.found.silent.contains(&host) {
+                let cursor = Cursor::new(*self.groups.start(), context.now);
+                self.awaited.get_or_insert(host, cursor);
+            }
+        }
+    }
+
     /// Starts over with a new call, for the second and last round. `first` is the result of the first one.
     fn begin_next_round(&mut self, context: &mut Context<'_>, first: Inventory) {
         // A silent host stays so. The claim would reach it only after the others have answered again. Without a claim, too, a host
         // that answers in only one round could miss a moving group.
-        let hosts = Vec::from_iter(context.hosts().filter(|host| !first.silent.contains(host)));
         *self = Self {
             claim: self.claim,
-            ..Self::new(context, &hosts, self.groups.clone())
+            ..Self::of_all_hosts(context, self.groups.clone())
         };
         self.found.silent = first.silent;
         // Once a claim has stopped the moves of a group, its absence means that it was removed.

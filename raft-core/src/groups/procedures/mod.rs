@@ -121,6 +121,13 @@ impl Procedures {
         self.probe_write.is_some()
     }
 
+    /// Has the procedures continued in the next drain, if any runs.
+    pub(super) const fn resume(&mut self, now: Time) {
+        if !self.running.is_empty() {
+            self.due = now;
+        }
+    }
+
     /// Returns the group for which a call still needs a new store on a host. That host asks before it creates the store, and
     /// creates none if nothing needs it.
     pub(super) fn wanted_store(&mut self, host: NodeId, call: u64) -> Option<GroupId> {
@@ -374,11 +381,17 @@ fn goals_of(
 
 /// Returns the result of a [`Procedure::List`].
 fn list(inventory: Inventory) -> Report {
+    let mut unfinished = Vec::new();
+    for (group, stores) in &inventory.groups {
+        if let Some((first, second)) = stores.twins() {
+            unfinished.push((*group, ProcedureError::Twins(first, second)));
+        }
+    }
     let groups = inventory.groups.iter();
     Report {
         total: inventory.groups.len(),
-        finished: inventory.groups.len(),
-        unfinished: Vec::new(),
+        finished: inventory.groups.len() - unfinished.len(),
+        unfinished,
         groups: groups.map(|(group, stores)| stores.info(*group)).collect(),
         answered: set_of(inventory.answered.keys().copied()),
         silent: inventory.silent,

@@ -46,7 +46,7 @@ impl<S: StateMachine> Groups<S> {
                     self.procedures.supersede(self.now, call, claim, age);
                 }
                 let page = self.page(call, first, last);
-                let answer = if self.is_closed {
+                let answer = if self.is_closed() {
                     Answer::PageOfClosedHost(page)
                 } else {
                     Answer::Page(page)

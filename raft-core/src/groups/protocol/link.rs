@@ -24,7 +24,9 @@ const CHANGES_MAX: usize = 900;
 const CLAIMS_MAX: u64 = 2 * REPLICAS_MAX;
 
 /// The version of the messages between hosts.
-const VERSION: u64 = 3;
+const VERSION: u64 = 4;
+/// The version from which hosts exchange their rosters.
+const ROSTERS_VERSION: u64 = 4;
 /// The lowest version that another host may have: that of the last release.
 const VERSION_MIN: u64 = 3;
 
@@ -60,7 +62,7 @@ pub(in crate::groups) struct Pulse {
     stamp: Stamp,
     /// The stamp of the last pulse that the sender has accepted from the receiver.
     echo: Option<Stamp>,
-    /// Whether the receiver is in the sender's list of hosts.
+    /// Whether the sender knows the receiver, and has not forgotten it.
     pub(in crate::groups) is_listed: bool,
     /// New claims and withdrawn ones.
     changes: Vec<ClaimChange>,
@@ -136,6 +138,10 @@ pub(in crate::groups) struct Link {
     pub(in crate::groups) peer_version: PeerVersion,
     /// The arrival of the last pulse with an outdated version.
     outdated_at: Time,
+    /// Whether the other end decodes notes of rosters.
+    pub(in crate::groups) knows_rosters: bool,
+    /// The digest in the latest such note of the other end.
+    pub(in crate::groups) roster_digest: Option<u32>,
     /// The address of the other end's client port.
     pub(in crate::groups) address: Option<String>,
     /// Whether the other end has confirmed the address of this host's client port.
@@ -150,7 +156,7 @@ pub(in crate::groups) struct Link {
     received: Option<Time>,
     /// When the link last came up.
     pub(in crate::groups) up_since: Time,
-    /// When the link is removed: never for a listed host. The link to any other one lasts while its peer lists this host.
+    /// When the link is removed: never for a known host. The link to a forgotten one lasts while its peer lists this host.
     pub(in crate::groups) ends: Time,
     /// `None` while the link is down.
     up: Option<Up>,
@@ -179,6 +185,8 @@ impl Link {
             created,
             peer_version: PeerVersion::Unknown,
             outdated_at: Time(0),
+            knows_rosters: false,
+            roster_digest: None,
             address: None,
             knows_our_address: false,
             sent: Stamp { session, number: 0 },
@@ -286,6 +294,7 @@ impl Link {
         next_session: impl FnOnce() -> u64,
         claim_changed: impl FnMut(GroupId),
     ) {
+        self.knows_rosters = pulse.version >= ROSTERS_VERSION;
         if pulse.version < VERSION_MIN {
             self.peer_version = PeerVersion::Outdated;
             self.outdated_at = now;

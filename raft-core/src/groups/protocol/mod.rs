@@ -5,3 +5,4 @@
 pub(super) mod link;
 pub(super) mod messages;
 pub(super) mod packet;
+pub(super) mod roster;

@@ -15,11 +15,14 @@ use crate::types::{ClusterId, GroupId, Member, NodeId, StorageId};
 
 use super::link::Pulse;
 use super::messages::{Answer, Order};
+use super::roster::RosterNote;
 
 /// The first byte of a [`Packet::Group`].
 const GROUP: u8 = 0;
 /// The first byte of a [`Packet::Host`].
 const HOST: u8 = 1;
+/// The same if the note of a roster comes before the message.
+const HOST_WITH_NOTE: u8 = 2;
 
 /// A message from one host to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +40,9 @@ pub struct HostMessage {
     pub(in crate::groups) from: NodeId,
     pub(in crate::groups) to: NodeId,
     pub(in crate::groups) content: Content,
+    /// Only hosts of version 4 or later get one. The kind of the packet carries this.
+    #[serde(skip)]
+    pub(in crate::groups) note: Option<RosterNote>,
 }
 
 /// The content of a [`HostMessage`]. A `call` is a random number that the reply repeats.
@@ -150,8 +156,11 @@ impl Packet {
                 codec::encode_control(envelope, out);
                 codec::encode_bulk(&envelope.body, out);
             }
-            // The pair is encoded as the byte `HOST`, followed by the message.
-            Self::Host(message) => codec::encode_value(&(HOST, message), out),
+            // A tuple is encoded as its fields, so the kind is the first byte.
+            Self::Host(message) => match &message.note {
+                Some(note) => codec::encode_value(&(HOST_WITH_NOTE, note, message), out),
+                None => codec::encode_value(&(HOST, message), out),
+            },
         }
     }
 
@@ -170,8 +179,13 @@ impl Packet {
                 Ok(Self::Group(envelope.into()))
             }
             HOST => codec::decode_value(&frame[1..]).map(Self::Host),
+            HOST_WITH_NOTE => {
+                let (note, message) = codec::decode_value(&frame[1..])?;
+                let note = Some(note);
+                Ok(HostMessage { note, ..message }.into())
+            }
             found => Err(DecodeError::Control(format!(
-                "packet kind {found}, expected {GROUP} (group) or {HOST} (host)"
+                "packet kind {found}, expected {GROUP} (group), {HOST} or {HOST_WITH_NOTE} (host)"
             ))),
         }
     }

@@ -110,10 +110,11 @@ impl<S: StateMachine> Groups<S> {
         self.is_closed = is_closed;
     }
 
-    /// Returns whether this host is [closed](Groups::set_closed) to new replicas.
+    /// Returns whether this host is [closed](Groups::set_closed) to new replicas. A
+    /// [forgotten](Groups::set_hosts) host is, too: once it stops, no inventory would miss its groups.
     #[must_use]
-    pub const fn is_closed(&self) -> bool {
-        self.is_closed
+    pub fn is_closed(&self) -> bool {
+        self.is_closed || self.roster().has_forgotten(self.node)
     }
 
     /// Checks that a replica belongs to this host, has no voters while it is blank, and counts time in the unit of the host.
@@ -170,7 +171,7 @@ impl<S: StateMachine> Groups<S> {
         if let Some(slot_index) = self.slots.of_group(group) {
             // A store that is blank or was detached would become a new replica.
             let status = self.slots[slot_index].replica.status();
-            if self.is_closed && !status.configuration.contains(status.identity.member) {
+            if self.is_closed() && !status.configuration.contains(status.identity.member) {
                 return self.reply(caller, Err(NoStore::Closed));
             }
             self.slots[slot_index].needs_full_turn = true;
@@ -229,7 +230,7 @@ impl<S: StateMachine> Groups<S> {
         if self.stores.contains_key(&group) {
             return;
         }
-        if self.is_closed {
+        if self.is_closed() {
             return self.reply(caller, Err(NoStore::Closed));
         }
         if self.is_full() {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 
-use raft_core::groups::{Groups, GroupsInput, GroupsOptions, GroupsOutput, ReplicaId};
+use raft_core::groups::{Groups, GroupsInput, GroupsOptions, GroupsOutput, ReplicaId, Roster};
 use raft_core::replica::{
     Applied, Outbox, Output, Replica, Serde, SnapshotTable, StateMachine, TableSnapshots,
 };
@@ -184,12 +184,13 @@ pub(super) struct Host {
     /// `None` while the process does not run.
     pub(super) groups: Option<Groups<Journal>>,
     pub(super) stores: BTreeMap<GroupId, Store>,
+    pub(super) roster: Roster,
 }
 
 impl Host {
     pub(super) fn start(&mut self, at: Time, node: NodeId, seed: u128) {
         let mut groups = Groups::new(at, node, self.program.host, seed).unwrap();
-        groups.set_hosts(&self.program.listed);
+        groups.restore_hosts(&self.roster, &self.program.listed);
         for store in self.stores.values_mut() {
             groups.insert(at, store.open(at, &self.program)).unwrap();
         }

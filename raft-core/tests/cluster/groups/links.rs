@@ -27,7 +27,6 @@ fn two_hosts_have_a_link_while_either_lists_the_other() {
     let mut world = World::with(2, |host, program| program.listed.retain(|_| host == 1));
     world = world.with_groups(1, &[1, 2]);
     assert_eq!((world.linked(1), world.linked(2)), (vec![2], vec![1]));
-    world.groups_mut(2).set_hosts(&nodes(&[1, 2]));
     world.groups_mut(1).set_hosts(&[]);
     assert!(world.is_silent());
 
@@ -236,10 +235,12 @@ fn an_outdated_host_is_refused_until_it_is_upgraded() {
     world.tell(3, 1, Input::Campaign);
     world.run(5_000);
     assert_eq!(world.leaders_by_host(1), [0, 0, 0]);
+    world.restart(2);
     // It may have any group, although it gives no answer.
     let unanswered = Err(GroupsError::NotSurveyed(NodeId(3)));
     assert_eq!(world.create(1, 2, &[1]), unanswered);
 
+    world.crash(2);
     world.outdated = None;
     world.restart(3);
     world.run(5_000);

@@ -25,6 +25,7 @@ mod permits;
 mod procedure_steps;
 mod procedures;
 mod random;
+mod rosters;
 mod scenarios;
 mod sick;
 mod stores;

@@ -58,6 +58,21 @@ fn the_encoding_of_each_message_between_hosts_is_fixed() {
 }
 
 #[test]
+fn the_encoding_of_the_note_of_a_roster_is_fixed() {
+    let bytes = [2, 9, 1, 1, 7, 3, 1, 2, 3, 4, 5, 6];
+    let packet = decode(&bytes).unwrap();
+    assert_eq!(encoded(&packet), bytes);
+    let found = format!("{packet:?}");
+    for expected in [
+        "Confirm { call: 5, ticket: 6 }",
+        "digest: 9",
+        "NodeId(7): Entry { changes: 3, is_forgotten: true }",
+    ] {
+        assert!(found.contains(expected), "{found}");
+    }
+}
+
+#[test]
 fn bytes_that_are_not_exactly_one_packet_are_refused() {
     let mut world = World::new(2).with_groups(1, &[1, 2]);
     world.write(2, 1, 7).unwrap();
@@ -65,8 +80,8 @@ fn bytes_that_are_not_exactly_one_packet_are_refused() {
         assert!((0..bytes.len()).all(|length| decode(&bytes[..length]).is_err()));
         assert!(decode(&[&bytes[..], &[0]].concat()).is_err());
     }
-    let unknown = decode(&[2, 0]).unwrap_err();
-    assert!(unknown.contains("kind 2, expected 0 (group) or 1 (host)"));
+    let unknown = decode(&[3, 0]).unwrap_err();
+    assert!(unknown.contains("kind 3, expected 0 (group), 1 or 2 (host)"));
     // An unknown content, a number that is longer than necessary, and more voters than fit into memory.
     assert!(decode(&[1, 2, 3, 8, 0, 0]).is_err());
     assert!(decode(&[1, 2, 3, 1, 251, 4, 0, 5]).is_err());

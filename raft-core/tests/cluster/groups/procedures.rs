@@ -193,11 +193,13 @@ fn a_host_that_is_down_keeps_a_call_from_succeeding_unless_it_is_the_lost_one() 
 /// Regression: the call succeeded, and the member on the host that was missing from the list kept the group.
 #[test]
 fn a_removal_names_a_member_on_a_running_host_that_it_does_not_know() {
-    let world = World::with(3, |number, program| {
+    let mut world = World::with(3, |number, program| {
         if number != 2 {
             program.listed = nodes(&[2]);
         }
     });
+    // Later hosts learn of each other.
+    world.is_rolled_back = true;
     let mut world = world.with_groups(1, &[2, 3]);
     assert_eq!(
         world.call(1, remove(1)).unwrap().unfinished,

@@ -8,7 +8,9 @@ use super::world::{Fate, World, nodes};
 
 /// Returns hosts whose creations go on without those that are silent.
 fn skipping_silent_hosts(count: u64) -> World {
-    World::with(count, |_, program| program.host.requires_all_answers = false)
+    World::with(count, |_, program| {
+        program.host.requires_all_answers = false
+    })
 }
 
 /// Returns four hosts. Group 1 was created on hosts 1 and 2, has a value, and has moved to hosts 3 and 4.

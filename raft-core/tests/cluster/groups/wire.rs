@@ -19,16 +19,16 @@ pub(super) fn check_round_trip(packet: &Packet) {
 
 /// The end of each pulse: the withdrawal of a claim on the highest store, with the version in place of a group.
 fn version() -> Vec<u8> {
-    [&[3, 254][..], &[255; 16], &[0]].concat()
+    [&[4, 254][..], &[255; 16], &[0]].concat()
 }
 
-/// Returns a packet as a host with an outdated version sends it.
-pub(super) fn as_outdated(packet: &Packet) -> Packet {
+/// Returns a packet as a host with an earlier version sends it.
+pub(super) fn with_version(packet: &Packet, earlier: u8) -> Packet {
     let mut bytes = encoded(packet);
     if packet.is_pulse() {
         assert!(bytes.ends_with(&version()));
         let position = bytes.len() - version().len();
-        bytes[position] -= 1;
+        bytes[position] = earlier;
     }
     decode(&bytes).unwrap()
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use raft_core::groups::{
     Groups, GroupsError, GroupsInput, GroupsOutput, Packet, ProcedureError, ReplicaId, Report,
+    Roster,
 };
 use raft_core::replica::{Output, Replica, RequestError, Serde};
 use raft_core::{
@@ -11,7 +12,7 @@ use raft_core::{
 };
 
 use super::host::{Host, Journal, Program};
-use super::wire::as_outdated;
+use super::wire::with_version;
 
 /// An output of a host that is still to be carried out.
 pub(super) struct Work {
@@ -73,6 +74,8 @@ pub(super) struct World {
     pub(super) hosts: BTreeMap<u64, Host>,
     /// A host whose pulses have an outdated version.
     pub(super) outdated: Option<u64>,
+    /// Whether the pulses of all hosts have the version of the last release.
+    pub(super) is_rolled_back: bool,
     rule: Box<dyn FnMut(&Work) -> Fate>,
     queue: BTreeMap<(Time, u64), Work>,
     pub(super) held: Vec<Work>,
@@ -112,12 +115,14 @@ impl World {
                 program,
                 groups,
                 stores,
+                roster: Roster::default(),
             }
         };
         let mut world = Self {
             now: Time(0),
             hosts: (1..=count).map(|number| (number, host(number))).collect(),
             outdated: None,
+            is_rolled_back: false,
             rule: Box::new(|_| Fate::After(vec![1])),
             queue: BTreeMap::new(),
             held: Vec::new(),
@@ -277,16 +282,21 @@ impl World {
                     force: true,
                 });
             }
+            GroupsOutput::RosterChanged => {
+                self.host(work.host).roster = self.groups(work.host).roster().clone();
+            }
             GroupsOutput::Drained(id) => self.turns.push((work.host, id.group.0)),
             _ => self.enqueue(work),
         }
     }
 
     fn enqueue(&mut self, mut work: Work) {
-        if self.outdated == Some(work.host)
-            && let GroupsOutput::Send(packet) = &mut work.output
-        {
-            *packet = as_outdated(packet);
+        if let GroupsOutput::Send(packet) = &mut work.output {
+            if self.outdated == Some(work.host) {
+                *packet = with_version(packet, 2);
+            } else if self.is_rolled_back {
+                *packet = with_version(packet, 3);
+            }
         }
         let (host, packet) = (work.host, work.packet().cloned());
         let is_message = packet.as_ref().is_some_and(|packet| !packet.is_pulse());

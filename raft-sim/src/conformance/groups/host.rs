@@ -156,7 +156,7 @@ impl<R: Runtime> Host<R> {
         self.has_pulsed = false;
         if self.ask("groups").groups().links().count() + 1 < self.setup.hosts.len() {
             return Err(
-                "starts without links to the other hosts: call `Groups::set_hosts` at every start"
+                "starts without links to the other hosts: call `Groups::restore_hosts` at every start"
                     .into(),
             );
         }

@@ -10,7 +10,7 @@
 //! | --- | --- |
 //! | creates all groups at once | a store that is inserted before it is durable, or whose key has only a part of the group id |
 //! | writes to all groups, and takes snapshots | a write that is reported early or never; a compaction or a snapshot that touches another group |
-//! | restarts hosts | a store that is missing or has changed; a missing `set_hosts`; a seed that is used twice |
+//! | restarts hosts | a store that is missing or has changed; a missing `restore_hosts`; a seed that is used twice |
 //! | leaves the groups idle | lost pulses; a missed deadline; a driver that keeps groups awake |
 //! | cuts a host off, and reads there | a read that is answered locally; a `ReadLog` that is ignored |
 //! | detaches a host, deletes its replica, and attaches it again | a deletion that is not atomic, or is reported early or never |
@@ -43,7 +43,7 @@ pub trait Runtime {
     /// The state machine of each group. Its state is the list of the commands that it has applied.
     type Machine: StateMachine;
 
-    /// Starts the host: calls [`Groups::new`] and [`Groups::set_hosts`], and inserts the replicas of all stores.
+    /// Starts the host: calls [`Groups::new`] and [`Groups::restore_hosts`], and inserts the replicas of all stores.
     ///
     /// # Errors
     ///

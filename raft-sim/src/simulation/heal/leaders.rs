@@ -121,6 +121,27 @@ impl<S: Machine + 'static> Run<S> {
             .map(|info| (info.group, info.hosts.clone()));
         let is_true = listed.eq(expected) && report.silent.iter().eq(&stopped);
         self.require_true(is_true, &format!("a list is not true: {report:?}"));
+        if let Some(host) = stopped.first() {
+            self.list_after_restart(&running, *host);
+        }
         self.start_all_hosts();
+    }
+
+    /// Restarts the running hosts with a list that lacks the stopped one. Checks that an inventory
+    /// still names it: a backup would otherwise succeed without its groups.
+    fn list_after_restart(&mut self, running: &[NodeId], stopped: NodeId) {
+        self.cluster.unlisted = Some(stopped);
+        for host in running {
+            self.cluster.kill(*host);
+        }
+        for host in running {
+            self.start(*host);
+        }
+        self.cluster.unlisted = None;
+
+        let all = Procedure::List(GroupId(0)..=GroupId(u64::MAX));
+        let report = self.call(running[0], &all);
+        let text = format!("after a restart, a list omits host {stopped}: {report:?}");
+        self.require_true(report.silent.contains(&stopped), &text);
     }
 }

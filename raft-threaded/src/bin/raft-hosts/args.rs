@@ -148,7 +148,7 @@ pub(crate) enum Command {
         #[arg(value_parser = host)]
         host: NodeId,
     },
-    /// Replace the list of hosts in running hosts, until their next start.
+    /// Replace the list of hosts. Hosts that it lacks are forgotten, also after restarts.
     SetHosts {
         /// All hosts with the addresses at which they reach each other.
         #[arg(value_name = "ID=HOST:PORT,...", value_parser = host_list)]
@@ -168,8 +168,14 @@ pub(crate) enum Command {
         #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = seconds)]
         limit: Duration,
     },
-    /// Back up all groups into a new folder, or complete an interrupted backup.
-    Backup { folder: PathBuf },
+    /// Back up all groups into a new folder, or repeat a backup that has failed.
+    Backup {
+        folder: PathBuf,
+        /// Save what the reachable replicas have applied, even without a majority. Acknowledged
+        /// writes, and the groups of silent hosts, may be missing.
+        #[arg(long)]
+        stale: bool,
+    },
     /// Restore the groups of a backup. Remove those that still exist first.
     Restore {
         folder: PathBuf,

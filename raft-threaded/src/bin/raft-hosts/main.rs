@@ -54,7 +54,8 @@ fn run(hosts: &Connection, command: Command) -> Result<Outcome, Failure> {
         Command::Open { host } => operate::set_closed(hosts, host, false),
         Command::SetHosts { list, at } => operate::set_hosts(hosts, &list.0, &at),
         Command::Stop { host, force, limit } => operate::stop(hosts, host, force, limit),
-        Command::Backup { folder } => operate::backup(hosts, &folder),
+        Command::Backup { folder, stale } if stale => operate::backup_stale(hosts, &folder),
+        Command::Backup { folder, .. } => operate::backup(hosts, &folder),
         Command::Restore { folder, map } => operate::restore(hosts, &folder, &map),
     }
 }

@@ -179,6 +179,21 @@ pub(crate) fn backup(hosts: &Connection, folder: &Path) -> Result<Outcome, Failu
     }))
 }
 
+pub(crate) fn backup_stale(hosts: &Connection, folder: &Path) -> Result<Outcome, Failure> {
+    let report = hosts.remote.backup_all_stale(folder, bar("backing up"))?;
+    let mut outcome = done(&report, |groups| {
+        format!(
+            "saved {groups} in {}; acknowledged writes may be missing",
+            folder.display()
+        )
+    });
+    for host in &report.silent {
+        let warning = format!("host {host} did not answer, and may have further groups");
+        outcome.lines.push(warning);
+    }
+    Ok(outcome)
+}
+
 pub(crate) fn restore(
     hosts: &Connection,
     folder: &Path,

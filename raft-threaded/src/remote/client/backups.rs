@@ -1,21 +1,23 @@
 //! The backup of all groups into a folder, and its restore.
 //!
-//! The folder has the list `groups.json`, which is written first, and a file `<group>.backup` for each group in it. While a host does
-//! not answer, the list may lack groups, and is named `groups.partial.json`.
+//! The folder has the list `groups.json`, and a file `<group>.backup` for each group in it. Until a
+//! call has saved all groups of all hosts, the list is named `groups.partial.json`.
 //!
-//! This code runs on the caller's thread, including `progress`. Only `back_up` and `restore` run on the threads of `in_parallel`. A
+//! This code runs on the caller's thread, including `progress`. Only `save_group` and `restore` run on the threads of `in_parallel`. A
 //! silent host is one that has not answered when the groups were listed. Each group is a cluster with an id of its own, and a twin
 //! is a second cluster with the same group id.
 //!
-//! Invariant: a file has its name only once it is complete, so a repeated call goes on where the last one has ended.
+//! Invariant: a call succeeds only with files that it has written itself. It replaces the file of an
+//! earlier call only by a complete one of the same cluster.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirEntry, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::thread;
 
-use raft_core::collections::{IdMap, sort};
+use raft_core::collections::{IdMap, set_of, sort, sort_by_key};
 use raft_core::groups::{GroupHosts, GroupInfo, Procedure, ProcedureError, Report};
 use raft_core::{ClusterId, GroupId, NodeId};
 use serde::{Deserialize, Serialize};
@@ -71,6 +73,26 @@ struct HostCluster {
     cluster: ClusterId,
 }
 
+/// The writes that the backup of a group has to contain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Freshness {
+    /// All that were acknowledged before the call.
+    Acknowledged,
+    /// Those that the most advanced of the reachable replicas has applied.
+    Stale,
+}
+
+/// One call that saves all groups.
+struct Saving<'a> {
+    folder: &'a Path,
+    freshness: Freshness,
+    manifest: Manifest,
+    /// The latest list of the groups on the hosts.
+    listed: Report,
+    /// The groups that the earlier rounds of this call have saved.
+    saved: BTreeSet<GroupId>,
+}
+
 /// The result of some work for each of many groups.
 struct Results {
     /// The number of all groups, and of those that have succeeded.
@@ -86,54 +108,32 @@ impl RemoteHosts {
     ///
     /// # Errors
     ///
-    /// If a group has no leader, or a host does not answer and may have further groups. The files of the other groups are usable.
-    /// A repetition adds the missing files, so those in the folder count from the first call. It refuses a folder without any
-    /// missing file, and fails for a group that has become another cluster since its file was written.
+    /// If a group has no leader or has a twin, or a known host does not answer and may have further
+    /// groups. The files of the other groups are usable.
+    ///
+    /// A repetition in the same folder saves all groups again. It refuses a finished backup, and
+    /// keeps the file of a group that is gone or has become another cluster, for which it fails.
     pub fn backup_all(
         &self,
         folder: &Path,
-        mut progress: impl FnMut(&Report),
+        progress: impl FnMut(&Report),
     ) -> Result<Report, AdminError> {
-        let mut listed = self.admin().list()?;
-        let silent = listed.silent.clone();
-        let cut_off = listed.cut_off;
-        let host_cluster = self.host_cluster()?;
-        // A complete list gets no further groups. A partial one is made again, because the silent
-        // hosts may answer now.
-        let has_all_groups = folder.join(MANIFEST).exists();
-        let mut manifest = if has_all_groups {
-            Manifest::resume(folder, host_cluster)?
-        } else {
-            Manifest::begin(folder, &listed, host_cluster)?
-        };
+        self.save_all(folder, Freshness::Acknowledged, progress)
+    }
 
-        let mut rounds = 1;
-        let mut report = loop {
-            manifest.follow_removals(folder, &listed)?;
-            let Results { report, failed } =
-                self.save_groups(folder, &manifest, &listed, &mut progress);
-            if failed.is_empty() {
-                break report;
-            }
-            // The groups may have been moved or removed since they were listed.
-            let again = self.admin().list().ok().filter(|_| rounds < ROUNDS_MAX);
-            let has_changed = |again: &Report| {
-                let differs = |group| info_of(again, group) != info_of(&listed, group);
-                failed.iter().any(|(group, _)| differs(*group))
-            };
-            match again.filter(has_changed) {
-                Some(again) => listed = again,
-                None => return Err(AdminError::Groups(failed)),
-            }
-            rounds += 1;
-        };
-
-        // Silent hosts matter only for a list that this call has made: they may have further groups.
-        if !has_all_groups {
-            report.silent = silent;
-            report.cut_off = cut_off;
-        }
-        require_complete(report)
+    /// Writes a backup as [`RemoteHosts::backup_all`] does, but needs no leaders: each group is
+    /// copied from the reachable replica that has applied the most. **Acknowledged writes may be
+    /// missing**, and so may the groups of the hosts in [`Report::silent`].
+    ///
+    /// # Errors
+    ///
+    /// If no replica of a listed group can be copied, or the group has a twin.
+    pub fn backup_all_stale(
+        &self,
+        folder: &Path,
+        progress: impl FnMut(&Report),
+    ) -> Result<Report, AdminError> {
+        self.save_all(folder, Freshness::Stale, progress)
     }
 
     /// Restores all groups from the folder of [`RemoteHosts::backup_all`]. `hosts` gets the former hosts of each group, and returns
@@ -225,30 +225,126 @@ impl RemoteHosts {
         Ok(short_id(status.cluster.0))
     }
 
-    /// Saves each group of a list that has no file yet, from the hosts on which it was `listed`.
-    fn save_groups(
+    /// Saves all groups, and then gives the list its final name.
+    fn save_all(
         &self,
         folder: &Path,
-        manifest: &Manifest,
-        listed: &Report,
-        progress: impl FnMut(&Report),
-    ) -> Results {
-        let save = |group| {
-            let info = info_of(listed, group);
-            if let Some(info) = info {
-                manifest.check_cluster(info)?;
-            }
-            let file = file_of(folder, group);
-            // An earlier call or round has saved this group.
-            if file.exists() {
-                return Ok(());
-            }
-            let info = info.ok_or(
-                "no host that answers has the group; start its hosts, or choose a new folder",
-            )?;
-            self.back_up(info, &file)
+        freshness: Freshness,
+        mut progress: impl FnMut(&Report),
+    ) -> Result<Report, AdminError> {
+        let listed = self.admin().list()?;
+        // The groups are those of the first list, so its silent hosts count.
+        let silent = listed.silent.clone();
+        let cut_off = listed.cut_off;
+        let mut saving = Saving {
+            folder,
+            freshness,
+            manifest: Manifest::begin(folder, &listed, self.host_cluster()?)?,
+            listed,
+            saved: BTreeSet::new(),
         };
-        in_parallel(manifest.groups.keys().copied(), save, progress)
+
+        let mut report = self.save_in_rounds(&mut saving, &mut progress)?;
+        report.silent = silent;
+        report.cut_off = cut_off;
+        if freshness == Freshness::Acknowledged {
+            report = require_complete(report)?;
+        }
+        rename_in(folder, PARTIAL_MANIFEST, MANIFEST).map_err(|error| unusable(folder, error))?;
+        Ok(report)
+    }
+
+    /// Saves each group of the list. Tries again those that have failed, if the groups have changed.
+    fn save_in_rounds(
+        &self,
+        saving: &mut Saving<'_>,
+        progress: &mut dyn FnMut(&Report),
+    ) -> Result<Report, AdminError> {
+        let mut rounds = 1;
+        loop {
+            let groups = saving.manifest.groups.keys().copied();
+            let save = |group| self.save_group(saving, group);
+            let Results { report, failed } = in_parallel(groups.clone(), save, &mut *progress);
+            if failed.is_empty() {
+                return Ok(report);
+            }
+            saving.saved = set_of(groups);
+            for (group, _) in &failed {
+                saving.saved.remove(group);
+            }
+
+            // The groups may have been moved or removed since they were listed.
+            let again = self.admin().list().ok().filter(|_| rounds < ROUNDS_MAX);
+            let has_changed = |again: &Report| {
+                let differs = |group| info_of(again, group) != info_of(&saving.listed, group);
+                failed.iter().any(|(group, _)| differs(*group))
+            };
+            match again.filter(has_changed) {
+                Some(again) => saving.listed = again,
+                None => return Err(AdminError::Groups(failed)),
+            }
+            saving
+                .manifest
+                .follow_removals(saving.folder, &saving.listed)?;
+            rounds += 1;
+        }
+    }
+
+    /// Saves a group from the hosts on which it was listed, unless an earlier round has.
+    fn save_group(&self, saving: &Saving<'_>, group: GroupId) -> Result<(), String> {
+        if saving.saved.contains(&group) {
+            return Ok(());
+        }
+        let info = info_of(&saving.listed, group)
+            .ok_or("no host that answers has the group; start its hosts, or choose a new folder")?;
+        // The file would lack the writes of one of two twins.
+        let mut obstacles = saving.listed.unfinished.iter();
+        if let Some((_, twins)) = obstacles.find(|(other, _)| *other == group) {
+            return Err(twins.to_string());
+        }
+        saving.manifest.check_cluster(info)?;
+
+        let write = |file: &Path| match saving.freshness {
+            Freshness::Acknowledged => self.back_up(info, file),
+            Freshness::Stale => self.back_up_stale(info, file),
+        };
+        let file = file_of(saving.folder, group);
+        if !file.exists() {
+            return write(&file);
+        }
+
+        // The file of an earlier call lacks the writes since, but may be the only copy. The folder
+        // is synced when the list gets its final name.
+        let next = file.with_extension("next");
+        let cannot_replace = |error| unusable(&file, error).to_string();
+        if next.exists() {
+            fs::remove_file(&next).map_err(cannot_replace)?;
+        }
+        write(&next)?;
+        fs::rename(&next, &file).map_err(cannot_replace)
+    }
+
+    /// Takes the backup of one group from the replica that has applied the most, or else from the
+    /// next one.
+    fn back_up_stale(&self, info: &GroupInfo, file: &Path) -> Result<(), String> {
+        let admin = RemoteAdmin(self.group(info.group));
+        let mut cause = "no host has a replica".to_string();
+        let mut replicas = Vec::new();
+        for &host in &info.stores {
+            match admin.status(host) {
+                Ok(status) => replicas.push((host, status.applied_index)),
+                Err(error) => cause = error.to_string(),
+            }
+        }
+        sort_by_key(&mut replicas, |(_, applied)| Reverse(*applied));
+
+        for (host, _) in replicas {
+            match admin.backup_stale(host, file) {
+                Ok(_) => return Ok(()),
+                Err(error) => cause = error.to_string(),
+            }
+        }
+        Err(cause)
     }
 
     /// Takes the backup of one group from its leader, or else from one other voter that has a store. If both fail, returns the error of the
@@ -299,10 +395,13 @@ impl RemoteHosts {
 }
 
 impl Manifest {
-    /// Writes the list of the groups into a folder that is new or empty, or has only a partial list. The list is partial again if a
-    /// host was silent.
+    /// Writes the partial list of the groups into a folder that is new or empty, or has an unfinished
+    /// backup.
     fn begin(folder: &Path, listed: &Report, host_cluster: u64) -> Result<Self, AdminError> {
         FileDisk::create_directory(folder).map_err(|error| unusable(folder, error))?;
+        if folder.join(MANIFEST).exists() {
+            Self::reopen(folder, host_cluster)?;
+        }
         let mut entries = fs::read_dir(folder).map_err(|error| unusable(folder, error))?;
         let partial = folder.join(PARTIAL_MANIFEST);
         let has_begun = partial.exists();
@@ -336,16 +435,17 @@ impl Manifest {
             manifest.keep_saved_groups(folder, earlier);
         }
 
-        let write = || {
-            // The list has the partial name at any moment before it has the final one.
-            manifest.write(folder, &partial)?;
-            if listed.silent.is_empty() {
-                fs::rename(&partial, folder.join(MANIFEST))?;
-            }
-            File::open(folder)?.sync_all()
-        };
-        write().map_err(|error| unusable(&partial, error))?;
+        manifest.store(folder)?;
         Ok(manifest)
+    }
+
+    /// Durably writes this as the partial list.
+    fn store(&self, folder: &Path) -> Result<(), AdminError> {
+        let path = folder.join(PARTIAL_MANIFEST);
+        let stored = self
+            .write(folder, &path)
+            .and_then(|()| File::open(folder)?.sync_all());
+        stored.map_err(|error| unusable(&path, error))
     }
 
     /// Creates or replaces the list at a path in the folder. The caller syncs the folder.
@@ -400,18 +500,10 @@ impl Manifest {
                 self.add(info);
             }
         }
-        if !has_changed {
-            return Ok(());
+        if has_changed {
+            self.store(folder)?;
         }
-
-        let mut path = folder.join(MANIFEST);
-        if !path.exists() {
-            path = folder.join(PARTIAL_MANIFEST);
-        }
-        let stored = self
-            .write(folder, &path)
-            .and_then(|()| File::open(folder)?.sync_all());
-        stored.map_err(|error| unusable(&path, error))
+        Ok(())
     }
 
     fn add(&mut self, info: &GroupInfo) {
@@ -458,8 +550,9 @@ impl Manifest {
         Ok(())
     }
 
-    /// Reads the list of a backup that was interrupted. A complete one may be old, so it must not pass for the result of this call.
-    fn resume(folder: &Path, host_cluster: u64) -> Result<Self, AdminError> {
+    /// Makes the list of a backup partial if files are missing, as after an interrupted call of
+    /// release 0.1.2. Refuses a finished backup, which the operator may want to keep.
+    fn reopen(folder: &Path, host_cluster: u64) -> Result<(), AdminError> {
         let manifest = Self::read(folder)?;
         manifest.check_hosts(folder, host_cluster)?;
         let is_saved = |group: &GroupId| file_of(folder, *group).exists();
@@ -469,7 +562,7 @@ impl Manifest {
                 "it holds a finished backup; choose another folder",
             ));
         }
-        Ok(manifest)
+        rename_in(folder, MANIFEST, PARTIAL_MANIFEST).map_err(|error| unusable(folder, error))
     }
 
     /// Reads the complete list in a folder. Refuses a partial one, with advice.
@@ -477,7 +570,7 @@ impl Manifest {
         let path = folder.join(MANIFEST);
         if !path.exists() && folder.join(PARTIAL_MANIFEST).exists() {
             let cause = format!(
-                "this backup may lack groups, because a host did not answer; to use it anyway, rename {PARTIAL_MANIFEST} to {MANIFEST}"
+                "this backup may lack groups, because its call has failed or a host did not answer; to use it anyway, rename {PARTIAL_MANIFEST} to {MANIFEST}"
             );
             return Err(unusable(folder, cause));
         }
@@ -543,6 +636,14 @@ fn in_parallel(
     });
     sort(&mut failed);
     Results { report, failed }
+}
+
+/// Durably renames a file in a folder, after all earlier changes of the folder.
+fn rename_in(folder: &Path, from: &str, to: &str) -> io::Result<()> {
+    let opened = File::open(folder)?;
+    opened.sync_all()?;
+    fs::rename(folder.join(from), folder.join(to))?;
+    opened.sync_all()
 }
 
 /// Returns a group of a listing, which is in the order of the groups.

@@ -95,7 +95,7 @@ impl RemoteHosts {
             .map(drop)
     }
 
-    /// Replaces a host's list of hosts until its next start, as [`Host::set_hosts`](crate::Host::set_hosts) does.
+    /// Durably replaces the list of all hosts at one host, as [`Host::set_hosts`](crate::Host::set_hosts) does.
     ///
     /// # Errors
     ///

@@ -22,6 +22,7 @@ mod direct_job;
 mod group_table;
 mod held_context;
 mod input_queue;
+mod known_hosts;
 mod machines;
 mod prefetch;
 mod procedures;
@@ -37,13 +38,13 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use raft_core::codec::UPGRADE_ADVICE;
-use raft_core::collections::{IdMap, map_of};
+use raft_core::collections::IdMap;
 use raft_core::groups::{Groups, GroupsInput, GroupsOutput, Packet, ReplicaId};
 use raft_core::replica::{Output, Replica, StateMachine};
 use raft_core::wal::{SharedEvent, SharedSpace, SharedTask};
 use raft_core::{
-    Action, Alert, Configuration, Envelope, GroupId, HaltReason, Input, Member, NodeId,
-    Observation, Refusal, RequestId, RoleKind, Time,
+    Action, Alert, Envelope, GroupId, HaltReason, Input, Member, Observation, Refusal, RequestId,
+    RoleKind, Time,
 };
 use tracing::{Level, error, warn};
 
@@ -70,6 +71,7 @@ use crate::runtime::report::SnapshotFailure;
 use crate::runtime::report::alerts::urgency;
 use crate::runtime::report::summary::Summary;
 use crate::runtime::request::RequestIds;
+use crate::storage::folder::hosts_file::HostsFile;
 use crate::storage::log::writer::{LogEvent, LogJob};
 use crate::storage::snapshots::Work;
 use crate::storage::verdict::StoredVerdict;
@@ -202,11 +204,14 @@ pub(crate) struct Replicas<S: StateMachine> {
     machine_pool: Pool<Step<S>>,
     /// Reads and writes snapshots.
     snapshot_pool: Pool<Step<S>>,
-    /// Marks and removes folders. It is apart from the others, so that replicas can be deleted however many of them hang.
+    /// Marks and removes folders, and writes the list of hosts. It is apart from the others, so that replicas can be deleted however many of them hang.
     removal_pool: Pool<Step<S>>,
     requests: HostRequests,
     procedures: Procedures,
     addresses: Addresses,
+    pub(crate) hosts_file: Arc<HostsFile>,
+    /// When to write that file again, after a failure. The turn of the next pulse notices it.
+    hosts_due: Option<Time>,
     /// Tasks that go to the log thread together, at the end of the round.
     log_tasks: Vec<(ReplicaId, SharedTask)>,
     /// The space that the log takes, as of its latest report.
@@ -228,6 +233,7 @@ impl<S: SendMachine> Replicas<S> {
     pub(crate) fn new(
         groups: Groups<S>,
         setup: Setup<S>,
+        hosts_file: HostsFile,
         wakeup: &Arc<Wakeup>,
         presence: &Arc<impl Send + Sync + 'static>,
     ) -> Self {
@@ -269,6 +275,8 @@ impl<S: SendMachine> Replicas<S> {
             requests: HostRequests::default(),
             procedures: Procedures::default(),
             addresses: Addresses::default(),
+            hosts_file: Arc::new(hosts_file),
+            hosts_due: None,
             log_tasks: Vec::new(),
             space: SharedSpace::default(),
             summary: Summary::default(),
@@ -277,24 +285,6 @@ impl<S: SendMachine> Replicas<S> {
             outputs: Vec::new(),
             has_outputs: false,
         }
-    }
-
-    /// Replaces the list of hosts and their addresses: in [`Groups`], for the client ports, and in the transport.
-    pub(crate) fn set_hosts(&mut self, io: &mut Io, hosts: BTreeMap<NodeId, String>) {
-        let ids: Vec<NodeId> = hosts.keys().copied().collect();
-        self.groups.set_hosts(&ids);
-
-        // The addresses of client ports may take their names from those of the hosts.
-        self.addresses.of_peers.clone_from(&hosts);
-        self.publish_addresses();
-
-        // The transport connects the members of a configuration, so each host appears there as one voter.
-        let hosts = hosts.into_iter();
-        let addresses = map_of(hosts.map(|(node, address)| (host_member(node), address)));
-        let own = io.transport.identity().member;
-        let mut peers = Configuration::of_voters(addresses.keys().copied().chain([own]));
-        peers.addresses = addresses;
-        io.transport.set_members(&peers, io.now);
     }
 
     /// Passes a request to [`Groups`]. `input` builds it from its new id, and `done` gets its result. That happens after a later
@@ -374,6 +364,7 @@ impl<S: SendMachine> Replicas<S> {
             GroupsOutput::Ended { request, result } => self.procedures.end(request, *result),
             GroupsOutput::Discard { group, store } => self.discard_store(io, group, store),
             GroupsOutput::AddressesChanged => self.publish_addresses(),
+            GroupsOutput::RosterChanged => self.follow_hosts(io),
             other => unreachable!("unknown output: {:?}", core::mem::discriminant(&other)),
         }
     }
@@ -534,6 +525,9 @@ impl<S: SendMachine> LocalReplicas for Replicas<S> {
         if self.headroom_due <= io.now {
             self.report_headroom(io);
         }
+        if self.hosts_due.is_some_and(|due| due <= io.now) {
+            self.write_hosts(io);
+        }
         self.take_steps_and_calls(io)
     }
 
@@ -596,6 +590,9 @@ impl<S: SendMachine> LocalReplicas for Replicas<S> {
 /// Drops the state machines one by one: a second panic while the first unwinds would abort the process.
 impl<S: StateMachine> Drop for Replicas<S> {
     fn drop(&mut self) {
+        // The pool drops a job that has not begun. The other hosts make up for a failure.
+        let _ = self.hosts_file.flush();
+
         let ids: Vec<ReplicaId> = self.groups.ids().collect();
         for id in ids {
             // The task takes the state machine out of its replica.

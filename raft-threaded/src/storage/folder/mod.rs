@@ -4,6 +4,7 @@ pub(crate) mod backup;
 pub(crate) mod closed_mark;
 pub(crate) mod history;
 pub(crate) mod host_files;
+pub(crate) mod hosts_file;
 pub(crate) mod import;
 mod listing;
 pub(crate) mod offline;

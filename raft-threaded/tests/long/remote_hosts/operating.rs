@@ -304,14 +304,15 @@ fn a_partial_backup_keeps_the_groups_of_a_host_that_is_lost_later() {
     let remote = hosts.administrator(1);
     list(&remote.admin());
     let folder = hosts.folder.path().join("backup");
-    for _ in 0..2 {
-        hosts.stop_last();
-        let result = remote.backup_all(&folder, |_| {});
-        assert!(
-            matches!(result, Err(AdminError::Incomplete(_))),
-            "{result:?}"
-        );
-    }
+    hosts.stop_last();
+    let first = remote.backup_all(&folder, |_| {});
+    assert!(matches!(first, Err(AdminError::Incomplete(_))), "{first:?}");
+    hosts.stop_last();
+    let second = remote.backup_all(&folder, |_| {});
+    assert!(
+        matches!(&second, Err(AdminError::Groups(failed)) if failed[0].0 == GroupId(2)),
+        "{second:?}"
+    );
     fs::rename(
         folder.join("groups.partial.json"),
         folder.join("groups.json"),

@@ -5,6 +5,7 @@
 mod all_groups;
 mod cluster_client;
 pub(crate) mod fixture;
+mod known_hosts;
 mod operating;
 mod other_clusters;
 

@@ -79,7 +79,7 @@ fn mistakes_in_creations_and_starts_are_named() {
         (Bug::IgnoresCreateStore, "answer `CreateStore`"),
         (Bug::InsertsBeforeSync, "sync a new store before"),
         (Bug::SkipsBlankStores, "even blank ones"),
-        (Bug::SetsHostsOnce, "`Groups::set_hosts` at every start"),
+        (Bug::SetsHostsOnce, "`Groups::restore_hosts` at every start"),
         (Bug::ReusesSeed, "a new seed at every start"),
     ]);
 }
