@@ -308,6 +308,41 @@ fn step_towards(
     Ok(step)
 }
 
+/// Returns the step that replaces a deletion while a learner that may succeed the deleted replicas
+/// lacks the data. A change waits only for new voters. `former` has the hosts whose members succeed
+/// none.
+pub(super) fn await_new_learners(
+    stores: &Stores,
+    inventory: &Inventory,
+    former: &[NodeId],
+) -> Option<Step> {
+    let leader = stores.leader()?.view;
+    for learner in &leader.configuration.learners {
+        let host = learner.node;
+        if former.contains(&host) {
+            continue;
+        }
+        if !inventory.has_answered(host) {
+            return Some(Step::Fail(ProcedureError::NoAnswer(host)));
+        }
+        let Some(view) = stores.at(host) else {
+            continue;
+        };
+        // A replica that has the latest configuration has all entries before it.
+        if view.is_fit && view.configured() >= leader.configured() {
+            continue;
+        }
+        return Some(if !view.is_running() {
+            Step::Fail(ProcedureError::Halted(host))
+        } else if view.is_disk_full {
+            Step::Wait(ProcedureError::NoSpace(host))
+        } else {
+            Step::Wait(ProcedureError::Slow(host))
+        });
+    }
+    None
+}
+
 /// Fails if the majority of `target` would need a full disk, unless the group is no worse off than with `present`.
 fn check_space(
     stores: &Stores,

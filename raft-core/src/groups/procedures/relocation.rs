@@ -16,11 +16,11 @@ use crate::groups::interface::procedures::{GroupHosts, ProcedureError};
 use crate::groups::protocol::messages::{Claim, Order, Page};
 use crate::groups::protocol::packet::NoStore;
 use crate::membership::change::ChangeRefusal;
-use crate::types::{EntryId, GroupId, NodeId, Span, Time};
+use crate::types::{ClusterId, EntryId, GroupId, NodeId, Span, Time};
 
 use super::context::Context;
 use super::inventory::{Collector, Inventory, Stores, hosts_of};
-use super::placement::{Goal, Learner, PassedOver, Step, Unwanted};
+use super::placement::{Goal, Learner, PassedOver, Step, Unwanted, await_new_learners};
 use super::targets::Targets;
 
 /// The configurations after which it gives up. An undisturbed change has four, and each new attempt adds as many.
@@ -63,6 +63,9 @@ pub(super) struct Relocation {
     passed_over: Option<ProcedureError>,
     /// The members in the first inventory that has shown any.
     first_members: Option<GroupHosts>,
+    /// The hosts of those, unless an earlier call had left a replica to delete: any of them may be
+    /// its successor then.
+    former_hosts: Vec<NodeId>,
     /// The voters in the latest one.
     voters: Vec<NodeId>,
     /// Whether the member that an exchange replaces was a learner when it was last seen.
@@ -112,6 +115,7 @@ impl Relocation {
             refusal: None,
             passed_over: None,
             first_members: None,
+            former_hosts: Vec::new(),
             voters: Vec::new(),
             replaces_learner: false,
             has_chosen: false,
@@ -277,7 +281,14 @@ impl Relocation {
         };
         let members = hosts_of(&latest.configuration);
         self.voters.clone_from(&members.voters);
-        self.first_members.get_or_insert_with(|| members.clone());
+        if self.first_members.is_none() {
+            let is_member = |host: NodeId| members.iter().any(|member| member == host);
+            let mut replicas = stores.iter().filter(|(_, view)| view.cluster().is_some());
+            if replicas.all(|(host, _)| is_member(host)) {
+                self.former_hosts = members.iter().collect();
+            }
+            self.first_members = Some(members.clone());
+        }
 
         let Goal::Exchange {
             from,
@@ -372,6 +383,11 @@ impl Relocation {
         }
 
         let step = self.goal.next_step(&stores, inventory);
+        if self.gives_up_a_copy(&step)
+            && let Some(instead) = await_new_learners(&stores, inventory, &self.former_hosts)
+        {
+            return instead;
+        }
         // A host that was passed over gets a moment to delete its store, but may never do so.
         if step == Step::Done
             && let Some((host, _)) = stores.iter().find(|(_, view)| view.store.is_none())
@@ -388,6 +404,17 @@ impl Relocation {
             return Step::Wait(ProcedureError::NoGroup);
         }
         step
+    }
+
+    /// Returns whether a step deletes a usable replica of a group that stays.
+    fn gives_up_a_copy(&self, step: &Step) -> bool {
+        let Step::Discard(stores) = step else {
+            return false;
+        };
+        let is_usable = |Unwanted { store, .. }: &Unwanted| {
+            store.is_running && store.cluster != ClusterId::NONE
+        };
+        self.goal != Goal::Removed && stores.iter().any(is_usable)
     }
 
     /// Remembers the hosts whose disks are full, according to their replicas of the group or to their drivers.

@@ -123,7 +123,7 @@ fn a_drain_passes_over_a_target_that_stalls_at_any_step() {
     }
 }
 
-/// A change does not wait for learners, so the old one is gone when its successor fails.
+/// A change does not wait for learners, so the old one is no member when its successor fails.
 #[test]
 fn a_learner_whose_successor_stalls_goes_to_the_next_target_or_is_reported() {
     for (to, learner, expected) in [
@@ -354,4 +354,41 @@ fn a_host_names_the_ports_that_it_has_not_learned_yet() {
         (later.reached, later.unnamed, later.unreached),
         (2, nodes(&[4]), nodes(&[4]))
     );
+}
+
+/// Regression: the learner was deleted as soon as its successor was a member. That one had no data
+/// yet, so the group had a copy less than before and after.
+#[test]
+fn a_learner_is_kept_until_its_successor_has_the_data() {
+    let stalls: [fn(&Work) -> bool; 2] = [
+        |work| has_snapshot_job_on(4, work),
+        |work| work.host == 4 && work.writes().is_some(),
+    ];
+    for procedure in [drain(3, &[4]), with_learners(&[1, 2], &[4])] {
+        for stall in stalls {
+            let mut world = World::new(4).with_groups(1, &[1, 2]);
+            world.write(1, 1, 7).unwrap();
+            world.complete(1, with_learners(&[1, 2], &[3]));
+            world.hold(stall);
+            // The repetition does not know which learner is the successor.
+            for _ in 0..2 {
+                let report = world.call(1, procedure.clone()).unwrap();
+                assert_eq!(errors(&report), [ProcedureError::Slow(NodeId(4))]);
+                assert_eq!(world.hosts_with(1), [1, 2, 3, 4]);
+            }
+            world.release();
+            world.complete(1, procedure.clone());
+            assert_eq!(world.hosts_with(1), [1, 2, 4]);
+            assert_eq!(world.values(4, 1), [7]);
+        }
+    }
+}
+
+#[test]
+fn a_silent_learner_that_stays_delays_no_deletion() {
+    let mut world = World::new(5).with_groups(1, ALL);
+    world.complete(1, with_learners(ALL, &[5]));
+    world.crash(5);
+    assert_eq!(errors(&world.call(1, drain(3, &[4])).unwrap()), []);
+    assert_eq!(world.hosts_with(1), [1, 2, 4, 5]);
 }
