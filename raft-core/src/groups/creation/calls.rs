@@ -10,6 +10,9 @@
 //! A store is *blank* while its cluster is `ClusterId::NONE`. A host sends `Confirm` with a *ticket* before it creates a store,
 //! to learn whether the `Prepare` is still wanted. `finish` gives the driver the result of its request.
 //!
+//! *Rivals* are creations of one group id that are under way at once. Each surveys the host of the
+//! other, which makes one of them wait: see `withholds_answer`.
+//!
 //! Invariant: no configuration is sent while a host is known to have a store of another cluster.
 
 use alloc::collections::{BTreeSet, VecDeque};
@@ -43,6 +46,8 @@ const ROUNDS: u64 = 4;
 pub(in crate::groups) struct Calls {
     /// The calls under way, by their random numbers.
     open: IdMap<u64, Call>,
+    /// The group and the number of each open creation.
+    creations: BTreeSet<(GroupId, u64)>,
     /// When each call is repeated, in order of time. It may have ended by then.
     repetitions: BTreeSet<Repetition>,
     /// The open calls that are in the window, each with the time at which it leaves.
@@ -126,7 +131,15 @@ impl Calls {
     /// Removes a call and returns it. Its repetition stays, and finds no call.
     fn remove(&mut self, number: u64) -> Option<Call> {
         self.in_window.remove(&number);
-        self.open.remove(&number)
+        let call = self.open.remove(&number)?;
+        self.creations.remove(&(call.group, number));
+        Some(call)
+    }
+
+    /// Returns the open creations of a group, each with its number.
+    fn creations_of(&self, group: GroupId) -> impl Iterator<Item = (u64, &Call)> {
+        let creations = self.creations.range((group, 0)..=(group, u64::MAX));
+        creations.map(|(_, number)| (*number, &self.open[number]))
     }
 }
 
@@ -322,6 +335,14 @@ impl<S: StateMachine> Groups<S> {
             return;
         };
 
+        // A creation on the same hosts makes the same group, but any other one would make a twin.
+        let hosts = set_of(queued.hosts.iter().copied());
+        let is_rival = |(_, open): (u64, &Call)| !open.hosts.keys().eq(&hosts);
+        let makes_group = matches!(queued.purpose, Purpose::Create | Purpose::CheckUnused);
+        if makes_group && self.calls.creations_of(queued.group).any(is_rival) {
+            return self.finish(queued.request, Err(GroupsError::InCreation(queued.group)));
+        }
+
         let survey = match queued.purpose {
             Purpose::Create | Purpose::CheckUnused => Some(self.new_survey(queued.group, 0)),
             Purpose::Attach(_) | Purpose::Explain(_) => None,
@@ -340,10 +361,44 @@ impl<S: StateMachine> Groups<S> {
     fn open_call(&mut self, call: Call) {
         // The number is rounded down, so that the questions of a survey can add their round to it.
         let number = self.random.next_u64() / ROUNDS * ROUNDS;
+        if call.purpose == Purpose::Create {
+            self.calls.creations.insert((call.group, number));
+        }
         self.calls.open.insert(number, call);
         let leaves_window = self.now + self.options.link_timeout.times(WINDOW_TIMEOUTS);
         self.calls.in_window.insert(number, leaves_window);
         self.repeat_call(number);
+    }
+
+    /// Returns whether the survey of another host gets no answer yet, because this host is creating
+    /// the group. That host asks again, and finds the group once it exists.
+    ///
+    /// While both hosts still survey, the lower id goes first. The other one answers, and begins its
+    /// own survey again: the answers so far say nothing about the group that its rival will create.
+    pub(super) fn withholds_answer(&mut self, asker: NodeId, group: GroupId) -> bool {
+        if !self.options.requires_all_answers || self.cluster_here(group).is_some() {
+            return false;
+        }
+        let mut yielding = Vec::new();
+        for (number, call) in self.calls.creations_of(group) {
+            let has_surveyed = call
+                .survey
+                .as_ref()
+                .is_some_and(|survey| survey.ended.is_some());
+            if has_surveyed || self.node < asker {
+                return true;
+            }
+            yielding.push(number);
+        }
+
+        for number in yielding {
+            // Under a new number, late answers to the old survey do not count.
+            if let Some(mut call) = self.calls.remove(number) {
+                call.survey = Some(self.new_survey(group, 0));
+                self.open_call(call);
+            }
+        }
+        false
     }
 
     /// Begins a survey with the answer of this host.

@@ -15,7 +15,7 @@ use core::mem::take;
 use crate::groups::GroupsError;
 use crate::groups::options::GroupsOptions;
 use crate::groups::protocol::link::Link;
-use crate::types::collections::VecMap;
+use crate::types::collections::{VecMap, sort_by_key};
 use crate::types::{ClusterId, NodeId, Span, Time};
 
 /// Link timeouts for which a survey waits for a host. That allows for a few lost questions, and for the first connection after
@@ -118,6 +118,8 @@ impl Survey {
                 awaited.push(host);
             }
         }
+        // An error names the first host. One whose link is up may itself wait for a silent one.
+        sort_by_key(&mut awaited, |host| (links[host].is_up(), *host));
         awaited
     }
 

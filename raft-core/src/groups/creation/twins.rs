@@ -199,6 +199,12 @@ impl<S: StateMachine> Groups<S> {
         call: u64,
         asked: &[(GroupId, ClusterId)],
     ) {
+        if let [(group, ClusterId::NONE)] = *asked
+            && self.withholds_answer(host, group)
+        {
+            return;
+        }
+
         let mut groups = Vec::new();
         for &(group, their_cluster) in asked {
             let Some(own_cluster) = self.cluster_here(group) else {

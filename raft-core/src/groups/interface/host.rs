@@ -247,6 +247,9 @@ pub enum GroupsError {
         "host {0} is closed to new replicas; open it, pass it to `set_hosts` if it was forgotten, or choose another host"
     )]
     Closed(NodeId),
+    /// An earlier request to this host is creating the group on other hosts.
+    #[error("another request is creating group {0} on other hosts; try again when it has ended")]
+    InCreation(GroupId),
 }
 
 /// The counters of a host. Those of its budgets are exact after a drain.

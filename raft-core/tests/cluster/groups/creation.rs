@@ -163,7 +163,7 @@ fn of_two_simultaneous_creations_that_share_a_host_one_fails() {
     let [first, second] = requests.map(|request| world.result(request));
     assert_eq!(first, Ok(()));
     assert!(matches!(second, Err(GroupsError::OtherCluster { .. })));
-    assert_eq!(world.delete(3, 1, true), Ok(()));
+    assert_eq!(world.hosts_with(1), [1, 2]);
     check_group(&mut world, &[1, 2]);
 }
 

@@ -276,9 +276,36 @@ fn twins_are_known_from_when_their_hosts_are_linked_until_one_is_deleted() {
     assert_eq!(twins(&world, GROUPS), [None, None]);
 }
 
+/// Regression: both surveys found the id free, and each creation made a group of its own.
+#[test]
+fn of_two_simultaneous_creations_on_different_hosts_exactly_one_succeeds() {
+    for callers in [[1, 2], [2, 1], [1, 1]] {
+        for (delay, slow_host) in (0..14).flat_map(|delay| (1..=4).map(move |host| (delay, host))) {
+            let mut world = World::new(4);
+            world.run(200);
+            world.set_rule(move |work| {
+                Fate::After(vec![if work.host == slow_host { 5 } else { 1 }])
+            });
+            let first = world.begin_create(callers[0], 1, &[3]);
+            world.run(delay);
+            let second = world.begin_create(callers[1], 1, &[4]);
+            let results = [first, second].map(|request| world.result(request));
+            let successes = results.iter().filter(|result| result.is_ok()).count();
+            assert_eq!(successes, 1, "{callers:?}, {delay} ms: {results:?}");
+        }
+    }
+}
+
+#[test]
+fn simultaneous_creations_on_the_same_hosts_all_succeed() {
+    let mut world = World::new(3);
+    let requests = [3, 2, 1, 1].map(|host| world.begin_create(host, 1, &[2, 3]));
+    assert_eq!(requests.map(|request| world.result(request)), [Ok(()); 4]);
+}
+
 #[test]
 fn twins_of_simultaneous_creations_are_found_on_both_hosts() {
-    let mut world = World::new(2);
+    let mut world = skipping_silent_hosts(2);
     world.settle();
     world.hold(|work| work.host == 2 && work.packet().is_none());
     let requests = [1, 2].map(|host| world.begin_create(host, 1, &[host]));
