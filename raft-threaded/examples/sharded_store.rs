@@ -20,10 +20,10 @@ use std::path::Path;
 use std::process::Command;
 
 use raft_core::replica::{Applied, Described, Simple, SimpleMachine};
-use raft_core::{ClusterId, GroupId, NodeId};
+use raft_core::{GroupId, NodeId};
 use raft_threaded::{
     ClientPort, Host, HostAdmin, HostOptions, Password, RemoteClient, RemoteHosts, RemoteOptions,
-    init_host, parse_nodes,
+    init_first_host, init_host, parse_nodes,
 };
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
@@ -31,10 +31,8 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 /// Groups are never split, so a store begins with many more shards than hosts.
 const SHARDS: u64 = 24;
 const KEYS: u64 = 200;
-/// A real deployment draws the id of its cluster at random.
-const CLUSTER: ClusterId = ClusterId(0x5eed);
 const PASSWORD_FILE: &str = "RAFT_HOSTS_PASSWORD_FILE";
-const USAGE: &str = "expected no arguments, or one of: init ID DATA; host ID DATA PORT HOSTS; fill PORT; verify PORT";
+const USAGE: &str = "expected no arguments, or one of: init ID DATA [CLUSTER]; host ID DATA PORT HOSTS; fill PORT; verify PORT";
 
 /// The state of one shard. It is an ordinary state machine, and knows nothing of the other shards.
 #[derive(Default)]
@@ -165,14 +163,18 @@ fn demonstrate() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let password_file = folder.path().join("password");
     std::fs::write(&password_file, "example")?;
+    let data_of = |id: u64| folder.path().join(format!("host-{id}"));
+    let cluster = init_first_host(NodeId(1), &data_of(1))?;
+    for id in 2..=4 {
+        init_host(NodeId(id), cluster, &data_of(id))?;
+    }
+
     let mut children = Vec::new();
     for (id, port) in (1..).zip(ports) {
-        let data = folder.path().join(format!("host-{id}"));
-        init_host(NodeId(id), CLUSTER, &data)?;
         let mut command = Command::new(std::env::current_exe()?);
         command
             .args(["host", &id.to_string()])
-            .arg(data)
+            .arg(data_of(id))
             .args([port, &list]);
         children.push(command.env(PASSWORD_FILE, &password_file).spawn()?);
     }
@@ -193,7 +195,14 @@ fn main() -> Result<()> {
     let arguments = Vec::from_iter(std::env::args().skip(1));
     match Vec::from_iter(arguments.iter().map(String::as_str))[..] {
         [] => demonstrate(),
-        ["init", id, data] => Ok(init_host(NodeId(id.parse()?), CLUSTER, Path::new(data))?),
+        ["init", id, data] => {
+            println!("{}", init_first_host(NodeId(id.parse()?), Path::new(data))?);
+            Ok(())
+        }
+        ["init", id, data, cluster] => {
+            let node = NodeId(id.parse()?);
+            Ok(init_host(node, cluster.parse()?, Path::new(data))?)
+        }
         ["host", id, data, port, hosts] => serve(
             NodeId(id.parse()?),
             Path::new(data),

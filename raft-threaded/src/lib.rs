@@ -62,7 +62,7 @@
 //! | operate a cluster from another process | [`RemoteAdmin`] |
 //! | create a cluster from an existing state | [`import`], [`ImportOptions`], [`Imported`], [`ImportError`] |
 //! | add a node | [`init_joiner`], [`Joiner`] |
-//! | run many groups in one process | [`Host`], [`init_host`], [`HostOptions`], [`HostStatus`] |
+//! | run many groups in one process | [`Host`], [`init_first_host`], [`init_host`], [`HostOptions`], [`HostStatus`] |
 //! | use many groups from another process | [`RemoteHosts`] |
 //! | test without sockets and files | [`Network`] |
 //!
@@ -190,7 +190,7 @@ pub use self::custom_transport::{
 pub use self::host::Host;
 pub use self::host::admin::HostAdmin;
 pub use self::host::options::HostOptions;
-pub use self::host::start::init_host;
+pub use self::host::start::{init_first_host, init_host};
 pub use self::net::password::{Password, PasswordError};
 #[cfg(feature = "tls")]
 pub use self::net::tls::TlsOptions;

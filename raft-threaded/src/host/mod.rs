@@ -43,7 +43,7 @@ use crate::types::membership::Force;
 ///
 /// | task | methods |
 /// | --- | --- |
-/// | start | [`init_host`](crate::init_host) once, then [`Host::start`] |
+/// | start | [`init_first_host`](crate::init_first_host) or [`init_host`](crate::init_host) once, then [`Host::start`] |
 /// | start over a custom transport | [`Host::start_with_transport`] |
 /// | create groups | [`Host::create`], [`Host::create_all`]; from a backup: [`Host::restore`]; from an existing state: [`Host::import`] |
 /// | send commands and queries | [`Host::client`]; from other processes: [`Host::serve_clients`] |

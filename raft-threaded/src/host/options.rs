@@ -20,7 +20,8 @@ use crate::types::address::{is_one_place, parse_address};
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct HostOptions {
-    /// The data folder, created by [`init_host`](crate::init_host).
+    /// The data folder, created by [`init_first_host`](crate::init_first_host) or
+    /// [`init_host`](crate::init_host).
     pub data: PathBuf,
     /// The address to listen on for other hosts.
     pub listen: SocketAddr,

@@ -114,9 +114,23 @@ impl Endpoint<'_> {
     }
 }
 
-/// Creates the data folder of a [`Host`], without groups. All hosts that work together get the same `cluster`, such as a random
-/// number, and refuse other hosts. Remote clients tell clusters apart by it, too, so give each
-/// cluster its own.
+/// Begins a cluster of hosts: draws its id, and creates the data folder of its first [`Host`].
+/// Returns the id, which [`init_host`] needs for each further host.
+///
+/// Hosts and remote clients refuse the hosts of other clusters by this id.
+/// [`HostStatus::cluster`](crate::HostStatus::cluster) shows it later.
+///
+/// # Errors
+///
+/// If the folder cannot be created or is not empty.
+pub fn init_first_host(node: NodeId, data: &Path) -> Result<ClusterId, StartError> {
+    let cluster = ClusterId(random()?);
+    init_host(node, cluster, data)?;
+    Ok(cluster)
+}
+
+/// Creates the data folder of a further [`Host`], without groups. `cluster` is the id that
+/// [`init_first_host`] has returned.
 ///
 /// A host never creates its folder by itself, so a disk that is not mounted does not look like an empty host.
 ///
@@ -424,7 +438,7 @@ fn open_host(data: &Path) -> Result<FileDisk, StartError> {
     match open(data) {
         // The folder is empty or missing, so it may never have had a host.
         Err(error) if matches!(error, StartError::NoLog { .. }) || !data.exists() => {
-            let why = "it holds no log; check that its disk is mounted, or create the folder of a new host with `init_host`";
+            let why = "it holds no log; check that its disk is mounted, or create the folder of a new host with `init_first_host` or `init_host`";
             Err(StartError::data(data, io::Error::other(why)))
         }
         // Other files show that the folder once had a log.

@@ -5,7 +5,7 @@ use std::fs;
 use raft_core::groups::GroupsError;
 use raft_core::replica::{Described, Simple};
 use raft_core::{GroupId, NodeId, Span};
-use raft_threaded::{AdminError, Host, HostError, RemoteHosts};
+use raft_threaded::{AdminError, Host, HostError, RemoteHosts, init_first_host};
 
 use super::fixture::{Hosts, List, PATIENCE, ids, push, start_host, start_single_host};
 use crate::support::eventually;
@@ -189,4 +189,25 @@ fn a_backup_fails_for_a_group_with_a_twin() {
     let folder = hosts.folder.path().join("backup");
     let error = remote.backup_all(&folder, |_| {}).unwrap_err().to_string();
     assert!(error.contains("different groups with this id"), "{error}");
+}
+
+/// Regression: the sample gave every cluster the same id. So a host that was started at the address
+/// of another cluster's host was taken for that one.
+#[test]
+fn each_first_host_begins_a_cluster_that_others_refuse() {
+    let mut hosts = Hosts::with_short_timeout(2);
+    hosts.hosts.clear();
+    let clusters = [1, 2].map(|id| {
+        let data = &hosts.settings[id - 1].0.data;
+        fs::remove_dir_all(data).unwrap();
+        init_first_host(NodeId(id as u64), data).unwrap()
+    });
+    hosts.start_last();
+    hosts.start_last();
+    for (host, cluster) in hosts.hosts.iter().zip(clusters) {
+        let status = eventually("a refusal", || {
+            host.status().filter(|status| status.dropped_messages > 0)
+        });
+        assert_eq!((status.cluster, status.links[0].is_up), (cluster, false));
+    }
 }
