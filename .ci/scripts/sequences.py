@@ -73,7 +73,7 @@ KEY_ACCESS = [
     Script("return redis.call('get', redis.call('get', KEYS[1]) or 'b')", 1),
     Script("redis.call('set', KEYS[1], 1) redis.call('rename', KEYS[1], KEYS[2]) return redis.call('mget', unpack(KEYS))", 2),
     Script("redis.call('del', KEYS[1]) return {redis.call('exists', KEYS[1]), redis.call('ttl', KEYS[1])}", 1),
-    Script("redis.call('set', KEYS[1], 1) return #redis.call('scan', 0, 'count', 1000)[2]", 1),
+    Script("redis.call('set', KEYS[1], 1) return redis.call('randomkey') ~= false", 1),
     Script("redis.call('set', KEYS[1], ARGV[1] / 4) return redis.call('get', KEYS[1])", 1, "small_integer"),
     Script("#!lua flags=no-writes\nreturn redis.pcall('set', KEYS[1], 'x')", 1),
     Script("return {_G.KEYS[1], #KEYS, #ARGV, rawget(_G, 'cjson') ~= nil}", 1, "value"),

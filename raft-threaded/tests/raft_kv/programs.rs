@@ -188,9 +188,9 @@ fn transactions_may_contain_scripts_and_connection_commands() {
         INCR a -> QUEUED
         EVAL "return redis.call('incr', KEYS[1]) + 10" 1 a -> QUEUED
         EXPIRE a 100 XX -> QUEUED
-        SCAN 0 -> QUEUED
+        RANDOMKEY -> QUEUED
         GET a -> QUEUED
-        EXEC -> [PONG "hi" OK OK OK (integer) 2 (integer) 13 (integer) 0 ["0" ["a"]] "3"]
+        EXEC -> [PONG "hi" OK OK OK (integer) 2 (integer) 13 (integer) 0 "a" "3"]
         CLIENT GETNAME -> "me"
         WATCH a -> OK
         SET a 5 -> OK
@@ -261,8 +261,8 @@ fn a_failed_command_of_a_transaction_does_not_affect_the_others() {
 fn keys_are_counted_by_the_entry_of_a_transaction_and_listed_only_without_writes() {
     let cluster = Cluster::started(1);
     let mut client = Client::connect(cluster.nodes[0].client).unwrap();
-    let refused = "(error) ERR KEYS and DBSIZE cannot be combined with writes here, because other clients may add \
-                   keys before these writes are applied; use SCAN";
+    let refused = "(error) ERR this command reads all keys, which is not atomic in a transaction that writes; \
+                   the other commands were executed: send this one outside of the transaction";
     check(
         &mut client,
         &format!(
@@ -279,9 +279,10 @@ fn keys_are_counted_by_the_entry_of_a_transaction_and_listed_only_without_writes
             DBSIZE -> QUEUED
             KEYS * -> QUEUED
             EVAL "return redis.call('dbsize')" 0 -> QUEUED
+            SCAN 0 -> QUEUED
             SET c 1 -> QUEUED
             DBSIZE -> QUEUED
-            EXEC -> [(integer) 1 {refused} "1" (integer) 2 {refused} {refused} script: 792625e5a1f62c6807a5a467c4e32acd3f5714ef, on @user_script:1. OK (integer) 3]
+            EXEC -> [(integer) 1 {refused} "1" (integer) 2 {refused} {refused} {refused} OK (integer) 3]
             "#
         ),
     );

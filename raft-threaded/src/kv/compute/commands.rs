@@ -193,7 +193,7 @@ impl Computed {
                 Ok(Reply::Integer(end.saturating_add(unit / 2) / unit))
             }
             Self::Query(query) => state.answer(query),
-            Self::Keys(pattern) => state.count(|store| scan::keys(store, pattern)),
+            Self::Keys(pattern) => Ok(scan::keys(state.read_all()?, pattern)),
             Self::RandomKey => {
                 let point = random().map_or(0, |draw| u64::try_from(draw >> 65).unwrap_or(0));
                 state.key_near(point).map(Reply::optional)

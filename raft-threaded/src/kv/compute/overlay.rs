@@ -4,8 +4,9 @@
 //! so a program sees what its writes will do. The writes and the versions of all keys that were read become one
 //! transaction: it is applied only if the keys are still as they were.
 //!
-//! Invariant: a reply depends only on keys whose versions are part of the transaction, on writes that are, or on a state
-//! that is known to be fresh. Otherwise it comes from the entry of the transaction.
+//! Invariant: the replies and writes of a program that writes depend only on keys whose versions
+//! are part of the transaction, and on writes that are. Other replies come from the entry of the
+//! transaction. Only a program without writes may depend on all keys, of a state that is fresh.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -72,9 +73,16 @@ struct Running {
     has_written: bool,
     /// Whether it has read a remaining lifetime, from which it may compute others.
     has_read_lifetime: bool,
-    /// Whether the result of its current command depends on all keys, which no transaction can check.
-    counted: bool,
+    command: CommandUse,
     logged: Vec<Logged>,
+}
+
+/// What the current command of a program has done. A script is one command.
+#[derive(Debug, Default)]
+struct CommandUse {
+    has_written: bool,
+    /// Whether its result depends on all keys, which no transaction can check.
+    has_read_all: bool,
 }
 
 /// A reply that the entry of the transaction gives.
@@ -104,11 +112,20 @@ pub(crate) enum Stop {
     Oversized,
 }
 
-/// Returns the error for `KEYS` and `DBSIZE` together with writes.
-pub(crate) fn not_counted() -> Reply {
-    let error = "ERR KEYS and DBSIZE cannot be combined with writes here, because other clients may add keys before these \
-                 writes are applied; use SCAN";
+/// Returns the error for a command that reads all keys, in a transaction whose other commands write.
+pub(crate) fn all_keys_beside_writes() -> Reply {
+    let error = "ERR this command reads all keys, which is not atomic in a transaction that writes; \
+                 the other commands were executed: send this one outside of the transaction";
     Reply::Error(error.to_string())
+}
+
+/// Refuses a script that reads all keys and writes. As a whole, because a part of its writes would
+/// be a result that Redis never has.
+fn all_keys_with_writes() -> Stop {
+    let error = "ERR a script that writes cannot use SCAN, KEYS, DBSIZE, or RANDOMKEY without any key, \
+                 because other clients may add keys before its commit; it had no effect: find the keys \
+                 first and pass them to the script, or keep their number in a key";
+    Stop::Refused(error.to_string())
 }
 
 /// The permissions of a program.
@@ -178,9 +195,9 @@ impl<'a> Overlay<'a> {
         self.base.key(key, self.clock)
     }
 
-    /// Returns whether the result of the last command depends on all keys, and forgets it.
-    pub(crate) const fn take_counted(&mut self) -> bool {
-        core::mem::replace(&mut self.running.counted, false)
+    /// Ends a command of a transaction. Returns whether its result depends on all keys.
+    pub(crate) fn end_command(&mut self) -> bool {
+        core::mem::take(&mut self.running.command).has_read_all
     }
 
     /// Leaves `DBSIZE` to the entry of the transaction; its reply has this place among those of the program.
@@ -258,8 +275,8 @@ impl<'a> Overlay<'a> {
         if longest > VALUE_BYTES_MAX {
             return Ok(value_too_large(longest));
         }
-        if self.running.counted {
-            return Ok(not_counted());
+        if self.running.command.has_read_all {
+            return Err(all_keys_with_writes());
         }
         let is_blind = command.is_blind();
         for key in command.keys() {
@@ -286,6 +303,7 @@ impl<'a> Overlay<'a> {
         let is_flush = *command == KvCommand::FlushAll;
         let has_effect = is_flush || !changed.is_empty();
         self.running.has_written |= has_effect;
+        self.running.command.has_written |= has_effect;
         self.flushed |= is_flush;
         for key in &changed {
             if let Some(known) = self.known.get_mut(key) {
@@ -369,19 +387,8 @@ impl<'a> Overlay<'a> {
     /// Answers a query.
     pub(crate) fn answer(&mut self, query: &KvQuery) -> Result<Reply, Stop> {
         match query {
-            KvQuery::DbSize => self.count(|store| Reply::number(store.len())),
-            // It promises to return keys that exist throughout the scan, which is true for any fresh state, so the result
-            // needs no check.
-            KvQuery::Scan {
-                cursor,
-                pattern,
-                count,
-                kind,
-            } => {
-                let store = self.whole()?;
-                let filter = (pattern.as_ref(), kind.as_ref());
-                let keys_from = |hash| self.keys_from(store, hash);
-                Ok(scan::page(keys_from, *cursor, *count, filter))
+            KvQuery::DbSize | KvQuery::Scan { .. } => {
+                Ok(self.read_all()?.answer(query, self.clock))
             }
             KvQuery::Get(_)
             | KvQuery::MGet(_)
@@ -414,17 +421,18 @@ impl<'a> Overlay<'a> {
         Ok(self.scratch.time_of_day(key))
     }
 
-    /// Returns a reply that depends on all keys, or an error if the program has written.
-    pub(crate) fn count(&mut self, answer: impl FnOnce(&KvStore) -> Reply) -> Result<Reply, Stop> {
-        if self.running.has_written {
-            return Ok(not_counted());
+    /// Returns the whole store, for a result that depends on all keys. It lacks the writes of a
+    /// transaction's other commands, so the transaction replaces the result if there are any.
+    pub(crate) fn read_all(&mut self) -> Result<&'a KvStore, Stop> {
+        if self.running.command.has_written {
+            return Err(all_keys_with_writes());
         }
-        self.running.counted = true;
-        self.whole().map(answer)
+        self.running.command.has_read_all = true;
+        self.whole()
     }
 
     /// Returns the whole store, without what this program has written.
-    pub(crate) fn whole(&self) -> Result<&'a KvStore, Stop> {
+    fn whole(&self) -> Result<&'a KvStore, Stop> {
         let is_first = self.running.steps == 0;
         if !is_first || !self.running.rights.is_fresh {
             return Err(Stop::Fresh);
@@ -433,10 +441,21 @@ impl<'a> Overlay<'a> {
     }
 
     /// Returns the first key from a point in the order of keys, which is the order of their hashes.
-    pub(crate) fn key_near(&self, point: u64) -> Result<Option<Bytes>, Stop> {
+    pub(crate) fn key_near(&mut self, point: u64) -> Result<Option<Bytes>, Stop> {
         let store = self.whole()?;
-        let mut keys = self.keys_from(store, point).chain(self.keys_from(store, 0));
-        Ok(keys.find_map(|(_, key)| key).map(Bytes::copy_from_slice))
+        let found = self
+            .keys_from(store, point)
+            .chain(self.keys_from(store, 0))
+            .find_map(|(_, key)| key)
+            .map(Bytes::copy_from_slice);
+        match &found {
+            // Any key is a right answer for as long as it exists.
+            Some(key) => self.touch(key, false)?,
+            // Other clients cannot add a key between `FLUSHALL` and the rest of the transaction.
+            None if self.flushed => {}
+            None => drop(self.read_all()?),
+        }
+        Ok(found)
     }
 
     /// Returns the keys that the program sees in the whole store, from a hash on.
@@ -592,7 +611,7 @@ mod tests {
         assert_eq!(state.answer(&KvQuery::DbSize), Err(Stop::Fresh));
         state.begin(Rights::ALL);
         assert_eq!(state.answer(&KvQuery::DbSize), Ok(Reply::Integer(0)));
-        assert_eq!(state.execute(set("a", "1")), Ok(not_counted()));
+        assert_eq!(state.execute(set("a", "1")), Err(all_keys_with_writes()));
         state.begin(Rights::ALL);
         state.execute(set("a", "1")).unwrap();
         state.begin(Rights::ALL);

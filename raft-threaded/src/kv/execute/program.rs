@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{Runner, TimeLimits};
 use crate::kv::compute::commands;
-use crate::kv::compute::overlay::{Overlay, Stop, not_counted};
+use crate::kv::compute::overlay::{Overlay, Stop, all_keys_beside_writes};
 use crate::kv::parse::{Batch, Item, Local, Parsed, Program, ReplySize, Script, table};
 use crate::kv::resp::{REDIS_VERSION, Reply};
 use crate::kv::store::{KvQuery, Step};
@@ -66,7 +66,7 @@ impl Runner {
         let mut replies = Vec::with_capacity(batch.items.len());
         let mut size = ReplySize::default();
         // The places of replies that depend on all keys.
-        let mut counts = Vec::new();
+        let mut of_all_keys = Vec::new();
         for item in &batch.items {
             self.check_time()?;
             let reply = match item {
@@ -85,14 +85,14 @@ impl Runner {
             size.add(&reply);
             // The command is executed, as in a transaction that is not computed.
             let reply = size.refusal().unwrap_or(reply);
-            if state.take_counted() {
-                counts.push(replies.len());
+            if state.end_command() {
+                of_all_keys.push(replies.len());
             }
             replies.push(reply);
         }
         if state.has_written() {
-            for place in counts {
-                replies[place] = not_counted();
+            for place in of_all_keys {
+                replies[place] = all_keys_beside_writes();
             }
         } else if !has_joined {
             // There will be no entry that gives these replies.

@@ -135,9 +135,9 @@ fn lifetimes_are_changed_under_conditions_as_in_redis() {
     );
 }
 
-/// `SCAN` and `RANDOMKEY` ignored the writes before them, so a script that removed keys by a pattern missed its own.
+/// `RANDOMKEY` ignored the writes before it.
 #[test]
-fn scans_see_the_writes_of_their_transaction() {
+fn a_random_key_is_one_that_its_transaction_has_left() {
     let (_cluster, mut client) = one_node();
     check(
         &mut client,
@@ -146,10 +146,8 @@ fn scans_see_the_writes_of_their_transaction() {
         MULTI -> OK
         DEL a -> QUEUED
         SET b 2 -> QUEUED
-        SCAN 0 -> QUEUED
-        SET c 1 -> QUEUED
-        SCAN 0 MATCH c -> QUEUED
-        EXEC -> [(integer) 1 OK ["0" ["b"]] OK ["0" ["c"]]]
+        RANDOMKEY -> QUEUED
+        EXEC -> [(integer) 1 OK "b"]
         MULTI -> OK
         FLUSHALL -> QUEUED
         RANDOMKEY -> QUEUED

@@ -626,3 +626,63 @@ fn writes_of_other_keys_do_not_repeat_a_program() {
     assert!(transactions > 0);
     assert_eq!(node.replies(), ["1: 1"; 200]);
 }
+
+/// Regression: a script closed a queue because `SCAN` found no job, while another client added one.
+#[cfg(feature = "scripts")]
+#[test]
+fn a_script_that_reads_all_keys_and_writes_is_refused_without_effect() {
+    let write = "redis.pcall('set','closed',1)";
+    for words in ["'scan',0", "'keys','*'", "'dbsize'"] {
+        let read = format!("redis.pcall({words})");
+        for script in [format!("{read}{write}"), format!("{write}{read}")] {
+            let mut node = Node::alone();
+            node.receive(1, &format!("eval {script} 0"));
+            node.receive(1, &format!("eval {read}return~1 0"));
+            assert_eq!(node.finish(), ["1: -ERR", "1: :1"], "{script}");
+            assert!(node.store.is_empty(), "{script}");
+        }
+    }
+    let mut node = Node::alone();
+    node.receive(1, &format!("eval redis.call('randomkey'){write} 0"));
+    assert_eq!(node.finish(), ["1: -ERR"]);
+    assert!(node.store.is_empty());
+}
+
+/// Another client writes between the run and the commit. The script has to see that write.
+#[cfg(feature = "scripts")]
+#[test]
+fn whatever_a_script_has_read_is_checked_at_its_commit() {
+    let cases = [
+        ("'get','absent'", "set absent 1", "1: 1"),
+        ("'exists','absent'", "set absent 1", "1: :1"),
+        ("'strlen','absent'", "set absent 1", "1: :1"),
+        ("'type','absent'", "set absent 1", "1: +string"),
+        ("'ttl','absent'", "set absent 1", "1: :-1"),
+        ("'del','absent'", "set absent 1", "1: :1"),
+        ("'expire','absent',9", "set absent 1", "1: :1"),
+        ("'renamenx','k','absent'", "set absent 1", "1: :0"),
+        ("'ttl','k'", "expire k 9", "1: :9"),
+        ("'persist','k'", "expire k 9", "1: :1"),
+        ("'setnx','k',2", "del k", "1: :1"),
+        ("'exists','k'", "flushall", "1: :0"),
+        ("'randomkey'", "flushall", "1: -ERR"),
+    ];
+    for (words, rival, expected) in cases {
+        let mut node = Node::alone();
+        node.apply(set("k", 1));
+        let script = format!("local~seen=redis.call({words})redis.call('set','out',1)return~seen");
+        node.receive(1, &format!("eval {script} 0"));
+        let mut requests = node.requests();
+        while let [(_, Request::Query(..))] = requests[..] {
+            node.carry_out(requests);
+            requests = node.requests();
+        }
+        assert_matches!(requests[..], [(_, Request::Propose(_))]);
+        let Ok(Parsed::Write(write)) = table::parse_text(rival) else {
+            panic!("{rival} is no write");
+        };
+        node.apply(write);
+        node.carry_out(requests);
+        assert_eq!(node.finish(), [expected], "{words} against {rival}");
+    }
+}
