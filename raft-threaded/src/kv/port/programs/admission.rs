@@ -1,7 +1,7 @@
-//! The limit on the memory of the programs of all connections.
+//! The limit on the memory of the programs of all connections and peers.
 //!
 //! The budget for clients only holds back pipelines: each connection may begin one program, and programs outlast their connections.
-//! Forwarded programs count at the node of their client.
+//! Forwarded programs count both at the node of their client and at the leader.
 //! The port extends the limit for as long as the process has enough memory.
 
 /// The memory by which programs may exceed the budget for clients, which ordinary pipelines can fill.

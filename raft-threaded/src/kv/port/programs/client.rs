@@ -135,8 +135,8 @@ pub(super) struct Task {
     pub(super) number: u64,
     slot: Slot,
     pub(super) program: Arc<Program>,
-    /// The memory that `Admission` has counted; none for the program of a peer.
-    counted_bytes: usize,
+    /// The memory that `Admission` has counted.
+    pub(super) counted_bytes: usize,
     work: Work,
     /// The consistency, if it only reads.
     pub(super) reads: Option<Reads>,

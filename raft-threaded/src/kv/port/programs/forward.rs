@@ -6,6 +6,7 @@
 //!
 //! Invariant: a follower passes on a reply only after it has applied the entry, so that its stale reads see the writes.
 
+use bytes::Bytes;
 use mio::Token;
 use raft_core::{Member, Span, Time};
 
@@ -14,8 +15,9 @@ use super::message::{self, Content};
 use super::outcome::Outcome;
 use super::{Programs, View};
 use crate::kv::execute::Scripts;
-use crate::kv::parse::{Program, Script};
+use crate::kv::parse::{Item, Program, Script};
 use crate::kv::port::connection::Slot;
+use crate::kv::resp::Reply;
 use crate::runtime::front::Peers;
 
 /// The maximum size of the programs in a message, and of a reply. Heartbeats wait behind them.
@@ -26,6 +28,17 @@ pub(super) const LONG_REPLY_BYTES_MAX: usize = 9 << 20;
 const FORWARDED_MAX: usize = 1_024;
 /// The time for which a follower still waits for the answers of a node that no longer leads.
 const FORMER_LEADER_TIME: Span = Span::from_millis(500);
+
+/// Returns the memory that the steps of a transaction take beyond their encoding, in which a key
+/// and its value have only a few bytes of overhead.
+fn decoded_steps_bytes(program: &Program) -> usize {
+    let Program::Batch(batch) = program else {
+        return 0;
+    };
+    let steps = batch.items.iter().filter_map(Item::step);
+    let keys: usize = steps.map(|step| step.keys().len()).sum();
+    (keys + batch.watched.0.len()) * size_of::<(Bytes, Bytes)>()
+}
 
 impl Programs {
     /// Sends the first programs of a client to the leader; returns whether it did.
@@ -81,17 +94,7 @@ impl Programs {
                     token,
                     number,
                 });
-                let has_scripts = cfg!(feature = "scripts") && self.scripts != Scripts::Off;
-                let read = |program| message::to_program(program, has_scripts);
-                let programs: Option<Vec<_>> = programs.into_iter().map(read).collect();
-                let Some(programs) = programs else {
-                    return self.peer_replies.push((origin, 0, None));
-                };
-                let deadline = now + time.min(self.timeout);
-                for program in programs {
-                    self.add(origin, (Slot::default(), program, None), 0, deadline);
-                }
-                return;
+                return self.receive_programs(origin, programs, now + time.min(self.timeout));
             }
             Content::Answer(place, index, reply) => (place, Some((index, Outcome::decode(reply)))),
             Content::Declined(place) => (place, None),
@@ -116,6 +119,28 @@ impl Programs {
             client.tasks[client.claimed].declined_by = Some(peer);
         }
         self.catching_up.insert(origin);
+    }
+
+    /// Starts the programs of a peer, or declines all of them.
+    fn receive_programs(&mut self, origin: Origin, encoded: Vec<Reply>, deadline: Time) {
+        let has_scripts = cfg!(feature = "scripts") && self.scripts != Scripts::Off;
+        let read = |encoded: Reply| {
+            let bytes = encoded.bytes() + encoded.values() * size_of::<Bytes>();
+            let program = message::to_program(encoded, has_scripts)?;
+            Some((bytes + decoded_steps_bytes(&program), program))
+        };
+        let programs: Option<Vec<_>> = encoded.into_iter().map(read).collect();
+        // Each follower admits what fits its own memory, which together is more than fits here.
+        let programs = programs.filter(|programs| {
+            let bytes = programs.iter().map(|(bytes, _)| bytes).sum();
+            self.admission.admits(bytes)
+        });
+        let Some(programs) = programs else {
+            return self.peer_replies.push((origin, 0, None));
+        };
+        for (bytes, program) in programs {
+            self.add(origin, (Slot::default(), program, None), bytes, deadline);
+        }
     }
 
     /// Passes on the answers whose entries are applied, and shortens the wait for those of a former leader.
@@ -163,6 +188,9 @@ impl Programs {
     /// Gives the remaining programs of a peer back to it. None of them had an effect.
     pub(super) fn decline(&mut self, origin: Origin) {
         if let Some(client) = self.clients.remove(&origin) {
+            for task in &client.tasks {
+                self.admission.release(task.counted_bytes);
+            }
             self.peer_replies.push((origin, client.answered, None));
         }
     }

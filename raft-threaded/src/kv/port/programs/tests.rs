@@ -686,3 +686,30 @@ fn whatever_a_script_has_read_is_checked_at_its_commit() {
         assert_eq!(node.finish(), [expected], "{words} against {rival}");
     }
 }
+
+/// Regression: the leader took all that its followers had admitted, and ran out of memory.
+#[test]
+fn the_leader_returns_the_programs_that_exceed_its_own_memory() {
+    let mut leader = Node::new(1, 1);
+    let mut follower = Node::new(2, 1);
+    follower.receive(1, &format!("msetnx a {}", "x".repeat(1_000_000)));
+    follower.finish();
+    let message = follower.network.sent.remove(0);
+    // Both a transfer and a timeout release the memory.
+    for hands_over in [true, false, false] {
+        for peer in 2..100 {
+            leader.programs.receive(member(peer), &message, leader.now);
+        }
+        assert_eq!(leader.programs.clients.len(), 42);
+        if !hands_over {
+            leader.now = leader.now + TIMEOUT;
+            leader.programs.expire(leader.now);
+        }
+        leader.hands_over = hands_over;
+        leader.finish();
+    }
+    // The first answers are those to the programs that did not fit.
+    leader.network.sent.truncate(1);
+    leader.deliver_to(&mut follower);
+    assert_eq!(follower.finish(), ["1: :1"]);
+}
