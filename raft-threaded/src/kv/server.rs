@@ -36,6 +36,7 @@ pub struct KvServer {
 
 impl KvServer {
     /// Starts the server. It accepts commands immediately, and executes them once there is a leader.
+    /// It refuses scripts; see [`ClientLimits::scripts`].
     ///
     /// # Errors
     ///

@@ -44,10 +44,11 @@ const GROWN: &str = "BUSY a value grew too large while this read was under way; 
 #[non_exhaustive]
 pub enum Scripts {
     /// Nowhere: commands with scripts fail.
-    Off,
-    /// On threads of this process, with limits on instructions and on Lua's memory. **For trusted scripts only:** a
-    /// script can occupy a thread for ever, and a bug of the interpreter can end the process.
     #[default]
+    Off,
+    /// On threads of this process, with limits on instructions and on Lua's memory. **For trusted
+    /// scripts only:** a bug of the interpreter can end the process, and a pattern match cannot be
+    /// interrupted. Up to six threads can be stuck in that way; scripts then fail until they end.
     Thread,
     /// In worker processes without access to files or the network. The server starts this program with the argument
     /// `script-worker` and an empty environment, and the program has to call `run_script_worker` then. `raft-kv` does.

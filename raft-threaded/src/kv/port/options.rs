@@ -24,7 +24,8 @@ pub struct ClientLimits {
     pub slow: Duration,
     /// Where scripts run. Every client that may read and write can send them.
     ///
-    /// Default: [`Scripts::Thread`], which is for trusted scripts.
+    /// Default: [`Scripts::Off`], because only the program can provide isolated workers, or know
+    /// that its clients are trusted.
     pub scripts: Scripts,
     /// The size of the data from which writes that add more fail with `OOM`: its keys and values,
     /// and 64 bytes for each key. `u64::MAX` also turns off the limits for the memory and the disk.

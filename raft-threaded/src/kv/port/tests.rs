@@ -10,6 +10,7 @@ use raft_core::{Consistency, Rejection};
 
 use super::*;
 use crate::base::fixtures::{assert_contains, assert_matches};
+use crate::kv::execute::Scripts;
 use crate::kv::store::{KvCommand, KvQuery, Step};
 use crate::net::listener::listen;
 use crate::net::password::Password;
@@ -43,7 +44,11 @@ pub(super) fn serve(
     limits: &ClientLimits,
 ) -> (RespFront, Poll, Arc<Wakeup>) {
     let timeout = span(TEST_TIMEOUT * 100);
-    let mut front = RespFront::new(listener, access, clients_max, limits, (timeout, 0));
+    let limits = ClientLimits {
+        scripts: Scripts::Thread,
+        ..limits.clone()
+    };
+    let mut front = RespFront::new(listener, access, clients_max, &limits, (timeout, 0));
     front.leader_wait_until = None;
     front.quota.measure_at = Time(u64::MAX);
     let poll = Poll::new().unwrap();

@@ -10,6 +10,7 @@ use super::intake::TURN_COMMANDS;
 use super::tests::{Issued, TEST_TIMEOUT, kept, no_status, serve};
 use super::turn_budget::{BYTES_MAX, ITEMS_MAX, TIME_MAX};
 use super::*;
+use crate::kv::execute::Scripts;
 use crate::net::listener::listen;
 
 /// The length of a value that a socket takes at once.
@@ -452,8 +453,7 @@ fn waiting_programs_are_refused_only_if_the_process_is_short() {
         let mut port = BusyPort::with_limits(CLIENTS, "", &little_memory());
         port.front.ceiling_bytes = ceiling_bytes;
         // No program times out.
-        port.front.programs =
-            Programs::new(little_memory().scripts, Span::from_millis(3_600_000), 0);
+        port.front.programs = Programs::new(Scripts::Thread, Span::from_millis(3_600_000), 0);
         (0..CLIENTS).for_each(|client| port.send(client, &script));
         let mut connections = port.front.connections.values();
         assert_eq!(

@@ -7,7 +7,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use raft_core::Time;
@@ -23,6 +23,40 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 const START_TIME: Duration = Duration::from_secs(3);
 /// The stack of a worker's thread, as large as that of a process.
 const STACK_BYTES: usize = 8 << 20;
+/// The most threads of one supervisor that have not ended. One script can occupy two, because it
+/// runs again alone after its series has failed.
+const THREADS_MAX: usize = 3;
+
+/// The threads of a supervisor's workers. Unlike a process, a thread cannot be killed, and Lua
+/// checks no limit during a pattern match. So each such script would leave one more running.
+#[derive(Debug, Default)]
+pub(super) struct WorkerThreads(Vec<JoinHandle<io::Result<()>>>);
+
+impl WorkerThreads {
+    /// Starts a thread. If there are too many, it waits for one to end as long as `may_wait` allows,
+    /// because its script may only be slow.
+    fn spawn(&mut self, socket: UnixStream, may_wait: impl Fn() -> bool) -> io::Result<()> {
+        while self.running() >= THREADS_MAX {
+            if !may_wait() {
+                return Err(io::Error::other(
+                    "earlier scripts still occupy all threads, which only Scripts::Process can end",
+                ));
+            }
+            thread::park_timeout(CHECK_INTERVAL);
+        }
+        let thread = thread::Builder::new()
+            .name("raft-script".to_string())
+            .stack_size(STACK_BYTES)
+            .spawn(|| worker::serve(socket, String::new()))?;
+        self.0.push(thread);
+        Ok(())
+    }
+
+    fn running(&mut self) -> usize {
+        self.0.retain(|thread| !thread.is_finished());
+        self.0.len()
+    }
+}
 
 /// A running worker. Dropping it ends a process; a thread ends once it notices.
 #[derive(Debug)]
@@ -33,7 +67,11 @@ pub(super) struct Worker {
 
 impl Worker {
     /// Starts a worker; also returns why it is not isolated, or an empty text.
-    pub(super) fn start(place: &Scripts, is_ending: Arc<AtomicBool>) -> io::Result<(Self, String)> {
+    pub(super) fn start(
+        place: &Scripts,
+        threads: &mut WorkerThreads,
+        is_ending: Arc<AtomicBool>,
+    ) -> io::Result<(Self, String)> {
         let (socket, theirs) = UnixStream::pair()?;
         socket.set_read_timeout(Some(CHECK_INTERVAL))?;
         socket.set_write_timeout(Some(CHECK_INTERVAL))?;
@@ -45,10 +83,9 @@ impl Worker {
             command.stdout(Stdio::null()).stderr(Stdio::null());
             Some(command.spawn()?)
         } else {
-            let thread = thread::Builder::new().name("raft-script".to_string());
-            thread
-                .stack_size(STACK_BYTES)
-                .spawn(|| worker::serve(theirs, String::new()))?;
+            let until = clock::after(START_TIME);
+            let may_wait = || clock::now() < until && !is_ending.load(Ordering::Relaxed);
+            threads.spawn(theirs, may_wait)?;
             None
         };
         let until = clock::after(START_TIME);
@@ -133,5 +170,26 @@ impl Write for TimedSocket {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: each script that was stuck in a pattern match left one more thread running.
+    #[test]
+    fn no_further_thread_starts_until_an_earlier_one_has_ended() {
+        let mut threads = WorkerThreads::default();
+        // A thread lives for as long as the other end of its socket is open.
+        let mut spawn = |may_wait| {
+            let (own, theirs) = UnixStream::pair().unwrap();
+            threads.spawn(theirs, || may_wait).map(|()| own)
+        };
+        let [first, _second, _third] = [(); THREADS_MAX].map(|()| spawn(false).unwrap());
+        assert!(spawn(false).is_err());
+        drop(first);
+        let _fourth = spawn(true).unwrap();
+        assert_eq!(threads.running(), THREADS_MAX);
     }
 }

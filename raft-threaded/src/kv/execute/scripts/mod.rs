@@ -21,7 +21,7 @@ use raft_core::{Span, Time};
 use tracing::{debug, info, warn};
 
 pub(crate) use self::cache::ScriptCache;
-use self::connection::Worker;
+use self::connection::{Worker, WorkerThreads};
 use self::protocol::{Message, Words};
 use self::series::{Builder, can_write};
 pub use self::worker::run_script_worker;
@@ -48,6 +48,7 @@ pub(super) struct Supervisor {
     place: Scripts,
     is_ending: Arc<AtomicBool>,
     worker: Option<Worker>,
+    threads: WorkerThreads,
     /// The time for which the worker has had scripts, up to `busy_since`.
     busy: Span,
     busy_since: Time,
@@ -74,8 +75,9 @@ impl Supervisor {
     /// With `is_eager`, it starts a worker process now, and logs what is wrong with it.
     pub(super) fn new(place: Scripts, is_eager: bool, is_ending: Arc<AtomicBool>) -> Self {
         let mut worker = None;
+        let mut threads = WorkerThreads::default();
         if let (true, Scripts::Process(program)) = (is_eager, &place) {
-            match Worker::start(&place, Arc::clone(&is_ending)) {
+            match Worker::start(&place, &mut threads, Arc::clone(&is_ending)) {
                 Ok((started, why)) => {
                     if !why.is_empty() {
                         warn!(
@@ -95,6 +97,7 @@ impl Supervisor {
             place,
             is_ending,
             worker,
+            threads,
             busy: Span(0),
             busy_since: Time(0),
             ahead: 0,
@@ -247,7 +250,7 @@ impl Supervisor {
             return Ok(worker);
         }
         self.busy = Span(0);
-        match Worker::start(&self.place, Arc::clone(&self.is_ending)) {
+        match Worker::start(&self.place, &mut self.threads, Arc::clone(&self.is_ending)) {
             Ok((worker, _)) => Ok(worker),
             Err(error) => Err(self.failed(format!("cannot start it: {error}"))),
         }

@@ -59,7 +59,8 @@ use crate::types::error::ClientError;
 /// The minimum interval between two searches for programs whose time is over.
 const EXPIRY_INTERVAL: Span = Span::from_millis(10);
 
-const SCRIPTS_OFF: &str = "ERR scripts are turned off at this node (serve --no-scripts)";
+const SCRIPTS_OFF: &str =
+    "ERR scripts are turned off at this node (serve --no-scripts, or ClientLimits::scripts)";
 const BUSY_WAITING: &str =
     "BUSY the command waited too long for other scripts; it had no effect: send it again";
 const BUSY_MEMORY: &str = "BUSY waiting scripts and computed commands take too much memory (serve --client-memory-mib); this one had no effect: send it again";

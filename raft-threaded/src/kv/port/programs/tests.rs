@@ -713,3 +713,13 @@ fn the_leader_returns_the_programs_that_exceed_its_own_memory() {
     leader.deliver_to(&mut follower);
     assert_eq!(follower.finish(), ["1: :1"]);
 }
+
+/// Regression: any client of an embedded server could occupy its threads for ever.
+#[cfg(feature = "scripts")]
+#[test]
+fn scripts_are_refused_until_the_program_chooses_where_they_run() {
+    let mut node = Node::alone();
+    node.programs.scripts = crate::kv::port::ClientLimits::default().scripts;
+    node.receive(1, "eval return~1 0");
+    assert_eq!(node.finish(), ["1: -ERR"]);
+}
