@@ -202,6 +202,18 @@ fn invalid_arguments_are_refused_with_the_expected_form() {
     }
 }
 
+/// Regression: without arguments, it overwrote keys of whichever server had the port of Redis.
+#[test]
+fn a_load_needs_the_address_of_its_server() {
+    // The usage shows it first, so that this test never starts a load on a default address.
+    let help = run(&["bench", "--help"]).out;
+    let usage = help.lines().find(|line| line.starts_with("Usage:"));
+    assert!(usage.unwrap().contains(" --to <"), "{help}");
+    let ran = run(&["bench"]);
+    assert_eq!(ran.code, Some(2), "{}", ran.err);
+    assert!(ran.err.contains("--to <"), "{}", ran.err);
+}
+
 /// The load for etcd is an optional feature, because its dependencies would more than double the build.
 #[cfg(not(feature = "etcd"))]
 #[test]

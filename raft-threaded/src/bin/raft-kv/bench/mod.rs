@@ -66,13 +66,14 @@ Examples:
   raft-kv bench --to db1:6379 --requests 100000 --json
   raft-kv bench --etcd --to db1:2379 --clients 64")]
 pub(super) struct Arguments {
-    /// The client addresses of the servers; clients are distributed over them.
+    /// The client addresses of the servers, whose keys are overwritten; clients are distributed
+    /// over them.
     #[arg(
         long,
         value_name = "HOST:PORT,…",
         value_delimiter = ',',
         value_parser = args::endpoint,
-        default_value = "127.0.0.1:6379"
+        required = true
     )]
     to: Vec<String>,
     /// Load etcd servers; requires a raft-kv built with `--features etcd`.
