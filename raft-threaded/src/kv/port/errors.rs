@@ -23,6 +23,25 @@ pub(super) fn too_long(bytes: u64, limit: u64) -> Reply {
 /// The beginning of the errors for a full disk. The rest depends on the cause and the release.
 pub(super) const FULL_DISK: &str = "MISCONF the disk of";
 
+/// The errors for a write that follows a failed one in its pipeline.
+pub(super) const DOWN_BEFORE: &str =
+    "CLUSTERDOWN an earlier write of this pipeline failed, so this one was not executed";
+pub(super) const BUSY_BEFORE: &str =
+    "BUSY an earlier write of this pipeline failed, so this one was not executed";
+
+/// Returns the error for the writes that follow one with this error of the cluster, unless they go
+/// on. They do after `OOM` and `MISCONF`, as in Redis: they may be the deletions that make room.
+pub(super) fn refusal_of_later_writes(error: &Reply) -> Option<&'static str> {
+    let Reply::Error(error) = error else {
+        return None;
+    };
+    match error.split(' ').next()? {
+        "CLUSTERDOWN" | "NOTMEMBER" | "UNKNOWN" => Some(DOWN_BEFORE),
+        "BUSY" => Some(BUSY_BEFORE),
+        _ => None,
+    }
+}
+
 /// Returns the error for a request without a reply. Its first word tells the client whether to retry.
 fn explain(error: &RequestError) -> String {
     let kind = match error {

@@ -4,12 +4,12 @@ use std::collections::VecDeque;
 
 use mio::Token;
 use raft_core::Consistency;
-use raft_core::Time;
 use raft_core::record::Kind;
+use raft_core::{RequestId, Time};
 use tracing::warn;
 
 use super::connection::joining::Joining;
-use super::connection::logged_reads::Read;
+use super::connection::logged_reads::{Effect, Read};
 use super::connection::{Connection, Slot, Waiting};
 use super::dispatch::{About, Asked, next, send};
 use super::due_connections::Due;
@@ -150,6 +150,14 @@ impl RespFront {
                     continue;
                 }
             };
+            if let Some(refusal) = connection.refusal_of_next(&parsed) {
+                if !connection.may_take(&parsed) {
+                    connection.held = Some(parsed);
+                    return;
+                }
+                connection.refuse_write(&parsed, refusal);
+                continue;
+            }
             let may_take = connection.may_take(&parsed)
                 || Waiting::of(&parsed) == Some(Waiting::Writes)
                     && connection.let_write(&mut requests[unsent..]);
@@ -189,6 +197,45 @@ impl RespFront {
                 }
                 Err(reply) => connection.answer(reply),
             }
+        }
+    }
+
+    /// Refuses the writes that follow a failed one of their connection, and that the replica does
+    /// not have yet: those of this turn, and those that the quota or a program holds back.
+    pub(super) fn refuse_overtaking_writes(&mut self, requests: &mut Requests) {
+        // The quota's errors are delivered only after the other requests have been proposed.
+        for (id, error) in &self.quota.refused {
+            if let Some(asked) = self.asked.get(*id)
+                && let Some(connection) = self.connections.get_mut(&asked.token)
+            {
+                let error = Reply::Error((*error).to_string());
+                self.has_stopped_writes |= connection.stop_writes(asked.slot, &error, self.due.now);
+            }
+        }
+        if !core::mem::take(&mut self.has_stopped_writes) {
+            return;
+        }
+        let refusal_of = |id: RequestId| {
+            let asked = self.asked.get(id)?;
+            let connection = self.connections.get(&asked.token)?;
+            connection.refusal_of_pending(asked.slot)
+        };
+        let mut refused = Vec::new();
+        for unproposed in [
+            requests,
+            &mut self.quota.waiting,
+            self.programs.held_writes(),
+        ] {
+            unproposed.retain(|(id, request)| {
+                let is_write = matches!(request, Request::Propose(_) | Request::ProposeIn(..));
+                let refusal = refusal_of(*id).filter(|_| is_write);
+                refused.extend(refusal.map(|refusal| (*id, refusal)));
+                refusal.is_none()
+            });
+        }
+        for (id, refusal) in refused {
+            self.quota.answered(id);
+            self.deliver(id, Effect::None, |_| Reply::Error(refusal.to_string()));
         }
     }
 

@@ -117,6 +117,8 @@ pub(super) struct RespFront {
     /// The id of the newest connection. Unlike tokens, ids never repeat.
     last_id: u64,
     asked: RequestMap<Asked>,
+    /// Whether a write has failed since the last turn, so that later ones have to be refused.
+    has_stopped_writes: bool,
     waits: Waits,
     programs: Programs,
     quota: Quota,
@@ -171,6 +173,7 @@ impl RespFront {
             skipped_tokens: BTreeSet::new(),
             last_id: 0,
             asked: RequestMap::default(),
+            has_stopped_writes: false,
             waits: Waits::default(),
             programs: Programs::new(
                 limits_of_all.scripts.clone(),
@@ -212,6 +215,9 @@ impl RespFront {
         if let About::Watched = asked.about {
             reply = connection.transaction.found(reply);
         }
+        if effect != Effect::Done {
+            self.has_stopped_writes |= connection.stop_writes(asked.slot, &reply, self.due.now);
+        }
         connection.replied(asked.slot, reply, effect, &mut self.slow);
         if is_large {
             // It has to count before the next reply of this turn is checked.
@@ -226,6 +232,10 @@ impl RespFront {
             self.check_memory_for(token, &reply);
         }
         if let Some(connection) = self.connections.get_mut(&token) {
+            if effect != Effect::Done {
+                // No plain write is pending beside a program.
+                connection.stop_writes(slot, &reply, self.due.now);
+            }
             connection.completed(slot, reply, effect, &mut self.slow);
             self.due.note(token, connection);
         }
@@ -455,6 +465,7 @@ impl Front<KvStore> for RespFront {
             renew_watched(requests, store);
         }
         self.quota.admit(requests, store, status, self.due.now);
+        self.refuse_overtaking_writes(requests);
         if !self.programs.is_idle() {
             self.programs.take_requests(ids, requests, self.due.now);
             self.quota.count_programs(requests, store);

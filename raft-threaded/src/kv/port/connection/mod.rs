@@ -16,6 +16,7 @@ mod reply_order;
 pub(crate) mod slowlog;
 pub(crate) mod transaction;
 mod waiting;
+mod write_stop;
 
 use std::io::{ErrorKind, Write};
 use std::net::{Shutdown, SocketAddr};
@@ -30,6 +31,7 @@ use self::output::Output;
 use self::program_memory::ProgramMemory;
 use self::reply_order::Replies;
 use self::transaction::Transaction;
+use self::write_stop::WriteStop;
 use super::FULL;
 use super::notes::{Event, Subject};
 use super::reserve::Place;
@@ -97,6 +99,7 @@ pub(crate) struct Connection {
     /// The replies that are not in `output` yet.
     replies: Replies,
     waiting: Option<Waiting>,
+    write_stop: Option<WriteStop>,
     /// The number of requests without a reply.
     pub(super) pending: usize,
     programs: ProgramMemory,
@@ -178,6 +181,7 @@ impl Connection {
             transaction: Transaction::default(),
             replies: Replies::default(),
             waiting: None,
+            write_stop: None,
             pending: 0,
             programs: ProgramMemory::default(),
             joined_in_a_row: 0,
@@ -458,6 +462,7 @@ impl Connection {
             &word[..word.len().min(COMMAND_BYTES_MAX)]
         }
         self.active = now;
+        self.resume_writes_if_idle(now);
         self.last_overhead = size_of_val(words);
         self.last_command.clear();
         self.last_command.extend_from_slice(start(&words[0]));
@@ -563,6 +568,7 @@ impl Connection {
         match self.stream.flush() {
             Ok(()) => {
                 self.unread = None;
+                self.note_output_sent();
                 !self.is_complete() || self.lets_read()
             }
             Err(error) if error.kind() == ErrorKind::WouldBlock => {

@@ -18,6 +18,8 @@ impl Connection {
     /// Whether a command may be executed now, rather than after the pending ones.
     pub(crate) fn may_take(&self, parsed: &Parsed) -> bool {
         match Waiting::of(parsed) {
+            // A refused `EXEC` ends its transaction, whose `WATCH` may still be pending.
+            Some(_) if self.refusal_of_next(parsed).is_some() => self.is_alone(),
             Some(kind) => self.may_ask(kind) || self.goes_through_log(parsed),
             // These commands change the protocol or the state that earlier replies depend on.
             None => {
@@ -36,12 +38,16 @@ impl Connection {
 
     /// Whether a request of this kind may be sent now.
     fn may_ask(&self, kind: Waiting) -> bool {
-        let is_alone = self.pending == 0 && !self.replies.has_failed();
         // A program first confirms its state by a query, which follows the pending ones.
         let follows_reads = kind == Waiting::ReadPrograms && self.is_waiting_for(Waiting::Reads);
-        is_alone
+        self.is_alone()
             || follows_reads
             || self.is_waiting_for(kind) && !matches!(kind, Waiting::SingleQuery | Waiting::Admin)
+    }
+
+    /// Whether the next request would be the only one.
+    const fn is_alone(&self) -> bool {
+        self.pending == 0 && !self.replies.has_failed()
     }
 
     pub(crate) fn is_waiting_for(&self, kind: Waiting) -> bool {
@@ -79,8 +85,7 @@ impl Connection {
     pub(crate) fn asked(&mut self, kind: Waiting) -> Slot {
         self.waiting = Some(kind);
         self.pending += 1;
-        let may_write = matches!(kind, Waiting::Writes | Waiting::Programs);
-        self.replies.reserve(may_write)
+        self.replies.reserve(kind.may_write())
     }
 
     /// Expects a full page of `SCAN`. Otherwise a whole pipeline of them would run before the first reply shows their size.

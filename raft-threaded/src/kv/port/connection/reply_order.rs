@@ -126,6 +126,11 @@ impl Replies {
         }
     }
 
+    /// Whether a command without a reply is one that may write.
+    pub(super) fn may_write(&mut self, slot: Slot) -> bool {
+        self.entry(slot).is_some_and(|entry| entry.wrote)
+    }
+
     /// Adds an entry for a reply that will follow.
     pub(crate) fn reserve(&mut self, writes: bool) -> Slot {
         self.entries.push_back(Entry {

@@ -18,6 +18,10 @@ pub(crate) enum Waiting {
 }
 
 impl Waiting {
+    pub(crate) const fn may_write(self) -> bool {
+        matches!(self, Self::Writes | Self::Programs)
+    }
+
     /// Returns the requests with which a program may be pending.
     pub(crate) const fn of_program(program: &Program) -> Self {
         if program.only_reads() {

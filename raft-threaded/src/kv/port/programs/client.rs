@@ -20,6 +20,7 @@ use super::Programs;
 use super::outcome::Outcome;
 use crate::kv::parse::{Program, Reads};
 use crate::kv::port::connection::Slot;
+use crate::kv::port::errors::refusal_of_later_writes;
 use crate::kv::resp::Reply;
 
 /// The source of programs that are executed in their order.
@@ -106,6 +107,8 @@ pub(super) struct Client {
     pub(super) has_progressed: bool,
     /// When to stop waiting for a node that no longer leads.
     pub(super) give_up: Option<Time>,
+    /// The error for the tasks that remain after this stage, because a write before them has failed.
+    refusal: Option<&'static str>,
 }
 
 impl Client {
@@ -241,13 +244,19 @@ impl Programs {
 
     /// Answers the first task of a client with an error of this node.
     pub(super) fn fail(&mut self, origin: Origin, error: Reply) {
-        if let Origin::Connection(token) = origin
-            && let Some(task) = self
-                .clients
-                .get(&origin)
-                .and_then(|client| client.tasks.front())
-        {
+        let Some(client) = self.clients.get_mut(&origin) else {
+            return;
+        };
+        let Some(task) = client.tasks.front() else {
+            return;
+        };
+        if task.reads.is_none() {
+            client.refusal = client.refusal.or(refusal_of_later_writes(&error));
+        }
+        if let Origin::Connection(token) = origin {
             self.failures.push((token, task.slot));
+            self.stopped
+                .extend(client.refusal.map(|refusal| (token, refusal)));
         }
         self.finish_task(origin, error);
     }
@@ -288,6 +297,12 @@ impl Programs {
     /// Ends the stage of a client.
     pub(super) fn release(&mut self, origin: Origin) {
         self.catching_up.remove(&origin);
+        while let Some(client) = self.clients.get(&origin)
+            && let Some(refusal) = client.refusal
+            && !client.tasks.is_empty()
+        {
+            self.fail(origin, Reply::Error(refusal.to_string()));
+        }
         let Some(client) = self.clients.get_mut(&origin) else {
             return;
         };

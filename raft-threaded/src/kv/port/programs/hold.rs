@@ -22,7 +22,7 @@ const HELD_MAX: usize = 16_384;
 pub(super) struct Hold {
     /// The queue for which writes wait, and until when at most.
     until: Option<(Queue, Time)>,
-    held: Requests,
+    pub(super) held: Requests,
 }
 
 impl Hold {

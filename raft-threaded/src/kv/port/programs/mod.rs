@@ -44,7 +44,7 @@ use self::results::Group;
 use self::under_way::UnderWay;
 use super::Requests;
 use super::connection::Slot;
-use super::errors::refuse;
+use super::errors::{BUSY_BEFORE, refuse};
 use crate::base::inbox::Wakeup;
 use crate::base::random::random;
 use crate::kv::execute::scripts::ScriptCache;
@@ -172,6 +172,8 @@ pub(super) struct Programs {
     replies: Vec<(Token, Slot, Reply)>,
     /// The replies among these that are errors of the cluster.
     failures: Vec<(Token, Slot)>,
+    /// The error for further writes of the connections that do not know of these failures yet.
+    stopped: BTreeMap<Token, &'static str>,
     /// The answers to peers: the client, the place of the program, and its reply unless this node declines it.
     peer_replies: Vec<(Origin, u64, Option<Reply>)>,
 }
@@ -211,9 +213,15 @@ impl Programs {
         reads: Reads,
         now: Time,
     ) {
-        if !self.admission.admits(bytes) {
+        let may_write = !program.only_reads();
+        let after_failure = self.stopped.get(&token).copied().filter(|_| may_write);
+        let lacks_memory = (!self.admission.admits(bytes)).then_some(BUSY_MEMORY);
+        if let Some(error) = after_failure.or(lacks_memory) {
+            if may_write {
+                self.stopped.entry(token).or_insert(BUSY_BEFORE);
+            }
             self.failures.push((token, slot));
-            let refusal = Reply::Error(BUSY_MEMORY.to_string());
+            let refusal = Reply::Error(error.to_string());
             return self.replies.push((token, slot, refusal));
         }
         let is_refused = self.scripts == Scripts::Off && program.has_script();
@@ -301,8 +309,14 @@ impl Programs {
         self.hold.until().is_some()
     }
 
+    /// Returns the writes that wait for a contended program.
+    pub(super) const fn held_writes(&mut self) -> &mut Requests {
+        &mut self.hold.held
+    }
+
     /// Returns the complete replies that are errors of the cluster, and not of their scripts, in the order of all replies.
     pub(super) fn take_failures(&mut self) -> Vec<(Token, Slot)> {
+        self.stopped.clear();
         core::mem::take(&mut self.failures)
     }
 

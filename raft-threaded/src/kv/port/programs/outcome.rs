@@ -5,28 +5,39 @@
 
 use std::sync::LazyLock;
 
-use raft_core::Rejection;
 use raft_core::replica::RequestError;
+use raft_core::{EntryId, Quota, Rejection};
 
 use super::{BUSY_CONTENDED, BUSY_WAITING};
 use crate::kv::port::connection::logged_reads::Effect;
-use crate::kv::port::errors::{FULL_DISK, refusal};
+use crate::kv::port::errors::{BUSY_BEFORE, DOWN_BEFORE, FULL_DISK, refusal};
 use crate::kv::port::quota::Shortage;
 use crate::kv::resp::Reply;
 use crate::types::error::ClientError;
 
 /// The usual errors with which a replica refuses the transaction of a program.
-static REFUSALS_OF_REPLICA: LazyLock<[String; 6]> = LazyLock::new(|| {
+static REFUSALS_OF_REPLICA: LazyLock<[String; 12]> = LazyLock::new(|| {
     let causes = [
         Rejection::NoQuorum.into(),
         Rejection::Transferring.into(),
         Rejection::Halted.into(),
         Rejection::WrongState.into(),
+        Rejection::Busy(Quota::UncommittedBytes).into(),
+        Rejection::Busy(Quota::UndurableBytes).into(),
+        Rejection::Busy(Quota::Requests).into(),
+        Rejection::Busy(Quota::Leader).into(),
+        Rejection::Busy(Quota::StateMachine).into(),
+        RequestError::Superseded(EntryId::default()).into(),
         RequestError::Unknown.into(),
         ClientError::Overloaded,
     ];
-    causes.map(|cause| refusal(&cause))
+    causes.map(|cause| without_index(&refusal(&cause)).to_string())
 });
+
+/// Returns an error without the index of an entry at its end.
+fn without_index(error: &str) -> &str {
+    error.trim_end_matches(|letter: char| letter.is_ascii_digit())
+}
 
 /// The result of a program at a worker or at the leader.
 #[derive(Debug, PartialEq)]
@@ -63,14 +74,17 @@ pub(crate) fn effect_of_failure(error: &Reply) -> Effect {
 /// Returns whether an error is one with which a worker or the leader refuses a program.
 fn is_refusal(error: &str) -> bool {
     Shortage::ALL.map(Shortage::error).contains(&error)
-        || [BUSY_WAITING, BUSY_CONTENDED].contains(&error)
+        || [BUSY_WAITING, BUSY_CONTENDED, BUSY_BEFORE, DOWN_BEFORE].contains(&error)
         || error.starts_with(FULL_DISK)
-        || REFUSALS_OF_REPLICA.iter().any(|refusal| refusal == error)
+        || REFUSALS_OF_REPLICA
+            .iter()
+            .any(|refusal| refusal == without_index(error))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::fixtures::entry_id;
     use crate::kv::port::errors::refuse;
 
     fn error(text: &str) -> Reply {
@@ -83,6 +97,7 @@ mod tests {
             refuse(&Rejection::NoQuorum.into()),
             refuse(&Rejection::OwnStorageFull.into()),
             refuse(&ClientError::Overloaded),
+            refuse(&RequestError::Superseded(entry_id(3, 17)).into()),
             error(Shortage::Quota.error()),
             error(BUSY_WAITING),
         ] {

@@ -16,7 +16,7 @@ use crate::base::sizes::sized;
 use crate::kv::port::connection::access::Access;
 use crate::kv::port::tests::{TEST_TIMEOUT, no_status, serve};
 use crate::kv::port::{ClientLimits, RespFront};
-use crate::kv::resp::{ReplyError, read_reply, write_request};
+use crate::kv::resp::{read_reply, write_request};
 use crate::net::listener::Listener;
 use crate::runtime::front::{FRONT_TOKENS, Front};
 
@@ -59,6 +59,8 @@ struct Leader {
     client: BufReader<TcpStream>,
     /// The error for all writes.
     refusal: Option<ClientError>,
+    /// The error for the next write only.
+    single_refusal: Option<ClientError>,
     /// The write of another client, which precedes each entry.
     rival: Option<KvCommand>,
     /// The write of another client, which follows each query.
@@ -83,6 +85,7 @@ impl Leader {
             applied: 0,
             client: BufReader::new(client),
             refusal: None,
+            single_refusal: None,
             rival: None,
             rival_of_reads: None,
         }
@@ -144,8 +147,10 @@ impl Leader {
 
     fn carry_out(&mut self, requests: Requests) {
         for (id, request) in requests {
-            let result = match (request, &self.refusal) {
-                (Request::Propose(_), Some(error)) => Err(error.clone()),
+            let is_write = matches!(request, Request::Propose(_));
+            let refusal = self.single_refusal.take_if(|_| is_write);
+            let result = match (request, refusal.or_else(|| self.refusal.clone())) {
+                (Request::Propose(_), Some(error)) => Err(error),
                 (Request::Propose(command), None) => {
                     self.rival.clone().map(|rival| self.apply(rival));
                     Ok(self.apply(command))
@@ -170,6 +175,23 @@ impl Leader {
         self.client.get_mut().write_all(&bytes).unwrap();
     }
 
+    /// Sends commands that need not wait for each other, and returns their requests.
+    fn requests_for(&mut self, commands: &str) -> Requests {
+        let all_parsed = self.front.commands + commands.split(';').count() as u64;
+        self.send(commands);
+        let mut requests = self.requests();
+        while self.front.commands < all_parsed {
+            self.poll(TEST_TIMEOUT);
+            requests.extend(self.requests());
+        }
+        requests
+    }
+
+    fn replies(&mut self, count: usize) -> Vec<Reply> {
+        let reply = |_| read_reply(&mut self.client).unwrap();
+        (0..count).map(reply).collect()
+    }
+
     /// Sends commands, and returns their replies and the round trips.
     fn pipeline(&mut self, commands: &str) -> (Vec<Reply>, usize) {
         let count = commands.split(';').count();
@@ -187,9 +209,7 @@ impl Leader {
                 break;
             }
         }
-        let reply = |_| -> Result<Reply, ReplyError> { read_reply(&mut self.client) };
-        let replies: Result<_, _> = (0..count).map(reply).collect();
-        (replies.unwrap(), round_trips)
+        (self.replies(count), round_trips)
     }
 }
 
@@ -288,12 +308,7 @@ fn a_repeated_read_confirms_its_state() {
 fn a_failed_read_is_not_repeated_after_a_later_one_has_succeeded() {
     let mut leader = Leader::new();
     leader.pipeline("SET k 1");
-    leader.send("SET other 1;GET k;GET k");
-    let mut requests = Vec::new();
-    while requests.len() < 3 {
-        leader.poll(Duration::from_millis(10));
-        requests.extend(leader.requests());
-    }
+    let mut requests = leader.requests_for("SET other 1;GET k;GET k");
     let last = requests.split_off(2);
     leader.refusal = Some(Rejection::NoQuorum.into());
     leader.carry_out(requests);
@@ -367,4 +382,89 @@ fn a_transaction_after_a_program_may_copy_as_much_as_alone() {
     leader.apply(large());
     let (after, _) = leader.pipeline(&format!("INCRBYFLOAT k 1;{transaction}"));
     assert_eq!(after.last(), alone.last());
+}
+
+/// Returns the first word of each error, and `ok` for other replies.
+fn outcomes(replies: &[Reply]) -> String {
+    let outcome = |reply: &Reply| {
+        let Reply::Error(error) = reply else {
+            return "ok".to_string();
+        };
+        error.split(' ').next().unwrap().to_string()
+    };
+    Vec::from_iter(replies.iter().map(outcome)).join(" ")
+}
+
+/// Regression: the cluster recovered in the middle of a pipeline, which then had a gap.
+#[test]
+fn no_write_of_a_pipeline_overtakes_a_failed_one() {
+    let writes = [
+        "SET k 1",
+        "INCRBYFLOAT k 1",
+        "MULTI;INCR k;EXEC",
+        "WATCH k;MULTI;INCRBYFLOAT k 1;EXEC",
+        #[cfg(feature = "scripts")]
+        "EVAL return(redis.call('incr',KEYS[1])) 1 k",
+    ];
+    let failures: [(ClientError, &str); 3] = [
+        (Rejection::NoQuorum.into(), "CLUSTERDOWN"),
+        (Rejection::Transferring.into(), "BUSY"),
+        (RequestError::Unknown.into(), "CLUSTERDOWN"),
+    ];
+    for (error, expected) in failures {
+        for first in writes {
+            for second in writes {
+                let mut leader = Leader::new();
+                leader.single_refusal = Some(error.clone());
+                // `SCAN` keeps the second write from being proposed together with the first.
+                let commands = format!("{first};SCAN 0;{second};GET k");
+                let (replies, _) = leader.pipeline(&commands);
+                let found = outcomes(&replies);
+                assert!(
+                    found.ends_with(&format!("{expected} ok")),
+                    "{commands}: {found}"
+                );
+                assert_eq!(replies.last(), Some(&Reply::Null), "{commands}");
+            }
+        }
+    }
+}
+
+#[test]
+fn proposed_writes_keep_their_outcome_and_a_full_disk_stops_no_others() {
+    let mut leader = Leader::new();
+    leader.single_refusal = Some(Rejection::StorageFull.into());
+    let (replies, _) = leader.pipeline("SET a 1;SCAN 0;DEL b");
+    assert_eq!(outcomes(&replies), "MISCONF ok ok");
+    leader.single_refusal = Some(Rejection::NoQuorum.into());
+    let (replies, _) = leader.pipeline("SET a 1;SET b 1;SCAN 0;SET c 1");
+    assert_eq!(outcomes(&replies), "CLUSTERDOWN ok ok CLUSTERDOWN");
+}
+
+#[test]
+fn writes_that_wait_for_the_quota_do_not_overtake_a_failed_one() {
+    let mut leader = Leader::new();
+    let mut requests = leader.requests_for("SET a 1;SET b 1");
+    leader.front.quota.waiting = requests.split_off(1);
+    leader.single_refusal = Some(Rejection::NoQuorum.into());
+    leader.carry_out(requests);
+    assert!(leader.requests().is_empty());
+    assert_eq!(outcomes(&leader.replies(2)), "CLUSTERDOWN CLUSTERDOWN");
+}
+
+#[test]
+fn an_idle_connection_can_write_again_and_a_pipeline_only_after_a_while() {
+    let mut leader = Leader::new();
+    leader.single_refusal = Some(Rejection::NoQuorum.into());
+    assert_eq!(outcomes(&leader.pipeline("SET k 1").0), "CLUSTERDOWN");
+    assert_eq!(outcomes(&leader.pipeline("SET k 1").0), "ok");
+
+    let start = clock::now();
+    leader.single_refusal = Some(Rejection::NoQuorum.into());
+    leader.pipeline("SET k 1;SET k 2");
+    // The client never pauses, which must not prolong the refusals.
+    while outcomes(&leader.pipeline("SET k 1;SET k 2").0) != "ok ok" {
+        assert!(clock::now() < start + clock::span(TEST_TIMEOUT));
+    }
+    assert!(clock::now() >= start + Span::from_millis(100));
 }

@@ -247,6 +247,7 @@ fn every_program_is_answered_within_the_timeout() {
     let expected = ["1: -UNKNOWN", "2: -CLUSTERDOWN", "3: -BUSY"];
     assert_eq!(node.finish(), expected);
     // Late results do not reach later programs.
+    node.programs.take_failures();
     node.receive(1, "incrbyfloat a 1");
     node.carry_out(lost);
     assert_eq!(node.finish(), ["1: 2"]);
@@ -552,6 +553,7 @@ fn programs_are_refused_while_those_of_all_clients_take_too_much_memory() {
         let from = (Token(client), Slot::default());
         node.programs
             .begin(from, program, bytes, Reads::default(), node.now);
+        node.programs.take_failures();
         let replies = node.replies();
         assert!(replies.iter().all(|reply| reply.ends_with("-BUSY")));
         replies.is_empty()
@@ -567,6 +569,7 @@ fn programs_are_refused_while_those_of_all_clients_take_too_much_memory() {
             node.programs.expire(node.now);
         }
         assert_eq!(node.finish().len(), 4_136);
+        node.programs.take_failures();
     }
     node.receive(1, "incrbyfloat n 0");
     assert_eq!(node.finish(), ["1: 8272"]);
@@ -722,4 +725,25 @@ fn scripts_are_refused_until_the_program_chooses_where_they_run() {
     node.programs.scripts = crate::kv::port::ClientLimits::default().scripts;
     node.receive(1, "eval return~1 0");
     assert_eq!(node.finish(), ["1: -ERR"]);
+}
+
+#[test]
+fn no_waiting_program_overtakes_a_failed_one_here_or_at_the_leader() {
+    let mut leader = Node::new(1, 1);
+    let mut follower = Node::new(2, 1);
+    // The first one fills its transaction, and the last one does not fit into the same message.
+    follower.receive(1, "setrange large 2000000 x");
+    follower.receive(1, "incrbyfloat n 1");
+    follower.receive(1, &format!("msetnx a {}", "x".repeat(2 << 20)));
+    follower.finish();
+    follower.deliver_to(&mut leader);
+    let (id, _) = leader.requests()[0];
+    leader.programs.reply(id, Err(Rejection::NoQuorum.into()));
+    leader.finish();
+    leader.deliver_to(&mut follower);
+    assert_eq!(follower.finish(), ["1: -CLUSTERDOWN"; 3]);
+    assert_eq!((leader.applied, follower.applied), (0, 0));
+    // The connection has not taken over these failures yet.
+    follower.receive(1, "incrbyfloat n 1");
+    assert_eq!(follower.finish(), ["1: -CLUSTERDOWN"]);
 }

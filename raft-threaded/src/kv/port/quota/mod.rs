@@ -87,7 +87,7 @@ pub(super) struct Quota {
     pub(super) measure_at: Time,
     in_flight: InFlight,
     /// The requests that wait for the store or for freed memory, in their order.
-    waiting: Requests,
+    pub(super) waiting: Requests,
     /// The writes that were taken out of the requests, with their errors.
     pub(super) refused: Vec<(RequestId, &'static str)>,
     peers: FullPeers,
