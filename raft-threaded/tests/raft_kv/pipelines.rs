@@ -1,7 +1,9 @@
 //! Clients that write a whole pipeline before they read, as most client libraries do.
 
 use std::io::ErrorKind;
+use std::thread;
 
+use crate::sizes::sized;
 use crate::support::{Client, Cluster, Value, eventually, request, shown};
 
 /// A value of half the maximum length.
@@ -179,4 +181,147 @@ fn pipelined_reads_see_exactly_the_earlier_writes() {
         answered > 6 * COMMANDS,
         "only {answered} commands succeeded"
     );
+}
+
+/// What a connection adds to the key `k` with each write. The other clients add 1.
+const OWN: i64 = 1_000_000;
+
+/// The meaning of the last number in the replies to a kind of command.
+#[derive(Clone, Copy, PartialEq)]
+enum Shows {
+    /// The value of `k`.
+    Value,
+    /// The value of `k`, after the command has added [`OWN`].
+    Write,
+    /// The number of the other clients' writes, plus this.
+    Others(i64),
+}
+
+/// One command of each way through a node. `SERIAL` stands for a session and a number.
+const KINDS: &[(&str, Shows)] = &[
+    ("GET k", Shows::Value),
+    ("MGET absent k", Shows::Value),
+    ("GETRANGE k 0 -1", Shows::Value),
+    ("GETEX k", Shows::Value),
+    ("MULTI;GET k;EXEC", Shows::Value),
+    ("MULTI;GETRANGE k 0 -1;EXEC", Shows::Value),
+    ("WATCH absent;MULTI;GET k;EXEC", Shows::Value),
+    ("RAFT.STALE GET k", Shows::Value),
+    ("RAFT.STALE GETRANGE k 0 -1", Shows::Value),
+    ("READONLY;GET k;READWRITE", Shows::Value),
+    ("RAFT.READS LEASE;GET k;READWRITE", Shows::Value),
+    ("INCRBY k 1000000", Shows::Write),
+    ("RAFT.ONCE SERIAL INCRBY k 1000000", Shows::Write),
+    ("INCRBYFLOAT k 1000000", Shows::Write),
+    ("MULTI;INCRBY k 1000000;EXEC", Shows::Write),
+    ("MULTI;INCRBYFLOAT k 1000000;EXEC", Shows::Write),
+    ("DBSIZE", Shows::Others(1)),
+    ("KEYS other:*", Shows::Others(0)),
+    ("SCAN 0 MATCH other:* COUNT 10000", Shows::Others(0)),
+    #[cfg(feature = "scripts")]
+    (
+        "EVAL_RO return(redis.call('get',KEYS[1])) 1 k",
+        Shows::Value,
+    ),
+    #[cfg(feature = "scripts")]
+    ("EVAL return(redis.call('get','k')) 0", Shows::Value),
+    #[cfg(feature = "scripts")]
+    (
+        "EVAL return(redis.call('incrby',KEYS[1],1e6)) 1 k",
+        Shows::Write,
+    ),
+    #[cfg(feature = "scripts")]
+    ("EVAL return(redis.call('dbsize')) 0", Shows::Others(1)),
+];
+
+/// Returns the last number in a reply, or the length of a list of the other clients' keys.
+fn number_in(reply: &Value) -> Option<i64> {
+    match reply {
+        Value::Integer(number) => Some(*number),
+        Value::Bulk(text) => str::from_utf8(text.as_ref()?).ok()?.parse().ok(),
+        Value::Array(parts) => number_in(parts.last()?).or(parts.len().try_into().ok()),
+        Value::Simple(_) | Value::Error(_) => None,
+    }
+}
+
+/// Adds 1 to `k` and creates a key, atomically and several times.
+fn write_as_other(client: &mut Client, prefix: usize) {
+    for number in 0..4 {
+        let key = format!("other:{prefix}:{number}");
+        let commands: [&[&str]; 4] = [&["MULTI"], &["INCR", "k"], &["SET", &key, "x"], &["EXEC"]];
+        client.send(&commands.map(request).concat()).unwrap();
+        for _ in commands {
+            client.receive().unwrap();
+        }
+    }
+}
+
+/// Sends commands in one pipeline, and checks that each sees exactly the earlier writes of its
+/// connection, and no older state than the one before it. Returns false after a temporary error.
+fn check_order(client: &mut Client, kinds: &[(&str, Shows)]) -> bool {
+    let Value::Bulk(Some(session)) = client.call(&["RAFT.SESSION"]).unwrap() else {
+        return false;
+    };
+    let session = String::from_utf8(session).unwrap();
+    let mut pipeline = Vec::new();
+    let mut sequence = 0;
+    for (commands, _) in kinds {
+        sequence += u64::from(commands.contains("SERIAL"));
+        let commands = commands.replace("SERIAL", &format!("{session} {sequence} LOWEST 1"));
+        for command in commands.split(';') {
+            pipeline.extend(request(&Vec::from_iter(command.split(' '))));
+        }
+    }
+    client.send(&pipeline).unwrap();
+    let mut receive =
+        |commands: &str| Vec::from_iter(commands.split(';').map(|_| client.receive().unwrap()));
+    let replies = Vec::from_iter(kinds.iter().map(|(commands, _)| receive(commands)));
+    if replies.iter().flatten().any(Value::says_again) {
+        return false;
+    }
+    let mut own_writes = 0;
+    let mut other_writes = 0;
+    for ((commands, shows), own_replies) in kinds.iter().zip(&replies) {
+        let number = own_replies.iter().rev().find_map(number_in);
+        let number = number.unwrap_or_else(|| panic!("{commands}: {own_replies:?}"));
+        own_writes += i64::from(*shows == Shows::Write);
+        let seen = if let Shows::Others(further) = shows {
+            number - further
+        } else {
+            assert_eq!(number / OWN, own_writes, "{commands}: {replies:?}");
+            number % OWN
+        };
+        assert!(seen >= other_writes, "{commands}: {replies:?}");
+        other_writes = seen;
+    }
+    true
+}
+
+/// Regression: `GETRANGE` and then `GET` returned 17 and then 16, while another client counted up.
+#[test]
+fn each_pair_of_kinds_keeps_its_order_beside_other_writers() {
+    let cluster = Cluster::started(3);
+    let leader = cluster.wait_for_leader();
+    let connect = |node: usize| Client::connect(cluster.nodes[node % 3].client).unwrap();
+    let mut others = [leader, leader + 2].map(connect);
+    for mut client in [leader, leader + 1].map(connect) {
+        for first in KINDS {
+            // Only at the full size does each pair also begin a pipeline.
+            for seconds in KINDS.chunks(sized(12, 1)) {
+                let pairs = seconds.iter().flat_map(|second| [*first, *second]);
+                let kinds = Vec::from_iter(pairs.chain([*first]));
+                eventually("a pipeline without errors", || {
+                    for reset in ["FLUSHALL", "MSET k 1 other:first x"] {
+                        (client.typed(reset).unwrap() == Value::ok()).then_some(())?;
+                    }
+                    thread::scope(|scope| {
+                        for (prefix, other) in others.iter_mut().enumerate() {
+                            scope.spawn(move || write_as_other(other, prefix));
+                        }
+                        check_order(&mut client, &kinds).then_some(())
+                    })
+                });
+            }
+        }
+    }
 }

@@ -15,7 +15,7 @@
 //!
 //! Every read sees the earlier writes of its own connection if they are acknowledged. While some are pending, a stale
 //! read waits for them, and any other read follows them through the log (`logged_reads.rs`). It does not wait for the
-//! writes of other connections, and a stale read may see an earlier state than a previous linearizable read.
+//! writes of other connections, and a stale read may see an earlier state than a linearizable read at another node.
 
 use std::time::Duration;
 

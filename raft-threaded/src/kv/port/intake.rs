@@ -17,7 +17,7 @@ use super::notes::Subject;
 use super::programs::Programs;
 use super::{GetStatus, Requests, RespFront};
 use crate::base::clock;
-use crate::kv::parse::{Parsed, Program, Reads};
+use crate::kv::parse::{Parsed, Program};
 use crate::kv::resp::Reply;
 use crate::runtime::request::{Request, RequestIds};
 
@@ -128,8 +128,7 @@ impl RespFront {
                 }
                 Read::Program(program) => {
                     let bytes = program.bytes();
-                    // The connection may have allowed stale reads only after this one.
-                    let reads = Reads::Fresh(Consistency::Linearizable);
+                    let reads = connection.reads;
                     self.programs
                         .begin((token, slot), program, bytes, reads, self.due.now);
                 }
@@ -192,6 +191,12 @@ impl RespFront {
             let id = ids.next();
             match send(parsed, connection) {
                 Ok((slot, about, request)) => {
+                    // The replica confirms the queries of one turn together, and in their order.
+                    if let Request::Query(_, query) = &request
+                        && connection.pending > requests.len() - unsent + 1
+                    {
+                        connection.keep_behind(slot, Read::Query(query.clone()));
+                    }
                     self.asked.insert(id, Asked { token, slot, about });
                     requests.push((id, request));
                 }

@@ -225,24 +225,28 @@ fn each_read_uses_the_consistency_selected_before_it() {
     let mut port = TestPort::open();
     let commands = "GET a\r\nRAFT.READS LEASE\r\nGET a\r\nREADONLY\r\nGET a\r\nRAFT.READS STALE 9\r\n\
                     RAFT.READS\r\nGET a\r\nREADWRITE\r\nRAFT.STALE GET a\r\nGET a\r\n";
-    let asked = port.requests_for(commands, 6);
-    let (ids, asked): (Vec<RequestId>, Vec<String>) = asked.iter().map(shown).unzip();
-    let fresh = [Consistency::Linearizable, Consistency::Lease];
-    let [default, lease] = &fresh.map(|consistency| format!("{consistency:?}"));
-    let expected: [&str; 6] = [default, lease, "Stale", "Stale", "Stale", default];
-    assert_eq!(asked, expected);
-    // A reply that is ready waits for the replies to earlier commands.
-    for id in [ids[4], ids[3], ids[2]] {
+    // Each waits for the one before it, which it could overtake.
+    let mut asked = Vec::new();
+    for commands in [commands, "", "", "", "", ""] {
+        let requests = port.requests_for(commands, 1);
+        assert_eq!(requests.len(), 1, "{requests:?}");
+        let (id, consistency) = shown(&requests[0]);
         let age = Some(Span::from_millis(10));
         let reply = Reply::Integer(7);
         let of = None;
         let reply = KvReply { reply, of };
-        let stale = Answer::Stale(Stale { reply, age });
-        port.front.answer(id, Ok(stale));
+        let answer = match consistency.as_str() {
+            "Stale" => Answer::Stale(Stale { reply, age }),
+            _ => kept(Reply::Integer(1)),
+        };
+        port.front.answer(id, Ok(answer));
+        port.front.look_at_replied();
+        asked.push(consistency);
     }
-    for id in [ids[5], ids[1], ids[0]] {
-        port.front.answer(id, Ok(kept(Reply::Integer(1))));
-    }
+    let fresh = [Consistency::Linearizable, Consistency::Lease];
+    let [default, lease] = &fresh.map(|consistency| format!("{consistency:?}"));
+    let expected: [&str; 6] = [default, lease, "Stale", "Stale", "Stale", default];
+    assert_eq!(asked, expected);
     port.expect_starts(":1 +OK :1 +OK :7 +OK $7 STALE".split(' '));
     port.expect_starts(["-STALE this node's state is 10 ms old"]);
     port.expect_lines(["+OK", "*2", ":10", ":7", ":1"]);

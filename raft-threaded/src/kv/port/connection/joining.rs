@@ -198,7 +198,12 @@ impl Connection {
             Waiting::ReadPrograms => {
                 matches!(self.reads, Reads::Fresh(_)) && Joining::of_read_only(program).is_some()
             }
-            Waiting::Reads | Waiting::Writes | Waiting::SingleQuery | Waiting::Admin => false,
+            Waiting::Reads
+            | Waiting::StaleReads
+            | Waiting::StalePrograms
+            | Waiting::Writes
+            | Waiting::SingleQuery
+            | Waiting::Admin => false,
         };
         // Commands never wait for the scripts after them, so those need a job of their own. A script
         // that may write then has the following commands join it; one that only reads does not.

@@ -21,12 +21,15 @@ impl Connection {
             // A refused `EXEC` ends its transaction, whose `WATCH` may still be pending.
             Some(_) if self.refusal_of_next(parsed).is_some() => self.is_alone(),
             Some(kind) => self.may_ask(kind) || self.goes_through_log(parsed),
-            // These commands change the protocol or the state that earlier replies depend on.
+            // These commands change the protocol or the state that earlier replies depend on. Reads
+            // with a weaker consistency would overtake the pending ones.
             None => {
                 use Local::{Discard, Hello, Quit, Reset, Unwatch};
                 let waits = matches!(
                     parsed,
-                    Parsed::Local(Hello(_) | Discard | Unwatch | Quit | Reset)
+                    Parsed::Local(
+                        Hello(_) | Local::Reads(Some(_)) | Discard | Unwatch | Quit | Reset
+                    )
                 );
                 // Its reply goes straight to the output.
                 let is_repeating =
@@ -100,12 +103,23 @@ impl Connection {
         }
         let slot = self.asked(Waiting::of_program(program));
         self.programs.add(slot, bytes);
+        if self.pending > 1 && self.waiting == Some(Waiting::ReadPrograms) {
+            self.keep_behind(slot, Read::Program(program.clone()));
+        }
         if matches!(program, Program::Computed(Computed::Query(_))) {
             self.joined_in_a_row += 1;
         } else {
             self.joined_in_a_row = 0;
         }
         slot
+    }
+
+    /// Notes that a read confirms its state apart from the pending ones, so that it may end before
+    /// them: their message may be lost, or they may lack a lease. It is then repeated.
+    pub(crate) fn keep_behind(&mut self, slot: Slot, read: Read) {
+        if let Reads::Fresh(_) = self.reads {
+            self.replies.keep_behind(slot, read);
+        }
     }
 
     /// Stores the reply to a program or a wait.
@@ -147,7 +161,7 @@ impl Connection {
         self.encode();
     }
 
-    /// Whether reads failed in the log, and can now be repeated.
+    /// Whether reads failed in the log or ended too early, and can now be repeated.
     pub(super) fn must_repeat(&self) -> bool {
         self.pending == 0 && self.replies.has_failed()
     }

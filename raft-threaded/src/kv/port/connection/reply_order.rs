@@ -21,11 +21,13 @@ pub(super) struct Replies {
     entries: VecDeque<Entry>,
     /// The number of the first entry.
     first: u64,
+    /// All entries before this number have their replies.
+    finished: u64,
     /// The memory of the finished replies.
     bytes: usize,
     /// The part of it that is sent without a copy.
     pub(super) shared_bytes: usize,
-    /// The number of reads in the log that failed and are to be repeated.
+    /// The number of reads that failed and are to be repeated.
     failed: usize,
     /// The words of the commands in `entries`, and of the next one.
     notes: Notes,
@@ -49,22 +51,26 @@ struct Entry {
     reply: Option<Reply>,
     /// Whether the command may have changed the store.
     wrote: bool,
-    /// Whether it is a read in the log that has succeeded.
+    /// Whether it is a repeatable read that has succeeded.
     has_read: bool,
     /// Whether it is a write that runs as the only step of a transaction.
     is_wrapped: bool,
-    read: Option<Box<LoggedRead>>,
+    read: Option<Box<RepeatableRead>>,
     arrival: Arrival,
 }
 
-/// A read that travels through the log.
+/// A read that may have to be repeated.
 #[derive(Debug)]
-struct LoggedRead {
+struct RepeatableRead {
     read: Read,
+    /// Whether it travels through the log. Otherwise it may end before an earlier read.
+    is_logged: bool,
     /// The error, if it failed.
     error: Option<Reply>,
 }
 
+/// The failure of a read that has ended before an earlier one.
+const EARLY: &str = "BUSY the command overtook an earlier one";
 /// The number of entries for which memory is kept.
 const KEPT_ENTRIES: usize = 64;
 
@@ -145,8 +151,34 @@ impl Replies {
     pub(crate) fn log(&mut self, slot: Slot, read: Read) {
         if let Some(entry) = self.entry(slot) {
             entry.wrote = false;
-            entry.read = Some(Box::new(LoggedRead { read, error: None }));
+            entry.read = Some(Box::new(RepeatableRead {
+                read,
+                is_logged: true,
+                error: None,
+            }));
         }
+    }
+
+    /// Notes that a request is a read that has to be repeated if it ends before an earlier one.
+    pub(super) fn keep_behind(&mut self, slot: Slot, read: Read) {
+        if let Some(entry) = self.entry(slot) {
+            entry.read = Some(Box::new(RepeatableRead {
+                read,
+                is_logged: false,
+                error: None,
+            }));
+        }
+    }
+
+    /// Whether all commands before one have their replies.
+    fn is_next(&mut self, slot: Slot) -> bool {
+        self.finished = self.finished.max(self.first);
+        while let Some(entry) = self.entry(Slot(self.finished))
+            && entry.reply.is_some()
+        {
+            self.finished += 1;
+        }
+        self.finished == slot.0
     }
 
     /// Notes that a request is a write that runs as the only step of a transaction.
@@ -170,16 +202,25 @@ impl Replies {
 
     /// Stores a reply, unless its entry was discarded. Returns when the command arrived, if it is complete.
     pub(super) fn fill(&mut self, slot: Slot, mut reply: Reply, effect: Effect) -> Option<Time> {
+        let is_early = self.entry(slot)?.read.is_some() && !self.is_next(slot);
         let entry = self.entry(slot)?;
         entry.wrote &= effect != Effect::None;
-        if let Some(logged) = &mut entry.read {
-            match logged.read.unpack(reply, effect) {
+        if let Some(repeatable) = &mut entry.read {
+            let result = if repeatable.is_logged {
+                repeatable.read.unpack(reply, effect)
+            } else if is_early && effect == Effect::Done {
+                // The earlier read will see a newer state.
+                Err(Reply::Error(EARLY.to_string()))
+            } else {
+                Ok(reply)
+            };
+            match result {
                 Ok(unpacked) => {
                     reply = unpacked;
-                    entry.has_read = true;
+                    entry.has_read = effect == Effect::Done;
                 }
                 Err(error) => {
-                    logged.error = Some(error);
+                    repeatable.error = Some(error);
                     self.failed += 1;
                     return None;
                 }
@@ -213,17 +254,18 @@ impl Replies {
         self.give_up_overtaken_reads();
         let mut repeated: Vec<(Slot, Read)> = Vec::new();
         for (entry, number) in self.entries.iter_mut().zip(self.first..) {
-            let Some(logged) = entry.read.take_if(|logged| logged.error.is_some()) else {
+            let Some(repeatable) = entry.read.take_if(|repeatable| repeatable.error.is_some())
+            else {
                 continue;
             };
             if let Some((_, first)) = repeated.first()
-                && first.kind() != logged.read.kind()
+                && first.kind() != repeatable.read.kind()
             {
-                entry.read = Some(logged);
+                entry.read = Some(repeatable);
                 break;
             }
             self.failed -= 1;
-            repeated.push((Slot(number), logged.read));
+            repeated.push((Slot(number), repeatable.read));
         }
         repeated
     }
@@ -234,8 +276,8 @@ impl Replies {
         let has_used_store = |entry: &Entry| entry.wrote || entry.has_read;
         let last_use = self.entries.iter().rposition(has_used_store);
         for entry in self.entries.iter_mut().take(last_use.unwrap_or(0)) {
-            let failed = entry.read.take_if(|logged| logged.error.is_some());
-            if let Some(error) = failed.and_then(|logged| logged.error) {
+            let failed = entry.read.take_if(|repeatable| repeatable.error.is_some());
+            if let Some(error) = failed.and_then(|repeatable| repeatable.error) {
                 let error = logged_reads::lost(error);
                 self.failed -= 1;
                 self.bytes += error.bytes();

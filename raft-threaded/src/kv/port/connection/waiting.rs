@@ -6,6 +6,10 @@ use crate::kv::parse::{Parsed, Program, Script};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Waiting {
     Reads,
+    /// Reads of `RAFT.STALE`. They are answered at once, so they would overtake other reads.
+    StaleReads,
+    /// The same for programs, which confirm no state either.
+    StalePrograms,
     /// Programs that only read. They run on other threads, so a later plain read would overtake them.
     ReadPrograms,
     Writes,
@@ -24,7 +28,9 @@ impl Waiting {
 
     /// Returns the requests with which a program may be pending.
     pub(crate) const fn of_program(program: &Program) -> Self {
-        if program.only_reads() {
+        if let Program::Stale(_) = program {
+            Self::StalePrograms
+        } else if program.only_reads() {
             Self::ReadPrograms
         } else if let Program::Script(Script::Exists(_)) = program {
             // Earlier scripts are forgotten if they do not compile.
@@ -40,7 +46,8 @@ impl Waiting {
             Parsed::Write(_) | Parsed::Session | Parsed::Once(..) | Parsed::Exec => {
                 Some(Self::Writes)
             }
-            Parsed::Read(_) | Parsed::StaleRead(_) => Some(Self::Reads),
+            Parsed::Read(_) => Some(Self::Reads),
+            Parsed::StaleRead(_) => Some(Self::StaleReads),
             // Later commands depend on the result.
             Parsed::Watch(_) => Some(Self::SingleQuery),
             Parsed::Admin(_) | Parsed::Wait(_) => Some(Self::Admin),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mio::{Events, Poll};
-use raft_core::replica::StateMachine;
+use raft_core::replica::{Stale, StateMachine};
 
 use super::tests::Network;
 use super::*;
@@ -145,7 +145,14 @@ impl Leader {
         self.store.apply_at(self.applied, command)
     }
 
-    fn carry_out(&mut self, requests: Requests) {
+    fn carry_out(&mut self, mut requests: Requests) {
+        // These need no round trip.
+        requests.sort_by_key(|(_, request)| {
+            !matches!(
+                request,
+                Request::QueryStale(_) | Request::Query(Consistency::Lease, _)
+            )
+        });
         for (id, request) in requests {
             let is_write = matches!(request, Request::Propose(_));
             let refusal = self.single_refusal.take_if(|_| is_write);
@@ -153,16 +160,21 @@ impl Leader {
                 (Request::Propose(_), Some(error)) => Err(error),
                 (Request::Propose(command), None) => {
                     self.rival.clone().map(|rival| self.apply(rival));
-                    Ok(self.apply(command))
+                    Ok(Answer::Reply(self.apply(command)))
                 }
                 (Request::Query(_, query), _) => {
                     let reply = self.store.query(&query);
                     self.rival_of_reads.clone().map(|rival| self.apply(rival));
-                    Ok(reply)
+                    Ok(Answer::Reply(reply))
+                }
+                (Request::QueryStale(query), _) => {
+                    let reply = self.store.query(&query);
+                    self.rival_of_reads.clone().map(|rival| self.apply(rival));
+                    Ok(Answer::Stale(Stale { reply, age: None }))
                 }
                 other => panic!("{other:?} is not expected"),
             };
-            self.front.answer(id, result.map(Answer::Reply));
+            self.front.answer(id, result);
         }
     }
 
@@ -185,6 +197,14 @@ impl Leader {
             requests.extend(self.requests());
         }
         requests
+    }
+
+    /// Carries out these requests, and all that follow from them.
+    fn finish(&mut self, mut requests: Requests) {
+        while !requests.is_empty() {
+            self.carry_out(requests);
+            requests = self.requests();
+        }
     }
 
     fn replies(&mut self, count: usize) -> Vec<Reply> {
@@ -262,6 +282,13 @@ fn no_command_sees_an_older_state_than_the_one_before_it() {
         "INCR k",
         "MULTI;GET k;EXEC",
         "MULTI;GETRANGE k 0 9;EXEC",
+        "INCRBYFLOAT k 0",
+        "GETEX k",
+        "RAFT.STALE GET k",
+        "RAFT.STALE GETRANGE k 0 9",
+        "READONLY;GET k;READWRITE",
+        "READONLY;GETRANGE k 0 9;READWRITE",
+        "RAFT.READS LEASE;GET k;READWRITE",
         #[cfg(feature = "scripts")]
         "EVAL_RO return(redis.call('get',KEYS[1])) 1 k",
         #[cfg(feature = "scripts")]
@@ -287,6 +314,35 @@ fn no_command_sees_an_older_state_than_the_one_before_it() {
     for pair in ["GET k;GETRANGE k 0 9", "GETRANGE k 0 9;GET k"] {
         let refusal = Some(Rejection::StorageFull.into());
         assert_eq!(check("INCRBYFLOAT other 1", refusal, pair), 4);
+    }
+}
+
+/// Regression: a follower repeats a read whose message was lost. A later read had its reply by
+/// then, from an older state.
+#[test]
+fn a_read_that_overtakes_a_delayed_one_is_repeated() {
+    let kinds = [
+        "GET k",
+        "GETRANGE k 0 9",
+        "GETRANGE k 0 9;GET k",
+        "GET k;PING;GETRANGE k 0 9",
+        #[cfg(feature = "scripts")]
+        "EVAL_RO return(redis.call('get',KEYS[1])) 1 k",
+    ];
+    let mut leader = Leader::new();
+    for later in kinds {
+        leader.pipeline("SET k 1");
+        let delayed = leader.requests_for("GET k");
+        let requests = leader.requests_for(later);
+        assert!(!requests.is_empty(), "{later} need not wait");
+        leader.finish(requests);
+        let key = "k".into();
+        leader.apply(KvCommand::IncrBy { key, by: 1 });
+        leader.finish(delayed);
+        let replies = leader.replies(1 + later.split(';').count());
+        assert!(outcomes(&replies).split(' ').all(|outcome| outcome == "ok"));
+        let mut numbers = replies.iter().filter_map(last_number);
+        assert!(numbers.all(|number| number == 2), "{later}: {replies:?}");
     }
 }
 
