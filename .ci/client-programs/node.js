@@ -3,7 +3,7 @@
 // Usage: node.js CLIENT SECONDS PORT…, where the first port is that of the load balancer.
 const assert = require('assert');
 const { RateLimiterRedis } = require('rate-limiter-flexible');
-const { connect, repeated, sleep } = require('./adapters.js');
+const { connect, idempotent, repeated, sleep } = require('./adapters.js');
 
 const LOCK_MILLISECONDS = 4000;
 const [name, ...numbers] = process.argv.slice(2);
@@ -11,6 +11,30 @@ const [seconds, balancer, ...nodes] = numbers.map(Number);
 const until = performance.now() + seconds * 1000;
 const isOver = () => performance.now() >= until;
 const key = text => `${name}:${text}`;
+const remove = (redis, keys) => idempotent(() => redis.client.del(keys));
+const numberIn = async (redis, key) => Number(await idempotent(() => redis.client.get(key)));
+
+// A write with an unknown outcome is not repeated.
+async function executesOnce(redis) {
+  await remove(redis, [key('once')]);
+  await assert.rejects(redis.eval(`redis.call('incr', '${key('once')}') return redis.error_reply('UNKNOWN staged')`));
+  const counted = await numberIn(redis, key('once'));
+  assert(counted <= 1, `executed ${counted} times`);
+}
+
+// Each increment counts at most once, and each acknowledged one counts.
+async function counts(redis) {
+  await remove(redis, [key('count')]);
+  let sent = 0;
+  let acknowledged = 0;
+  while (!isOver() || acknowledged === 0) {
+    sent++;
+    await repeated(() => redis.client.incr(key('count'))).then(() => acknowledged++, () => {});
+    await sleep(1);
+  }
+  const counted = await numberIn(redis, key('count'));
+  assert(acknowledged <= counted && counted <= sent, `${counted} of ${sent}, ${acknowledged} acknowledged`);
+}
 
 // Writes much more than it reads in between, in one pipeline.
 async function pipelines(redis) {
@@ -28,7 +52,7 @@ async function scans(redis) {
   const keys = [...Array(2000).keys()].map(number => key(`key:${number}`));
   await redis.pipeline(keys.map(key => ['set', key, 'x']));
   assert.deepStrictEqual(new Set(await redis.scan(key('key:*'))), new Set(keys));
-  await redis.del(keys);
+  await remove(redis, keys);
 }
 
 async function limits(redis) {
@@ -38,7 +62,7 @@ async function limits(redis) {
   for (const _ of Array(15)) {
     const hit = () => limiter.consume(`${process.pid}:${limits.round}`).then(() => true);
     // A refusal is no error.
-    hits.push(await repeated(() => hit().catch(refused => (refused instanceof Error ? Promise.reject(refused) : false))));
+    hits.push(await idempotent(() => hit().catch(refused => (refused instanceof Error ? Promise.reject(refused) : false))));
   }
   limits.round++;
   // A hit whose reply was lost may have been counted twice.
@@ -86,7 +110,12 @@ async function locks(redis) {
 async function lastingOverload(redis) {
   await redis.ready();
   const begun = performance.now();
-  await assert.rejects(redis.eval("return redis.error_reply('BUSY always')"));
+  // A lost connection ends the attempts early, and they begin again.
+  const always = () => redis.eval("return redis.error_reply('BUSY always')").catch(error => {
+    if (!/^(BUSY|CLUSTERDOWN) /.test(error.message)) throw error;
+    return 'refused';
+  });
+  assert.strictEqual(await idempotent(always), 'refused');
   // The 19 pauses add up to 9.5 s, and to 0.95 s if they do not grow. A slow machine only makes them longer.
   assert(performance.now() - begun > 5000, 'the pauses grow');
 }
@@ -94,7 +123,8 @@ async function lastingOverload(redis) {
 async function main() {
   const redis = connect[name](balancer);
   await redis.ready();
-  await redis.del([key('counter')]);
+  await remove(redis, [key('counter')]);
+  await executesOnce(redis);
   const everything = async () => {
     do {
       for (const what of [pipelines, scans, limits]) await what(redis);
@@ -107,8 +137,9 @@ async function main() {
     await locks(direct);
   });
   const refused = lastingOverload(connect[name](balancer));
-  const [first, second] = await Promise.all([transactions(redis), transactions(redis), everything(), refused, ...directly]);
-  const counted = Number(await redis.get(key('counter')));
+  const others = [everything(), counts(redis), refused, ...directly];
+  const [first, second] = await Promise.all([transactions(redis), transactions(redis), ...others]);
+  const counted = await numberIn(redis, key('counter'));
   console.log(`${name}: ${first + second} transactions, ${held.taken} locks`);
   // A transaction whose reply was lost may have been executed.
   assert(counted >= first + second, `the counter is ${counted}`);

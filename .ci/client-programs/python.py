@@ -3,6 +3,7 @@
 Usage: python.py SECONDS PORT…, where the first port is that of the load balancer.
 """
 
+import contextlib
 import random
 import sys
 import threading
@@ -19,18 +20,60 @@ from redis.exceptions import RedisError, ResponseError
 from redis.retry import Retry
 
 
-
-def is_temporary(error):
-    return not isinstance(error, ResponseError) or error.status_code in ("BUSY", "CLUSTERDOWN", "UNKNOWN")
+def was_not_executed(error):
+    if isinstance(error, ResponseError):
+        # redis-py would repeat all commands of a pipeline.
+        return error.status_code in ("BUSY", "CLUSTERDOWN") and " of pipeline " not in str(error)
+    return " connecting to " in str(error)
 
 
 # As in docs/clients.md.
 SETTINGS = {
     "socket_timeout": 6,
-    "retry": Retry(ExponentialBackoff(cap=1, base=0.05), 10, is_retryable=is_temporary),
+    "retry": Retry(ExponentialBackoff(cap=1, base=0.05), 10, is_retryable=was_not_executed),
     "retry_on_error": [ResponseError],
 }
 LOCK_SECONDS = 4
+
+
+def is_temporary(error):
+    return not isinstance(error, ResponseError) or error.status_code in ("BUSY", "CLUSTERDOWN", "UNKNOWN")
+
+
+def idempotent(what, *arguments):
+    """Repeats work that may safely run twice, also if its outcome is not known."""
+    retry = Retry(ExponentialBackoff(cap=1, base=0.05), 20, (RedisError,), is_retryable=is_temporary)
+    return retry.call_with_retry(lambda: what(*arguments), lambda error: None)
+
+
+def count_and_fail(client, error):
+    """Adds a script to a client or a pipeline, which counts and then returns the error."""
+    return client.eval("redis.call('incr', KEYS[1]) return redis.error_reply(ARGV[1])", 1, "py:once", error)
+
+
+def executes_once(client):
+    """The settings repeat neither a write with an unknown outcome, nor a pipeline that has failed in part."""
+    pipeline = count_and_fail(client.pipeline(transaction=False), "BUSY staged")
+    for attempt in (lambda: count_and_fail(client, "UNKNOWN staged"), pipeline.execute):
+        idempotent(client.delete, "py:once")
+        with contextlib.suppress(RedisError):
+            attempt()
+        counted = int(idempotent(client.get, "py:once") or 0)
+        assert counted <= 1, f"executed {counted} times"
+
+
+def counts(client, until):
+    """Each increment counts at most once, and each acknowledged one counts."""
+    idempotent(client.delete, "py:count")
+    sent = acknowledged = 0
+    while time.monotonic() < until:
+        sent += 1
+        with contextlib.suppress(RedisError):
+            client.incr("py:count")
+            acknowledged += 1
+        time.sleep(0.001)
+    counted = int(idempotent(client.get, "py:count") or 0)
+    assert 0 < acknowledged <= counted <= sent, (acknowledged, counted, sent)
 
 
 def large_pipeline(client):
@@ -65,8 +108,7 @@ def limits(port):
     limiter, item = FixedWindowRateLimiter(storage), RateLimitItemPerHour(10)
     name = f"py:{time.time_ns()}"
     hits = [limiter.hit(item, name) for _ in range(15)]
-    # A hit whose reply was lost may have been counted twice.
-    assert hits == sorted(hits, reverse=True) and 5 <= sum(hits) <= 10, hits
+    assert hits == [True] * 10 + [False] * 5, hits
 
 
 def transactions(client, until):
@@ -79,7 +121,7 @@ def transactions(client, until):
         pipeline.set("py:counter", number + 1)
 
     while time.monotonic() < until or not done:
-        client.transaction(increment, "py:counter")
+        idempotent(client.transaction, increment, "py:counter")
         done += 1
     return done
 
@@ -119,15 +161,15 @@ def locks(new_lock, alone, until):
         try:
             lock.release()
         except (RedisError, ReleaseUnlockedLock):
-            # It expired, or the reply to the first attempt was lost with the connection, or the node stopped: then the lock
-            # expires.
+            # It expired, or the reply was lost with the connection, or the node stopped: then the lock expires.
             pass
 
 
 def main():
     seconds, balancer, *nodes = map(int, sys.argv[1:])
     client, until = Redis(port=balancer, **SETTINGS), time.monotonic() + seconds
-    client.delete("py:counter")
+    idempotent(client.delete, "py:counter")
+    executes_once(client)
     failures, done, works = [], [], []
 
     def work(what, *arguments):
@@ -141,14 +183,15 @@ def main():
         works.append(threading.Thread(target=run))
 
     def again():
-        large_pipeline(client)
+        idempotent(large_pipeline, client)
         while time.monotonic() < until:
-            small_pipeline(client)
-            scans(client)
-            limits(balancer)
+            idempotent(small_pipeline, client)
+            idempotent(scans, client)
+            idempotent(limits, balancer)
             time.sleep(0.5)
 
     work(again)
+    work(counts, client, until)
     for _ in range(2):
         work(transactions, client, until)
     simple, several = Alone(), Alone()
@@ -160,7 +203,7 @@ def main():
         thread.start()
     for thread in works:
         thread.join()
-    counted = int(client.get("py:counter"))
+    counted = int(idempotent(client.get, "py:counter"))
     print(f"redis-py: {sum(done)} transactions, {simple.taken} locks, {several.taken} Redlocks")
     if failures:
         sys.exit(f"{len(failures)} failures, the first is {failures[0]!r}")

@@ -41,6 +41,32 @@ async fn connect(port: u16) -> ConnectionManager {
     connected.expect("the node accepts clients")
 }
 
+/// The condition for a retry in docs/clients.md.
+fn was_not_executed(error: &RedisError) -> bool {
+    error.is_connection_refusal() || matches!(error.code(), Some("BUSY" | "CLUSTERDOWN"))
+}
+
+/// Each increment counts at most once, and each acknowledged one counts.
+async fn counts(redis: &ConnectionManager, until: Instant) {
+    idempotent(|| async move { redis.clone().del("rs:count").await }).await;
+    let mut acknowledged = 0;
+    let mut unknown = 0;
+    while Instant::now() < until || acknowledged == 0 {
+        match redis.clone().incr("rs:count", 1).await {
+            Ok(_) => acknowledged += 1,
+            Err(error) if was_not_executed(&error) => {}
+            Err(_) => unknown += 1,
+        }
+        sleep(Duration::from_millis(1)).await;
+    }
+    let counted = idempotent(|| async move { redis.clone().get_int("rs:count").await }).await;
+    let expected = acknowledged..=acknowledged + unknown;
+    assert!(
+        counted.is_some_and(|counted| expected.contains(&counted)),
+        "counted {counted:?}, expected {expected:?}"
+    );
+}
+
 fn is_temporary(error: &RedisError) -> bool {
     let codes = ["BUSY", "CLUSTERDOWN", "UNKNOWN"];
     error.is_io_error()
@@ -49,8 +75,8 @@ fn is_temporary(error: &RedisError) -> bool {
         || codes.iter().any(|code| error.to_string().contains(code))
 }
 
-/// Repeats commands, because the connection manager only connects again.
-async fn repeated<T, F: Future<Output = Result<T>>>(mut what: impl FnMut() -> F) -> T {
+/// Repeats work that may safely run twice, also if its outcome is not known.
+async fn idempotent<T, F: Future<Output = Result<T>>>(mut what: impl FnMut() -> F) -> T {
     let mut attempt = 0;
     loop {
         match what().await {
@@ -72,7 +98,7 @@ async fn pipelines(redis: &ConnectionManager) {
     }
     let pipeline = &pipeline;
     let replies: Vec<String> =
-        repeated(|| async move { pipeline.query_async(&mut redis.clone()).await }).await;
+        idempotent(|| async move { pipeline.query_async(&mut redis.clone()).await }).await;
     assert!(replies.len() == 10 && replies.iter().all(|reply| *reply == large));
 }
 
@@ -80,8 +106,8 @@ async fn scans(redis: &ConnectionManager) {
     let keys: BTreeSet<String> = (0..2_000).map(|key| format!("rs:key:{key}")).collect();
     let pairs: Vec<_> = keys.iter().map(|key| (key, "x")).collect();
     let (keys, pairs) = (&keys, &pairs[..]);
-    repeated(|| async move { redis.clone().mset(pairs).await }).await;
-    let found: BTreeSet<String> = repeated(|| async move {
+    idempotent(|| async move { redis.clone().mset(pairs).await }).await;
+    let found: BTreeSet<String> = idempotent(|| async move {
         let mut redis = redis.clone();
         let options = ScanOptions::default()
             .with_pattern("rs:key:*")
@@ -95,7 +121,7 @@ async fn scans(redis: &ConnectionManager) {
     })
     .await;
     assert_eq!(found, *keys);
-    repeated(|| async move { redis.clone().del(keys).await }).await;
+    idempotent(|| async move { redis.clone().del(keys).await }).await;
 }
 
 async fn limits(redis: &ConnectionManager, round: u32) {
@@ -105,7 +131,7 @@ async fn limits(redis: &ConnectionManager, round: u32) {
     );
     let mut before = 0;
     for _ in 0..15 {
-        let hits: u64 = repeated(|| async move {
+        let hits: u64 = idempotent(|| async move {
             script
                 .key(key)
                 .arg(3_600)
@@ -151,7 +177,7 @@ async fn locks(port: u16, held: &Held, until: Instant) {
             if held.until.get() == Some(expires) {
                 held.until.set(None);
             }
-            let _: u64 = repeated(|| async move {
+            let _: u64 = idempotent(|| async move {
                 release
                     .key("rs:lock")
                     .arg(token)
@@ -187,6 +213,12 @@ async fn main() {
         round
     };
     let contend = |port| locks(port, &held, until);
-    let (rounds, ..) = tokio::join!(everything, contend(first), contend(second), contend(third));
+    let (rounds, ..) = tokio::join!(
+        everything,
+        counts(&redis, until),
+        contend(first),
+        contend(second),
+        contend(third)
+    );
     println!("redis-rs: {rounds} rounds, {} locks", held.taken.get());
 }
