@@ -104,6 +104,8 @@ CONVERSIONS = [
     Script("redis.setresp(3) return {true, false}"),
     Script("return {map = {field = ARGV[1]}}", 0, "value"),
     Script("return {double = 1.5}"),
+    Script("return {{big_number = '12'}, {set = {[ARGV[1]] = true}}, {double = 1 / 0}}", 0, "value"),
+    Script("return {verbatim_string = {format = 'md', string = ARGV[1]}}", 0, "value"),
     Script("return {tostring(tonumber(ARGV[1])), tostring(1e15), tostring(2^53), 10 / 4 .. ''}", 0, "value"),
 ]
 

@@ -170,7 +170,7 @@ pub mod resp {
     //! recursion. Replies use version 2 or 3, as the client requested with `HELLO`.
 
     pub use crate::kv::resp::{
-        Limits, Link, ParseError, Parser, Protocol, Reply, ReplyError, Request, connect,
+        Limits, Link, ParseError, Parser, Protocol, Reply, ReplyError, ReplyType, Request, connect,
         read_reply, write_request,
     };
 }

@@ -139,7 +139,7 @@ pub(super) fn execute_command(
         Ok(Parsed::Local(Local::Time)) => commands::time(),
         // Scripts of libraries look for the version. The rest depends on the node.
         Ok(Parsed::Local(Local::Info(_))) => {
-            Reply::text(format!("# Server\r\nredis_version:{REDIS_VERSION}\r\n"))
+            Reply::verbatim(format!("# Server\r\nredis_version:{REDIS_VERSION}\r\n"))
         }
         Ok(Parsed::Local(Local::Select(0))) => Reply::OK,
         Ok(Parsed::Local(Local::Select(_))) => {

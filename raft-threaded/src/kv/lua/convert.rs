@@ -6,7 +6,7 @@ use bytes::Bytes;
 use mlua::{IntoLua, Lua, LuaString, Result, Table, Value};
 
 use super::{Run, exceed, spend};
-use crate::kv::resp::Reply;
+use crate::kv::resp::{Reply, ReplyType};
 use crate::kv::store::REPLY_BYTES_MAX;
 
 /// The maximum size of the words of a command. Lua itself limits their number to 8,000.
@@ -82,6 +82,14 @@ pub(super) fn value(lua: &Lua, reply: &Reply, is_resp3: bool) -> Result<Value> {
             let replies: Vec<_> = pairs.iter().flat_map(|(key, value)| [key, value]).collect();
             list(lua, &replies, |reply| inner(reply)).map(Value::Table)
         }
+        Reply::Typed(ReplyType::Verbatim(format), text) if is_resp3 => {
+            let format = Value::String(lua.create_string(format)?);
+            let verbatim = lua.create_table_from([("format", format), ("string", inner(text)?)])?;
+            lua.create_table_from([("verbatim_string", verbatim)])?
+                .into_lua(lua)
+        }
+        // No command of a script returns another type.
+        Reply::Typed(_, contents) => inner(contents),
     }
 }
 
@@ -107,14 +115,16 @@ impl Conversion<'_> {
             Value::Integer(number) => Reply::Integer(*number),
             #[expect(clippy::cast_possible_truncation, reason = "as in Redis")]
             Value::Number(number) => Reply::Integer(*number as i64),
+            Value::Boolean(truth) if Run::of(self.lua).is_resp3 => {
+                Reply::Integer(i64::from(*truth)).typed(ReplyType::Boolean)
+            }
             Value::Boolean(true) => Reply::Integer(1),
-            Value::Boolean(false) if Run::of(self.lua).is_resp3 => Reply::Integer(0),
             Value::Table(table) => self.table(table, depth + 1)?,
             _ => Reply::Null,
         })
     }
 
-    /// Converts a table. Types of version 3 of the protocol that [`Reply`] lacks become what clients of version 2 receive.
+    /// Converts a table, whose fields may name a type of the protocol.
     fn table(&mut self, table: &Table, depth: usize) -> Result<Reply> {
         if depth > DEPTH_MAX {
             return Err(self.exceed(DEPTH_MAX, "levels"));
@@ -132,15 +142,18 @@ impl Conversion<'_> {
         if let number @ (Value::Integer(_) | Value::Number(_)) = table.raw_get("double")? {
             let text = decimal(self.lua.unpack(number)?, 17);
             self.count(0, text.len())?;
-            return Ok(Reply::text(text));
+            return Ok(Reply::text(text).typed(ReplyType::Double));
         }
         if let Value::String(digits) = table.raw_get("big_number")? {
-            return self.copy(&digits).map(Reply::Bulk);
+            return Ok(Reply::Bulk(self.copy(&digits)?).typed(ReplyType::BigNumber));
         }
         if let Value::Table(verbatim) = table.raw_get("verbatim_string")?
+            && let Value::String(format) = verbatim.raw_get("format")?
             && let Value::String(text) = verbatim.raw_get("string")?
         {
-            return self.copy(&text).map(Reply::Bulk);
+            let format = format.as_bytes();
+            let format = [0, 1, 2].map(|place| format.get(place).copied().unwrap_or(b' '));
+            return Ok(Reply::Bulk(self.copy(&text)?).typed(ReplyType::Verbatim(format)));
         }
         if let Value::Table(map) = table.raw_get("map")? {
             let pairs = map.pairs().map(|pair| {
@@ -152,7 +165,7 @@ impl Conversion<'_> {
         if let Value::Table(set) = table.raw_get("set")? {
             let pairs = set.pairs::<Value, Value>();
             let members = pairs.map(|pair| self.value(&pair?.0, depth));
-            return members.collect::<Result<_>>().map(Reply::Array);
+            return Ok(Reply::Array(members.collect::<Result<_>>()?).typed(ReplyType::Set));
         }
         // The first nil ends the array.
         let values = table.sequence_values();

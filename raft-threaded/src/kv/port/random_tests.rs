@@ -85,6 +85,7 @@ fn shown(reply: &Reply) -> String {
             format!("[{}]", shown.join(" "))
         }
         Reply::Map(_) => "map".to_string(),
+        Reply::Typed(_, contents) => shown(contents),
     }
 }
 

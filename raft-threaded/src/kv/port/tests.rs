@@ -570,7 +570,8 @@ fn clients_are_listed_and_killed_as_in_redis() {
     assert_eq!(short(&asked[0]), "Ra");
     port.expect_starts(["+OK", "+OK", "-ERR lib-ver cannot contain", "+OK", "$"]);
     let own = port.line();
-    let expected = format!("id=1 addr={from} laddr={address} name= age=0 idle=0 flags=N db=0 ");
+    let expected =
+        format!("id=1 addr={from} laddr={address} fd=-1 name= age=0 idle=0 flags=N db=0 ");
     assert!(own.starts_with(&expected), "{own}, expected {expected}");
     let expected = "cmd=client|list user=default redir=-1 resp=2 lib-name=redis-py lib-ver=5.1";
     assert!(own.ends_with(expected), "{own}, expected {expected}");

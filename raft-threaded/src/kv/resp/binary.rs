@@ -7,14 +7,16 @@
 
 use bytes::{Buf, Bytes};
 
-use super::Reply;
+use super::{Reply, ReplyType};
 
 /// The maximum number of values in a message: the longest reply of a script, and room for what goes with it.
 const VALUES_MAX: usize = 1_200_000;
 /// The maximum depth of a message, likewise.
 const DEPTH_MAX: u8 = 110;
-/// The statuses that replies can contain. Others become strings, which clients treat alike.
+/// The statuses that all releases know.
 const STATUSES: [&str; 6] = ["OK", "PONG", "QUEUED", "string", "none", "FULL"];
+/// The kind of a [`Reply::Typed`]. Its number is the type, and its contents are the next value.
+const TYPED: u8 = b'!';
 
 pub(crate) fn encode(reply: &Reply, out: &mut Vec<u8>) {
     let mut put = |kind: u8, number: u64, text: &[u8]| {
@@ -40,7 +42,34 @@ pub(crate) fn encode(reply: &Reply, out: &mut Vec<u8>) {
                 encode(value, out);
             }
         }
+        Reply::Typed(kind, contents) => {
+            put(TYPED, number_of(*kind), &[]);
+            encode(contents, out);
+        }
     }
+}
+
+fn number_of(kind: ReplyType) -> u64 {
+    match kind {
+        ReplyType::Status => 0,
+        ReplyType::Boolean => 1,
+        ReplyType::Double => 2,
+        ReplyType::BigNumber => 3,
+        ReplyType::Set => 4,
+        ReplyType::Verbatim([a, b, c]) => u32::from_le_bytes([5, a, b, c]).into(),
+    }
+}
+
+fn type_of(number: u64) -> Option<ReplyType> {
+    Some(match u32::try_from(number).ok()?.to_le_bytes() {
+        [0, 0, 0, 0] => ReplyType::Status,
+        [1, 0, 0, 0] => ReplyType::Boolean,
+        [2, 0, 0, 0] => ReplyType::Double,
+        [3, 0, 0, 0] => ReplyType::BigNumber,
+        [4, 0, 0, 0] => ReplyType::Set,
+        [5, format @ ..] => ReplyType::Verbatim(format),
+        _ => return None,
+    })
 }
 
 /// Decodes one value that fills `bytes` exactly. Its strings are copies, so that a short one does not keep the whole message.
@@ -49,6 +78,15 @@ pub(crate) fn decode(mut bytes: &[u8]) -> Option<Reply> {
 }
 
 fn take(bytes: &mut &[u8], depth: u8, values: &mut usize) -> Option<Reply> {
+    let Some((&TYPED, rest)) = bytes.split_first() else {
+        return take_untyped(bytes, depth, values);
+    };
+    *bytes = rest;
+    let kind = type_of(bytes.try_get_u64_le().ok()?)?;
+    Some(take_untyped(bytes, depth, values)?.typed(kind))
+}
+
+fn take_untyped(bytes: &mut &[u8], depth: u8, values: &mut usize) -> Option<Reply> {
     let depth = depth.checked_sub(1)?;
     *values = values.checked_sub(1)?;
     let kind = bytes.try_get_u8().ok()?;
@@ -78,10 +116,10 @@ fn take(bytes: &mut &[u8], depth: u8, values: &mut usize) -> Option<Reply> {
 }
 
 impl Reply {
-    /// Returns a status, or a string if it is not among [`STATUSES`].
+    /// Returns a status with any text.
     pub(crate) fn status(text: Bytes) -> Self {
         let known = STATUSES.into_iter().find(|known| *known == text);
-        known.map_or(Self::Bulk(text), Self::Simple)
+        known.map_or_else(|| Self::Bulk(text).typed(ReplyType::Status), Self::Simple)
     }
 
     /// Returns an array of strings.
@@ -143,6 +181,8 @@ mod tests {
             Reply::Error("ERR a\r\n".to_string()),
             Reply::NullArray,
             Reply::text("a"),
+            Reply::verbatim("b".to_string()),
+            Reply::Array(vec![Reply::status("FINE".into())]).typed(ReplyType::Set),
             Reply::Map(vec![(Reply::Null, Reply::Integer(-7))]),
         ]);
         let bytes = encoded(&reply);

@@ -127,6 +127,8 @@ pub fn write_request<W: AsRef<[u8]>>(words: &[W], out: &mut Vec<u8>) {
 /// # Ok::<(), raft_threaded::resp::ReplyError>(())
 /// ```
 ///
+/// It returns the contents of a [`Reply::Typed`] without the type.
+///
 /// # Errors
 ///
 /// Returns an error if the connection fails or is closed, or if the reply is invalid. The connection cannot be used
@@ -150,11 +152,12 @@ fn read(reader: &mut impl BufRead, depth: u8) -> Result<Reply, ReplyError> {
     let length = || number().ok_or_else(malformed);
     Ok(match sign {
         b'+' if text == b"OK" => Reply::OK,
-        b'+' => Reply::Bulk(Bytes::copy_from_slice(text)),
+        b'+' | b',' | b'(' => Reply::Bulk(Bytes::copy_from_slice(text)),
         b'-' => Reply::Error(String::from_utf8_lossy(text).into_owned()),
         b':' => Reply::Integer(length()?),
+        b'#' => Reply::Integer(i64::from(text == b"t")),
         b'_' => Reply::Null,
-        b'$' => match u64::try_from(length()?) {
+        b'$' | b'=' => match u64::try_from(length()?) {
             Err(_) => Reply::Null,
             Ok(length) if length > STRING_BYTES_MAX => return Err(malformed()),
             Ok(length) => {
@@ -165,12 +168,14 @@ fn read(reader: &mut impl BufRead, depth: u8) -> Result<Reply, ReplyError> {
                     return Err(ended().into());
                 }
                 bytes.truncate(bytes.len() - 2);
-                Reply::Bulk(Bytes::from(bytes))
+                // A verbatim string begins with its format, as in `txt:`.
+                let start = if *sign == b'=' { bytes.len().min(4) } else { 0 };
+                Reply::Bulk(Bytes::from(bytes).slice(start..))
             }
         },
-        b'*' | b'%' if depth < DEPTH_MAX => match u64::try_from(length()?) {
+        b'*' | b'~' | b'%' if depth < DEPTH_MAX => match u64::try_from(length()?) {
             Err(_) => Reply::NullArray,
-            Ok(length) if *sign == b'*' => {
+            Ok(length) if *sign != b'%' => {
                 let replies = (0..length).map(|_| read(reader, depth + 1));
                 Reply::Array(replies.collect::<Result<_, _>>()?)
             }

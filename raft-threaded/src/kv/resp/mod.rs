@@ -8,7 +8,7 @@ mod reply;
 
 pub use self::client::{Link, ReplyError, connect, read_reply, write_request};
 pub use self::parse::{Limits, ParseError, Parser, Request};
-pub use self::reply::{Protocol, Reply};
+pub use self::reply::{Protocol, Reply, ReplyType};
 
 /// The version of Redis whose commands clients can expect. The last one before 7.4, whose new options are absent; Valkey
 /// reports the same one, so clients are tested with it.

@@ -31,12 +31,32 @@ pub enum Reply {
     Array(Vec<Self>),
     /// A map; in version 2 an array of alternating keys and values.
     Map(Vec<(Self, Self)>),
+    /// A reply of another type, with its contents in one of the types above.
+    Typed(ReplyType, Box<Self>),
+}
+
+/// A type that the other variants of [`Reply`] lack. In version 2, all but a status are sent as
+/// their contents.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplyType {
+    /// A string that is sent as a status.
+    Status,
+    /// An integer that stands for false if it is 0, and otherwise for true.
+    Boolean,
+    /// A string with a floating-point number.
+    Double,
+    /// A string with an integer of any size.
+    BigNumber,
+    /// A string for people to read, in this format, such as `txt`.
+    Verbatim([u8; 3]),
+    /// An array without an order.
+    Set,
 }
 
 impl Reply {
     /// Whether it can contain stored values, and so be large.
     pub(crate) const fn has_values(&self) -> bool {
-        matches!(self, Self::Bulk(_) | Self::Array(_))
+        matches!(self, Self::Bulk(_) | Self::Array(_) | Self::Typed(..))
     }
 
     /// The status `OK`.
@@ -60,6 +80,34 @@ impl Reply {
         value.map_or(Self::Null, Self::Bulk)
     }
 
+    /// Returns a text for people to read, such as that of `INFO`.
+    pub(crate) fn verbatim(text: String) -> Self {
+        Self::text(text).typed(ReplyType::Verbatim(*b"txt"))
+    }
+
+    /// Returns this reply as the contents of another type.
+    pub(crate) fn typed(self, kind: ReplyType) -> Self {
+        Self::Typed(kind, Box::new(self))
+    }
+
+    /// Replaces each [`Self::Typed`] by its contents.
+    pub(crate) fn untyped(self) -> Self {
+        match self {
+            Self::Typed(_, contents) => contents.untyped(),
+            Self::Array(replies) => Self::Array(replies.into_iter().map(Self::untyped).collect()),
+            Self::Map(pairs) => {
+                let untyped = |(key, value): (Self, Self)| (key.untyped(), value.untyped());
+                Self::Map(pairs.into_iter().map(untyped).collect())
+            }
+            Self::Simple(_)
+            | Self::Error(_)
+            | Self::Integer(_)
+            | Self::Bulk(_)
+            | Self::Null
+            | Self::NullArray => self,
+        }
+    }
+
     /// Returns a map whose keys are names.
     pub(crate) fn fields<'a>(fields: impl IntoIterator<Item = (&'a str, Self)>) -> Self {
         let fields = fields.into_iter();
@@ -74,6 +122,7 @@ impl Reply {
     #[must_use]
     pub fn bytes(&self) -> usize {
         16 + match self {
+            Self::Typed(_, contents) => return contents.bytes(),
             Self::Simple(text) => text.len(),
             Self::Error(text) => text.len(),
             Self::Integer(_) | Self::Null | Self::NullArray => 0,
@@ -93,6 +142,8 @@ impl Reply {
         } else if let Self::Map(pairs) = self {
             let values = |(key, value): &(Self, Self)| key.values() + value.values();
             1 + pairs.iter().map(values).sum::<usize>()
+        } else if let Self::Typed(_, contents) = self {
+            contents.values()
         } else {
             1
         }
@@ -133,8 +184,50 @@ impl Reply {
                     value.encode(protocol, out);
                 }
             }
+            Self::Typed(kind, contents) => kind.encode(contents, protocol, out),
         }
     }
+}
+
+impl ReplyType {
+    /// Whether a client of this version receives only the contents.
+    pub(crate) fn is_absent_in(self, protocol: Protocol) -> bool {
+        protocol == Protocol::Resp2 && self != Self::Status
+    }
+
+    fn encode(self, contents: &Reply, protocol: Protocol, out: &mut Vec<u8>) {
+        match (self, contents) {
+            _ if self.is_absent_in(protocol) => contents.encode(protocol, out),
+            (Self::Status, Reply::Bulk(text)) => line(out, b'+', &on_one_line(text)),
+            (Self::Double, Reply::Bulk(text)) => line(out, b',', &on_one_line(text)),
+            (Self::BigNumber, Reply::Bulk(text)) => line(out, b'(', &on_one_line(text)),
+            (Self::Boolean, Reply::Integer(0)) => line(out, b'#', b"f"),
+            (Self::Boolean, Reply::Integer(_)) => line(out, b'#', b"t"),
+            (Self::Verbatim(format), Reply::Bulk(text)) => {
+                let parts = [&format[..], b":", text];
+                let length: usize = parts.iter().map(|part| part.len()).sum();
+                line(out, b'=', length.to_string().as_bytes());
+                for part in parts {
+                    out.extend_from_slice(part);
+                }
+                out.extend_from_slice(b"\r\n");
+            }
+            (Self::Set, Reply::Array(members)) => {
+                line(out, b'~', members.len().to_string().as_bytes());
+                for member in members {
+                    member.encode(protocol, out);
+                }
+            }
+            // The contents do not fit the type.
+            _ => contents.encode(protocol, out),
+        }
+    }
+}
+
+/// Replaces the line breaks that would end a reply early.
+fn on_one_line(text: &[u8]) -> Vec<u8> {
+    let replace = |byte: &u8| if b"\r\n".contains(byte) { b' ' } else { *byte };
+    text.iter().map(replace).collect()
 }
 
 fn line(out: &mut Vec<u8>, sign: u8, text: &[u8]) {
@@ -161,6 +254,34 @@ mod tests {
         check(&map, Protocol::Resp3, "%1\r\n$5\r\nproto\r\n:3\r\n");
         check(&Reply::Null, Protocol::Resp2, "$-1\r\n");
         check(&Reply::Null, Protocol::Resp3, "_\r\n");
+    }
+
+    #[test]
+    fn further_types_have_the_forms_of_redis() {
+        let text = || Reply::text("1\n");
+        let set = Reply::Array(vec![Reply::OK]);
+        let cases = [
+            (ReplyType::Status, text(), "+1 \r\n"),
+            (ReplyType::Double, text(), ",1 \r\n"),
+            (ReplyType::BigNumber, text(), "(1 \r\n"),
+            (ReplyType::Verbatim(*b"txt"), text(), "=6\r\ntxt:1\n\r\n"),
+            (ReplyType::Boolean, Reply::Integer(0), "#f\r\n"),
+            (ReplyType::Set, set, "~1\r\n+OK\r\n"),
+        ];
+        for (kind, contents, expected) in cases {
+            let mut plain = Vec::new();
+            contents.encode(Protocol::Resp2, &mut plain);
+            let plain = String::from_utf8(plain).unwrap();
+            let reply = contents.typed(kind);
+            check(&reply, Protocol::Resp3, expected);
+            let is_status = kind == ReplyType::Status;
+            check(
+                &reply,
+                Protocol::Resp2,
+                if is_status { expected } else { &plain },
+            );
+            crate::kv::resp::read_reply(&mut expected.as_bytes()).unwrap();
+        }
     }
 
     #[test]

@@ -30,7 +30,11 @@ pub(crate) fn encode(reply: &KvReply) -> Option<Bytes> {
         Reply::Bulk(bytes) => (kind::BULK, bytes),
         Reply::Null => (kind::NULL, &[]),
         Reply::Error(error) => (kind::ERROR, error.as_bytes()),
-        Reply::Simple(_) | Reply::NullArray | Reply::Array(_) | Reply::Map(_) => return None,
+        Reply::Simple(_)
+        | Reply::NullArray
+        | Reply::Array(_)
+        | Reply::Map(_)
+        | Reply::Typed(..) => return None,
     };
     let (kind, of): (u8, &[u8]) = match reply.of {
         None => (kind, &[]),

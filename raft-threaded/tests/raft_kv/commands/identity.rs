@@ -29,7 +29,7 @@ fn info_has_sections_and_names_a_redis_version() {
     let two = info(&mut client, &["CLIENTS", "keyspace", "nothing"]);
     assert_eq!(
         two,
-        "# Clients\r\nconnected_clients:1\r\n\r\n# Keyspace\r\ndb0:keys=3,expires=1\r\n"
+        "# Clients\r\nconnected_clients:1\r\n\r\n# Keyspace\r\ndb0:keys=3,expires=1,avg_ttl=0\r\n"
     );
     assert_eq!(info(&mut client, &["nothing"]), "");
 
@@ -161,4 +161,26 @@ fn an_inline_command_may_have_quotes() {
     let refused = shown(&client.receive().unwrap());
     assert!(refused.contains("unbalanced quotes"), "{refused}");
     assert!(client.is_closed(), "the connection is closed");
+}
+
+#[test]
+fn texts_and_flags_have_the_types_of_redis_in_version_3() {
+    let cluster = Cluster::started(1);
+    for (command, expected) in [
+        ("INFO cluster", "=34 txt:# Cluster"),
+        ("CLIENT LIST TYPE pubsub", "=4 txt:"),
+        (
+            "COMMAND INFO get",
+            "*1 *10 $3 get :2 ~2 +readonly +fast :1 :1 :1 ~0 ~0 ~0 ~0",
+        ),
+    ] {
+        let mut client = Client::connect(cluster.nodes[0].client).unwrap();
+        client.call(&["HELLO", "3"]).unwrap();
+        client
+            .send(format!("{command}\r\nQUIT\r\n").as_bytes())
+            .unwrap();
+        let lines = (0..20).map(|_| client.line().unwrap());
+        let found = Vec::from_iter(lines).join(" ");
+        assert!(found.starts_with(expected), "{command}: {found}");
+    }
 }

@@ -137,7 +137,7 @@ impl Client {
                 Value::Bulk(Some(bytes))
             }
             "*" if text == "-1" => Value::Bulk(None),
-            "*" | "%" => {
+            "*" | "~" | "%" => {
                 let each = if sign == "%" { 2 } else { 1 };
                 let values = (0..number() * each).map(|_| self.receive());
                 Value::Array(values.collect::<io::Result<_>>()?)

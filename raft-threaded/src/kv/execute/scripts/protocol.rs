@@ -13,7 +13,7 @@ use crate::kv::store::excerpt::{Excerpt, KeyState, Pair};
 use crate::kv::store::{KvCommand, REPLY_BYTES_MAX};
 
 /// The version of these messages, and of the commands that a worker predicts. Both sides need the same.
-pub(super) const VERSION: u64 = 2;
+pub(super) const VERSION: u64 = 3;
 /// The maximum length of a message: the longest reply, and room for what goes with it.
 const MESSAGE_BYTES_MAX: u64 = REPLY_BYTES_MAX as u64 + (4 << 20);
 

@@ -32,7 +32,7 @@ pub(crate) fn answer(
         list(rest, connections, now)
     } else if is(sub, "INFO") && rest.is_empty() {
         let line = connections.get(&own).map(|own| line(own, &own.name, now));
-        Ok(Reply::text(line.unwrap_or_default()))
+        Ok(Reply::verbatim(line.unwrap_or_default()))
     } else if is(sub, "KILL") {
         kill(rest, own, connections, now, &mut killed)
     } else if is(sub, "SETINFO") {
@@ -75,7 +75,7 @@ fn list(words: &[Bytes], connections: &Connections, now: Time) -> Result<Reply, 
             line(connection, &connection.name, now)
         }
     });
-    Ok(Reply::text(lines.collect::<String>()))
+    Ok(Reply::verbatim(lines.collect()))
 }
 
 /// Whether a type of clients is the only one that exists here.
@@ -91,7 +91,7 @@ fn is_normal(kind: &Bytes) -> Result<bool, String> {
     }
 }
 
-/// Returns the line of one client. Fields of Redis without a meaning here are left out, or 0 if tools expect them.
+/// Returns the line of one client. Fields of Redis without a meaning here are 0, or -1 for `fd`.
 fn line(connection: &Connection, name: &[u8], now: Time) -> String {
     let seconds = |since: Time| (now - since).0 / 1_000_000_000;
     let local = connection
@@ -99,16 +99,18 @@ fn line(connection: &Connection, name: &[u8], now: Time) -> String {
         .map(|address| address.to_string());
     let age = seconds(connection.since);
     let idle = seconds(connection.active);
-    let is_queuing = connection.transaction.is_open();
-    let flag = if is_queuing { "x" } else { "N" };
+    let queued = connection.transaction.queued_commands();
+    let flag = if queued.is_some() { "x" } else { "N" };
+    let multi = queued.map_or_else(|| "-1".to_string(), |count| count.to_string());
     let (input, output) = connection.buffered();
     let protocol = match connection.protocol {
         Protocol::Resp2 => 2,
         Protocol::Resp3 => 3,
     };
     format!(
-        "id={} addr={} laddr={} name={} age={age} idle={idle} flags={flag} db=0 sub=0 psub=0 ssub=0 qbuf={input} \
-         qbuf-free=0 obl=0 oll=0 omem={output} tot-mem={} events=r cmd={} user=default redir=-1 resp={protocol} lib-name={} lib-ver={}\n",
+        "id={} addr={} laddr={} fd=-1 name={} age={age} idle={idle} flags={flag} db=0 sub=0 psub=0 ssub=0 \
+         multi={multi} qbuf={input} qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem={output} \
+         tot-mem={} events=r cmd={} user=default redir=-1 resp={protocol} lib-name={} lib-ver={}\n",
         connection.id,
         connection.from,
         local.unwrap_or_default(),

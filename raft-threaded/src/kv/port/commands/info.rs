@@ -108,12 +108,16 @@ pub(crate) fn info(names: &[Bytes], node: &NodeView<'_>) -> Reply {
     let keys = node.facts.keys;
     let expiring = node.facts.expiring;
     if fields.begin("Keyspace") && keys > 0 {
-        fields.add("db0", format_args!("keys={keys},expires={expiring}"));
+        // Redis also reports an average of 0 while it has no estimate.
+        fields.add(
+            "db0",
+            format_args!("keys={keys},expires={expiring},avg_ttl=0"),
+        );
     }
     if fields.begin("Raft") {
         raft(&mut fields, &status);
     }
-    Reply::text(fields.text)
+    Reply::verbatim(fields.text)
 }
 
 /// Returns `master` for the leader. Any node accepts writes, but some clients refuse several masters, and others never

@@ -9,7 +9,7 @@ use super::unknown_sub;
 use crate::kv::parse::ReplySize;
 use crate::kv::parse::table::{COMMANDS, Spec, is, syntax, wrong_arity};
 use crate::kv::port::connection::Repeating;
-use crate::kv::resp::{Limits, Reply};
+use crate::kv::resp::{Limits, Reply, ReplyType};
 use crate::kv::store::{glob, parse_number};
 
 /// The number of steps for all patterns and names of a command. Releases allow 10,000 for each name.
@@ -78,18 +78,19 @@ fn named(name: &Bytes) -> Option<&'static Spec> {
 fn one(spec: &Spec) -> Reply {
     let flags = spec.flags.iter().map(|flag| Reply::Simple(flag));
     let (first, last, step) = spec.keys;
+    let set = |members| Reply::Array(members).typed(ReplyType::Set);
     Reply::Array(vec![
         Reply::text(spec.name.to_ascii_lowercase()),
         Reply::Integer(spec.arity),
-        Reply::Array(flags.collect()),
+        set(flags.collect()),
         Reply::Integer(first),
         Reply::Integer(last),
         Reply::Integer(step),
         // Clients of Redis 7 expect ACL categories, tips, key specifications and subcommands.
-        Reply::Array(Vec::new()),
-        Reply::Array(Vec::new()),
-        Reply::Array(Vec::new()),
-        Reply::Array(Vec::new()),
+        set(Vec::new()),
+        set(Vec::new()),
+        set(Vec::new()),
+        set(Vec::new()),
     ])
 }
 

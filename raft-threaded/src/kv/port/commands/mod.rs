@@ -18,6 +18,7 @@ use crate::kv::compute::commands;
 use crate::kv::parse::table::{self, is, shown};
 use crate::kv::parse::{Local, admin};
 use crate::kv::resp::{Protocol, REDIS_VERSION, Reply};
+use crate::kv::store::parse_number;
 use crate::types::status::ServerStatus;
 
 /// The state of the node and its clients that replies need.
@@ -112,6 +113,9 @@ fn hello(
         None => connection.protocol,
         Some(b"2") => Protocol::Resp2,
         Some(b"3") => Protocol::Resp3,
+        Some(version) if parse_number(version).is_none() => {
+            return Err("ERR Protocol version is not an integer or out of range".to_string());
+        }
         Some(_) => return Err("NOPROTO unsupported protocol version".to_string()),
     };
     let mut permission = connection.permission();

@@ -79,7 +79,11 @@ impl Output {
                     self.finish_full_part();
                 }
             }
+            Reply::Typed(kind, contents) if kind.is_absent_in(protocol) => {
+                self.push(contents, protocol);
+            }
             Reply::Simple(_)
+            | Reply::Typed(..)
             | Reply::Error(_)
             | Reply::Integer(_)
             | Reply::Bulk(_)
@@ -188,6 +192,7 @@ pub(crate) fn shared_bytes(reply: &Reply) -> usize {
 fn is_large(reply: &Reply) -> bool {
     match reply {
         Reply::Bulk(value) => value.len() >= SHARED_BYTES_MIN,
+        Reply::Typed(_, contents) => is_large(contents),
         Reply::Array(replies) => replies.len() >= LONG_ARRAY || replies.iter().any(is_large),
         Reply::Simple(_)
         | Reply::Error(_)

@@ -69,6 +69,11 @@ impl Transaction {
         self.queued.is_some()
     }
 
+    /// Returns the number of commands since `MULTI`, if a transaction is open.
+    pub(crate) fn queued_commands(&self) -> Option<usize> {
+        self.queued.as_ref().map(|queued| queued.items.len())
+    }
+
     /// Returns the memory of the queued commands and the watched keys.
     pub(crate) fn bytes(&self) -> usize {
         let queued = self

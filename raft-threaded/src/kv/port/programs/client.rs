@@ -39,6 +39,8 @@ pub(super) struct Forwarded {
     pub(super) token: u64,
     /// The number of their claim there.
     pub(super) number: u64,
+    /// Whether the peer can decode a [`Reply::Typed`].
+    pub(super) takes_types: bool,
 }
 
 /// The programs that can run together.

@@ -78,7 +78,11 @@ impl Programs {
         // The leader's answer needs time for its way.
         let time = deadline - (view.now + self.part_of_timeout(25));
         let is_any = !programs.is_empty();
-        let run = Content::Run(time, programs);
+        let run = Content::Run {
+            time,
+            takes_types: true,
+            programs,
+        };
         is_any && peers.send(leader, &run.encode(token.0 as u64, number))
     }
 
@@ -88,11 +92,16 @@ impl Programs {
             return;
         };
         let (place, answer) = match content {
-            Content::Run(time, programs) => {
+            Content::Run {
+                time,
+                takes_types,
+                programs,
+            } => {
                 let origin = Origin::Peer(Forwarded {
                     peer,
                     token,
                     number,
+                    takes_types,
                 });
                 return self.receive_programs(origin, programs, now + time.min(self.timeout));
             }
@@ -199,6 +208,11 @@ impl Programs {
         for (origin, place, reply) in self.peer_replies.drain(..) {
             let Origin::Peer(from) = origin else {
                 unreachable!("connections get their replies from the port");
+            };
+            let reply = if from.takes_types {
+                reply
+            } else {
+                reply.map(Reply::untyped)
             };
             let answer = |reply| Content::Answer(place, view.applied, reply);
             let content = reply.map_or(Content::Declined(place), answer);

@@ -10,6 +10,9 @@
 //! | a transaction | 2, an array of the watched keys as in the log and of its items |
 //! | an item that the log knows | 3, the step as in the log |
 //! | an item that is answered | 4, the reply |
+//!
+//! Release 0.1.2 ignores a message that contains a [`Reply::Typed`]. So only answers contain one,
+//! and only if the request allows it.
 
 use raft_core::{Index, Span};
 
@@ -20,7 +23,12 @@ use crate::kv::store::{Step, Watched};
 #[derive(Debug)]
 pub(super) enum Content {
     /// Kind 0: run these programs in their order, within this time.
-    Run(Span, Vec<Reply>),
+    Run {
+        time: Span,
+        /// Whether the answers may contain a [`Reply::Typed`].
+        takes_types: bool,
+        programs: Vec<Reply>,
+    },
     /// Kind 1: the reply to the program at this place, and an entry that includes its writes.
     Answer(u64, Index, Reply),
     /// Kind 2: the programs from this place on had no effect, and will have none.
@@ -30,7 +38,11 @@ pub(super) enum Content {
 impl Content {
     pub(super) fn encode(self, token: u64, number: u64) -> Vec<u8> {
         let (numbers, rest) = match self {
-            Self::Run(time, programs) => ([0, time.0, 0], Reply::Array(programs)),
+            Self::Run {
+                time,
+                takes_types,
+                programs,
+            } => ([0, time.0, takes_types.into()], Reply::Array(programs)),
             Self::Answer(place, index, reply) => ([1, place, index.0], reply),
             Self::Declined(place) => ([2, place, 0], Reply::Null),
         };
@@ -46,7 +58,11 @@ impl Content {
         let first = first.unsigned()?;
         let second = second.unsigned()?;
         let content = match kind.unsigned()? {
-            0 => Self::Run(Span(first), rest.into_array()?),
+            0 => Self::Run {
+                time: Span(first),
+                takes_types: second != 0,
+                programs: rest.into_array()?,
+            },
             1 => Self::Answer(first, Index(second), rest),
             2 => Self::Declined(first),
             _ => return None,
@@ -81,7 +97,10 @@ pub(super) fn of_program(program: &Program) -> Option<Reply> {
             let items = batch.items.iter().map(|item| match item {
                 Item::Program(program) => of_program(program),
                 Item::Step(step) => Some(tagged(3, Reply::Bulk(step.encode().into()))),
-                Item::Known(reply) => Some(tagged(4, reply.clone())),
+                Item::Known(reply) => {
+                    let untyped = reply.clone().untyped();
+                    (untyped == *reply).then(|| tagged(4, untyped))
+                }
                 Item::Local(_) => None,
             });
             let watched = Reply::Bulk(batch.watched.encode().into());

@@ -747,3 +747,30 @@ fn no_waiting_program_overtakes_a_failed_one_here_or_at_the_leader() {
     follower.receive(1, "incrbyfloat n 1");
     assert_eq!(follower.finish(), ["1: -CLUSTERDOWN"]);
 }
+
+/// A follower of release 0.1.2 would ignore the answer, and its client would get `UNKNOWN`.
+#[cfg(feature = "scripts")]
+#[test]
+fn only_a_follower_that_asks_for_them_gets_the_further_types_of_replies() {
+    use super::message::Content;
+
+    for (takes_types, expected) in [(true, "1: +FINE"), (false, "1: FINE")] {
+        let mut leader = Node::new(1, 1);
+        let mut follower = Node::new(2, 1);
+        follower.receive(1, "eval return{ok='FINE'} 0");
+        follower.finish();
+        let sent = &mut follower.network.sent[0];
+        let (token, number, mut content) = Content::decode(sent).unwrap();
+        if let Content::Run {
+            takes_types: asks, ..
+        } = &mut content
+        {
+            *asks &= takes_types;
+        }
+        *sent = content.encode(token, number).into();
+        follower.deliver_to(&mut leader);
+        leader.finish();
+        leader.deliver_to(&mut follower);
+        assert_eq!(follower.finish(), [expected]);
+    }
+}
