@@ -19,7 +19,9 @@ impl Connection {
     pub(crate) fn may_take(&self, parsed: &Parsed) -> bool {
         match Waiting::of(parsed) {
             // A refused `EXEC` ends its transaction, whose `WATCH` may still be pending.
-            Some(_) if self.refusal_of_next(parsed).is_some() => self.is_alone(),
+            Some(_) if self.refusal_of_next(parsed).is_some() => {
+                !self.is_waiting_for(Waiting::SingleQuery)
+            }
             Some(kind) => self.may_ask(kind) || self.goes_through_log(parsed),
             // These commands change the protocol or the state that earlier replies depend on. Reads
             // with a weaker consistency would overtake the pending ones.
@@ -41,16 +43,12 @@ impl Connection {
 
     /// Whether a request of this kind may be sent now.
     fn may_ask(&self, kind: Waiting) -> bool {
+        let is_alone = self.pending == 0 && !self.replies.has_failed();
         // A program first confirms its state by a query, which follows the pending ones.
         let follows_reads = kind == Waiting::ReadPrograms && self.is_waiting_for(Waiting::Reads);
-        self.is_alone()
+        is_alone
             || follows_reads
             || self.is_waiting_for(kind) && !matches!(kind, Waiting::SingleQuery | Waiting::Admin)
-    }
-
-    /// Whether the next request would be the only one.
-    const fn is_alone(&self) -> bool {
-        self.pending == 0 && !self.replies.has_failed()
     }
 
     pub(crate) fn is_waiting_for(&self, kind: Waiting) -> bool {

@@ -132,6 +132,11 @@ impl Replies {
         }
     }
 
+    /// Whether a reply has left for the output.
+    pub(super) const fn is_encoded(&self, slot: Slot) -> bool {
+        slot.0 < self.first
+    }
+
     /// Whether a command without a reply is one that may write.
     pub(super) fn may_write(&mut self, slot: Slot) -> bool {
         self.entry(slot).is_some_and(|entry| entry.wrote)

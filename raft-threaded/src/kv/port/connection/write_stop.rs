@@ -3,8 +3,9 @@
 //! Otherwise they would take effect as soon as the cluster has recovered, and the client's retry
 //! would follow them. Writes that the replica already has keep their own outcome.
 //!
-//! Invariant: a stop lasts until the connection has been idle, so that the client may have read the
-//! error before its next write.
+//! Invariant: a stop lasts until the error is sent and no further command waits, so that the client
+//! may have read the error before its next write. Refusals wait for nothing and pending reads do
+//! not count, because a connection that many tasks share may never be without a request.
 
 use raft_core::{Span, Time};
 
@@ -27,7 +28,7 @@ pub(super) struct WriteStop {
     refusal: &'static str,
     /// Whether the client has sent a command without waiting for the reply to the one before it.
     is_pipeline: bool,
-    /// Whether all replies are sent, and nothing has arrived since.
+    /// Whether the error is sent, and all commands that have arrived are taken.
     is_idle: bool,
 }
 
@@ -82,9 +83,8 @@ impl Connection {
             return;
         };
         let has_input = self.readable || !self.input.is_empty() || self.partial > 0;
-        let has_commands =
-            !self.replies.is_empty() || self.held.is_some() || self.transaction.is_open();
-        stop.is_idle = !has_input && !has_commands;
+        let has_command = self.held.is_some() || self.transaction.is_open();
+        stop.is_idle = self.replies.is_encoded(stop.failed) && !has_input && !has_command;
     }
 
     /// Notes the arrival of a command, which ends the stop if the connection was idle.

@@ -187,12 +187,18 @@ impl Leader {
         self.client.get_mut().write_all(&bytes).unwrap();
     }
 
-    /// Sends commands that need not wait for each other, and returns their requests.
+    /// Sends commands, and returns their requests up to the first command that has to wait.
     fn requests_for(&mut self, commands: &str) -> Requests {
         let all_parsed = self.front.commands + commands.split(';').count() as u64;
         self.send(commands);
         let mut requests = self.requests();
-        while self.front.commands < all_parsed {
+        while self.front.commands < all_parsed
+            && self
+                .front
+                .connections
+                .values()
+                .all(|own| own.held.is_none())
+        {
             self.poll(TEST_TIMEOUT);
             requests.extend(self.requests());
         }
@@ -523,4 +529,26 @@ fn an_idle_connection_can_write_again_and_a_pipeline_only_after_a_while() {
         assert!(clock::now() < start + clock::span(TEST_TIMEOUT));
     }
     assert!(clock::now() >= start + Span::from_millis(100));
+}
+
+/// A connection that many tasks share always has a pending read.
+#[test]
+fn pending_reads_do_not_prolong_the_refusals() {
+    let mut leader = Leader::new();
+    leader.single_refusal = Some(Rejection::NoQuorum.into());
+    leader.pipeline("SET k 1;SET other 1");
+    let start = clock::now();
+    let mut pending = leader.requests_for("GET k");
+    loop {
+        assert!(clock::now() < start + clock::span(TEST_TIMEOUT));
+        let next = leader.requests_for("SET k 2;GET k");
+        // Only a write that is not refused waits for the read before it.
+        if next.is_empty() {
+            break;
+        }
+        leader.finish(core::mem::replace(&mut pending, next));
+        assert_eq!(outcomes(&leader.replies(2)), "ok CLUSTERDOWN");
+    }
+    leader.finish(pending);
+    assert_eq!(outcomes(&leader.replies(3)), "ok ok ok");
 }
