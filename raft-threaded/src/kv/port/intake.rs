@@ -107,15 +107,9 @@ impl RespFront {
         self.check_memory(token, bytes);
     }
 
-    /// Executes commands of one connection, up to the limit of its turn.
-    fn take_turn(
-        &mut self,
-        token: Token,
-        ids: &mut RequestIds,
-        status: GetStatus<'_>,
-        requests: &mut Requests,
-    ) {
-        let Some(mut connection) = self.connections.get_mut(&token) else {
+    /// Sends the reads of a connection again that have failed in the log, or ended too early.
+    fn repeat_reads(&mut self, token: Token, ids: &mut RequestIds, requests: &mut Requests) {
+        let Some(connection) = self.connections.get_mut(&token) else {
             return;
         };
         for (slot, read) in connection.repeat() {
@@ -134,6 +128,20 @@ impl RespFront {
                 }
             }
         }
+    }
+
+    /// Executes commands of one connection, up to the limit of its turn.
+    fn take_turn(
+        &mut self,
+        token: Token,
+        ids: &mut RequestIds,
+        status: GetStatus<'_>,
+        requests: &mut Requests,
+    ) {
+        self.repeat_reads(token, ids, requests);
+        let Some(mut connection) = self.connections.get_mut(&token) else {
+            return;
+        };
         self.intake.bytes += connection.read(&mut self.scratch, self.due.now);
         let unsent = requests.len();
         for _ in 0..TURN_COMMANDS {
