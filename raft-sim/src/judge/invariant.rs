@@ -145,6 +145,8 @@ rules! {
     C5 PortKeepsBudget
     /// Each call of a remote client makes progress, or ends with a true error.
     C6 CallsProgress
+    /// A remote client uses one cluster for each group, unless it follows a recovery.
+    C7 ClientKeepsCluster
     /// A state machine's own store has the state of the entry that it names, after any power failure.
     M1 StoreMatchesLog
     /// The old and the new program behave alike, until the members agree on the new version.

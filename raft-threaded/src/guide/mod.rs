@@ -329,7 +329,6 @@ pub mod raft_kv {}
 /// [hosts]: crate::guide::hosts
 /// [watching]: crate::guide::watching
 /// [your-clients]: ../../../raft_sim/guide/programs/index.html#your-clients
-/// [`agree_version`]: crate::guide::upgrades#upgrades-of-this-library
 /// [`deploy/certify.sh`]: crate::guide::procedures#turn-on-encryption
 /// [`RemoteAdmin`]: crate::RemoteAdmin
 /// [`RemoteClient`]: crate::RemoteClient
@@ -357,6 +356,7 @@ pub mod upgrades {}
 /// [benchmarks-clients]: crate::guide::benchmarks_clients
 /// [positions]: ../../../raft_core/guide/watching/index.html#positions
 /// [service_registry]: crate::guide::examples::service_registry
+/// [staying-with-a-cluster]: crate::guide::remote_clients#staying-with-a-cluster
 /// [timeouts]: crate::guide::embedding#timeouts
 /// [timeouts-and-retries]: crate::guide::remote_clients#timeouts-and-retries
 /// [watching]: ../../../raft_core/guide/watching/index.html

@@ -51,6 +51,14 @@ pub struct KvClientOptions {
     /// Default: 2 s, longer than an election usually takes. A node that hangs gives no answer.
     #[doc(alias("timeout"))]
     pub patience: Duration,
+    /// Whether the client moves on to another cluster that takes the place of its own, as after a
+    /// restore or `solo`, once it has found no member of its own at any address. It cannot tell a
+    /// recovered cluster from an unrelated one. A write that may have reached the former cluster
+    /// ends as [`KvClientError::Unknown`].
+    ///
+    /// Default: false. The client stays with the cluster that it has met first. A command that
+    /// finds only another one fails with both ids.
+    pub follows_recovery: bool,
 }
 
 impl KvClientOptions {
@@ -62,6 +70,7 @@ impl KvClientOptions {
             tls_ca: None,
             timeout: Duration::from_secs(30),
             patience: Duration::from_secs(2),
+            follows_recovery: false,
         }
     }
 }
@@ -70,9 +79,10 @@ impl KvClientOptions {
 /// command takes effect once.
 ///
 /// Writes use a session (`RAFT.SESSION`, `RAFT.ONCE`), so a retry after a lost reply does not execute them again. If a
-/// node is restarted, killed or disconnected, its clients see only a delay. If another cluster replaces its own, the client
-/// opens a new session, and a write that may have reached the old cluster ends as [`KvClientError::Unknown`].
-/// It changes to another cluster only after it has tried all addresses, and found no member of its own.
+/// node is restarted, killed or disconnected, its clients see only a delay.
+///
+/// It stays with the cluster that it has met first. After a restore or `solo`, create a new client,
+/// or set [`KvClientOptions::follows_recovery`].
 ///
 /// The client sends one command at a time. For concurrent commands, transactions, scripts and pipelining, use any Redis
 /// client, and also for the writes that `RAFT.ONCE` refuses, such as `INCRBYFLOAT` and `RENAME`.
@@ -94,6 +104,8 @@ pub struct KvClient {
     connection: Option<Link>,
     /// The cluster of the node at that connection, once the client has asked for it.
     cluster: Option<String>,
+    /// Whether that answer holds for as long as the connection does.
+    is_cluster_fixed: bool,
     home: Home,
     session: Option<Session>,
     /// The sequence of the last write.
@@ -123,6 +135,9 @@ struct Home {
     /// The number of addresses that have failed since another cluster answered, unless a member of
     /// this one has answered since.
     searched: Option<usize>,
+    /// The refusal of a node of another cluster during the present command. It explains a failure
+    /// better than the error of the last attempt does.
+    stranger: Option<String>,
 }
 
 /// The part of a reply to `RAFT.STATUS` that tells where a node belongs.
@@ -130,25 +145,54 @@ struct Home {
 struct Affiliation {
     cluster_id: String,
     standing: Option<String>,
+    version: String,
+}
+
+impl Affiliation {
+    fn has_cluster(&self) -> bool {
+        self.cluster_id != ClusterId::NONE.to_string()
+    }
+
+    /// Returns whether the node closes the connection before it serves another cluster. One without
+    /// a cluster joins any, and `solo` keeps the connections of release 0.1 open.
+    fn is_fixed(&self) -> bool {
+        self.has_cluster() && !self.version.starts_with("0.1.")
+    }
 }
 
 impl Home {
-    /// Checks that a client with so many addresses may use a node. It tries them in a circle, so
-    /// its cluster is gone after one round without a member.
-    fn admit(&mut self, node: &Affiliation, addresses: usize) -> Result<(), String> {
-        let found = &node.cluster_id;
-        // Such a node refuses commands, and must not keep the client from a new cluster.
-        if *found == ClusterId::NONE.to_string() || node.standing.as_deref() == Some("removed") {
+    /// Checks that the client may use a node. The first one with a cluster chooses the home.
+    fn admit(&mut self, node: &Affiliation, options: &KvClientOptions) -> Result<(), Failed> {
+        // Such a node refuses commands.
+        if !node.has_cluster() {
             return Ok(());
         }
+        // A removed node still has data, but must not keep a client from following a recovery.
+        let is_removed = node.standing.as_deref() == Some("removed");
+        if is_removed && options.follows_recovery {
+            return Ok(());
+        }
+
+        let found = &node.cluster_id;
         if let Some(expected) = self.cluster.as_ref().filter(|known| *known != found) {
+            let mismatch =
+                format!("expected a member of cluster {expected}, found one of cluster {found}");
+            if !options.follows_recovery {
+                let why = format!(
+                    "{mismatch}: correct the address; if the cluster was restored, created again or \
+                     rescued with `solo`, create a new client, or set `follows_recovery`"
+                );
+                return Err(Failed(Failure::NotHere, why));
+            }
+            // The client tries the addresses in a circle, so its cluster is gone after one round
+            // without a member.
             let searched = *self.searched.get_or_insert(0);
-            if searched + 1 < addresses {
-                return Err(format!(
-                    "expected a member of cluster {expected}, found one of cluster {found}: give \
-                     the client the addresses of one cluster; after `solo` or a restore, stop the \
-                     former members"
-                ));
+            if searched + 1 < options.nodes.len() {
+                let why = format!(
+                    "{mismatch}: give the client the addresses of one cluster; after `solo` or a \
+                     restore, stop the former members"
+                );
+                return Err(Failed(Failure::NotDone, why));
             }
         }
         self.cluster = Some(found.clone());
@@ -178,9 +222,11 @@ impl KvClient {
             current: 0,
             connection: None,
             cluster: None,
+            is_cluster_fixed: false,
             home: Home {
                 cluster: None,
                 searched: None,
+                stranger: None,
             },
             session: None,
             sequence: 0,
@@ -210,6 +256,7 @@ impl KvClient {
         if self.connection.is_none() {
             self.check_addresses()?;
         }
+        self.home.stranger = None;
         let until = after(self.options.timeout);
         let refuse = |why: &str| Err(KvClientError::Refused(why.to_string()));
         match table::parse(&mut parsed).map_err(KvClientError::Refused)? {
@@ -292,8 +339,6 @@ impl KvClient {
         if let Some(session) = &self.session {
             return Ok(session.id.clone());
         }
-        // `solo` may have given the node another cluster since it was asked.
-        self.cluster = None;
         // A session whose registration was not answered expires on its own.
         let Reply::Bulk(session) = self.ask(&["RAFT.SESSION"], Scope::Session, until)? else {
             let strange = "ERR unexpected reply to RAFT.SESSION: is this a raft-kv node?";
@@ -315,7 +360,7 @@ impl KvClient {
         scope: Scope,
         attempts: &mut Attempts,
     ) -> Result<Option<Reply>, KvClientError> {
-        let Failed(failure, last) = match self.attempt(words, scope, attempts.until()) {
+        let Failed(failure, mut last) = match self.attempt(words, scope, attempts.until()) {
             Ok(Reply::Error(error)) => return Err(KvClientError::Refused(error)),
             Ok(reply) => return Ok(Some(reply)),
             Err(failed) => failed,
@@ -326,6 +371,9 @@ impl KvClient {
             self.connection = None;
             self.current = (self.current + 1) % self.options.nodes.len().max(1);
             self.home.searched = self.home.searched.map(|count| count.saturating_add(1));
+            if let Some(stranger) = self.home.stranger.as_ref().filter(|why| **why != last) {
+                last = format!("{stranger}; {last}");
+            }
         }
         let next = attempts.failed(failure, clock::now(), jitter());
         let pause = KvClientError::unless_again(next, failure, self.options.timeout, &last)?;
@@ -352,9 +400,7 @@ impl KvClient {
             self.connection = Some(self.connect(&address, patience)?);
             self.cluster = None;
         }
-        // With one address, a read has no other cluster to prefer.
-        let needs_cluster = scope == Scope::Session || self.options.nodes.len() > 1;
-        if needs_cluster && self.cluster.is_none() {
+        if self.cluster.is_none() || !self.is_cluster_fixed {
             self.ask_cluster(&address, patience)?;
         }
         if scope == Scope::Session {
@@ -363,18 +409,26 @@ impl KvClient {
         self.exchange(&address, words, patience)
     }
 
-    /// Asks the node for its cluster, once for each connection. Fails if the client must not use it.
+    /// Asks the node for its cluster. Fails if the client must not use it.
     fn ask_cluster(&mut self, address: &str, patience: Duration) -> Result<(), Failed> {
         let node = match self.exchange(address, &["RAFT.STATUS"], patience) {
             // The command itself was not sent.
             Err(Failed(Failure::Unknown, why)) => return Err(Failed(Failure::NotDone, why)),
             status => affiliation_in(&status?),
         };
-        if let Some(node) = node {
-            let admitted = self.home.admit(&node, self.options.nodes.len());
-            admitted.map_err(|why| Failed(Failure::NotDone, format!("{address}: {why}")))?;
-            self.cluster = Some(node.cluster_id);
+        self.cluster = None;
+        let Some(node) = node else {
+            let why =
+                format!("{address}: unexpected reply to RAFT.STATUS: is this a raft-kv node?");
+            return Err(Failed(Failure::NotDone, why));
+        };
+        if let Err(Failed(failure, why)) = self.home.admit(&node, &self.options) {
+            let why = format!("{address}: {why}");
+            self.home.stranger = Some(why.clone());
+            return Err(Failed(failure, why));
         }
+        self.is_cluster_fixed = node.is_fixed();
+        self.cluster = Some(node.cluster_id);
         Ok(())
     }
 

@@ -190,11 +190,18 @@ pub struct RemoteOptions {
     ///
     /// Default: none.
     pub group: Option<GroupId>,
-    /// The cluster to which the hosts must belong, as given to [`init_host`](crate::init_host).
-    /// This also protects the first connection.
+    /// The cluster of the hosts, as in their [status](crate::HostStatus). With it, even the first
+    /// connection is checked.
     ///
     /// Default: none. The client stays with the first cluster that a host names.
     pub host_cluster: Option<ClusterId>,
+    /// Whether the client moves on to another cluster that takes the place of its own, as after a
+    /// restore or `solo`. It cannot tell a recovered cluster from an unrelated one. It never moves
+    /// to another cluster of hosts.
+    ///
+    /// Default: false. The client stays with the cluster that it has met first, for each group. A
+    /// request that finds only another one fails with both ids.
+    pub follows_recovery: bool,
     /// Whether the client learns the addresses of all members, and of new ones, once it has connected. It then keeps a
     /// connection even while it is idle, and survives the replacement of all servers in `nodes`. With a `group`, it
     /// learns the addresses of all hosts from those that it uses, and keeps no connection for that.
@@ -231,6 +238,7 @@ impl RemoteOptions {
             nodes: nodes.into_iter().map(Into::into).collect(),
             group: None,
             host_cluster: None,
+            follows_recovery: false,
             follows_members: true,
             password: None,
             #[cfg(feature = "tls")]

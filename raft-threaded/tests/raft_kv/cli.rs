@@ -220,10 +220,15 @@ fn run_against_a_busy_node(arguments: &[&str]) -> (usize, crate::support::Ran) {
                 if stream.read(&mut request).unwrap() == 0 {
                     return asked;
                 }
-                asked += 1;
-                stream
-                    .write_all(b"-BUSY it is, RAFT.STATUS says why\r\n")
-                    .unwrap();
+                // A second connection could reach another cluster.
+                assert_eq!(asked, 0, "all attempts use one connection");
+                loop {
+                    asked += 1;
+                    let answered = stream.write_all(b"-BUSY it is, RAFT.STATUS says why\r\n");
+                    if answered.is_err() || stream.read(&mut request).unwrap_or(0) == 0 {
+                        break;
+                    }
+                }
             }
         });
         let ran = run(&[arguments, &["--to", &to]].concat());

@@ -161,7 +161,7 @@ fn a_backup_fails_if_the_cluster_is_replaced_during_the_call() {
     write(&other, 10..30);
     other.serve_clients(backup.port).unwrap();
     let error = backup.call.join().unwrap().unwrap_err().to_string();
-    assert!(error.contains("the request is for cluster"), "{error}");
+    assert!(error.contains("found one of cluster"), "{error}");
     assert!(!backup.file.exists());
 }
 

@@ -1,12 +1,13 @@
 //! Clients that outlive their cluster: another one answers at its address, and has sessions at the same entries.
 
+use std::fmt::{Debug, Display};
 use std::time::Duration;
 
 use raft_core::NodeId;
-use raft_core::replica::{ClientSession, RequestError, Serde};
+use raft_core::replica::{ClientSession, Filter, RequestError, Serde};
 use raft_threaded::{
-    ClientError, ClientPort, Force, InitialMember, Network, NetworkOptions, RemoteClient,
-    RemoteError, RemoteOptions, Server, ServerOptions, init, restore_backup,
+    ClientError, ClientPort, Force, InitialMember, Network, NetworkOptions, Password, RemoteAdmin,
+    RemoteClient, RemoteError, RemoteOptions, Server, ServerOptions, init, restore_backup,
 };
 
 use crate::support::{Counter, add, eventually, free_port, sum};
@@ -27,10 +28,96 @@ fn new_port() -> ClientPort {
     ClientPort::new(([127, 0, 0, 1], free_port()).into())
 }
 
-fn client_of(port: &ClientPort) -> RemoteClient<Counter> {
+fn options_of(port: &ClientPort) -> RemoteOptions {
     let mut options = RemoteOptions::new([port.listen.to_string()]);
     options.timeout = PATIENCE;
+    options
+}
+
+/// Returns a client that moves on to the next cluster at its address.
+fn client_of(port: &ClientPort) -> RemoteClient<Counter> {
+    let mut options = options_of(port);
+    options.follows_recovery = true;
     RemoteClient::new(options).unwrap()
+}
+
+#[track_caller]
+fn check_names_both<T: Debug>(
+    result: Result<T, impl Display>,
+    own: impl Display,
+    other: impl Display,
+) {
+    let error = result.map_err(|error| error.to_string()).unwrap_err();
+    let cause = format!("cluster {own}, found one of cluster {other}");
+    assert!(error.contains(&cause), "{error}");
+}
+
+/// While its own cluster was down, a client read and wrote an unrelated one, and stayed there.
+#[test]
+fn a_client_waits_for_its_own_cluster_while_another_one_has_its_address() {
+    let (folder, mut port) = (tempfile::tempdir().unwrap(), new_port());
+    let password = Password::from_secret("admin").unwrap();
+    port.admin_password = Some(password.clone());
+    let seat = InitialMember {
+        node: NodeId(1),
+        data: folder.path().join("node"),
+        address: format!("127.0.0.1:{}", free_port()),
+    };
+    init(std::slice::from_ref(&seat)).unwrap();
+    let start = || {
+        let options = ServerOptions::new(&seat.data, seat.address.parse().unwrap());
+        let server = Server::start(options, Counter::default()).unwrap();
+        server.serve_clients(port.clone()).unwrap();
+        server
+    };
+    let server = start();
+    let own = server.identity().cluster;
+    let mut options = options_of(&port);
+    options.password = Some(password);
+    let client = RemoteClient::<Counter>::new(options.clone()).unwrap();
+    let admin = RemoteAdmin::new(options).unwrap();
+    assert_eq!(client.propose(&Serde(100)), Ok((100, 1)));
+    admin.members().unwrap();
+    let position = client.position().unwrap();
+    drop(server);
+
+    let foreign = new_cluster();
+    let other = foreign.identity().cluster;
+    foreign.serve_clients(port.clone()).unwrap();
+    check_names_both(client.query(&()), own, other);
+    check_names_both(client.query_stale(&()), own, other);
+    check_names_both(client.propose(&Serde(1)), own, other);
+    check_names_both(client.to_async().propose(&Serde(1)).wait(), own, other);
+    check_names_both(
+        client.watch::<Serde<u64>>(position, Filter::ALL).wait(),
+        own,
+        other,
+    );
+    check_names_both(admin.status(NodeId(1)), own, other);
+    check_names_both(
+        admin.backup_stale(NodeId(1), &folder.path().join("backup")),
+        own,
+        other,
+    );
+    assert_eq!(sum(&foreign.client()), (0, 0));
+    drop(foreign);
+
+    let _server = start();
+    assert_eq!(client.propose(&Serde(1)), Ok((101, 2)));
+}
+
+#[test]
+fn a_client_does_not_follow_its_node_into_solo() {
+    let (server, port) = (new_cluster(), new_port());
+    server.serve_clients(port.clone()).unwrap();
+    let client = RemoteClient::<Counter>::new(options_of(&port)).unwrap();
+    assert_eq!(client.propose(&Serde(1)), Ok((1, 1)));
+    let own = server.identity().cluster;
+    server.client().solo(own, Force::No).unwrap();
+    let other = server.client().position().unwrap().cluster;
+    check_names_both(client.propose(&Serde(1)), own, other);
+    check_names_both(client.query(&()), own, other);
+    assert_eq!(sum(&server.client()), (1, 1));
 }
 
 /// The old client's write was acknowledged with the reply to another client, and never applied.
@@ -158,9 +245,9 @@ fn after_an_agreement_a_session_is_expired_in_other_clusters() {
 /// The old client's write was refused, because another command had its sequence. With an equal command it was dropped.
 #[cfg(feature = "raft-kv")]
 #[test]
-fn a_kv_client_opens_another_session_in_a_cluster_that_was_created_again() {
+fn a_kv_client_uses_a_cluster_that_was_created_again_only_by_choice_and_in_a_new_session() {
     use raft_threaded::kv::{Access, KvClient, KvClientOptions, KvOptions, KvServer};
-    use raft_threaded::resp::Reply;
+    use raft_threaded::resp::{Link, Reply};
 
     let (folder, clients) = (tempfile::tempdir().unwrap(), new_port().listen);
     let create = |name: &str| {
@@ -180,15 +267,41 @@ fn a_kv_client_opens_another_session_in_a_cluster_that_was_created_again() {
         eventually("a leader", || server.reader()().ok());
         server
     };
-    let client = || KvClient::new(KvClientOptions::new([clients.to_string()]));
-    let (server, mut old) = (create("old"), client());
+    let client = |follows_recovery| {
+        KvClient::new(KvClientOptions {
+            follows_recovery,
+            ..KvClientOptions::new([clients.to_string()])
+        })
+    };
+    let cluster_of = |client: &mut KvClient| {
+        let Ok(Reply::Bulk(json)) = client.call(&["RAFT.STATUS"]) else {
+            panic!("the node has no status");
+        };
+        let status: serde_json::Value = serde_json::from_slice(&json).unwrap();
+        status["cluster_id"].as_str().unwrap().to_string()
+    };
+    let (server, mut old) = (create("old"), client(true));
     assert_eq!(old.call(&["INCR", "n"]), Ok(Reply::Integer(1)));
+    let mut reader = client(false);
+    assert_eq!(reader.call(&["GET", "n"]), Ok(Reply::text("1")));
+    let own = cluster_of(&mut old);
     server.stopper()();
     server.wait().unwrap();
 
-    let (_server, mut new) = (create("new"), client());
+    let (_server, mut new) = (create("new"), client(false));
     assert_eq!(new.call(&["INCR", "n"]), Ok(Reply::Integer(1)));
     assert_eq!(new.call(&["INCR", "n"]), Ok(Reply::Integer(2)));
+    let other = cluster_of(&mut new);
+    check_names_both(reader.call(&["GET", "n"]), &own, &other);
+    check_names_both(reader.call(&["INCR", "n"]), &own, &other);
     assert_eq!(old.call(&["GET", "n"]), Ok(Reply::text("2")));
     assert_eq!(old.call(&["INCR", "n"]), Ok(Reply::Integer(3)));
+
+    // `solo` replaces the cluster behind the open connection of `new`.
+    let mut operator = Link::connect(&clients.to_string(), None, PATIENCE).unwrap();
+    let reply = operator.call(&["RAFT.SOLO", "FORCE"], PATIENCE).unwrap();
+    assert!(!matches!(reply, Reply::Error(_)), "{reply:?}");
+    let rescued = cluster_of(&mut old);
+    check_names_both(new.call(&["GET", "n"]), &other, &rescued);
+    assert_eq!(old.call(&["INCR", "n"]), Ok(Reply::Integer(4)));
 }

@@ -61,6 +61,7 @@ impl Client {
             timeout,
             serial: None,
             cluster: task.cluster,
+            checked_at: None,
             patience: self.options.patience,
             unanswered: 0,
             lost: None,
@@ -435,6 +436,9 @@ impl Ask {
         if let Cause::OtherNode(_) = failed.cause {
             // All servers but the named node fail so. That must not replace an error of the node itself.
             self.refusal.get_or_insert(failed.cause.to_string());
+        } else if let Cause::Foreign(_) = failed.cause {
+            // It explains all requests, also if a call such as the poll for the members has met it.
+            server.failed = Some(failed);
         } else if matches!(self.kind, Kind::Call(..)) && failed.weight() >= Weight::WrongServer {
             // A server that always refuses a call, for example for lack of the administrator's password, may serve other requests.
             self.refusal = Some(why);

@@ -40,9 +40,12 @@ pub(super) struct Failed {
 pub(super) enum Cause {
     #[error("no answer came in time")]
     Silence,
-    /// The connection failed, could not be opened, or has reached a server of another cluster than the known one.
+    /// The connection failed, could not be opened, or has reached a server that the client cannot use.
     #[error("{0}")]
     Broken(String),
+    /// The server belongs to another cluster than the one with which the client stays.
+    #[error("{0}")]
+    Foreign(String),
     /// The answer of a server, or a setting, rules the request out.
     #[error("{0}")]
     Refusal(String),
@@ -112,6 +115,7 @@ impl Failed {
         let is_lasting = self.failure == Failure::NotHere;
         match self.cause {
             Cause::NoReplica(_) => Weight::NoReplica,
+            Cause::Foreign(_) => Weight::WrongServer,
             Cause::Refusal(_) | Cause::OtherCluster { .. } if is_lasting => Weight::WrongSetting,
             Cause::Refusal(_) | Cause::OtherCluster { .. } => Weight::Answer,
             Cause::Silence | Cause::Broken(_) | Cause::OtherNode(_) if is_lasting => {

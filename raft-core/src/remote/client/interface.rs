@@ -25,6 +25,12 @@ pub struct ClientOptions {
     ///
     /// Default: none. The client then stays with the first cluster that a host names.
     pub host_cluster: Option<ClusterId>,
+    /// Whether the client moves on to another cluster that takes the place of its own, as after a
+    /// restore or `solo`. It cannot tell a recovered cluster from an unrelated one. It never moves
+    /// to another cluster of hosts.
+    ///
+    /// Default: false. The client stays with the cluster that it has met first, for each group.
+    pub follows_recovery: bool,
     /// Whether each group begins at another host. Otherwise all begin at the first one.
     ///
     /// Default: false.
@@ -42,6 +48,7 @@ impl ClientOptions {
             nodes: nodes.into_iter().map(Into::into).collect(),
             follows_members: true,
             host_cluster: None,
+            follows_recovery: false,
             spreads_groups: false,
             patience: Span::from_millis(2_000),
         }

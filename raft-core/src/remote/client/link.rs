@@ -8,6 +8,7 @@ use alloc::string::String;
 
 use bytes::BytesMut;
 
+use super::task::Question;
 use crate::remote::format::frame::put_frame;
 use crate::remote::format::messages::{Answer, PING, Request, Terms};
 use crate::remote::format::send_buffer::SendBuffer;
@@ -77,8 +78,8 @@ pub(super) struct Attempt {
     pub(super) cluster: ClusterId,
     /// Its size; `None` for a poll, which does not count for the server's limits.
     pub(super) bytes: Option<u64>,
-    /// Whether it only asks the server for its cluster, and does not carry the request.
-    pub(super) asks_cluster: bool,
+    /// Set if it only asks the server for its cluster, and does not carry the request.
+    pub(super) question: Option<Question>,
 }
 
 impl Channel {

@@ -268,6 +268,8 @@ impl Client {
         // The channel without a group is that for a cluster of servers. The welcome of a host has an empty roster.
         let is_server = link.channels.contains_key(&None);
         if is_server {
+            self.homes.meet(None, cluster);
+            self.homes.check(None, cluster)?;
             let servers = &mut group_of(&mut self.groups, None).servers;
             if let Err(failed) = servers.check(link.server, cluster) {
                 self.note_other_cluster(id, cluster);
@@ -298,7 +300,7 @@ impl Client {
     /// Checks the cluster that a server names after its welcome, in a roster or a position. If the client must not use that
     /// cluster, closes the link and returns an error.
     pub(super) fn check_cluster(&mut self, id: LinkId, found: ClusterId) -> Result<(), Failed> {
-        // The groups of hosts have no rosters with which to compare.
+        // The link to a host serves many groups, so each request is checked instead.
         let Some(link) = self.links.get_mut(&id).filter(|link| link.group.is_none()) else {
             return Ok(());
         };
@@ -314,7 +316,9 @@ impl Client {
             return Ok(());
         }
 
-        if let Err(failed) = servers.check(link.server, found) {
+        self.homes.meet(None, found);
+        let checked = self.homes.check(None, found);
+        if let Err(failed) = checked.and_then(|()| servers.check(link.server, found)) {
             servers.note_attempt(link.server, Reach::Failed);
             self.disconnect(id, &failed);
             return Err(failed);
@@ -378,7 +382,8 @@ impl Client {
                 host.connectivity = None;
             }
             // A host that refuses a client, or closes a connection that has worked, may well be alive.
-            let cannot_connect = !was_welcomed && matches!(failed.cause, Cause::Broken(_));
+            let cannot_connect =
+                !was_welcomed && matches!(failed.cause, Cause::Broken(_) | Cause::Foreign(_));
             // A probe may fail for another reason, and then has to be repeated, too.
             if failed.cause == Cause::Silence || cannot_connect || host.is_silent {
                 let index = link.server;

@@ -2,7 +2,8 @@
 //!
 //! Read first: [`attempts`] for the course of a request. [`links`] opens and closes connections, [`traffic`] uses them,
 //! [`overdue`] decides about requests without an answer, [`ranking`] chooses among hosts, and
-//! [`polls`] has what is special about events and members.
+//! [`polls`] has what is special about events and members. [`identity`] keeps requests from other
+//! clusters.
 //!
 //! A *server* is a node with one replica, and a *host* has replicas of many groups. Fields named `server` are indexes into the list of a
 //! group, whichever kind it has. A *poll* is a request for events or members, which the server keeps until it has news.
@@ -36,6 +37,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
 
 use self::error::TaskError;
+use self::identity::Homes;
 use self::interface::{ClientInput, ClientOptions, ClientOutput};
 use self::link::Link;
 use self::links::Host;
@@ -75,6 +77,7 @@ pub struct Client {
     probe_at: Time,
     /// The cluster of these hosts, once the options or a welcome have named it.
     host_cluster: Option<ClusterId>,
+    homes: Homes,
     links: BTreeMap<LinkId, Box<Link>>,
     /// The deadlines of the links without a welcome.
     opening: Timers<LinkId>,
@@ -132,6 +135,8 @@ struct Ask {
     serial: Option<Serial>,
     /// The cluster to which it is bound: by its session, its caller, or its first attempt. Otherwise [`ClusterId::NONE`].
     cluster: ClusterId,
+    /// The link on which its next attempt needs no further question for the cluster.
+    checked_at: Option<LinkId>,
     attempts: Attempts,
     /// The time after which the next attempt is withdrawn.
     patience: Span,
@@ -215,6 +220,7 @@ impl Client {
             hosts: options.nodes.iter().cloned().map(Host::at).collect(),
             probe_at: Time::NEVER,
             host_cluster: options.host_cluster,
+            homes: Homes::new(options.follows_recovery),
             options,
             now: Time(0),
             random: ChaCha8Rng::seed_from_u64(seed),

@@ -14,7 +14,7 @@ use super::error::Failed;
 use super::servers::Servers;
 use super::task::{Kind, Task};
 use super::{Ask, Client, Group, Owner, Stage, group_of};
-use crate::remote::format::calls::{Call, MemberList, WAIT_MAX, encode_events, take};
+use crate::remote::format::calls::{AdminRequest, Call, MemberList, WAIT_MAX, encode_events, take};
 use crate::remote::link_id::LinkId;
 use crate::remote::retry::Failure;
 use crate::replica::{Position, WatchRefusal};
@@ -54,7 +54,7 @@ impl Client {
     }
 
     /// Learns from the reply to a call, before it becomes the result. Returns an error if the reply counts as a failed attempt: the
-    /// server lacks the events, or may lack the present members.
+    /// server belongs to another cluster, lacks the events, or may lack the present members.
     pub(super) fn screen(
         &mut self,
         server: usize,
@@ -76,10 +76,25 @@ impl Client {
                     return group.screen_roster(server, ask.owner, roster);
                 }
             }
-            Call::Events { .. } => {
-                if let Some(Err(refusal)) = take::<Result<Position, WatchRefusal>>(&mut value) {
+            Call::Events { .. } => match take::<Result<Position, WatchRefusal>>(&mut value) {
+                Some(Ok(end)) => {
+                    self.homes.meet(ask.group, end.cluster);
+                    return self.homes.check(ask.group, end.cluster);
+                }
+                Some(Err(refusal)) => {
+                    // A foreign server says nothing about the events of the client's own cluster.
+                    if let WatchRefusal::OtherCluster { start, .. } = refusal {
+                        self.homes.check(ask.group, start.cluster)?;
+                    }
                     let failure = ask.note_gap(&group.servers, server, refusal, self.now);
                     return Err(Failed::refusal(failure, refusal));
+                }
+                None => {}
+            },
+            // A server tells its status even if it has left the cluster of the request.
+            Call::Order(_, AdminRequest::Status) => {
+                if let Some(roster) = take::<MemberList>(&mut value) {
+                    return ask.check_cluster(&self.homes, roster.cluster);
                 }
             }
             Call::Stale => {
@@ -114,7 +129,7 @@ impl Client {
 
     /// Notes for the polls that wait for a link that its server belongs to another cluster, for example after a restore. That gap is
     /// their result unless another server serves them.
-    /// Called when the client rejects the welcome on that link, before it closes the link.
+    /// Called when a client with `follows_recovery` rejects the welcome on that link.
     pub(super) fn note_other_cluster(&mut self, link: LinkId, cluster: ClusterId) {
         // A server that names no cluster says nothing about the events.
         if cluster == ClusterId::NONE {

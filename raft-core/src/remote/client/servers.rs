@@ -6,6 +6,7 @@
 //! Invariant: the addresses in the options are never forgotten. A learned one is used only for the cluster that named it,
 //! and a given one for another cluster only if all members of the known one were unreachable or without a cluster since it answered.
 //! That is checked whenever a server names a cluster that it has not named before on its link.
+//! Without `follows_recovery`, [`super::identity`] has refused any other cluster before.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -182,9 +183,12 @@ impl Servers {
             return Ok(());
         }
         let mismatch = |failure, advice| {
-            let why = format!(
-                "expected a member of cluster {expected}, but another server answers there: {advice}"
-            );
+            let other = if found == ClusterId::NONE {
+                "a node without a cluster".to_string()
+            } else {
+                format!("one of cluster {found}")
+            };
+            let why = format!("expected a member of cluster {expected}, found {other}: {advice}");
             Failed::new(failure, Cause::Broken(why))
         };
 

@@ -40,6 +40,15 @@ pub(crate) enum Kind {
     Call(Call, Bytes),
 }
 
+/// The call with which a client asks a server for its cluster, before it sends a request there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Question {
+    /// It needs a leader, so the leftover replica of a former group does not become the home.
+    Position,
+    /// For the requests that have to work without a leader.
+    Roster,
+}
+
 /// The encoded reply to a [`Task`]: a value for some tasks, then the reply of the state machine or other bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reply {
@@ -85,7 +94,8 @@ impl Task {
         Self::new(Kind::Call(Call::Order(node, order), Bytes::new()))
     }
 
-    /// Keeps a query or an order from all other clusters. A command goes to the cluster of its session.
+    /// Keeps a query or an order from all other clusters. At hosts, it reaches this one even if
+    /// the client has first met another one for the group. A command goes to the cluster of its session.
     #[must_use]
     pub const fn only_in(mut self, cluster: ClusterId) -> Self {
         self.cluster = cluster;
@@ -159,15 +169,30 @@ impl Kind {
         )
     }
 
-    /// Returns whether it may go to a server that has not named its cluster yet. Asking for that needs a leader.
-    pub(super) const fn skips_cluster_check(&self) -> bool {
-        if let Self::Call(Call::Order(node, order), _) = self {
-            // `Init` and the orders that only read from one node have to work without a cluster or a leader.
-            return matches!(order, AdminRequest::Init(..))
-                || (node.is_some() && !order.has_effect());
+    /// Returns whether it is an order that a node without a cluster carries out, too: `Init`, or
+    /// one that only reads from that node.
+    pub(super) const fn works_without_cluster(&self) -> bool {
+        let Self::Call(Call::Order(node, order), _) = self else {
+            return false;
+        };
+        matches!(order, AdminRequest::Init(..)) || (node.is_some() && !order.has_effect())
+    }
+
+    pub(super) const fn is_status(&self) -> bool {
+        matches!(self, Self::Call(Call::Order(_, AdminRequest::Status), _))
+    }
+
+    /// Returns how to ask for the cluster of a server before it gets this request. A job belongs to
+    /// no group, and the reply to a poll names its cluster, so these need no question.
+    pub(super) const fn question(&self) -> Option<Question> {
+        let is_job = matches!(self, Self::Call(Call::Order(_, AdminRequest::Host(_)), _));
+        if is_job || self.is_poll() {
+            None
+        } else if self.works_without_cluster() || matches!(self, Self::Call(Call::Stale, _)) {
+            Some(Question::Roster)
+        } else {
+            Some(Question::Position)
         }
-        // A poll for events names its cluster, and the reply to one for the members is checked.
-        self.is_poll()
     }
 
     /// Returns how long a server may take, besides the time for an ordinary request.

@@ -10,12 +10,14 @@ use core::fmt::Display;
 use bytes::{Bytes, BytesMut};
 
 use super::error::{Cause, Failed};
+use super::identity::are_different;
 use super::interface::ClientOutput;
 use super::link::Attempt;
+use super::polls::NO_CHECKSUM;
 use super::sessions::Sessions;
-use super::task::{Kind, invalid_reply};
+use super::task::{Kind, Question, invalid_reply};
 use super::{Ask, Client, Sent, Stage, group_of};
-use crate::remote::format::calls::{AdminRequest, Call, MemberList, encode, take};
+use crate::remote::format::calls::{AdminRequest, Call, MemberList, WAIT_MAX, encode, take};
 use crate::remote::format::frame::take_frame;
 use crate::remote::format::messages::{
     ANSWER_BYTES_MAX, Answer, PING, Refusal, Request, Terms, Welcome,
@@ -106,6 +108,7 @@ impl Client {
     fn send_attempt(&mut self, id: LinkId, request: RequestId) -> Result<(), Failed> {
         let number = self.next_number();
         let half_patience = self.half_patience();
+        let question = self.question_before(id, request);
         let ask = self
             .asks
             .get_mut(&request)
@@ -116,20 +119,19 @@ impl Client {
             .expect("the request is from this link");
         let terms = link.terms.as_ref().expect("requests wait for the welcome");
         let cluster = link.channels[&ask.group].cluster;
-        ask.check_server(terms, cluster)?;
+        ask.check_node(terms)?;
 
-        // The welcome of a host does not name the replica's cluster, nor does that of a starting
-        // server.
-        let can_ask = cluster == ClusterId::NONE;
-        let may_be_foreign = ask.group.is_none()
-            && link.named_cluster == ClusterId::NONE
-            && self.groups[&None].servers.knows_cluster();
-        let needs_check = may_be_foreign && !ask.kind.skips_cluster_check();
-        let asks_cluster = can_ask && (needs_check || ask.needs_cluster());
-        let message = if asks_cluster {
-            Request::Call(encode(&Call::Position, &[]))
-        } else {
-            ask.message(&group_of(&mut self.groups, ask.group).sessions)
+        let asks_cluster = question.is_some();
+        let message = match question {
+            Some(Question::Position) => Request::Call(encode(&Call::Position, &[])),
+            Some(Question::Roster) => {
+                let call = Call::Roster {
+                    known: NO_CHECKSUM,
+                    wait: half_patience.min(WAIT_MAX),
+                };
+                Request::Call(encode(&call, &[]))
+            }
+            None => ask.message(&group_of(&mut self.groups, ask.group).sessions),
         };
         check_size(&message, terms)?;
 
@@ -139,7 +141,7 @@ impl Client {
             group: ask.group,
             cluster,
             bytes: counts_for_limits.then_some(message.bytes() as u64),
-            asks_cluster,
+            question,
         };
         link.begin_attempt(number, attempt, message);
         ask.unanswered += 1;
@@ -163,6 +165,43 @@ impl Client {
         };
         self.set_stage(request, Stage::Sent(sent), expected + half_patience);
         Ok(())
+    }
+
+    /// Returns how to ask for the cluster of a server, if that is necessary before it gets this
+    /// request.
+    fn question_before(&mut self, id: LinkId, request: RequestId) -> Option<Question> {
+        let ask = self.asks.get_mut(&request)?;
+        let question = ask.kind.question()?;
+        if ask.checked_at.take() == Some(id) {
+            return None;
+        }
+        let link = self.links.get_mut(&id)?;
+        let channel = link.channels.get_mut(&ask.group)?;
+
+        // The server may have changed its cluster since it named that one. Only a new answer fails
+        // the request.
+        if are_different(channel.cluster, ask.expected_cluster(&self.homes)) {
+            channel.cluster = ClusterId::NONE;
+        }
+        let stays = !self.options.follows_recovery;
+        // A host does not check the cluster of a status, so the client does so each time. The
+        // question must not name a cluster, or the host would refuse it.
+        if stays && ask.group.is_some() && ask.kind.is_status() {
+            channel.cluster = ClusterId::NONE;
+        }
+        if channel.cluster != ClusterId::NONE {
+            return None;
+        }
+
+        // The welcome of a host does not name the replica's cluster, nor does that of a starting
+        // server.
+        let may_be_foreign = if ask.group.is_some() {
+            stays
+        } else {
+            link.named_cluster == ClusterId::NONE
+                && (stays || self.groups[&None].servers.knows_cluster())
+        };
+        (may_be_foreign || ask.needs_cluster()).then_some(question)
     }
 
     /// Handles the answer to the attempt with this number. A reply ends the request, whichever of its attempts it belongs to. A failure
@@ -191,7 +230,7 @@ impl Client {
             return;
         };
         let outcome = match answer {
-            Answer::Reply(reply) if attempt.asks_cluster => {
+            Answer::Reply(reply) if attempt.question.is_some() => {
                 self.cluster_named(id, number, attempt, reply)
             }
             // Only polls have no size.
@@ -229,7 +268,7 @@ impl Client {
     }
 
     /// Handles the reply to an attempt that only asked for a server's cluster: stores the cluster in the channel, and queues the request
-    /// that has waited for it. Returns an error if the reply is no position in a cluster that the client may use.
+    /// that has waited for it. Returns an error if the server must not get that request.
     fn cluster_named(
         &mut self,
         id: LinkId,
@@ -237,22 +276,40 @@ impl Client {
         attempt: Attempt,
         mut reply: Bytes,
     ) -> Result<(), Failed> {
-        let cluster = match take::<Position>(&mut reply) {
-            Some(position) if position.cluster != ClusterId::NONE => position.cluster,
-            Some(_) | None => return Err(Failed::refusal(Failure::NotHere, invalid_reply())),
+        let named = if attempt.question == Some(Question::Roster) {
+            take::<MemberList>(&mut reply).map(|roster| roster.cluster)
+        } else {
+            let cluster = take::<Position>(&mut reply).map(|position| position.cluster);
+            cluster.filter(|cluster| *cluster != ClusterId::NONE)
         };
+        let cluster = named.ok_or_else(|| Failed::refusal(Failure::NotHere, invalid_reply()))?;
         self.check_cluster(id, cluster)?;
-
-        // Several requests may have asked. The first answer counts, until the server reports another cluster.
+        self.homes.meet(attempt.group, cluster);
         if let Some(link) = self.links.get_mut(&id)
             && let Some(channel) = link.channels.get_mut(&attempt.group)
-            && channel.cluster == ClusterId::NONE
         {
             channel.cluster = cluster;
         }
-        if self.latest(attempt.request, number).is_some() {
-            self.advance(attempt.request);
+
+        let is_awaited = self.latest(attempt.request, number).is_some();
+        let Some(ask) = self.asks.get_mut(&attempt.request).filter(|_| is_awaited) else {
+            return Ok(());
+        };
+        ask.check_cluster(&self.homes, cluster)?;
+        let is_blank = cluster == ClusterId::NONE;
+        let why = "the node is in no cluster";
+        if is_blank && ask.cluster != ClusterId::NONE {
+            return Err(Failed::refusal(Failure::NotHere, why));
         }
+        // It may be about to join one, or its roster may lag.
+        if is_blank && !ask.kind.works_without_cluster() {
+            return Err(Failed::refusal(Failure::NotDone, why));
+        }
+        // In these cases, the channel would not keep the request from asking again.
+        if is_blank || ask.kind.is_status() {
+            ask.checked_at = Some(id);
+        }
+        self.advance(attempt.request);
         Ok(())
     }
 
@@ -295,30 +352,15 @@ impl Ask {
         }
     }
 
-    /// Checks that this request may be sent to a server, which belongs to the cluster `found`; [`ClusterId::NONE`] if that is not
-    /// known. An error fails only this attempt, and the link stays open.
-    fn check_server(&self, terms: &Terms, found: ClusterId) -> Result<(), Failed> {
-        // An order that names a node goes only to that node.
+    /// Checks that an order that names a node goes only to that node. An error fails only this
+    /// attempt, and the link stays open.
+    fn check_node(&self, terms: &Terms) -> Result<(), Failed> {
         if let Kind::Call(Call::Order(Some(node), _), _) = self.kind
             && terms.node != node
         {
             return Err(Failed::new(Failure::NotHere, Cause::OtherNode(node)));
         }
-
-        let expected = self.cluster;
-        if expected == found || expected == ClusterId::NONE || found == ClusterId::NONE {
-            return Ok(());
-        }
-        // A command goes on in a new session, unless an earlier attempt may have taken effect.
-        let failure = if self.kind.is_command() {
-            Failure::SessionEnded
-        } else {
-            Failure::NotHere
-        };
-        Err(Failed::new(
-            failure,
-            Cause::OtherCluster { expected, found },
-        ))
+        Ok(())
     }
 }
 

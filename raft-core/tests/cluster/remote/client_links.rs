@@ -65,9 +65,10 @@ fn a_silent_host_gets_one_ping_and_is_left_after_the_patience() {
     let mut script = Script::new(2);
     script.ask(Some(0), query(1));
     script.welcome_to_host(1, 0);
+    script.receive(1, Kind::Query);
     script.pass(quarter_patience);
     script.ask(Some(0), query(1));
-    assert_eq!(script.requests(1).len(), 2);
+    script.receive(1, Kind::Query);
 
     script.pass(quarter_patience);
     script.pass(quarter_patience);

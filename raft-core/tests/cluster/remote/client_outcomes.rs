@@ -106,7 +106,8 @@ fn a_subscriber_gets_no_gap_if_a_member_with_its_events_returns_within_the_patie
 #[test]
 fn a_change_in_doubt_is_repeated_only_in_the_cluster_that_got_it_first() {
     for cluster in [OWN, OTHER] {
-        let mut script = Script::new(2);
+        let mut script = Script::with(2, |options| options.follows_recovery = true);
+        script.group_cluster = None;
         script.ask(Some(0), Task::order(None, AdminRequest::AgreeVersion(1)));
         script.welcome_to_host(1, 0);
         let question = script.receive(1, Kind::Position);

@@ -1,11 +1,11 @@
-//! A client of hosts, at whose addresses hosts of another cluster answer.
+//! A client of hosts, at whose addresses other hosts or other groups answer.
 
-use raft_core::remote::{AdminRequest, Task, TaskError};
-use raft_core::replica::Serde;
-use raft_core::{Bytes, ClusterId, NodeId, Span};
+use raft_core::remote::{AdminRequest, Subscriber, Task, TaskError};
+use raft_core::replica::{Filter, Position, Serde, WatchRefusal};
+use raft_core::{Bytes, ClusterId, NodeId, RequestId, Span};
 
-use super::network::query;
-use super::script::{Kind, NOT_DONE, OTHER, OWN, REPLY, Script, TIMEOUT};
+use super::network::{position, query};
+use super::script::{Kind, NOT_DONE, OTHER, OWN, REPLY, Script, TIMEOUT, encode};
 
 /// Returns whether a query goes on from host 1 to the host `id` at the address of host 2.
 fn uses_second(given: u64, id: u64, second: Option<ClusterId>) -> bool {
@@ -81,4 +81,97 @@ fn a_client_that_is_given_its_cluster_waits_for_a_host_that_names_it() {
     }
     script.welcome_as(1, 1, Some(OWN));
     script.receive(1, Kind::Query);
+}
+
+/// Returns a client that has used group 0 at its only host. That host has restarted since, and has
+/// another group under this id.
+fn with_replaced_group(follows_recovery: bool) -> Script {
+    let mut script = Script::with(1, |options| options.follows_recovery = follows_recovery);
+    script.ask(Some(0), query(1));
+    script.welcome_to_host(1, 0);
+    let attempt = script.receive(1, Kind::Query);
+    script.answer(1, attempt, REPLY, &[]);
+    script.fail(1);
+    script.group_cluster = Some(OTHER);
+    script
+}
+
+#[track_caller]
+fn check_names_both(script: &Script, request: RequestId) {
+    let result = &script.results[&request];
+    let cause = format!("cluster {OWN}, found one of cluster {OTHER}");
+    assert!(
+        matches!(result, Err(TaskError::Refused(why)) if why.contains(&cause)),
+        "{result:?}"
+    );
+}
+
+/// A group was removed and created again. Its former clients read and wrote the new one.
+#[test]
+fn another_group_with_the_same_id_gets_requests_only_by_choice() {
+    for task in [
+        Task::command(&Serde(1)),
+        query(1),
+        Task::query_stale(&()),
+        Task::order(None, AdminRequest::AgreeVersion(1)),
+        Task::order(Some(NodeId(1)), AdminRequest::Status),
+        Task::order(Some(NodeId(1)), AdminRequest::Snapshot),
+    ] {
+        for follows_recovery in [false, true] {
+            let mut script = with_replaced_group(follows_recovery);
+            let request = script.ask(Some(0), task.clone());
+            script.welcome_to_host(1, 0);
+            assert_eq!(!script.requests(1).is_empty(), follows_recovery, "{task:?}");
+            if !follows_recovery {
+                check_names_both(&script, request);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_request_that_names_the_new_cluster_reaches_it_but_takes_no_others_along() {
+    let mut script = with_replaced_group(false);
+    script.ask(Some(0), query(1).only_in(OTHER));
+    script.welcome_to_host(1, 0);
+    script.receive(1, Kind::Query);
+
+    let request = script.ask(Some(0), query(1));
+    assert!(script.requests(1).is_empty());
+    check_names_both(&script, request);
+}
+
+/// A client forgets its other state of an unused group when it begins to use a new one.
+#[test]
+fn a_client_stays_with_a_group_that_it_has_not_used_for_hours() {
+    let mut script = with_replaced_group(false);
+    script.pass(Span::from_millis(7_200_000));
+    script.ask(Some(1), query(1));
+    script.welcome_to_host(1, 1);
+    script.receive(1, Kind::Query);
+
+    let request = script.ask(Some(0), query(1));
+    assert!(script.requests(1).is_empty());
+    check_names_both(&script, request);
+}
+
+/// After a gap, the subscriber would read the state of the other group.
+#[test]
+fn a_subscriber_stays_with_the_group_of_its_first_batch() {
+    let after = position(0);
+    let start = Position {
+        cluster: OTHER,
+        ..after
+    };
+    let mut script = Script::new(1);
+    script.ask(Some(0), Subscriber::new(after, Filter::ALL).poll());
+    script.welcome_to_host(1, 0);
+    let poll = script.receive(1, Kind::Events);
+    script.answer(1, poll, REPLY, &encode(&Ok::<_, WatchRefusal>(after)));
+
+    let request = script.ask(Some(0), Subscriber::new(after, Filter::ALL).poll());
+    let poll = script.receive(1, Kind::Events);
+    let gap = Err::<Position, _>(WatchRefusal::OtherCluster { after, start });
+    script.answer(1, poll, REPLY, &encode(&gap));
+    check_names_both(&script, request);
 }

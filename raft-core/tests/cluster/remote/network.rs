@@ -57,6 +57,11 @@ pub(super) fn query(bytes: usize) -> Task {
     Task::query(Consistency::Linearizable, &"q".repeat(bytes))
 }
 
+/// Returns whether work asks for the cluster of its group: the client binds all other work to that.
+fn is_question(work: &Work) -> bool {
+    work.cluster().is_none()
+}
+
 impl Backend for Replicas {
     fn access(&self, _: &[u8]) -> Access {
         Access::Admin
@@ -64,6 +69,7 @@ impl Backend for Replicas {
 
     fn roster(&mut self, group: Option<GroupId>) -> Result<Option<MemberList>, Absence> {
         let mut roster = MemberList::default();
+        roster.cluster = position(0).cluster;
         roster.is_current = self.has_leader;
         Ok(self.followed.entry(group).or_default().then_some(roster))
     }
@@ -130,6 +136,11 @@ impl Host {
         self.port.drain(&mut self.replicas, &mut outputs);
         for output in outputs {
             if let PortOutput::Work(work) = output {
+                if is_question(&work) {
+                    let response = Response::value(&position(0), &[]);
+                    self.port.handle(now, PortInput::Done(work.id(), response));
+                    continue;
+                }
                 match self.replies.get(&work.group().unwrap().0) {
                     Some(&(delay, bytes)) => self.running.push((now + delay, work.id(), bytes)),
                     None => self.unanswered.push(work),

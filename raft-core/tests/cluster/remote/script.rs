@@ -8,8 +8,11 @@ use raft_core::remote::{
     Client, ClientInput, ClientOptions, ClientOutput, LinkError, LinkId, MemberList, Reply, Task,
     TaskError,
 };
+use raft_core::replica::Position;
 use raft_core::{Bytes, ClusterId, GroupId, NodeId, RequestId, Span, Time};
 use serde::Serialize;
+
+use super::network::position;
 
 pub(super) const TIMEOUT: Span = Span::from_millis(10_000);
 pub(super) const OWN: ClusterId = ClusterId(1);
@@ -35,6 +38,9 @@ pub(super) struct Script {
     pub(super) results: BTreeMap<RequestId, Result<Reply, TaskError>>,
     /// The limit in the welcomes for requests without an answer.
     pub(super) requests_max: u32,
+    /// The cluster with which hosts answer the client's questions for that of a group. Without one,
+    /// the test gets these questions.
+    pub(super) group_cluster: Option<ClusterId>,
     /// The latest link to each address.
     links: BTreeMap<String, LinkId>,
     now: Time,
@@ -47,6 +53,7 @@ pub(super) struct Script {
 pub(super) struct Request {
     pub(super) id: u64,
     pub(super) kind: Kind,
+    is_for_group: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,13 +92,14 @@ pub(super) fn roster(cluster: ClusterId) -> MemberList {
 impl Request {
     fn decode(mut body: Bytes) -> Self {
         let id = body.get_u64_le();
-        if body[0] == IN_GROUP {
+        let is_for_group = body[0] == IN_GROUP;
+        if is_for_group {
             body.advance(1 + GROUP_BYTES);
         }
         let kind = match body[..] {
             [0] => Kind::Register,
             [1, ..] => Kind::Command,
-            [2, ..] => Kind::Query,
+            [2, ..] | [4, 0, ..] => Kind::Query,
             [3, ..] => Kind::End,
             [4, 2] => Kind::Position,
             [4, 3, ..] => Kind::Events,
@@ -100,7 +108,11 @@ impl Request {
             [5, ..] => Kind::Withdraw,
             _ => panic!("no test expects the request {body:?}"),
         };
-        Self { id, kind }
+        Self {
+            id,
+            kind,
+            is_for_group,
+        }
     }
 }
 
@@ -119,6 +131,7 @@ impl Script {
             closed: Vec::new(),
             results: BTreeMap::new(),
             requests_max: 100,
+            group_cluster: Some(OWN),
             links: BTreeMap::new(),
             now: Time(0),
             is_batching: false,
@@ -225,10 +238,33 @@ impl Script {
     pub(super) fn requests_and_polls(&mut self, node: u64) -> Vec<Request> {
         let mut output = self.take_output(node);
         let mut requests = Vec::new();
+        let mut has_answered = false;
         while let Some(body) = take_frame(&mut output, u64::MAX).expect("the frame is valid") {
-            requests.push(Request::decode(body));
+            let request = Request::decode(body);
+            if let Some(reply) = self.reply_to_question(&request) {
+                self.answer(node, request.id, REPLY, &reply);
+                has_answered = true;
+            } else {
+                requests.push(request);
+            }
+        }
+        if has_answered {
+            requests.extend(self.requests_and_polls(node));
         }
         requests
+    }
+
+    /// Returns the reply to a request if that asks for the cluster of a group.
+    fn reply_to_question(&self, request: &Request) -> Option<Vec<u8>> {
+        let cluster = self.group_cluster.filter(|_| request.is_for_group)?;
+        if request.kind == Kind::Roster {
+            return Some(encode(&roster(cluster)));
+        }
+        let found = Position {
+            cluster,
+            ..position(1)
+        };
+        (request.kind == Kind::Position).then(|| encode(&found))
     }
 
     /// Checks that a node gets exactly one request, of this kind, and returns its id.

@@ -11,7 +11,7 @@ use raft_core::remote::{
     Backup, Client, ClientInput, ClientOptions, ClientOutput, LinkError, LinkId, Reply, Subscriber,
     TaskError,
 };
-use raft_core::{GroupId, Index, NodeId, RequestId, Span, Time};
+use raft_core::{ClusterId, GroupId, Index, NodeId, RequestId, Span, Time};
 
 use super::call::{Call, Kind, Read, Value, decode_padded};
 use super::link::{FarEnd, Link, NEVER, Stream};
@@ -27,6 +27,11 @@ pub(super) struct ClientProcess {
     pub(super) client: Client,
     /// The call of each request.
     calls: IdMap<RequestId, usize>,
+    pub(super) follows_recovery: bool,
+    /// The first cluster that has served it, for each group.
+    pub(super) homes: IdMap<Option<GroupId>, ClusterId>,
+    /// Whether it may have met a cluster that was replaced, and stays with that one.
+    pub(super) is_stranded: bool,
     /// The rate of its links, in bytes per second.
     rate: u64,
     pub(super) slow_until: Time,
@@ -68,14 +73,19 @@ impl ClientProcess {
 
 impl RemoteSite {
     pub(super) fn add_client(&mut self) -> usize {
+        let follows_recovery = self.mishaps.clients_follow_recovery;
         let mut nodes = self.run.cluster.nodes();
         nodes.rotate_left(self.settings.pick(&[0, 0, 1, 2]));
         let mut options = ClientOptions::new(nodes.iter().copied().map(address_of));
         options.follows_members = self.settings.percent(80);
         options.spreads_groups = self.settings.percent(50);
+        options.follows_recovery = follows_recovery;
         self.clients.push(ClientProcess {
             client: Client::new(options, self.settings.number()).expect("the options are valid"),
             calls: IdMap::new(),
+            follows_recovery,
+            homes: IdMap::new(),
+            is_stranded: false,
             rate: self.settings.pick(&[10_000_000, 1_000_000_000]),
             slow_until: Time(0),
             padding_bytes: 0,

@@ -200,9 +200,18 @@ impl<Old: RemoteMachine, New: RemoteMachine> RemoteCluster<VersionedMachine<Old,
 
 impl<S: RemoteMachine> RemoteCluster<S> {
     /// Allows a further mishap: an empty cluster takes the addresses of this one, whose data is lost.
+    /// The calls of clients that have met this one then fail.
     #[must_use]
     pub fn replaceable(self) -> Self {
         self.site.borrow_mut().mishaps.allows_replacement = true;
+        self
+    }
+
+    /// Gives all later clients [`follows_recovery`](raft_core::remote::ClientOptions::follows_recovery),
+    /// so that they move on to a [replacement](Self::replaceable).
+    #[must_use]
+    pub fn following_recovery(self) -> Self {
+        self.site.borrow_mut().mishaps.clients_follow_recovery = true;
         self
     }
 

@@ -33,6 +33,8 @@ enum Class {
 #[derive(Default)]
 pub(super) struct Mishaps {
     pub(super) allows_replacement: bool,
+    /// Whether new clients move on to the cluster that replaces their own.
+    pub(super) clients_follow_recovery: bool,
     /// The calls whose disturbances are to come.
     pub(super) due: BTreeSet<(Time, usize)>,
     calm_until: VecMap<Class, Time>,
@@ -412,6 +414,9 @@ impl RemoteSite {
         }
         self.run = (self.launch)(self.now());
         self.mishaps.replaced = self.now();
+        for client in &mut self.clients {
+            client.is_stranded = !client.follows_recovery;
+        }
         self.histories.clear();
         self.open
             .clone()

@@ -137,6 +137,7 @@ impl RemoteSite {
         lacks_nodes
             || waits_for_query
             || self.mishaps.replaced == now
+            || self.clients[call.client].is_stranded
             || now < self.clients[call.client].slow_until
     }
 
@@ -157,6 +158,7 @@ impl RemoteSite {
         let is_late = self.now() + TOLERANCE >= call.began + call.timeout;
         is_impossible
             || is_late
+            || self.clients[call.client].is_stranded
             || self.clients[call.client].refused.max(self.mishaps.replaced) >= call.began
     }
 

@@ -81,6 +81,11 @@ impl RemoteSite {
 
     pub(super) fn check_result(&mut self, number: usize, result: &Result<Value, TaskError>) {
         self.check_commits();
+        // A gap has no data of the cluster.
+        let is_served = !matches!(result, Err(_) | Ok(Value::Events(Err(_))));
+        if is_served && let Err((invariant, text)) = self.check_home(number) {
+            return self.report(invariant, text);
+        }
         let call = &self.calls[&number];
         let checked = call.check_effect().and_then(|()| {
             result
@@ -192,6 +197,7 @@ impl RemoteSite {
             ));
         }
         let checked = call.check_effect();
+        let served = call.number;
         if let Call {
             number,
             mishap: Some(RemoteMishap::Expiry),
@@ -201,7 +207,23 @@ impl RemoteSite {
         {
             self.expire(number);
         }
-        checked
+        checked.and_then(|()| self.check_home(served))
+    }
+
+    /// Checks a call that the present cluster has served: no other one may have served its client
+    /// and group before.
+    fn check_home(&mut self, number: usize) -> Result<(), (Invariant, String)> {
+        let call = &self.calls[&number];
+        let present = self.world(call.group).cluster_id();
+        let client = &mut self.clients[call.client];
+        let former = client.homes.insert(call.group, present);
+        match former {
+            Some(former) if former != present && !client.follows_recovery => Err((
+                Invariant::ClientKeepsCluster,
+                format!("{call} is served by cluster {present}, but its client has used {former}"),
+            )),
+            Some(_) | None => Ok(()),
+        }
     }
 
     fn check_value(&self, call: &Call, value: &Value) -> Result<(), (Invariant, String)> {

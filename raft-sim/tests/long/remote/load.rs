@@ -90,6 +90,8 @@ pub(crate) fn mixed_load(environment: &Environment) -> Result<(), String> {
         _ => environment.remote_hosts(groups, Counters::default),
     };
     if below(2) == 0 {
+        cluster = cluster.replaceable().following_recovery();
+    } else if below(2) == 0 {
         cluster = cluster.replaceable();
     }
     let clients = [(); 3].map(|()| cluster.client());

@@ -81,21 +81,23 @@ impl Connection {
     }
 
     /// Returns a client of the hosts that waits only briefly for each.
-    pub(crate) fn impatient(&self) -> Result<RemoteHosts, Failure> {
-        RemoteHosts::new(self.survey_options()).map_err(Failure::usage)
+    pub(crate) fn impatient(&self) -> RemoteHosts {
+        self.remote.with_timeout(self.survey_timeout())
     }
 
     /// Returns a client of the replicas of one group that waits only briefly for each.
     pub(crate) fn of_group(&self, group: GroupId) -> Result<RemoteAdmin, Failure> {
-        let mut options = self.survey_options();
+        let mut options = self.options.clone();
+        options.timeout = self.survey_timeout();
         options.group = Some(group);
+        options.host_cluster = Some(self.remote.host_cluster()?);
+        // After `solo`, the replicas of the former group have to be shown, too.
+        options.follows_recovery = true;
         RemoteAdmin::new(options).map_err(Failure::usage)
     }
 
-    fn survey_options(&self) -> RemoteOptions {
-        let mut options = self.options.clone();
-        options.timeout = options.timeout.min(SURVEY_TIMEOUT);
-        options
+    fn survey_timeout(&self) -> Duration {
+        self.options.timeout.min(SURVEY_TIMEOUT)
     }
 }
 

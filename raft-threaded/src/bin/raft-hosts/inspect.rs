@@ -148,7 +148,7 @@ pub(crate) fn replicas(hosts: &Connection, group: GroupId) -> Result<Outcome, Fa
 
 /// Shows the status of the chosen hosts, or of all.
 pub(crate) fn status(hosts: &Connection, chosen: &[NodeId]) -> Result<Outcome, Failure> {
-    let remote = hosts.impatient()?;
+    let remote = hosts.impatient();
     let mut rows = Vec::new();
     let mut statuses = Vec::new();
     let mut problems = Vec::new();
@@ -182,7 +182,7 @@ pub(crate) fn status(hosts: &Connection, chosen: &[NodeId]) -> Result<Outcome, F
 
 /// Lists the replicas with troubles on the chosen hosts, or on all.
 pub(crate) fn troubles(hosts: &Connection, chosen: &[NodeId]) -> Result<Outcome, Failure> {
-    let remote = hosts.impatient()?;
+    let remote = hosts.impatient();
     let mut lines = Vec::new();
     let mut replicas = Vec::new();
     let mut problems = Vec::new();
@@ -229,7 +229,7 @@ pub(crate) fn check_cluster(hosts: &Connection) -> Result<Outcome, Failure> {
         }
     }
 
-    let remote = hosts.impatient()?;
+    let remote = hosts.impatient();
     for (host, status) in survey(report.answered.iter().copied(), |host| {
         Status::ask(&remote, host)
     }) {

@@ -25,7 +25,7 @@ use mio::event::Event;
 use mio::{Interest, Registry, Token};
 use raft_core::record::{Kind, Note};
 use raft_core::replica::Replica;
-use raft_core::{Index, Member, RequestId, Span, Time};
+use raft_core::{ClusterId, Index, Member, RequestId, Span, Time};
 use tracing::info;
 
 use self::commands::info::Facts;
@@ -139,6 +139,8 @@ pub(super) struct RespFront {
     replayed: Option<Index>,
     /// Requests for an agreement that have succeeded, until the replica is at hand to tell what was agreed.
     agreements: Vec<(RequestId, Reply)>,
+    /// The node's cluster, as of the last round.
+    cluster: ClusterId,
     slow: SlowLog,
     facts: Facts,
     /// The read buffer, shared by all connections.
@@ -197,6 +199,7 @@ impl RespFront {
             renewal_round: 0,
             replayed: None,
             agreements: Vec::new(),
+            cluster: ClusterId::NONE,
         }
     }
 
@@ -270,6 +273,21 @@ impl RespFront {
         let connections = self.connections.values_mut();
         let watched = connections.flat_map(|connection| connection.transaction.watched_mut());
         store.renew(watched.take(keys_max));
+    }
+
+    /// Closes the connections if the node has left its cluster by `solo`, so that no client changes
+    /// its cluster unnoticed. Those that wait for an order stay, because one has asked for it.
+    fn note_cluster(&mut self, cluster: ClusterId) {
+        let former = core::mem::replace(&mut self.cluster, cluster);
+        if former == cluster || former == ClusterId::NONE {
+            return;
+        }
+        for (token, connection) in &mut self.connections {
+            if !connection.is_waiting_for(Waiting::Admin) {
+                connection.kill(false);
+                self.due.note(*token, connection);
+            }
+        }
     }
 
     /// Finds out what connections with new replies can do next.
@@ -542,6 +560,7 @@ impl Front<KvStore> for RespFront {
 
     fn settled(&mut self, replica: &Replica<KvStore>, peers: &mut dyn Peers) {
         let status = replica.status();
+        self.note_cluster(replica.identity().cluster);
         self.slow.report(&status);
         self.quota.settled(replica, &status, peers, self.due.now);
         for (request, error) in core::mem::take(&mut self.quota.refused) {

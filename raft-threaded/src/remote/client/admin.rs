@@ -72,7 +72,11 @@ pub struct RemoteMember {
 /// The calls block, and mean the same as those of [`Client`](crate::Client). They find a server like those of a
 /// [`RemoteClient`]. Raise the timeout for changes that take longer: after [`RemoteError::Unknown`], look at the members.
 #[derive(Clone, Debug)]
-pub struct RemoteAdmin(pub(super) RemoteClient<()>);
+pub struct RemoteAdmin {
+    pub(super) client: RemoteClient<()>,
+    /// The cluster that gets its orders; [`ClusterId::NONE`] for the one that the client has met first.
+    pub(super) cluster: ClusterId,
+}
 
 /// The reply to an order: its value, and the bytes after it.
 struct OrderReply<T> {
@@ -87,13 +91,19 @@ struct OrderReply<T> {
 impl RemoteAdmin {
     /// Creates an administrator, as [`RemoteClient::new`]. The password in the options is that for administration.
     pub fn new(options: RemoteOptions) -> Result<Self, RemoteError> {
-        RemoteClient::new(options).map(Self)
+        Ok(Self {
+            client: RemoteClient::new(options)?,
+            cluster: ClusterId::NONE,
+        })
     }
 
     /// Returns an administrator with another timeout, which shares connections with this one.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
-        Self(self.0.with_timeout(timeout))
+        Self {
+            client: self.client.with_timeout(timeout),
+            cluster: self.cluster,
+        }
     }
 
     /// Returns the status of a node. It has to be a member, or be named in the options.
@@ -142,8 +152,9 @@ impl RemoteAdmin {
     /// that were acknowledged before the call, so it needs a leader. If the node restarts, the call waits until it has caught
     /// up again. It fails if another cluster answers in its place.
     pub fn backup(&self, node: NodeId, to: &Path) -> Result<EntryId, BackupError> {
-        let until = after(self.0.timeout);
-        let position = self.0.position()?;
+        let until = after(self.client.timeout);
+        let task = Task::position().only_in(self.cluster);
+        let position: Position = self.client.wait(task, |mut reply| reply.take_value())?;
         let applied_of = |json: &[u8]| {
             let status: RemoteStatus = serde_json::from_slice(json).ok()?;
             Some(Index(status.applied_index))
@@ -180,9 +191,9 @@ impl RemoteAdmin {
     /// Asks a node until it has caught up and taken the snapshot for a backup. Returns the last entry in that snapshot.
     fn take_snapshot(&self, mut backup: Backup) -> Result<EntryId, RemoteError> {
         loop {
-            let reply = self.0.wait(backup.task(), Ok)?;
+            let reply = self.client.wait(backup.task(), Ok)?;
             let step = backup.advance(clock::now(), reply);
-            match step.map_err(|error| RemoteError::of(error, self.0.timeout))? {
+            match step.map_err(|error| RemoteError::of(error, self.client.timeout))? {
                 ControlFlow::Break(snapshot) => return Ok(snapshot),
                 ControlFlow::Continue(pause) => clock::sleep(Duration::from(pause)),
             }
@@ -199,13 +210,13 @@ impl RemoteAdmin {
         least: Option<Position>,
         to: &Path,
     ) -> Result<EntryId, BackupError> {
-        let cluster = least.map_or(ClusterId::NONE, |position| position.cluster);
+        let cluster = least.map_or(self.cluster, |position| position.cluster);
         let least = least.map_or(Index(0), |position| position.index);
         let has_read_chunk = Cell::new(false);
         let read = |id, offset| -> Result<Chunk, BackupError> {
             let task =
                 Task::order(Some(node), AdminRequest::ReadSnapshot(id, offset)).only_in(cluster);
-            let reply = self.0.wait(task, split)?;
+            let reply = self.client.wait(task, split)?;
             has_read_chunk.set(true);
             Ok(Chunk {
                 total: reply.value,
@@ -260,7 +271,8 @@ impl RemoteAdmin {
         node: Option<NodeId>,
         order: AdminRequest,
     ) -> Result<OrderReply<T>, RemoteError> {
-        self.0.wait(Task::order(node, order), split)
+        self.client
+            .wait(Task::order(node, order).only_in(self.cluster), split)
     }
 
     /// Does the same for an order whose reply is only a value.

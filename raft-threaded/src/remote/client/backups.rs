@@ -215,14 +215,19 @@ impl RemoteHosts {
         Err(AdminError::Groups(failed))
     }
 
-    /// Returns the [`short_id`] of the cluster of hosts, as any host names it.
-    fn host_cluster(&self) -> Result<u64, AdminError> {
+    /// Returns the cluster of the hosts, for the [`host_cluster`](crate::RemoteOptions::host_cluster)
+    /// of further clients.
+    ///
+    /// # Errors
+    ///
+    /// If no host answers.
+    pub fn host_cluster(&self) -> Result<ClusterId, AdminError> {
         let Outcome::Status { json, .. } = self.jobs().run_on(None, &Job::Status)? else {
             return Err(unexpected("a status"));
         };
         let status: HostCluster =
             serde_json::from_str(&json).map_err(|_| unexpected("a status"))?;
-        Ok(short_id(status.cluster.0))
+        Ok(status.cluster)
     }
 
     /// Saves all groups, and then gives the list its final name.
@@ -239,7 +244,7 @@ impl RemoteHosts {
         let mut saving = Saving {
             folder,
             freshness,
-            manifest: Manifest::begin(folder, &listed, self.host_cluster()?)?,
+            manifest: Manifest::begin(folder, &listed, short_id(self.host_cluster()?.0))?,
             listed,
             saved: BTreeSet::new(),
         };
@@ -324,10 +329,19 @@ impl RemoteHosts {
         fs::rename(&next, &file).map_err(cannot_replace)
     }
 
+    /// Returns an administrator of a listed group, even if this client has used an earlier one with
+    /// its id.
+    fn admin_of(&self, info: &GroupInfo) -> RemoteAdmin {
+        RemoteAdmin {
+            client: self.group(info.group),
+            cluster: info.cluster,
+        }
+    }
+
     /// Takes the backup of one group from the replica that has applied the most, or else from the
     /// next one.
     fn back_up_stale(&self, info: &GroupInfo, file: &Path) -> Result<(), String> {
-        let admin = RemoteAdmin(self.group(info.group));
+        let admin = self.admin_of(info);
         let mut cause = "no host has a replica".to_string();
         let mut replicas = Vec::new();
         for &host in &info.stores {
@@ -354,7 +368,7 @@ impl RemoteHosts {
         let leader = info
             .leader
             .ok_or_else(|| ProcedureError::NoLeader.to_string())?;
-        let admin = RemoteAdmin(self.group(info.group));
+        let admin = self.admin_of(info);
         let Err(error) = admin.backup(leader, file) else {
             return Ok(());
         };

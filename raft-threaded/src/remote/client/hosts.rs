@@ -47,8 +47,17 @@ impl RemoteHosts {
         RemoteClient::open(options, FirstHost::ByGroup).map(Self)
     }
 
+    /// Returns a client with another timeout, which shares connections and sessions with this one.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self(self.0.with_timeout(timeout))
+    }
+
     /// Returns a client of one group, without any I/O. [`RemoteOptions::requests_max`] applies to it and its clones, so a group
     /// without a leader takes no places from others.
+    ///
+    /// All clients from this `RemoteHosts` stay with the group that the first of them has met under
+    /// this id, unless the options have [`follows_recovery`](RemoteOptions::follows_recovery).
     #[must_use]
     pub fn group<S>(&self, group: GroupId) -> RemoteClient<S> {
         self.0.for_group(Some(group), Arc::default())

@@ -39,8 +39,10 @@ use crate::types::retry::jitter;
 /// [`Server::serve_clients`](crate::Server::serve_clients).
 ///
 /// It sends each request to one server after another until it has the reply or the timeout has passed. A command takes
-/// effect at most once, however often it is sent: the client opens sessions for its commands. If another cluster replaces
-/// its own, commands that may have reached the old one end as [`RemoteError::Unknown`], and others go on in a new session.
+/// effect at most once, however often it is sent: the client opens sessions for its commands.
+///
+/// It stays with the cluster or group that it has met first. After a restore or `solo`, create a new
+/// client, or set [`RemoteOptions::follows_recovery`].
 ///
 /// `S` is the state machine, or an [`Interface`](raft_core::replica::Interface) with only its types.
 ///
@@ -133,6 +135,7 @@ impl<S> RemoteClient<S> {
         let mut core_options = ClientOptions::new(&options.nodes);
         core_options.follows_members = options.follows_members;
         core_options.host_cluster = options.host_cluster;
+        core_options.follows_recovery = options.follows_recovery;
         core_options.spreads_groups = first_host == FirstHost::ByGroup;
         core_options.patience = span(options.patience);
         let client =

@@ -7,7 +7,7 @@ use raft_threaded::resp::Reply;
 
 /// After its node failed, the client read and wrote at the next address, in another cluster.
 #[test]
-fn a_kv_client_changes_to_another_cluster_only_if_its_own_is_gone() {
+fn a_kv_client_changes_to_another_cluster_only_by_choice_and_if_its_own_is_gone() {
     let mut ours = Cluster::started(3);
     let other = Cluster::started(1);
     let mut addresses = Vec::from_iter(ours.nodes.iter().map(|node| node.to()));
@@ -16,8 +16,9 @@ fn a_kv_client_changes_to_another_cluster_only_if_its_own_is_gone() {
     // A slow member must not count as gone.
     options.patience = options.timeout;
     set(&ours, 0, "before");
-    let mut writer = KvClient::new(options.clone());
-    let mut reader = KvClient::new(options);
+    let mut reader = KvClient::new(options.clone());
+    options.follows_recovery = true;
+    let mut writer = KvClient::new(options);
     assert_eq!(writer.call(&["INCR", "n"]), Ok(Reply::Integer(1)));
     assert_eq!(reader.call(&["GET", "n"]), Ok(Reply::text("1")));
 

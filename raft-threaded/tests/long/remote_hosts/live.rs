@@ -81,7 +81,7 @@ fn a_backup_follows_the_groups_that_are_removed_moved_or_created_again() {
             admin.run(gone, |_| {}).unwrap();
             admin.set_group_hosts(moved, &ids([4])).unwrap();
             admin.create_all([(recreated, ids([4]))]).unwrap();
-            push(&remote.group(recreated), 7);
+            push(&hosts.client(recreated.0), 7);
         }
     });
     let saved = saved.unwrap();
@@ -95,7 +95,7 @@ fn a_backup_follows_the_groups_that_are_removed_moved_or_created_again() {
         .unwrap();
     assert_eq!(restored.finished, saved.finished);
     assert!(saved.finished as u64 >= GROUPS - 2);
-    assert_eq!(push(&remote.group(moved), 1), [moved.0 % 100, 1]);
+    assert_eq!(push(&hosts.client(moved.0), 1), [moved.0 % 100, 1]);
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn a_repeated_backup_leaves_out_a_group_that_was_removed_since() {
         remote.admin().remove_group(GroupId(group)).unwrap();
     }
     hosts.create(2, &[1]);
-    push(&remote.group(GroupId(2)), 9);
+    push(&hosts.client(2), 9);
     assert_eq!(remote.backup_all(&folder, |_| {}).unwrap().total, 2);
 
     for group in [0, 2] {
@@ -123,7 +123,7 @@ fn a_repeated_backup_leaves_out_a_group_that_was_removed_since() {
             .total,
         2
     );
-    assert_eq!(push(&remote.group(GroupId(2)), 1), [9, 1]);
+    assert_eq!(push(&hosts.client(2), 1), [9, 1]);
 }
 
 #[test]

@@ -127,7 +127,9 @@ fn no_handle_reaches_a_group_that_was_restored_again() {
     let restore = || {
         host.delete(group, Force::Yes).unwrap();
         host.restore(group, &file).unwrap();
-        hosts.client(1)
+        let mut options = hosts.options(1);
+        options.follows_recovery = true;
+        Lists::new(options).unwrap()
     };
     let old = restore();
     let start = old.position().unwrap();

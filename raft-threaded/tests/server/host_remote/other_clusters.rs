@@ -1,10 +1,10 @@
-//! Another cluster takes over the address of a host that has stopped.
+//! Another cluster takes over the address of a host that has stopped, or the id of a group.
 
 use std::time::Duration;
 
-use raft_core::replica::Described;
-use raft_core::{ClusterId, GroupId};
-use raft_threaded::{Password, RemoteError, RemoteHosts};
+use raft_core::replica::{Described, Filter};
+use raft_core::{ClusterId, GroupId, NodeId};
+use raft_threaded::{Force, Password, RemoteAdmin, RemoteError, RemoteHosts};
 
 use super::fixture::{CLUSTER, Hosts, Lists, push};
 use crate::support::eventually;
@@ -84,4 +84,48 @@ fn a_new_administrator_who_names_the_cluster_leaves_another_one_alone() {
             .map_err(|error| error.to_string())
     });
     assert_eq!(push(&other.client(1), 1), [1]);
+}
+
+/// A group was created again behind an open connection, and its former clients went on in the new one.
+#[test]
+fn clients_stay_with_their_group_but_a_backup_of_all_groups_has_the_present_one() {
+    let hosts = Hosts::start(1, false);
+    let group = GroupId(1);
+    hosts.create(1, &[1]);
+    let remote = hosts.administrator(1);
+    push(&remote.group(group), 1);
+    let reader = hosts.client(1);
+    let start = reader.position().unwrap();
+    let mut options = hosts.options(1);
+    options.password = Some(Password::from_secret("admin").unwrap());
+    let admin = RemoteAdmin::new(options).unwrap();
+    admin.status(NodeId(1)).unwrap();
+
+    hosts.hosts[0].delete(group, Force::Yes).unwrap();
+    hosts.create(1, &[1]);
+    let new = hosts.client(1);
+    assert_eq!(push(&new, 7), [7]);
+    let folder = hosts.folder.path().join("backup");
+    assert_eq!(remote.backup_all(&folder, |_| {}).unwrap().finished, 1);
+    let folder = hosts.folder.path().join("stale");
+    assert_eq!(
+        remote.backup_all_stale(&folder, |_| {}).unwrap().finished,
+        1
+    );
+
+    let writer: Lists = remote.group(group);
+    let mut watch = reader.watch::<Described<u64>>(start, Filter::ALL);
+    let errors = [
+        writer.propose(&Described(2)).unwrap_err().to_string(),
+        reader.query(&Described(())).unwrap_err().to_string(),
+        reader.query_stale(&Described(())).unwrap_err().to_string(),
+        watch.wait().unwrap_err().to_string(),
+        admin.status(NodeId(1)).unwrap_err().to_string(),
+    ];
+    let (own, other) = (start.cluster, new.position().unwrap().cluster);
+    for error in errors {
+        let cause = format!("cluster {own}, found one of cluster {other}");
+        assert!(error.contains(&cause), "{error}");
+    }
+    assert_eq!(new.query(&Described(())), Ok(vec![7]));
 }

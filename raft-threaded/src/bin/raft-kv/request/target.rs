@@ -7,7 +7,7 @@ use raft_threaded::resp::{Link, Reply};
 use serde_json::Value;
 
 use super::error_text::verb;
-use super::{CallError, STATUS_TIMEOUT, ask_status, call, connect};
+use super::{CallError, STATUS_TIMEOUT, ask, ask_status, connect};
 use crate::args;
 use crate::clock::{now, sleep};
 use crate::failure::{Failure, OutcomeUnknown};
@@ -60,7 +60,9 @@ impl Target {
                 _ => "members",
             },
         };
-        match self.repeat(|left| call(to, words, left)) {
+        // One connection for all attempts: the next one could reach another cluster.
+        let mut link = self.connect()?;
+        match self.repeat(|left| ask(&mut link, words, left)) {
             Ok(answer) => Ok(answer),
             Err(CallError::Refused(error)) if error.starts_with("UNKNOWN ") => {
                 Err(unknown(error).into())
