@@ -221,10 +221,13 @@ pub struct Options {
     ///
     /// Default 65,536; legal 1 to 16,777,216. The value of the node that received the request to register applies.
     pub sessions_max: u32,
-    /// The maximum number of bytes of replies kept for one session, for commands that the client may send again. A
-    /// reply that does not fit is not kept. The value of the node that received the request to register applies.
+    /// The size of a reply for which a session has room, so that a retry gets it. Each of the 16
+    /// commands that a session can have in flight has this much. A larger reply uses the room of the
+    /// others while that is free. The value of the node that received the request to register
+    /// applies.
     ///
-    /// Default 4 KiB, which is 256 MiB for 65,536 sessions; legal 0 B to 1 MiB.
+    /// Default 4 KiB, which is at most 64 KiB for a session, and 4 GiB for 65,536 full ones; legal
+    /// 0 B to 64 KiB.
     pub session_reply_bytes_max: u32,
     /// Whether the node checks the rules of Figure 2 on its own state before and after every event, and panics if it
     /// broke one.
@@ -373,7 +376,7 @@ impl Options {
             ("inflight_persists_max", persists.into(), 1, 65_536),
             ("requests_max", self.requests_max.into(), 1, 16_777_216),
             ("sessions_max", self.sessions_max.into(), 1, 16_777_216),
-            ("session_reply_bytes_max", replies.into(), 0, MIB),
+            ("session_reply_bytes_max", replies.into(), 0, 64 << 10),
         ]
     }
 

@@ -45,7 +45,7 @@ fn each_option_is_refused_only_outside_its_range() {
         inflight_persists_max count 1, 65_536;
         requests_max count 1, 16_777_216;
         sessions_max count 1, 16_777_216;
-        session_reply_bytes_max count 0, MIB;
+        session_reply_bytes_max count 0, MIB / 16;
         tail_bytes_max bytes 0, 16 * GIB;
         apply_bytes_max bytes 1, 64 * MIB;
         priority count 0, 255;

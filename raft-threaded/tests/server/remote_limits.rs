@@ -1,8 +1,10 @@
 //! Limits and preconditions of remote clients, and the end of their sessions.
 
-use std::net::SocketAddr;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
+use std::thread;
 use std::time::Duration;
 
 use raft_core::replica::{Applied, Durable, Serde, StateMachine, decode_reply, encode_reply};
@@ -99,7 +101,7 @@ fn client(options: &RemoteOptions) -> RemoteClient<Padding<true>> {
     RemoteClient::new(options.clone()).unwrap()
 }
 
-/// A slow command with a reply of 5 kB ended as "reply is lost" on a healthy cluster.
+/// A slow command with a reply that no session keeps ended as "reply is lost" on a healthy cluster.
 #[test]
 fn a_late_reply_to_an_earlier_attempt_is_used() {
     let (open, gate) = mpsc::sync_channel(0);
@@ -111,7 +113,7 @@ fn a_late_reply_to_an_earlier_attempt_is_used() {
     options.patience = Duration::from_millis(100);
     options.follows_members = false;
     let client = client(&options);
-    let reply = client.to_async().propose(&Serde(5_000));
+    let reply = client.to_async().propose(&Serde(70_000));
     // This returns when `apply` has the command.
     open.send(()).unwrap();
     let before = client.retries();
@@ -119,11 +121,66 @@ fn a_late_reply_to_an_earlier_attempt_is_used() {
         (client.retries() >= before + 2).then_some(())
     });
     drop(open);
-    assert_eq!(reply.wait().map(|reply| reply.len()), Ok(5_000));
+    assert_eq!(reply.wait().map(|reply| reply.len()), Ok(70_000));
     assert_eq!(client.query(&()).unwrap().len(), 1);
     eventually("at most one connection to each port", || {
         (server.status().unwrap().clients <= 2).then_some(())
     });
+}
+
+/// Passes bytes between a client and a server. Drops those of the server while `drops` is set.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "scoped threads would keep a failed test from ending"
+)]
+fn relay(listener: &TcpListener, server: &str, drops: &Arc<AtomicBool>) -> TcpStream {
+    let (mut near, _) = listener.accept().unwrap();
+    let mut far = TcpStream::connect(server).unwrap();
+    let connection = near.try_clone().unwrap();
+    let mut requests = near.try_clone().unwrap();
+    let mut to_server = far.try_clone().unwrap();
+    thread::spawn(move || io::copy(&mut requests, &mut to_server));
+    let drops = Arc::clone(drops);
+    thread::spawn(move || {
+        let mut bytes = [0; 4_096];
+        while let Ok(count @ 1..) = far.read(&mut bytes) {
+            if !drops.load(Ordering::SeqCst) && near.write_all(&bytes[..count]).is_err() {
+                return;
+            }
+        }
+    });
+    connection
+}
+
+/// One broken connection turned 8 of 12 replies of 1,000 bytes into `ReplyLost`.
+#[test]
+fn the_replies_of_concurrent_commands_survive_a_broken_connection() {
+    const COMMANDS: usize = 40;
+    const BYTES: usize = 4_090;
+    let (_folder, server, mut options) = serve(Padding::<true>::default());
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let front = listener.local_addr().unwrap().to_string();
+    let behind = std::mem::replace(&mut options.nodes[0], front);
+    options.patience = LONG;
+    options.follows_members = false;
+    let client = client(&options).to_async();
+    let drops = Arc::new(AtomicBool::new(false));
+    let first = client.propose(&Serde(0));
+    let connection = relay(&listener, &behind, &drops);
+    first.wait().unwrap();
+
+    drops.store(true, Ordering::SeqCst);
+    let pending = [(); COMMANDS].map(|()| client.propose(&Serde(BYTES)));
+    // The other commands wait for another session, whose reply is dropped, too.
+    eventually("the commands of the first session", || {
+        let applied = server.client().query(()).ok()?.len();
+        (applied as u64 > raft_core::replica::SESSION_WINDOW).then_some(())
+    });
+    connection.shutdown(Shutdown::Both).unwrap();
+    for reply in pending {
+        assert_eq!(reply.wait().map(|reply| reply.len()), Ok(BYTES));
+    }
+    assert_eq!(server.client().query(()).unwrap().len(), 1 + COMMANDS);
 }
 
 #[test]
@@ -134,9 +191,9 @@ fn a_reply_that_is_not_kept_names_the_limit() {
     let serial = raft_core::replica::ClientSession::new(session)
         .begin()
         .unwrap();
-    client.propose_in(serial, Serde(5_000)).unwrap();
+    client.propose_in(serial, Serde(70_000)).unwrap();
     let lost = client
-        .propose_in(serial, Serde(5_000))
+        .propose_in(serial, Serde(70_000))
         .unwrap_err()
         .to_string();
     assert!(lost.contains("session_reply_bytes_max"), "{lost}");

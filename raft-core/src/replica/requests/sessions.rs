@@ -8,7 +8,7 @@ use crate::event::{Event, Input};
 use crate::membership::versions::{CLUSTER_NAMES, SESSION_ENDS};
 use crate::replica::{Output, Replica, RequestError, StateMachine};
 use crate::state::sessions::client::{Serial, SessionId};
-use crate::state::sessions::table::{SerialRefusal, Sessions};
+use crate::state::sessions::table::{SerialRefusal, Sessions, room_for_window};
 use crate::types::{RequestId, Term, Time};
 
 use super::encoding::{IN_SESSION_BYTES, PLAIN_BYTES, ReplicatedRequest};
@@ -92,7 +92,7 @@ impl<S: StateMachine> Replica<S> {
             .insert(request, SessionRequest::Register(mark));
         let register = ReplicatedRequest::Register {
             sessions_max: self.options.sessions_max,
-            reply_bytes_max: self.options.session_reply_bytes_max,
+            reply_bytes_max: room_for_window(self.options.session_reply_bytes_max),
         };
         let command = match mark {
             Some(mark) => mark.to_command(&register),

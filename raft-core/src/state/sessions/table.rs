@@ -86,6 +86,13 @@ pub(crate) enum SerialRefusal {
     SequencePassed { lowest: Sequence },
 }
 
+/// Returns the bytes with which to register a session, so that it keeps a reply of this size for
+/// each command in flight. The entry has only this sum, which all releases apply alike.
+pub(crate) fn room_for_window(reply_bytes: u32) -> u32 {
+    let bytes = u64::from(reply_bytes) * SESSION_WINDOW;
+    u32::try_from(bytes).unwrap_or(REPLY_BYTES_MAX)
+}
+
 impl Answer {
     fn memory_bytes(&self) -> u64 {
         // An encoder leaves a buffer that is up to twice as long as its contents.

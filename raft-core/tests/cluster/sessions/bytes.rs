@@ -103,7 +103,10 @@ fn a_request_adds_one_byte_to_its_command() {
 
 #[test]
 fn sessions_in_a_snapshot_keep_their_bytes() {
-    let mut alone = Alone::new(Options::default());
+    let mut alone = Alone::new(Options {
+        session_reply_bytes_max: 256,
+        ..Options::default()
+    });
     let session = alone.register();
     alone.propose_in(serial(session, 4, 3), 0);
     alone.elapse(9, 100);

@@ -45,7 +45,8 @@ impl Arbitrary for Op {
 }
 
 const SESSIONS_MAX: usize = 3;
-const REPLY_BYTES_MAX: usize = 12;
+/// The room for the replies of a session.
+const REPLY_BYTES_MAX: usize = 16;
 
 struct NaiveSession {
     id: EntryId,
@@ -195,7 +196,7 @@ properties! {
     fn sessions_agree_with_a_model_that_forgets_nothing(ops: Vec<Op>) -> bool {
         let options = Options {
             sessions_max: SESSIONS_MAX as u32,
-            session_reply_bytes_max: REPLY_BYTES_MAX as u32,
+            session_reply_bytes_max: (REPLY_BYTES_MAX as u64 / SESSION_WINDOW) as u32,
             ..Options::default()
         };
         let mut alone = Alone::new(options);

@@ -1,6 +1,6 @@
 //! Rules of sessions, on a single replica.
 
-use raft_core::replica::{RequestError, SESSION_WINDOW, Sequence};
+use raft_core::replica::{RequestError, SESSION_WINDOW, Sequence, encode_reply};
 use raft_core::{EntryId, HaltReason, Index, Options, Payload, Span};
 
 use super::alone::{Alone, Answer, serial};
@@ -144,20 +144,28 @@ fn a_session_beyond_the_limit_ends_the_longest_inactive_one() {
     assert_eq!(alive, [true, false, true]);
 }
 
+/// A command with a reply of more than 16 bytes.
+const LARGE: u64 = u64::MAX - 2;
+
+/// Returns the reply to [`LARGE`] at a position of the journal.
+fn large_reply(position: u64) -> Vec<u64> {
+    vec![position, LARGE, LARGE, LARGE]
+}
+
 #[test]
 fn a_command_without_a_stored_reply_still_takes_effect_once() {
     let options = Options {
-        session_reply_bytes_max: 3,
+        session_reply_bytes_max: 1,
         ..Options::default()
     };
     let mut alone = Alone::new(options);
     let session = alone.register();
     assert_eq!(
-        alone.propose_in(serial(session, 1, 1), 3),
-        Some(Answer::Reply(vec![1, 3, 3, 3]))
+        alone.propose_in(serial(session, 1, 1), LARGE),
+        Some(Answer::Reply(large_reply(1)))
     );
     let index = alone.log.last().map(|entry| entry.id.index).unwrap();
-    let lost = alone.propose_in(serial(session, 1, 1), 3);
+    let lost = alone.propose_in(serial(session, 1, 1), LARGE);
     let is_first = |id: EntryId| id.index == index;
     assert!(
         matches!(lost, Some(Answer::Error(RequestError::ReplyLost(id))) if is_first(id)),
@@ -166,7 +174,27 @@ fn a_command_without_a_stored_reply_still_takes_effect_once() {
     // Acknowledged replies free space.
     let small = alone.propose_in(serial(session, 2, 2), 5);
     assert_eq!(alone.propose_in(serial(session, 2, 2), 5), small);
-    assert_eq!(alone.replica.machine().0, [3, 5]);
+    assert_eq!(alone.replica.machine().0, [LARGE, 5]);
+}
+
+/// Commands in flight shared the room of one reply, so their retries ended as `ReplyLost`.
+#[test]
+fn each_command_of_a_full_window_keeps_a_reply_of_the_largest_size() {
+    let reply_bytes = encode_reply(&large_reply(1)).len();
+    let options = Options {
+        session_reply_bytes_max: reply_bytes.try_into().unwrap(),
+        ..Options::default()
+    };
+    let mut alone = Alone::new(options);
+    let session = alone.register();
+    // The window is full from its first round on, and moves by one command at a time.
+    for next in 1..=3 * SESSION_WINDOW {
+        let lowest = next.saturating_sub(SESSION_WINDOW) + 1;
+        for sequence in (lowest..=next).rev() {
+            let answer = alone.propose_in(serial(session, sequence, lowest), LARGE);
+            assert_eq!(answer, Some(Answer::Reply(large_reply(sequence))));
+        }
+    }
 }
 
 /// Internal requests are entries of the log, but are not passed to the state machine.

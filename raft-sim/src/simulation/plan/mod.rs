@@ -484,7 +484,7 @@ fn draw_rest(seed: u64, options: &mut Options, wal_options: &mut WalOptions) {
     let mut draw = Draw::new(seed, REST);
     if draw.percent(25) {
         options.command_bytes_max = 1_000;
-        options.session_reply_bytes_max = draw.pick(&[0, 16, 64]);
+        options.session_reply_bytes_max = draw.pick(&[0, 1, 4]);
         wal_options.tail_bytes_max = draw.pick(&[0, 1_000]);
     }
 }

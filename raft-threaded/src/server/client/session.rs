@@ -58,10 +58,6 @@ pub struct Session<S: StateMachine> {
 /// Commands that are in flight together may be applied in any order. They share a pool of sessions,
 /// which are opened as needed, and [ended](Client::end_session) when the last clone is dropped.
 ///
-/// Up to 16 commands share the `session_reply_bytes_max` of a session (4 KiB by default). Raise it
-/// for replies above 256 bytes: the retry of a command whose reply was not kept fails with
-/// `ReplyLost`, although the command took effect.
-///
 /// A request is sent when its future is first polled. Dropping the future ends the retries, and
 /// leaves the outcome unknown: the command takes effect once or never.
 ///

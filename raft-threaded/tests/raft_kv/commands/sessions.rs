@@ -71,7 +71,7 @@ fn refused_session_writes_advise_the_next_step() {
         ),
     );
     // This reply is too long to be kept for the session.
-    let value = "v".repeat(5_000);
+    let value = "v".repeat(70_000);
     assert_eq!(client.call(&["SET", "big", &value]).unwrap(), Value::ok());
     let words = ["RAFT.ONCE", &session, "6", "GETDEL", "big"];
     assert_eq!(client.call(&words).unwrap(), Value::bulk(&value));
@@ -110,4 +110,28 @@ fn lowest_keeps_earlier_writes_in_flight_valid() {
     }
     let passed = shown(&client.receive().unwrap());
     assert!(passed.starts_with("(error) PASSED sequence 1 "), "{passed}");
+}
+
+/// Writes in flight shared the room of one reply. A retry of `GETDEL` lost the value.
+#[test]
+fn each_write_in_flight_keeps_its_reply() {
+    let (_cluster, mut client) = one_node();
+    let session = session(&mut client);
+    let value = "v".repeat(4_000);
+    let numbers = Vec::from_iter((1..=16).map(|number| number.to_string()));
+    for key in &numbers {
+        assert_eq!(client.call(&["SET", key, &value]).unwrap(), Value::ok());
+    }
+    for number in numbers.iter().chain(&numbers) {
+        let words = [
+            "RAFT.ONCE",
+            &session,
+            number,
+            "LOWEST",
+            "1",
+            "GETDEL",
+            number,
+        ];
+        assert_eq!(client.call(&words).unwrap(), Value::bulk(&value));
+    }
 }

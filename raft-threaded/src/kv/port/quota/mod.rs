@@ -39,8 +39,10 @@ const AMPLE_BYTES: u64 = 512 * MIB;
 const UNMEASURED_BYTES_MAX: u64 = 4 * MIB;
 /// The time after which scarce memory is measured again. Overwrites at other nodes take some, too.
 const SCARCE_INTERVAL: Span = Span::from_millis(20);
-/// The most that a request adds to the sessions: a kept reply, in a buffer of twice its length.
+/// The most that a request adds to the sessions if its reply has no values.
 const SESSION_GROWTH_BYTES: u64 = 9 << 10;
+/// The same if it has: a reply that takes all room of its session, in a buffer of twice its length.
+const REPLY_GROWTH_BYTES: u64 = 129 << 10;
 
 const SESSIONS: &str = "OOM sessions and their replies take too much of the quota. Use fewer sessions, wait until unused ones have expired, or set serve --quota-mib";
 const BURST: &str =
@@ -453,7 +455,13 @@ impl Quota {
     fn growth_of_sessions(&self, request: &Request<KvStore>) -> Growth {
         let mut growth = Growth::default();
         if self.session_bytes > 0 && matches!(request, Request::ProposeIn(..) | Request::Register) {
-            growth.memory_bytes = SESSION_GROWTH_BYTES;
+            let has_values =
+                matches!(request, Request::ProposeIn(_, command) if command.returns_values());
+            growth.memory_bytes = if has_values {
+                REPLY_GROWTH_BYTES
+            } else {
+                SESSION_GROWTH_BYTES
+            };
         }
         growth
     }
