@@ -214,7 +214,8 @@ pub struct RemoteOptions {
     /// for its host name; at a loopback address, that of any node is valid.
     #[cfg(feature = "tls")]
     pub tls_ca: Option<PathBuf>,
-    /// The maximum duration of a request, including retries. Keep it above `patience`, or a silent server is never skipped.
+    /// The maximum duration of a request, including retries. If it is below `patience`, a request
+    /// fails at a silent server, and the next one goes to another.
     ///
     /// Default: 30 s.
     pub timeout: Duration,

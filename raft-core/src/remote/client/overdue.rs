@@ -57,6 +57,12 @@ impl Client {
                 let why = ask.lost.clone().unwrap_or_default();
                 self.end(id, Err(TaskError::ReplyLost(why)));
             }
+            Stage::Queued(link) if self.links[&link].terms.is_none() => {
+                // With a timeout below the patience, no request would otherwise leave a server that
+                // sends no welcome.
+                self.steer_away(id);
+                self.end_unless_again(id, Failure::NotDone, None);
+            }
             Stage::Paused | Stage::Queued(_) | Stage::NoSession => {
                 self.end_unless_again(id, Failure::NotDone, None);
             }

@@ -158,3 +158,15 @@ fn a_list_of_members_closes_the_link_to_a_former_server_unless_an_answer_is_due(
         assert!(!script.has_closed(2));
     }
 }
+
+/// With a timeout below the patience, each request waited for the same silent server.
+#[test]
+fn the_next_request_leaves_a_server_whose_welcome_has_not_come_within_the_timeout() {
+    let mut script = Script::with(2, |options| options.patience = TIMEOUT.times(2));
+    let first = script.ask(None, query(1));
+    script.pass(TIMEOUT);
+    assert!(script.results[&first].is_err());
+
+    script.ask(None, query(1));
+    assert_eq!(script.dialed, ["db1", "db2"]);
+}
