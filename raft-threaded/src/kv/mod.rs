@@ -34,7 +34,7 @@ pub use self::port::connection::access::Access;
 pub use self::restore::{KvRestored, KvVerified, restore, verify};
 pub use self::server::{KvOptions, KvServer};
 pub use self::store::{
-    Condition, Expiry, KvCommand, KvImage, KvQuery, KvReply, KvStore, Step, Watched,
+    CalendarReport, Condition, Expiry, KvCommand, KvImage, KvQuery, KvReply, KvStore, Step, Watched,
 };
 pub use crate::base::advice::name_commands;
 pub use crate::net::password::{Password, PasswordError};

@@ -47,8 +47,9 @@ pub fn verify(backup: &Path) -> Result<KvVerified, BackupError> {
     Ok(KvVerified { last, keys })
 }
 
-/// Creates the data folder of a new cluster from a backup, as [`restore_backup`] does. Keys with an absolute time of expiry keep
-/// it, by the clock of this machine. Other lifetimes go on where the backup left them, because it has no date.
+/// Creates the data folder of a new cluster from a backup, as [`restore_backup`] does. The time since the backup
+/// counts for all lifetimes, by the calendar of this machine. A backup from before version 4 of the commands has no date, so
+/// only its absolute times of expiry are kept.
 ///
 /// The backup of another state machine is restored unchanged.
 ///

@@ -48,6 +48,9 @@ pub(crate) trait Peers {
     /// peer has not announced that it takes such messages.
     fn send(&mut self, to: Member, message: &[u8]) -> bool;
 
+    /// Returns whether messages can reach a peer now.
+    fn reaches(&self, peer: Member) -> bool;
+
     /// Tells a peer the commit index now, if this node leads.
     fn share_commit(&mut self, peer: Member);
 }

@@ -32,6 +32,7 @@ mod membership;
 mod metrics;
 mod monitoring;
 mod moves;
+mod outages;
 mod pipelines;
 mod pipes;
 mod programs;

@@ -14,6 +14,7 @@ mod options;
 mod programs;
 mod quota;
 mod reserve;
+mod timekeeper;
 mod turn_budget;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,6 +44,7 @@ pub use self::options::ClientLimits;
 use self::programs::{Programs, View};
 use self::quota::Quota;
 use self::reserve::{Place, SILENT_GRACE};
+use self::timekeeper::Timekeeper;
 use self::turn_budget::{TIME_MAX, TurnBudget};
 use crate::base::clock::{self, span};
 use crate::base::inbox::Wakeup;
@@ -122,6 +124,8 @@ pub(super) struct RespFront {
     waits: Waits,
     programs: Programs,
     quota: Quota,
+    /// Absent only in tests without a cluster.
+    timekeeper: Option<Timekeeper>,
     notes: Notes,
     due: Due,
     /// The memory of all clients from which the process is short of it, even without data.
@@ -187,6 +191,7 @@ impl RespFront {
                 limits_of_all.memory_bytes_max as u64,
                 segment_bytes,
             ),
+            timekeeper: Some(Timekeeper::new(request_timeout)),
             notes: Notes::default(),
             due: Due::new(now, limits_of_all.memory_bytes_max),
             ceiling_bytes: excess::ceiling_bytes(limits_of_all.quota_bytes),
@@ -489,6 +494,11 @@ impl Front<KvStore> for RespFront {
             self.quota.count_programs(requests, store);
             self.complete_programs();
         }
+        if let Some(timekeeper) = &mut self.timekeeper {
+            for (request, error) in timekeeper.pass(ids, requests, self.due.now) {
+                self.answer(request, Err(error));
+            }
+        }
     }
 
     fn receive(&mut self, from: Member, message: Bytes) {
@@ -535,11 +545,17 @@ impl Front<KvStore> for RespFront {
     }
 
     fn has_work(&self) -> bool {
-        self.has_input() || self.programs.has_work() || self.quota.has_waiting()
+        self.has_input()
+            || self.programs.has_work()
+            || self.quota.has_waiting()
+            || self.timekeeper.as_ref().is_some_and(Timekeeper::has_work)
     }
 
     fn answer(&mut self, request: RequestId, result: Result<Answer<KvReply>, ClientError>) {
         self.quota.answered(request);
+        if let Some(timekeeper) = &mut self.timekeeper {
+            timekeeper.answered(request, result.is_ok());
+        }
         let Some(result) = self.programs.reply(request, result) else {
             return;
         };
@@ -562,6 +578,9 @@ impl Front<KvStore> for RespFront {
         let status = replica.status();
         self.note_cluster(replica.identity().cluster);
         self.slow.report(&status);
+        if let Some(timekeeper) = &mut self.timekeeper {
+            timekeeper.settled(replica, &status, peers, clock::now());
+        }
         self.quota.settled(replica, &status, peers, self.due.now);
         for (request, error) in core::mem::take(&mut self.quota.refused) {
             self.deliver(request, Effect::None, |asked| {
@@ -614,6 +633,7 @@ impl Front<KvStore> for RespFront {
             self.waits.next_deadline(),
             self.programs.next_deadline(),
             self.quota.next_deadline(),
+            self.timekeeper.as_ref().and_then(Timekeeper::next_deadline),
             self.due.budget.next_check(),
         ];
         deadlines.into_iter().flatten().min()

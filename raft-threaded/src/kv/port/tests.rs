@@ -50,6 +50,7 @@ pub(super) fn serve(
     };
     let mut front = RespFront::new(listener, access, clients_max, &limits, (timeout, 0));
     front.leader_wait_until = None;
+    front.timekeeper = None;
     front.quota.measure_at = Time(u64::MAX);
     let poll = Poll::new().unwrap();
     // The tokens below it are for clients.

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use raft_core::Span;
-use raft_core::replica::{Command, CommandError};
+use raft_core::replica::{Command, CommandError, Serde};
 
+use super::calendar::CalendarReport;
 use super::expiry::{to_deadline, to_time_of_day};
 use super::{Step, Watched};
 
@@ -104,6 +105,8 @@ pub enum KvCommand {
         /// The steps, in order.
         steps: Vec<Step>,
     },
+    /// Reports the calendar of a node, so that keys also expire while there is no leader. This needs version 4.
+    Calendar(Box<CalendarReport>),
 }
 
 /// A read.
@@ -171,6 +174,7 @@ mod op {
     pub(super) const EXPIRE: u8 = 9;
     pub(super) const PERSIST: u8 = 10;
     pub(super) const ALL: u8 = 11;
+    pub(super) const CALENDAR: u8 = 12;
 }
 
 /// The flags of an encoded `SET`, besides its condition.
@@ -217,7 +221,7 @@ impl KvCommand {
             | Self::Persist(key) => vec![key],
             Self::MSet(pairs) => pairs.iter().map(|(key, _)| key).collect(),
             Self::Del(keys) => keys.iter().collect(),
-            Self::FlushAll => Vec::new(),
+            Self::FlushAll | Self::Calendar(_) => Vec::new(),
             Self::All { steps, .. } => steps.iter().flat_map(Step::keys).collect(),
         }
     }
@@ -241,9 +245,28 @@ impl KvCommand {
         matches!(self, Self::GetDel(_) | Self::Set { get: true, .. })
     }
 
+    /// Whether it may give a key a lifetime.
+    pub(crate) fn sets_lifetime(&self) -> bool {
+        if let Self::All { steps, .. } = self {
+            return steps
+                .iter()
+                .filter_map(Step::command)
+                .any(Self::sets_lifetime);
+        }
+        matches!(
+            self,
+            Self::Expire { .. }
+                | Self::Set {
+                    expiry: Expiry::After(_),
+                    ..
+                }
+        )
+    }
+
     /// Returns the version of the commands that this one needs.
     pub(super) fn version(&self) -> u32 {
         match self {
+            Self::Calendar(_) => 4,
             Self::Expire { after, .. } => version_of_lifetime(*after),
             Self::All { steps, .. } => steps.iter().fold(0, |version, step| {
                 // Not by recursion: a transaction contains no other.
@@ -326,6 +349,7 @@ impl KvCommand {
             Self::FlushAll => take(op::FLUSH_ALL, 0, &[]),
             Self::Expire { key, after } => take(op::EXPIRE, 0, &[key, &after.0.to_le_bytes()]),
             Self::Persist(key) => take(op::PERSIST, 0, &[key]),
+            Self::Calendar(report) => take(op::CALENDAR, 0, &[&Serde(report.clone()).encode()]),
             Self::All { watched, steps } => {
                 let watched = watched.encode();
                 let steps = steps.iter().map(Step::encode);
@@ -418,6 +442,7 @@ impl Command for KvCommand {
                 after: Span(arguments.expect_number(op)?),
             },
             op::PERSIST => Self::Persist(arguments.expect(op)?),
+            op::CALENDAR => Self::Calendar(Serde::decode(&arguments.expect(op)?)?.0),
             op::ALL => {
                 let watched = Watched::decode(&arguments.expect(op)?)?;
                 let mut steps = Vec::new();

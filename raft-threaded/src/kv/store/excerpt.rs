@@ -121,6 +121,7 @@ impl KvStore {
             versions: self.versions.clone(),
             at: self.at,
             agreed: self.agreed,
+            ..Self::default()
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Expiry of keys.
 //!
-//! A key expires with the same entry on every replica, and never early: see [`DeadlineQueue`].
+//! A key expires with the same entry on every replica, and never early: see [`DeadlineQueue`]. The clock here is that of
+//! `calendar.rs`, from version 4 of the commands on.
 //!
 //! The cluster agrees on elapsed time, not on the time of day. If a client names a time of day, the lifetime is computed
 //! from it, and the time itself is only kept for `EXPIRETIME`.
@@ -243,9 +244,26 @@ impl Expiries {
 
     /// Advances the clock: starts new lifetimes, and returns the keys that have expired.
     pub(super) fn elapsed(&mut self, clock: Span) -> Vec<Box<[u8]>> {
+        self.advance(clock, |_, _| {})
+    }
+
+    /// Does the same, but starts the new lifetimes after a delay.
+    pub(super) fn start_late(&mut self, clock: Span, delay: Span) -> Vec<Box<[u8]>> {
+        let mut started = Vec::new();
+        let over = self.advance(clock, |key, left| started.push((key.to_vec(), left)));
+        for (key, left) in started {
+            let end = clock.0.saturating_add(delay.0).saturating_add(left.0);
+            self.set_deadline(&key, Span(end.min(NEW - 1)));
+        }
+        over
+    }
+
+    /// Passes each lifetime that starts to `on_start`.
+    fn advance(&mut self, clock: Span, mut on_start: impl FnMut(&[u8], Span)) -> Vec<Box<[u8]>> {
         self.clock = clock;
         let by_key = &mut self.by_key;
         let over = self.queue.elapsed(clock, |key, deadline| {
+            on_start(key, deadline.remaining(clock));
             let time_of_day = by_key.get(hash(key), key).and_then(time_of_day_of);
             put(by_key, key, deadline, time_of_day);
         });

@@ -1,14 +1,21 @@
 //! The format of the store in snapshots.
 
 use raft_core::Span;
-use raft_core::replica::{Image, ImageError, Sink, Source, read_exact, read_part, write_part};
+use raft_core::replica::{
+    Command, Image, ImageError, Serde, Sink, Source, read_exact, read_part, write_part,
+};
 
+use super::calendar::Calendar;
 use super::key_versions::Versions;
 use super::map::Shards;
 use super::{expiry, hash};
 
 /// The bytes that are skipped at a time. In a foreign image, a length can be any number.
 const SKIPPED_BYTES: usize = 16 << 10;
+/// The flag of the clock that says that a calendar follows it.
+const HAS_CALENDAR: u64 = 1 << 63;
+/// The limit of a calendar's size, far above that for the most members.
+const CALENDAR_BYTES_MAX: u64 = 1 << 20;
 
 /// A frozen copy of the store, which shares its data until the store changes it.
 #[derive(Clone, Debug)]
@@ -17,6 +24,7 @@ pub struct KvImage {
     /// The expiry of keys, and the latest time of the clock.
     pub(super) expiries: (Shards, Span),
     pub(super) versions: Box<Versions>,
+    pub(super) calendar: Option<Box<Calendar>>,
 }
 
 impl Image for KvImage {
@@ -24,20 +32,44 @@ impl Image for KvImage {
         write_pairs(&self.values, sink)?;
         self.versions.write(sink)?;
         let (expiries, clock) = &self.expiries;
-        sink.write(&clock.0.to_le_bytes())?;
+        if let Some(calendar) = &self.calendar {
+            sink.write(&(clock.0 | HAS_CALENDAR).to_le_bytes())?;
+            write_part(sink, &Serde(calendar.clone()).encode())?;
+        } else {
+            sink.write(&clock.0.to_le_bytes())?;
+        }
         write_pairs(expiries, sink)
     }
 
     fn read(source: &mut dyn Source) -> Result<Self, ImageError> {
         let values = read_pairs(source)?;
         let versions = Box::new(Versions::read(source)?);
-        let clock = Span(u64::from_le_bytes(read_array(source)?));
+        let (clock, calendar) = read_clock(source)?;
         Ok(Self {
             values,
             expiries: (read_pairs(source)?, clock),
             versions,
+            calendar,
         })
     }
+}
+
+fn read_clock(source: &mut dyn Source) -> Result<(Span, Option<Box<Calendar>>), ImageError> {
+    let clock = read_number(source)?;
+    if clock & HAS_CALENDAR == 0 {
+        return Ok((Span(clock), None));
+    }
+    let length = read_number(source)?;
+    if length > CALENDAR_BYTES_MAX {
+        return Err(ImageError::Malformed(format!(
+            "the calendar has {length} bytes, expected at most {CALENDAR_BYTES_MAX}"
+        )));
+    }
+    let mut bytes = vec![0; usize::try_from(length).unwrap_or(0)];
+    read_exact(source, &mut bytes)?;
+    let decoded = Serde::decode(&bytes.into());
+    let Serde(calendar) = decoded.map_err(|error| ImageError::Malformed(error.to_string()))?;
+    Ok((Span(clock & !HAS_CALENDAR), Some(calendar)))
 }
 
 /// A source that copies the bytes that are read from it.
@@ -58,7 +90,7 @@ impl Source for Copying<'_> {
 
 /// Decodes an image without keeping its keys and values. Returns the number of keys.
 pub(crate) fn count_keys(source: &mut dyn Source) -> Result<u64, ImageError> {
-    let keys = skip_to_expiries(source)?;
+    let (keys, _) = skip_to_expiries(source)?;
     skip_pairs(source)?;
     Ok(keys)
 }
@@ -88,7 +120,11 @@ pub(crate) fn copy_with_present_lifetimes(
 }
 
 fn catch_up(copying: &mut Copying<'_>, clock: Span, now_millis: u64) -> Result<u64, ImageError> {
-    skip_to_expiries(copying)?;
+    let (_, calendar) = skip_to_expiries(copying)?;
+    let clock = calendar
+        .as_ref()
+        .map_or(clock, |calendar| calendar.clock_at(clock));
+    let counts_itself = calendar.is_some_and(|calendar| calendar.has_anchors());
     let mut buffer = [0; SKIPPED_BYTES];
     let mut expired = 0;
     for _ in 0..read_number(copying)? {
@@ -96,7 +132,12 @@ fn catch_up(copying: &mut Copying<'_>, clock: Span, now_millis: u64) -> Result<u
         let length = read_number(copying)?;
         let count = copying.source.read(limited(&mut buffer, length))?;
         let mut value = buffer[..count].to_vec();
-        expired += u64::from(expiry::catch_up(&mut value, clock, now_millis));
+        let has_expired = expiry::catch_up(&mut value, clock, now_millis);
+        expired += u64::from(has_expired);
+        // The new cluster will count the time since the backup, which must not count twice.
+        if counts_itself && !has_expired {
+            value.copy_from_slice(&buffer[..count]);
+        }
         copying.is_changed |= value != buffer[..count];
         copying.sink.write(&value)?;
         skip(copying, length - count as u64, &mut buffer)?;
@@ -109,12 +150,12 @@ fn catch_up(copying: &mut Copying<'_>, clock: Span, now_millis: u64) -> Result<u
     Ok(expired)
 }
 
-/// Reads the values, their versions and the clock. Returns the number of keys.
-fn skip_to_expiries(source: &mut dyn Source) -> Result<u64, ImageError> {
+/// Reads the values, their versions and the clock. Returns the number of keys, and the calendar.
+fn skip_to_expiries(source: &mut dyn Source) -> Result<(u64, Option<Box<Calendar>>), ImageError> {
     let keys = skip_pairs(source)?;
     Versions::read(source)?;
-    read_number(source)?;
-    Ok(keys)
+    let (_, calendar) = read_clock(source)?;
+    Ok((keys, calendar))
 }
 
 /// Reads pairs, and returns their number.

@@ -5,6 +5,9 @@
 //! Invariant: the same commands in the same order produce the same replies and the same contents on every replica. The
 //! texts of errors are part of the replies.
 
+pub(crate) mod calendar;
+#[cfg(test)]
+mod calendar_tests;
 mod command;
 mod conflicts;
 pub(crate) mod excerpt;
@@ -27,8 +30,10 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use crc32fast::Hasher;
 use raft_core::replica::{Applied, StateMachine};
-use raft_core::{EntryId, Index, Span};
+use raft_core::{Configuration, EntryId, Index, Span, Term};
 
+use self::calendar::Calendar;
+pub use self::calendar::CalendarReport;
 pub use self::command::{Condition, Expiry, KvCommand, KvQuery};
 use self::expiry::Expiries;
 pub use self::image::KvImage;
@@ -72,7 +77,8 @@ const FREED_BYTES_MAX: usize = 16 << 20;
 /// | 1 | [`KvCommand::Expire`] with a time of day |
 /// | 2 | [`KvCommand::Expire`] with a time of the clock; overdue keys are absent |
 /// | 3 | writes of other keys do not fail [`KvCommand::All`]; images have the recent writes |
-pub(super) const COMMANDS_VERSION: u32 = 3;
+/// | 4 | [`KvCommand::Calendar`]; time without a leader counts; images have the calendar |
+pub(super) const COMMANDS_VERSION: u32 = 4;
 
 /// The keys and values.
 ///
@@ -88,6 +94,10 @@ pub struct KvStore {
     at: Index,
     /// The version of the commands on which the members have agreed.
     agreed: u32,
+    /// Present from version 4 of the commands on.
+    calendar: Option<Box<Calendar>>,
+    /// The latest committed members. The replica repeats them after a restore, so images omit them.
+    configuration: Box<Configuration>,
 }
 
 /// A new hasher for each command would detect the features of the processor each time.
@@ -129,6 +139,53 @@ impl KvStore {
     /// Returns the number of keys that expire.
     pub(super) fn expiring(&self) -> usize {
         self.expiries.len()
+    }
+
+    /// Returns the time of the keys' clock at which the next one expires, or 0 if a lifetime has to start.
+    pub(super) fn next_expiry(&self) -> Option<Span> {
+        self.expiries.next_deadline()
+    }
+
+    pub(super) fn calendar(&self) -> Option<&Calendar> {
+        self.calendar.as_deref()
+    }
+
+    pub(super) const fn configuration(&self) -> &Configuration {
+        &self.configuration
+    }
+
+    /// Returns the clock by which keys expire, at a time of the replicated clock.
+    pub(super) fn clock_at(&self, replicated: Span) -> Span {
+        self.calendar()
+            .map_or(replicated, |calendar| calendar.clock_at(replicated))
+    }
+
+    /// Whether the clock will not make up for time before this term.
+    pub(super) fn has_caught_up(&self, term: Term) -> bool {
+        self.calendar()
+            .is_none_or(|calendar| calendar.has_caught_up(term, &self.configuration))
+    }
+
+    /// Begins to apply an entry.
+    #[inline]
+    fn begin_entry(&mut self, id: EntryId) {
+        self.at = id.index;
+        if let Some(calendar) = &mut self.calendar
+            && calendar.term() != id.term
+            && let Some(delay) = calendar.begin_term(id.term)
+        {
+            // The former leader may have acknowledged a write, and failed before it started the
+            // lifetime. That has to start before the gap.
+            for key in self.expiries.start_late(calendar.clock(), delay) {
+                self.take(&key);
+            }
+        }
+    }
+
+    fn note_lifetime(&mut self) {
+        if let Some(calendar) = &mut self.calendar {
+            calendar.note_lifetime();
+        }
     }
 
     /// Returns the current value of a key.
@@ -281,7 +338,10 @@ impl KvStore {
             match expiry {
                 Expiry::Never => drop(self.expiries.forget(key)),
                 Expiry::Kept => {}
-                Expiry::After(span) => self.expiries.set(key, span),
+                Expiry::After(span) => {
+                    self.expiries.set(key, span);
+                    self.note_lifetime();
+                }
             }
         }
         match (get, takes_effect) {
@@ -335,6 +395,9 @@ impl KvStore {
             }
             present
         };
+        if changes {
+            self.note_lifetime();
+        }
         self.expiry_changed(key, changes)
     }
 
@@ -457,6 +520,12 @@ impl KvStore {
                 self.expiry_changed(&key, ended)
             }
             KvCommand::All { watched, steps } => self.do_all(&watched, steps),
+            KvCommand::Calendar(report) => {
+                if let Some(calendar) = &mut self.calendar {
+                    calendar.report(&report, &self.configuration);
+                }
+                Reply::OK
+            }
         }
     }
 
@@ -557,21 +626,28 @@ impl StateMachine for KvStore {
         if version >= 3 {
             self.versions.replicate_recent();
         }
+        if version >= 4 {
+            self.calendar.get_or_insert_default();
+        }
+    }
+
+    fn members_changed(&mut self, _id: EntryId, configuration: &Configuration) {
+        configuration.clone_into(&mut self.configuration);
     }
 
     fn apply(&mut self, entry: Applied<KvCommand>) -> KvReply {
         // The digest lets a session detect another command with the same sequence. A state machine does not know
         // whether there is a session, so it always computes the digest, which costs no more than a copy of the command.
-        self.at = entry.id.index;
+        self.begin_entry(entry.id);
         let of = Some(entry.command.digest());
         let reply = self.execute(entry.command);
         KvReply { reply, of }
     }
 
     fn apply_encoded(&mut self, id: EntryId, command: &[u8]) -> Option<KvReply> {
+        self.begin_entry(id);
         // An overdue key is removed first, which the recent writes show.
         let (key, value) = KvCommand::plain_set(command).filter(|_| !self.hides_keys())?;
-        self.at = id.index;
         self.replace(key, value);
         let mut digest = EMPTY_DIGEST.clone();
         digest.update(command);
@@ -590,19 +666,28 @@ impl StateMachine for KvStore {
     }
 
     fn query_at(&self, query: &KvQuery, clock: Span) -> KvReply {
-        let reply = self.answer(query, clock);
+        let reply = self.answer(query, self.clock_at(clock));
         let of = None;
         KvReply { reply, of }
     }
 
     fn next_deadline(&self) -> Option<Span> {
-        self.expiries.next_deadline()
+        let of_keys = self.expiries.next_deadline();
+        self.calendar()
+            .map_or(of_keys, |calendar| calendar.next_deadline(of_keys))
     }
 
     fn elapsed(&mut self, id: EntryId, clock: Span) {
-        self.at = id.index;
+        self.begin_entry(id);
+        let clock = match &mut self.calendar {
+            Some(calendar) => calendar.elapsed(clock, &self.configuration),
+            None => clock,
+        };
         for key in self.expiries.elapsed(clock) {
             self.take(&key);
+        }
+        if let Some(calendar) = &mut self.calendar {
+            calendar.follow_need(id, self.expiries.len() > 0);
         }
     }
 
@@ -621,6 +706,7 @@ impl StateMachine for KvStore {
             values: self.values.clone(),
             expiries: self.expiries.freeze(),
             versions: self.versions.clone(),
+            calendar: self.calendar.clone(),
         }
     }
 
@@ -633,6 +719,7 @@ impl StateMachine for KvStore {
         let (expiries, clock) = image.expiries;
         self.replace_all(image.values, Expiries::restored(expiries, clock));
         self.versions = image.versions;
+        self.calendar = image.calendar;
         // The replica reports the agreement that belongs to the image, if there is one.
         self.agreed = 0;
     }

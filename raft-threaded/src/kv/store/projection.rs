@@ -134,6 +134,7 @@ impl Prediction<'_> {
             }),
             KvCommand::Expire { key, .. } => self.set_expires(key, true),
             KvCommand::Persist(key) => self.set_expires(key, false),
+            KvCommand::Calendar(_) => Some(()),
             KvCommand::GetDel(key) => self.update(key, |_| None),
             KvCommand::Del(keys) => keys.iter().try_for_each(|key| self.update(key, |_| None)),
             KvCommand::FlushAll => {

@@ -196,7 +196,11 @@ impl KvCommand {
                 let commands = steps.iter().filter_map(Step::command);
                 commands.map(|command| command.growth(stored)).sum()
             }
-            Self::GetDel(_) | Self::Del(_) | Self::FlushAll | Self::Persist(_) => Growth::default(),
+            Self::GetDel(_)
+            | Self::Del(_)
+            | Self::FlushAll
+            | Self::Persist(_)
+            | Self::Calendar(_) => Growth::default(),
         }
     }
 

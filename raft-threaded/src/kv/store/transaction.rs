@@ -76,7 +76,7 @@ impl Step {
     pub(crate) const fn is_possible(&self) -> bool {
         !matches!(
             self,
-            Self::Write(KvCommand::All { .. })
+            Self::Write(KvCommand::All { .. } | KvCommand::Calendar(_))
                 | Self::Read(KvQuery::Scan { .. } | KvQuery::Versions(_))
         )
     }
@@ -117,7 +117,8 @@ impl Step {
                     "a transaction contains another one".to_string(),
                 ));
             }
-            return KvCommand::decode(&command).map(Self::Write);
+            let step = Self::Write(KvCommand::decode(&command)?);
+            return step.is_possible().then_some(step).ok_or_else(|| wrong(tag));
         }
         let mut arguments = Arguments { bytes, at: 1 };
         let query = match tag {

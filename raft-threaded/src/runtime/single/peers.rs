@@ -21,6 +21,10 @@ impl Peers for PeerAccess<'_> {
         is_sent
     }
 
+    fn reaches(&self, peer: Member) -> bool {
+        self.transport.reaches(peer)
+    }
+
     fn share_commit(&mut self, peer: Member) {
         if !self.awaiting_commit.contains(&peer) {
             self.awaiting_commit.push(peer);

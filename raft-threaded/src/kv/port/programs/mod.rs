@@ -72,14 +72,14 @@ pub(super) struct View<'a> {
     now: Time,
     store: &'a KvStore,
     applied: Index,
-    /// The replicated clock.
+    /// The clock by which keys expire.
     clock: Span,
     /// The age of the state, if it is known.
     age: Option<Span>,
     is_wrong: bool,
     own: Member,
     leader: Option<Member>,
-    /// Whether this node leads, and has applied all that earlier leaders committed.
+    /// Whether this node leads, has applied all that earlier leaders committed, and has counted the time since.
     is_up_to_date: bool,
     /// Whether this node is giving up its leadership.
     hands_over: bool,
@@ -96,12 +96,13 @@ impl<'a> View<'a> {
             now,
             store: replica.machine(),
             applied: status.last_applied,
-            clock: replica.clock(now),
+            clock: replica.machine().clock_at(replica.clock(now)),
             age: replica.staleness(now),
             is_wrong: replica.is_wrong(),
             own: status.identity.member,
             leader: status.leader,
-            is_up_to_date: replica.leadership(now).token.is_some(),
+            is_up_to_date: replica.leadership(now).token.is_some()
+                && replica.machine().has_caught_up(status.term),
             hands_over: status.hands_over(),
             is_disk_full: status.disk == DiskHealth::Full,
             room,

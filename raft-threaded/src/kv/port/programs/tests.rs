@@ -21,6 +21,10 @@ pub(crate) struct Network {
 }
 
 impl Peers for Network {
+    fn reaches(&self, _: Member) -> bool {
+        true
+    }
+
     fn send(&mut self, _: Member, message: &[u8]) -> bool {
         self.sent
             .extend((!self.is_old).then(|| Bytes::copy_from_slice(message)));
