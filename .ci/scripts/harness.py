@@ -343,7 +343,7 @@ class Link:
 
 
 class Cluster:
-    """Nodes made by `init` and `serve`, which have not agreed on new features. `nodes` begins with the leader."""
+    """Nodes made by `init` and `serve`. `nodes` begins with the leader."""
 
     def __init__(self, sandbox, program, *, size=3, election_timeout_ms=None, delay_ms=0, flags=(), confine=None):
         """`confine` gets the data folder of each node before its start, and returns the words before its command."""
@@ -370,7 +370,7 @@ class Cluster:
         return self.nodes[-1]
 
     def agree(self):
-        """Enables the features that earlier versions do not know."""
+        """Enables all features, which a cluster of an earlier release does not do by itself."""
         self._run("agree", "--to", f"{HOST}:{self.leader.port}")
 
     def terms(self):

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::entry::Entry;
 use crate::membership::change::MembershipChange;
+use crate::membership::versions::Versions;
 use crate::message::Envelope;
 use crate::snapshot::SnapshotMeta;
 use crate::types::{
@@ -244,6 +245,9 @@ pub enum Input {
         cluster: ClusterId,
         /// The initial voters.
         voters: Vec<Member>,
+        /// The latest versions with which the cluster may begin. A voter that holds its versions
+        /// has to be taken into account.
+        versions: Versions,
     },
     /// Handle an election timeout that is due without a campaign, because too many other groups
     /// campaign. A leader with a slow disk waits a heartbeat interval before it hands over.

@@ -229,6 +229,11 @@ pub struct Options {
     /// Default 4 KiB, which is at most 64 KiB for a session, and 4 GiB for 65,536 full ones; legal
     /// 0 B to 64 KiB.
     pub session_reply_bytes_max: u32,
+    /// Whether this node keeps its cluster from enabling new versions, so that the way back to the
+    /// previous release stays open. It holds back the automatic agreement, and `agree_version`.
+    ///
+    /// Default false; may differ between nodes, and one member is enough.
+    pub holds_versions: bool,
     /// Whether the node checks the rules of Figure 2 on its own state before and after every event, and panics if it
     /// broke one.
     ///
@@ -267,6 +272,7 @@ impl Default for Options {
             session_timeout: Span::from_millis(3_600_000),
             sessions_max: 65_536,
             session_reply_bytes_max: 4 << 10,
+            holds_versions: false,
             check_invariants: cfg!(debug_assertions),
         }
     }

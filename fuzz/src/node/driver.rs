@@ -147,6 +147,7 @@ impl Driver {
             3 => Input::Bootstrap {
                 cluster: ClusterId(choices.int_in_range(0..=2)?),
                 voters: (1..=choices.int_in_range(0..=3)?).map(member).collect(),
+                versions: raft_core::Versions::of_program(0),
             },
             _ => Input::Link {
                 peer: member(choices.int_in_range(1..=4)?),

@@ -10,7 +10,7 @@
 // | `turns/` | scheduling and draining the replicas |
 // | `replicas/` | the table of replicas, with their stores, budgets and permits |
 // | `protocol/` | packets and pulses between hosts |
-// | `hosts/` | the roster, and the links, claims and addresses of the other hosts |
+// | `hosts/` | the roster, and the links, claims, addresses and versions of the other hosts |
 // | `campaigns/` | limits on concurrent elections |
 // | `creation/` | new groups, and the uniqueness of their ids |
 // | `procedures/` | moving, draining and balancing groups |
@@ -52,6 +52,7 @@ use crate::types::{GroupId, NodeId, RequestId, Time};
 use self::campaigns::admission::Campaigns;
 use self::creation::calls::Calls;
 use self::creation::twins::Twins;
+use self::hosts::agreements::Agreements;
 use self::hosts::host_index::HostIndex;
 use self::hosts::known_hosts::KnownHosts;
 pub use self::interface::host::{GroupsError, GroupsInput, GroupsOutput, GroupsStatus};
@@ -122,6 +123,8 @@ pub struct Groups<S: StateMachine> {
     /// The requests that wait for answers of other hosts, such as `Create`. They are not the calls of state machines.
     calls: Calls,
     twins: Twins,
+    /// The versions of the groups, and their automatic agreements.
+    agreements: Agreements,
     procedures: Procedures,
     /// The address of this host's client port.
     address: Option<String>,
@@ -180,6 +183,7 @@ impl<S: StateMachine> Groups<S> {
             tickets: IdMap::new(),
             calls: Calls::default(),
             twins: Twins::default(),
+            agreements: Agreements::default(),
             procedures: Procedures::default(),
             address: None,
             connectivity: Connectivity::default(),

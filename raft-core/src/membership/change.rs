@@ -150,9 +150,11 @@ pub enum ChangeRefusal {
     /// The new address of a member is the address of another one.
     #[error("the address for node {0} belongs to another member; use an address of its own")]
     AddressTaken(NodeId),
-    /// The members cannot agree on a version of the commands, because some of them do not know it or did not answer.
+    /// The members cannot agree on a version of the commands, because some of them do not know it, hold
+    /// their versions, or did not answer.
     #[error(
-        "not all members know this version of the commands: {0} did not confirm it; upgrade and start all members first"
+        "not all members know this version of the commands: {0} did not confirm it; upgrade and start all members first, \
+         and end their holds on versions"
     )]
     MembersOutdated(Laggards),
     /// The members have agreed on a version of the commands, or of the log's records, that the program of a new member is not known

@@ -17,13 +17,14 @@ use serde::{Deserialize, Serialize};
 /// | 2 | ends of sessions |
 /// | 3 | beginnings of sessions with the mark of their cluster |
 ///
-/// A new kind takes the next version. Replicas write it only once the agreed [`Versions::records`] has reached that.
+/// A new kind takes the next version. Replicas write it only once the agreed [`Versions::records`]
+/// has reached that, or [`Versions::COMMON`] has.
 const RECORDS: u32 = 3;
 
 /// The version of records from which clients can end their sessions.
 pub(crate) const SESSION_ENDS: u32 = 2;
 
-/// The version of records from which the ids of new sessions, and the stores of state machines, name their cluster.
+/// The version of records from which the stores of state machines name their cluster.
 pub(crate) const CLUSTER_NAMES: u32 = 3;
 
 /// The first byte of an agreement in the log. The module `replica::request` has the other kinds.
@@ -42,6 +43,13 @@ impl Versions {
     /// The size of the encoding.
     pub(crate) const BYTES: usize = 8;
 
+    /// The versions that every possible member knows: those of the last release, without versions
+    /// of commands. Nodes of earlier releases are refused, or know the same.
+    pub(crate) const COMMON: Self = Self {
+        commands: 0,
+        records: 3,
+    };
+
     /// Returns the latest versions that a program with this crate knows if its state machine knows the commands up to
     /// version `commands`.
     #[must_use]
@@ -58,6 +66,22 @@ impl Versions {
         self.commands >= others.commands && self.records >= others.records
     }
 
+    /// Returns the latest versions that two programs both know.
+    pub(crate) fn shared_with(self, others: Self) -> Self {
+        Self {
+            commands: self.commands.min(others.commands),
+            records: self.records.min(others.records),
+        }
+    }
+
+    /// Returns the earliest versions that cover both.
+    pub(crate) fn raised_to(self, others: Self) -> Self {
+        Self {
+            commands: self.commands.max(others.commands),
+            records: self.records.max(others.records),
+        }
+    }
+
     pub(crate) fn to_bytes(self) -> [u8; Self::BYTES] {
         (u64::from(self.records) << 32 | u64::from(self.commands)).to_le_bytes()
     }
@@ -71,7 +95,9 @@ impl Versions {
     }
 
     /// Returns the contents of the entry that makes an agreement.
-    pub(crate) fn to_command(self) -> Bytes {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn to_command(self) -> Bytes {
         let mut command = [AGREEMENT; 1 + Self::BYTES];
         command[1..].copy_from_slice(&self.to_bytes());
         Bytes::copy_from_slice(&command)

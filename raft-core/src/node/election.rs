@@ -13,8 +13,10 @@ use rand_core::{Rng, SeedableRng};
 use serde::{Deserialize, Serialize};
 
 use crate::action::{HaltReason, Refusal};
+use crate::membership::versions::Versions;
 use crate::message::{Body, Cause, DiskHealth, Envelope, Session};
 use crate::node::parts::by_member::ByMember;
+use crate::node::parts::reserved::FoundingMark;
 use crate::quorum::Tally;
 use crate::types::{EntryId, Identity, Index, Member, Span, Term, Time};
 
@@ -36,6 +38,29 @@ pub(super) struct Campaign {
     pub(super) is_transfer: bool,
     /// Whether its pre-vote has left out entries that a full disk could not store.
     omits_entries: bool,
+    /// For the first leader of a cluster: the versions of all founders that have answered.
+    pub(super) founders: Option<Versions>,
+}
+
+impl Campaign {
+    /// Returns whether a reply with this session belongs to this campaign. A founder replaces the
+    /// question in it by its answer.
+    pub(super) fn is_answered_in(&self, reply: Session) -> bool {
+        match FoundingMark::decode(reply) {
+            Some(_) => self.session == FoundingMark::Question.encode(reply),
+            None => self.session == reply,
+        }
+    }
+
+    /// Takes the versions from the reply of a founder. A late reply counts, too.
+    fn note_founder(&mut self, reply: Session) {
+        let offered = match FoundingMark::decode(reply) {
+            Some(FoundingMark::Answer(versions)) => versions.raised_to(Versions::COMMON),
+            Some(FoundingMark::Question) => Versions::COMMON,
+            None => return,
+        };
+        self.founders = self.founders.map(|founders| founders.shared_with(offered));
+    }
 }
 
 impl Role {
@@ -151,17 +176,26 @@ impl Node {
     /// ballots.
     fn new_campaign(&mut self, term: Term, cause: Cause) -> Campaign {
         let deadline = self.draw_election_deadline();
-        let session = Session {
+        let mut session = Session {
             term,
             added: Index(0),
             counter: self.attempt,
         };
+        let founders = self.versions_to_found().map(|own| match &*self.role {
+            // Answers to the pre-vote count, too: the election ends with the first majority.
+            Role::PreCandidate(pre_vote) => own.shared_with(pre_vote.founders.unwrap_or(own)),
+            Role::Follower(_) | Role::Candidate(_) | Role::Leader(_) => own,
+        });
+        if founders.is_some() {
+            session = FoundingMark::Question.encode(session);
+        }
         Campaign {
             deadline,
             session,
             ballots: ByMember::default(),
             is_transfer: cause != Cause::Timeout,
             omits_entries: self.unstored_entries().last_after_drop() < self.log.last(),
+            founders,
         }
     }
 
@@ -259,7 +293,7 @@ impl Node {
                 }
                 self.start_election(Cause::Timeout);
             }
-            (Tally::Won, Role::Candidate(_)) => self.become_leader(),
+            (Tally::Won, Role::Candidate(campaign)) => self.become_leader(campaign.founders),
             // If the election is lost or open, the next attempt starts when the timer expires.
             (Tally::Won | Tally::Lost | Tally::Open, _) => {}
         }
@@ -284,7 +318,12 @@ impl Node {
             && !self.keeps_leader(Cause::Timeout);
         // A pre-vote changes no term, vote or timer (S13). A request of an earlier term is refused
         // instead of ignored, so that its sender learns the current term (S15).
-        self.reply(envelope, Body::PreVoteReply { granted });
+        let session = self.ballot_session(envelope);
+        self.send(
+            envelope.from.member,
+            session,
+            Body::PreVoteReply { granted },
+        );
         if !granted {
             // A removed node that has missed its removal would otherwise campaign forever.
             self.notify_non_member(envelope, last);
@@ -315,9 +354,10 @@ impl Node {
             self.note_leader_lost(self.reason_for(LeaderLoss::VoteRequest(candidate, cause)));
             self.become_follower(envelope.term, None);
         }
+        let session = self.ballot_session(envelope);
         if !self.decide_vote(envelope, last, cause) {
             // A refusal promises nothing, so it need not wait for the disk.
-            self.reply(envelope, Body::VoteReply { granted: false });
+            self.send(candidate, session, Body::VoteReply { granted: false });
             return;
         }
         if self.hard_state.voted_for.is_none() {
@@ -332,11 +372,7 @@ impl Node {
             follower.deadline = self.now + self.timeout;
         }
         // The vote must be durable first, or we could vote again in this term after a crash (S1).
-        self.send_when_durable(
-            candidate,
-            envelope.session,
-            Body::VoteReply { granted: true },
-        );
+        self.send_when_durable(candidate, session, Body::VoteReply { granted: true });
     }
 
     /// Decides whether the sender of a request, whose log ends with `last`, gets this node's vote.
@@ -390,10 +426,11 @@ impl Node {
             (Role::PreCandidate(_), Body::PreVoteReply { .. })
                 | (Role::Candidate(_), Body::VoteReply { .. })
         );
-        let Some(campaign) = self.role.campaign_mut().filter(|_| fits_role) else {
+        let Some(campaign) = self.role.campaign_mut() else {
             return;
         };
-        if campaign.session == envelope.session {
+        campaign.note_founder(envelope.session);
+        if fits_role && campaign.is_answered_in(envelope.session) {
             // The first reply of each voter counts (S9).
             campaign.ballots.get_or_insert(voter, granted);
             self.count_ballots();

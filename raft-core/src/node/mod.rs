@@ -89,6 +89,7 @@ pub(crate) use self::hosting::claims::{Partner, SteadyClaims};
 pub(crate) use self::hosting::forecast::Forecast;
 pub(crate) use self::hosting::prefetch;
 pub(crate) use self::hosting::replica::{NodeUsage, Notice, unanswered_after};
+use self::membership::upgrade::AgreedRecords;
 use self::reports::diagnostics::Diagnostics;
 pub use self::reports::leader_change::{LeaderChange, LeaderChangeReason, TransferCause};
 pub use self::reports::leadership::Leadership;
@@ -125,6 +126,7 @@ pub struct Node {
     is_known_voter: bool,
     disk: DiskState,
     skipped_elections: SkippedElections,
+    agreed_records: AgreedRecords,
     cold: LazyBox<ColdState>,
     snapshots: LazyBox<Snapshots>,
     outbox: Vec<Action>,
@@ -283,6 +285,7 @@ impl Node {
             counters: None,
             cold: LazyBox::new(),
             diagnostics: LazyBox::new(),
+            agreed_records: AgreedRecords::NO_REPLICA,
             boots: ByMember::default(),
             disk: DiskState::default(),
             claim: LeaderClaim::default(),

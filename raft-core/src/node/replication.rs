@@ -356,7 +356,7 @@ impl Node {
         {
             peer.probe_from(peer.match_index.next());
         }
-        if let Some(survey) = self.role.survey_mut() {
+        if let Some(survey) = self.survey_mut() {
             survey.forget(member);
         }
         if self.leader() == Some(member) {

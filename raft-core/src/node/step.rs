@@ -111,7 +111,11 @@ impl Node {
                 consistency,
             } => self.on_read(request, consistency),
             Input::ChangeMembership { request, change } => {
-                let control = self.cold.upgrade.change_request(change);
+                let control = if self.has_replica() {
+                    self.cold.upgrade.change_request(change)
+                } else {
+                    Control::ChangeMembership(change)
+                };
                 self.on_control(request, control);
             }
             Input::TransferLeadership { request, to } => {
@@ -155,7 +159,11 @@ impl Node {
                 state,
                 heard,
             } => self.on_link(peer, term, state, heard),
-            Input::Bootstrap { cluster, voters } => self.on_bootstrap(cluster, voters),
+            Input::Bootstrap {
+                cluster,
+                voters,
+                versions,
+            } => self.on_bootstrap(cluster, voters, versions),
             Input::PostponeCampaign => self.on_postpone_campaign(),
             Input::Throttle { is_throttled } => self.disk.set_throttled(is_throttled),
             Input::ReleaseMemory => self.release_memory(),
@@ -378,7 +386,7 @@ impl Node {
                 self.on_install_snapshot(envelope, id, source);
             }
             Body::AskVersions => {
-                let versions = self.cold.upgrade.known();
+                let versions = self.offered_versions();
                 self.reply(envelope, Body::KnownVersions { versions });
             }
             Body::KnownVersions { versions } => self.on_known_versions(envelope, versions),

@@ -92,6 +92,8 @@ pub enum Call {
     RestoreFails,
     /// A later snapshot has taken the place of one that could not be restored.
     RestoreSkipped,
+    /// It was time to try an agreement on versions that nobody has requested.
+    AgreeUnasked(Time),
 }
 
 /// The form of all calls that are not written in a special way.
@@ -113,6 +115,7 @@ pub(super) enum Other {
     UncommittedLimited(bool),
     RestoreFails,
     RestoreSkipped,
+    AgreeUnasked,
 }
 
 const DRAIN: u8 = 0;
@@ -379,6 +382,7 @@ impl Context {
             Other::Fetching(member) => Call::Fetching(member),
             Other::SnapshotBytes(bytes) => Call::SnapshotBytes(bytes),
             Other::MakeRoom => Call::MakeRoom,
+            Other::AgreeUnasked => Call::AgreeUnasked(at),
             Other::RestoreFails => Call::RestoreFails,
             Other::RestoreSkipped => Call::RestoreSkipped,
             Other::Agreed(versions) => Call::Agreed(versions),

@@ -13,6 +13,7 @@ use crate::codec::{DecodeError, encode_number, encode_value, outline, take_value
 use crate::entry::Entry;
 use crate::event::{Consistency, Input, LinkState, LogReadOutcome};
 use crate::membership::change::MembershipChange;
+use crate::membership::versions::Versions;
 use crate::message::CARRIER_BYTES_MAX;
 use crate::message::{AppendOutcome, Body, Envelope, ForwardOutcome};
 use crate::snapshot::SnapshotMeta;
@@ -251,6 +252,7 @@ enum InputForm {
     Bootstrap {
         cluster: ClusterId,
         voters: Vec<Member>,
+        versions: Versions,
     },
     PostponeCampaign,
     Throttle {

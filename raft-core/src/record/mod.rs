@@ -284,6 +284,11 @@ impl RecordedNode {
         self.node.agree(at, request, commands);
     }
 
+    pub(crate) fn agree_unasked(&mut self, at: Time) {
+        self.put(|context, out| context.put_at(at, &Other::AgreeUnasked, out));
+        self.node.agree_unasked(at);
+    }
+
     /// Adds a call, if the node is recorded.
     #[inline]
     fn put(&mut self, put: impl FnOnce(&mut Context, &mut Vec<u8>)) {

@@ -43,6 +43,8 @@ impl<S: StateMachine> Replica<S> {
     pub fn drain(&mut self, outputs: &mut Vec<Output<S>>) {
         let mut actions = core::mem::take(&mut self.actions);
         self.expect_rare_work();
+        // A host has its own turns, and paces the agreements of all its groups.
+        self.agree_if_due(self.now);
         self.drain_with(&mut actions, outputs, &mut InOrder);
         // The driver may call any method next.
         self.expect_rare_work();
@@ -277,7 +279,8 @@ impl<S: StateMachine> Replica<S> {
                 continue;
             }
             let has_new_fetch = self.may_have_rare_work && self.transfer.ticket() != ticket;
-            if self.applied == applied && !has_new_fetch {
+            let has_released = self.may_have_rare_work && self.release_if_agreed(outputs);
+            if self.applied == applied && !has_new_fetch && !has_released {
                 return;
             }
             self.tell(Input::Applied {

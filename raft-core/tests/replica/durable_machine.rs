@@ -123,8 +123,16 @@ fn machine(sum: u64, applied: EntryId) -> Sum {
     }
 }
 
+/// Returns the options with which a log without an agreement stays so.
+fn holding() -> Options {
+    Options {
+        holds_versions: true,
+        ..Options::default()
+    }
+}
+
 fn start(machine: Sum) -> Result<Replica<Sum>, RestoreError> {
-    Replica::new(Time(0), Options::default(), restored(), machine, 0)
+    Replica::new(Time(0), holding(), restored(), machine, 0)
 }
 
 /// Makes the node leader and applies its log; returns the replies.
@@ -234,7 +242,7 @@ fn a_resent_command_is_not_executed_twice_after_a_restart() {
     run_with(&mut replica, vec![Input::Campaign], &mut log);
     replica.register(Time(0), RequestId(1));
     run_with(&mut replica, vec![Input::Tick], &mut log);
-    let session = SessionId(log.last().unwrap().id);
+    let session = last_session(&log);
     let (sequence, lowest) = (Sequence(1), Sequence(1));
     let serial = Serial {
         session,
@@ -264,29 +272,25 @@ fn a_machine_with_changed_sessions_is_refused() {
     assert_eq!(start(machine).err(), Some(RestoreError::Sessions { bytes }));
 }
 
-/// Returns the log and the machine of a cluster whose members agree after a command, before a session with another one.
+/// Returns the session that the last entry begins.
+fn last_session(log: &[Entry]) -> SessionId {
+    let entry = log.last().unwrap();
+    let Payload::Command(command) = &entry.payload else {
+        panic!("no session has begun");
+    };
+    SessionId::of_beginning(entry.id, command).unwrap().0
+}
+
+/// Returns the log and the machine of a new cluster, after a command and a session with another one.
 fn agreed_cluster() -> (Vec<Entry>, Sum) {
     let mut log = Vec::new();
     let store = restored_with(EntryId::ZERO, Vec::new());
     let mut replica = Replica::new(Time(0), Options::default(), store, Sum::default(), 0).unwrap();
     run_with(&mut replica, vec![Input::Campaign], &mut log);
     replica.propose(Time(0), RequestId(1), &Serde(1));
-    run_with(&mut replica, vec![Input::Tick], &mut log);
-    let stored = &replica.machine().durable.sessions;
-    assert_eq!(*stored, kept(), "earlier releases can read the store");
-
-    replica.agree_version(Time(0), RequestId(2), 0);
-    run_with(&mut replica, vec![Input::Tick], &mut log);
     replica.register(Time(0), RequestId(3));
     run_with(&mut replica, vec![Input::Tick], &mut log);
-    let Some(Entry {
-        id,
-        payload: Payload::Command(command),
-    }) = log.last()
-    else {
-        panic!("no session has begun");
-    };
-    let (session, _) = SessionId::of_beginning(*id, command).unwrap();
+    let session = last_session(&log);
     let serial = ClientSession::new(session).begin().unwrap();
     replica.propose_in(Time(0), RequestId(4), serial, &Serde(2));
     assert_eq!(run_with(&mut replica, vec![Input::Tick], &mut log), [3]);
@@ -333,9 +337,12 @@ fn a_store_with_an_earlier_agreement_names_its_cluster_from_the_next_one_on() {
     let mut replica = start(agreed_machine(2, &[])).unwrap();
     run(&mut replica, vec![Input::Campaign]);
     let stored = |replica: &Replica<Sum>| replica.machine().durable.sessions.clone();
+    run(&mut replica, vec![Input::Tick]);
     assert_eq!(stored(&replica), agreed_machine(2, &[]).durable.sessions);
 
-    replica.agree_version(Time(0), RequestId(1), 0);
+    let machine = agreed_machine(2, &[]);
+    let mut replica = Replica::new(Time(0), Options::default(), restored(), machine, 0).unwrap();
+    run(&mut replica, vec![Input::Campaign]);
     run(&mut replica, vec![Input::Tick]);
     // The group, the cluster, and the sum of the members' stores.
     let origin = [&[0; 8][..], &1_u128.to_le_bytes(), &7_u128.to_le_bytes()].concat();
@@ -452,26 +459,19 @@ fn a_store_of_the_former_cluster_is_accepted_only_if_it_ends_before_solo() {
     }
 }
 
-/// Returns the term in the id of the first session of a cluster whose members have agreed on a version.
+/// Returns the term in the id of the first session of a cluster.
 fn term_of_first_session(cluster: u128) -> u64 {
     let mut store = restored_with(EntryId::ZERO, Vec::new());
     store.identity.cluster = ClusterId(cluster);
     let mut replica = Replica::new(Time(0), Options::default(), store, Sum::default(), 0).unwrap();
     run(&mut replica, vec![Input::Campaign]);
-    replica.agree_version(Time(0), RequestId(1), 0);
-    run(&mut replica, vec![Input::Tick]);
     replica.register(Time(0), RequestId(2));
     let mut log = Vec::new();
     run_with(&mut replica, vec![Input::Tick], &mut log);
-    let entry = log.pop().unwrap();
-    let Payload::Command(command) = &entry.payload else {
-        panic!("no session has begun");
-    };
-    let (session, _) = SessionId::of_beginning(entry.id, command).unwrap();
-    session.0.term.0
+    last_session(&log).0.term.0
 }
 
-/// A client that outlives its cluster must not find its id in another one, whether or not that has an agreement.
+/// A client that outlives its cluster must not find its id in another one.
 #[test]
 fn clusters_with_consecutive_ids_have_unrelated_session_ids() {
     let clusters = (0..64).map(|number| (1 << 30) + number);

@@ -2,7 +2,7 @@
 
 use raft_core::replica::{
     Applied, Command, CommandError, Output, Replica, ReplicatedRequest, RequestError,
-    SESSION_WINDOW, Sequence, Serde, Serial, SessionId, StateMachine, Task, command_of,
+    SESSION_WINDOW, Sequence, Serde, Serial, StateMachine, Task, command_of,
 };
 use raft_core::{
     Action, Body, Bytes, Event, ForwardOutcome, Input, Options, Payload, RequestId, Term, Time,
@@ -66,10 +66,24 @@ impl StateMachine for Machine {
     }
 }
 
+/// Returns the options with which a new cluster does not enable version 1.
+fn holding() -> Options {
+    Options {
+        holds_versions: true,
+        ..Options::default()
+    }
+}
+
 /// Returns a serial in the session that the first request to a leader begins.
-const fn serial(sequence: u64, lowest: u64) -> Serial {
+fn serial(sequence: u64, lowest: u64) -> Serial {
+    let mut subject = Subject::leader(holding(), Machine);
+    let outputs = subject.act(|replica, at| replica.register(at, RequestId(1)));
+    let session = outputs.into_iter().find_map(|output| match output {
+        Output::Registered { session, .. } => Some(session),
+        _ => None,
+    });
     Serial {
-        session: SessionId(id(1, 2)),
+        session: session.unwrap(),
         sequence: Sequence(sequence),
         lowest: Sequence(lowest),
     }
@@ -80,7 +94,7 @@ fn propose(
     is_held: bool,
     submit: impl FnOnce(&mut Replica<Machine>, Time),
 ) -> Vec<Output<Machine>> {
-    let mut subject = Subject::leader(Options::default(), Machine);
+    let mut subject = Subject::leader(holding(), Machine);
     subject.replica.contain_panics();
     if is_held {
         subject.replica.defer_calls();
@@ -271,7 +285,7 @@ fn forward(
 /// A follower that drives a bare node forwards the bytes of an input without a check.
 #[test]
 fn a_leader_appends_no_forwarded_request_at_which_a_member_would_halt() {
-    let mut subject = Subject::leader(Options::default(), Machine);
+    let mut subject = Subject::leader(holding(), Machine);
     subject.replica.contain_panics();
     for (counter, (command, _)) in (1..).zip(harmful_requests()) {
         let outcomes = forward(&mut subject, counter, &[plain(ORDINARY), command]);
@@ -285,7 +299,7 @@ fn a_leader_appends_no_forwarded_request_at_which_a_member_would_halt() {
 
 #[test]
 fn a_committed_agreement_admits_forwarded_commands_but_no_copy_of_a_refused_one() {
-    let mut subject = Subject::leader(Options::default(), Machine);
+    let mut subject = Subject::leader_without_agreement(Machine);
     subject.replica.defer_calls();
     let commands = [plain(OF_VERSION_1)];
     assert_eq!(
@@ -304,6 +318,6 @@ fn a_committed_agreement_admits_forwarded_commands_but_no_copy_of_a_refused_one(
     assert_eq!(forward(&mut subject, 1, &commands), []);
     assert_eq!(
         forward(&mut subject, 2, &commands),
-        [ForwardOutcome::Appended(id(1, 3).index)]
+        [ForwardOutcome::Appended(id(1, 4).index)]
     );
 }

@@ -372,6 +372,8 @@ fn a_position_from_before_solo_is_refused_with_advice() {
     let refusal = places(&subject, after(2)).unwrap_err();
     assert!(matches!(refusal, WatchRefusal::OtherCluster { .. }));
     assert!(refusal.to_string().contains("read the state again"));
+    // The log had no agreement, so the new leader appends one.
+    subject.tell(Input::Tick);
     subject.act(|replica, at| replica.query(at, RequestId(2), ()));
     let read = subject.replica.position_of(RequestId(2)).unwrap();
     subject.act(|replica, at| replica.propose(at, RequestId(3), &Serde(1)));

@@ -79,12 +79,20 @@ pub(crate) struct Subject<S: StateMachine> {
 
 impl<S: StateMachine> Subject<S> {
     fn new(options: Options, configuration: Configuration, machine: S) -> Self {
+        Self::with_log(options, configuration, machine, &[])
+    }
+
+    fn with_log(options: Options, configuration: Configuration, machine: S, log: &[Entry]) -> Self {
         let identity = Identity {
             group: GroupId(0),
             cluster: ClusterId(1),
             member: member(1),
         };
-        let restored = Restored::new(identity, configuration);
+        let mut restored = Restored::new(identity, configuration);
+        for entry in log {
+            restored.terms.append(entry.id);
+            restored.tail.push(entry.clone());
+        }
         let now = Time(1_000_000_000);
         Self {
             replica: Replica::new(now, options, restored, machine, 0).unwrap(),
@@ -104,6 +112,21 @@ impl<S: StateMachine> Subject<S> {
         let mut subject = Self::new(options, configuration, machine);
         subject.tell(Input::Campaign);
         assert_eq!(subject.replica.status().last_applied, Index(1));
+        subject
+    }
+
+    /// Returns such a leader of a cluster from an earlier release, whose log has no agreement. Its
+    /// own first entry is the second one.
+    pub(crate) fn leader_without_agreement(machine: S) -> Self {
+        let configuration = Configuration {
+            learners: [2, 3].map(member).into(),
+            ..Configuration::of_voters([member(1)])
+        };
+        let (id, payload) = (id(0, 1), Payload::Noop);
+        let log = [Entry { id, payload }];
+        let mut subject = Self::with_log(Options::default(), configuration, machine, &log);
+        subject.tell(Input::Campaign);
+        assert_eq!(subject.replica.status().last_applied, Index(2));
         subject
     }
 

@@ -2,16 +2,16 @@
 
 use raft_core::replica::{Output, RequestError};
 use raft_core::{
-    Action, Body, ChangeRefusal, Control, EntryId, Input, MemberChange, MembershipChange, NodeId,
-    Options, Rejection, RequestId,
+    Action, AppendOutcome, Body, ChangeRefusal, Control, Index, Input, MemberChange,
+    MembershipChange, NodeId, Options, Payload, Rejection, RequestId, Versions,
 };
 
 use super::journal::Journal;
-use super::subject::{LEADS, Subject, append, command, member, replies, sent};
+use super::subject::{LEADS, Subject, member, replies, sent};
 
 /// Returns a leader that has asked the nodes 2 and 3 for their versions.
 fn asking() -> Subject<Journal> {
-    let mut subject = Subject::leader(Options::default(), Journal::default());
+    let mut subject = Subject::leader_without_agreement(Journal::default());
     subject.act(|replica, at| replica.agree_version(at, RequestId(1), 0));
     subject
 }
@@ -51,24 +51,9 @@ fn the_answer_of_a_member_that_became_unreachable_does_not_count() {
     check_refused(subject, &[NodeId(2)]);
 }
 
-/// Returns a follower that has applied an agreement.
-fn agreed_follower() -> Subject<Journal> {
-    let mut leader = asking();
-    answer(&mut leader, 2);
-    let mut entries = vec![command(1)];
-    for output in answer(&mut leader, 3) {
-        if let Output::Action(Action::Persist(write)) = output {
-            entries.extend(write.entries.iter().cloned());
-        }
-    }
-    let mut follower = Subject::follower(Options::default(), Journal::default());
-    follower.receive(2, LEADS, append(EntryId::ZERO, 2, entries));
-    follower
-}
-
 #[test]
 fn a_forwarded_change_has_the_versions_of_only_the_members_that_it_adds() {
-    let mut subject = agreed_follower();
+    let mut subject = Subject::follower(Options::default(), Journal::default());
     let versions = subject.replica.known_versions();
     for node in [4, 5] {
         subject.replica.introduce(member(node), versions);
@@ -87,4 +72,58 @@ fn a_forwarded_change_has_the_versions_of_only_the_members_that_it_adds() {
     };
     let bodies = Vec::from_iter(sent(&outputs).into_iter().map(|(_, _, body)| body));
     assert_eq!(bodies, [Body::ForwardControl { control }]);
+}
+
+/// Returns the agreements that are written to the log.
+fn agreements(outputs: &[Output<Journal>]) -> Vec<Versions> {
+    let mut found = Vec::new();
+    for output in outputs {
+        if let Output::Action(Action::Persist(write)) = output {
+            for entry in write.entries.iter() {
+                if let Payload::Command(command) = &entry.payload {
+                    found.extend(Versions::of_command(command));
+                }
+            }
+        }
+    }
+    found
+}
+
+/// Lets the leader hear a member, and returns whether it then asks for versions.
+fn asks_after_hearing(subject: &mut Subject<Journal>, node: u64) -> bool {
+    let reply = Body::AppendReply(AppendOutcome::Matched(Index(2)));
+    let sent = sent(&subject.receive(node, LEADS, reply));
+    sent.iter().any(|(_, _, body)| *body == Body::AskVersions)
+}
+
+/// Returns a leader that has asked for versions by itself, and has the answer of node 2.
+fn agreeing_by_itself() -> Subject<Journal> {
+    let mut subject = Subject::leader_without_agreement(Journal::default());
+    assert!(!asks_after_hearing(&mut subject, 2), "node 3 is silent");
+    assert!(asks_after_hearing(&mut subject, 3));
+    assert_eq!(agreements(&answer(&mut subject, 2)), []);
+    subject
+}
+
+#[test]
+fn a_leader_agrees_by_itself_once_it_hears_all_members() {
+    let mut subject = agreeing_by_itself();
+    let known = subject.replica.known_versions();
+    assert_eq!(agreements(&answer(&mut subject, 3)), [known]);
+    assert_eq!(subject.replica.agreed_versions(), known);
+}
+
+#[test]
+fn an_automatic_agreement_yields_to_a_change_of_members() {
+    let mut subject = agreeing_by_itself();
+    let change = MembershipChange::new([MemberChange::AddLearner {
+        member: member(4),
+        address: "host4:1".into(),
+    }]);
+    let request = RequestId(1);
+    let outputs = subject.tell(Input::ChangeMembership { request, change });
+    assert_eq!(replies(&outputs), [], "the change is not refused");
+    assert!(subject.replica.status().configuration.contains(member(4)));
+    // The new member has not answered.
+    assert_eq!(agreements(&answer(&mut subject, 3)), []);
 }

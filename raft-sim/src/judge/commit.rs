@@ -137,6 +137,7 @@ impl<S: Machine> Judge<S> {
             let payload = known.map(|(_, payload)| payload.clone());
             let term = link.term;
             let id = EntryId { term, index };
+            self.check_first_agreement(node, index, payload.as_ref());
             let (deed, change) = self.deed(id, payload);
             let result = self.requests.committed(term, deed);
             self.check(node, result);
@@ -151,6 +152,24 @@ impl<S: Machine> Judge<S> {
         }
         let result = self.requests.advance();
         self.check(node, result);
+    }
+
+    /// Checks that the first entry of the first leader is an agreement on versions.
+    fn check_first_agreement(&mut self, node: NodeId, index: Index, payload: Option<&Payload>) {
+        // The members may be in the entry before it.
+        if self.has_begun || matches!(payload, Some(Payload::Configuration(_))) {
+            return;
+        }
+        self.has_begun = true;
+        let is_missing = match payload {
+            Some(Payload::Command(command)) => Versions::of_command(command).is_none(),
+            Some(Payload::Noop) => true,
+            Some(Payload::Configuration(_)) | None => false,
+        };
+        if is_missing {
+            let text = format!("commits entry {index} before any agreement on versions");
+            self.report(Some(node), Invariant::BeginsWithVersions, text);
+        }
     }
 
     /// Records the first voters, if no entry names them.

@@ -19,7 +19,7 @@ macro_rules! rules {
 
         impl Invariant {
             /// All invariants of a single group.
-            pub const ALL: [Self; 31] = [$(Self::$code,)* Self::Own];
+            pub const ALL: [Self; 32] = [$(Self::$code,)* Self::Own];
 
             $(
                 $(#[$doc])*
@@ -97,6 +97,8 @@ rules! {
     I20 NothingPanics
     /// Queues and memory are bounded.
     I21 BoundedMemory
+    /// A new cluster enables its versions before it commits anything else than its first members.
+    I22 BeginsWithVersions
     /// A healed cluster elects a leader.
     V1 ElectsLeader
     /// A healed cluster commits proposals, and its logs converge.

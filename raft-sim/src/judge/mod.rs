@@ -60,6 +60,8 @@ pub(crate) struct Judge<S: Machine> {
     /// Client sessions as of the last committed entry.
     sessions: GhostSessions,
     committed: Chain,
+    /// Whether an entry of the first leader is committed.
+    has_begun: bool,
     /// The highest index that leaders up to each term have committed.
     commits: BTreeMap<Term, Index>,
     leaders: BTreeMap<Term, NodeId>,
@@ -139,6 +141,7 @@ impl<S: Machine> Judge<S> {
             sessions: GhostSessions::default(),
             known_base: Index(0),
             committed: Chain::default(),
+            has_begun: false,
             commits: BTreeMap::new(),
             leaders: BTreeMap::new(),
             requests,

@@ -117,6 +117,7 @@ impl Settings {
         };
         Setup {
             old_version,
+            agrees_unasked: plan.seed % 2 == 1,
             damages_logs: matches!(plan.profile, Profile::Detected | Profile::Outside),
             seed: plan.seed,
             cluster: CLUSTER,

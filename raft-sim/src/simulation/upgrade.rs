@@ -2,7 +2,7 @@
 //! commands.
 //!
 //! In runs with upgrades, every third command needs a version that the first programs do not know. If the state machine has
-//! versions of its own, they are used instead, and every run begins with an agreement.
+//! versions of its own, they are used instead. In half of the other runs, the members also agree by themselves.
 //!
 //! Invariant: the simulated operators know no more than real ones, so they also upgrade too late and return too late.
 
@@ -332,9 +332,14 @@ impl<S: Machine + 'static> Run<S> {
         }
         let latest = self.latest_version();
         for node in self.cluster.nodes() {
-            if self.is_old(node) && !self.lost.contains(&node) && !self.is_stranger(node) {
-                self.install_version(node, latest);
-                self.patiently(|run| run.cluster.is_running(node) && run.has_converged());
+            // The second installation ends a hold that the first one has begun.
+            for _ in 0..2 {
+                let holds = self.cluster.world.server(node).program.holds_versions;
+                let takes_part = !self.lost.contains(&node) && !self.is_stranger(node);
+                if (self.is_old(node) || holds) && takes_part {
+                    self.install_version(node, latest);
+                    self.patiently(|run| run.cluster.is_running(node) && run.has_converged());
+                }
             }
         }
         // A member whose store is lost cannot confirm anything.

@@ -239,6 +239,8 @@ pub(crate) struct Watched<S: StateMachine> {
     pub(crate) program: Option<u32>,
     /// Whether every third command needs version 1, in addition to what the machine declares.
     pub(crate) has_versions: bool,
+    /// The simulated version that the members enable without a request.
+    pub(crate) automatic: u32,
     /// Whether the state is wrong. Only its image shows that.
     pub(crate) is_damaged: Cell<bool>,
     /// The optional methods that are simulated or hidden, whatever the machine implements.
@@ -263,6 +265,7 @@ impl<S: Machine> Watched<S> {
             agreed: 0,
             program: None,
             has_versions: false,
+            automatic: 0,
             is_damaged: Cell::new(false),
             methods: None,
             is_hosted: false,
@@ -414,6 +417,10 @@ impl<S: Machine> StateMachine for Watched<S> {
     fn commands_version(&self) -> u32 {
         self.program
             .unwrap_or_else(|| self.machine.commands_version())
+    }
+
+    fn automatic_version(&self) -> u32 {
+        self.machine.automatic_version().max(self.automatic)
     }
 
     fn version_of(&self, command: &Self::Command) -> u32 {

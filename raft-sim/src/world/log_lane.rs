@@ -3,7 +3,7 @@
 use raft_core::wal::{DiskError, LaneEvent, RecoveryError, Wal};
 use raft_core::{
     ClusterId, Configuration, Entry, EntryId, GroupId, HardState, Identity, Index, Input, Member,
-    NodeId, Payload, Persist, PersistId, Term, Time,
+    NodeId, Payload, Persist, PersistId, Term, Time, Versions,
 };
 
 use super::server::Owner;
@@ -121,7 +121,11 @@ impl<S: Machine> World<S> {
         let indexes = (1..).map(Index);
         let entries = terms.iter().zip(indexes).map(|(&term, index)| Entry {
             id: EntryId { term, index },
-            payload: Payload::Noop,
+            // Every log begins with the versions of its cluster.
+            payload: match index {
+                Index(1) => Payload::Command(Versions::of_program(0).to_command()),
+                _ => Payload::Noop,
+            },
         });
         let hard_state = HardState {
             term: terms.last().copied().unwrap_or_default(),

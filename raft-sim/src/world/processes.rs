@@ -99,10 +99,13 @@ impl<S: Machine> World<S> {
             .filter(|_| self.setup.old_version.is_none());
         machine.horizon = self.horizon.clone();
         machine.has_versions = self.has_versions;
+        machine.automatic = u32::from(self.has_versions && self.setup.agrees_unasked);
         machine.methods = self.setup.methods;
         machine.is_hosted = true;
         let priority = self.setup.priorities.get(place(node)).copied();
         let options = Options {
+            holds_versions: self.server(node).program.holds_versions
+                || self.setup.options.holds_versions,
             priority: priority.unwrap_or(self.setup.options.priority),
             ..self.setup.options
         };

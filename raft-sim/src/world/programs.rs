@@ -11,6 +11,9 @@ use crate::events::order::AdminCommand;
 use crate::judge::Invariant;
 use crate::workload::machine::Machine;
 
+/// The node that keeps the way back open, in runs whose members agree by themselves.
+const HOLDING_NODE: NodeId = NodeId(2);
+
 /// The program on a server.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Program {
@@ -18,6 +21,8 @@ pub(crate) struct Program {
     pub(crate) version: Option<u32>,
     /// The time of its installation.
     pub(super) since: Time,
+    /// Whether it runs with `Options::holds_versions`.
+    pub(crate) holds_versions: bool,
 }
 
 /// The agreements that leaders wrote to their logs: the time of the first one for each version.
@@ -35,10 +40,17 @@ impl<S: Machine> World<S> {
             },
         );
         let since = self.now;
+        let may_hold = self.has_versions && self.setup.agrees_unasked && node == HOLDING_NODE;
         let server = self.server_mut(node);
         server.halted = None;
         let version = Some(version);
-        server.program = Program { version, since };
+        // The hold comes with an upgrade, and the next installation ends it.
+        let holds_versions = may_hold && version > server.program.version;
+        server.program = Program {
+            version,
+            since,
+            holds_versions,
+        };
     }
 
     pub(crate) fn runs_old_program(&self, node: NodeId) -> bool {

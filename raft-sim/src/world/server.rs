@@ -117,7 +117,11 @@ impl<S: Machine> Server<S> {
             halted: None,
             death: None,
             changes: 0,
-            program: Program { version, since },
+            program: Program {
+                version,
+                since,
+                holds_versions: false,
+            },
             seed: None,
             sent: 0,
             late: Vec::new(),

@@ -47,6 +47,8 @@ pub(crate) struct Setup<S: Machine> {
     pub(crate) program: Option<u32>,
     /// The version of the commands of the workload's old program, if it has one. Any other version stands for the new program.
     pub(crate) old_version: Option<u32>,
+    /// Whether the members enable the simulated version of commands without an operator.
+    pub(crate) agrees_unasked: bool,
     /// Whether logs may lose entries that a machine's own store has.
     pub(crate) damages_logs: bool,
     pub(crate) disk_traits: DiskTraits,
@@ -93,6 +95,7 @@ impl<S: Machine> Setup<S> {
             compare_interval: Span(0),
             program: None,
             old_version: None,
+            agrees_unasked: false,
             damages_logs: false,
             disk_traits: DiskTraits::default(),
             wal_options: WAL_OPTIONS,

@@ -21,8 +21,9 @@ fn fields(structure: &impl Debug) -> Vec<(String, String)> {
         .collect()
 }
 
-/// Options that plans do not draw: all simulated nodes check their invariants, and priorities are set per node.
-const NOT_DRAWN: [&str; 2] = ["check_invariants", "priority"];
+/// Options that plans do not draw: all simulated nodes check their invariants, and holds and
+/// priorities are set per node.
+const NOT_DRAWN: [&str; 3] = ["check_invariants", "holds_versions", "priority"];
 
 #[test]
 fn options_vary_between_random_runs() {

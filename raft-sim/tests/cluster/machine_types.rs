@@ -84,6 +84,10 @@ impl StateMachine for Sum {
         called("commands_version", 1)
     }
 
+    fn automatic_version(&self) -> u32 {
+        called("automatic_version", 0)
+    }
+
     fn version_of(&self, _: &Add) -> u32 {
         called("version_of", 0)
     }
@@ -224,7 +228,7 @@ fn a_run_calls_the_optional_methods_of_machine_and_workload() {
     assert_eq!(simulation.run(0).violation, None);
     let expected = "knows commands_version version_of version_agreed apply_encoded prepare query_at \
                     next_deadline elapsed outbox encode_reply decode_reply canonical_image durable \
-                    members_changed holds_data image_context fatal_error machine_on \
+                    automatic_version members_changed holds_data image_context fatal_error machine_on \
                     has_old_program handles_disk_errors model request_after check sometimes";
     assert_eq!(CALLED.take(), expected.split(' ').collect());
 }

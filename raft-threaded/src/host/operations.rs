@@ -132,8 +132,10 @@ impl<S: SendMachine> HostHandle<S> {
         &self,
         group: GroupId,
         machine: S,
-        options: ImportOptions,
+        mut options: ImportOptions,
     ) -> Result<(), HostError> {
+        let shared = self.call(|replicas, _| replicas.commands_version_for_new_groups())?;
+        options.version_max = Some(shared.min(options.version_max.unwrap_or(shared)));
         let cluster = ClusterId(random().map_err(|_| ClientError::NoRandomness)?);
         // The driving thread drops the closure if it refuses, and must not run the program's code. So
         // this thread keeps the machine until the pool takes it.

@@ -230,6 +230,9 @@ where
         let mut groups = Groups::new(clock::now(), node, options.groups, random()?)
             .map_err(RestoreError::from)?;
         groups.set_closed(is_closed(data)?);
+        if options.node.holds_versions {
+            groups.hold_versions();
+        }
 
         let (poll, registry, wakeup) = poller()?;
         let own = Introduction {

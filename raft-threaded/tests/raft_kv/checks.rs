@@ -186,6 +186,7 @@ fn one_or_two_voters_pass_unless_they_could_not_start_again() {
         for node in &mut cluster.nodes {
             node.flags
                 .push(format!("--require-pass-file={}", file.display()));
+            node.flags.push("--hold-versions".to_string());
             node.start();
         }
         let nodes: Vec<String> = cluster.nodes.iter().map(Node::to).collect();

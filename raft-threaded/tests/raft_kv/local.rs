@@ -104,25 +104,10 @@ fn has_agreed(dir: &Path, base: u16) -> bool {
     time == Value::Integer(TIME.parse().unwrap())
 }
 
-/// After an agreement, the program that created a folder could not open it any more.
 #[test]
-fn only_a_new_local_cluster_enables_new_features() {
+fn a_new_local_cluster_has_all_features() {
     let folder = tempfile::tempdir().unwrap();
     assert!(has_agreed(&folder.path().join("new"), free_base_port()));
-
-    let (old, base) = (folder.path().join("old"), free_base_port());
-    let seat = raft_threaded::InitialMember {
-        node: raft_core::NodeId(1),
-        data: old.join("node-1"),
-        address: format!("127.0.0.1:{}", base + 101),
-    };
-    raft_threaded::init(&[seat]).unwrap();
-    std::fs::write(
-        old.join("local.toml"),
-        format!("nodes = 1\nbase_port = {base}\n"),
-    )
-    .unwrap();
-    assert!(!has_agreed(&old, base));
 }
 
 /// A data folder keeps its ports, so it must not be created with ports that are in use.

@@ -92,11 +92,10 @@ fn the_metrics_have_the_id_of_the_cluster_and_the_agreed_version() {
     let (cluster, ports) = observed(2);
     let id = cluster.nodes[0].status("cluster_id").unwrap();
     let info = format!("raft_cluster_info{{cluster_id=\"{id}\"}} 1");
-    let metrics = metrics_with(ports[1], &[&info, "raft_agreed_version 0"]);
+    let metrics = metrics_with(ports[1], &[&info]);
     let known = metrics
         .lines()
         .find(|line| line.starts_with("raft_commands_version "));
-    done(&["agree", "--to", &cluster.nodes[0].to()]);
     metrics_with(ports[1], &[&known.unwrap().replace("commands", "agreed")]);
 }
 

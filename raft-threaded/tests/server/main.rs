@@ -35,4 +35,5 @@ mod submitted;
 mod support;
 mod transports;
 mod upgrades;
+mod versions;
 mod watching;

@@ -277,7 +277,7 @@ fn a_wrong_password_is_reported_before_a_server_that_is_down() {
 
 /// The sessions of dropped clients stayed for an hour, in every write of a durable store.
 #[test]
-fn dropped_clients_end_their_sessions_once_the_members_have_agreed() {
+fn dropped_clients_end_their_sessions() {
     let machine = Padding::<true>::default();
     let bytes = Arc::clone(&machine.session_bytes);
     let (_folder, server, mut options) = serve(machine);
@@ -289,14 +289,7 @@ fn dropped_clients_end_their_sessions_once_the_members_have_agreed() {
         local.propose(Serde(0)).unwrap();
         bytes.load(Ordering::SeqCst)
     };
-    client(&options).propose(&Serde(1_000)).unwrap();
-    // Dropping waits only briefly. A request to end this session must not arrive after the agreement.
-    eventually("the client to leave", || {
-        (server.status().unwrap().clients == 0).then_some(())
-    });
-    assert!(settled() > 1_000, "an earlier release may still return");
-
-    local.agree_version(0).unwrap();
+    eventually("a leader", || local.propose(Serde(0)).ok());
     let before = settled();
     for _ in 0..3 {
         client(&options).propose(&Serde(1)).unwrap();
@@ -322,7 +315,7 @@ fn a_session_that_is_dropped_in_a_callback_ends() {
     let bytes = Arc::clone(&machine.session_bytes);
     let (_folder, server, _) = serve(machine);
     let local = server.client();
-    eventually("an agreement", || local.agree_version(0).ok());
+    eventually("a leader", || local.propose(Serde(0)).ok());
     let mut session = local.session(LONG);
     session.propose(&Serde(1_000)).unwrap();
     local.propose(Serde(0)).unwrap();

@@ -10,7 +10,7 @@ use raft_threaded::{
     RemoteClient, RemoteError, RemoteOptions, Server, ServerOptions, init, restore_backup,
 };
 
-use crate::support::{Counter, add, eventually, free_port, sum};
+use crate::support::{Counter, eventually, free_port, sum};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -218,28 +218,19 @@ fn a_connection_ends_when_its_node_begins_another_cluster() {
 
 /// Clients of earlier releases, and programs that keep a `SessionId`, do not know the cluster of their session.
 #[test]
-fn after_an_agreement_a_session_is_expired_in_other_clusters() {
-    let session_in = |is_agreed: bool| {
+fn a_session_is_expired_in_other_clusters() {
+    let [(_, mut old), (server, mut new)] = [(); 2].map(|()| {
         let server = new_cluster();
-        let client = server.client();
-        if is_agreed {
-            eventually("an agreement", || client.agree_version(0).ok());
-        } else {
-            add(&client, 0);
-        }
-        let session = ClientSession::new(client.register().unwrap());
-        (server, session)
-    };
-    for agreed in [[true, true], [true, false], [false, true]] {
-        let [(_, mut old), (server, mut new)] = agreed.map(session_in);
-        let client = server.client();
-        let result = client.propose_in(old.begin().unwrap(), Serde(1));
-        let expired = ClientError::Request(RequestError::SessionExpired);
-        assert_eq!(result, Err(expired), "{agreed:?}");
-        client.end_session(old.id()).unwrap();
-        let (sum, _) = client.propose_in(new.begin().unwrap(), Serde(10)).unwrap();
-        assert_eq!(sum, 10, "{agreed:?}");
-    }
+        let session = eventually("a session", || server.client().register().ok());
+        (server, ClientSession::new(session))
+    });
+    let client = server.client();
+    let result = client.propose_in(old.begin().unwrap(), Serde(1));
+    let expired = ClientError::Request(RequestError::SessionExpired);
+    assert_eq!(result, Err(expired));
+    client.end_session(old.id()).unwrap();
+    let (sum, _) = client.propose_in(new.begin().unwrap(), Serde(10)).unwrap();
+    assert_eq!(sum, 10);
 }
 
 /// The old client's write was refused, because another command had its sequence. With an equal command it was dropped.

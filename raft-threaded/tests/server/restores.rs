@@ -41,8 +41,7 @@ fn tokens_grow_across_a_restore_and_solo() {
     let restored = token(&server);
     assert!(restored > highest, "{restored} after {highest}");
 
-    // A new node accepts the large term, and is accepted after an agreement without versions of commands.
-    server.client().agree_version(0).unwrap();
+    // A new node accepts the large term, and is accepted without versions of commands.
     init_joiner(joiner.node, &joiner.data).unwrap();
     let joined = start(&joiner);
     let (node, address, part) = (joiner.node, joiner.address.clone(), MemberRole::Voter);

@@ -57,7 +57,7 @@ struct Node {
 }
 
 impl Node {
-    /// Creates a cluster whose members have agreed, with these numbers.
+    /// Creates a cluster with these numbers.
     fn create(numbers: &[u64]) -> (Self, Server<Numbers>) {
         let folder = tempfile::tempdir().unwrap();
         let seat = InitialMember {
@@ -73,7 +73,6 @@ impl Node {
             folder,
         };
         let server = node.start(Stored::default()).unwrap();
-        eventually("an agreement", || server.client().agree_version(0).ok());
         write(&server, numbers);
         (node, server)
     }

@@ -80,8 +80,9 @@ impl<S: StateMachine> Groups<S> {
 
     /// Appends a pulse for each link to `outputs`, whether the link is up or down.
     fn send_pulses(&mut self, outputs: &mut Vec<GroupsOutput<S>>) {
+        let offer = self.agreements.offer();
         for (host, link) in &mut self.links {
-            let content = Content::Pulse(link.next_pulse());
+            let content = Content::Pulse(link.next_pulse(offer));
             let message = HostMessage {
                 from: self.node,
                 to: *host,
@@ -102,6 +103,7 @@ impl<S: StateMachine> Groups<S> {
         self.follow_connectivity();
         self.check_snapshot_sources();
         self.balance_if_due();
+        self.advance_agreements();
     }
 
     /// Handles the pulse of a host, and queues the replicas that its claims or a change of its link concern.

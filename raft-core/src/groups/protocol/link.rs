@@ -16,6 +16,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::groups::options::REPLICAS_MAX;
+use crate::membership::versions::Versions;
 use crate::types::{Boot, GroupId, Span, StorageId, Term, Time};
 
 /// The most changes in one pulse, which then has less than 60 kB.
@@ -59,6 +60,9 @@ struct Stamp {
 pub(in crate::groups) struct Pulse {
     /// The sender's version of the messages between hosts.
     version: u64,
+    /// The versions of commands and records that the sender offers for new agreements. `None` if it
+    /// holds its versions, or runs the last release.
+    offer: Option<Versions>,
     stamp: Stamp,
     /// The stamp of the last pulse that the sender has accepted from the receiver.
     echo: Option<Stamp>,
@@ -71,7 +75,8 @@ pub(in crate::groups) struct Pulse {
 /// The encoding of a [`Pulse`], which has no field for the version.
 ///
 /// The last change withdraws a claim on [`WirePulse::VERSION_STORE`], with the version in place of
-/// the group. A pulse without that change has version 0.
+/// the group. A pulse without that change has version 0. The offer comes before it in the same way,
+/// with [`WirePulse::OFFER_STORE`].
 #[derive(Serialize, Deserialize)]
 #[serde(rename = "Pulse")]
 struct WirePulse {
@@ -83,11 +88,16 @@ struct WirePulse {
 
 impl WirePulse {
     const VERSION_STORE: StorageId = StorageId(u128::MAX);
+    const OFFER_STORE: StorageId = StorageId(u128::MAX - 1);
 }
 
 impl From<Pulse> for WirePulse {
     fn from(pulse: Pulse) -> Self {
         let mut changes = pulse.changes;
+        if let Some(offer) = pulse.offer {
+            let number = u64::from_le_bytes(offer.to_bytes());
+            changes.push(((GroupId(number), Self::OFFER_STORE), None));
+        }
         if pulse.version > 0 {
             changes.push(((GroupId(pulse.version), Self::VERSION_STORE), None));
         }
@@ -111,8 +121,14 @@ impl From<WirePulse> for Pulse {
         if version > 0 {
             changes.pop();
         }
+        let mut offer = None;
+        if let Some(&((GroupId(number), WirePulse::OFFER_STORE), None)) = changes.last() {
+            offer = Some(Versions::from_bytes(number.to_le_bytes()));
+            changes.pop();
+        }
         Self {
             version,
+            offer,
             stamp: wire.stamp,
             echo: wire.echo,
             is_listed: wire.is_listed,
@@ -136,6 +152,8 @@ pub(in crate::groups) enum PeerVersion {
 pub(in crate::groups) struct Link {
     pub(in crate::groups) created: Time,
     pub(in crate::groups) peer_version: PeerVersion,
+    /// The offer in the latest pulse of the other end.
+    pub(in crate::groups) offer: Option<Versions>,
     /// The arrival of the last pulse with an outdated version.
     outdated_at: Time,
     /// Whether the other end decodes notes of rosters.
@@ -184,6 +202,7 @@ impl Link {
         Self {
             created,
             peer_version: PeerVersion::Unknown,
+            offer: None,
             outdated_at: Time(0),
             knows_rosters: false,
             roster_digest: None,
@@ -269,7 +288,7 @@ impl Link {
     }
 
     /// Returns the next pulse to send. It carries changes of claims only while the link is up.
-    pub(in crate::groups) fn next_pulse(&mut self) -> Pulse {
+    pub(in crate::groups) fn next_pulse(&mut self, offer: Option<Versions>) -> Pulse {
         self.sent.number += 1;
         let changes = match &mut self.up {
             Some(up) => up.changes_for_pulse(self.sent.number),
@@ -277,6 +296,7 @@ impl Link {
         };
         Pulse {
             version: VERSION,
+            offer,
             stamp: self.sent,
             echo: self.echo,
             is_listed: self.is_listed(),
@@ -301,6 +321,7 @@ impl Link {
             return;
         }
         self.peer_version = PeerVersion::Current;
+        self.offer = pulse.offer;
         self.received = Some(now);
         let echoed = self.echoed_number(pulse);
 
@@ -405,11 +426,29 @@ mod tests {
     use crate::codec::{decode_value, value_bytes};
 
     #[test]
+    fn the_offer_of_a_pulse_is_encoded_as_the_change_before_its_version() {
+        let pulse = Link::new(Time(0), 4, Time::NEVER).next_pulse(Some(Versions {
+            commands: 7,
+            records: 3,
+        }));
+        let offer = [
+            &[253, 7, 0, 0, 0, 3, 0, 0, 0, 254, 254][..],
+            &[255; 15],
+            &[0],
+        ]
+        .concat();
+        let bytes = value_bytes(&pulse);
+        assert!(bytes[5..].starts_with(&offer), "{bytes:?}");
+        assert_eq!(decode_value(&bytes), Ok(pulse));
+    }
+
+    #[test]
     fn the_version_of_a_pulse_is_encoded_as_its_last_change() {
         /// Checks a pulse against its bytes, from the number of changes on.
         fn check(version: u64, changes: &[ClaimChange], expected: &[&[u8]]) {
             let pulse = Pulse {
                 version,
+                offer: None,
                 stamp: Stamp {
                     session: 4,
                     number: 5,

@@ -82,6 +82,7 @@ impl<S: StateMachine> Groups<S> {
             replica.scale_snapshot_distance(self.options.snapshot_distance_factor);
         }
         replica.set_headroom(self.headroom);
+        self.note_versions_of(&replica);
 
         let slot_index = self.slots.insert(group, Box::new(Slot::new(id, replica)));
         self.slots[slot_index].caller = caller;
@@ -277,7 +278,13 @@ impl<S: StateMachine> Groups<S> {
 
         self.admit(slot_index);
         let cluster = cluster_of(group, &voters);
-        self.slots[slot_index].give(self.now, Input::Bootstrap { cluster, voters });
+        let versions = self.versions_for_new_groups();
+        let input = Input::Bootstrap {
+            cluster,
+            voters,
+            versions,
+        };
+        self.slots[slot_index].give(self.now, input);
         self.set_caller(slot_index, caller);
     }
 

@@ -304,6 +304,7 @@ impl<S: StateMachine> Groups<S> {
         }
 
         let slot = &mut self.slots[slot_index];
+        self.agreements.observe(&slot.replica);
         slot.deadline = slot.next_deadline();
         slot.steady_claims = slot.replica.node().claims().steady();
 

@@ -58,7 +58,7 @@ impl Node {
 
     /// Returns whether a reply belongs to the present campaign.
     pub(crate) fn awaits_ballot(&self, reply: &Envelope) -> bool {
-        matches!(&*self.role, Role::PreCandidate(campaign) | Role::Candidate(campaign) if campaign.session == reply.session)
+        matches!(&*self.role, Role::PreCandidate(campaign) | Role::Candidate(campaign) if campaign.is_answered_in(reply.session))
     }
 
     /// Returns whether a `Tick` at this time may start a campaign.

@@ -8,6 +8,7 @@ use crate::action::{HaltReason, Refusal};
 use crate::membership::versions::Versions;
 use crate::message::{Body, Envelope, Session};
 use crate::node::Node;
+use crate::node::membership::upgrade::Upgrade;
 use crate::types::{ClusterId, EntryId, Identity, Index, Member, StorageId, Term, Time};
 
 /// A fact that only the replica or its host knows.
@@ -27,8 +28,9 @@ pub(crate) enum Notice {
     RestoreFails,
     /// A restore has failed, and the later snapshot that the node has installed takes its place.
     RestoreSkipped,
-    /// The program of this node knows these versions.
-    KnownVersions(Versions),
+    /// The program of this node knows these versions, and enables this version of the commands
+    /// without a request.
+    KnownVersions { known: Versions, automatic: u32 },
     /// A node that is to become a member knows these versions.
     Introduced(Member, Versions),
     /// The state machine has applied an agreement on these versions.
@@ -120,11 +122,13 @@ impl Node {
                     self.apply.handed = self.apply.applied;
                 }
             }
-            Notice::KnownVersions(known) => self.cold.make_mut().upgrade.set_known(known),
+            Notice::KnownVersions { known, automatic } => {
+                self.cold.make_mut().upgrade = Upgrade::new(known, automatic);
+            }
             Notice::Introduced(member, versions) => {
                 self.cold.make_mut().upgrade.introduce(member, versions)
             }
-            Notice::Agreed(agreed) => self.cold.make_mut().upgrade.note_agreement(agreed),
+            Notice::Agreed(agreed) => self.note_agreement(agreed),
             Notice::Outdated(agreed) => {
                 let known = self.cold.upgrade.known();
                 self.halt(HaltReason::ProgramOutdated { agreed, known });
@@ -207,6 +211,13 @@ impl Node {
         self.role
             .as_leader()
             .is_some_and(|leader| leader.stays_voter)
+    }
+
+    /// Returns the commit index, once that is known to be past the entries of all earlier leaders.
+    pub(crate) fn current_commit_index(&self) -> Option<Index> {
+        let commit = self.log.commit_index;
+        let is_current = self.log.term(commit) == Some(self.hard_state.term);
+        (is_current && self.leader().is_some()).then_some(commit)
     }
 
     /// Returns the size of the committed entries that are not applied yet.

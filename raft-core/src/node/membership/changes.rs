@@ -244,8 +244,11 @@ impl Node {
         }
         let new = old.changed(&change.changes).map_err(refused)?;
         let upgrade = &self.cold.upgrade;
+        let agreed = self
+            .has_applied_inherited()
+            .then(|| self.latest_agreement());
         upgrade
-            .check_newcomers(old, &new, newcomers, self.has_applied_inherited())
+            .check_newcomers(old, &new, newcomers, agreed)
             .map_err(refused)?;
         let voters = old.voters_changed(&new);
         if change.way == ChangeWay::Single && voters > 1 {
@@ -281,8 +284,7 @@ impl Node {
             Stage::CatchUp(catch_up) => return self.drive_catch_up(asker, catch_up),
             Stage::Survey(survey) => return self.drive_survey(asker, survey),
             Stage::Agreement(id, versions) => {
-                // From now on, new members must know it.
-                self.cold.make_mut().upgrade.note_agreement(versions);
+                self.note_agreement(versions);
                 // Followers refuse the new commands until they have applied the agreement.
                 self.on_commit_awaited(self.me());
                 self.finish_control(asker, ControlOutcome::Changed(id));

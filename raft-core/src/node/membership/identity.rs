@@ -21,6 +21,7 @@ use crate::action::{Action, HaltReason, IdentityRefusal, Outcome, Refusal, Rejec
 use crate::entry::{Entry, Payload};
 use crate::membership::change::MEMBERS_MAX;
 use crate::membership::configuration::Configuration;
+use crate::membership::versions::Versions;
 use crate::message::{Cause, Envelope};
 use crate::node::follower::Follower;
 use crate::node::parts::lease_promise::Promise;
@@ -163,7 +164,12 @@ impl Node {
 
     /// Appends the first entry of a new cluster. Its term gets no leader: all voters write the same
     /// entry.
-    pub(in crate::node) fn on_bootstrap(&mut self, cluster: ClusterId, voters: Vec<Member>) {
+    pub(in crate::node) fn on_bootstrap(
+        &mut self,
+        cluster: ClusterId,
+        voters: Vec<Member>,
+        versions: Versions,
+    ) {
         let is_untouched = self.occupied_by().is_none() && self.hard_state.term == Term(0);
         let is_valid = cluster != ClusterId::NONE && voters.len() <= MEMBERS_MAX;
         if !is_untouched || !is_valid || !voters.contains(&self.me()) {
@@ -173,6 +179,7 @@ impl Node {
         // others for its own.
         let term = Term(1 + (cluster.0 >> FIRST_TERM_SHIFT) as u64);
         let index = Index(1);
+        self.note_founders(versions);
         self.become_follower(term, None);
         self.identity.cluster = cluster;
         self.persistence.identity_changed(self.identity);

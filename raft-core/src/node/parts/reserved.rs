@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use crate::membership::versions::Versions;
 use crate::message::{Body, DiskHealth, Envelope, Session};
 use crate::types::{Boot, Index, Round, Span, Term};
 
@@ -38,6 +39,40 @@ impl DiskReport {
             promised: Span(0),
             disk: self.0,
         };
+    }
+}
+
+/// The versions of the founders of a cluster, in [`Session::added`] of its first elections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FoundingMark {
+    /// A candidate asks. A voter of the last release returns this unchanged.
+    Question,
+    /// A voter offers these versions.
+    Answer(Versions),
+}
+
+impl FoundingMark {
+    const QUESTION: Index = Index(u64::from_le_bytes(*b"raft-ver"));
+    /// Set in every answer. The versions have the other bits.
+    const ANSWER_BIT: u64 = 1 << 63;
+
+    pub(crate) fn decode(session: Session) -> Option<Self> {
+        if session.added.0 & Self::ANSWER_BIT != 0 {
+            let bytes = (session.added.0 ^ Self::ANSWER_BIT).to_le_bytes();
+            return Some(Self::Answer(Versions::from_bytes(bytes)));
+        }
+        (session.added == Self::QUESTION).then_some(Self::Question)
+    }
+
+    /// Returns the session with this mark in place of its own.
+    pub(crate) fn encode(self, session: Session) -> Session {
+        let added = match self {
+            Self::Question => Self::QUESTION,
+            Self::Answer(versions) => {
+                Index(Self::ANSWER_BIT | u64::from_le_bytes(versions.to_bytes()))
+            }
+        };
+        Session { added, ..session }
     }
 }
 

@@ -132,7 +132,7 @@ impl Node {
 
     /// Returns why a leader cannot accept this command, if so. While nothing is uncommitted, the
     /// quota for uncommitted bytes allows any size.
-    pub(super) fn quota_for(&self, command: &Bytes) -> Option<Rejection> {
+    pub(in crate::node) fn quota_for(&self, command: &Bytes) -> Option<Rejection> {
         let leader = self.role.as_leader()?;
         // During a transfer, report the transfer even if the disk is full: the next leader may have
         // space.

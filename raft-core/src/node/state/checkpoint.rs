@@ -31,6 +31,7 @@ struct Saved {
     counters: Option<Box<Counters>>,
     cold: LazyBox<ColdState>,
     diagnostics: LazyBox<Diagnostics>,
+    agreed_records: AgreedRecords,
     boots: ByMember<Boot>,
     disk: DiskState,
     claim: LeaderClaim,

@@ -202,11 +202,12 @@ impl Hash for Node {
             is_stopped,
             is_known_voter: _,
             outbox,
+            agreed_records,
         } = self;
         (options, seed, identity, boot, now, hard_state, role).hash(state);
         (attempt, skipped_elections, timeout, log, persistence).hash(state);
         (promise, freshness, apply, counters).hash(state);
-        (boots, disk, claim, is_stopped, outbox).hash(state);
+        (boots, disk, claim, is_stopped, outbox, agreed_records).hash(state);
         let cold = cold.existing().filter(|cold| !cold.is_empty(*now));
         (self.snapshots(), appended, cold).hash(state);
     }

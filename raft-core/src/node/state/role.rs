@@ -11,6 +11,7 @@ use core::ops::Deref;
 use serde::{Deserialize, Serialize};
 
 use crate::entry::Payload;
+use crate::membership::versions::Versions;
 use crate::message::ControlOutcome;
 use crate::node::election::Campaign;
 use crate::node::follower::Follower;
@@ -131,6 +132,7 @@ impl Node {
             if let Some(cold) = self.cold.existing_mut() {
                 cold.log_reads
                     .retain(|_, read| read.reader == LogReader::Apply);
+                cold.upgrade.end_leadership();
             }
             self.end_reads(leader.reads);
             self.answer_held(leader.held);
@@ -164,8 +166,9 @@ impl Node {
         self.change_role(Role::Candidate(campaign));
     }
 
+    /// Begins to lead. `founders` are the versions of a new cluster: see `founding.rs`.
     #[cold]
-    pub(in crate::node) fn become_leader(&mut self) {
+    pub(in crate::node) fn become_leader(&mut self, founders: Option<Versions>) {
         let mut leader = Leader::new(
             self.now,
             self.options.heartbeat_interval,
@@ -183,7 +186,10 @@ impl Node {
         self.refresh_peers();
         // Entries of earlier terms are not committed by counting copies, so append one of this term
         // immediately (S44).
-        self.append_own(Payload::Noop);
+        match self.first_agreement(founders) {
+            Some(versions) => self.append_agreement(versions),
+            None => self.append_own(Payload::Noop),
+        };
     }
 
     /// Replaces the role and returns the previous one.

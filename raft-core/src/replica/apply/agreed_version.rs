@@ -5,6 +5,7 @@
 //!
 //! Invariant: every replica adopts an agreement at the same entry, or halts before it.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -14,7 +15,7 @@ use crate::error::RestoreError;
 use crate::membership::versions::Versions;
 use crate::node::{Node, Notice};
 use crate::types::collections::IdMap;
-use crate::types::{EntryId, Member, RequestId, Time};
+use crate::types::{EntryId, Index, Member, RequestId, Time};
 
 use super::executor::Executor;
 use crate::replica::machine::panics::named;
@@ -31,6 +32,17 @@ pub(crate) struct Agreed {
     /// Requests without a reply. For those with an outcome, the entry that the state machine has to reach first, and the
     /// deadline for that. Otherwise the caller's next command could be refused here.
     pub(crate) requests: IdMap<RequestId, Option<(EntryId, Time)>>,
+    /// What the held commands wait for, if they need a version that may have been agreed already.
+    pub(crate) awaited: Option<Box<Awaited>>,
+}
+
+/// The progress after which a replica knows the agreement that is in force.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Awaited {
+    /// It has yet to learn what is committed.
+    Leader,
+    /// It has to apply the log up to here.
+    Entry(Index),
 }
 
 impl Agreed {
@@ -46,17 +58,17 @@ impl Agreed {
             let agreed = versions;
             return Err(RestoreError::ProgramOutdated { agreed, known });
         }
-        if known.commands > 0 {
-            node.notify(Notice::KnownVersions(known));
+        if known != Versions::COMMON {
+            let automatic = machine.automatic_version();
+            node.notify(Notice::KnownVersions { known, automatic });
         }
-        if versions != Versions::default() {
-            node.notify(Notice::Agreed(versions));
-        }
+        node.notify(Notice::Agreed(versions));
         tell_restored(machine, at, versions);
         Ok(Self {
             versions,
             known,
             requests: IdMap::new(),
+            awaited: None,
         })
     }
 }
@@ -70,10 +82,8 @@ impl<S: StateMachine> Replica<S> {
     /// answer, nothing is logged, and the error is
     /// [`ChangeRefusal::MembersOutdated`](crate::ChangeRefusal::MembersOutdated).
     ///
-    /// Repeat the call after an upgrade of this crate on all nodes: it also makes new kinds of log records available,
-    /// such as those of [`Replica::end_session`], and makes the [ids of new sessions](crate::replica::SessionId) and
-    /// [durable stores](crate::replica::Durable) name their cluster.
-    /// For a state machine without versions, agree on version 0.
+    /// Only a program that adds a version to a running cluster needs this call. A new cluster begins
+    /// with the latest versions, and those of this crate are enabled automatically.
     pub fn agree_version(&mut self, at: Time, request: RequestId, version: u32) {
         self.now = self.now.max(at);
         self.agreed.requests.insert(request, None);
@@ -99,10 +109,48 @@ impl<S: StateMachine> Replica<S> {
     /// Records which versions the program of a node knows that is to become a member: the result of its
     /// [`Replica::known_versions`].
     ///
-    /// Once the members have agreed on a version, call this before each `Input::ChangeMembership` that adds a node.
+    /// If the state machine has versions, call this before each `Input::ChangeMembership` that adds a node.
     /// Otherwise the change is refused, because that node might not be able to apply the log.
     pub fn introduce(&mut self, member: Member, versions: Versions) {
         self.node.introduce(member, versions);
+    }
+
+    /// Begins an automatic agreement, if this replica leads and one is due.
+    #[inline]
+    pub(crate) fn agree_if_due(&mut self, at: Time) {
+        if self.node.can_agree_unasked(at) {
+            self.node.agree_unasked(at);
+        }
+    }
+
+    /// Returns whether a command should wait instead of being refused: the agreement that it needs
+    /// may be among the entries that this replica has yet to apply, as after a start.
+    #[cold]
+    pub(crate) fn awaits_agreement(&mut self, error: &RequestError) -> bool {
+        let RequestError::VersionNotAgreed { needed, .. } = *error else {
+            return false;
+        };
+        if needed > self.agreed.known.commands {
+            return false;
+        }
+        self.agreed.awaited = Some(Box::new(Awaited::Leader));
+        if self.knows_agreement() {
+            self.agreed.awaited = None;
+        }
+        self.agreed.awaited.is_some()
+    }
+
+    /// Returns whether this replica has applied all that the held commands wait for.
+    pub(crate) fn knows_agreement(&mut self) -> bool {
+        let Some(awaited) = self.agreed.awaited.as_deref_mut() else {
+            return true;
+        };
+        if *awaited == Awaited::Leader
+            && let Some(commit) = self.node.current_commit_index()
+        {
+            *awaited = Awaited::Entry(commit);
+        }
+        matches!(*awaited, Awaited::Entry(index) if self.applied >= index)
     }
 
     /// Returns why a command must not be replicated, if so.
@@ -141,6 +189,8 @@ impl<S: StateMachine> Replica<S> {
         {
             self.agreed.versions = executor.agreed;
             self.node.note_agreement(executor.agreed);
+            // A host keeps track of the agreements of its groups.
+            self.expect_rare_work();
         }
         if let Some(versions) = outdated {
             self.node.halt_as_outdated(versions);

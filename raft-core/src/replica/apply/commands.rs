@@ -122,7 +122,7 @@ impl<S: StateMachine> Executor<S> {
         }
         match request {
             Some(SessionRequest::Register(mark)) => {
-                Ok(Effect::Registered(SessionId::begun_by(id, mark)))
+                Ok(Effect::Registered(SessionId::begun_by(id, Some(mark))))
             }
             Some(SessionRequest::End(session)) => Ok(Effect::Registered(session)),
             Some(SessionRequest::Command(serial)) => match self.sessions.answer(serial) {

@@ -89,10 +89,20 @@ pub trait StateMachine {
     ///
     /// Versions allow an upgrade of one node at a time, to a program with new commands. Nodes with the old program never
     /// receive them: a command is refused until the members agree on its version, and they can do so only once all of
-    /// them know it ([`Replica::agree_version`]). Until then, every node can return to the old program.
+    /// them know it ([`Replica::agree_version`]). Until then, every node can return to the old program. A new
+    /// cluster begins with the latest version that its founders know.
     ///
     /// [`Replica::agree_version`]: super::Replica::agree_version
     fn commands_version(&self) -> u32 {
+        0
+    }
+
+    /// Returns the latest version of commands that a running cluster enables by itself, once all
+    /// members know it. By default it returns 0, and the program decides when to enable a version.
+    ///
+    /// Use it for corrections that nobody should have to ask for. Operators keep the way back open
+    /// with [`Options::holds_versions`](crate::Options::holds_versions).
+    fn automatic_version(&self) -> u32 {
         0
     }
 

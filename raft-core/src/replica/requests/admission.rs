@@ -117,7 +117,11 @@ impl<S: StateMachine> Replica<S> {
             } else if self.holds() {
                 self.hold(at, request, encoded, bound);
             } else if let Some(error) = refusal(self, &encoded) {
-                self.refuse(at, request, error);
+                if self.awaits_agreement(&error) {
+                    self.hold(at, request, encoded, bound);
+                } else {
+                    self.refuse(at, request, error);
+                }
             } else {
                 self.propose_encoded(at, request, encoded, bound);
             }

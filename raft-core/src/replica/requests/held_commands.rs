@@ -1,4 +1,5 @@
 //! Commands that arrive while a task has the state machine, which has to say whether it knows them.
+//! Commands also wait here until the replica knows whether their version is enabled.
 //!
 //! Invariant: a held command had no effect. So it can be refused, or be passed on as if it arrived now: but never both.
 
@@ -15,6 +16,7 @@ use crate::options::Options;
 use crate::types::{RequestId, Time};
 
 use super::sessions::Bound;
+use crate::replica::apply::agreed_version::Awaited;
 use crate::replica::machine::panics::contain;
 use crate::replica::{CancelToken, Output, Replica, RequestError, Serial, StateMachine};
 
@@ -138,12 +140,17 @@ impl<S: StateMachine> Replica<S> {
     /// Passes the held commands on, because the state machine is back. They go on waiting while it has much to apply:
     /// otherwise a slow one would fall behind without limit.
     pub(crate) fn release_held(&mut self) {
-        if self.node.unapplied_bytes() > self.options.uncommitted_bytes_max {
+        if self.node.unapplied_bytes() > self.options.uncommitted_bytes_max
+            || !self.knows_agreement()
+        {
             return;
         }
+        let has_waited = self.agreed.awaited.take().is_some();
         let Held { own, forwarded, .. } = core::mem::take(&mut self.held);
         let now = self.now;
-        for held in own {
+        let mut own = own.into_iter();
+        let mut awaiting = None;
+        for held in own.by_ref() {
             let running = held.token.as_ref().map(CancelToken::run);
             if let Some(Err(error)) = running {
                 self.refuse(now, held.request, error);
@@ -151,15 +158,35 @@ impl<S: StateMachine> Replica<S> {
             }
             let refusal = contain(self.failures.contains, || self.held_refusal(&held.command));
             match refusal.unwrap_or_else(|failure| Some(self.failures.of(held.request, failure))) {
+                Some(error) if !has_waited && self.awaits_agreement(&error) => {
+                    drop(running);
+                    awaiting = Some(held);
+                    break;
+                }
                 Some(error) => self.refuse(now, held.request, error),
                 None => self.propose_encoded(now, held.request, held.command, held.bound),
             }
+        }
+        // Later commands keep their place behind one that waits for the agreement.
+        for held in awaiting.into_iter().chain(own) {
+            self.held.bytes += held.command.len() as u64;
+            self.held.own.push_back(held);
         }
         for envelope in forwarded {
             if let Some(envelope) = self.receive(envelope) {
                 self.tell(Input::Receive(envelope));
             }
         }
+    }
+
+    /// Passes on the commands that have waited for the agreement, and returns whether it did.
+    pub(crate) fn release_if_agreed(&mut self, outputs: &mut Vec<Output<S>>) -> bool {
+        if self.agreed.awaited.is_none() || self.is_calling() {
+            return false;
+        }
+        self.release_held();
+        outputs.append(&mut self.refused);
+        self.agreed.awaited.is_none()
     }
 
     /// Refuses the held commands whose deadline has passed.
@@ -169,8 +196,14 @@ impl<S: StateMachine> Replica<S> {
         {
             self.held.bytes -= own.command.len() as u64;
             let request = own.request;
-            let result = Err(BUSY);
-            outputs.push(Output::Reply { request, result });
+            let error = match self.agreed.awaited.as_deref() {
+                Some(Awaited::Leader) => Rejection::NotLeader { leader: None }.into(),
+                Some(Awaited::Entry(_)) | None => BUSY,
+            };
+            outputs.push(Output::failed(request, error));
+        }
+        if self.held.is_empty() {
+            self.agreed.awaited = None;
         }
     }
 

@@ -61,8 +61,8 @@ impl SessionId {
     }
 
     /// Returns the session that a command entry begins, and its [`ReplicatedRequest::Register`]; `None` if it contains
-    /// something else. Unlike [`ReplicatedRequest::decode`], it also reads the entries that replicas write once the members
-    /// have agreed on version 3 of the records.
+    /// something else. Unlike [`ReplicatedRequest::decode`], it also reads the entries with the mark of a cluster,
+    /// which replicas write.
     #[must_use]
     pub fn of_beginning(entry: EntryId, command: &Bytes) -> Option<(Self, ReplicatedRequest)> {
         let mut rest = command.clone();

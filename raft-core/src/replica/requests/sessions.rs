@@ -4,12 +4,13 @@
 
 use bytes::Bytes;
 
+use crate::action::Rejection;
 use crate::event::{Event, Input};
-use crate::membership::versions::{CLUSTER_NAMES, SESSION_ENDS};
+use crate::membership::versions::SESSION_ENDS;
 use crate::replica::{Output, Replica, RequestError, StateMachine};
 use crate::state::sessions::client::{Serial, SessionId};
 use crate::state::sessions::table::{SerialRefusal, Sessions, room_for_window};
-use crate::types::{RequestId, Term, Time};
+use crate::types::{ClusterId, RequestId, Term, Time};
 
 use super::encoding::{IN_SESSION_BYTES, PLAIN_BYTES, ReplicatedRequest};
 use super::mark::Mark;
@@ -18,7 +19,7 @@ use super::mark::Mark;
 /// node knows that it belongs to the request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum SessionRequest {
-    Register(Option<Mark>),
+    Register(Mark),
     End(SessionId),
     Command(Serial),
 }
@@ -86,25 +87,26 @@ impl<S: StateMachine> Replica<S> {
     /// The request contains this node's `Options::sessions_max` and `Options::session_reply_bytes_max`, so that nodes
     /// with other options apply the same limits.
     pub fn register(&mut self, at: Time, request: RequestId) {
-        let is_agreed = self.agreed.versions.records >= CLUSTER_NAMES;
-        let mark = is_agreed.then(|| Mark::of(self.identity()));
+        if self.identity().cluster == ClusterId::NONE {
+            // The request could wait, and would then name no cluster.
+            return self.refuse(at, request, Rejection::NotLeader { leader: None }.into());
+        }
+        // Every member knows marks, so they need no agreement.
+        let mark = Mark::of(self.identity());
         self.session_requests
             .insert(request, SessionRequest::Register(mark));
         let register = ReplicatedRequest::Register {
             sessions_max: self.options.sessions_max,
             reply_bytes_max: room_for_window(self.options.session_reply_bytes_max),
         };
-        let command = match mark {
-            Some(mark) => mark.to_command(&register),
-            None => register.encode(),
-        };
+        let command = mark.to_command(&register);
         self.propose_encoded(at, request, command, Bound::Nowhere);
     }
 
     /// Ends a session that its client no longer needs, and frees its replies. A later [`Replica::drain`] returns
     /// [`Output::Registered`] or an error. The request can be repeated.
     ///
-    /// Until the members have [agreed](Replica::agree_version) on this kind of entry, the call returns
+    /// In a cluster of an earlier release that has not enabled this kind of entry yet, the call returns
     /// `false` and has no output, and the session ends after `Options::session_timeout`.
     pub fn end_session(&mut self, at: Time, request: RequestId, session: SessionId) -> bool {
         let is_agreed = self.agreed.versions.records >= SESSION_ENDS;

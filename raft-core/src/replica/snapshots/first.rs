@@ -9,6 +9,7 @@ use alloc::boxed::Box;
 use core::time::Duration;
 
 use crate::membership::change::ADDRESS_BYTES_MAX;
+use crate::membership::versions::Versions;
 use crate::replica::machine::panics::named;
 use crate::replica::{MachineFailure, SnapshotJob, StateMachine};
 use crate::snapshot::SnapshotMeta;
@@ -40,6 +41,9 @@ pub struct ImportOptions {
     pub last_index: Index,
     /// The last term of the old system, at most 2^60. All terms of the new cluster are higher.
     pub last_term: Term,
+    /// The latest version of the commands to enable, so that an older program can still run the new
+    /// cluster. By default, it begins with [`StateMachine::commands_version`].
+    pub version_max: Option<u32>,
 }
 
 /// Reasons why an existing state did not become the first snapshot of a cluster.
@@ -102,7 +106,8 @@ impl<I: Image> FirstSnapshot<I> {
     /// cluster and the store. Peers will reach the node at `address`. `since_1970` is the present
     /// time by the calendar, which puts the terms above those of earlier imports and recoveries.
     ///
-    /// The cluster begins without sessions, with its clock at 0, and with version 0 of the commands.
+    /// The cluster begins without sessions, with its clock at 0, and with the machine's latest version
+    /// of the commands.
     ///
     /// # Errors
     ///
@@ -123,8 +128,18 @@ impl<I: Image> FirstSnapshot<I> {
         }
         let durable = call(machine, "StateMachine::durable", S::durable)?;
         let id = first_entry(options, durable.unwrap_or_default().applied)?;
+        let known = call(
+            machine,
+            "StateMachine::commands_version",
+            S::commands_version,
+        )?;
+        let agreed = Versions {
+            commands: known.min(options.version_max.unwrap_or(known)),
+            ..Versions::COMMON
+        };
         let image = ReplicaImage {
             replica: Box::new(ReplicaPart {
+                agreed,
                 context: call(machine, "StateMachine::image_context", S::image_context)?,
                 ..ReplicaPart::default()
             }),

@@ -16,9 +16,8 @@ pub const SESSION_WINDOW: u64 = 16;
 
 /// The id of a client's session. Treat it as opaque.
 ///
-/// Until the members have [agreed](crate::replica::Replica::agree_version) on version 3 of the records, it is the entry that
-/// began the session, and another cluster may have a session with the same id: keep it together with the id of its cluster.
-/// Later sessions have a mark of their cluster in the term, so other clusters and groups find them expired.
+/// It has a mark of its cluster in the term, so other clusters and groups find the session expired. Only a session
+/// that a node of an earlier release has begun may lack the mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SessionId(pub EntryId);
 

@@ -17,6 +17,7 @@ use raft_core::{
 pub(super) struct Journal {
     pub(super) values: Vec<u64>,
     version: u32,
+    automatic: u32,
     is_faulty: bool,
     outbox: Outbox,
 }
@@ -42,6 +43,10 @@ impl StateMachine for Journal {
 
     fn commands_version(&self) -> u32 {
         self.version
+    }
+
+    fn automatic_version(&self) -> u32 {
+        self.automatic
     }
 
     fn outbox(&mut self) -> Option<&mut Outbox> {
@@ -70,6 +75,8 @@ pub(super) struct Program {
     pub(super) seed: u128,
     pub(super) listed: Vec<NodeId>,
     pub(super) version: u32,
+    /// The version that its groups enable without a request.
+    pub(super) automatic: u32,
     pub(super) refuses_stores: bool,
     pub(super) lacks_space: bool,
     pub(super) defers_calls: bool,
@@ -133,6 +140,7 @@ impl Store {
         self.snapshots = TableSnapshots::default();
         let machine = Journal {
             version: program.version,
+            automatic: program.automatic,
             is_faulty: program.is_faulty,
             ..Journal::default()
         };

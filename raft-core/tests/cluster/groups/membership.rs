@@ -51,9 +51,6 @@ fn only_a_host_that_knows_the_agreed_version_is_attached() {
     for at in [1, 2] {
         let mut world = World::with(3, |host, program| program.version = u32::from(host != 3));
         world = world.with_groups(1, &[1, 2]);
-        let request = world.request(1, 1, |replica, at, id| replica.agree_version(at, id, 1));
-        world.reply(request).unwrap();
-        world.settle();
         let error = world.attach(at, 1, 3).unwrap_err();
         assert!(error.to_string().contains("version"), "{error}");
         world.host(3).program.version = 1;
@@ -298,20 +295,4 @@ fn an_attach_creates_no_store_once_its_replica_is_deleted() {
     );
     world.settle();
     assert!(world.hosts_with(1).is_empty());
-}
-
-/// Followers refuse new commands until then, so the notice of its commit must not be deferred.
-#[test]
-fn followers_learn_of_an_agreement_within_two_heartbeats() {
-    let mut world = World::with(3, |_, program| program.version = 1).with_groups(1, &[1, 2, 3]);
-    world.settle();
-    let leader = world.leaders(1)[0];
-    world.write(leader, 1, 7).unwrap();
-    world.run(100);
-    let request = world.request(leader, 1, |replica, at, id| {
-        replica.agree_version(at, id, 1)
-    });
-    world.reply(request).unwrap();
-    world.run(100);
-    assert!((1..=3).all(|host| world.replica(host, 1).agreed_version() == 1));
 }

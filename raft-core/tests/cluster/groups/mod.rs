@@ -31,6 +31,7 @@ mod sick;
 mod stores;
 mod successors;
 mod twins;
+mod versions;
 mod wire;
 mod world;
 mod wrong_states;

@@ -71,7 +71,16 @@ fn follower() -> Node {
 /// Returns whether a node accepts an initial configuration.
 fn accepts(mut node: Node, cluster: ClusterId, voters: &[Member]) -> bool {
     let (before, voters) = (node.status().identity, voters.to_vec());
-    tell(&mut node, Time(0), Input::Bootstrap { cluster, voters });
+    let versions = raft_core::Versions::of_program(0);
+    tell(
+        &mut node,
+        Time(0),
+        Input::Bootstrap {
+            cluster,
+            voters,
+            versions,
+        },
+    );
     let is_accepted = node.status().last.index == Index(1);
     assert_eq!(node.status().identity != before, is_accepted);
     is_accepted

@@ -117,9 +117,10 @@ fn sessions_in_a_snapshot_keep_their_bytes() {
         "0900000000000000",
         "01000000",
         "04000000000000000900000000000000",
-        // One session: its ID, its last entry, the lowest sequence number, and the space for replies.
+        // One session: its ID with the mark of the cluster, its last entry, the lowest sequence
+        // number, and the space for replies.
         "01000000",
-        "01000000000000000200000000000000",
+        "7e3a360f090eb4fa0200000000000000",
         "0300000000000000",
         "0300000000000000",
         "00100000",

@@ -2,7 +2,7 @@
 
 use raft_core::replica::{ClientSession, RequestError, Serde, Serial, SessionId};
 use raft_core::{NodeId, Options, RequestId, Span};
-use raft_sim::{AdminCommand, Cluster, Machine, Network};
+use raft_sim::{Cluster, Machine, Network};
 
 use super::alone::{Journal, serial};
 use crate::sizes::sized;
@@ -267,16 +267,13 @@ fn send_until_answered(cluster: &mut Cluster<Journal>, serial: Serial, value: u6
 
 /// Sessions of clients that had ended stayed for an hour, in every write of a durable store.
 #[test]
-fn a_client_ends_its_session_once_the_members_have_agreed() {
+fn a_client_ends_its_session() {
     let mut cluster = Cluster::<Journal>::new(3, 1, Network::default());
     let leader = cluster.elect();
     let follower = others(&cluster, leader)[0];
     let [ended, kept] = [(); 2].map(|()| register(&mut cluster, leader));
     send(&mut cluster, leader, serial(ended, 1, 1), 7);
-    assert!(!cluster.end_session(follower, ended), "nothing is agreed");
-
-    let agreement = cluster.order(follower, AdminCommand::Agree { version: 0 });
-    cluster.run_until(|cluster| cluster.ordered(agreement).is_some());
+    cluster.run_for(SECOND);
     for _ in 0..2 {
         assert!(cluster.end_session(follower, ended));
         cluster.run_for(SECOND);

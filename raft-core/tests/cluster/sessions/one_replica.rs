@@ -31,7 +31,7 @@ fn a_session_is_named_after_its_registration_entry() {
     let mut alone = Alone::new(Options::default());
     let (one, other) = (alone.register(), alone.register());
     assert_ne!(one, other);
-    assert_eq!(alone.log.last().map(|entry| entry.id), Some(other.0));
+    assert_eq!(alone.log.last().unwrap().id.index, other.0.index);
     // Each session has its own sequence numbers.
     alone.propose_in(serial(one, 1, 1), 5);
     alone.propose_in(serial(other, 1, 1), 6);
@@ -256,7 +256,7 @@ fn short() -> Options {
 fn an_idle_leader_without_sessions_writes_nothing() {
     let mut alone = Alone::new(short());
     alone.run_for(Span::from_millis(600_000));
-    assert_eq!(commands(&alone), 0);
+    assert_eq!(commands(&alone), 1, "the first agreement");
 }
 
 #[test]
@@ -267,14 +267,14 @@ fn a_leader_with_sessions_records_the_time_eight_times_per_timeout() {
     let session = alone.register();
     alone.run_for(timeout);
     assert!(alone.replica.sessions().contains(session));
-    assert_eq!(commands(&alone), 1 + 8);
+    assert_eq!(commands(&alone), 2 + 8);
     assert_eq!(alone.replica.sessions().clock(), timeout);
     // Inactivity counts from the first entry after the session's last.
     alone.run_for(Span(timeout.0 / 4));
     assert!(!alone.replica.sessions().contains(session));
-    assert_eq!(commands(&alone), 1 + 9);
+    assert_eq!(commands(&alone), 2 + 9);
     alone.run_for(Span(timeout.0 * 4));
-    assert_eq!(commands(&alone), 1 + 9);
+    assert_eq!(commands(&alone), 2 + 9);
 }
 
 #[test]

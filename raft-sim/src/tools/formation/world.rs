@@ -346,7 +346,10 @@ impl World {
                 self.server(at).storing = Some((due, record));
             }
             FormationStep::Input(input) => {
-                if let Input::Bootstrap { cluster, voters } = &input {
+                if let Input::Bootstrap {
+                    cluster, voters, ..
+                } = &input
+                {
                     self.tell(at, format!("starts cluster {cluster}"));
                     self.checker.check_first_voters(voters);
                 }

@@ -20,6 +20,7 @@ trait AnyMachine: Any {
     fn apply(&mut self, entry: Applied<ErasedCommand>) -> ErasedReply;
     fn knows(&self, command: &ErasedCommand) -> bool;
     fn commands_version(&self) -> u32;
+    fn automatic_version(&self) -> u32;
     fn version_of(&self, command: &ErasedCommand) -> u32;
     fn version_agreed(&mut self, id: EntryId, version: u32);
     fn members_changed(&mut self, id: EntryId, configuration: &Configuration);
@@ -79,6 +80,10 @@ impl StateMachine for ErasedMachine {
 
     fn commands_version(&self) -> u32 {
         self.0.commands_version()
+    }
+
+    fn automatic_version(&self) -> u32 {
+        self.0.automatic_version()
     }
 
     fn version_of(&self, command: &ErasedCommand) -> u32 {
@@ -175,6 +180,10 @@ impl<S: StateMachine<Reply: PartialEq + Debug> + ?Sized + 'static> AnyMachine fo
 
     fn commands_version(&self) -> u32 {
         self.0.commands_version()
+    }
+
+    fn automatic_version(&self) -> u32 {
+        self.0.automatic_version()
     }
 
     fn version_of(&self, command: &ErasedCommand) -> u32 {

@@ -156,6 +156,10 @@ impl<Old: RemoteMachine, New: RemoteMachine> StateMachine for VersionedMachine<O
         either!(&self.program, machine => machine.commands_version())
     }
 
+    fn automatic_version(&self) -> u32 {
+        either!(&self.program, machine => machine.automatic_version())
+    }
+
     fn version_of(&self, sent: &Self::Command) -> u32 {
         either!(&self.program, machine => sent.read_by(machine).map_or(0, |command| machine.version_of(&command)))
     }

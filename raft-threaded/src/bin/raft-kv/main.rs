@@ -146,17 +146,16 @@ Example:
   raft-kv campaign --to db2:6379"
     )]
     Campaign(Target),
-    /// Enable the features that earlier versions do not know, after all nodes have been upgraded.
+    /// Enable new features at once, or tell which node prevents that.
     #[command(after_help = "\
-Run this command once all nodes have been upgraded, and again after later upgrades. It fails if a
-node lacks a feature of the node at --to, or does not answer. Afterwards, versions without these features refuse to run
-with the data of this cluster, so wait until you are sure that you will not go back.
+A cluster enables new features by itself, once all of its nodes know them and none has --hold-versions. This command
+waits for that, and fails if a node lacks a feature of the node at --to, holds its versions, or does not answer.
+Afterwards, versions without these features refuse to run with the data of this cluster.
 
 It enables the features that the node at --to knows. In this version, they are:
   EXPIRETIME and PEXPIRETIME return exactly the time that EXPIREAT or SET EXAT has set.
   A key is absent as soon as it expires, even if many others wait for their removal before it.
   Lifetimes that RENAME, COPY or a script copies do not grow by the time of the commit.
-  The id of a new session is valid in no other cluster, not even in one that is restored from the same backup.
   Concurrent writes of other keys neither fail a WATCH nor make a script run again.
 
 Example:

@@ -115,8 +115,8 @@ pub(super) fn agreement_reply(replica: &Replica<KvStore>, success: Reply) -> Rep
     if replica.agreed_versions().cover(replica.known_versions()) {
         return success;
     }
-    let text = "ERR not all features are enabled, because a member runs an earlier release: `raft-kv status` shows the version \
-                of a node; upgrade all of them, then try again";
+    let text = "ERR not all features are enabled, because a member runs an earlier release or has --hold-versions: \
+                `raft-kv status` shows the version of a node; upgrade all of them and end the holds, then try again";
     Reply::Error(text.to_string())
 }
 

@@ -617,6 +617,10 @@ impl StateMachine for KvStore {
         COMMANDS_VERSION
     }
 
+    fn automatic_version(&self) -> u32 {
+        COMMANDS_VERSION
+    }
+
     fn version_of(&self, command: &KvCommand) -> u32 {
         command.version()
     }

@@ -324,6 +324,11 @@ impl<S: SendMachine> Replicas<S> {
         });
     }
 
+    /// Returns the latest version of the commands that an imported group may begin with.
+    pub(crate) fn commands_version_for_new_groups(&self) -> u32 {
+        self.groups.versions_for_new_groups().commands
+    }
+
     /// Creates a store from a backup or an import, and passes the result to `done`. In the pool, `fill` writes the snapshot to the folder that it
     /// gets, and returns the contents of the store.
     pub(crate) fn restore(

@@ -102,14 +102,14 @@ impl<S: StateMachine> Client<S> {
     /// ([`StateMachine::commands_version`]), by hand or from the program.
     ///
     /// Until then nothing in the log is new, and each node can return to the earlier program. Afterwards an earlier program
-    /// refuses to run, and loses nothing. If the members have agreed on this version before, the call changes nothing,
-    /// unless all of them run a later release of this library by now: its new kinds of entries are then agreed, such as
-    /// [the end of a session](Client::end_session). For a state machine without versions, agree on version 0.
+    /// refuses to run, and loses nothing. If the members have agreed on this version before, the call changes nothing.
+    ///
+    /// A new cluster needs no call: it begins with the latest version that its founders know.
     ///
     /// # Errors
     ///
     /// [`ChangeRefusal::MembersOutdated`](raft_core::ChangeRefusal::MembersOutdated) names members that do not know the
-    /// version or did not answer: a member that is down may return with an earlier program. Nothing was changed. After
+    /// version, hold their versions, or did not answer: a member that is down may return with an earlier program. Nothing was changed. After
     /// `Unknown` or `Stopped` repeat the call.
     pub fn agree_version(&self, version: u32) -> Result<EntryId, ClientError> {
         self.requests.agree_version(version).wait()

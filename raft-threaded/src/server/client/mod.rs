@@ -147,8 +147,8 @@ impl<S: StateMachine> Client<S> {
         self.requests.register().wait()
     }
 
-    /// Ends a session of [`Client::register`]. Until the members have [agreed](Client::agree_version) on this
-    /// kind of entry, it has no effect, and the session expires.
+    /// Ends a session of [`Client::register`]. In a cluster of an earlier release that has not enabled
+    /// this kind of entry yet, it has no effect, and the session expires.
     ///
     /// # Errors
     ///

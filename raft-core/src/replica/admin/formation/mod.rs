@@ -46,6 +46,7 @@ pub struct Formation {
     own_node: NodeId,
     list: PeerList,
     versions: Versions,
+    holds_versions: bool,
     election_timeout: Span,
     request_timeout: Span,
     /// The record as this node knows it.
@@ -96,6 +97,12 @@ impl Round<'_> {
     /// Returns whether a node wants to be a voter in a cluster of the same list.
     fn agrees(&self, report: &Report) -> bool {
         report.forms_cluster && report.list == self.own.list
+    }
+
+    /// Returns the versions that all nodes of this round know.
+    fn shared_versions(&self) -> Versions {
+        let others = self.reports.values().map(|report| report.versions);
+        others.fold(self.own.versions, Versions::shared_with)
     }
 }
 
@@ -155,6 +162,7 @@ impl Formation {
             unconfirmed: list.iter().map(|(node, _)| node).collect(),
             list,
             versions,
+            holds_versions: options.holds_versions,
             election_timeout: options.election_timeout,
             request_timeout: options.request_timeout,
             record: durable.clone(),
@@ -346,10 +354,17 @@ impl Formation {
         let of_own_store = |record: &&Record| record.store == own.store;
         let record = Some(&self.record).filter(of_own_store).unwrap_or(&empty);
         let durable = Some(&self.durable).filter(of_own_store).unwrap_or(&empty);
+        // A hold concerns a cluster that this store helps to create, not one that it joins.
+        let may_found = is_blank(status) && !record.has_seen_cluster;
+        let versions = if self.holds_versions && may_found {
+            Versions::COMMON
+        } else {
+            self.versions
+        };
         Report {
             member: own,
             cluster: status.identity.cluster,
-            versions: self.versions,
+            versions,
             list: format::hash(&self.list.nodes),
             address: self.list.address(own.node).unwrap_or_default().into(),
             forms_cluster: self.list.forms_cluster,
@@ -402,7 +417,9 @@ impl Formation {
         reports: Vec<(NodeId, Report)>,
     ) -> Option<FormationStep> {
         let is_durable = self.record == self.durable;
-        match self.round(status, reports).decide_creation() {
+        let round = self.round(status, reports);
+        let versions = round.shared_versions();
+        match round.decide_creation() {
             // This counts during a write, too: the member may never answer again.
             Creation::Join(wait) => {
                 self.record.has_seen_cluster = true;
@@ -431,7 +448,11 @@ impl Formation {
                 // A store that has heard from the leader ignores the input, and gets a snapshot.
                 let cluster = cluster_of(&voters);
                 self.wait = Some(FormationWait::Admission(cluster));
-                Some(FormationStep::Input(Input::Bootstrap { cluster, voters }))
+                Some(FormationStep::Input(Input::Bootstrap {
+                    cluster,
+                    voters,
+                    versions,
+                }))
             }
         }
     }

@@ -15,17 +15,15 @@ use signal_hook::iterator::Signals;
 use super::local_layout::{Layout, NODES_MAX, PORT_MAX, agree, make, read_layout, wanted};
 use super::private;
 use crate::args::{self, counted, paths};
-use crate::clock::{now, sleep};
+use crate::clock::sleep;
 use crate::failure::Failure;
-use crate::request::{STATUS_TIMEOUT, ask_status, call};
+use crate::request::ask_status;
 
 /// Arguments of `local`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Each node is a process of its own that logs to DIR/node-N.log. The command prints changes of leadership and nodes that
 exit. Ctrl-C stops all nodes. The same command starts them again with all their data.
-
-A new cluster has all features of this version enabled. An existing one keeps its features until you run `agree`.
 
 Examples:
   raft-kv local
@@ -56,8 +54,6 @@ const CHECKS_BETWEEN_STARTS: u32 = 10;
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of checks during which a node may stop before it is killed.
 const STOP_CHECKS: u32 = 50;
-/// The time in which a new cluster has to enable the features of this version.
-const AGREE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let dir = &arguments.dir;
@@ -87,9 +83,6 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         let child = Some(cluster.start(id)?);
         let looks = 0;
         cluster.nodes.push(Node { id, child, looks });
-    }
-    if found.is_none() {
-        cluster.enable_features(&signals);
     }
     cluster.introduce();
     let ended = cluster.watch(&signals);
@@ -178,23 +171,6 @@ impl Cluster {
             .process_group(0)
             .spawn()?;
         Ok(child)
-    }
-
-    /// Lets a new cluster agree on the latest version of the commands. Existing data may have to open with an earlier
-    /// program again, so there the decision is the user's.
-    fn enable_features(&mut self, signals: &Receiver<i32>) {
-        let address = format!("127.0.0.1:{}", self.layout.client_port(1));
-        let until = now() + AGREE_TIMEOUT;
-        while let Err(error) = call(&address, &["RAFT.AGREE".to_string()], STATUS_TIMEOUT) {
-            let members = &mut self.nodes[..self.layout.nodes.into()];
-            if now() > until || !signals.is_empty() || !members.iter_mut().all(Node::is_running) {
-                println!(
-                    "New features are not enabled: {error}\n  to enable them: raft-kv agree --to {address}"
-                );
-                return;
-            }
-            sleep(CHECK_INTERVAL / 10);
-        }
     }
 
     fn introduce(&self) {

@@ -106,6 +106,11 @@ pub(super) struct Settings {
     #[arg(long, value_name = "N", value_parser = priority)]
     #[serde(deserialize_with = "written::priority")]
     priority: Option<u32>,
+    /// Keep the cluster from enabling new features, so that its nodes can go back to the previous
+    /// release. One node with this flag is enough.
+    #[arg(long)]
+    #[serde(alias = "hold-versions")]
+    hold_versions: bool,
     /// Take a snapshot after this many MiB of log, or after a size such as 1GiB. A higher value means fewer snapshots, a
     /// longer log and a slower start [default: twice the size of the last snapshot, as far as the
     /// disk has room, and at least 64].
@@ -298,6 +303,7 @@ impl Settings {
             lease_ms: self.lease_ms.or(other.lease_ms),
             clock_drift_per_mille: self.clock_drift_per_mille.or(other.clock_drift_per_mille),
             priority: self.priority.or(other.priority),
+            hold_versions: self.hold_versions || other.hold_versions,
             snapshot_log_mib: self.snapshot_log_mib.or(other.snapshot_log_mib),
             catch_up_ms: self.catch_up_ms.or(other.catch_up_ms),
             client_memory_mib: self.client_memory_mib.or(other.client_memory_mib),
@@ -446,6 +452,7 @@ impl Settings {
             node.clock_drift_per_mille = drift;
         }
         node.priority = self.priority.unwrap_or(node.priority);
+        node.holds_versions = self.hold_versions;
         if let Some(mib) = self.snapshot_log_mib {
             node.snapshot_log_bytes = mib.saturating_mul(MIB);
         }

@@ -99,6 +99,8 @@ pub(super) fn of_cluster(statuses: &[Value]) -> Option<String> {
     let known = versions("commands_version").min()??;
     let agreed = versions("agreed_version").max()??;
     (known > agreed).then(|| {
-        "all nodes know features that are not enabled: see `raft-kv agree --help`".to_string()
+        "all nodes know features that are not enabled: once you will not go back to the previous \
+         release, restart them without --hold-versions"
+            .to_string()
     })
 }

@@ -1,0 +1,74 @@
+//! The versions with which a cluster begins. Its first leader appends them as an agreement, in
+//! place of its no-op.
+//!
+//! The founders state their versions in their replies to the first requests for votes. So the
+//! leader waits for nobody, and no command comes before the agreement. A founder that has answered
+//! no request counts only through `Input::Bootstrap`. If it turns out to be older, it halts before
+//! the agreement, and continues once it is upgraded.
+//!
+//! Invariant: the first agreement has no version that a founder has stated to lack.
+
+use crate::membership::versions::Versions;
+use crate::message::{Envelope, Session};
+use crate::node::Node;
+use crate::node::parts::reserved::FoundingMark;
+use crate::types::Index;
+
+impl Node {
+    /// Records the versions that all founders know.
+    pub(super) fn note_founders(&mut self, founders: Versions) {
+        if !self.cold.upgrade.is_common() {
+            self.cold.make_mut().upgrade.set_founders(founders);
+        }
+    }
+
+    /// Returns the versions that this node offers for a new cluster.
+    fn founder_versions(&self) -> Versions {
+        let known = self.cold.upgrade.known();
+        match self.cold.upgrade.founders() {
+            // Whoever has named them has taken the hold of this node into account.
+            Some(founders) => known.shared_with(founders.raised_to(Versions::COMMON)),
+            None if self.options.holds_versions => Versions::COMMON,
+            None => known,
+        }
+    }
+
+    /// Returns the versions of this node, if it would be the first leader of its cluster. A bare
+    /// node has none: its driver would take an agreement for a command.
+    pub(in crate::node) fn versions_to_found(&self) -> Option<Versions> {
+        let last = self.log.last().index;
+        // Some clusters begin with an entry that has their configuration.
+        let is_new = self.log.base().index == Index(0)
+            && last <= Index(1)
+            && last == self.log.configurations.latest_index();
+        (is_new && self.has_replica()).then(|| self.founder_versions())
+    }
+
+    /// Returns the session for the reply to a request for a vote or a pre-vote.
+    pub(in crate::node) fn ballot_session(&self, request: &Envelope) -> Session {
+        match FoundingMark::decode(request.session) {
+            Some(FoundingMark::Question) => {
+                FoundingMark::Answer(self.founder_versions()).encode(request.session)
+            }
+            Some(FoundingMark::Answer(_)) | None => request.session,
+        }
+    }
+
+    /// Returns the agreement that a new leader appends as its first entry, if any. `founders` are
+    /// the versions that its campaign has collected.
+    pub(in crate::node) fn first_agreement(&self, founders: Option<Versions>) -> Option<Versions> {
+        if self.versions_to_found().is_some() {
+            return founders;
+        }
+        // A restore or an import has made a cluster of one member, which needs to ask nobody. Its
+        // snapshot has the version of the program's own commands.
+        let last = self.log.last();
+        let begins_with_snapshot = last == self.log.base()
+            && last == self.log.configurations.latest_id()
+            && last.index == self.apply.applied;
+        let is_alone = self.role.as_leader()?.peers.is_empty();
+        let versions = self.agreed().raised_to(self.cold.upgrade.automatic());
+        let is_needed = self.has_replica() && self.lacks_automatic_versions();
+        (begins_with_snapshot && is_alone && is_needed).then_some(versions)
+    }
+}
