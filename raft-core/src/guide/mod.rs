@@ -125,6 +125,7 @@ pub mod comparison {}
 /// [threaded-changelog]: ../../../raft_threaded/guide/changelog/index.html
 /// [upgrade]: ../../../raft_threaded/guide/procedures/index.html#upgrade
 /// [upgrade-the-hosts]: ../../../raft_threaded/guide/operating_hosts/index.html#upgrade-the-hosts
+/// [upgrades-with-new-commands]: ../../../raft_threaded/guide/upgrades/index.html#upgrades-with-new-commands
 /// [wal-format]: crate::guide::log_format
 #[doc = ""]
 #[doc = include_str!("../../docs/compatibility.md")]
@@ -165,7 +166,6 @@ pub mod driving {}
 /// [restore]: ../../../raft_threaded/guide/backups/index.html#restore-a-backup
 /// [serving]: crate::guide::membership#members-that-can-serve
 /// [simulator]: ../../../raft_sim/guide/simulator/index.html#form-clusters
-/// [upgrades]: ../../../raft_threaded/guide/upgrades/index.html#upgrades-of-this-library
 /// [`Formation`]: crate::replica::Formation
 /// [`FormationStep`]: crate::replica::FormationStep
 /// [`FormationWait`]: crate::replica::FormationWait
@@ -323,6 +323,7 @@ pub mod shared_log_format {}
 #[doc = include_str!("../../docs/snapshots.md")]
 pub mod snapshots {}
 
+/// [finalizing]: crate::guide::compatibility#finalizing-an-upgrade
 /// [importing]: ../../../raft_threaded/guide/importing/index.html
 /// [images]: crate::guide::snapshots#images
 /// [large-states]: crate::guide::snapshots#large-states

@@ -116,7 +116,6 @@ pub mod commands {}
 /// [time]: ../../../raft_core/guide/state_machine/index.html#time
 /// [simulated_client]: crate::guide::examples::simulated_client
 /// [tokio_client]: crate::guide::examples::tokio_client
-/// [upgrades-of-this-library]: crate::guide::upgrades#upgrades-of-this-library
 /// [`AsyncSession`]: crate::AsyncSession
 /// [`canonical_image`]: raft_core::replica::StateMachine::canonical_image
 /// [`Client`]: crate::Client
@@ -169,7 +168,6 @@ pub mod hosts {}
 /// [different-states]: crate::guide::embedding#different-states
 /// [forming]: ../../../raft_core/guide/forming/index.html
 /// [images]: ../../../raft_core/guide/snapshots/index.html#images
-/// [starting-a-cluster]: crate::guide::embedding#starting-a-cluster
 /// [`FirstSnapshot`]: ../../../raft_core/guide/storing/index.html#importing-an-existing-state
 /// [`holds_data`]: raft_core::replica::StateMachine::holds_data
 /// [`Host::import`]: crate::Host::import
@@ -219,6 +217,7 @@ pub mod log_messages {}
 #[doc = include_str!("../../docs/monitoring.md")]
 pub mod monitoring {}
 
+/// [finalizing]: ../../../raft_core/guide/compatibility/index.html#finalizing-an-upgrade
 /// [compatibility]: ../../../raft_core/guide/compatibility/index.html#upgrading
 /// [disk-space]: crate::guide::hosts#disk-space
 /// [hosts]: crate::guide::hosts

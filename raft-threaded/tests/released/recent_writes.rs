@@ -51,7 +51,10 @@ pub(super) fn write(folder: &Path) {
 
 pub(super) fn check(folder: &Path) {
     bytes::check(folder);
-    let (server, mut client) = start(options(&folder.join("node-1"), free_port()));
+    let mut options = options(&folder.join("node-1"), free_port());
+    // Otherwise the node would enable a later version by itself.
+    options.node.holds_versions = true;
+    let (server, mut client) = start(options);
     carry_out(&mut client, STATE);
     assert_eq!(server.watcher()().unwrap().node.agreed_version, 3);
 }

@@ -1,35 +1,62 @@
-//! The agreement on new features, in a cluster with nodes of the last release.
+//! The automatic agreement on new features, during an upgrade from the last release.
 
 use std::path::Path;
 
-use super::{ask, programs, replace, write};
-use crate::support::{Cluster, RAFT_KV, Value, eventually, run};
+use super::{HOLD, ask, programs, replace, wait_until_whole, write};
+use crate::support::{Cluster, RAFT_KV, Value, done, eventually};
 
-/// Both versions know the same features, so an agreement leaves the way back open.
-#[test]
-fn each_version_opens_the_data_that_the_other_wrote_after_an_agreement() {
-    const TIME: &str = "4102444800123";
-    let mut cluster = Cluster::new(3);
-    let released = &programs()[0];
-    for node in &mut cluster.nodes[1..] {
-        node.program.clone_from(released);
-    }
-    cluster.start_all();
-    let to = cluster.nodes[0].to();
+const TIME: &str = "4102444800123";
+
+/// Restarts a node with this version, and without a hold.
+fn upgrade(cluster: &mut Cluster, place: usize) {
+    let node = &mut cluster.nodes[place];
+    node.stop();
+    node.program = RAFT_KV.into();
+    node.flags.retain(|flag| flag != HOLD);
+    node.start();
+    wait_until_whole(cluster);
+}
+
+/// Lets node 1 lead, and waits until it has enabled the latest version that `oldest` knows.
+fn wait_for_agreement(cluster: &Cluster, oldest: usize) {
+    done(&["campaign", "--to", &cluster.nodes[0].to()]);
     eventually("the agreement", || {
-        run(&["agree", "--to", &to]).success.then_some(())
+        let agreed = cluster.nodes[0].status("agreed_version")?;
+        (agreed == cluster.nodes[oldest].status("commands_version")?).then_some(())
     });
+}
 
-    // Only after the agreement is this time stored exactly.
-    write(&cluster, 0, &["SET", "a", "1", "PXAT", TIME]);
-    let check_time = |cluster: &Cluster, node| {
+fn check_time(cluster: &Cluster) {
+    for node in 0..3 {
         ask(cluster, node, &["PEXPIRETIME", "a"], |reply| {
             (reply == Value::Integer(TIME.parse().unwrap())).then_some(())
         });
-    };
-    (0..3).for_each(|node| check_time(&cluster, node));
-    for (node, program) in [(0, released.as_path()), (1, Path::new(RAFT_KV))] {
-        replace(&mut cluster, node, program);
-        check_time(&cluster, node);
     }
+}
+
+#[test]
+fn an_upgrade_enables_what_all_nodes_know_and_a_hold_keeps_the_way_back_open() {
+    let mut cluster = Cluster::new(3);
+    let released = &programs()[0];
+    for node in &mut cluster.nodes {
+        node.program.clone_from(released);
+    }
+    cluster.start_all();
+    upgrade(&mut cluster, 0);
+    wait_for_agreement(&cluster, 2);
+    // Only after an agreement is this time stored exactly.
+    write(&cluster, 0, &["SET", "a", "1", "PXAT", TIME]);
+    check_time(&cluster);
+
+    // The last node has a hold, so the others can go back.
+    upgrade(&mut cluster, 1);
+    replace(&mut cluster, 2, Path::new(RAFT_KV));
+    check_time(&cluster);
+    replace(&mut cluster, 1, released);
+    check_time(&cluster);
+
+    upgrade(&mut cluster, 1);
+    upgrade(&mut cluster, 2);
+    wait_for_agreement(&cluster, 0);
+    check_time(&cluster);
 }

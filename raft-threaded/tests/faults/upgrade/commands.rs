@@ -8,7 +8,7 @@ use crate::support::{Cluster, Promise, RAFT_KV, check, done_with, set};
 /// The program `operator` inspects a node of the program `server`, and makes a new cluster from its backup.
 fn operate(operator: &Path, server: &Path) {
     let mut cluster = Cluster::new(1);
-    cluster.nodes[0].program = server.to_path_buf();
+    super::install(&mut cluster.nodes[0], server);
     cluster.start_all();
     set(&cluster, 0, "saved");
     let to = cluster.nodes[0].to();

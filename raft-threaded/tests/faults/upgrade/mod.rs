@@ -63,9 +63,20 @@ fn wait_until_whole(cluster: &mut Cluster) {
     });
 }
 
+const HOLD: &str = "--hold-versions";
+
+/// Gives a node a program. This version gets a hold, which keeps the way back open.
+fn install(node: &mut Node, program: &Path) {
+    node.program = program.to_path_buf();
+    node.flags.retain(|flag| flag != HOLD);
+    if program == Path::new(RAFT_KV) {
+        node.flags.push(HOLD.to_string());
+    }
+}
+
 fn replace(cluster: &mut Cluster, place: usize, program: &Path) {
     cluster.nodes[place].stop();
-    cluster.nodes[place].program = program.to_path_buf();
+    install(&mut cluster.nodes[place], program);
     cluster.nodes[place].start();
     wait_until_whole(cluster);
 }
@@ -154,7 +165,7 @@ fn work_together(cluster: &mut Cluster, load: &Load) {
         joiner.flags.clone_from(&cluster.nodes[leader].flags);
         let there = |node: &&Node| node.program != cluster.nodes[leader].program;
         if let Some(there) = cluster.nodes.iter().find(there) {
-            joiner.program.clone_from(&there.program);
+            install(&mut joiner, &there.program);
         }
         let place = joiner.place();
         joiner.start();
