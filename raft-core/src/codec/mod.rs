@@ -14,6 +14,7 @@ mod envelope;
 pub(crate) mod fingerprint;
 pub(crate) mod outline;
 mod payload;
+pub(crate) mod state_hash;
 pub(crate) mod typed;
 
 use alloc::string::String;

@@ -260,6 +260,9 @@ impl<S: StateMachine> Replica<S> {
                         reason = "`execute` names all actions"
                     )]
                     match action {
+                        Action::Send(envelope) if self.initial.withholds(&envelope) => {
+                            self.withhold_message(envelope, outputs)
+                        }
                         Action::Send(envelope) if !self.may_have_rare_work => {
                             driver.send(envelope, outputs)
                         }

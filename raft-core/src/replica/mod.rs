@@ -139,6 +139,7 @@ pub use self::apply::task::{Done, Task};
 use self::apply::watchdog::Watchdog;
 use self::comparison::Comparison;
 pub use self::comparison::Divergence;
+use self::comparison::initial_state::InitialState;
 use self::directory::Directory;
 pub(crate) use self::drain::PassOn;
 pub use self::events::{Batch, Emitted, EventLog, Filter, Position, WatchRefusal};
@@ -355,11 +356,15 @@ pub struct Replica<S: StateMachine> {
     kept_results: Option<Box<KeptResults<S>>>,
     image_context: Option<ImageContext>,
     barriers: Option<Box<Barriers>>,
+    initial: InitialState,
 }
 
 impl<S: StateMachine> Replica<S> {
-    /// Creates a replica from the contents of a store. The machine starts empty and is filled from snapshot and log,
-    /// unless it has a durable store of its own. `seed` is a new random number at each start, as for [`Node::new`].
+    /// Creates a replica from the contents of a store. The machine is filled from snapshot and log, unless it has a
+    /// durable store of its own. If it begins with [another state](crate::guide::state_machine#the-initial-state) than the
+    /// other members, the replica halts.
+    ///
+    /// `seed` is a new random number at each start, as for [`Node::new`].
     ///
     /// # Errors
     ///
@@ -377,6 +382,7 @@ impl<S: StateMachine> Replica<S> {
         durable::check_accounted(&restored, own.as_ref(), &machine)?;
         let opened = durable::open(&mut restored, own.as_ref())?;
         let durable = opened.store;
+        let initial = InitialState::of(&machine, own.as_ref(), &restored);
         let snapshot = restored.snapshot.as_ref().map(|snapshot| snapshot.id);
         let members = apply::members::at_start(&restored, durable.holds());
         let mut node = Node::new(at, options.clone(), restored, seed)?;
@@ -442,6 +448,7 @@ impl<S: StateMachine> Replica<S> {
             kept_results: None,
             image_context,
             barriers: None,
+            initial,
             allowance: u64::MAX,
         })
     }
@@ -615,7 +622,9 @@ impl<S: StateMachine> Replica<S> {
     /// Handles an append, a reply to one, or a completed write. Only the node's actions can turn these into rare work.
     #[inline(always)]
     pub(crate) fn handle_usual(&mut self, at: Time, input: Input) {
-        if self.may_have_rare_work {
+        let is_doubted =
+            matches!(&input, Input::Receive(envelope) if self.initial.doubts(envelope));
+        if self.may_have_rare_work || is_doubted {
             return self.handle(Event { at, input });
         }
         self.note_time(at);

@@ -25,6 +25,14 @@ pub trait Image: Sized + Send + 'static {
     /// The error of the source; [`ImageError::Disk`] if the image's own store fails, after which
     /// the call is repeated; or that the bytes are not an image of this type, which halts the node.
     fn read(source: &mut dyn Source) -> Result<Self, ImageError>;
+
+    /// Returns a hash that is the same for equal states on every node, and 0 for a state without data. Members compare
+    /// their [initial states](crate::guide::state_machine#the-initial-state) by it.
+    ///
+    /// By default it returns `None`, and the bytes of [`Image::write`] are compared instead.
+    fn content_hash(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// The destination of an image.
@@ -184,5 +192,9 @@ impl<I: Image> Image for Verified<I> {
 
     fn read(source: &mut dyn Source) -> Result<Self, ImageError> {
         I::read(source).map(Self)
+    }
+
+    fn content_hash(&self) -> Option<u64> {
+        self.0.content_hash()
     }
 }

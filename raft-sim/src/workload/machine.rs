@@ -511,6 +511,7 @@ impl<S: Machine> StateMachine for Watched<S> {
                 image: self.machine.image(),
                 read_from: None,
             },
+            is_compared: uses(self.methods, Methods::COMPARISONS) == Some(true),
         }
     }
 
@@ -577,6 +578,9 @@ fn call_name<S: Machine>(method: &str, id: EntryId, command: &[u8]) -> String {
 pub(crate) struct WatchedImage<I> {
     header: Header,
     pub(crate) image: OwnImage<I>,
+    /// Whether members compare their initial states. Otherwise these count as blank, so that schedules and scenarios need no
+    /// messages for that.
+    is_compared: bool,
 }
 
 /// A user's image. A replica never writes one that it has read, so the checker takes its bytes instead.
@@ -644,7 +648,13 @@ impl<I: Image> Image for WatchedImage<I> {
         Ok(Self {
             header: Header::read(source)?,
             image: OwnImage::read(source)?,
+            is_compared: false,
         })
+    }
+
+    fn content_hash(&self) -> Option<u64> {
+        let hash = self.is_compared.then(|| self.image.image.content_hash());
+        Some(hash.flatten().unwrap_or(0))
     }
 }
 

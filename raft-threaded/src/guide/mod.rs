@@ -165,9 +165,9 @@ pub mod failures {}
 #[doc = include_str!("../../docs/hosts.md")]
 pub mod hosts {}
 
-/// [different-states]: crate::guide::embedding#different-states
 /// [forming]: ../../../raft_core/guide/forming/index.html
 /// [images]: ../../../raft_core/guide/snapshots/index.html#images
+/// [the-initial-state]: ../../../raft_core/guide/state_machine/index.html#the-initial-state
 /// [`FirstSnapshot`]: ../../../raft_core/guide/storing/index.html#importing-an-existing-state
 /// [`holds_data`]: raft_core::replica::StateMachine::holds_data
 /// [`Host::import`]: crate::Host::import

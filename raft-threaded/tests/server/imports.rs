@@ -149,7 +149,7 @@ impl StateMachine for Sum {
     }
 }
 
-fn seat(folder: &Path, node: u64) -> InitialMember {
+pub(crate) fn seat(folder: &Path, node: u64) -> InitialMember {
     InitialMember {
         node: NodeId(node),
         data: folder.join(node.to_string()),
@@ -390,9 +390,8 @@ fn a_node_does_not_start_with_data_that_was_not_imported() {
     assert_eq!(read(&start(&member, machine.reopened()).unwrap()), 1);
 }
 
-/// The interval of ten minutes does not delay the first comparison.
 #[test]
-fn the_first_comparison_finds_data_that_was_not_imported_and_leaves_it() {
+fn a_store_with_data_that_was_not_imported_is_found_and_left_as_it_is() {
     let folder = tempfile::tempdir().unwrap();
     let seats = [1, 2, 3].map(|node| seat(folder.path(), node));
     init(&seats).unwrap();
@@ -407,9 +406,11 @@ fn the_first_comparison_finds_data_that_was_not_imported_and_leaves_it() {
         .collect();
     elect(&servers[1]);
 
-    eventually("the verdict", || {
-        let divergence = servers[0].status()?.divergence?;
-        divergence.is_wrong(1).then_some(())
+    assert_eq!(servers[1].client().propose(Serde(1)), Ok(1));
+
+    eventually("the halt", || {
+        servers[0].client().campaign().ok();
+        servers[0].client().query_stale(()).err()
     });
     servers[0].client().query(()).unwrap_err();
     assert_eq!(seeded.reopened().sum, 1_000);

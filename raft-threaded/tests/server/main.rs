@@ -16,6 +16,7 @@ mod host_remote;
 mod host_transports;
 mod image_contexts;
 mod imports;
+mod initial_states;
 mod leadership;
 mod ledgers;
 mod mistakes;

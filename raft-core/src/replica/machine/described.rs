@@ -55,6 +55,10 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Image for Described<T> {
         let read = decode(&read_part(source)?);
         read.map(Self).map_err(ImageError::Malformed)
     }
+
+    fn content_hash(&self) -> Option<u64> {
+        crate::codec::state_hash::of_value(&self.0)
+    }
 }
 
 impl<T: Serialize + DeserializeOwned> Serialize for Described<T> {

@@ -281,7 +281,8 @@ pub trait StateMachine {
     }
 
     /// Returns whether the machine differs from an empty one, such as a database with rows. By default
-    /// it returns false, and nothing is checked.
+    /// it returns false, and the members only [compare](crate::guide::state_machine#the-initial-state) their
+    /// initial states.
     ///
     /// A replica asks at its start, if it has no snapshot and [`StateMachine::durable`] names no entry.
     /// Such data would never reach the other replicas, so the start fails with
@@ -298,7 +299,8 @@ pub trait StateMachine {
     /// [`StateMachine::durable`] then returns them. If the program reads the store after a
     /// [barrier](super::Replica::read_barrier), this call has to make the changes visible to it.
     ///
-    /// Queries and `next_deadline` can come before this call, and must see all applied entries. `image` comes only after it.
+    /// Queries and `next_deadline` can come before this call, and must see all applied entries. `image` comes only after it,
+    /// or before the first entry.
     fn settle(&mut self, durable: &Durable) {
         let _ = durable;
     }

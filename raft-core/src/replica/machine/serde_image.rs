@@ -29,6 +29,10 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Image for Serde<T> {
             .map(Serde)
             .map_err(|error| ImageError::Malformed(cause(error)))
     }
+
+    fn content_hash(&self) -> Option<u64> {
+        codec::state_hash::of_value(&self.0)
+    }
 }
 
 /// Writes a value as a part, if it decodes as the same value.

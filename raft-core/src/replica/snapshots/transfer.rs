@@ -83,6 +83,7 @@ impl<S: StateMachine> Replica<S> {
 
     /// Handles a message between replicas, and returns any other message, which is for the node.
     pub(crate) fn receive(&mut self, envelope: Box<Envelope>) -> Option<Box<Envelope>> {
+        let envelope = self.check_initial_state(envelope)?;
         self.compare_unseen_member(&envelope);
         if self.ignores_wrong_member(&envelope) {
             return None;
@@ -346,6 +347,7 @@ impl<S: StateMachine> Replica<S> {
             return;
         }
         self.transfer.fetch = None;
+        self.initial.forget();
         if let Some(ticket) = ticket {
             self.tell(Input::SnapshotReceived { ticket, snapshot });
         }

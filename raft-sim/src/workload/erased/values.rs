@@ -35,6 +35,7 @@ trait AnyReply: Any + fmt::Debug {
 
 trait AnyImage: Any + Send {
     fn write(&self, sink: &mut dyn Sink) -> Result<(), ImageError>;
+    fn content_hash(&self) -> Option<u64>;
 }
 
 pub(super) fn erase_request(
@@ -169,10 +170,18 @@ impl Image for ErasedImage {
     fn read(source: &mut dyn Source) -> Result<Self, ImageError> {
         current().read_image(source)
     }
+
+    fn content_hash(&self) -> Option<u64> {
+        self.0.content_hash()
+    }
 }
 
 impl<I: Image> AnyImage for I {
     fn write(&self, sink: &mut dyn Sink) -> Result<(), ImageError> {
         Image::write(self, sink)
+    }
+
+    fn content_hash(&self) -> Option<u64> {
+        Image::content_hash(self)
     }
 }

@@ -52,6 +52,10 @@ impl Image for KvImage {
             calendar,
         })
     }
+
+    fn content_hash(&self) -> Option<u64> {
+        self.values.is_empty().then_some(0)
+    }
 }
 
 fn read_clock(source: &mut dyn Source) -> Result<(Span, Option<Box<Calendar>>), ImageError> {

@@ -1,0 +1,385 @@
+//! The comparison of the states with which the members begin, before the first entry.
+//!
+//! The log does not contain these states, so equal logs would give different answers. A replica that begins with data
+//! therefore exchanges no message with another first member until that has shown the same hash. So only members with
+//! equal states form a majority, and no entry or snapshot reaches the data of another one. A joiner with data asks
+//! before it fetches the snapshot that would replace it. Between blank states, which are usual, nothing is sent.
+//!
+//! A peer that cannot tell its initial state is accepted: its log no longer begins with the first entry, its machine
+//! has no hash, or it runs an earlier release. To all of these, the question is a request for a snapshot that they lack.
+//!
+//! Invariant: a replica with data sends nothing but its hash to a first member whose hash is unknown or differs.
+
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::vec::Vec;
+
+use crate::action::Action;
+use crate::codec::state_hash;
+use crate::event::Input;
+use crate::message::{Body, Envelope, Session};
+use crate::node::Restored;
+use crate::quorum::Tally;
+use crate::replica::{Durable, MachineFailure, Output, Replica, StateMachine};
+use crate::state::context::write_in;
+use crate::state::image::{Image, ImageError, Sink};
+use crate::types::collections::VecMap;
+use crate::types::{Boot, ClusterId, EntryId, Index, Member, Term, Time};
+
+/// [`Session::added`] of a question and of its answer.
+const QUESTION: Index = Index(u64::from_le_bytes(*b"init-ask"));
+const ANSWER: Index = Index(u64::from_le_bytes(*b"init-ans"));
+
+/// The messages to and from a peer that wait for its answer. Earlier ones are lost, and the node repeats them.
+const HELD_MAX: usize = 4;
+
+/// The initial state of a replica, and what it knows of those of its peers.
+#[derive(Debug, Default)]
+pub(crate) struct InitialState {
+    /// `None` if this replica cannot tell.
+    own: Option<Fingerprint>,
+    /// Absent until there is something to check, to keep idle replicas small.
+    peers: Option<Box<Peers>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Fingerprint {
+    /// 0 for a blank state.
+    hash: u64,
+    /// Stands for the version of the program. Another version may describe the same state differently.
+    program: u32,
+}
+
+#[derive(Debug, Default)]
+struct Peers {
+    /// The members whose messages wait for a comparison.
+    guarded: Vec<Member>,
+    /// Whether requests for a snapshot wait instead, because this replica has data and joins a cluster.
+    guards_fetches: bool,
+    known: VecMap<Member, Peer>,
+}
+
+#[derive(Debug, Default)]
+struct Peer {
+    /// The boot that was compared, and whether its state is equal.
+    compared: Option<(Boot, bool)>,
+    /// The earliest time of the next question.
+    ask_at: Time,
+    #[expect(clippy::vec_box, reason = "they arrive and are passed on in boxes")]
+    held: Vec<Box<Envelope>>,
+}
+
+/// The content of a question or an answer. It travels as a request for a snapshot that no node has.
+#[derive(Clone, Copy, Debug)]
+struct Introduction {
+    fingerprint: Fingerprint,
+    /// Whether the sender has a snapshot, which replaces its initial state.
+    has_snapshot: bool,
+}
+
+/// Hashes the bytes of an image in both ways.
+#[derive(Default)]
+struct ByteHashes {
+    in_order: u64,
+    in_any_order: u64,
+}
+
+impl InitialState {
+    /// Hashes the state of a machine that has applied nothing, if a member may still apply the first entry to it.
+    pub(crate) fn of<S: StateMachine>(
+        machine: &S,
+        durable: Option<&Durable>,
+        restored: &Restored,
+    ) -> Self {
+        let has_position = durable.is_some_and(|durable| durable.applied.index > Index(0));
+        if has_position || restored.terms.base().index > Index(0) {
+            return Self::default();
+        }
+        // A machine that cannot write an image fails where one is needed, with that cause.
+        let hash = || Fingerprint::of(machine, durable.is_some());
+        let own = MachineFailure::catch("StateMachine::image", hash).unwrap_or(None);
+        let has_data = own.is_some_and(|own| own.hash != 0);
+        let peers = has_data.then(|| {
+            Box::new(Peers {
+                guarded: restored.configuration.members().into_iter().collect(),
+                guards_fetches: restored.identity.cluster == ClusterId::NONE,
+                known: VecMap::new(),
+            })
+        });
+        Self { own, peers }
+    }
+
+    /// Ends all comparisons, because the snapshot of another node replaces the initial state.
+    pub(crate) fn forget(&mut self) {
+        *self = Self::default();
+    }
+
+    /// Returns whether a message to a peer has to wait for a comparison.
+    #[inline(always)]
+    pub(crate) fn withholds(&self, envelope: &Envelope) -> bool {
+        let peers = self.peers.as_ref();
+        peers.is_some_and(|peers| peers.withholds(envelope))
+    }
+
+    /// Returns whether a message from a peer has to wait for a comparison.
+    #[inline(always)]
+    pub(crate) fn doubts(&self, envelope: &Envelope) -> bool {
+        let peers = self.peers.as_ref();
+        peers.is_some_and(|peers| peers.doubts(envelope))
+    }
+}
+
+impl Fingerprint {
+    fn of<S: StateMachine>(machine: &S, is_durable: bool) -> Option<Self> {
+        let canonical = machine.canonical_image();
+        let image = machine.image();
+        let byte_hashes = || {
+            let mut hashes = ByteHashes::default();
+            let written = write_in(machine.image_context().as_ref(), &image, &mut hashes);
+            written.ok().map(|()| hashes)
+        };
+        let hash = match image.content_hash() {
+            Some(0) => 0,
+            _ if canonical.is_some() => byte_hashes()?.in_order,
+            Some(hash) => hash,
+            // Even the files of empty databases differ, for example in ids and times.
+            None if is_durable => return None,
+            None => byte_hashes()?.in_any_order,
+        };
+        let program = (machine.commands_version(), canonical, size_of::<S::Image>());
+        let program = u32::try_from(state_hash::of_value(&program)? >> 32).ok()?;
+        Some(Self { hash, program })
+    }
+}
+
+impl Peers {
+    fn compared(&self, member: Member) -> Option<(Boot, bool)> {
+        self.known.get(&member)?.compared
+    }
+
+    fn withholds(&self, envelope: &Envelope) -> bool {
+        let is_fetch = matches!(envelope.body, Body::FetchSnapshot { .. });
+        let is_guarded = self.guarded.contains(&envelope.to) || (self.guards_fetches && is_fetch);
+        let is_equal = self
+            .compared(envelope.to)
+            .is_some_and(|(_, is_equal)| is_equal);
+        is_guarded && !is_equal && !is_introduction(envelope)
+    }
+
+    fn doubts(&self, envelope: &Envelope) -> bool {
+        let from = envelope.from.member;
+        self.guarded.contains(&from) && self.compared(from) != Some((envelope.boot, true))
+    }
+}
+
+impl Introduction {
+    fn encode(self) -> Body {
+        Body::FetchSnapshot {
+            id: Some(EntryId {
+                term: Term(self.fingerprint.program.into()),
+                index: Index(self.has_snapshot.into()),
+            }),
+            at_least: Index(u64::MAX),
+            offset: self.fingerprint.hash,
+        }
+    }
+
+    fn decode(body: &Body) -> Option<Self> {
+        let &Body::FetchSnapshot {
+            id: Some(id),
+            offset,
+            ..
+        } = body
+        else {
+            return None;
+        };
+        let fingerprint = Fingerprint {
+            hash: offset,
+            program: u32::try_from(id.term.0).ok()?,
+        };
+        Some(Self {
+            fingerprint,
+            has_snapshot: id.index > Index(0),
+        })
+    }
+
+    fn contradicts(self, other: Self) -> bool {
+        let matters = !self.has_snapshot || !other.has_snapshot;
+        let is_comparable = self.fingerprint.program == other.fingerprint.program;
+        matters && is_comparable && self.fingerprint.hash != other.fingerprint.hash
+    }
+}
+
+impl Sink for ByteHashes {
+    fn write(&mut self, bytes: &[u8]) -> Result<(), ImageError> {
+        self.in_order = state_hash::in_order(self.in_order, bytes);
+        self.in_any_order = self.in_any_order.wrapping_add(state_hash::of_bytes(bytes));
+        Ok(())
+    }
+
+    fn is_stored(&self) -> bool {
+        false
+    }
+}
+
+/// Returns whether a message is a question or an answer, including that of a peer that cannot tell.
+fn is_introduction(envelope: &Envelope) -> bool {
+    matches!(envelope.body, Body::FetchSnapshot { .. } | Body::NoSnapshot)
+        && matches!(envelope.session.added, QUESTION | ANSWER)
+}
+
+impl<S: StateMachine> Replica<S> {
+    /// Holds a message to a peer whose initial state is not known to be equal, and asks the peer instead.
+    #[cold]
+    pub(crate) fn withhold_message(
+        &mut self,
+        envelope: Box<Envelope>,
+        outputs: &mut Vec<Output<S>>,
+    ) {
+        let mut question = envelope.clone();
+        if let Some((session, body)) = self.hold_for_comparison(envelope.to, envelope) {
+            question.session = session;
+            question.body = body;
+            outputs.push(Output::Action(Action::Send(question)));
+        }
+    }
+
+    /// Handles a message that concerns initial states, or has to wait for their comparison. Returns any other.
+    #[inline]
+    pub(crate) fn check_initial_state(&mut self, envelope: Box<Envelope>) -> Option<Box<Envelope>> {
+        let from = envelope.from.member;
+        if let Some(peers) = &mut self.initial.peers
+            && let Some(peer) = peers.known.get_mut(&from)
+        {
+            // A peer may restart with another state.
+            peer.compared.take_if(|(boot, _)| *boot < envelope.boot);
+        }
+        if self.initial.own.is_some() && is_introduction(&envelope) {
+            if self.node.admits(&envelope) {
+                self.compare_initial_states(&envelope);
+            }
+            return None;
+        }
+        // The node refuses and reports the messages of other clusters.
+        if !self.initial.doubts(&envelope) || envelope.from.cluster != self.identity().cluster {
+            return Some(envelope);
+        }
+        if let Some((session, body)) = self.hold_for_comparison(from, envelope) {
+            self.node.say(from, session, body);
+        }
+        None
+    }
+
+    /// Holds a message to or from a peer. Returns a question for the peer, if one is due.
+    #[cold]
+    fn hold_for_comparison(
+        &mut self,
+        member: Member,
+        envelope: Box<Envelope>,
+    ) -> Option<(Session, Body)> {
+        let peer = self.initial.peers.as_mut()?.known.get_or_default(member);
+        if peer.held.len() == HELD_MAX {
+            peer.held.remove(0);
+        }
+        peer.held.push(envelope);
+        if self.now < peer.ask_at {
+            return None;
+        }
+        peer.ask_at = self.now + self.options.heartbeat_interval;
+        let session = Session {
+            term: Term(0),
+            added: QUESTION,
+            counter: self.status().boot.0,
+        };
+        Some((session, self.introduction()?.encode()))
+    }
+
+    fn introduction(&self) -> Option<Introduction> {
+        Some(Introduction {
+            fingerprint: self.initial.own?,
+            has_snapshot: self.node.snapshots().latest().is_some(),
+        })
+    }
+
+    /// Handles a question or an answer.
+    #[cold]
+    fn compare_initial_states(&mut self, envelope: &Envelope) {
+        let Some(own) = self.introduction() else {
+            return;
+        };
+        let other = Introduction::decode(&envelope.body);
+        let status = self.status();
+        let is_member = status.configuration.contains(envelope.from.member);
+        if other.is_some() && envelope.session.added == QUESTION {
+            // The node would drop the answer if it halts below.
+            let answer = Envelope {
+                from: status.identity,
+                boot: status.boot,
+                to: envelope.from.member,
+                term: status.term,
+                session: Session {
+                    added: ANSWER,
+                    ..envelope.session
+                },
+                body: own.encode(),
+            };
+            self.begun.push(Output::Action(Action::Send(answer.into())));
+            if !is_member {
+                return;
+            }
+        } else if envelope.session.counter != status.boot.0 {
+            return;
+        }
+
+        let is_equal = !other.is_some_and(|other| own.contradicts(other));
+        let peers = self.initial.peers.get_or_insert_default();
+        let peer = peers.known.get_or_default(envelope.from.member);
+        peer.compared = Some((envelope.boot, is_equal));
+        let held = core::mem::take(&mut peer.held);
+        if is_equal {
+            held.into_iter().for_each(|held| self.release_message(held));
+        } else {
+            self.halt_if_outvoted();
+        }
+    }
+
+    fn release_message(&mut self, envelope: Box<Envelope>) {
+        if envelope.from.member == self.identity().member {
+            // A vote or an acknowledgement of an earlier term no longer describes this node's store.
+            if envelope.term == self.status().term {
+                self.begun.push(Output::Action(Action::Send(envelope)));
+            }
+        } else if let Some(envelope) = self.receive(envelope) {
+            self.tell(Input::Receive(envelope));
+        }
+    }
+
+    /// Halts if no majority can have the initial state of this replica, or if it would lose its data by joining.
+    fn halt_if_outvoted(&mut self) {
+        let Some(peers) = &self.initial.peers else {
+            return;
+        };
+        let ballot = |member| peers.compared(member).map(|(_, is_equal)| is_equal);
+        let is_joining = self.identity().cluster == ClusterId::NONE;
+        if !is_joining && self.status().configuration.tally(ballot) != Tally::Lost {
+            return;
+        }
+        let members = peers.known.keys().copied();
+        let others: Vec<Member> = members
+            .filter(|member| ballot(*member) == Some(false))
+            .collect();
+        let message = format!(
+            "the state machine begins with another state than that of {}, so their answers would differ; no data was \
+             changed. Start all nodes with the same state, or create a new cluster from the data with `import` \
+             (`FirstSnapshot` in a custom runtime)",
+            super::names(&others)
+        );
+        self.failures.fatal.get_or_insert(Box::new(MachineFailure {
+            method: "StateMachine::image",
+            entry: None,
+            message,
+            panicked: false,
+        }));
+        self.tell(Input::StorageFailed);
+    }
+}

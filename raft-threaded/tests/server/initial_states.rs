@@ -1,0 +1,138 @@
+//! Members whose state machines begin with different states.
+
+#![expect(clippy::disallowed_types, reason = "users' states have hash maps")]
+
+use std::collections::HashMap;
+use std::path::Path;
+use std::time::Duration;
+
+use raft_core::replica::{Applied, Described, Simple, SimpleMachine};
+use raft_threaded::{ClientError, InitialMember, Joiner, MemberRole, Server, init, init_joiner};
+
+use crate::imports::seat;
+use crate::support::{elect, eventually, server_options};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Counters whose image has another order on each node. A query returns their sum.
+struct Counters(HashMap<u64, u64>);
+
+impl SimpleMachine for Counters {
+    type Command = u64;
+    type Query = ();
+    type Reply = u64;
+    type Image = Vec<(u64, u64)>;
+
+    fn apply(&mut self, entry: Applied<u64>) -> u64 {
+        *self.0.entry(entry.command).or_default() += 1;
+        self.query(&())
+    }
+
+    fn query(&self, (): &()) -> u64 {
+        self.0.values().sum()
+    }
+
+    fn image(&self) -> Vec<(u64, u64)> {
+        self.0.clone().into_iter().collect()
+    }
+
+    fn restore(&mut self, image: Vec<(u64, u64)>) {
+        self.0 = image.into_iter().collect();
+    }
+}
+
+type Node = Server<Simple<Counters>>;
+
+/// Starts a node with so many counters of 1.
+fn start(seat: &InitialMember, counters: u64) -> Node {
+    let machine = Counters((0..counters).map(|key| (key, 1)).collect());
+    let options = server_options(&seat.data, seat.address.parse().unwrap());
+    Server::start(options, Simple(machine)).unwrap()
+}
+
+fn cluster(folder: &Path, counters: [u64; 3]) -> ([InitialMember; 3], [Node; 3]) {
+    let seats = [1, 2, 3].map(|node| seat(folder, node));
+    init(&seats).unwrap();
+    let nodes = [0, 1, 2].map(|place| start(&seats[place], counters[place]));
+    (seats, nodes)
+}
+
+fn read(node: &Node) -> u64 {
+    node.client()
+        .session(PATIENCE)
+        .query(&Described(()))
+        .unwrap()
+}
+
+/// Checks that a node answers nothing, and stops with the cause once it has met the others.
+fn assert_refused(node: Node) {
+    eventually("the halt", || {
+        node.client().campaign().ok();
+        let answer = node.client().query_stale(Described(()));
+        (answer == Err(ClientError::Stopped)).then_some(())
+    });
+    node.client().query(Described(())).unwrap_err();
+    let said = node.shutdown().unwrap_err().to_string();
+    assert!(
+        said.contains("another state") && said.contains("`import`"),
+        "{said}"
+    );
+}
+
+/// Linearizable reads gave 1001 and 1, and no node reported it.
+#[test]
+fn a_member_that_begins_with_another_state_than_the_majority_serves_nothing() {
+    for (minority, majority) in [(1_000, 0), (0, 1_000), (999, 1_000)] {
+        let folder = tempfile::tempdir().unwrap();
+        let (_, [odd, second, third]) = cluster(folder.path(), [minority, majority, majority]);
+        elect(&second);
+        second
+            .client()
+            .session(PATIENCE)
+            .propose(&Described(1))
+            .unwrap();
+        assert_eq!([read(&second), read(&third)], [majority + 1; 2]);
+        assert_refused(odd);
+    }
+}
+
+#[test]
+fn equal_states_in_another_order_serve_until_one_restarts_with_other_data() {
+    let folder = tempfile::tempdir().unwrap();
+    let (seats, nodes) = cluster(folder.path(), [1_000; 3]);
+    elect(&nodes[0]);
+    assert_eq!(nodes.each_ref().map(read), [1_000; 3]);
+
+    let [first, _second, third] = nodes;
+    drop(third);
+    assert_refused(start(&seats[2], 7));
+    assert_eq!(read(&start(&seats[2], 1_000)), 1_000);
+    assert_eq!(read(&first), 1_000);
+}
+
+#[test]
+fn a_snapshot_replaces_the_data_of_a_joiner_only_if_the_cluster_began_with_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let seats = [1, 2, 3].map(|node| seat(folder.path(), node));
+    init(&seats[..1]).unwrap();
+    let first = start(&seats[0], 5);
+    elect(&first);
+    let join = |seat: &InitialMember, counters| {
+        init_joiner(seat.node, &seat.data).unwrap();
+        let node = start(seat, counters);
+        let joiner = Joiner {
+            node: seat.node,
+            address: seat.address.clone(),
+            part: MemberRole::Learner,
+        };
+        (node, first.client().to_async().attach(vec![joiner]))
+    };
+
+    let (equal, attached) = join(&seats[1], 5);
+    attached.wait().unwrap();
+    let sum = eventually("the snapshot", || equal.client().query(Described(())).ok());
+    assert_eq!(sum, 5);
+
+    let (other, _attaching) = join(&seats[2], 1_000);
+    assert_refused(other);
+}
