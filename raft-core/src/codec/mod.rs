@@ -7,6 +7,7 @@
 //! Invariant: a length or count in the data is compared with the size of the data before memory is allocated for it.
 
 mod bulk;
+mod compact;
 mod control;
 #[cfg(feature = "described")]
 pub(crate) mod described;
@@ -212,48 +213,29 @@ pub(crate) fn decode_value<T: Serialize + DeserializeOwned>(
 }
 
 /// Decodes a command, which may be large, in the same way.
-///
-/// The decoder allocates memory for a length before it reads the data, so a limit is necessary. Decoded numbers take
-/// up to sixteen times the size of their encoding.
 pub(crate) fn decode_command<T: Serialize + DeserializeOwned>(
     bytes: &[u8],
 ) -> Result<T, DecodeError> {
     if bytes.starts_with(typed::MARKER) {
         return decode_image(bytes);
     }
-    const SMALL: usize = CONTROL_BYTES_MAX;
-    const LARGE: usize = 16 * SMALL;
-    const HUGE: usize = 16 * LARGE;
-    let standard = bincode::config::standard();
-    let what = "a command";
-    let room = bytes.len().saturating_mul(16);
-    let value = if room <= SMALL {
-        decode_whole(bytes, standard.with_limit::<SMALL>(), what)
-    } else if room <= LARGE {
-        decode_whole(bytes, standard.with_limit::<LARGE>(), what)
-    } else {
-        decode_whole(bytes, standard.with_limit::<HUGE>(), what)
-    };
-    check_shortest(bytes, value?)
+    check_shortest(bytes, decode_compact(bytes, "a command")?)
 }
 
-/// Decodes an image. The bytes of another type can pass for any length, so the limit depends on the size here, too.
+/// Decodes an image, whose bytes may be those of another type.
 pub(crate) fn decode_image<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
-    const HUGE: usize = 1 << 30;
-    const VAST: usize = HUGE.saturating_mul(16);
-    /// More than any memory. Without a limit, an impossible length would cause a panic.
-    const LAST: usize = VAST.saturating_mul(1 << 12);
-    let standard = bincode::config::standard();
-    let what = "an image";
     if bytes.starts_with(typed::MARKER) {
         let read = T::deserialize(typed::Marked(bytes));
         return read.map_err(|error| DecodeError::Control(alloc::format!("{error}")));
     }
-    match bytes.len().saturating_mul(16) {
-        room if room < HUGE => decode_whole(bytes, standard.with_limit::<HUGE>(), what),
-        room if room < VAST => decode_whole(bytes, standard.with_limit::<VAST>(), what),
-        _ => decode_whole(bytes, standard.with_limit::<LAST>(), what),
-    }
+    decode_compact(bytes, "an image")
+}
+
+/// Decodes a value of a user's type that fills `bytes` exactly.
+fn decode_compact<T: DeserializeOwned>(bytes: &[u8], what: &'static str) -> Result<T, DecodeError> {
+    let (value, rest) = compact::decode(bytes)
+        .map_err(|error| DecodeError::Control(alloc::format!("{error:?}")))?;
+    bulk::finish(what, rest).map(|()| value)
 }
 
 fn check_shortest<T: Serialize>(bytes: &[u8], value: T) -> Result<T, DecodeError> {

@@ -1,5 +1,6 @@
 //! The memory of nodes, measured by an allocator that counts.
 
+mod foreign_types;
 mod groups;
 mod hosts;
 mod idle;
