@@ -275,5 +275,5 @@ fn main() {
     assert!(millis <= 2_000 && leaders.iter().sum::<u64>() == GROUPS);
     assert!(leaders.iter().all(|led| *led > GROUPS * 45 / 100));
     let mut replicas = cluster.hosts.values().flat_map(Host::replicas);
-    assert!(replicas.all(|replica| replica.machine().0 == 1));
+    assert!(replicas.all(|replica| replica.machine().is_ok_and(|counter| counter.0 == 1)));
 }

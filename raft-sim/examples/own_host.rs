@@ -257,7 +257,7 @@ impl Runtime for Tested {
     }
 
     fn applied(&self, id: ReplicaId) -> Option<&[Bytes]> {
-        Some(&self.groups().replica(id)?.machine().0)
+        Some(&self.groups().replica(id)?.machine().ok()?.0)
     }
 
     fn lose_power(&mut self, pattern: u64) {

@@ -206,7 +206,7 @@ use crate::types::{EntryId, Identity, Index, RequestId, Term, Time};
 /// | create it, pass inputs and get outputs | [`new`](Self::new), [`handle`](Self::handle), [`next_deadline`](Self::next_deadline), [`drain`](Self::drain), [`poll_notification`](Self::poll_notification), [`count_refused`](Self::count_refused) |
 /// | replicate a command | [`propose`](Self::propose), [`propose_in_term`](Self::propose_in_term) |
 /// | replicate it in a session | [`register`](Self::register), [`propose_in`](Self::propose_in), [`propose_bytes_in`](Self::propose_bytes_in), [`end_session`](Self::end_session), [`sessions`](Self::sessions) |
-/// | read | [`query`](Self::query), [`query_with`](Self::query_with), [`read_barrier`](Self::read_barrier), [`read_index`](Self::read_index), [`query_stale`](Self::query_stale), [`staleness`](Self::staleness), [`machine`](Self::machine), [`clock`](Self::clock) |
+/// | read | [`query`](Self::query), [`query_with`](Self::query_with), [`read_barrier`](Self::read_barrier), [`read_index`](Self::read_index), [`query_stale`](Self::query_stale), [`staleness`](Self::staleness), [`machine`](Self::machine), [`unchecked_machine`](Self::unchecked_machine), [`clock`](Self::clock) |
 /// | serve subscribers | [`events`](Self::events), [`event_log`](Self::event_log), [`position_of`](Self::position_of), [`keep_events`](Self::keep_events), [`current_until`](Self::current_until) |
 /// | see its role and health | [`status`](Self::status), [`identity`](Self::identity), [`leadership`](Self::leadership), [`leads_until`](Self::leads_until), [`troubles`](Self::troubles), [`is_hanging`](Self::is_hanging), [`machine_failure`](Self::machine_failure), [`receiving`](Self::receiving) |
 /// | ask for a snapshot or a backup | [`snapshot`](Self::snapshot), [`export`](Self::export) |
@@ -461,10 +461,29 @@ impl<S: StateMachine> Replica<S> {
 
     /// Returns the state machine in its current state; for a linearizable answer use [`Replica::query`].
     ///
+    /// # Errors
+    ///
+    /// If the state [is wrong](Replica::is_wrong), or the state machine has [failed](Replica::machine_failure).
+    ///
     /// # Panics
     ///
     /// While a [`Task`] has the state machine.
-    pub const fn machine(&self) -> &S {
+    pub fn machine(&self) -> Result<&S, Rejection> {
+        if self.is_wrong {
+            Err(Rejection::WrongState)
+        } else if self.has_failed() {
+            Err(Rejection::Halted)
+        } else {
+            Ok(self.unchecked_machine())
+        }
+    }
+
+    /// Returns the state machine even if its state is known to be wrong, for diagnostics and the driver's own accounts.
+    ///
+    /// # Panics
+    ///
+    /// While a [`Task`] has the state machine.
+    pub const fn unchecked_machine(&self) -> &S {
         &self.executor().machine
     }
 

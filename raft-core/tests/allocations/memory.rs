@@ -228,7 +228,10 @@ fn memory_stays_bounded_while_one_of_three_nodes_is_dead() {
 
     let status = group.replicas[0].status();
     assert_eq!(status.role, RoleKind::Leader);
-    assert_eq!(group.replicas[0].machine().0, 200_000 * COMMAND_BYTES);
+    assert_eq!(
+        group.replicas[0].unchecked_machine().0,
+        200_000 * COMMAND_BYTES
+    );
     assert!(group.snapshots > 20, "{} snapshots", group.snapshots);
     let entries = status.last.index.0 - status.first.0;
     let kept = options().snapshot_log_bytes + options().compact_wait_bytes_max;

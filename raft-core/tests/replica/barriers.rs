@@ -128,7 +128,7 @@ fn a_barrier_waits_for_the_entries_up_to_its_read_index() {
     assert_eq!(barrier(&mut subject, 3), []);
     assert_eq!(receive(&mut subject, 2), []);
     assert_eq!(receive(&mut subject, 3), [Ok(3)]);
-    assert_eq!(subject.replica.machine().settled, 3);
+    assert_eq!(subject.replica.unchecked_machine().settled, 3);
     assert_eq!(barrier(&mut subject, 3), [Ok(3)]);
 }
 
@@ -158,7 +158,7 @@ fn a_barrier_waits_until_a_snapshot_is_restored_and_settled() {
     let done = subject.replica.take_task().unwrap().run();
     let outputs = subject.act(|replica, at| replica.put_back(at, done));
     assert_eq!(ended(&outputs), [Ok(4)]);
-    assert_eq!(subject.replica.machine().settled, 5);
+    assert_eq!(subject.replica.unchecked_machine().settled, 5);
 }
 
 #[test]

@@ -525,7 +525,13 @@ impl Group {
     }
 
     fn journal(&self, site: usize) -> &[u64] {
-        &self.sites[site].life.as_ref().unwrap().replica.machine().0
+        &self.sites[site]
+            .life
+            .as_ref()
+            .unwrap()
+            .replica
+            .unchecked_machine()
+            .0
     }
 
     fn are_equal(&self) -> bool {

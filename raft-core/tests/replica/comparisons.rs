@@ -5,7 +5,7 @@ use core::sync::atomic::{AtomicU64, Ordering};
 use raft_core::replica::{Applied, Durable, Replica, Serde, StateHash, StateMachine};
 use raft_core::{
     Body, Bytes, ClusterId, Configuration, Entry, Identity, Index, Input, Options, Payload,
-    Restored, Session, Span, Time,
+    Rejection, Restored, Session, Span, Time,
 };
 
 use super::journal::Journal;
@@ -67,7 +67,7 @@ fn a_state_is_compared_exactly_after_the_named_entry() {
             compare(&mut subject, 4);
             receive(&mut subject, last);
             assert_eq!(hash(&mut subject), expected, "{defers} {before} {last}");
-            assert_eq!(subject.replica.machine().0.len() as u64, last);
+            assert_eq!(subject.replica.unchecked_machine().0.len() as u64, last);
         }
     }
     let mut other = follower();
@@ -293,4 +293,22 @@ fn a_divergence_ends_when_the_member_with_the_other_state_is_removed() {
     };
     subject.receive(2, LEADS, append(id(1, 5), 6, vec![removal]));
     assert_eq!(subject.replica.divergence(), None);
+}
+
+/// A driver that did not ask `is_wrong` first passed on the answers of a diverged state.
+#[test]
+fn a_state_that_is_known_to_be_wrong_cannot_be_read() {
+    let mut subject = follower();
+    receive(&mut subject, 3);
+    assert_eq!(subject.replica.machine().unwrap().0, [1, 2, 3]);
+
+    subject.receive(2, Session::default(), Body::StateWrong { index: Index(3) });
+    let wrong = Some(Rejection::WrongState);
+    assert_eq!(subject.replica.machine().err(), wrong);
+    assert_eq!(subject.replica.query_stale(subject.now, &()).err(), wrong);
+    assert_eq!(subject.replica.unchecked_machine().0, [1, 2, 3]);
+    let mut done = subject.replica.take_task().unwrap().run();
+    assert_eq!(done.machine().err(), wrong);
+    assert_eq!(done.answer(&()).err(), wrong);
+    assert!(done.try_answer(()).is_err());
 }

@@ -172,13 +172,13 @@ fn run_with(replica: &mut Replica<Sum>, inputs: Vec<Input>, log: &mut Vec<Entry>
 fn a_durable_machine_applies_only_the_entries_that_it_lacks() {
     let mut replica = start(machine(1 + 2, id(1, 2))).unwrap();
     run(&mut replica, vec![Input::Campaign]);
-    assert_eq!(replica.machine().sum, 1 + 2 + 3 + 4);
+    assert_eq!(replica.unchecked_machine().sum, 1 + 2 + 3 + 4);
     replica.query(Time(0), RequestId(1), ());
     replica.propose(Time(0), RequestId(2), &Serde(5));
     let mut replies = run(&mut replica, vec![Input::Tick]);
     replies.sort_unstable();
     assert_eq!(replies, [10, 15]);
-    let durable = &replica.machine().durable;
+    let durable = &replica.unchecked_machine().durable;
     assert_eq!(durable.applied, id(2, 6), "the no-op and the command count");
     assert_eq!(
         durable.sessions,
@@ -229,7 +229,7 @@ fn a_snapshot_is_restored_only_if_the_machine_is_behind_it() {
         assert_eq!(outputs.iter().any(restores), becomes, "{applied}");
         if !becomes {
             run(&mut replica, vec![Input::Campaign]);
-            assert_eq!(replica.machine().sum, 1 + 2 + 3 + 4, "{applied}");
+            assert_eq!(replica.unchecked_machine().sum, 1 + 2 + 3 + 4, "{applied}");
         }
     }
 }
@@ -252,7 +252,7 @@ fn a_resent_command_is_not_executed_twice_after_a_restart() {
     replica.propose_in(Time(0), RequestId(2), serial, &Serde(5));
     assert_eq!(run_with(&mut replica, vec![Input::Tick], &mut log), [5]);
 
-    let Sum { sum, durable } = replica.machine();
+    let Sum { sum, durable } = replica.unchecked_machine();
     let (sum, durable) = (*sum, durable.clone());
     let store = restored_with(EntryId::ZERO, log);
     let machine = Sum { sum, durable };
@@ -261,7 +261,7 @@ fn a_resent_command_is_not_executed_twice_after_a_restart() {
     assert!(replica.sessions().contains(session));
     replica.propose_in(Time(0), RequestId(2), serial, &Serde(5));
     run(&mut replica, vec![Input::Tick]);
-    assert_eq!(replica.machine().sum, 5);
+    assert_eq!(replica.unchecked_machine().sum, 5);
 }
 
 #[test]
@@ -294,7 +294,7 @@ fn agreed_cluster() -> (Vec<Entry>, Sum) {
     let serial = ClientSession::new(session).begin().unwrap();
     replica.propose_in(Time(0), RequestId(4), serial, &Serde(2));
     assert_eq!(run_with(&mut replica, vec![Input::Tick], &mut log), [3]);
-    let Sum { sum, durable } = replica.machine();
+    let Sum { sum, durable } = replica.unchecked_machine();
     let (sum, durable) = (*sum, durable.clone());
     (log, Sum { sum, durable })
 }
@@ -320,7 +320,7 @@ fn the_sessions_in_a_log_do_not_depend_on_the_present_cluster() {
     store.identity.cluster = ClusterId(2);
     let mut replica = Replica::new(Time(0), Options::default(), store, Sum::default(), 0).unwrap();
     run(&mut replica, vec![Input::Campaign]);
-    assert_eq!(replica.machine().sum, 3);
+    assert_eq!(replica.unchecked_machine().sum, 3);
 }
 
 /// Returns a machine at the second entry, with an agreement on this version of the records and these bytes after it.
@@ -336,7 +336,7 @@ fn agreed_machine(records: u8, rest: &[u8]) -> Sum {
 fn a_store_with_an_earlier_agreement_names_its_cluster_from_the_next_one_on() {
     let mut replica = start(agreed_machine(2, &[])).unwrap();
     run(&mut replica, vec![Input::Campaign]);
-    let stored = |replica: &Replica<Sum>| replica.machine().durable.sessions.clone();
+    let stored = |replica: &Replica<Sum>| replica.unchecked_machine().durable.sessions.clone();
     run(&mut replica, vec![Input::Tick]);
     assert_eq!(stored(&replica), agreed_machine(2, &[]).durable.sessions);
 
@@ -503,7 +503,7 @@ fn a_store_that_has_applied_solo_belongs_to_the_new_cluster() {
     };
     run_with(&mut replica, vec![solo], &mut log);
     run_with(&mut replica, vec![Input::Campaign], &mut log);
-    let Sum { sum, durable } = replica.machine();
+    let Sum { sum, durable } = replica.unchecked_machine();
     assert_eq!(durable.applied, log.last().unwrap().id);
 
     for (cluster, fits) in [(2, true), (1, false)] {

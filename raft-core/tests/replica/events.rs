@@ -307,7 +307,7 @@ fn a_restore_drops_earlier_events_and_its_own() {
     subject.act(|replica, at| replica.received(at, snapshot));
     subject.act(|replica, at| replica.restored(at, id, image));
     receive(&mut subject, 7, 7);
-    assert_eq!(subject.replica.machine().commands, 7);
+    assert_eq!(subject.replica.unchecked_machine().commands, 7);
     assert_eq!(places(&subject, after(2)), behind(after(2), after(6)));
     assert_eq!(places(&subject, after(6)), Ok(vec![(7, LAST)]));
 }

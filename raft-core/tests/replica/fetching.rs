@@ -277,7 +277,7 @@ fn an_obsolete_received_snapshot_does_not_prevent_taking_one() {
     subject.receive(2, LEADS, append(EntryId::ZERO, 0, entries));
     subject.act(|replica, at| replica.received(at, whole(OFFERED)));
     assert_eq!(subject.replica.status().last_applied, Index(3));
-    assert_eq!(subject.replica.machine().0, [1, 2, 3]);
+    assert_eq!(subject.replica.unchecked_machine().0, [1, 2, 3]);
     let outputs = subject.act(|replica, at| replica.snapshot(at, RequestId(1)));
     assert_eq!(taken(&outputs).len(), 1);
 }

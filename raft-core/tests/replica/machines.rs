@@ -59,7 +59,7 @@ fn a_machine_may_apply_encoded_commands_and_decode_the_rest() {
     for command in [7, 1_000, 8] {
         subject.act(|replica, at| replica.propose(at, RequestId(command), &Serde(command)));
     }
-    let machine = subject.replica.machine();
+    let machine = subject.replica.unchecked_machine();
     assert_eq!(machine.encoded, [bytes(7), bytes(8)]);
     assert_eq!(machine.decoded, [1_000]);
 }
@@ -81,7 +81,7 @@ fn a_machine_prepares_every_command_before_applying_it() {
     };
     subject.act(|replica, at| replica.propose_in(at, RequestId(2), serial, &Serde(1_000)));
     subject.act(|replica, at| replica.propose(at, RequestId(3), &Serde(7)));
-    let prepared = subject.replica.machine().prepared.borrow();
+    let prepared = subject.replica.unchecked_machine().prepared.borrow();
     assert_eq!(*prepared, [bytes(1_000), bytes(7)]);
 }
 

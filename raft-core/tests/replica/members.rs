@@ -106,7 +106,7 @@ fn check_start(snapshot: Option<u64>, stored: Option<u64>, expected: &[&str]) {
             replica.drain(&mut Vec::new());
         }
     }
-    assert_eq!(replica.machine().calls, expected);
+    assert_eq!(replica.unchecked_machine().calls, expected);
 }
 
 #[test]
@@ -128,9 +128,15 @@ fn every_start_reports_the_configuration_in_force_and_then_the_later_ones() {
 fn a_configuration_is_reported_only_once_it_is_committed() {
     let mut subject = Subject::follower(Options::default(), Calls::default());
     subject.receive(2, LEADS, append(EntryId::ZERO, 0, vec![change(1, 2)]));
-    assert_eq!(subject.replica.machine().calls, ["0: voters=1,2,3"]);
+    assert_eq!(
+        subject.replica.unchecked_machine().calls,
+        ["0: voters=1,2,3"]
+    );
     subject.receive(2, LEADS, append(id(1, 1), 1, Vec::new()));
-    assert_eq!(subject.replica.machine().calls[1..], ["1: voters=1,2"]);
+    assert_eq!(
+        subject.replica.unchecked_machine().calls[1..],
+        ["1: voters=1,2"]
+    );
 }
 
 #[test]
@@ -146,5 +152,8 @@ fn a_panic_at_a_configuration_halts_the_node_before_the_next_entry() {
     assert_eq!(failure.method, "StateMachine::members_changed");
     assert_eq!(failure.entry, Some(Index(1)));
     assert!(subject.replica.status().halted.is_some());
-    assert_eq!(subject.replica.machine().calls, ["0: voters=1,2,3"]);
+    assert_eq!(
+        subject.replica.unchecked_machine().calls,
+        ["0: voters=1,2,3"]
+    );
 }

@@ -127,7 +127,10 @@ fn the_calls_of_a_creeping_deadline_count_from_its_last_time_at_the_clock() {
         subject.replica.take_overdue_calls()
     });
     assert_eq!(reported, Some(10_000));
-    assert_eq!(subject.replica.machine().calls, LAST_LEVEL_CALL + 10_000);
+    assert_eq!(
+        subject.replica.unchecked_machine().calls,
+        LAST_LEVEL_CALL + 10_000
+    );
 }
 
 #[test]

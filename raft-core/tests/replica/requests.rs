@@ -20,7 +20,7 @@ fn follower(requests_max: u32) -> Subject<Journal> {
     let mut subject = Subject::follower(options, Journal::default());
     let entries = vec![command(1), command(2)];
     subject.receive(2, LEADS, append(EntryId::ZERO, 2, entries));
-    assert_eq!(subject.replica.machine().0, [1, 2]);
+    assert_eq!(subject.replica.unchecked_machine().0, [1, 2]);
     subject
 }
 
@@ -162,7 +162,7 @@ fn a_leader_refuses_forwarded_commands_that_it_does_not_know() {
     assert_eq!(subject.replica.status().last.index, last);
     let (exchange, known) = forward(2, &[0, 7]);
     subject.receive(2, exchange, known);
-    assert_eq!(subject.replica.machine().0, [7]);
+    assert_eq!(subject.replica.unchecked_machine().0, [7]);
 }
 
 /// The refusal of a follower's first message was not kept, so its loss left the outcome unknown.

@@ -178,7 +178,7 @@ fn requests_wait_for_the_state_machine() {
     // The query may be answered before the other command is applied.
     assert_eq!(answers[..2], [(3, Ok(1)), (4, Ok(2))]);
     assert!(matches!(answers[2], (5, Ok(1 | 2))));
-    assert_eq!(subject.replica.machine().0, [3, 4]);
+    assert_eq!(subject.replica.unchecked_machine().0, [3, 4]);
 }
 
 /// A client may send a refused command again.
@@ -194,7 +194,7 @@ fn a_command_that_waited_too_long_is_refused_and_never_replicated() {
     let outputs = subject.tell(Input::Tick);
     assert_eq!(replies(&outputs), [(4, busy), (5, busy)]);
     assert_eq!(replies(&end(&mut subject, done)), [(3, Ok(1))]);
-    assert_eq!(subject.replica.machine().0, [3]);
+    assert_eq!(subject.replica.unchecked_machine().0, [3]);
 }
 
 #[test]
@@ -211,7 +211,7 @@ fn the_number_of_commands_waiting_for_the_state_machine_is_limited() {
     let busy = Err(RequestError::Rejected(Rejection::Busy(Quota::StateMachine)));
     assert_eq!(answers, [(6, busy)]);
     end(&mut subject, done);
-    assert_eq!(subject.replica.machine().0, [3, 4, 5]);
+    assert_eq!(subject.replica.unchecked_machine().0, [3, 4, 5]);
 }
 
 #[test]
@@ -229,7 +229,7 @@ fn forwarded_proposals_wait_for_a_call_of_the_state_machine() {
         _ => None,
     });
     assert_eq!(told, Some((2, exchange, 2)));
-    assert_eq!(subject.replica.machine().0, [3, 7, 8]);
+    assert_eq!(subject.replica.unchecked_machine().0, [3, 7, 8]);
 }
 
 #[test]
@@ -262,7 +262,7 @@ fn a_snapshot_is_taken_before_later_entries_are_applied() {
     });
     let (index, image) = taken.unwrap();
     assert_eq!((index, &image.0), (2, &vec![3]));
-    assert_eq!(subject.replica.machine().0, [3, 4]);
+    assert_eq!(subject.replica.unchecked_machine().0, [3, 4]);
 }
 
 properties! {
@@ -298,7 +298,7 @@ properties! {
         let mut asked: Vec<u64> = (1..).zip(&steps).filter(|(_, step)| *step % 8 < 3).map(|(request, _)| request).collect();
         answers.sort_by_key(|(request, _)| *request);
         asked.sort_unstable();
-        subject.replica.machine().0 == expected
+        subject.replica.unchecked_machine().0 == expected
             && answers.iter().all(|(_, answer)| answer.is_ok())
             && answers.into_iter().map(|(request, _)| request).collect::<Vec<_>>() == asked
     }

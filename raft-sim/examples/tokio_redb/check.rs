@@ -147,7 +147,7 @@ impl Runtime for Tested {
     }
 
     fn applied(&self) -> &[Bytes] {
-        &self.driver().replica.machine().0
+        &self.driver().replica.unchecked_machine().0
     }
 
     fn lose_power(&mut self, _pattern: u64) {

@@ -36,7 +36,7 @@ impl<S: Machine> World<S> {
                 Owner::Process(replica) => replica.put_back(at, done),
                 &mut Owner::Host(id) => {
                     // The next drain may lend the state machine again, before the checker sees it.
-                    for execution in done.machine().executions.take() {
+                    for execution in done.unchecked_machine().executions.take() {
                         self.judge.executed(node, &execution);
                     }
                     self.tell_host(at, node, GroupsInput::TaskDone(id, done.into()));
@@ -53,7 +53,9 @@ impl<S: Machine> World<S> {
             && let Some((id, read)) = process
                 .restoring
                 .take_if(|(id, _)| Some(id.index) <= applied)
-            && let Some(machine) = self.replica(node).map(|replica| replica.machine().image())
+            && let Some(machine) = self
+                .replica(node)
+                .map(|replica| replica.unchecked_machine().image())
         {
             self.judge.restored(node, id, read, &machine);
         }

@@ -309,7 +309,7 @@ impl<S: Machine> Cluster<S> {
     /// If it does not run.
     #[must_use]
     pub fn machine(&self, node: NodeId) -> &S {
-        &self.replica(node).machine().machine
+        &self.replica(node).unchecked_machine().machine
     }
 
     pub(super) fn replica(&self, node: NodeId) -> &Replica<Watched<S>> {

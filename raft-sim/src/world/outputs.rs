@@ -125,7 +125,7 @@ impl<S: Machine> World<S> {
         let indexes = status.commit_index.0 << 32 | status.last.index.0;
         self.effects.state = mix(status.term.0, indexes);
         if !replica.is_calling() {
-            for execution in replica.machine().executions.take() {
+            for execution in replica.unchecked_machine().executions.take() {
                 judge.executed(node, &execution);
             }
         }

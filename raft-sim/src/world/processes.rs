@@ -119,7 +119,7 @@ impl<S: Machine> World<S> {
                 }
                 let admin =
                     Admin::new(&options, Span(LEADER_TIMEOUTS * options.election_timeout.0));
-                let stored = replica.machine().durable();
+                let stored = replica.unchecked_machine().durable();
                 let begun = (
                     boot,
                     stored.map_or(Index(0), |durable| durable.applied.index),

@@ -115,12 +115,15 @@ impl<S: Machine> World<S> {
             return;
         };
         // A machine with its own store starts with a later state than its node. One that is being called may be ahead.
-        if self.setup.keeps_state || replica.is_calling() || replica.machine().opened.is_some() {
+        if self.setup.keeps_state
+            || replica.is_calling()
+            || replica.unchecked_machine().opened.is_some()
+        {
             return;
         }
         let applied = replica.status().last_applied;
         let found = replica.agreed_version();
-        let machine = replica.machine().agreed;
+        let machine = replica.unchecked_machine().agreed;
         let Some(expected) = self.judge.agreed_at(node, applied) else {
             return;
         };

@@ -7,11 +7,13 @@
 //! change. Requests that need this state wait, with a deadline.
 
 use alloc::boxed::Box;
+use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
 use core::mem::ManuallyDrop;
 
+use crate::action::Rejection;
 use crate::entry::Entry;
 use crate::event::{Event, Input};
 use crate::node::unanswered_after;
@@ -152,6 +154,8 @@ pub struct Task<S: StateMachine> {
     executor: Box<Executor<S>>,
     calls: Calls<S>,
     answers: Option<Box<Answers<S>>>,
+    /// Whether the state was known to be wrong when the task began.
+    is_wrong: bool,
 }
 
 /// The state machine after a [`Task`], with the results.
@@ -161,6 +165,7 @@ pub struct Done<S: StateMachine> {
     images: Option<Box<ImageCalls<S>>>,
     answers: Option<Box<Answers<S>>>,
     progress: Option<Progress>,
+    is_wrong: bool,
 }
 
 impl<S: StateMachine> fmt::Debug for Task<S> {
@@ -185,6 +190,7 @@ impl<S: StateMachine> Task<S> {
             mut executor,
             calls,
             mut answers,
+            is_wrong,
         } = self;
         let Calls {
             entries,
@@ -212,6 +218,7 @@ impl<S: StateMachine> Task<S> {
             images,
             answers,
             progress,
+            is_wrong,
         }
     }
 
@@ -224,8 +231,23 @@ impl<S: StateMachine> Task<S> {
 
 impl<S: StateMachine> Done<S> {
     /// Returns the state machine in its current state.
+    ///
+    /// # Errors
+    ///
+    /// As [`Replica::machine`].
+    pub const fn machine(&self) -> Result<&S, Rejection> {
+        if self.is_wrong {
+            Err(Rejection::WrongState)
+        } else if self.executor.failures.fatal.is_some() {
+            Err(Rejection::Halted)
+        } else {
+            Ok(self.unchecked_machine())
+        }
+    }
+
+    /// Returns the state machine, as [`Replica::unchecked_machine`].
     #[must_use]
-    pub const fn machine(&self) -> &S {
+    pub const fn unchecked_machine(&self) -> &S {
         &self.executor.machine
     }
 
@@ -244,18 +266,31 @@ impl<S: StateMachine> Done<S> {
 
     /// Answers a query from the current state, like [`Replica::query_stale`]. [`Replica::staleness`] returned the age of
     /// the state before the task.
-    #[must_use]
-    pub fn answer(&mut self, query: &S::Query) -> S::Reply {
-        self.executor
-            .measure_query(|executor| executor.answer(query))
+    ///
+    /// # Errors
+    ///
+    /// As [`Replica::machine`].
+    pub fn answer(&mut self, query: &S::Query) -> Result<S::Reply, Rejection> {
+        self.machine()?;
+        Ok(self
+            .executor
+            .measure_query(|executor| executor.answer(query)))
     }
 
     /// Answers a query like [`Done::answer`], and checks the state machine.
     ///
     /// # Errors
     ///
-    /// If the state machine has failed, or the query panics after [`Replica::contain_panics`].
+    /// If the state is wrong, the state machine has failed, or the query panics after [`Replica::contain_panics`].
     pub fn try_answer(&mut self, query: S::Query) -> Result<S::Reply, Box<MachineFailure>> {
+        if self.is_wrong {
+            return Err(Box::new(MachineFailure {
+                method: "StateMachine::query",
+                entry: None,
+                message: Rejection::WrongState.to_string(),
+                panicked: false,
+            }));
+        }
         self.executor
             .measure_query(|executor| executor.try_answer(query))
     }
@@ -322,6 +357,7 @@ impl<S: StateMachine> Replica<S> {
             executor,
             calls,
             answers,
+            is_wrong: self.is_wrong,
         })
     }
 

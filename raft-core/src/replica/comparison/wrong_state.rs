@@ -26,8 +26,8 @@ impl<S: StateMachine> Replica<S> {
     /// it differs from that of a majority of the voters. This lasts until the state is replaced by the snapshot of another
     /// node, or is found equal again.
     ///
-    /// The replica then refuses commands, queries and snapshots, and hands leadership over. The driver must not pass on
-    /// what it reads itself, with [`Replica::query_stale`] or [`Replica::machine`].
+    /// The replica then refuses commands, queries and snapshots, and hands leadership over. [`Replica::query_stale`]
+    /// and [`Replica::machine`] fail, too.
     #[must_use]
     pub const fn is_wrong(&self) -> bool {
         self.is_wrong

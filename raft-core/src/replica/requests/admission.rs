@@ -156,7 +156,7 @@ impl<S: StateMachine> Replica<S> {
             Some(RequestError::VersionNotAgreed { needed, .. }) => {
                 self.node.may_have_agreed(needed)
                     && named("StateMachine::knows", None, || {
-                        self.machine().knows(&command)
+                        self.unchecked_machine().knows(&command)
                     })
             }
             Some(_) => false,

@@ -15,14 +15,13 @@ pub struct Stale<R> {
 }
 
 impl<S: StateMachine> Replica<S> {
-    /// Answers a query immediately from the entries that this node has applied, and returns the age of that state. Do
-    /// not pass the reply on while the state [is wrong](Replica::is_wrong).
+    /// Answers a query immediately from the entries that this node has applied, and returns the age of that state.
     ///
     /// ```
     /// # use raft_core::replica::{Replica, Serde, StateMachine};
     /// # use raft_core::Time;
     /// # fn ask<S: StateMachine<Query = ()>>(replica: &Replica<S>, now: Time) {
-    /// let stale = replica.query_stale(now, &());
+    /// let Ok(stale) = replica.query_stale(now, &()) else { return };
     /// match stale.age {
     ///     Some(age) => { /* the state is at most `age` old, as far as this node's leader knew */ }
     ///     None => { /* the age is unknown */ }
@@ -30,15 +29,18 @@ impl<S: StateMachine> Replica<S> {
     /// # }
     /// ```
     ///
+    /// # Errors
+    ///
+    /// As [`Replica::machine`].
+    ///
     /// # Panics
     ///
     /// While a [`Task`](crate::replica::Task) has the state machine.
-    #[must_use]
-    pub fn query_stale(&self, at: Time, query: &S::Query) -> Stale<S::Reply> {
-        Stale {
-            reply: self.machine().query_at(query, self.clock(at)),
+    pub fn query_stale(&self, at: Time, query: &S::Query) -> Result<Stale<S::Reply>, Rejection> {
+        Ok(Stale {
+            reply: self.machine()?.query_at(query, self.clock(at)),
             age: self.staleness(at),
-        }
+        })
     }
 
     /// Answers a query from the present state or a later one, as soon as the state machine is free. A drain returns the reply.

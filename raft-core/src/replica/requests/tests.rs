@@ -106,7 +106,7 @@ fn a_stale_query_is_answered_at_once_with_its_age() {
     };
     let mut driver = Driver::new(1, options);
     let now = driver.now;
-    let unknown = driver.replica.query_stale(now, &());
+    let unknown = driver.replica.query_stale(now, &()).unwrap();
     assert_eq!((unknown.reply, unknown.age), (0, None));
 
     assert_eq!(driver.handle(Input::Campaign), []);
@@ -119,7 +119,11 @@ fn a_stale_query_is_answered_at_once_with_its_age() {
     // A leader knows that it is up to date from one heartbeat to the next.
     driver.now = driver.replica.next_deadline().expect("it runs");
     assert_eq!(driver.handle(Input::Tick), []);
-    let age = driver.replica.query_stale(driver.now + Span(7), &()).age;
+    let age = driver
+        .replica
+        .query_stale(driver.now + Span(7), &())
+        .unwrap()
+        .age;
     assert_eq!(age, Some(Span(7)));
 }
 

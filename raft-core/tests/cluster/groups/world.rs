@@ -354,7 +354,7 @@ impl World {
     }
 
     pub(super) fn values(&self, host: u64, group: u64) -> &[u64] {
-        &self.replica(host, group).machine().values
+        &self.replica(host, group).unchecked_machine().values
     }
 
     pub(super) fn voters(&self, host: u64, group: u64) -> Vec<u64> {

@@ -48,7 +48,7 @@ fn a_former_leader_with_an_uncommitted_entry_runs_on_a_full_disk() {
     world.pauses_tasks = false;
     world.run(1_000);
     assert_eq!(world.replica(0).status().disk, DiskHealth::Full);
-    assert_eq!(world.replica(0).machine().count, 43);
+    assert_eq!(world.replica(0).unchecked_machine().count, 43);
 }
 
 /// Regression: its entry kept the commands before it, so no later leader committed an entry.

@@ -44,7 +44,10 @@ fn check_all_applied(world: &World, requests: &[RequestId]) {
         let result = world.replies.get(request).map(|(_, result)| result);
         assert_eq!(result, Some(&Ok(count)));
     }
-    assert_eq!(world.replica(0).machine().count, requests.len() as u64);
+    assert_eq!(
+        world.replica(0).unchecked_machine().count,
+        requests.len() as u64
+    );
 }
 
 #[test]
@@ -112,7 +115,7 @@ fn nothing_is_repeated_to_another_leader() {
     world.tell(0, |request| Input::StepDown { request });
     world.run(6_000);
     assert_eq!(world.replies[&request].1, Err(RequestError::Unknown));
-    assert_eq!(world.replica(0).machine().count, 0);
+    assert_eq!(world.replica(0).unchecked_machine().count, 0);
 }
 
 #[test]
@@ -148,7 +151,7 @@ fn a_rolled_back_follower_gets_no_reply_to_an_earlier_command() {
         world.run(millis);
         let request = world.write(FOLLOWER, 20);
         world.run(6_000);
-        assert_eq!(world.replica(0).machine().count, 1);
+        assert_eq!(world.replica(0).unchecked_machine().count, 1);
         assert_eq!(world.replies[&request].1, Err(RequestError::Unknown));
     }
 }
@@ -172,7 +175,7 @@ fn another_seed_tells_the_commands_after_a_rollback_from_those_before() {
     let requests = pipeline(&mut world, 1, 249);
     world.lose(|_| false);
     world.run(6_000);
-    assert_eq!(world.replica(0).machine().count, 2);
+    assert_eq!(world.replica(0).unchecked_machine().count, 2);
     assert_eq!(world.replies[&requests[0]].1, Err(RequestError::Unknown));
 }
 
@@ -180,7 +183,8 @@ fn another_seed_tells_the_commands_after_a_rollback_from_those_before() {
 #[test]
 fn results_of_other_commands_are_dropped_when_the_lost_one_has_expired() {
     let mut world = World::new(3);
-    let kept = |world: &World| Arc::strong_count(&world.replica(FOLLOWER).machine().token) - 1;
+    let kept =
+        |world: &World| Arc::strong_count(&world.replica(FOLLOWER).unchecked_machine().token) - 1;
     world.lose(|envelope| matches!(envelope.body, Body::ForwardProposals { .. }));
     pipeline(&mut world, 1, 0);
     for _ in 0..20 {

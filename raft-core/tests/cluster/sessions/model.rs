@@ -203,7 +203,7 @@ properties! {
         let mut naive = Naive::default();
         for op in &ops {
             check(&mut alone, &mut naive, op);
-            assert_eq!(alone.replica.machine().0, naive.journal);
+            assert_eq!(alone.replica.unchecked_machine().0, naive.journal);
             let alive = naive.sessions.iter().filter(|session| session.alive);
             assert_eq!(alone.replica.sessions().len(), alive.count());
             check_image(alone.replica.sessions());

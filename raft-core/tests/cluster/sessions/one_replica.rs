@@ -15,7 +15,7 @@ fn a_repeated_command_takes_effect_once_and_gets_the_same_reply() {
     assert_eq!(alone.propose_in(serial(session, 1, 1), 7), first);
     alone.restart();
     assert_eq!(alone.propose_in(serial(session, 1, 1), 7), first);
-    assert_eq!(alone.replica.machine().0, [7, 9]);
+    assert_eq!(alone.replica.unchecked_machine().0, [7, 9]);
 }
 
 #[test]
@@ -23,7 +23,7 @@ fn a_command_without_a_session_is_executed_each_time() {
     let mut alone = Alone::new(Options::default());
     alone.propose(7);
     alone.propose(7);
-    assert_eq!(alone.replica.machine().0, [7, 7]);
+    assert_eq!(alone.replica.unchecked_machine().0, [7, 7]);
 }
 
 #[test]
@@ -35,7 +35,7 @@ fn a_session_is_named_after_its_registration_entry() {
     // Each session has its own sequence numbers.
     alone.propose_in(serial(one, 1, 1), 5);
     alone.propose_in(serial(other, 1, 1), 6);
-    assert_eq!(alone.replica.machine().0, [5, 6]);
+    assert_eq!(alone.replica.unchecked_machine().0, [5, 6]);
 }
 
 #[test]
@@ -62,7 +62,10 @@ fn commands_of_a_session_may_arrive_in_any_order() {
         alone.propose_in(serial(session, 1 + SESSION_WINDOW, 1), 0),
         Some(Answer::Error(RequestError::WindowFull { lowest }))
     );
-    assert_eq!(alone.replica.machine().0.len() as u64, SESSION_WINDOW);
+    assert_eq!(
+        alone.replica.unchecked_machine().0.len() as u64,
+        SESSION_WINDOW
+    );
 }
 
 #[test]
@@ -76,10 +79,10 @@ fn an_acknowledged_command_is_refused_and_not_executed_again() {
     assert_eq!(alone.propose_in(serial(session, 1, 1), 5), passed);
     // The request contradicts itself.
     assert_eq!(alone.propose_in(serial(session, 1, 2), 5), passed);
-    assert_eq!(alone.replica.machine().0, [5, 6]);
+    assert_eq!(alone.replica.unchecked_machine().0, [5, 6]);
     // A late command that was not given up is executed.
     alone.propose_in(serial(session, 2, 2), 7);
-    assert_eq!(alone.replica.machine().0, [5, 6, 7]);
+    assert_eq!(alone.replica.unchecked_machine().0, [5, 6, 7]);
 }
 
 #[test]
@@ -99,7 +102,7 @@ fn a_command_of_an_unknown_or_expired_session_has_no_effect() {
     alone.elapse(1, 100);
     alone.elapse(100, 100);
     assert_eq!(alone.propose_in(serial(session, 1, 1), 5), expired);
-    assert_eq!(alone.replica.machine().0, [5]);
+    assert_eq!(alone.replica.unchecked_machine().0, [5]);
     assert!(alone.replica.sessions().is_empty());
 }
 
@@ -174,7 +177,7 @@ fn a_command_without_a_stored_reply_still_takes_effect_once() {
     // Acknowledged replies free space.
     let small = alone.propose_in(serial(session, 2, 2), 5);
     assert_eq!(alone.propose_in(serial(session, 2, 2), 5), small);
-    assert_eq!(alone.replica.machine().0, [LARGE, 5]);
+    assert_eq!(alone.replica.unchecked_machine().0, [LARGE, 5]);
 }
 
 /// Commands in flight shared the room of one reply, so their retries ended as `ReplyLost`.
@@ -204,7 +207,7 @@ fn internal_requests_do_not_reach_the_state_machine() {
     alone.register();
     alone.elapse(5, 10);
     alone.propose(4);
-    assert_eq!(alone.replica.machine().0, [4]);
+    assert_eq!(alone.replica.unchecked_machine().0, [4]);
     let status = alone.replica.status();
     assert_eq!(status.last_applied, status.commit_index);
     assert_eq!(status.last_applied, Index(alone.log.len() as u64));
@@ -230,7 +233,7 @@ fn a_replica_halts_before_a_committed_command_it_does_not_know() {
         alone.propose(5);
         alone.log.last_mut().unwrap().payload = Payload::Command(bytes);
         alone.restart();
-        assert_eq!(alone.replica.machine().0, [4]);
+        assert_eq!(alone.replica.unchecked_machine().0, [4]);
         let (status, index) = (alone.replica.status(), before.next());
         assert_eq!(status.last_applied, before);
         assert_eq!(status.halted, Some(HaltReason::CommandUnknown { index }));

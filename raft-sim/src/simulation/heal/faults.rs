@@ -308,7 +308,7 @@ impl<S: Machine + 'static> Run<S> {
         self.note("the state of the leader is damaged");
         self.cluster.world.judge.damaged = Some(wrong);
         if let Some(replica) = self.cluster.world.replica(wrong) {
-            replica.machine().is_damaged.set(true);
+            replica.unchecked_machine().is_damaged.set(true);
         }
         self.cluster.world.stores_verdicts = restart != Restart::Forgetting;
         if restart != Restart::None {

@@ -183,7 +183,7 @@ fn necessary_work<S: Machine>(
             let replica = world
                 .replica(LEADER)
                 .filter(|replica| !replica.is_calling())?;
-            Some(image_bytes(&replica.machine().machine.image()).len() as u64)
+            Some(image_bytes(&replica.unchecked_machine().machine.image()).len() as u64)
         });
         bytes += sizes.into_iter().flatten().sum::<u64>();
     } else if testbed.shape.is_hosted {

@@ -130,7 +130,9 @@ impl World {
             let acknowledged = &self.checker.acknowledged;
             let has_all = |machine: &Machine| {
                 let server = machine.server.as_ref();
-                server.is_some_and(|server| acknowledged.is_subset(&server.replica.machine().0))
+                server.is_some_and(|server| {
+                    acknowledged.is_subset(&server.replica.unchecked_machine().0)
+                })
             };
             let mut members = self
                 .machines

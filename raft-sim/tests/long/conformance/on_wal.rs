@@ -197,7 +197,7 @@ impl Runtime for Driver {
     }
 
     fn applied(&self) -> &[Bytes] {
-        &self.replica().machine().0
+        &self.replica().unchecked_machine().0
     }
 
     fn lose_power(&mut self, pattern: u64) {

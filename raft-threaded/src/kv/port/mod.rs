@@ -593,8 +593,8 @@ impl Front<KvStore> for RespFront {
             self.deliver(request, Effect::Done, |_| reply);
         }
         let replayed = *self.replayed.get_or_insert(status.last.index);
-        self.facts.look_at(replica.machine());
-        let removed_all = replica.machine().removed_all();
+        self.facts.look_at(replica.unchecked_machine());
+        let removed_all = replica.unchecked_machine().removed_all();
         if core::mem::replace(&mut self.removed_all, removed_all) != removed_all {
             if removed_all > replayed {
                 let Index(entry) = removed_all;
@@ -603,11 +603,11 @@ impl Front<KvStore> for RespFront {
                 self.notes.add(self.due.now, (Kind::Erased, text));
             }
             // This has changed all versions, but keys that did not exist are unchanged.
-            self.renew_open_watches(replica.machine(), usize::MAX);
+            self.renew_open_watches(replica.unchecked_machine(), usize::MAX);
         }
-        let round = replica.machine().renewal_round();
+        let round = replica.unchecked_machine().renewal_round();
         if core::mem::replace(&mut self.renewal_round, round) != round {
-            self.renew_open_watches(replica.machine(), RENEWED_MAX);
+            self.renew_open_watches(replica.unchecked_machine(), RENEWED_MAX);
         }
         if !self.programs.is_idle() {
             let view = View::of(replica, self.quota.room(), clock::now());

@@ -161,7 +161,7 @@ impl Timekeeper {
         if !self.is_confirmed {
             self.open_until = Time(0);
             self.wanted = self.leader.map(|_| Own::Confirmation);
-        } else if let Some(calendar) = replica.machine().calendar() {
+        } else if let Some(calendar) = replica.unchecked_machine().calendar() {
             self.follow_calendar(calendar, replica, status);
             self.share_news(calendar, status, peers);
         }
@@ -197,7 +197,7 @@ impl Timekeeper {
         replica: &Replica<KvStore>,
         status: &Status<'_>,
     ) {
-        let store = replica.machine();
+        let store = replica.unchecked_machine();
         let member = status.identity.member;
         let clock = calendar.clock_at(replica.clock(self.now));
         if let Some(next) = store.next_expiry() {

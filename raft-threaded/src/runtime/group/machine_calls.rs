@@ -70,7 +70,7 @@ impl<S: SendMachine> AnyJob for MachineJob<S> {
         let task = self.task.take().expect("a job runs once");
         let done = self.done.insert(task.run());
         for inspect in self.reads.inspections.drain(..) {
-            inspect(done.machine());
+            inspect(done.unchecked_machine());
         }
         for (request, query) in self.reads.stale.drain(..) {
             self.stale.push((request, done.try_answer(query)));

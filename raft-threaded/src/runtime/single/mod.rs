@@ -348,7 +348,7 @@ impl<S: SendMachine, F: Front<S>> LocalReplicas for Single<S, F> {
     fn take_requests(&mut self, io: &mut Io) {
         let mut requests = core::mem::take(&mut self.requests);
         let replica = &self.replica;
-        let machine = self.has_machine().then(|| replica.machine());
+        let machine = self.has_machine().then(|| replica.unchecked_machine());
         let served = self.state.front.served();
         let backoff = &self.backoff;
         let status = || {

@@ -212,7 +212,11 @@ impl Runtime for Driver {
     fn begin_client_read(&mut self, at: Time, id: ReplicaId, request: RequestId) {
         if self.bug == Bug::LeaderReadsLocally && self.replica(id).status().role == RoleKind::Leader
         {
-            let result = Ok(self.replica(id).query_stale(at, &()).reply);
+            let result = Ok(self
+                .replica(id)
+                .query_stale(at, &())
+                .expect("the state is right")
+                .reply);
             self.outputs
                 .push_back(GroupsOutput::Replica(id, Output::Reply { request, result }));
         } else {
@@ -244,7 +248,7 @@ impl Runtime for Driver {
         if self.bug == Bug::IgnoresTasks || self.outputs.iter().any(is_task) {
             return None;
         }
-        Some(&self.groups().replica(id)?.machine().0)
+        Some(&self.groups().replica(id)?.unchecked_machine().0)
     }
 
     fn lose_power(&mut self, pattern: u64) {

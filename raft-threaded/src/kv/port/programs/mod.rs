@@ -94,15 +94,15 @@ impl<'a> View<'a> {
         let status = replica.status();
         Self {
             now,
-            store: replica.machine(),
+            store: replica.unchecked_machine(),
             applied: status.last_applied,
-            clock: replica.machine().clock_at(replica.clock(now)),
+            clock: replica.unchecked_machine().clock_at(replica.clock(now)),
             age: replica.staleness(now),
             is_wrong: replica.is_wrong(),
             own: status.identity.member,
             leader: status.leader,
             is_up_to_date: replica.leadership(now).token.is_some()
-                && replica.machine().has_caught_up(status.term),
+                && replica.unchecked_machine().has_caught_up(status.term),
             hands_over: status.hands_over(),
             is_disk_full: status.disk == DiskHealth::Full,
             room,

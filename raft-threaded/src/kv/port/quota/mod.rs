@@ -515,7 +515,7 @@ impl Quota {
     fn follow_size(&mut self, replica: &Replica<KvStore>, now: Time) {
         let sessions = replica.sessions().memory_bytes();
         self.session_bytes = sessions.saturating_sub(limits::SESSION_BYTES);
-        self.size = replica.machine().size();
+        self.size = replica.unchecked_machine().size();
         self.size.memory_bytes += self.session_bytes;
         // A snapshot that was being loaded at the last measurement would count twice.
         let has_changed =
@@ -523,7 +523,7 @@ impl Quota {
         let is_due = self.free().memory_bytes < AMPLE_BYTES && now >= self.measure_memory_at;
         if has_changed || is_due {
             self.measure_memory_at = now + SCARCE_INTERVAL;
-            self.measure_memory(Some(replica.machine()));
+            self.measure_memory(Some(replica.unchecked_machine()));
         }
     }
 }
