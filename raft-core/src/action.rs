@@ -344,6 +344,9 @@ pub enum Quota {
     /// wait for it, or this one waited for `Options::request_timeout`.
     #[error("the state machine is too slow for the requests that wait for it")]
     StateMachine,
+    /// An earlier request with the same [`RequestId`] is pending. That one still gets its own outcome, after this refusal.
+    #[error("an earlier request with the same id has no outcome yet")]
+    RequestId,
 }
 
 /// A change of the node's state, for logs and monitoring.

@@ -74,6 +74,7 @@ use crate::node::parts::progress::Progress;
 use crate::node::parts::proposal_queue::ProposalQueue;
 use crate::node::parts::raft_log::RaftLog;
 use crate::options::Options;
+use crate::types::pending_ids::PendingIds;
 use crate::types::{Boot, Identity, Index, Member, Span, Time};
 
 use self::election::Campaign;
@@ -124,6 +125,8 @@ pub struct Node {
     /// Whether a drain has found this node to be a voter in the latest configuration. Later drains
     /// need not read that.
     is_known_voter: bool,
+    /// Whether the node refuses repeated ids of requests. A replica does that itself, because its requests last longer.
+    checks_ids: bool,
     disk: DiskState,
     skipped_elections: SkippedElections,
     agreed_records: AgreedRecords,
@@ -153,6 +156,7 @@ pub struct Node {
     promise: Promise,
     counters: Option<Box<Counters>>,
     diagnostics: LazyBox<Diagnostics>,
+    pending_ids: Option<Box<PendingIds>>,
 }
 
 /// Packed, so that it does not raise the alignment of a node.
@@ -286,6 +290,8 @@ impl Node {
             cold: LazyBox::new(),
             diagnostics: LazyBox::new(),
             agreed_records: AgreedRecords::NO_REPLICA,
+            checks_ids: true,
+            pending_ids: None,
             boots: ByMember::default(),
             disk: DiskState::default(),
             claim: LeaderClaim::default(),

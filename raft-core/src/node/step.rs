@@ -38,6 +38,11 @@ impl Node {
     /// and one append for each peer.
     #[inline(always)]
     pub fn handle(&mut self, event: Event) {
+        if let Some(request) = event.input.request()
+            && !self.takes_id(request)
+        {
+            return;
+        }
         if self.is_stopped || self.options.check_invariants {
             return self.handle_with_checks(event);
         }
@@ -180,6 +185,7 @@ impl Node {
     /// with their leader (dissertation §10.2.1).
     #[inline]
     pub fn drain(&mut self, actions: &mut Vec<Action>) {
+        let first = actions.len();
         if !self.outbox.is_empty() {
             self.hand_over_pending(actions);
         }
@@ -189,6 +195,9 @@ impl Node {
             core::mem::swap(actions, &mut self.outbox);
             self.checked(Self::work);
             core::mem::swap(actions, &mut self.outbox);
+        }
+        if self.pending_ids.is_some() {
+            self.release_ids(&actions[first..]);
         }
     }
 

@@ -99,6 +99,9 @@ impl<S: StateMachine> Replica<S> {
         if self.may_have_rare_work || !self.defers {
             self.withhold_if_failed(outputs, first);
         }
+        if !self.pending_ids.is_empty() {
+            self.release_ids(&outputs[first..]);
+        }
         if self.options.check_invariants {
             self.check_skipped_work();
         }

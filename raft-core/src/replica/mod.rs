@@ -195,6 +195,7 @@ use crate::message::Body;
 use crate::node::{Leadership, Node, Restored, Status};
 use crate::options::Options;
 use crate::record::{Occasion, RecordedNode};
+use crate::types::pending_ids::PendingIds;
 use crate::types::{EntryId, Identity, Index, RequestId, Term, Time};
 
 /// A node and its state machine. The [module](self#example) has a complete example.
@@ -357,6 +358,7 @@ pub struct Replica<S: StateMachine> {
     image_context: Option<ImageContext>,
     barriers: Option<Box<Barriers>>,
     initial: InitialState,
+    pending_ids: PendingIds,
 }
 
 impl<S: StateMachine> Replica<S> {
@@ -386,6 +388,7 @@ impl<S: StateMachine> Replica<S> {
         let snapshot = restored.snapshot.as_ref().map(|snapshot| snapshot.id);
         let members = apply::members::at_start(&restored, durable.holds());
         let mut node = Node::new(at, options.clone(), restored, seed)?;
+        node.trust_ids();
         if let Some((id, configuration)) = members {
             apply::members::tell(&mut machine, id, &configuration);
         }
@@ -449,6 +452,7 @@ impl<S: StateMachine> Replica<S> {
             image_context,
             barriers: None,
             initial,
+            pending_ids: PendingIds::default(),
             allowance: u64::MAX,
         })
     }
@@ -601,6 +605,17 @@ impl<S: StateMachine> Replica<S> {
     /// [`Input::ProposeInTerm`] have to be an encoded [`ReplicatedRequest`], which gets the checks
     /// of all commands. Other bytes are refused with [`RequestError::Unreadable`].
     pub fn handle(&mut self, event: Event) {
+        if event
+            .input
+            .request()
+            .is_none_or(|request| self.takes_id(request))
+        {
+            self.handle_admitted(event);
+        }
+    }
+
+    /// Handles an event. If it is a request, its id was taken.
+    fn handle_admitted(&mut self, event: Event) {
         let Event { at, input } = event;
         self.note_time(at);
         self.expect_rare_work();
@@ -660,7 +675,9 @@ impl<S: StateMachine> Replica<S> {
 
     /// Replicates a command. A later [`Replica::drain`] returns its reply.
     pub fn propose(&mut self, at: Time, request: RequestId, command: &S::Command) {
-        self.submit(at, request, command, Bound::Nowhere);
+        if self.takes_id(request) {
+            self.submit(at, request, command, Bound::Nowhere);
+        }
     }
 
     /// Replicates a command that is appended in `term` or not at all, as [`Input::ProposeInTerm`]. Use it for a command that
@@ -672,7 +689,9 @@ impl<S: StateMachine> Replica<S> {
         term: Term,
         command: &S::Command,
     ) {
-        self.submit(at, request, command, Bound::Term(term));
+        if self.takes_id(request) {
+            self.submit(at, request, command, Bound::Term(term));
+        }
     }
 
     /// Replicates a command that a client has encoded, as [`Replica::propose_in`]. The log gets exactly these bytes.
@@ -687,6 +706,9 @@ impl<S: StateMachine> Replica<S> {
         serial: Serial,
         command: &Bytes,
     ) {
+        if !self.takes_id(request) {
+            return;
+        }
         match serial.refusal() {
             Some(error) => self.refuse(at, request, error),
             None => self.submit_bytes(at, request, command, Bound::Session(serial)),
@@ -729,13 +751,16 @@ impl<S: StateMachine> Replica<S> {
                 request,
                 consistency,
             };
-            self.handle(Event { at, input });
+            self.handle_admitted(Event { at, input });
         }
     }
 
     /// Counts a new query, or refuses it.
     #[inline]
     fn admits_query(&mut self, at: Time, request: RequestId) -> bool {
+        if !self.takes_id(request) {
+            return false;
+        }
         let rejection = if self.is_wrong {
             Rejection::WrongState
         } else if self.queries >= self.options.requests_max as usize || !self.is_within_budget() {

@@ -6,6 +6,7 @@
 pub mod collections;
 pub(crate) mod connectivity;
 pub(crate) mod group_map;
+pub(crate) mod pending_ids;
 pub(crate) mod recovery_term;
 
 use core::fmt;

@@ -73,8 +73,8 @@ fn beat(subject: &mut Subject) -> u64 {
 
 /// Returns whether a lease read is answered immediately.
 fn has_lease(subject: &Subject) -> bool {
-    let said = outcomes(&subject.clone().step(lease_read_of(99)));
-    matches!(said[..], [(99, Outcome::ReadReady(_))])
+    let said = outcomes(&subject.clone().step(lease_read_of(98)));
+    matches!(said[..], [(98, Outcome::ReadReady(_))])
 }
 
 /// A restarted voter keeps only durable promises (S43).

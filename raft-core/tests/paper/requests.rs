@@ -332,3 +332,26 @@ fn uncommitted_entries_may_fill_the_quota_exactly() {
     let busy = Outcome::Rejected(Rejection::Busy(Quota::UncommittedBytes));
     assert_eq!(outcomes(&subject.propose(3)), [(3, busy)]);
 }
+
+#[test]
+fn an_id_is_in_use_until_its_request_has_an_outcome() {
+    let mut subject = following(2);
+    let propose = || Input::Propose {
+        request: RequestId(1),
+        command: Bytes::from_static(b"x"),
+    };
+    assert!(forwarded(&subject.step(propose())).is_some());
+    for _ in 0..2 {
+        let said = subject.step(propose());
+        let refused = Outcome::Rejected(Rejection::Busy(Quota::RequestId));
+        assert_eq!(outcomes(&said), [(1, refused)]);
+        assert_eq!(forwarded(&said), None);
+    }
+
+    subject.now = subject.now + Options::default().request_timeout;
+    assert_eq!(
+        outcomes(&subject.step(Input::Tick)),
+        [(1, Outcome::Unknown)]
+    );
+    assert_eq!(outcomes(&subject.step(propose())), []);
+}

@@ -1,9 +1,10 @@
 //! Commands and queries that wait for the leader or the state machine.
 
 use raft_core::record::{Occasion, Recording};
-use raft_core::replica::{Output, RequestError, SnapshotRefusal};
+use raft_core::replica::{Output, Replica, RequestError, Serde, SnapshotRefusal};
 use raft_core::{
-    Body, Bytes, EntryId, ForwardOutcome, Index, Input, Options, Rejection, RequestId, Session,
+    Body, Bytes, EntryId, Event, ForwardOutcome, Index, Input, Options, Quota, Rejection,
+    RequestId, Session, Time,
 };
 
 use super::journal::Journal;
@@ -200,4 +201,31 @@ fn a_recording_replays_the_return_of_a_command_that_was_forwarded_before_it_bega
     let steps: Vec<_> = recording.replay().collect();
     assert!(!steps.is_empty());
     assert!(steps.iter().all(|step| step.is_same), "{steps:?}");
+}
+
+/// The second request was accepted, so one client got the reply to the other's request.
+#[test]
+fn a_request_of_any_kind_is_refused_while_its_id_is_in_use() {
+    const ID: RequestId = RequestId(7);
+    let kinds: [fn(&mut Replica<Journal>, Time); 7] = [
+        |replica, at| replica.propose(at, ID, &Serde(2)),
+        |replica, at| replica.query(at, ID, ()),
+        |replica, at| replica.read_barrier(at, ID),
+        |replica, at| replica.register(at, ID),
+        |replica, at| replica.snapshot(at, ID),
+        |replica, at| replica.agree_version(at, ID, 0),
+        |replica, at| {
+            let input = Input::StepDown { request: ID };
+            replica.handle(Event { at, input });
+        },
+    ];
+    let mut subject = Subject::leader(Options::default(), Journal::default());
+    subject.stalls = true;
+    subject.act(|replica, at| replica.propose(at, ID, &Serde(1)));
+    let refused = Err(Rejection::Busy(Quota::RequestId).into());
+    for repeat in kinds {
+        assert_eq!(replies(&subject.act(repeat)), [(7, refused)]);
+    }
+    assert_eq!(replies(&subject.resume()), [(7, Ok(1))]);
+    assert_eq!(replies(&subject.act(kinds[0])), [(7, Ok(2))]);
 }

@@ -12,6 +12,7 @@
 mod control;
 mod forwarded;
 pub(super) mod forwarding;
+mod ids;
 pub(super) mod incoming;
 mod leases;
 pub(super) mod numbers;

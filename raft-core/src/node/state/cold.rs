@@ -196,6 +196,9 @@ impl Hash for Node {
             counters,
             cold,
             diagnostics: _,
+            checks_ids: _,
+            // The requests themselves are hashed.
+            pending_ids: _,
             boots,
             disk,
             claim,
@@ -255,6 +258,7 @@ impl Node {
 
     /// Frees the empty buffers of the log, the writes, the proposals and the role.
     fn free_buffers(&mut self) {
+        self.pending_ids.take_if(|pending| pending.is_empty());
         self.log.shrink_to_fit();
         self.persistence.shrink_to_fit();
         if self.appended.len() == 0 {

@@ -85,6 +85,9 @@ impl<S: StateMachine> Replica<S> {
     /// Only a program that adds a version to a running cluster needs this call. A new cluster begins
     /// with the latest versions, and those of this crate are enabled automatically.
     pub fn agree_version(&mut self, at: Time, request: RequestId, version: u32) {
+        if !self.takes_id(request) {
+            return;
+        }
         self.now = self.now.max(at);
         self.agreed.requests.insert(request, None);
         self.node.agree(at, request, version);

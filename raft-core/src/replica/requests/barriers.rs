@@ -10,6 +10,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use crate::action::{Outcome, Rejection};
+use crate::event::{Consistency, Event, Input};
 use crate::replica::{Output, Replica, StateMachine};
 use crate::types::{Index, RequestId, Time};
 
@@ -33,7 +34,12 @@ impl<S: StateMachine> Replica<S> {
     pub fn read_barrier(&mut self, at: Time, request: RequestId) {
         if self.admits_query(at, request) {
             self.barriers.get_or_insert_default().asked.insert(request);
-            self.read_index(at, request);
+            let consistency = Consistency::Linearizable;
+            let input = Input::Read {
+                request,
+                consistency,
+            };
+            self.handle_admitted(Event { at, input });
         }
     }
 

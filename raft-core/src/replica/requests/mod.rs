@@ -6,6 +6,7 @@ pub(crate) mod barriers;
 pub(crate) mod cancellation;
 pub(crate) mod encoding;
 pub(crate) mod held_commands;
+mod ids;
 pub(crate) mod mark;
 pub(crate) mod positions;
 mod resources;

@@ -57,6 +57,7 @@ impl<S: StateMachine> Replica<S> {
         self.spare_answers = None;
         self.waiting.shrink_to_fit();
         self.held.shrink_to_fit();
+        self.pending_ids.shrink_to_fit();
         self.reads.shrink_to_fit();
         self.snapshots.shrink_to_fit();
         shrink(&mut self.asked);

@@ -87,6 +87,9 @@ impl<S: StateMachine> Replica<S> {
     /// The request contains this node's `Options::sessions_max` and `Options::session_reply_bytes_max`, so that nodes
     /// with other options apply the same limits.
     pub fn register(&mut self, at: Time, request: RequestId) {
+        if !self.takes_id(request) {
+            return;
+        }
         if self.identity().cluster == ClusterId::NONE {
             // The request could wait, and would then name no cluster.
             return self.refuse(at, request, Rejection::NotLeader { leader: None }.into());
@@ -110,7 +113,7 @@ impl<S: StateMachine> Replica<S> {
     /// `false` and has no output, and the session ends after `Options::session_timeout`.
     pub fn end_session(&mut self, at: Time, request: RequestId, session: SessionId) -> bool {
         let is_agreed = self.agreed.versions.records >= SESSION_ENDS;
-        if is_agreed {
+        if is_agreed && self.takes_id(request) {
             self.session_requests
                 .insert(request, SessionRequest::End(session));
             self.propose_encoded(at, request, session.to_ending(), Bound::Nowhere);
@@ -135,6 +138,9 @@ impl<S: StateMachine> Replica<S> {
         serial: Serial,
         command: &S::Command,
     ) {
+        if !self.takes_id(request) {
+            return;
+        }
         match serial.refusal() {
             Some(error) => self.refuse(at, request, error),
             None => self.submit(at, request, command, Bound::Session(serial)),

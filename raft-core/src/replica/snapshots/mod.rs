@@ -223,6 +223,9 @@ impl<S: StateMachine> Replica<S> {
     /// Takes a snapshot of everything that is applied, unless there is one. A later [`Replica::drain`] returns its id,
     /// once its mark is durable.
     pub fn snapshot(&mut self, at: Time, request: RequestId) {
+        if !self.takes_id(request) {
+            return;
+        }
         self.now = self.now.max(at);
         let snapshots = &mut self.snapshots;
         let refusal = if self.node.is_halted() {

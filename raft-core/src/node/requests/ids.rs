@@ -1,0 +1,40 @@
+//! The refusal of a request whose id is in use, because the driver could not tell the two outcomes apart.
+//!
+//! Invariant: an id is in use until the driver has drained the outcome of its request.
+
+use crate::action::{Action, Outcome, Quota, Rejection};
+use crate::node::Node;
+use crate::types::RequestId;
+
+const REPEATED: Outcome = Outcome::Rejected(Rejection::Busy(Quota::RequestId));
+
+impl Node {
+    /// Leaves the ids to the replica that owns this node.
+    pub(crate) const fn trust_ids(&mut self) {
+        self.checks_ids = false;
+    }
+
+    /// Takes the id of a new request, or refuses the request.
+    #[inline]
+    pub(in crate::node) fn takes_id(&mut self, request: RequestId) -> bool {
+        if !self.checks_ids || self.pending_ids.get_or_insert_default().insert(request) {
+            return true;
+        }
+        // It comes first, so that a driver that keeps only the latest client of an id gives it the refusal.
+        let outcome = REPEATED;
+        self.outbox.insert(0, Action::Resolve { request, outcome });
+        false
+    }
+
+    /// Frees the ids of the requests that end with these actions.
+    pub(in crate::node) fn release_ids(&mut self, actions: &[Action]) {
+        for action in actions {
+            if let Action::Resolve { request, outcome } = action
+                && *outcome != REPEATED
+                && let Some(pending) = &mut self.pending_ids
+            {
+                pending.remove(*request);
+            }
+        }
+    }
+}
