@@ -216,8 +216,8 @@ pub enum Rejection {
     /// or the queue for it or the leader's disk is full. Try again in a moment.
     #[error("the leader is transferring leadership to another node; try again in a moment")]
     Transferring,
-    /// The leader's program cannot decode the command, and would halt if it applied it.
-    #[error("the leader's program does not know this command; let all nodes run the same version")]
+    /// The program of the leader or of another member cannot decode the command, and would halt if it applied it.
+    #[error("a member's program does not know this command; let all nodes run the same version")]
     CommandUnknown,
     /// The membership change was refused, or failed. The membership is unchanged.
     #[error(transparent)]

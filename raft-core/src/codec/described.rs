@@ -65,6 +65,13 @@ pub(crate) fn decode<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T,
     Ok(value)
 }
 
+/// Returns the name of the variant in the encoding of an enum: a string, or the key of a map with one entry.
+pub(crate) fn variant_name(bytes: &[u8]) -> Option<&str> {
+    const MAP_OF_ONE: u8 = 0x81;
+    let value = bytes.strip_prefix(MARKER)?;
+    rmp_serde::from_slice(value.strip_prefix(&[MAP_OF_ONE]).unwrap_or(value)).ok()
+}
+
 fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     let mut from = Deserializer::from_read_ref(&bytes[MARKER.len()..]).with_human_readable();
     T::deserialize(&mut from).map_err(|error| error.to_string())

@@ -17,6 +17,7 @@ pub(crate) mod outline;
 mod payload;
 pub(crate) mod state_hash;
 pub(crate) mod typed;
+pub(crate) mod variants;
 
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -165,6 +165,7 @@ use self::requests::barriers::Barriers;
 pub(crate) use self::requests::cancellation::{CancelToken, Cancellable};
 pub use self::requests::encoding::{ReplicatedRequest, command_of};
 use self::requests::held_commands::Held;
+use self::requests::known_variants::KnownVariants;
 use self::requests::positions::ReadIndexes;
 use self::requests::sessions::{Bound, SessionRequest};
 pub use self::requests::stale_reads::Stale;
@@ -179,6 +180,8 @@ pub use self::snapshots::table::{SnapshotTable, TableSnapshots};
 use self::snapshots::transfer::Transfer;
 
 use crate::action::{Action, Quota, Refusal, Rejection};
+#[doc(hidden)]
+pub use crate::codec::variants::Variant;
 pub use crate::state::context::ImageContext;
 pub use crate::state::image::{
     Image, ImageError, Sink, Source, Verified, read_exact, read_part, write_part,
@@ -359,6 +362,7 @@ pub struct Replica<S: StateMachine> {
     barriers: Option<Box<Barriers>>,
     initial: InitialState,
     pending_ids: PendingIds,
+    variants: KnownVariants,
 }
 
 impl<S: StateMachine> Replica<S> {
@@ -453,6 +457,7 @@ impl<S: StateMachine> Replica<S> {
             barriers: None,
             initial,
             pending_ids: PendingIds::default(),
+            variants: KnownVariants::of::<S::Command>(),
             allowance: u64::MAX,
         })
     }

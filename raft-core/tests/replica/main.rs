@@ -41,4 +41,5 @@ mod snapshots;
 mod subject;
 mod tasks;
 mod timeouts;
+mod variants;
 mod versions;

@@ -49,6 +49,22 @@ pub enum Extension {
     },
 }
 
+/// Returns the carrier of a message for a receiver in this boot.
+pub(crate) fn carry(bytes: Vec<u8>, receiver: Boot) -> (Session, Body) {
+    let session = Session {
+        term: Term(0),
+        added: SESSION_MARK,
+        counter: receiver.0,
+    };
+    let body = Body::SnapshotChunk {
+        id: EntryId::ZERO,
+        offset: 0,
+        total: 0,
+        bytes: bytes.into(),
+    };
+    (session, body)
+}
+
 impl Extension {
     /// Returns the carrier for a receiver in this boot.
     #[must_use]
@@ -66,18 +82,7 @@ impl Extension {
                 bytes.push(readiness as u8);
             }
         }
-        let session = Session {
-            term: Term(0),
-            added: SESSION_MARK,
-            counter: receiver.0,
-        };
-        let body = Body::SnapshotChunk {
-            id: EntryId::ZERO,
-            offset: 0,
-            total: 0,
-            bytes: bytes.into(),
-        };
-        (session, body)
+        carry(bytes, receiver)
     }
 
     /// Returns the message in a carrier for this boot of the receiver.

@@ -8,6 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::codec;
+use crate::codec::variants::{Variant, names_of};
 
 /// A command that can be written to the log and read back.
 pub trait Command: Sized {
@@ -42,6 +43,20 @@ pub trait Command: Sized {
     /// If the bytes are not a value of this type.
     fn decode_leniently(bytes: &Bytes) -> Result<Self, CommandError> {
         Self::decode(bytes)
+    }
+
+    /// Returns the variants of a command that is an enum, so that a leader can refuse those that a member lacks.
+    #[doc(hidden)]
+    #[must_use]
+    fn variants() -> Vec<Variant> {
+        Vec::new()
+    }
+
+    /// Returns the variant of an encoded command, if the type has [`Command::variants`].
+    #[doc(hidden)]
+    #[must_use]
+    fn variant_in(_encoded: &[u8]) -> Option<Variant> {
+        None
     }
 }
 
@@ -94,6 +109,15 @@ impl<T: Serialize + DeserializeOwned> Command for Serde<T> {
 
     fn decode(bytes: &Bytes) -> Result<Self, CommandError> {
         decode_command(bytes).map(Serde)
+    }
+
+    fn variants() -> Vec<Variant> {
+        let indexes = (0..).take(names_of::<T>().len());
+        indexes.map(Variant::indexed).collect()
+    }
+
+    fn variant_in(mut encoded: &[u8]) -> Option<Variant> {
+        codec::take_value(&mut encoded).ok().map(Variant::indexed)
     }
 }
 

@@ -6,8 +6,9 @@ use bytes::Bytes;
 use serde::de::{self, DeserializeOwned};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::SerializeTuple};
 
-use crate::codec::described::{decode, decode_leniently, encode, encode_or_refusal};
+use crate::codec::described::{decode, decode_leniently, encode, encode_or_refusal, variant_name};
 use crate::codec::typed::MARKED;
+use crate::codec::variants::{Variant, names_of};
 use crate::state::image::{Image, ImageError, Sink, Source, read_part};
 
 use super::command::{Command, CommandError};
@@ -43,6 +44,14 @@ impl<T: Serialize + DeserializeOwned> Command for Described<T> {
 
     fn decode_leniently(bytes: &Bytes) -> Result<Self, CommandError> {
         decode_leniently(bytes).map(Self).map_err(CommandError)
+    }
+
+    fn variants() -> Vec<Variant> {
+        names_of::<T>().into_iter().map(Variant::named).collect()
+    }
+
+    fn variant_in(encoded: &[u8]) -> Option<Variant> {
+        variant_name(encoded).map(Variant::named)
     }
 }
 

@@ -143,7 +143,8 @@ impl<S: StateMachine> Replica<S> {
             return true;
         };
         let admits = || self.admits_forwarded_command(command);
-        contain(self.failures.contains, admits).unwrap_or(false)
+        !self.is_unknown_to_a_member(request)
+            && contain(self.failures.contains, admits).unwrap_or(false)
     }
 
     fn admits_forwarded_command(&self, command: &Bytes) -> bool {

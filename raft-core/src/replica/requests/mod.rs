@@ -7,6 +7,7 @@ pub(crate) mod cancellation;
 pub(crate) mod encoding;
 pub(crate) mod held_commands;
 mod ids;
+pub(crate) mod known_variants;
 pub(crate) mod mark;
 pub(crate) mod positions;
 mod resources;

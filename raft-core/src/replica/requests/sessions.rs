@@ -155,6 +155,9 @@ impl<S: StateMachine> Replica<S> {
         command: Bytes,
         bound: Bound,
     ) {
+        if self.is_unknown_to_a_member(&command) {
+            return self.refuse(at, request, Rejection::CommandUnknown.into());
+        }
         if let Bound::Session(serial) = bound {
             self.session_requests
                 .insert(request, SessionRequest::Command(serial));

@@ -85,7 +85,7 @@ impl<S: StateMachine> Replica<S> {
     pub(crate) fn receive(&mut self, envelope: Box<Envelope>) -> Option<Box<Envelope>> {
         let envelope = self.check_initial_state(envelope)?;
         self.compare_unseen_member(&envelope);
-        if self.ignores_wrong_member(&envelope) {
+        if self.ignores_wrong_member(&envelope) || self.exchanges_variants(&envelope) {
             return None;
         }
         let from = envelope.from.member;

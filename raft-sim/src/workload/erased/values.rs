@@ -82,6 +82,15 @@ impl Command for ErasedCommand {
     fn decode_leniently(bytes: &Bytes) -> Result<Self, CommandError> {
         current().decode_leniently(bytes)
     }
+
+    // The simulator has to report a variant without a version, which a leader would refuse only while it knows of an old member.
+    fn variants() -> Vec<raft_core::replica::Variant> {
+        Vec::new()
+    }
+
+    fn variant_in(_: &[u8]) -> Option<raft_core::replica::Variant> {
+        None
+    }
 }
 
 impl fmt::Debug for ErasedCommand {

@@ -1,0 +1,164 @@
+//! The refusal of commands whose variant a member is known to lack, because that member would halt at them.
+//!
+//! This protects a program that adds a variant and forgets `version_of`. A leader asks each boot of a member which variants
+//! its program has. Members with an earlier release of this crate do not answer, and count as knowing all.
+//!
+//! Invariant: only answers of the present term count, because a leader would have seen a restart since then.
+
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use crate::codec::variants::Variant;
+use crate::message::{Body, CARRIER_BYTES_MAX, Envelope};
+use crate::node::parts::carrier::carry;
+use crate::replica::{Command, MachineFailure, Replica, StateMachine, command_of};
+use crate::types::collections::VecMap;
+use crate::types::{Boot, Member, Term};
+
+/// The number of this extension, and its kinds of messages.
+const VARIANTS: u8 = 3;
+const QUESTION: u8 = 0;
+const ANSWER: u8 = 1;
+
+/// The questions to one boot of a member, which may never answer.
+const QUESTIONS_MAX: u8 = 4;
+
+/// What a leader knows of the programs of the other members.
+#[derive(Debug, Default)]
+pub(crate) struct KnownVariants {
+    /// Whether the commands of this program have variants that an earlier one may lack.
+    is_needed: bool,
+    survey: Option<Box<Survey>>,
+}
+
+#[derive(Debug, Default)]
+struct Survey {
+    term: Term,
+    members: VecMap<Member, Program>,
+}
+
+#[derive(Debug, Default)]
+struct Program {
+    boot: Boot,
+    questions: u8,
+    /// The variants of the leader that it lacks.
+    missing: Vec<Variant>,
+}
+
+impl KnownVariants {
+    pub(crate) fn of<C: Command>() -> Self {
+        Self {
+            is_needed: own_variants::<C>().len() > 1,
+            survey: None,
+        }
+    }
+}
+
+fn own_variants<C: Command>() -> Vec<Variant> {
+    MachineFailure::catch("Command::decode", C::variants).unwrap_or_default()
+}
+
+impl<S: StateMachine> Replica<S> {
+    /// Returns whether this replica leads, and knows of a member that would halt at an encoded request.
+    #[inline]
+    pub(crate) fn is_unknown_to_a_member(&self, request: &Bytes) -> bool {
+        let Some(survey) = &self.variants.survey else {
+            return false;
+        };
+        let mut members = survey.members.iter();
+        members.any(|(member, program)| {
+            !program.missing.is_empty()
+                && self.node.leads() == Some(survey.term)
+                && self.status().configuration.contains(*member)
+                && command_of(request)
+                    .and_then(|command| S::Command::variant_in(&command))
+                    .is_some_and(|variant| program.missing.contains(&variant))
+        })
+    }
+
+    /// Asks for the variants of a member that replies to this replica, and handles questions and answers. Returns whether the
+    /// message was one of these.
+    #[inline]
+    pub(crate) fn exchanges_variants(&mut self, envelope: &Envelope) -> bool {
+        let is_reply = matches!(
+            envelope.body,
+            Body::VoteReply { .. } | Body::HeartbeatReply { .. }
+        );
+        if is_reply && self.variants.is_needed {
+            self.ask_for_variants(envelope);
+        }
+        let Some([VARIANTS, kind, fields @ ..]) = envelope.body.carried().map(|bytes| &bytes[..])
+        else {
+            return false;
+        };
+        if envelope.session.counter == self.status().boot.0 && self.node.admits(envelope) {
+            match *kind {
+                QUESTION => self.tell_variants(envelope),
+                ANSWER => self.note_variants(envelope, fields),
+                _ => {}
+            }
+        }
+        true
+    }
+
+    fn ask_for_variants(&mut self, reply: &Envelope) {
+        let status = self.node.status();
+        let member = reply.from.member;
+        let is_current = reply.term == status.term && reply.from.cluster == status.identity.cluster;
+        if !is_current || !status.configuration.contains(member) {
+            return;
+        }
+        let survey = self.variants.survey.get_or_insert_default();
+        if survey.term != status.term {
+            survey.term = status.term;
+            survey.members.clear();
+        }
+        survey
+            .members
+            .retain(|member, _| status.configuration.contains(*member));
+        let program = survey.members.get_or_default(member);
+        if program.boot < reply.boot {
+            *program = Program {
+                boot: reply.boot,
+                ..Program::default()
+            };
+        }
+        if program.questions < QUESTIONS_MAX {
+            program.questions += 1;
+            let (session, body) = carry(Vec::from([VARIANTS, QUESTION]), program.boot);
+            self.node.say(member, session, body);
+        }
+    }
+
+    #[cold]
+    fn tell_variants(&mut self, question: &Envelope) {
+        let mut bytes = Vec::from([VARIANTS, ANSWER]);
+        for variant in own_variants::<S::Command>() {
+            bytes.extend(variant.0.to_le_bytes());
+        }
+        if bytes.len() <= CARRIER_BYTES_MAX {
+            let (session, body) = carry(bytes, question.boot);
+            self.node.say(question.from.member, session, body);
+        }
+    }
+
+    #[cold]
+    fn note_variants(&mut self, answer: &Envelope, fields: &[u8]) {
+        let survey = self.variants.survey.as_mut();
+        let program = survey.and_then(|survey| survey.members.get_mut(&answer.from.member));
+        let Some(program) = program.filter(|program| program.boot == answer.boot) else {
+            return;
+        };
+        let numbers = fields
+            .chunks_exact(4)
+            .filter_map(|number| number.try_into().ok());
+        let theirs: Vec<_> = numbers.map(u32::from_le_bytes).map(Variant).collect();
+        program.questions = QUESTIONS_MAX;
+        program.missing = own_variants::<S::Command>();
+        program
+            .missing
+            .retain(|variant| variant.is_missing_in(&theirs));
+    }
+}
