@@ -9,7 +9,7 @@ mod cluster;
 use std::process::ExitCode;
 
 use raft_core::replica::{Applied, ClientSession, Output, Replica, Serde, StateMachine};
-use raft_core::{Event, Input, Options, RequestId, Time};
+use raft_core::{Bytes, Event, Input, Options, RequestId, Time};
 
 use crate::callgrind::{instructions, profile};
 use crate::cluster::Cluster;
@@ -62,6 +62,14 @@ impl StateMachine for Nothing {
     }
 
     fn restore(&mut self, _image: Serde<()>) {}
+
+    fn encode_reply(_: &()) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<()> {
+        None
+    }
 }
 
 /// A cluster of one replica, with the sessions of its clients.

@@ -16,9 +16,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use raft_core::groups::{Groups, GroupsInput, GroupsOptions, GroupsOutput, Packet, ReplicaId};
-use raft_core::replica::{Applied, Output, Replica, Serde, StateMachine};
+use raft_core::replica::{Applied, Described, Output, Replica, StateMachine};
 use raft_core::{
-    Action, Configuration, Entry, GroupId, Identity, Input, NodeId, Observation, Options,
+    Action, Bytes, Configuration, Entry, GroupId, Identity, Input, NodeId, Observation, Options,
     RequestId, RoleKind, Span, StoreState, Time,
 };
 
@@ -29,12 +29,12 @@ const HOSTS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 struct Counter(u64);
 
 impl StateMachine for Counter {
-    type Command = Serde<u64>;
+    type Command = Described<u64>;
     type Query = ();
     type Reply = u64;
-    type Image = Serde<u64>;
+    type Image = Described<u64>;
 
-    fn apply(&mut self, entry: Applied<Serde<u64>>) -> u64 {
+    fn apply(&mut self, entry: Applied<Described<u64>>) -> u64 {
         self.0 += entry.command.0;
         self.0
     }
@@ -43,12 +43,20 @@ impl StateMachine for Counter {
         self.0
     }
 
-    fn image(&self) -> Serde<u64> {
-        Serde(self.0)
+    fn image(&self) -> Described<u64> {
+        Described(self.0)
     }
 
-    fn restore(&mut self, image: Serde<u64>) {
+    fn restore(&mut self, image: Described<u64>) {
         self.0 = image.0;
+    }
+
+    fn encode_reply(reply: &u64) -> Option<Bytes> {
+        Described::encode_reply(reply)
+    }
+
+    fn decode_reply(bytes: &Bytes) -> Option<u64> {
+        Described::decode_reply(bytes)
     }
 }
 
@@ -254,7 +262,7 @@ fn main() {
     let (now, groups) = (cluster.now, &mut cluster.first_host().groups);
     for id in groups.ids().collect::<Vec<_>>() {
         let replica = groups.replica_mut(id).expect("it was just listed");
-        replica.propose(now, RequestId(1), &Serde(1));
+        replica.propose(now, RequestId(1), &Described(1));
     }
     cluster.run("write to each group", |counts, _| counts.done == GROUPS);
     cluster.go_idle();

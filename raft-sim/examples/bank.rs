@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use raft_core::Span;
 use raft_core::replica::{Applied, Serde, StateMachine};
+use raft_core::{Bytes, Span};
 use raft_sim::{Draw, Request, Simulation, Workload};
 
 const ACCOUNTS: u64 = 8;
@@ -41,6 +41,14 @@ impl StateMachine for Bank {
 
     fn restore(&mut self, image: Self::Image) {
         self.0 = image.0;
+    }
+
+    fn encode_reply(reply: &Result<u64, String>) -> Option<Bytes> {
+        Some(raft_core::replica::encode_reply(reply))
+    }
+
+    fn decode_reply(bytes: &Bytes) -> Option<Result<u64, String>> {
+        raft_core::replica::decode_reply(bytes)
     }
 }
 

@@ -16,12 +16,12 @@ use std::error::Error;
 use std::hash::{BuildHasher, RandomState};
 
 use raft_core::replica::{
-    Applied, Output, Replica, RequestError, Serde, SnapshotDone, StateMachine,
+    Applied, Described, Output, Replica, RequestError, SnapshotDone, StateMachine,
 };
 use raft_core::wal::{SnapshotStore, Wal, WalOptions};
 use raft_core::{
-    Action, ClusterId, Configuration, Event, GroupId, Identity, Input, Member, NodeId, Options,
-    RequestId, RoleKind, StorageId, Time,
+    Action, Bytes, ClusterId, Configuration, Event, GroupId, Identity, Input, Member, NodeId,
+    Options, RequestId, RoleKind, StorageId, Time,
 };
 use raft_sim::MemoryDisk;
 
@@ -30,11 +30,11 @@ use raft_sim::MemoryDisk;
 struct Sum(u64);
 
 impl StateMachine for Sum {
-    type Command = Serde<u64>;
+    type Command = Described<u64>;
     type Query = ();
     type Reply = u64;
 
-    fn apply(&mut self, entry: Applied<Serde<u64>>) -> u64 {
+    fn apply(&mut self, entry: Applied<Described<u64>>) -> u64 {
         self.0 += entry.command.0;
         self.0
     }
@@ -43,14 +43,22 @@ impl StateMachine for Sum {
         self.0
     }
 
-    type Image = Serde<u64>;
+    type Image = Described<u64>;
 
-    fn image(&self) -> Serde<u64> {
-        Serde(self.0)
+    fn image(&self) -> Described<u64> {
+        Described(self.0)
     }
 
-    fn restore(&mut self, image: Serde<u64>) {
+    fn restore(&mut self, image: Described<u64>) {
         self.0 = image.0;
+    }
+
+    fn encode_reply(reply: &u64) -> Option<Bytes> {
+        Described::encode_reply(reply)
+    }
+
+    fn decode_reply(bytes: &Bytes) -> Option<u64> {
+        Described::decode_reply(bytes)
     }
 }
 
@@ -181,7 +189,8 @@ impl Server {
 
     fn add(&mut self, number: u64) -> Result<u64, Box<dyn Error>> {
         let at = self.now;
-        self.replica.propose(at, RequestId(number), &Serde(number));
+        self.replica
+            .propose(at, RequestId(number), &Described(number));
         self.settle()?;
         Ok(self.answer.take().ok_or("no reply")??)
     }

@@ -7,7 +7,7 @@ use std::io;
 
 use raft_core::replica::{Applied, Durable, Serde, StateMachine};
 use raft_core::wal::Disk;
-use raft_core::{EntryId, Index, Span, Term};
+use raft_core::{Bytes, EntryId, Index, Span, Term};
 use raft_sim::{Draw, MemoryDisk, MemoryFile, NodeContext, Request, Simulation, Workload};
 use redb::{Database, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition};
 
@@ -157,6 +157,14 @@ impl StateMachine for Accounts {
             commit(database, &self.balances, durable).expect(FAILED);
             *committed = durable.clone();
         }
+    }
+
+    fn encode_reply(reply: &u64) -> Option<Bytes> {
+        Some(raft_core::replica::encode_reply(reply))
+    }
+
+    fn decode_reply(bytes: &Bytes) -> Option<u64> {
+        raft_core::replica::decode_reply(bytes)
     }
 }
 

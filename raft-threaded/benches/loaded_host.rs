@@ -48,6 +48,14 @@ impl StateMachine for Sum {
     fn restore(&mut self, image: Serde<u64>) {
         self.0 = image.0;
     }
+
+    fn encode_reply(_: &u64) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<u64> {
+        None
+    }
 }
 
 /// A client that sends its next command from the callback of the last one.

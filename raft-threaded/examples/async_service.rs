@@ -9,8 +9,8 @@ use std::error::Error;
 use std::io;
 use std::time::Duration;
 
-use raft_core::NodeId;
 use raft_core::replica::{Applied, Described, RequestError, StateMachine};
+use raft_core::{Bytes, NodeId};
 use raft_threaded::{AsyncClient, ClientError, InitialMember, Server, ServerOptions, init};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -45,6 +45,14 @@ impl StateMachine for Counter {
 
     fn restore(&mut self, image: Described<u64>) {
         self.0 = image.0;
+    }
+
+    fn encode_reply(reply: &u64) -> Option<Bytes> {
+        Described::encode_reply(reply)
+    }
+
+    fn decode_reply(bytes: &Bytes) -> Option<u64> {
+        Described::decode_reply(bytes)
     }
 }
 

@@ -17,7 +17,7 @@ use raft_core::replica::{
     Applied, Durable, Image, ImageContext, ImageError, Serde, Sink, Source, StateMachine,
     read_exact, read_part, write_part,
 };
-use raft_core::{EntryId, Index, NodeId, Term};
+use raft_core::{Bytes, EntryId, Index, NodeId, Term};
 use raft_threaded::{InitialMember, Joiner, MemberRole, Server, ServerOptions, init, init_joiner};
 use redb::{
     Database, Durability, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition,
@@ -166,6 +166,14 @@ impl StateMachine for Store {
         };
         // The state machine is blocked only for this assignment, regardless of the size of the state.
         (self.batch, self.database, self.arrived) = (None, database, Some(file));
+    }
+
+    fn encode_reply(reply: &Option<String>) -> Option<Bytes> {
+        Some(raft_core::replica::encode_reply(reply))
+    }
+
+    fn decode_reply(bytes: &Bytes) -> Option<Option<String>> {
+        raft_core::replica::decode_reply(bytes)
     }
 }
 

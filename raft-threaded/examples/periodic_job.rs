@@ -15,7 +15,7 @@ use std::thread;
 use std::time::Duration;
 
 use raft_core::replica::{Applied, Described, StateMachine};
-use raft_core::{NodeId, Options, Term};
+use raft_core::{Bytes, NodeId, Options, Term};
 use raft_threaded::{Network, NetworkOptions, Server};
 
 const PERIOD: Duration = Duration::from_millis(50);
@@ -46,6 +46,14 @@ impl StateMachine for Reports {
 
     fn restore(&mut self, image: Described<u64>) {
         self.0 = image.0;
+    }
+
+    fn encode_reply(reply: &u64) -> Option<Bytes> {
+        Described::encode_reply(reply)
+    }
+
+    fn decode_reply(bytes: &Bytes) -> Option<u64> {
+        Described::decode_reply(bytes)
     }
 }
 

@@ -43,25 +43,33 @@
 //! ```
 //! use std::hash::{BuildHasher, RandomState};
 //!
-//! use raft_core::replica::{Applied, Output, Replica, RequestError, Serde, StateMachine};
+//! use raft_core::replica::{Applied, Described, Output, Replica, RequestError, StateMachine};
 //! use raft_core::{Action, Configuration, Event, Input, Options, RequestId, Restored, Time};
 //! # use raft_core::{ClusterId, GroupId, Identity, Member, NodeId, StorageId};
 //!
 //! struct Sum(u64);
 //!
 //! impl StateMachine for Sum {
-//!     type Command = Serde<u64>;
+//!     type Command = Described<u64>;
 //!     type Query = ();
 //!     type Reply = u64;
-//!     type Image = Serde<u64>;
+//!     type Image = Described<u64>;
 //!
-//!     fn apply(&mut self, entry: Applied<Serde<u64>>) -> u64 {
+//!     fn apply(&mut self, entry: Applied<Described<u64>>) -> u64 {
 //!         self.0 += entry.command.0;
 //!         self.0
 //!     }
 //!     fn query(&self, _: &()) -> u64 { self.0 }
-//!     fn image(&self) -> Serde<u64> { Serde(self.0) }
-//!     fn restore(&mut self, image: Serde<u64>) { self.0 = image.0; }
+//!     fn image(&self) -> Described<u64> { Described(self.0) }
+//!     fn restore(&mut self, image: Described<u64>) { self.0 = image.0; }
+//!
+//!     fn encode_reply(reply: &u64) -> Option<raft_core::Bytes> {
+//!         Described::encode_reply(reply)
+//!     }
+//!
+//!     fn decode_reply(bytes: &raft_core::Bytes) -> Option<u64> {
+//!         Described::decode_reply(bytes)
+//!     }
 //! }
 //!
 //! /// A real driver reads a monotonic clock.
@@ -95,7 +103,7 @@
 //! replica.handle(Event { at: NOW, input: Input::Campaign });
 //! settle(&mut replica);
 //!
-//! replica.propose(NOW, RequestId(1), &Serde(2));
+//! replica.propose(NOW, RequestId(1), &Described(2));
 //! assert_eq!(settle(&mut replica), [Ok(42)]);
 //! # Ok::<(), raft_core::RestoreError>(())
 //! ```
@@ -272,6 +280,12 @@ use crate::types::{EntryId, Identity, Index, RequestId, Term, Time};
 /// #     fn query(&self, _: &()) {}
 /// #     fn image(&self) -> Serde<()> { Serde(()) }
 /// #     fn restore(&mut self, _: Serde<()>) {}
+/// #     fn encode_reply(_: &()) -> Option<raft_core::Bytes> {
+/// #         None
+/// #     }
+/// #     fn decode_reply(_: &raft_core::Bytes) -> Option<()> {
+/// #         None
+/// #     }
 /// # }
 /// # let member = Member { node: NodeId(1), store: StorageId(0xa1) };
 /// # let identity = Identity { group: GroupId(0), cluster: ClusterId(0xc1), member };

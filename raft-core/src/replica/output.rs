@@ -196,7 +196,7 @@ pub enum RequestError {
     /// kept.
     #[error(
         "it took effect as entry {}, but its reply is lost (this node has not applied it in time; or in a session: \
-         a reply exceeds `session_reply_bytes_max`, or `encode_reply` is missing)",
+         a reply exceeds `session_reply_bytes_max`, or `encode_reply` has returned `None`)",
         .0.index
     )]
     ReplyLost(EntryId),

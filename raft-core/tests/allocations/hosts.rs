@@ -130,6 +130,14 @@ impl StateMachine for Sum {
     fn restore(&mut self, image: Serde<u64>) {
         self.bytes = image.0;
     }
+
+    fn encode_reply(_: &u64) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<u64> {
+        None
+    }
 }
 
 /// The contents of each host.

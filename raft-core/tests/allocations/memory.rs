@@ -46,6 +46,14 @@ impl StateMachine for Sum {
     fn restore(&mut self, image: Serde<u64>) {
         self.0 = image.0;
     }
+
+    fn encode_reply(_: &u64) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<u64> {
+        None
+    }
 }
 
 /// Small enough that all limits are reached after a fraction of the commands.

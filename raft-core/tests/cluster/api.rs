@@ -29,6 +29,14 @@ impl StateMachine for Nothing {
     fn restore(&mut self, image: Serde<()>) {
         let Serde(()) = image;
     }
+
+    fn encode_reply(_: &()) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<()> {
+        None
+    }
 }
 
 const fn moves_between_threads<T: Send + Sync>() {}

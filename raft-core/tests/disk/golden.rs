@@ -473,6 +473,14 @@ impl raft_core::replica::StateMachine for Journal {
     }
 
     fn restore(&mut self, _image: Self::Image) {}
+
+    fn encode_reply(_: &()) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<()> {
+        None
+    }
 }
 
 const APPEND: &str = "0f000000030c01a10502a2040401060403070708000000000000000300000004000000000000000000000000\

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use raft_core::replica::{Applied, RequestError, Serde, StateMachine};
-use raft_core::{DiskHealth, NodeId, Options, Rejection, RequestId, RoleKind, Span};
+use raft_core::{Bytes, DiskHealth, NodeId, Options, Rejection, RequestId, RoleKind, Span};
 use raft_sim::{Cluster, Network};
 
 /// Records every command in order, which reveals lost, repeated and reordered ones.
@@ -37,6 +37,14 @@ impl StateMachine for Journal {
 
     fn restore(&mut self, image: Serde<Vec<u64>>) {
         self.0 = image.0;
+    }
+
+    fn encode_reply(_: &Vec<u64>) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<Vec<u64>> {
+        None
     }
 }
 

@@ -1,7 +1,7 @@
 //! Shared helpers for tests of whole clusters whose state machine is a journal.
 
 use raft_core::replica::{Applied, Serde, StateMachine};
-use raft_core::{NodeId, Options, Span};
+use raft_core::{Bytes, NodeId, Options, Span};
 use raft_sim::Cluster;
 
 /// Records every command in order, which reveals lost, repeated and reordered ones.
@@ -30,6 +30,14 @@ impl StateMachine for Journal {
 
     fn restore(&mut self, image: Serde<Vec<u64>>) {
         self.0 = image.0;
+    }
+
+    fn encode_reply(_: &u64) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<u64> {
+        None
     }
 }
 

@@ -4,7 +4,7 @@
 
 use raft_core::replica::{Applied, RequestError, Serde, StateMachine};
 use raft_core::{
-    ChangeRefusal, EntryId, HaltReason, NodeId, Options, Outcome, Rejection, RequestId, Span,
+    Bytes, ChangeRefusal, EntryId, HaltReason, NodeId, Options, Outcome, Rejection, RequestId, Span,
 };
 use raft_sim::{AdminCommand, Cluster, Network};
 
@@ -50,6 +50,14 @@ impl StateMachine for Sum {
 
     fn restore(&mut self, image: Serde<i64>) {
         self.sum = image.0;
+    }
+
+    fn encode_reply(_: &i64) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<i64> {
+        None
     }
 }
 

@@ -4,7 +4,7 @@ use raft_core::replica::{
     Applied, Durable, Output, ReplicaImage, RequestError, Serde, StateMachine,
 };
 use raft_core::{
-    Body, EntryId, Index, Input, Options, Outcome, Quota, Rejection, RequestId, Session,
+    Body, Bytes, EntryId, Index, Input, Options, Outcome, Quota, Rejection, RequestId, Session,
 };
 
 use super::comparisons;
@@ -58,6 +58,14 @@ impl StateMachine for Store {
 
     fn fatal_error(&self) -> Option<String> {
         self.error.clone()
+    }
+
+    fn encode_reply(_: &u64) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<u64> {
+        None
     }
 }
 

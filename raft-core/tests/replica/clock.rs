@@ -1,7 +1,7 @@
 //! The replicated clock: how much time is lost with a leader.
 
 use raft_core::replica::{Applied, Serde, StateMachine};
-use raft_core::{Input, Options, RequestId, Span};
+use raft_core::{Bytes, Input, Options, RequestId, Span};
 
 use super::journal::Journal;
 use super::subject::Subject;
@@ -23,6 +23,14 @@ impl StateMachine for Waiting {
     fn restore(&mut self, _: Serde<()>) {}
     fn next_deadline(&self) -> Option<Span> {
         Some(Span::from_millis(86_400_000))
+    }
+
+    fn encode_reply(_: &()) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<()> {
+        None
     }
 }
 

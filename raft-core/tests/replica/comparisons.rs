@@ -208,6 +208,14 @@ impl StateMachine for Transactions {
     fn restore(&mut self, image: Serde<u64>) {
         (self.open, self.settled) = (image.0, image.0);
     }
+
+    fn encode_reply(_: &()) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<()> {
+        None
+    }
 }
 
 /// Regression: images lacked the open transaction, so equal states were reported to differ.

@@ -10,9 +10,9 @@ use raft_core::replica::{
     Serde, Serial, SessionId, Sessions, StateMachine,
 };
 use raft_core::{
-    Action, ClusterId, Configuration, Entry, EntryId, Event, GroupId, HardState, Identity, Index,
-    Input, LogReadOutcome, Member, NodeId, Options, Payload, ReadTicket, RequestId, RestoreError,
-    Restored, SnapshotMeta, StorageId, Term, TermRuns, Time,
+    Action, Bytes, ClusterId, Configuration, Entry, EntryId, Event, GroupId, HardState, Identity,
+    Index, Input, LogReadOutcome, Member, NodeId, Options, Payload, ReadTicket, RequestId,
+    RestoreError, Restored, SnapshotMeta, StorageId, Term, TermRuns, Time,
 };
 
 /// Adds up the commands and survives a restart of the process.
@@ -60,6 +60,14 @@ impl StateMachine for Sum {
             "durable state is not written again"
         );
         self.durable = durable.clone();
+    }
+
+    fn encode_reply(_: &u64) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<u64> {
+        None
     }
 }
 

@@ -64,6 +64,14 @@ impl StateMachine for Machine {
     fn version_of(&self, command: &First) -> u32 {
         (command.0 == OF_VERSION_1).into()
     }
+
+    fn encode_reply(_: &usize) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<usize> {
+        None
+    }
 }
 
 /// Returns the options with which a new cluster does not enable version 1.

@@ -74,6 +74,14 @@ impl StateMachine for Beacon {
     fn fatal_error(&self) -> Option<String> {
         self.has_failed.then(|| "the database is gone".into())
     }
+
+    fn encode_reply(_: &usize) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<usize> {
+        None
+    }
 }
 
 const fn position(index: u64, events: u32) -> Position {

@@ -45,6 +45,14 @@ impl StateMachine for Machine {
     }
 
     fn restore(&mut self, _: Self::Image) {}
+
+    fn encode_reply(_: &()) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<()> {
+        None
+    }
 }
 
 struct Row(Option<Bytes>);

@@ -1,5 +1,6 @@
 //! A state machine that records its commands.
 
+use raft_core::Bytes;
 use raft_core::replica::{Applied, Serde, StateMachine};
 
 /// Records every command in order. A reply is the position of the command.
@@ -32,5 +33,13 @@ impl StateMachine for Journal {
 
     fn restore(&mut self, image: Serde<Vec<u64>>) {
         self.0 = image.0;
+    }
+
+    fn encode_reply(_: &usize) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<usize> {
+        None
     }
 }

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use raft_core::replica::{
     Applied, Command, Output, RequestError, Sequence, Serde, Serial, SessionId, StateMachine,
 };
-use raft_core::{EntryId, Options, RequestId};
+use raft_core::{Bytes, EntryId, Options, RequestId};
 use serde::{Deserialize, Serialize};
 
 use super::journal::Journal;
@@ -47,6 +47,14 @@ impl StateMachine for Quick {
     }
 
     fn restore(&mut self, _image: Serde<()>) {}
+
+    fn encode_reply(_: &()) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<()> {
+        None
+    }
 }
 
 fn bytes(command: u64) -> Vec<u8> {
@@ -127,6 +135,14 @@ impl StateMachine for Notes {
 
     fn restore(&mut self, image: Serde<usize>) {
         self.0 = image.0;
+    }
+
+    fn encode_reply(_: &usize) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<usize> {
+        None
     }
 }
 

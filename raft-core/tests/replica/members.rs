@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use raft_core::replica::{Applied, Durable, Image, Output, Replica, Serde, StateMachine};
 use raft_core::{
-    ClusterId, Configuration, Entry, EntryId, GroupId, HardState, Identity, Index, Options,
+    Bytes, ClusterId, Configuration, Entry, EntryId, GroupId, HardState, Identity, Index, Options,
     Payload, Restored, SnapshotMeta, Term, TermRuns, Time,
 };
 
@@ -47,6 +47,14 @@ impl StateMachine for Calls {
             applied,
             sessions: Vec::new(),
         })
+    }
+
+    fn encode_reply(_: &()) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<()> {
+        None
     }
 }
 

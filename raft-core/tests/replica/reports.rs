@@ -2,7 +2,7 @@
 
 use raft_core::replica::{Applied, HealthIssue, RequestError, Serde, StateMachine};
 use raft_core::{
-    AppendOutcome, Body, EntryId, Index, Input, NodeId, Options, RequestId, Round, Span,
+    AppendOutcome, Body, Bytes, EntryId, Index, Input, NodeId, Options, RequestId, Round, Span,
 };
 
 use super::journal::Journal;
@@ -41,6 +41,14 @@ impl StateMachine for Faulty {
 
     fn restore(&mut self, image: Self::Image) {
         self.deadline = image.0;
+    }
+
+    fn encode_reply(_: &usize) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<usize> {
+        None
     }
 }
 
@@ -114,6 +122,14 @@ impl StateMachine for Creeping {
 
     fn restore(&mut self, image: Self::Image) {
         (self.calls, self.deadline) = image.0;
+    }
+
+    fn encode_reply(_: &usize) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<usize> {
+        None
     }
 }
 

@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 
+use raft_core::Bytes;
 use raft_core::replica::{Applied, Serde, StateMachine};
 use raft_sim::{Draw, Request, Workload};
 use serde::{Deserialize, Serialize};
@@ -52,6 +53,14 @@ impl StateMachine for Queue {
     fn restore(&mut self, image: Self::Image) {
         self.waiting = image.0;
         self.last = self.waiting.back().copied().unwrap_or(0);
+    }
+
+    fn encode_reply(reply: &Option<u64>) -> Option<Bytes> {
+        Some(raft_core::replica::encode_reply(reply))
+    }
+
+    fn decode_reply(bytes: &Bytes) -> Option<Option<u64>> {
+        raft_core::replica::decode_reply(bytes)
     }
 }
 

@@ -34,6 +34,14 @@ impl StateMachine for List {
     fn restore(&mut self, image: Self::Image) {
         self.0 = image.0.into_iter().map(Bytes::from).collect();
     }
+
+    fn encode_reply(reply: &usize) -> Option<Bytes> {
+        Some(raft_core::replica::encode_reply(reply))
+    }
+
+    fn decode_reply(bytes: &Bytes) -> Option<usize> {
+        raft_core::replica::decode_reply(bytes)
+    }
 }
 
 /// The result of a step.

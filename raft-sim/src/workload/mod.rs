@@ -43,8 +43,8 @@ impl<C, Q> Request<C, Q> {
     }
 }
 
-/// A state machine whose queries can be sent to another process. It also needs
-/// [`encode_reply`](raft_core::replica::StateMachine::encode_reply) and `decode_reply`, which a `SimpleMachine` has.
+/// A state machine whose queries can be sent to another process. Its
+/// [`encode_reply`](raft_core::replica::StateMachine::encode_reply) has to encode every reply.
 pub trait RemoteMachine: Machine<Query: Serialize + DeserializeOwned> + 'static {}
 
 impl<S: Machine<Query: Serialize + DeserializeOwned> + 'static> RemoteMachine for S {}

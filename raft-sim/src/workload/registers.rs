@@ -140,6 +140,14 @@ impl StateMachine for Registers {
         let mut values = image.0.into_iter();
         self.0.values = core::array::from_fn(|_| values.next().flatten());
     }
+
+    fn encode_reply(_: &RegisterReply) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<RegisterReply> {
+        None
+    }
 }
 
 /// The encoding has one byte for the kind, one for the register, and two numbers.

@@ -3,7 +3,7 @@
 use raft_core::replica::{
     Applied, Image, ImageContext, ImageError, Outbox, Serde, Sink, Source, StateMachine, Verified,
 };
-use raft_core::{Configuration, EntryId, Span};
+use raft_core::{Bytes, Configuration, EntryId, Span};
 use raft_sim::{Draw, Profile, Request, Simulation, Workload};
 
 use crate::sizes::sized;
@@ -74,6 +74,14 @@ impl StateMachine for History {
 
     fn restore(&mut self, Verified(InContext(Serde(state))): Self::Image) {
         self.state = state;
+    }
+
+    fn encode_reply(_: &State) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<State> {
+        None
     }
 }
 

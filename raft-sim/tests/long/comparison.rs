@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use raft_core::replica::{Applied, Serde, SnapshotRefusal, StateMachine};
-use raft_core::{Alert, Index, NodeId, Options, Rejection, Span};
+use raft_core::{Alert, Bytes, Index, NodeId, Options, Rejection, Span};
 use raft_sim::{AdminCommand, Cluster, Network, Profile, RegisterWorkload, Simulation};
 
 const SECOND: Span = Span(1_000_000_000);
@@ -44,6 +44,14 @@ impl StateMachine for Sums {
         let (shown, hidden) = image.0;
         self.shown = shown;
         self.hidden.set(hidden);
+    }
+
+    fn encode_reply(_: &u64) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<u64> {
+        None
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use raft_core::replica::{Applied, Serde, StateMachine};
-use raft_core::{Options, Span};
+use raft_core::{Bytes, Options, Span};
 use raft_sim::{
     AdminCommand, Answers, Cluster, Draw, Happening, Invariant, Network, Profile, RegisterWorkload,
     Registers, Request, Simulation, Verdict, Workload,
@@ -117,6 +117,14 @@ impl StateMachine for Forgetful {
     fn restore(&mut self, image: Serde<u64>) {
         self.0 = image.0;
     }
+
+    fn encode_reply(_: &u64) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<u64> {
+        None
+    }
 }
 
 struct Adding;
@@ -177,6 +185,14 @@ impl StateMachine for Lossy {
     fn restore(&mut self, image: Serde<(u64, u64)>) {
         (self.0, self.1) = image.0;
     }
+
+    fn encode_reply(_: &u64) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<u64> {
+        None
+    }
 }
 
 struct AgainstAModel;
@@ -229,6 +245,14 @@ impl StateMachine for Panicking {
 
     fn restore(&mut self, image: Serde<u64>) {
         self.0 = image.0;
+    }
+
+    fn encode_reply(_: &()) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<()> {
+        None
     }
 }
 
@@ -304,6 +328,14 @@ impl StateMachine for Tickets {
 
     fn restore(&mut self, image: Serde<u64>) {
         self.0 = image.0;
+    }
+
+    fn encode_reply(_: &u64) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<u64> {
+        None
     }
 }
 

@@ -89,6 +89,14 @@ impl StateMachine for Journal {
     fn restore(&mut self, image: Self::Image) {
         self.0 = image.0;
     }
+
+    fn encode_reply(_: &Vec<usize>) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<Vec<usize>> {
+        None
+    }
 }
 
 /// Retries until the attempt succeeds.

@@ -6,7 +6,7 @@ use std::path::Path;
 use crate::support::{Cluster, done, eventually, free_port, refused, set};
 use raft_core::record::Recording;
 use raft_core::replica::{Applied, Command, Serde, StateMachine, command_of};
-use raft_core::{Action, NodeId, Payload, Term};
+use raft_core::{Action, Bytes, NodeId, Payload, Term};
 use raft_sim::incident::Incident;
 use raft_threaded::{InitialMember, Server, ServerOptions, init};
 
@@ -86,6 +86,14 @@ impl StateMachine for Fragile {
     }
 
     fn restore(&mut self, _: Serde<()>) {}
+
+    fn encode_reply(_: &()) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<()> {
+        None
+    }
 }
 
 #[test]

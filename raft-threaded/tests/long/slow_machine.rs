@@ -11,7 +11,7 @@ use std::thread;
 use std::time::Duration;
 
 use raft_core::replica::{Applied, Serde, StateMachine};
-use raft_core::{EntryId, NodeId, Span};
+use raft_core::{Bytes, EntryId, NodeId, Span};
 use raft_threaded::{
     Client, ClientError, ClientPort, InitialMember, Server, ServerOptions, StartError, StopError,
     init,
@@ -107,6 +107,14 @@ impl StateMachine for Slow {
 
     fn restore(&mut self, image: Self::Image) {
         (self.count, self.needs_time) = image.0;
+    }
+
+    fn encode_reply(_: &u64) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<u64> {
+        None
     }
 }
 

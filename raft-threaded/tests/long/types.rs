@@ -9,7 +9,7 @@ use std::time::Duration;
 use raft_core::replica::{
     Applied, Described, Migrating, RequestError, Serde, Simple, SimpleMachine, StateMachine,
 };
-use raft_core::{EntryId, HaltReason, NodeId};
+use raft_core::{Bytes, EntryId, HaltReason, NodeId};
 use raft_threaded::{
     ClientError, ClientPort, InitialMember, Network, RemoteClient, RemoteError, RemoteOptions,
     Server, StopError, init, restore_backup,
@@ -173,6 +173,14 @@ impl StateMachine for Between {
     fn restore(&mut self, image: Self::Image) {
         let (Migrating::Old(sum) | Migrating::New(Described(sum))) = image.0;
         self.sum = sum;
+    }
+
+    fn encode_reply(_: &u64) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<u64> {
+        None
     }
 }
 

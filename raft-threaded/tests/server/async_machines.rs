@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raft_core::replica::{Applied, Durable, Serde, StateMachine};
-use raft_core::{ClusterId, GroupId, NodeId};
+use raft_core::{Bytes, ClusterId, GroupId, NodeId};
 use raft_threaded::{
     Host, HostOptions, InitialMember, Network, Server, StartError, StopError, init, init_host,
 };
@@ -40,6 +40,14 @@ impl StateMachine for Doubler {
 
     fn durable(&self) -> Option<Durable> {
         self.0.block_on(async { Some(Durable::default()) })
+    }
+
+    fn encode_reply(_: &u64) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<u64> {
+        None
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use raft_core::replica::{
     Applied, Durable, Image, ImageContext, ImageError, Serde, Sink, Source, StateMachine,
 };
-use raft_core::{ClusterId, Configuration, EntryId, GroupId, NodeId, Span};
+use raft_core::{Bytes, ClusterId, Configuration, EntryId, GroupId, NodeId, Span};
 use raft_threaded::{
     Client, Host, HostOptions, InitialMember, Joiner, MemberRole, Server, init, init_host,
     init_joiner,
@@ -97,6 +97,14 @@ impl StateMachine for Register {
     fn settle(&mut self, _: &Durable) {
         let _commit = self.database.commits.lock();
         *self.database.committed.lock().unwrap() = (self.value, self.members);
+    }
+
+    fn encode_reply(_: &()) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<()> {
+        None
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::sync::mpsc::{Sender, channel};
 
 use raft_core::replica::{Applied, ImageContext, Serde, StateMachine};
-use raft_core::{ClusterId, GroupId, NodeId};
+use raft_core::{Bytes, ClusterId, GroupId, NodeId};
 use raft_threaded::{Force, Host, HostOptions, init_host};
 
 use crate::support::{eventually, free_port};
@@ -41,6 +41,14 @@ impl StateMachine for Machine {
     }
 
     fn restore(&mut self, _: Serde<()>) {}
+
+    fn encode_reply(_: &()) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<()> {
+        None
+    }
 }
 
 /// The driving thread dropped the context of a deleted replica, so a panic stopped all groups.

@@ -11,7 +11,7 @@ use raft_core::replica::{
     Applied, Durable, FirstSnapshotError, Image, ImageContext, ImageError, Serde, Sink, Source,
     StateMachine, read_exact,
 };
-use raft_core::{ClusterId, EntryId, GroupId, Index, NodeId, RestoreError, Span, Term};
+use raft_core::{Bytes, ClusterId, EntryId, GroupId, Index, NodeId, RestoreError, Span, Term};
 use raft_threaded::{
     Force, Host, HostError, HostOptions, ImportError, ImportOptions, Imported, InitialMember,
     Joiner, MemberRole, Server, StartError, import, init, init_host, init_joiner, restore_backup,
@@ -146,6 +146,14 @@ impl StateMachine for Sum {
 
     fn fatal_error(&self) -> Option<String> {
         (self.fault == Fault::Fatal).then(|| "the file is no database".into())
+    }
+
+    fn encode_reply(_: &u64) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<u64> {
+        None
     }
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use raft_core::remote::{ClusterClient, TaskError};
 use raft_core::replica::{Applied, Serde, StateMachine};
-use raft_core::{GroupId, NodeId};
+use raft_core::{Bytes, GroupId, NodeId};
 use raft_threaded::{
     ClientPort, InitialMember, Password, RemoteClient, RemoteError, RemoteOptions, Retry, Server,
     TlsOptions, init,
@@ -285,6 +285,14 @@ impl StateMachine for Other {
     }
 
     fn restore(&mut self, _image: Serde<()>) {}
+
+    fn encode_reply(_: &()) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<()> {
+        None
+    }
 }
 
 #[test]

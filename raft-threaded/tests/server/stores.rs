@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use raft_core::replica::{Applied, Durable, Serde, StateMachine};
-use raft_core::{NodeId, RestoreError, Span};
+use raft_core::{Bytes, NodeId, RestoreError, Span};
 use raft_threaded::{
     Force, InitialMember, Server, ServerOptions, StartError, init, restore_backup, solo_stopped,
 };
@@ -46,6 +46,14 @@ impl StateMachine for Numbers {
 
     fn settle(&mut self, durable: &Durable) {
         *self.1.lock().unwrap() = (self.0.clone(), durable.clone());
+    }
+
+    fn encode_reply(_: &Vec<u64>) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<Vec<u64>> {
+        None
     }
 }
 

@@ -50,6 +50,14 @@ impl StateMachine for Program {
     fn version_agreed(&mut self, _: EntryId, version: u32) {
         self.enabled = version;
     }
+
+    fn encode_reply(_: &u32) -> Option<raft_threaded::raft_core::Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &raft_threaded::raft_core::Bytes) -> Option<u32> {
+        None
+    }
 }
 
 fn knowing(known: u32) -> Program {

@@ -1,4 +1,4 @@
-//! Refuses commands while the state machine seems to lack `encode_reply`. Each would take effect, and then fail.
+//! Refuses commands while the state machine seems to encode no replies. Each would take effect, and then fail.
 //!
 //! Invariant: a refusal ends by itself, and affects one group. The machine may lack an encoding for only some replies.
 

@@ -415,7 +415,8 @@ impl<R> Response<R> {
 }
 
 /// The reason if the state machine encodes no reply.
-pub(super) const NO_ENCODING: &str = "`StateMachine::encode_reply` is not implemented or has returned `None`; remote clients need it for every reply";
+pub(super) const NO_ENCODING: &str =
+    "`StateMachine::encode_reply` has returned `None`; remote clients need it for every reply";
 
 impl Response {
     /// Returns the answer for the client. A reply that is too long, or has no encoding, becomes a failure.

@@ -51,7 +51,7 @@ impl Deadline {
 /// It is part of the state, so put it into the [`StateMachine::Image`]: it serializes as a map.
 ///
 /// ```
-/// use raft_core::replica::{Applied, Deadlines, Serde, StateMachine};
+/// use raft_core::replica::{Applied, Deadlines, Described, StateMachine};
 /// use raft_core::{EntryId, Span};
 /// use std::collections::BTreeSet;
 ///
@@ -63,11 +63,11 @@ impl Deadline {
 /// }
 ///
 /// impl StateMachine for Group {
-///     type Command = Serde<String>;
+///     type Command = Described<String>;
 ///     type Query = ();
 ///     type Reply = usize;
 ///
-///     fn apply(&mut self, entry: Applied<Serde<String>>) -> usize {
+///     fn apply(&mut self, entry: Applied<Described<String>>) -> usize {
 ///         let name = entry.command.0;
 ///         self.deadlines.set(name.clone(), Span::from_millis(10_000));
 ///         self.present.insert(name);
@@ -88,20 +88,28 @@ impl Deadline {
 ///         self.present.len()
 ///     }
 ///
-///     type Image = Serde<(BTreeSet<String>, Deadlines<String>)>;
+///     type Image = Described<(BTreeSet<String>, Deadlines<String>)>;
 ///
 ///     fn image(&self) -> Self::Image {
-///         Serde((self.present.clone(), self.deadlines.clone()))
+///         Described((self.present.clone(), self.deadlines.clone()))
 ///     }
 ///
 ///     fn restore(&mut self, image: Self::Image) {
 ///         (self.present, self.deadlines) = image.0;
 ///     }
+///
+///     fn encode_reply(reply: &usize) -> Option<raft_core::Bytes> {
+///         Described::encode_reply(reply)
+///     }
+///
+///     fn decode_reply(bytes: &raft_core::Bytes) -> Option<usize> {
+///         Described::decode_reply(bytes)
+///     }
 /// }
 ///
 /// let mut group = Group::default();
 /// let id = EntryId::default();
-/// group.apply(Applied { id, command: Serde("ann".to_string()) });
+/// group.apply(Applied { id, command: Described("ann".to_string()) });
 /// // The period starts here, not with the command.
 /// group.elapsed(id, Span::from_millis(5_000));
 /// assert_eq!(group.next_deadline(), Some(Span::from_millis(15_000)));

@@ -33,6 +33,9 @@ impl<C: Command, Q, R: Command> StateMachine for Interface<C, Q, R> {
         match self.0 {}
     }
     fn restore(&mut self, _: Serde<()>) {}
+    fn encode_reply(reply: &R) -> Option<Bytes> {
+        Some(reply.encode())
+    }
     fn decode_reply(bytes: &Bytes) -> Option<R> {
         R::decode_leniently(bytes).ok()
     }

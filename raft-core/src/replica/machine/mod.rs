@@ -29,18 +29,18 @@ use self::outbox::Outbox;
 /// A replicated state machine: commands change it, queries read it.
 ///
 /// ```
-/// use raft_core::replica::{Applied, Serde, StateMachine};
+/// use raft_core::replica::{Applied, Described, StateMachine};
 ///
 /// /// A counter to which every client can add.
 /// #[derive(Default)]
 /// struct Counter(u64);
 ///
 /// impl StateMachine for Counter {
-///     type Command = Serde<u64>;
+///     type Command = Described<u64>;
 ///     type Query = ();
 ///     type Reply = u64;
 ///
-///     fn apply(&mut self, entry: Applied<Serde<u64>>) -> u64 {
+///     fn apply(&mut self, entry: Applied<Described<u64>>) -> u64 {
 ///         self.0 += entry.command.0;
 ///         self.0
 ///     }
@@ -49,19 +49,27 @@ use self::outbox::Outbox;
 ///         self.0
 ///     }
 ///
-///     type Image = Serde<u64>;
+///     type Image = Described<u64>;
 ///
-///     fn image(&self) -> Serde<u64> {
-///         Serde(self.0)
+///     fn image(&self) -> Described<u64> {
+///         Described(self.0)
 ///     }
 ///
-///     fn restore(&mut self, image: Serde<u64>) {
+///     fn restore(&mut self, image: Described<u64>) {
 ///         self.0 = image.0;
+///     }
+///
+///     fn encode_reply(reply: &u64) -> Option<raft_core::Bytes> {
+///         Described::encode_reply(reply)
+///     }
+///
+///     fn decode_reply(bytes: &raft_core::Bytes) -> Option<u64> {
+///         Described::decode_reply(bytes)
 ///     }
 /// }
 /// ```
 pub trait StateMachine {
-    /// The type of commands. [`Serde`](super::Serde) makes a command of any serde type, and [`crate::Bytes`] is one.
+    /// The type of commands. `Described` makes a command of any serde type, and [`crate::Bytes`] is one.
     type Command: Command;
     /// The type of queries, which do not change the machine.
     type Query;
@@ -207,32 +215,24 @@ pub trait StateMachine {
     /// Encodes a reply, which is kept in case the command is sent again in a session. Equal replies must have equal
     /// bytes on every node.
     ///
-    /// For replies that are a [`Serde`](super::Serde), use its `encode` and `decode`; for any other serde type, use
-    /// [`encode_reply`] and [`decode_reply`]. By default no reply is kept: a command that is sent again still takes
-    /// effect once, and the second answer is [`RequestError::ReplyLost`].
+    /// For a serde type, call `Described::encode_reply` and `Described::decode_reply`, or the more compact
+    /// [`encode_reply`] and [`decode_reply`]. With `None`, the reply is not kept: a command that is sent again still
+    /// takes effect once, and the second answer is [`RequestError::ReplyLost`]. Remote clients need every reply.
     ///
     /// [`encode_reply`]: super::encode_reply
     /// [`decode_reply`]: super::decode_reply
     /// [`RequestError::ReplyLost`]: super::RequestError::ReplyLost
     fn encode_reply(reply: &Self::Reply) -> Option<Bytes>
     where
-        Self: Sized,
-    {
-        let _ = reply;
-        None
-    }
+        Self: Sized;
 
     /// Decodes the output of [`StateMachine::encode_reply`]; returns `None` if this program does not know such
     /// replies.
     fn decode_reply(bytes: &Bytes) -> Option<Self::Reply>
     where
-        Self: Sized,
-    {
-        let _ = bytes;
-        None
-    }
+        Self: Sized;
 
-    /// The complete contents of the machine at one moment, from which snapshots are made. [`Serde`](super::Serde)
+    /// The complete contents of the machine at one moment, from which snapshots are made. `Described`
     /// makes an image of any serde type.
     type Image: Image
     where

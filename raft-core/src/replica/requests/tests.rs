@@ -36,6 +36,14 @@ impl StateMachine for Counter {
     fn restore(&mut self, image: Serde<u64>) {
         self.0 = image.0;
     }
+
+    fn encode_reply(_: &u64) -> Option<crate::Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &crate::Bytes) -> Option<u64> {
+        None
+    }
 }
 
 /// Drives node 1. Its disk is immediately durable if it is the only voter, and otherwise never completes a write.

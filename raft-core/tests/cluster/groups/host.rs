@@ -64,6 +64,14 @@ impl StateMachine for Journal {
     fn restore(&mut self, image: Serde<Vec<u64>>) {
         self.values = image.0;
     }
+
+    fn encode_reply(_: &usize) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<usize> {
+        None
+    }
 }
 
 /// The choices of the program on a host.

@@ -46,6 +46,14 @@ impl StateMachine for Tally {
     fn restore(&mut self, image: Self::Image) {
         (self.count, _) = image.0;
     }
+
+    fn encode_reply(_: &(u64, Arc<()>)) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<(u64, Arc<()>)> {
+        None
+    }
 }
 
 struct Process {

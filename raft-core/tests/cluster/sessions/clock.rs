@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use raft_core::replica::{Applied, Serde, StateMachine};
-use raft_core::{EntryId, Options, Span, Time};
+use raft_core::{Bytes, EntryId, Options, Span, Time};
 use raft_sim::{Cluster, Network};
 
 use super::clusters::others;
@@ -63,6 +63,14 @@ impl StateMachine for Kept {
 
     fn restore(&mut self, image: Self::Image) {
         (self.new, self.until) = image.0;
+    }
+
+    fn encode_reply(_: &Option<Span>) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<Option<Span>> {
+        None
     }
 }
 

@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, VecDeque};
 use raft_core::replica::{Applied, Image, Output, Replica, Serde, StateMachine};
 use raft_core::wal::{DiskError, LogTask, SnapshotStore, Wal, WalOptions};
 use raft_core::{
-    Action, ClusterId, Configuration, Event, GroupId, Identity, Input, Member, NodeId, Options,
-    RequestId, RoleKind, Span, StorageId, Time,
+    Action, Bytes, ClusterId, Configuration, Event, GroupId, Identity, Input, Member, NodeId,
+    Options, RequestId, RoleKind, Span, StorageId, Time,
 };
 use raft_sim::MemoryDisk;
 
@@ -46,6 +46,14 @@ impl StateMachine for Values {
 
     fn restore(&mut self, image: Self::Image) {
         self.0 = image.0;
+    }
+
+    fn encode_reply(_: &()) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<()> {
+        None
     }
 }
 

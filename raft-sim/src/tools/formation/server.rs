@@ -5,7 +5,7 @@ use std::error::Error;
 
 use raft_core::replica::{Applied, Formation, Output, Replica, Serde, SnapshotDone, StateMachine};
 use raft_core::wal::{SnapshotStore, Wal, WalOptions};
-use raft_core::{Action, ClusterId, Event, Input, Member, NodeId, Options, PeerList, Time};
+use raft_core::{Action, Bytes, ClusterId, Event, Input, Member, NodeId, Options, PeerList, Time};
 
 use crate::base::disk::MemoryDisk;
 
@@ -37,6 +37,14 @@ impl StateMachine for Numbers {
 
     fn restore(&mut self, image: Self::Image) {
         self.0 = image.0.into_iter().collect();
+    }
+
+    fn encode_reply(_: &u64) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<u64> {
+        None
     }
 }
 

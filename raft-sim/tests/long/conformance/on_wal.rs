@@ -35,6 +35,14 @@ impl StateMachine for Commands {
     fn restore(&mut self, image: Self::Image) {
         self.0 = image.0.into_iter().map(Bytes::from).collect();
     }
+
+    fn encode_reply(_: &Option<usize>) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<Option<usize>> {
+        None
+    }
 }
 
 pub(super) struct Driver {

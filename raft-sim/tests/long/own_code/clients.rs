@@ -6,7 +6,7 @@ use std::cell::Cell;
 use std::collections::{BTreeSet, HashSet};
 
 use raft_core::replica::{Applied, ClientSession, RequestError, Serde, StateMachine};
-use raft_core::{NodeId, Span};
+use raft_core::{Bytes, NodeId, Span};
 use raft_sim::client::{CallError, ClientFailure, ClientSimulation, Connection, Environment};
 use raft_sim::{Draw, Invariant, Registers, Request, Workload};
 use serde::{Deserialize, Serialize};
@@ -61,6 +61,14 @@ impl StateMachine for Account {
 
     fn restore(&mut self, image: Serde<Self>) {
         *self = image.0;
+    }
+
+    fn encode_reply(_: &i64) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<i64> {
+        None
     }
 }
 
@@ -433,6 +441,14 @@ impl StateMachine for First {
 
     fn restore(&mut self, image: Self::Image) {
         self.0 = image.0;
+    }
+
+    fn encode_reply(_: &Option<u8>) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<Option<u8>> {
+        None
     }
 }
 

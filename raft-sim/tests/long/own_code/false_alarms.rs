@@ -33,6 +33,14 @@ impl StateMachine for Buffer {
     fn restore(&mut self, image: Self::Image) {
         (self.ballast, self.latest) = image.0;
     }
+
+    fn encode_reply(_: &usize) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<usize> {
+        None
+    }
 }
 
 struct Shape {

@@ -4,7 +4,7 @@ use std::sync::Mutex;
 
 use raft_core::replica::{Applied, Durable, Serde, StateMachine, decode_reply, encode_reply};
 use raft_core::wal::{Disk, DiskError};
-use raft_core::{EntryId, Span};
+use raft_core::{Bytes, EntryId, Span};
 use raft_sim::{
     Coverage, Draw, MemoryDisk, MemoryFile, NodeContext, Request, Simulation, Workload,
 };
@@ -265,6 +265,14 @@ impl StateMachine for Sum {
 
     fn fatal_error(&self) -> Option<String> {
         self.error.lock().unwrap().as_ref().map(ToString::to_string)
+    }
+
+    fn encode_reply(_: &u64) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<u64> {
+        None
     }
 }
 

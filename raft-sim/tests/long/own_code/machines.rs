@@ -1,7 +1,7 @@
 //! Bugs in a state machine are found early, named, and told in a short story.
 
-use raft_core::Span;
 use raft_core::replica::{Applied, Serde, StateMachine};
+use raft_core::{Bytes, Span};
 use raft_sim::{Answers, Draw, Request, Simulation, Workload};
 
 use super::shop::{Bug, simulation};
@@ -235,6 +235,14 @@ impl StateMachine for Count {
     fn restore(&mut self, image: Serde<u64>) {
         self.0 = image.0;
     }
+
+    fn encode_reply(_: &u64) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<u64> {
+        None
+    }
 }
 
 struct UpToFour;
@@ -304,6 +312,14 @@ impl StateMachine for Capped {
 
     fn restore(&mut self, image: Serde<u64>) {
         self.sum = image.0;
+    }
+
+    fn encode_reply(_: &u64) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<u64> {
+        None
     }
 }
 

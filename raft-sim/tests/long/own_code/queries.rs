@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use raft_core::replica::{Applied, Serde, StateMachine};
-use raft_core::{GroupId, Span};
+use raft_core::{Bytes, GroupId, Span};
 use raft_sim::{Draw, Request, Simulation, Workload};
 
 use super::shop::{self, Bug};
@@ -55,6 +55,14 @@ impl StateMachine for Mailbox {
 
     fn restore(&mut self, _: Serde<()>) {
         self.reads.set(0);
+    }
+
+    fn encode_reply(_: &u64) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<u64> {
+        None
     }
 }
 

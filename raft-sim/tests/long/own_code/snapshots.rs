@@ -1,7 +1,7 @@
 //! Checks of snapshots in clusters that a test controls.
 
 use raft_core::replica::{Applied, Serde, StateMachine};
-use raft_core::{NodeId, Options};
+use raft_core::{Bytes, NodeId, Options};
 use raft_sim::{AdminCommand, Cluster, Network, Registers};
 
 use super::panic_of;
@@ -43,6 +43,14 @@ impl<const CANONICAL: bool> StateMachine for Forgetful<CANONICAL> {
             sum: image.0,
             count: 0,
         };
+    }
+
+    fn encode_reply(_: &u64) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<u64> {
+        None
     }
 }
 

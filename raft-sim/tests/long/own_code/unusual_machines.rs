@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use raft_core::replica::{Applied, Serde, StateMachine};
-use raft_core::{EntryId, Span};
+use raft_core::{Bytes, EntryId, Span};
 use raft_sim::{Draw, Request, Simulation, Workload};
 
 use super::panic_of;
@@ -51,6 +51,14 @@ impl StateMachine for Leases {
 
     fn restore(&mut self, image: Self::Image) {
         (self.ends, self.next) = (image.0, None);
+    }
+
+    fn encode_reply(_: &usize) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<usize> {
+        None
     }
 }
 
@@ -108,6 +116,14 @@ impl StateMachine for Heavy {
 
     fn restore(&mut self, image: Self::Image) {
         (self.ballast, self.count) = image.0;
+    }
+
+    fn encode_reply(_: &u64) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<u64> {
+        None
     }
 }
 
@@ -208,6 +224,14 @@ impl StateMachine for Wraps {
 
     fn restore(&mut self, image: Serde<u64>) {
         self.0 = image.0;
+    }
+
+    fn encode_reply(_: &u64) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<u64> {
+        None
     }
 }
 struct Modelled;

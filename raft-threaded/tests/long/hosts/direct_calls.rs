@@ -5,7 +5,7 @@ use std::sync::{Arc, RwLock, mpsc};
 use std::thread;
 
 use raft_core::replica::{Applied, Serde, StateMachine};
-use raft_core::{GroupId, Quota, Rejection, Span};
+use raft_core::{Bytes, GroupId, Quota, Rejection, Span};
 use raft_threaded::{Force, HealthIssue, Host, StopError};
 
 use super::{ALL, Hosts, PATIENCE};
@@ -53,6 +53,14 @@ impl StateMachine for Counter {
 
     fn restore(&mut self, image: Serde<u64>) {
         self.count = image.0;
+    }
+
+    fn encode_reply(_: &u64) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<u64> {
+        None
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raft_core::replica::{Applied, Serde, StateMachine};
-use raft_core::{GroupId, Rejection};
+use raft_core::{Bytes, GroupId, Rejection};
 use raft_threaded::Host;
 
 use super::{ALL, Hosts, PATIENCE};
@@ -42,6 +42,14 @@ impl StateMachine for Skewed {
 
     fn canonical_image(&self) -> Option<u32> {
         Some(1)
+    }
+
+    fn encode_reply(_: &u64) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<u64> {
+        None
     }
 }
 

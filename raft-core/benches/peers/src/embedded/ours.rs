@@ -33,6 +33,14 @@ impl StateMachine for Machine {
     fn restore(&mut self, image: Serde<u64>) {
         self.0 = image.0;
     }
+
+    fn encode_reply(_: &()) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<()> {
+        None
+    }
 }
 
 /// A cluster of three servers.

@@ -3,7 +3,7 @@
 use raft_core::remote::{AdminRequest, LinkId, PortInput};
 use raft_core::replica::{Applied, Output, Replica, Serde, StateMachine};
 use raft_core::{
-    ClusterId, Configuration, GroupId, Identity, Index, Member, NodeId, Options, Outcome,
+    Bytes, ClusterId, Configuration, GroupId, Identity, Index, Member, NodeId, Options, Outcome,
     RequestId, Restored, StorageId, Time,
 };
 
@@ -29,6 +29,14 @@ impl StateMachine for Stateless {
     }
 
     fn restore(&mut self, _: Serde<()>) {}
+
+    fn encode_reply(_: &()) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<()> {
+        None
+    }
 }
 
 fn replica() -> Replica<Stateless> {

@@ -77,6 +77,14 @@ impl StateMachine for Machine {
         self.0.applied.count.store(count, Relaxed);
         self.0.applied.sum.store(sum, Relaxed);
     }
+
+    fn encode_reply(_: &u64) -> Option<Bytes> {
+        None
+    }
+
+    fn decode_reply(_: &Bytes) -> Option<u64> {
+        None
+    }
 }
 
 /// Returns the wrapping sum of the words of a command.
