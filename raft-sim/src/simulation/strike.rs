@@ -84,6 +84,11 @@ impl<S: Machine + 'static> Run<S> {
                 let member = self.cluster.world.server(node).member;
                 let image = self.cluster.disk(node).image();
                 self.images.insert(place, (member, image));
+                // A node that restarts after its image was taken has the same boot again after the rollback.
+                if age.0.is_multiple_of(2) && self.cluster.is_running(node) {
+                    self.cluster.kill(node);
+                    self.start(node);
+                }
                 self.after(*age, Act::RollBack(place));
                 return false;
             }
