@@ -64,6 +64,7 @@
 /// [a-missing-newest-segment]: crate::guide::log_recovery#a-missing-newest-segment
 /// [actions]: crate::guide::driving#actions
 /// [another-cluster]: crate::guide::state_machine#a-durable-store-from-another-cluster
+/// [finalizing]: crate::guide::compatibility#finalizing-an-upgrade
 /// [one-id-two-groups]: crate::guide::many_groups#one-id-two-groups
 /// [promise]: crate::guide::compatibility#the-promise
 /// [reserved-values]: crate::guide::peer_protocol#reserved-values

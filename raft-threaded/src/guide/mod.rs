@@ -5,6 +5,7 @@
 //! Start at [the index of the manual](../../raft_core/guide/index.html).
 #![allow(rustdoc::redundant_explicit_links, reason = "a forge needs them")]
 
+/// [clients]: crate::guide::clients
 /// [core]: ../../../raft_core/guide/changelog/index.html
 /// [finalizing]: ../../../raft_core/guide/compatibility/index.html#finalizing-an-upgrade
 /// [lock]: crate::guide::operations#the-lock-of-a-data-folder
@@ -80,6 +81,7 @@ pub mod choosing {}
 pub mod clients {}
 
 /// [agree]: crate::guide::procedures#enable-new-features
+/// [versions]: ../../../raft_core/guide/compatibility/index.html#finalizing-an-upgrade
 /// [clusters-on-several-machines]: crate::guide::raft_kv#clusters-on-several-machines
 /// [limits]: crate::guide::scripts#limits
 /// [quota]: crate::guide::operations#room-for-data
