@@ -130,7 +130,7 @@ fn a_new_command_is_refused_until_its_version_is_agreed() {
     for node in 1..=3 {
         let refused = Err(RequestError::VersionNotAgreed {
             needed: 2,
-            agreed: 0,
+            agreed: 1,
         });
         assert_eq!(subject.add(node, -1), refused);
         let before = subject.last();
