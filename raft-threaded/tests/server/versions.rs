@@ -51,11 +51,11 @@ impl StateMachine for Program {
         self.enabled = version;
     }
 
-    fn encode_reply(_: &u32) -> Option<raft_threaded::raft_core::Bytes> {
+    fn encode_reply(_: &u32) -> Option<raft_core::Bytes> {
         None
     }
 
-    fn decode_reply(_: &raft_threaded::raft_core::Bytes) -> Option<u32> {
+    fn decode_reply(_: &raft_core::Bytes) -> Option<u32> {
         None
     }
 }
