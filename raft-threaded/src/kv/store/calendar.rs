@@ -54,12 +54,30 @@ impl Reading {
         let sum = self.clock.0.saturating_add(since_1970.0);
         Span(sum.saturating_sub(self.since_1970.0))
     }
+
+    /// Whether the calendar has counted less than the clock since an earlier reading. A count
+    /// cannot tell, because it ends at 0.
+    fn is_set_back_since(self, earlier: Self) -> bool {
+        let counted = sum(earlier.clock, self.since_1970);
+        sum(counted, TOLERANCE) < sum(self.clock, earlier.since_1970)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Anchor {
     reading: Reading,
     term: Term,
+    /// The former anchor, if the calendar was set back in this term, or in the gap before it.
+    before_setback: Option<Reading>,
+}
+
+impl Anchor {
+    /// Returns the reading from which a jump in a term counts. A calendar that returns from the
+    /// past has counted no time by that, for example one that is only set after the boot.
+    fn origin(self, term: Term) -> Reading {
+        let before_setback = self.before_setback.filter(|_| self.term == term);
+        before_setback.unwrap_or(self.reading)
+    }
 }
 
 /// The time that a voter has reached. It advances with the replicated clock.
@@ -170,7 +188,14 @@ impl Calendar {
         self.count(member, reading, voters);
         if is_in_period {
             self.anchors.retain(|owner, _| voters.is_voter(*owner));
-            let former = self.anchors.insert(member, Anchor { reading, term });
+            let former = self.anchors.get(&member).copied();
+            let origin = former.map(|anchor| anchor.origin(term));
+            let anchor = Anchor {
+                reading,
+                term,
+                before_setback: origin.filter(|origin| reading.is_set_back_since(*origin)),
+            };
+            self.anchors.insert(member, anchor);
             // A node that has replayed the log takes the latest entry of the clock for new.
             let former = former.map(|anchor| anchor.reading.count(reading.since_1970));
             self.is_awaited |=
@@ -185,7 +210,7 @@ impl Calendar {
         match self.anchors.get(&member) {
             // There was no gap, so only a calendar that has jumped tells anything new.
             Some(anchor) if anchor.term == self.term => {
-                let clock = anchor.reading.count(reading.since_1970);
+                let clock = anchor.origin(self.term).count(reading.since_1970);
                 if clock > sum(reading.clock, TOLERANCE) {
                     self.counts.insert(member, new(clock));
                 } else if sum(clock, TOLERANCE) < reading.clock {

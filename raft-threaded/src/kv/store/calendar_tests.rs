@@ -215,6 +215,33 @@ fn a_sole_voter_trusts_its_calendar_but_never_goes_back() {
 }
 
 #[test]
+fn calendars_that_return_from_the_past_one_after_the_other_expire_nothing() {
+    let mut cluster = Cluster::three();
+    for (node, error) in [(1, -YEAR), (1, 0), (2, -YEAR), (2, -YEAR), (2, 0)] {
+        cluster.errors[usize::try_from(node).unwrap()] = error;
+        cluster.report(&[node]);
+        cluster.pass(2);
+    }
+    assert_eq!(cluster.left("key"), Some(90));
+}
+
+#[test]
+fn calendars_that_are_only_set_after_the_boot_count_the_outage_and_no_more() {
+    for nodes in [&[1][..], &[1, 2, 3]] {
+        let mut cluster = Cluster::of(nodes, [0; 6]);
+        cluster.outage(40);
+        cluster.errors = [-TODAY; 6];
+        // The second reports are in the period of the new term, and become anchors.
+        cluster.report(nodes);
+        cluster.report(nodes);
+        assert_eq!(cluster.left("key"), Some(100));
+        cluster.errors = [0; 6];
+        cluster.report(nodes);
+        assert_eq!(cluster.left("key"), Some(60));
+    }
+}
+
+#[test]
 fn only_reports_of_voters_in_their_own_term_count() {
     let mut cluster = Cluster::three();
     cluster.outage(40);
