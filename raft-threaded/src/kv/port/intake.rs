@@ -19,6 +19,7 @@ use super::{GetStatus, Requests, RespFront};
 use crate::base::clock;
 use crate::kv::parse::{Parsed, Program};
 use crate::kv::resp::Reply;
+use crate::kv::store::KvStore;
 use crate::runtime::request::{Request, RequestIds};
 
 /// The maximum number of commands of one connection before the next one is served.
@@ -214,7 +215,8 @@ impl RespFront {
     }
 
     /// Refuses the writes that follow a failed one of their connection, and that the replica does
-    /// not have yet: those of this turn, and those that the quota or a program holds back.
+    /// not have yet: those of this turn, and those that the quota, a program or the timekeeper
+    /// holds back.
     pub(super) fn refuse_overtaking_writes(&mut self, requests: &mut Requests) {
         // The quota's errors are delivered only after the other requests have been proposed.
         for (id, error) in &self.quota.refused {
@@ -234,17 +236,21 @@ impl RespFront {
             connection.refusal_of_pending(asked.slot)
         };
         let mut refused = Vec::new();
+        let mut keeps = |id: RequestId, request: &Request<KvStore>| {
+            let is_write = matches!(request, Request::Propose(_) | Request::ProposeIn(..));
+            let refusal = refusal_of(id).filter(|_| is_write);
+            refused.extend(refusal.map(|refusal| (id, refusal)));
+            refusal.is_none()
+        };
         for unproposed in [
             requests,
             &mut self.quota.waiting,
             self.programs.held_writes(),
         ] {
-            unproposed.retain(|(id, request)| {
-                let is_write = matches!(request, Request::Propose(_) | Request::ProposeIn(..));
-                let refusal = refusal_of(*id).filter(|_| is_write);
-                refused.extend(refusal.map(|refusal| (*id, refusal)));
-                refusal.is_none()
-            });
+            unproposed.retain(|(id, request)| keeps(*id, request));
+        }
+        if let Some(timekeeper) = &mut self.timekeeper {
+            timekeeper.retain(keeps);
         }
         for (id, refusal) in refused {
             self.quota.answered(id);

@@ -336,6 +336,7 @@ impl Timekeeper {
         failed: &mut Vec<(RequestId, ClientError)>,
     ) {
         let mut has_lifetime = false;
+        let mut has_timed_out = false;
         while let Some(first) = self.held.pop_front() {
             let is_open = self.now < self.open_until;
             let needs_anchors = is_open && sets_lifetime(&first.request);
@@ -345,7 +346,13 @@ impl Timekeeper {
             }
             let waits = needs_anchors && self.lacks_anchors && !self.for_anchors.is_over(self.now);
             let passes = is_open && !waits;
-            if !passes && self.now < first.deadline {
+            // The port first has to refuse the writes that would overtake a failed one.
+            let stays = if passes {
+                has_timed_out
+            } else {
+                self.now < first.deadline
+            };
+            if stays {
                 self.held.push_front(first);
                 break;
             }
@@ -353,12 +360,24 @@ impl Timekeeper {
             if passes {
                 requests.push((first.id, first.request));
             } else {
+                has_timed_out = true;
                 failed.push((first.id, self.timeout_of(&first.request).into()));
             }
         }
         if has_lifetime {
             self.announce(ids, requests);
         }
+    }
+
+    /// Drops the waiting requests that are not to be kept. The caller answers them.
+    pub(super) fn retain(&mut self, mut keeps: impl FnMut(RequestId, &Request<KvStore>) -> bool) {
+        self.held.retain(|held| {
+            let is_kept = keeps(held.id, &held.request);
+            if !is_kept {
+                self.held_bytes -= bytes_of(&held.request);
+            }
+            is_kept
+        });
     }
 
     /// Returns the error that the replica has for a request that has waited in vain.

@@ -15,6 +15,7 @@ use crate::base::fixtures::{listener, member};
 use crate::base::sizes::sized;
 use crate::kv::port::connection::access::Access;
 use crate::kv::port::tests::{TEST_TIMEOUT, no_status, serve};
+use crate::kv::port::timekeeper::Timekeeper;
 use crate::kv::port::{ClientLimits, RespFront};
 use crate::kv::resp::{read_reply, write_request};
 use crate::net::listener::Listener;
@@ -510,6 +511,19 @@ fn writes_that_wait_for_the_quota_do_not_overtake_a_failed_one() {
     leader.front.quota.waiting = requests.split_off(1);
     leader.single_refusal = Some(Rejection::NoQuorum.into());
     leader.carry_out(requests);
+    assert!(leader.requests().is_empty());
+    assert_eq!(outcomes(&leader.replies(2)), "CLUSTERDOWN CLUSTERDOWN");
+}
+
+#[test]
+fn writes_that_wait_for_a_leader_do_not_overtake_a_failed_one() {
+    let mut leader = Leader::new();
+    let first = leader.requests_for("SET a 1");
+    // A new one knows no leader.
+    leader.front.timekeeper = Some(Timekeeper::new(Span::from_millis(3_600_000)));
+    assert!(leader.requests_for("SET b 1").is_empty());
+    leader.single_refusal = Some(Rejection::NoQuorum.into());
+    leader.carry_out(first);
     assert!(leader.requests().is_empty());
     assert_eq!(outcomes(&leader.replies(2)), "CLUSTERDOWN CLUSTERDOWN");
 }
