@@ -651,6 +651,8 @@ impl<S: StateMachine> Replica<S> {
             self.snapshot_taken(snapshot);
         } else if matches!(input, Input::Solo { .. }) {
             self.handle_solo(Event { at, input });
+        } else if matches!(input, Input::Bootstrap { .. }) {
+            self.handle_bootstrap(Event { at, input });
         } else if matches!(input, Input::StorageFull) {
             self.on_storage_full(Event { at, input });
         } else if let Input::Propose { request, command } = input {

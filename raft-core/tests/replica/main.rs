@@ -24,6 +24,7 @@ mod encodings;
 mod events;
 mod fetching;
 mod formation;
+mod founders;
 mod image_contexts;
 mod imports;
 mod journal;

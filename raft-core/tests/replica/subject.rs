@@ -93,6 +93,10 @@ impl<S: StateMachine> Subject<S> {
             restored.terms.append(entry.id);
             restored.tail.push(entry.clone());
         }
+        Self::of_store(options, restored, machine)
+    }
+
+    pub(crate) fn of_store(options: Options, restored: Restored, machine: S) -> Self {
         let now = Time(1_000_000_000);
         Self {
             replica: Replica::new(now, options, restored, machine, 0).unwrap(),

@@ -132,7 +132,7 @@ where
     /// Creates a group with a voter on each of these hosts, which need not include this one. It returns once the group is
     /// durable on all of them. The group has a leader one or two election timeouts later.
     ///
-    /// The state machines must be empty. To begin with existing data, call [`Host::import`].
+    /// The replicas compare their initial states. To begin with existing data, call [`Host::import`].
     ///
     /// # Errors
     ///

@@ -7,7 +7,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use raft_core::replica::{Applied, Described, Simple, SimpleMachine};
-use raft_threaded::{ClientError, InitialMember, Joiner, MemberRole, Server, init, init_joiner};
+use raft_core::{ClusterId, GroupId, PeerList};
+use raft_threaded::{
+    ClientError, Host, HostOptions, InitialMember, Joiner, MemberRole, Server, init, init_host,
+    init_if_empty, init_joiner,
+};
 
 use crate::imports::seat;
 use crate::support::{elect, eventually, server_options};
@@ -108,6 +112,80 @@ fn equal_states_in_another_order_serve_until_one_restarts_with_other_data() {
     assert_refused(start(&seats[2], 7));
     assert_eq!(read(&start(&seats[2], 1_000)), 1_000);
     assert_eq!(read(&first), 1_000);
+}
+
+/// Forms a cluster from a list of peers.
+fn formed(folder: &Path, counters: [u64; 3]) -> ([InitialMember; 3], [Node; 3]) {
+    let seats = [1, 2, 3].map(|node| seat(folder, node));
+    let list = PeerList::new(seats.iter().map(|seat| (seat.node, &*seat.address))).form_cluster();
+    let nodes = [0, 1, 2].map(|place| {
+        init_if_empty(seats[place].node, &seats[place].data).unwrap();
+        let node = start(&seats[place], counters[place]);
+        node.set_peers(list.clone()).unwrap();
+        node
+    });
+    (seats, nodes)
+}
+
+#[test]
+fn the_members_of_a_cluster_from_a_list_are_compared() {
+    for (minority, majority) in [(1_000, 0), (0, 1_000)] {
+        let folder = tempfile::tempdir().unwrap();
+        let (_, [odd, second, third]) = formed(folder.path(), [minority, majority, majority]);
+        elect(&second);
+        assert_eq!([read(&second), read(&third)], [majority; 2]);
+        assert_refused(odd);
+    }
+}
+
+#[test]
+fn a_member_of_a_cluster_from_a_list_is_compared_again_after_a_restart() {
+    let folder = tempfile::tempdir().unwrap();
+    let (seats, nodes) = formed(folder.path(), [0; 3]);
+    elect(&nodes[0]);
+    assert_eq!(nodes.each_ref().map(read), [0; 3]);
+
+    let [_first, _second, third] = nodes;
+    drop(third);
+    assert_refused(start(&seats[2], 7));
+}
+
+#[test]
+fn the_replicas_of_a_group_are_compared() {
+    let folder = tempfile::tempdir().unwrap();
+    let seats = [1, 2, 3].map(|node| seat(folder.path(), node));
+    let list = Vec::from_iter(seats.iter().map(|seat| (seat.node, seat.address.clone())));
+    // The counters on each host, by group.
+    let groups: [[u64; 3]; 3] = [[5, 5, 5], [0, 0, 1_000], [5, 5, 0]];
+    let hosts = [0, 1, 2].map(|place| {
+        let seat = &seats[place];
+        init_host(seat.node, ClusterId(7), &seat.data).unwrap();
+        let mut options = HostOptions::new(&seat.data, seat.address.parse().unwrap(), list.clone());
+        options.set_election_timeout(Duration::from_secs(1));
+        let machine = move |group: GroupId| {
+            let counters = groups[usize::try_from(group.0).unwrap() - 1][place];
+            Some(Simple(Counters(
+                (0..counters).map(|key| (key, 1)).collect(),
+            )))
+        };
+        Host::start(options, machine).unwrap()
+    });
+
+    for (group, counters) in (1..).map(GroupId).zip(groups) {
+        let nodes = seats.each_ref().map(|seat| seat.node);
+        hosts[0].create(group, &nodes).unwrap();
+        for (host, own) in hosts.iter().zip(counters) {
+            let is_equal = own == counters[0];
+            let patience = if is_equal {
+                PATIENCE
+            } else {
+                Duration::from_secs(3)
+            };
+            let client = host.client(group).ok();
+            let sum = client.and_then(|client| client.session(patience).query(&Described(())).ok());
+            assert_eq!(sum, is_equal.then_some(own), "{counters:?}");
+        }
+    }
 }
 
 #[test]

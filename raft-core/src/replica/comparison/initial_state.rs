@@ -9,6 +9,7 @@
 //! has no hash, or it runs an earlier release. To all of these, the question is a request for a snapshot that they lack.
 //!
 //! Invariant: a replica with data sends nothing but its hash to a first member whose hash is unknown or differs.
+//! The only exception is a heartbeat to a founder that may still be blank.
 
 use alloc::boxed::Box;
 use alloc::format;
@@ -16,7 +17,8 @@ use alloc::vec::Vec;
 
 use crate::action::Action;
 use crate::codec::state_hash;
-use crate::event::Input;
+use crate::event::{Event, Input};
+use crate::membership::configuration::Configuration;
 use crate::message::{Body, Envelope, Session};
 use crate::node::Restored;
 use crate::quorum::Tally;
@@ -24,7 +26,7 @@ use crate::replica::{Durable, MachineFailure, Output, Replica, StateMachine};
 use crate::state::context::write_in;
 use crate::state::image::{Image, ImageError, Sink};
 use crate::types::collections::VecMap;
-use crate::types::{Boot, ClusterId, EntryId, Index, Member, Term, Time};
+use crate::types::{Boot, ClusterId, EntryId, Identity, Index, Member, Term, Time};
 
 /// [`Session::added`] of a question and of its answer.
 const QUESTION: Index = Index(u64::from_le_bytes(*b"init-ask"));
@@ -56,6 +58,9 @@ struct Peers {
     guarded: Vec<Member>,
     /// Whether requests for a snapshot wait instead, because this replica has data and joins a cluster.
     guards_fetches: bool,
+    /// Whether the guarded members each write the first entry themselves. One that has missed that
+    /// is blank, and answers no question until it has had a heartbeat.
+    may_be_blank: bool,
     known: VecMap<Member, Peer>,
 }
 
@@ -103,10 +108,26 @@ impl InitialState {
             Box::new(Peers {
                 guarded: restored.configuration.members().into_iter().collect(),
                 guards_fetches: restored.identity.cluster == ClusterId::NONE,
-                known: VecMap::new(),
+                ..Peers::default()
             })
         });
-        Self { own, peers }
+        let mut initial = Self { own, peers };
+        if restored.configuration.voters.is_empty()
+            && let Some((_, founders)) = restored.configurations.first()
+        {
+            initial.guard_founders(founders);
+        }
+        initial
+    }
+
+    /// Notes the first members of a cluster whose stores began without a configuration.
+    fn guard_founders(&mut self, founders: &Configuration) {
+        let has_data = self.own.is_some_and(|own| own.hash != 0);
+        if has_data && let Some(peers) = &mut self.peers {
+            peers.guarded = founders.members().into_iter().collect();
+            peers.guards_fetches = false;
+            peers.may_be_blank = true;
+        }
     }
 
     /// Ends all comparisons, because the snapshot of another node replaces the initial state.
@@ -160,10 +181,11 @@ impl Peers {
     fn withholds(&self, envelope: &Envelope) -> bool {
         let is_fetch = matches!(envelope.body, Body::FetchSnapshot { .. });
         let is_guarded = self.guarded.contains(&envelope.to) || (self.guards_fetches && is_fetch);
-        let is_equal = self
-            .compared(envelope.to)
-            .is_some_and(|(_, is_equal)| is_equal);
-        is_guarded && !is_equal && !is_introduction(envelope)
+        let may_pass = match self.compared(envelope.to) {
+            Some((_, is_equal)) => is_equal,
+            None => self.may_be_blank && matches!(envelope.body, Body::Heartbeat { .. }),
+        };
+        is_guarded && !may_pass && !is_introduction(envelope)
     }
 
     fn doubts(&self, envelope: &Envelope) -> bool {
@@ -229,6 +251,17 @@ fn is_introduction(envelope: &Envelope) -> bool {
 }
 
 impl<S: StateMachine> Replica<S> {
+    /// Handles `Input::Bootstrap`, which names the members with which to compare.
+    #[cold]
+    pub(crate) fn handle_bootstrap(&mut self, event: Event) {
+        let was_blank = self.identity().cluster == ClusterId::NONE;
+        self.node.handle(event);
+        if was_blank && self.identity().cluster != ClusterId::NONE {
+            self.initial
+                .guard_founders(self.node.status().configuration);
+        }
+    }
+
     /// Holds a message to a peer whose initial state is not known to be equal, and asks the peer instead.
     #[cold]
     pub(crate) fn withhold_message(
@@ -313,7 +346,10 @@ impl<S: StateMachine> Replica<S> {
         if other.is_some() && envelope.session.added == QUESTION {
             // The node would drop the answer if it halts below.
             let answer = Envelope {
-                from: status.identity,
+                from: Identity {
+                    cluster: self.node.speaks_as().0,
+                    ..status.identity
+                },
                 boot: status.boot,
                 to: envelope.from.member,
                 term: status.term,
