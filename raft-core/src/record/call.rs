@@ -94,6 +94,8 @@ pub enum Call {
     RestoreSkipped,
     /// It was time to try an agreement on versions that nobody has requested.
     AgreeUnasked(Time),
+    /// The host has kept a restored group from beginning with the automatic versions.
+    PostponeAgreement,
 }
 
 /// The form of all calls that are not written in a special way.
@@ -116,6 +118,7 @@ pub(super) enum Other {
     RestoreFails,
     RestoreSkipped,
     AgreeUnasked,
+    PostponeAgreement,
 }
 
 const DRAIN: u8 = 0;
@@ -383,6 +386,7 @@ impl Context {
             Other::SnapshotBytes(bytes) => Call::SnapshotBytes(bytes),
             Other::MakeRoom => Call::MakeRoom,
             Other::AgreeUnasked => Call::AgreeUnasked(at),
+            Other::PostponeAgreement => Call::PostponeAgreement,
             Other::RestoreFails => Call::RestoreFails,
             Other::RestoreSkipped => Call::RestoreSkipped,
             Other::Agreed(versions) => Call::Agreed(versions),

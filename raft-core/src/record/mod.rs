@@ -289,6 +289,11 @@ impl RecordedNode {
         self.node.agree_unasked(at);
     }
 
+    pub(crate) fn postpone_agreement(&mut self) {
+        self.put(|_, out| Other::PostponeAgreement.put(out));
+        self.node.notify(Notice::PostponeAgreement);
+    }
+
     /// Adds a call, if the node is recorded.
     #[inline]
     fn put(&mut self, put: impl FnOnce(&mut Context, &mut Vec<u8>)) {

@@ -91,6 +91,7 @@ impl<'a> Replay<'a> {
             Call::RestoreFails => self.node.notify(Notice::RestoreFails),
             Call::RestoreSkipped => self.node.notify(Notice::RestoreSkipped),
             Call::AgreeUnasked(at) => self.node.agree_unasked(at),
+            Call::PostponeAgreement => self.node.notify(Notice::PostponeAgreement),
             Call::MakeRoom => self.node.make_room(),
             Call::Agreed(versions) => self.node.notify(Notice::Agreed(versions)),
             Call::Outdated(versions) => self.node.notify(Notice::Outdated(versions)),

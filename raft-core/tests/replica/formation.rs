@@ -4,7 +4,7 @@ use raft_core::replica::{Formation, FormationStep, FormationWait, Output, Replic
 use raft_core::wal::DiskError;
 use raft_core::{
     Action, ClusterId, Configuration, Event, GroupId, Identity, Input, MemberChange, NodeId,
-    Options, PeerList, Restored, Time,
+    Options, PeerList, Restored, Time, Versions,
 };
 
 use super::journal::Journal;
@@ -95,6 +95,33 @@ impl Listed {
         (self.formation).answered(self.now, &self.replica.status(), &answers);
     }
 
+    /// Returns a blank node whose program knows version 2 of the commands.
+    fn founder(node: u64, holds_versions: bool) -> Self {
+        let mut founder = Self::blank(node);
+        let mut options = Options::default();
+        options.holds_versions = holds_versions;
+        let list = PeerList::new([(NodeId(1), "db1"), (NodeId(2), "db2")]).form_cluster();
+        let (status, versions) = (founder.replica.status(), Versions::of_program(2));
+        founder.formation = Formation::new(list, &options, &status, versions, None).unwrap();
+        founder
+    }
+
+    /// Runs a round, and returns the versions with which it begins the cluster, if it does.
+    fn try_to_found(&mut self, other: &Self) -> Option<Versions> {
+        self.ask(Some(Ok(())));
+        let report = other.formation.report(&other.replica.status());
+        let answers = [(other.replica.identity().member.node, report)];
+        let at = self.now;
+        let step = self
+            .formation
+            .answered(at, &self.replica.status(), &answers);
+        let Some(FormationStep::Input(input @ Input::Bootstrap { versions, .. })) = step else {
+            return None;
+        };
+        self.replica.handle(Event { at, input });
+        Some(versions)
+    }
+
     fn wait(&self) -> FormationWait {
         let wait = self.formation.waiting_for(&self.replica.status());
         wait.unwrap().clone()
@@ -177,4 +204,18 @@ fn a_single_voter_adds_two_nodes_in_one_change() {
         address: format!("db{node}"),
     });
     assert_eq!(change.changes, additions);
+}
+
+/// Regression: it reported its hold only while it was blank, so the other founders could elect a
+/// leader that did not know of it.
+#[test]
+fn a_hold_counts_also_if_its_node_is_the_first_to_begin_the_cluster() {
+    let mut first = Listed::founder(1, false);
+    let mut holder = Listed::founder(2, true);
+    let held = (0..10).find_map(|_| {
+        assert_eq!(first.try_to_found(&holder), None);
+        (0..3).find_map(|_| holder.try_to_found(&first))
+    });
+    assert_eq!(held, Some(Versions::of_program(0)));
+    assert_eq!(first.try_to_found(&holder), held);
 }

@@ -120,6 +120,7 @@ impl<S: SendMachine> HostHandle<S> {
         cluster: ClusterId,
         backup: &Path,
     ) -> Result<(), HostError> {
+        self.check_unused(group)?;
         let backup = backup.to_path_buf();
         let files = MachineFiles::OfReplica;
         self.create_from(group, cluster, files, move |identity, folder| {
@@ -134,6 +135,8 @@ impl<S: SendMachine> HostHandle<S> {
         machine: S,
         mut options: ImportOptions,
     ) -> Result<(), HostError> {
+        // This comes first: a host that has just started knows the versions of no other one.
+        self.check_unused(group)?;
         let shared = self.call(|replicas, _| replicas.commands_version_for_new_groups())?;
         options.version_max = Some(shared.min(options.version_max.unwrap_or(shared)));
         let cluster = ClusterId(random().map_err(|_| ClientError::NoRandomness)?);
@@ -154,8 +157,14 @@ impl<S: SendMachine> HostHandle<S> {
         })
     }
 
-    /// Creates a group with this host as its only voter. A pool of the host calls `fill`, which writes
-    /// the first snapshot into the folder of the group.
+    /// Asks the linked hosts for a group, because two groups with one id must not exist.
+    fn check_unused(&self, group: GroupId) -> Result<(), HostError> {
+        self.request(move |replicas, io, done| replicas.check_unused(io, group, done))
+            .wait()?
+    }
+
+    /// Creates a group with an unused id, and with this host as its only voter. A pool of the host
+    /// calls `fill`, which writes the first snapshot into the folder of the group.
     fn create_from(
         &self,
         group: GroupId,
@@ -163,10 +172,6 @@ impl<S: SendMachine> HostHandle<S> {
         files: MachineFiles,
         fill: impl FnOnce(Identity, FileDisk) -> Result<Restored, NotCreated> + Send + 'static,
     ) -> Result<(), HostError> {
-        // Two groups with one id must not exist, so the linked hosts are asked first.
-        self.request(move |replicas, io, done| replicas.check_unused(io, group, done))
-            .wait()??;
-
         let store = StorageId(random().map_err(|_| ClientError::NoRandomness)?);
         let identity = Identity {
             group,

@@ -1,12 +1,14 @@
 //! The versions with which clusters of servers begin, and those that they enable by themselves.
 
 use std::path::Path;
+use std::thread;
 use std::time::Duration;
 
 use raft_threaded::raft_core::replica::{Applied, RequestError, Serde, StateMachine};
-use raft_threaded::raft_core::{EntryId, NodeId, PeerList};
+use raft_threaded::raft_core::{ClusterId, EntryId, GroupId, NodeId, PeerList};
 use raft_threaded::{
-    ClientError, ImportOptions, InitialMember, Server, import, init, init_if_empty, restore_backup,
+    ClientError, Host, HostOptions, ImportOptions, InitialMember, Server, import, init, init_host,
+    init_if_empty, restore_backup,
 };
 
 use crate::support::{elect, eventually, free_port, server_options};
@@ -213,4 +215,31 @@ fn a_running_cluster_enables_a_version_by_itself_once_no_member_holds_it() {
     let released = start(&members[1], automatic(2));
     elect(&leader);
     eventually("the agreement", || (enabled(&released) == 2).then_some(()));
+}
+
+/// Regression: the import took the versions before its host had heard the other one.
+#[test]
+fn an_import_right_after_a_start_obeys_the_hold_of_another_host() {
+    let folder = tempfile::tempdir().unwrap();
+    let members = members(folder.path(), 2);
+    let start_host = |member: &InitialMember, program: Program| {
+        init_host(member.node, ClusterId(1), &member.data).unwrap();
+        let hosts = members.iter().map(|host| (host.node, host.address.clone()));
+        let listen = member.address.parse().unwrap();
+        let mut options = HostOptions::new(member.data.clone(), listen, hosts);
+        options.log.segment_bytes = 1 << 20;
+        options.node.holds_versions = program.holds;
+        Host::start(options, move |_| Some(program)).unwrap()
+    };
+
+    let (group, program) = (GroupId(1), automatic(2));
+    let first = start_host(&members[0], program);
+    let _holder = thread::scope(|scope| {
+        let import = scope.spawn(|| first.import(group, program, &ImportOptions::default()));
+        let holder = start_host(&members[1], holding(program));
+        import.join().unwrap().unwrap();
+        holder
+    });
+    let session = || first.client(group).unwrap().session(WAIT);
+    assert_eq!(session().propose(&Serde(0)), Ok(0));
 }

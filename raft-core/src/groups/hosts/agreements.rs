@@ -31,6 +31,8 @@ pub(in crate::groups) struct Agreements {
     known: Option<u32>,
     /// Whether a replica has `Options::holds_versions`, or the host itself.
     is_held: bool,
+    /// Whether its start is over, in which it inserts the replicas of its stores.
+    has_started: bool,
     /// The latest versions that any of its groups has enabled.
     enabled: Versions,
     /// The groups that it leads, and that may lack an automatic agreement.
@@ -102,8 +104,21 @@ impl<S: StateMachine> Groups<S> {
         }
     }
 
+    /// Limits the versions with which a new replica begins, if its group was restored or imported.
+    /// It is the only member, so no ballot tells it of other hosts.
+    pub(in crate::groups) fn limit_first_agreement(&self, replica: &mut Replica<S>) {
+        // During a start, any host may turn out to hold its versions.
+        let allowed = if self.agreements.has_started {
+            self.versions_for_new_groups()
+        } else {
+            Versions::COMMON
+        };
+        replica.limit_first_agreement(allowed);
+    }
+
     /// Begins automatic agreements for a few groups. It is called once in each `pulse_interval`.
     pub(super) fn advance_agreements(&mut self) {
+        self.agreements.has_started = true;
         if self.agreements.behind.is_empty() || !self.may_agree_unasked() {
             return;
         }

@@ -99,8 +99,10 @@ impl<S: StateMachine> Groups<S> {
         link.roster_digest = Some(note.digest);
 
         // A forgotten host may be given any list, for example an empty one, and must not pass that on.
+        // This host may have missed that it was forgotten.
         if let Some(theirs) = note.roster
             && !self.roster().has_forgotten(host)
+            && !theirs.has_forgotten(host)
         {
             self.change_roster(|roster| roster.merge(&theirs));
         }

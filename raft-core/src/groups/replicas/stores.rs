@@ -83,6 +83,7 @@ impl<S: StateMachine> Groups<S> {
         }
         replica.set_headroom(self.headroom);
         self.note_versions_of(&replica);
+        self.limit_first_agreement(&mut replica);
 
         let slot_index = self.slots.insert(group, Box::new(Slot::new(id, replica)));
         self.slots[slot_index].caller = caller;

@@ -31,6 +31,8 @@ pub(crate) enum Notice {
     /// The program of this node knows these versions, and enables this version of the commands
     /// without a request.
     KnownVersions { known: Versions, automatic: u32 },
+    /// Other hosts may lack the automatic versions, so a restored group must not begin with them.
+    PostponeAgreement,
     /// A node that is to become a member knows these versions.
     Introduced(Member, Versions),
     /// The state machine has applied an agreement on these versions.
@@ -125,6 +127,7 @@ impl Node {
             Notice::KnownVersions { known, automatic } => {
                 self.cold.make_mut().upgrade = Upgrade::new(known, automatic);
             }
+            Notice::PostponeAgreement => self.cold.make_mut().upgrade.postpone(),
             Notice::Introduced(member, versions) => {
                 self.cold.make_mut().upgrade.introduce(member, versions)
             }

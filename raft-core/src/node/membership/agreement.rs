@@ -48,6 +48,11 @@ impl Node {
         self.drive_automatic_survey();
     }
 
+    /// Returns the versions that this node enables without a request.
+    pub(crate) fn automatic_versions(&self) -> Versions {
+        self.cold.upgrade.automatic()
+    }
+
     /// Returns whether this node leads, and would enable further versions without a request.
     #[inline]
     pub(crate) fn lacks_automatic_versions(&self) -> bool {

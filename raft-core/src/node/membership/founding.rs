@@ -68,7 +68,9 @@ impl Node {
             && last.index == self.apply.applied;
         let is_alone = self.role.as_leader()?.peers.is_empty();
         let versions = self.agreed().raised_to(self.cold.upgrade.automatic());
-        let is_needed = self.has_replica() && self.lacks_automatic_versions();
+        let is_needed = self.has_replica()
+            && self.lacks_automatic_versions()
+            && !self.cold.upgrade.is_postponed();
         (begins_with_snapshot && is_alone && is_needed).then_some(versions)
     }
 }

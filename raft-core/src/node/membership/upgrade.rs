@@ -58,6 +58,8 @@ pub(in crate::node) struct Upgrade {
     automatic: u32,
     /// The one on which the members have agreed, as far as this node knows.
     agreed: u32,
+    /// Whether a restored cluster leaves its automatic versions to a later agreement.
+    is_postponed: bool,
     pending: Option<Box<Pending>>,
 }
 
@@ -87,6 +89,7 @@ impl Upgrade {
         commands: 0,
         automatic: 0,
         agreed: 0,
+        is_postponed: false,
         pending: None,
     };
 
@@ -116,6 +119,15 @@ impl Upgrade {
     /// Returns the versions that this program enables without a request.
     pub(super) const fn automatic(&self) -> Versions {
         Versions::of_program(self.automatic)
+    }
+
+    /// Keeps the first leader of a restored cluster from enabling the automatic versions.
+    pub(in crate::node) const fn postpone(&mut self) {
+        self.is_postponed = true;
+    }
+
+    pub(super) const fn is_postponed(&self) -> bool {
+        self.is_postponed
     }
 
     /// Returns the agreed version of the commands.

@@ -118,6 +118,13 @@ impl<S: StateMachine> Replica<S> {
         self.node.introduce(member, versions);
     }
 
+    /// Keeps a restored cluster from beginning with its automatic versions, unless they are allowed.
+    pub(crate) fn limit_first_agreement(&mut self, allowed: Versions) {
+        if !allowed.cover(self.node.automatic_versions()) {
+            self.node.postpone_agreement();
+        }
+    }
+
     /// Begins an automatic agreement, if this replica leads and one is due.
     #[inline]
     pub(crate) fn agree_if_due(&mut self, at: Time) {

@@ -2,15 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::time::Duration;
 
 use raft_core::groups::{Groups, GroupsInput, GroupsOptions, GroupsOutput, ReplicaId, Roster};
 use raft_core::replica::{
-    Applied, Outbox, Output, Replica, Serde, SnapshotTable, StateMachine, TableSnapshots,
+    Applied, FirstSnapshot, ImportOptions, Outbox, Output, Replica, Serde, SnapshotTable,
+    StateMachine, TableSnapshots,
 };
 use raft_core::{
     Action, Bytes, Configuration, Entry, EntryId, GroupId, Identity, Input, NodeId, Options, Span,
     StoreState, Time,
 };
+
+/// The only command that needs version 1.
+pub(super) const NEW_COMMAND: u64 = u64::MAX - 7;
 
 /// Keeps its commands in order, and emits each. A reply is their number.
 #[derive(Debug, Default)]
@@ -47,6 +52,10 @@ impl StateMachine for Journal {
 
     fn automatic_version(&self) -> u32 {
         self.automatic
+    }
+
+    fn version_of(&self, command: &Serde<u64>) -> u32 {
+        u32::from(command.0 == NEW_COMMAND)
     }
 
     fn outbox(&mut self) -> Option<&mut Outbox> {
@@ -138,6 +147,19 @@ impl Store {
             snapshots: TableSnapshots::default(),
             opened: None,
         }
+    }
+
+    /// Returns the store that the restore of a backup with version 0 of the commands makes.
+    pub(super) fn restored(identity: Identity) -> Self {
+        let (machine, options) = (Journal::default(), ImportOptions::default());
+        let first = FirstSnapshot::new(&machine, identity, "", Duration::ZERO, &options);
+        let (job, state) = first.unwrap().into_parts();
+        let mut store = Self {
+            state,
+            ..Self::blank(identity)
+        };
+        let Ok(_) = store.snapshots.run(job, &mut store.table);
+        store
     }
 
     pub(super) fn open(&mut self, at: Time, program: &Program) -> Replica<Journal> {

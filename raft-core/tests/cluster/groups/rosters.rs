@@ -99,6 +99,36 @@ fn a_forgotten_host_cannot_make_the_others_forget_each_other() {
     assert_eq!([1, 2].map(|host| known(&world, host)), [[1, 2], [1, 2]]);
 }
 
+/// Regression: the host that was down took the empty list, and passed it on. All hosts were closed.
+#[test]
+fn a_forgotten_host_passes_its_list_to_no_host_that_has_missed_the_change() {
+    let mut world = World::new(3);
+    world.run(500);
+    world.crash(2);
+    world.groups_mut(1).set_hosts(&nodes(&[1, 2]));
+    world.run(500);
+    world.groups_mut(3).set_hosts(&[]);
+
+    world.lose(|work| work.touches(1));
+    world.restart(2);
+    world.run(500);
+    world.heal();
+    world.run(1_000);
+    assert_eq!([1, 2].map(|host| known(&world, host)), [[1, 2], [1, 2]]);
+}
+
+#[test]
+fn a_host_that_is_listed_again_does_not_pass_on_the_list_that_it_got_meanwhile() {
+    let mut world = World::new(3);
+    world.groups_mut(1).set_hosts(&nodes(&[1, 2]));
+    world.run(500);
+    world.groups_mut(3).set_hosts(&[]);
+    world.run(500);
+    world.groups_mut(1).set_hosts(&nodes(&[1, 2, 3]));
+    world.run(1_000);
+    assert_eq!(known(&world, 1), [1, 2, 3]);
+}
+
 #[test]
 fn equal_rosters_are_not_sent() {
     let mut world = with_a_later_host();

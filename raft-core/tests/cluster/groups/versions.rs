@@ -1,8 +1,8 @@
 //! The versions with which groups begin, and their automatic agreements.
 
-use raft_core::Body;
+use raft_core::{Body, ClusterId, GroupId, Identity, Member, NodeId, StorageId};
 
-use super::host::Program;
+use super::host::{NEW_COMMAND, Program, Store};
 use super::world::World;
 
 /// Restarts a host with another program.
@@ -129,4 +129,78 @@ fn followers_learn_of_an_agreement_within_two_heartbeats() {
     world.reply(request).unwrap();
     world.run(100);
     assert!((1..=3).all(|host| world.replica(host, 1).agreed_version() == 1));
+}
+
+/// Restores a group on the first host, as a cluster of one.
+fn restore(world: &mut World, group: u64) {
+    let identity = Identity {
+        group: GroupId(group),
+        cluster: ClusterId(group.into()),
+        member: Member {
+            node: NodeId(1),
+            store: StorageId(group.into()),
+        },
+    };
+    let (mut store, now) = (Store::restored(identity), world.now);
+    let replica = store.open(now, &world.host(1).program);
+    world.host(1).stores.insert(identity.group, store);
+    world.groups_mut(1).insert(now, replica).unwrap();
+}
+
+#[test]
+fn a_restored_group_begins_with_the_automatic_versions() {
+    let mut world = World::with(2, |_, program| upgrade(program));
+    world.run(500);
+    restore(&mut world, 1);
+    assert_eq!(world.write(1, 1, NEW_COMMAND), Ok(1));
+    // The snapshot stands for entry 1, and no other entry comes before the agreement.
+    assert_eq!(world.status(1, 1).last.index.0, 3);
+}
+
+/// Regression: its first leader looked only at its own options.
+#[test]
+fn a_restored_group_obeys_the_hold_of_another_host() {
+    for restarts in [false, true] {
+        let mut world = World::with(2, |_, program| upgrade(program));
+        world.groups_mut(2).hold_versions();
+        world.run(500);
+        restore(&mut world, 1);
+        if restarts {
+            world.restart(1);
+        }
+        world.run(5_000);
+        world.write(1, 1, 7).unwrap();
+        assert_eq!(agreed(&world, 1), 0, "restarts: {restarts}");
+
+        world.restart(2);
+        assert!(world.run_until(5_000, |world| agreed(world, 1) == 1));
+    }
+}
+
+#[test]
+fn a_restored_group_can_move_to_a_host_with_an_older_program() {
+    let mut world = World::new(2);
+    world.create(2, 2, &[2]).unwrap();
+    install(&mut world, 1, upgrade);
+    restore(&mut world, 1);
+    world.run(5_000);
+    world.write(1, 1, 7).unwrap();
+    assert_eq!(world.attach(1, 1, 2), Ok(()));
+}
+
+#[test]
+fn each_member_takes_the_latest_commands_right_after_a_creation_and_a_restart() {
+    for defers_calls in [false, true] {
+        for host in 1..=3 {
+            let mut world = World::with(3, |_, program| {
+                program.version = 1;
+                program.defers_calls = defers_calls;
+            });
+            world.create(1, 1, &[1, 2, 3]).unwrap();
+            assert_eq!(world.write(host, 1, NEW_COMMAND), Ok(1), "host {host}");
+            world.settle();
+            world.restart(host);
+            assert_eq!(world.write(host, 1, NEW_COMMAND), Ok(2), "host {host}");
+        }
+    }
 }

@@ -354,8 +354,9 @@ impl Formation {
         let of_own_store = |record: &&Record| record.store == own.store;
         let record = Some(&self.record).filter(of_own_store).unwrap_or(&empty);
         let durable = Some(&self.durable).filter(of_own_store).unwrap_or(&empty);
-        // A hold concerns a cluster that this store helps to create, not one that it joins.
-        let may_found = is_blank(status) && !record.has_seen_cluster;
+        // A hold concerns a cluster that this store helps to create, not one that it joins. The
+        // other founders may still ask after this one has begun.
+        let may_found = !record.has_seen_cluster && (is_blank(status) || record.seats.is_some());
         let versions = if self.holds_versions && may_found {
             Versions::COMMON
         } else {
