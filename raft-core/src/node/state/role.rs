@@ -190,6 +190,10 @@ impl Node {
             Some(versions) => self.append_agreement(versions),
             None => self.append_own(Payload::Noop),
         };
+        if let Some(leader) = self.role.as_leader_mut() {
+            // Whatever its kind, the first entry does not count towards the quota.
+            leader.uncommitted_bytes = 0;
+        }
     }
 
     /// Replaces the role and returns the previous one.

@@ -15,11 +15,12 @@ use crate::error::RestoreError;
 use crate::membership::versions::Versions;
 use crate::node::{Node, Notice};
 use crate::types::collections::IdMap;
-use crate::types::{EntryId, Index, Member, RequestId, Time};
+use crate::types::{EntryId, Member, RequestId, Time};
 
 use super::executor::Executor;
 use crate::replica::machine::panics::named;
 use crate::replica::requests::encoding::ReplicatedRequest;
+use crate::replica::requests::held_commands::Awaited;
 use crate::replica::requests::sessions::Executed;
 use crate::replica::{Command, Output, Replica, RequestError, StateMachine};
 
@@ -34,15 +35,6 @@ pub(crate) struct Agreed {
     pub(crate) requests: IdMap<RequestId, Option<(EntryId, Time)>>,
     /// What the held commands wait for, if they need a version that may have been agreed already.
     pub(crate) awaited: Option<Box<Awaited>>,
-}
-
-/// The progress after which a replica knows the agreement that is in force.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Awaited {
-    /// It has yet to learn what is committed.
-    Leader,
-    /// It has to apply the log up to here.
-    Entry(Index),
 }
 
 impl Agreed {
@@ -102,6 +94,11 @@ impl<S: StateMachine> Replica<S> {
     /// the [known one](Replica::known_versions) if a member had an earlier release of this crate at the agreement.
     pub const fn agreed_versions(&self) -> Versions {
         self.agreed.versions
+    }
+
+    /// Returns whether this replica has [`Options::holds_versions`](crate::Options::holds_versions).
+    pub fn holds_versions(&self) -> bool {
+        self.options.holds_versions
     }
 
     /// Returns the latest versions that this program knows.

@@ -13,10 +13,9 @@ use crate::action::{Quota, Rejection};
 use crate::event::Input;
 use crate::message::{Body, Envelope};
 use crate::options::Options;
-use crate::types::{RequestId, Time};
+use crate::types::{Index, RequestId, Time};
 
 use super::sessions::Bound;
-use crate::replica::apply::agreed_version::Awaited;
 use crate::replica::machine::panics::contain;
 use crate::replica::{CancelToken, Output, Replica, RequestError, Serial, StateMachine};
 
@@ -32,6 +31,15 @@ pub(crate) struct Held {
     forwarded: Vec<Box<Envelope>>,
     /// Bytes of all commands.
     bytes: u64,
+}
+
+/// The progress after which a replica knows the agreement that is in force.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Awaited {
+    /// It has yet to learn what is committed.
+    Leader,
+    /// It has to apply the log up to here.
+    Entry(Index),
 }
 
 /// A command of a client of this replica.
@@ -200,7 +208,8 @@ impl<S: StateMachine> Replica<S> {
                 Some(Awaited::Leader) => Rejection::NotLeader { leader: None }.into(),
                 Some(Awaited::Entry(_)) | None => BUSY,
             };
-            outputs.push(Output::failed(request, error));
+            let result = Err(error);
+            outputs.push(Output::Reply { request, result });
         }
         if self.held.is_empty() {
             self.agreed.awaited = None;
