@@ -180,6 +180,8 @@ pub struct NodeStatus {
     pub commands_version: u32,
     /// The version of the commands on which the members have agreed.
     pub agreed_version: u32,
+    /// Whether this node keeps its cluster from enabling new versions.
+    pub holds_versions: bool,
     /// The troubles that the replica has found by itself. [`ServerStatus::troubles`] has all, with their causes.
     pub troubles: Vec<replica::HealthIssue>,
     /// Why the file of the latest snapshot is of no use for the next start, if that is known.

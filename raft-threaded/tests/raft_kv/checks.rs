@@ -205,7 +205,7 @@ fn one_or_two_voters_pass_unless_they_could_not_start_again() {
             Some(check()).filter(|(passes, _)| *passes)
         });
         assert!(
-            warnings.contains("features that are not enabled"),
+            warnings.contains("features that are not enabled: restart node 1 without"),
             "{warnings}"
         );
         std::fs::write(&file, "").unwrap();

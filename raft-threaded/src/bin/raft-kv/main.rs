@@ -157,6 +157,7 @@ It enables the features that the node at --to knows. In this version, they are:
   A key is absent as soon as it expires, even if many others wait for their removal before it.
   Lifetimes that RENAME, COPY or a script copies do not grow by the time of the commit.
   Concurrent writes of other keys neither fail a WATCH nor make a script run again.
+  TTLs run while the cluster is down, and in backups. Release 0.1.2 lacks only this one.
 
 Example:
   raft-kv agree --to db1:6379")]

@@ -26,7 +26,7 @@ use mio::event::Event;
 use mio::{Interest, Registry, Token};
 use raft_core::record::{Kind, Note};
 use raft_core::replica::Replica;
-use raft_core::{ClusterId, Index, Member, RequestId, Span, Time};
+use raft_core::{ClusterId, Index, Member, Outcome, RequestId, Span, Time};
 use tracing::info;
 
 use self::commands::info::Facts;
@@ -56,7 +56,7 @@ use crate::kv::store::{KvCommand, KvReply, KvStore, Step};
 use crate::net::listener::Listener;
 use crate::net::stream::Security;
 use crate::runtime::front::{FRONT_TOKENS, Front, Peers, Served};
-use crate::runtime::request::{Answer, Request, RequestIds};
+use crate::runtime::request::{AdminOutcome, Answer, Request, RequestIds};
 use crate::types::error::ClientError;
 use crate::types::status::ServerStatus;
 
@@ -143,6 +143,11 @@ pub(super) struct RespFront {
     replayed: Option<Index>,
     /// Requests for an agreement that have succeeded, until the replica is at hand to tell what was agreed.
     agreements: Vec<(RequestId, Reply)>,
+    /// The replies to `RAFT.SOLO`. They wait until the other connections are closed, which tells
+    /// their own from those.
+    solos: Vec<(RequestId, Reply)>,
+    /// The enabled version of the commands, as of the last round.
+    agreed_version: u32,
     /// The node's cluster, as of the last round.
     cluster: ClusterId,
     slow: SlowLog,
@@ -204,6 +209,8 @@ impl RespFront {
             renewal_round: 0,
             replayed: None,
             agreements: Vec::new(),
+            solos: Vec::new(),
+            agreed_version: 0,
             cluster: ClusterId::NONE,
         }
     }
@@ -565,6 +572,11 @@ impl Front<KvStore> for RespFront {
                 .agreements
                 .push((request, About::Agreement.reply(result)));
         }
+        if let Ok(Answer::Admin(AdminOutcome::Node(Outcome::Alone { .. }))) = result
+            && let Some(about) = about()
+        {
+            return self.solos.push((request, about.reply(result)));
+        }
         let effect = result.as_ref().map_or_else(Effect::of, |_| Effect::Done);
         self.deliver(request, effect, |asked| asked.about.reply(result));
     }
@@ -577,6 +589,13 @@ impl Front<KvStore> for RespFront {
     fn settled(&mut self, replica: &Replica<KvStore>, peers: &mut dyn Peers) {
         let status = replica.status();
         self.note_cluster(replica.identity().cluster);
+        for (request, reply) in core::mem::take(&mut self.solos) {
+            self.deliver(request, Effect::Done, |_| reply);
+        }
+        let version = replica.agreed_version();
+        if core::mem::replace(&mut self.agreed_version, version) != version {
+            info!(version, "this version of the commands is enabled");
+        }
         self.slow.report(&status);
         if let Some(timekeeper) = &mut self.timekeeper {
             timekeeper.settled(replica, &status, peers, clock::now());

@@ -61,6 +61,7 @@ impl<'a, S: StateMachine> From<&'a Replica<S>> for ReplicaStatus<'a> {
             halted: status.halted,
             commands_version: replica.known_versions().commands,
             agreed_version: replica.agreed_version(),
+            holds_versions: replica.holds_versions(),
             troubles: replica.troubles(clock::now(), standing::ABANDONED_AFTER),
             lost_snapshot: None,
             less_room: None,

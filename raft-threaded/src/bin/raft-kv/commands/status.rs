@@ -117,6 +117,11 @@ fn details(status: &Value, now: u64) -> Vec<(&'static str, String)> {
         let formats = format!("{version}; formats: wire {wire}, log {log}, snapshot {snapshot}");
         rows.push(("version", formats));
     }
+    if status["holds_versions"] == true {
+        let enabled = shown(&status["agreed_version"], "?");
+        let hold = format!("no version of the commands above {enabled} is enabled");
+        rows.push(("hold", hold));
+    }
     let text = |field: &str| status[field].as_str();
     let number = |field: &str| status[field].as_u64();
     rows.extend(text("no_leader").map(|why| ("no leader", why.to_string())));

@@ -15,6 +15,7 @@ struct StatusWithTroubles<'a> {
     troubles: Vec<Listed>,
     commands_version: u32,
     agreed_version: u32,
+    holds_versions: bool,
     refuses_sessions: bool,
     disk_limit: Option<&'a str>,
 }
@@ -38,6 +39,7 @@ pub(super) fn status_json(
         troubles,
         commands_version: status.node.commands_version,
         agreed_version: status.node.agreed_version,
+        holds_versions: status.node.holds_versions,
         refuses_sessions,
         disk_limit: status.node.disk_limit.as_deref(),
     })

@@ -98,9 +98,15 @@ pub(super) fn of_cluster(statuses: &[Value]) -> Option<String> {
     let versions = |field| statuses.iter().map(move |status| status[field].as_u64());
     let known = versions("commands_version").min()??;
     let agreed = versions("agreed_version").max()??;
-    (known > agreed).then(|| {
-        "all nodes know features that are not enabled: once you will not go back to the previous \
-         release, restart them without --hold-versions"
-            .to_string()
-    })
+    let holder = statuses
+        .iter()
+        .find(|status| status["holds_versions"] == true);
+    let remedy = match holder {
+        Some(holder) => format!(
+            "restart node {} without --hold-versions once you will not go back to the previous release",
+            holder["id"]
+        ),
+        None => "see `raft-kv agree --help`".to_string(),
+    };
+    (known > agreed).then(|| format!("all nodes know features that are not enabled: {remedy}"))
 }
