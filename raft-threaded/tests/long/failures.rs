@@ -319,6 +319,18 @@ fn start(seat: &InitialMember, trap: usize) -> Result<Server<Machine>, String> {
     Server::start(options, Machine::new(trap)).map_err(|error| error.to_string())
 }
 
+/// Runs a new cluster with a hold until it has begun, so that version 1 still needs an agreement.
+fn found_with_version_0(seats: &[InitialMember]) {
+    let start = |seat: &InitialMember| {
+        let mut options = ServerOptions::new(&seat.data, seat.address.parse().unwrap());
+        options.log.segment_bytes = 64 << 10;
+        options.node.holds_versions = true;
+        Server::start(options, Machine::new(new_trap())).unwrap()
+    };
+    let servers: Vec<_> = seats.iter().map(start).collect();
+    assert_eq!(count(&servers[0]), 0);
+}
+
 fn remote<S>(server: &Server<S>) -> RemoteClient<S>
 where
     S: StateMachine<Command: Send, Query = (), Reply: Send> + Send + 'static,
@@ -360,6 +372,9 @@ fn count(server: &Server<Machine>) -> u64 {
 fn check(method: &'static str, cause: Cause, fault: Fault, effect: Option<Effect>) {
     let folder = tempfile::tempdir().unwrap();
     let seats = seats(folder.path(), 3);
+    if cause == Cause::Agreement {
+        found_with_version_0(&seats);
+    }
     let traps = [(); 3].map(|()| new_trap());
     let servers = (0..3).map(|at| start(&seats[at], traps[at]).unwrap());
     let mut servers: Vec<_> = servers.collect();

@@ -111,6 +111,12 @@ where
     fn restore(&mut self, image: Serde<I>) {
         self.0 = image.0.into();
     }
+    fn encode_reply(_: &u64) -> Option<Bytes> {
+        None
+    }
+    fn decode_reply(_: &Bytes) -> Option<u64> {
+        None
+    }
 }
 
 /// An image that `Serde` cannot read back.

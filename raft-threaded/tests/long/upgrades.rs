@@ -122,10 +122,12 @@ fn a_new_variant_waits_for_the_agreement() {
 }
 
 #[test]
-fn an_unknown_variant_or_a_longer_tuple_halts_a_node() {
-    let (described, compact) = (Described(Inserted::Mul(2)), Serde(Appended::Mul(2)));
-    halts::<Described<Two>>(&described, "`version_of`", &described);
-    halts::<Serde<Two>>(&compact, "`version_of`", &compact);
+fn an_unknown_nested_variant_or_a_longer_tuple_halts_a_node() {
+    // A leader refuses a variant of the command's own enum that a member lacks.
+    let described = Described((KEY, Inserted::Mul(2)));
+    let compact = Serde((KEY, Appended::Mul(2)));
+    halts::<Described<(Key, Two)>>(&described, "`version_of`", &described);
+    halts::<Serde<(Key, Two)>>(&compact, "`version_of`", &compact);
     let longer = Described((1_u8, 2_u8, 3_u8));
     halts::<Described<(u8, u8)>>(&longer, "`version_of`", &longer);
 }

@@ -23,7 +23,7 @@ fn operate(operator: &Path, server: &Path) {
     node.data = cluster.folder.path().join("restored");
     let data = format!("--data={}", node.data.display());
     done_with(operator, &["restore", &data, &node.place(), &backup]);
-    node.program = operator.to_path_buf();
+    super::install(node, operator);
     node.start();
     check(&cluster, 0, "saved");
 }

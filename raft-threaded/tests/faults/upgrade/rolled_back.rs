@@ -5,7 +5,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use super::{compare, programs};
+use super::{HOLD, compare, install, programs};
 use crate::support::{Client, Cluster, Value, ask, check, copy, eventually, let_lead, set, shown};
 use crate::torture::links::{Link, Links};
 
@@ -45,7 +45,7 @@ fn downgrade(cluster: &mut Cluster, links: &Links, image: PathBuf) {
             .filter(|index| index != "null")
     });
     cluster.nodes[2].stop();
-    cluster.nodes[2].program.clone_from(&programs()[0]);
+    install(&mut cluster.nodes[2], &programs()[0]);
     cluster.nodes[2].start();
     eventually("the node to apply what it takes for committed", || {
         let node = &cluster.nodes[2];
@@ -64,12 +64,12 @@ fn downgrade(cluster: &mut Cluster, links: &Links, image: PathBuf) {
 
 /// Returns three nodes. Their long election timeout keeps the leader, which alone knows what a node has acknowledged.
 fn cluster(links: &Links) -> Cluster {
-    let mut cluster = links.cluster(3);
+    let mut cluster = links.unstarted_cluster(3);
     for node in &mut cluster.nodes {
-        node.stop();
         node.flags.push("--election-timeout-ms=1000".to_string());
-        node.start();
+        node.flags.push(HOLD.to_string());
     }
+    cluster.start_all();
     cluster
 }
 
