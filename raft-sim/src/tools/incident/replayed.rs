@@ -6,8 +6,8 @@ use std::ops::RangeInclusive;
 
 use raft_core::record::{Call, Journal, Kind, Note, Recording, Step};
 use raft_core::{
-    Action, Boot, ClusterId, Envelope, Input, LeaderChange, NodeId, Outcome, Rejection, RoleKind,
-    Status, Term, Time,
+    Action, Body, Boot, ClusterId, Envelope, Input, LeaderChange, NodeId, Outcome, Rejection,
+    RoleKind, Status, Term, Time,
 };
 
 use super::promises::Promises;
@@ -267,7 +267,20 @@ impl Replayed {
 /// Returns a key that is equal for the same message at its sender and its receiver.
 pub(super) fn key_of(envelope: &Envelope) -> u64 {
     let mut key = DefaultHasher::new();
-    envelope.hash(&mut key);
+    if let Body::AppendEntries {
+        previous,
+        commit,
+        entries,
+    } = &envelope.body
+    {
+        // The ids stand for the entries. Their contents can differ: the replay of a leader makes
+        // its agreements again, while its followers have recorded stand-ins for them.
+        (envelope.from, envelope.boot, envelope.to).hash(&mut key);
+        (envelope.term, envelope.session, previous, commit).hash(&mut key);
+        entries.last().map(|entry| entry.id).hash(&mut key);
+    } else {
+        envelope.hash(&mut key);
+    }
     key.finish()
 }
 
