@@ -149,7 +149,8 @@ fn a_new_command_is_refused_until_its_version_is_agreed() {
         assert_eq!(subject.add(node, -1), Ok(5 - node as i64));
     }
     let agreed = |node| subject.0.machine(NodeId(node)).agreed.clone();
-    assert_eq!(agreed(1).len(), 1, "{:?}", agreed(1));
+    let versions = Vec::from_iter(agreed(1).into_iter().map(|(_, version)| version));
+    assert_eq!(versions, [1, 2]);
     assert!(agreed(1) == agreed(2) && agreed(2) == agreed(3));
 }
 

@@ -98,8 +98,10 @@ impl Listed {
     /// Returns a blank node whose program knows version 2 of the commands.
     fn founder(node: u64, holds_versions: bool) -> Self {
         let mut founder = Self::blank(node);
-        let mut options = Options::default();
-        options.holds_versions = holds_versions;
+        let options = Options {
+            holds_versions,
+            ..Options::default()
+        };
         let list = PeerList::new([(NodeId(1), "db1"), (NodeId(2), "db2")]).form_cluster();
         let (status, versions) = (founder.replica.status(), Versions::of_program(2));
         founder.formation = Formation::new(list, &options, &status, versions, None).unwrap();

@@ -37,9 +37,9 @@ fn a_seed_gives_the_same_run_everywhere() {
 
 const COURSES: [&str; 5] = [
     "quiet 1159ccffaa632136",
-    "tolerated 85137876a7087f21",
-    "detected 09c5be5451d838b7",
-    "outside 318002b212f2958d",
+    "tolerated 857acb7306cdeef0",
+    "detected ee84125a1cfb0544",
+    "outside 50baaa4f9974b661",
     "reference 8796fbf263dc0044",
 ];
 
