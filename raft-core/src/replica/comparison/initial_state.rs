@@ -274,6 +274,8 @@ impl<S: StateMachine> Replica<S> {
             question.session = session;
             question.body = body;
             outputs.push(Output::Action(Action::Send(question)));
+            // Otherwise a host takes the outputs of a drain for the outcomes of requests.
+            self.expect_rare_work();
         }
     }
 
