@@ -125,8 +125,6 @@ pub struct Node {
     /// Whether a drain has found this node to be a voter in the latest configuration. Later drains
     /// need not read that.
     is_known_voter: bool,
-    /// Whether the node refuses repeated ids of requests. A replica does that itself, because its requests last longer.
-    checks_ids: bool,
     disk: DiskState,
     skipped_elections: SkippedElections,
     agreed_records: AgreedRecords,
@@ -290,7 +288,6 @@ impl Node {
             cold: LazyBox::new(),
             diagnostics: LazyBox::new(),
             agreed_records: AgreedRecords::NO_REPLICA,
-            checks_ids: true,
             pending_ids: None,
             boots: ByMember::default(),
             disk: DiskState::default(),

@@ -225,7 +225,7 @@ use crate::types::{EntryId, Identity, Index, RequestId, Term, Time};
 /// | take snapshots of a large state less often | [`scale_snapshot_distance`](Self::scale_snapshot_distance), [`set_free_disk_bytes`](Self::set_free_disk_bytes) |
 /// | report the work on snapshots | [`snapshot_done`](Self::snapshot_done) for a [`SnapshotJob`]; otherwise [`snapshot_failed`](Self::snapshot_failed), [`restored`](Self::restored), [`restore_failed`](Self::restore_failed), [`retry_restore`](Self::retry_restore), [`chunk_read`](Self::chunk_read), [`receive_begun`](Self::receive_begun), [`chunk_written`](Self::chunk_written), [`received`](Self::received), [`receive_failed`](Self::receive_failed). At any time: [`snapshot_damaged`](Self::snapshot_damaged), [`set_image_pause`](Self::set_image_pause), [`image_context`](Self::image_context) |
 /// | go on with a full disk | [`make_room`](Self::make_room), [`apply_from_memory`](Self::apply_from_memory) |
-/// | upgrade the program | [`agree_version`](Self::agree_version), [`agreed_version`](Self::agreed_version), [`agreed_versions`](Self::agreed_versions), [`known_versions`](Self::known_versions), [`introduce`](Self::introduce) |
+/// | upgrade the program | [`agree_version`](Self::agree_version), [`agreed_version`](Self::agreed_version), [`agreed_versions`](Self::agreed_versions), [`known_versions`](Self::known_versions), [`holds_versions`](Self::holds_versions), [`introduce`](Self::introduce) |
 /// | call the state machine on another thread | [`defer_calls`](Self::defer_calls), [`has_calls`](Self::has_calls), [`is_calling`](Self::is_calling), [`put_back`](Self::put_back) |
 /// | contain its panics, and measure its calls | [`contain_panics`](Self::contain_panics), [`time_calls`](Self::time_calls), [`machine_calls`](Self::machine_calls) |
 /// | compare states with other replicas | [`compare_states`](Self::compare_states), [`hashed`](Self::hashed), [`compared`](Self::compared), [`divergence`](Self::divergence), [`is_wrong`](Self::is_wrong), [`recall_verdict`](Self::recall_verdict) |
@@ -406,7 +406,6 @@ impl<S: StateMachine> Replica<S> {
         let snapshot = restored.snapshot.as_ref().map(|snapshot| snapshot.id);
         let members = apply::members::at_start(&restored, durable.holds());
         let mut node = Node::new(at, options.clone(), restored, seed)?;
-        node.trust_ids();
         if let Some((id, configuration)) = members {
             apply::members::tell(&mut machine, id, &configuration);
         }

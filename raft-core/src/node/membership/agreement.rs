@@ -97,6 +97,7 @@ impl Node {
     }
 
     /// Returns whether a replica drives this node.
+    #[inline]
     pub(in crate::node) fn has_replica(&self) -> bool {
         self.agreed_records.get().is_some()
     }

@@ -9,15 +9,11 @@ use crate::types::RequestId;
 const REPEATED: Outcome = Outcome::Rejected(Rejection::Busy(Quota::RequestId));
 
 impl Node {
-    /// Leaves the ids to the replica that owns this node.
-    pub(crate) const fn trust_ids(&mut self) {
-        self.checks_ids = false;
-    }
-
-    /// Takes the id of a new request, or refuses the request.
+    /// Takes the id of a new request, or refuses the request. A replica does that itself, because
+    /// its requests last longer.
     #[inline]
     pub(in crate::node) fn takes_id(&mut self, request: RequestId) -> bool {
-        if !self.checks_ids || self.pending_ids.get_or_insert_default().insert(request) {
+        if self.has_replica() || self.pending_ids.get_or_insert_default().insert(request) {
             return true;
         }
         // It comes first, so that a driver that keeps only the latest client of an id gives it the refusal.

@@ -32,7 +32,6 @@ struct Saved {
     cold: LazyBox<ColdState>,
     diagnostics: LazyBox<Diagnostics>,
     agreed_records: AgreedRecords,
-    checks_ids: bool,
     pending_ids: Option<Box<PendingIds>>,
     boots: ByMember<Boot>,
     disk: DiskState,

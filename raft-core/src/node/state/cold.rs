@@ -196,7 +196,6 @@ impl Hash for Node {
             counters,
             cold,
             diagnostics: _,
-            checks_ids: _,
             // The requests themselves are hashed.
             pending_ids: _,
             boots,
