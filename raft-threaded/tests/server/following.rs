@@ -75,7 +75,10 @@ fn a_learned_address_is_not_used_for_another_cluster() {
         (admin.members().unwrap()[0].client_address.as_ref() == other.addresses.get(&1))
             .then_some(())
     });
-    let client = cluster.remote(1);
+    // Even this client changes its cluster only at an address that it was given.
+    let mut options = cluster.options(1);
+    options.follows_recovery = true;
+    let client = LedgerClient::new(options).unwrap();
     client.propose(&append("", 1)).unwrap();
     let start = client.position().unwrap();
     cluster.servers.clear();
@@ -93,7 +96,7 @@ fn a_learned_address_is_not_used_for_another_cluster() {
             .unwrap_err();
         error
             .to_string()
-            .contains("another server answers there")
+            .contains("found one of cluster")
             .then_some(error)
     });
     assert!(matches!(error, RemoteError::NotDone { .. }), "{error}");
@@ -196,10 +199,11 @@ fn stale_reads_do_not_wait_for_unreachable_servers() {
 
 /// A client was also given the address of a second cluster. When its server stopped, its writes went there.
 #[test]
-fn a_client_changes_to_another_cluster_only_if_its_own_is_gone() {
+fn a_client_that_follows_a_recovery_changes_its_cluster_only_if_its_own_is_gone() {
     let (mut cluster, other) = (Ledgers::with_short_timeout(3), Ledgers::start(1));
     let mut options = cluster.options(1);
     options.nodes.push(other.addresses[&1].clone());
+    options.follows_recovery = true;
     let client = LedgerClient::new(options).unwrap();
     client.propose(&append("", 1)).unwrap();
     cluster.servers.remove(&1);

@@ -135,7 +135,7 @@ pub(super) mod tests {
         }
         tally.answer(Kind::Read, last, 250_000_000, 0);
         tell(&Report {
-            arguments: &arguments("--reads 25 --rate 100"),
+            arguments: &arguments("--to db1:6379 --reads 25 --rate 100"),
             tally,
             elapsed: 2_500_000_000,
         });
@@ -180,7 +180,7 @@ pub(super) mod tests {
     #[test]
     fn a_load_without_replies_can_be_reported() {
         let report = Report {
-            arguments: &arguments(""),
+            arguments: &arguments("--to db1:6379"),
             tally: Tally::new(),
             elapsed: 1,
         };
