@@ -27,7 +27,7 @@ pub trait Image: Sized + Send + 'static {
     fn read(source: &mut dyn Source) -> Result<Self, ImageError>;
 
     /// Returns a hash that is the same for equal states on every node, and 0 for a state without data. Members compare
-    /// their [initial states](crate::guide::state_machine#the-initial-state) by it.
+    /// their initial states by it.
     ///
     /// By default it returns `None`, and the bytes of [`Image::write`] are compared instead.
     fn content_hash(&self) -> Option<u64> {

@@ -281,7 +281,7 @@ pub trait StateMachine {
     }
 
     /// Returns whether the machine differs from an empty one, such as a database with rows. By default
-    /// it returns false, and the members only [compare](crate::guide::state_machine#the-initial-state) their
+    /// it returns false, and the members only compare their
     /// initial states.
     ///
     /// A replica asks at its start, if it has no snapshot and [`StateMachine::durable`] names no entry.
