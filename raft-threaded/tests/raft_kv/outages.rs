@@ -94,10 +94,11 @@ fn keys_expire_while_their_node_is_paused() {
     let mut client = Client::connect(cluster.nodes[0].client).unwrap();
     client.typed("PING").unwrap();
     cluster.nodes[0].pause();
+    sleep(OUTAGE);
+    // A request from before the expiry could rightly find the key.
     client
         .send(&crate::support::request(&["GET", "0"]))
         .unwrap();
-    sleep(OUTAGE);
     cluster.nodes[0].resume();
     assert_eq!(client.receive().unwrap(), Value::Bulk(None));
 }

@@ -502,7 +502,8 @@ impl Front<KvStore> for RespFront {
             self.complete_programs();
         }
         if let Some(timekeeper) = &mut self.timekeeper {
-            for (request, error) in timekeeper.pass(ids, requests, self.due.now) {
+            // The process may have been paused since the turn began, and the requests sent meanwhile.
+            for (request, error) in timekeeper.pass(ids, requests, clock::now()) {
                 self.answer(request, Err(error));
             }
         }

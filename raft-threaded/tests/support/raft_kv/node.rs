@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 
 use raft_core::Span;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use super::client::{Client, Value};
 use super::{RAFT_KV, SMALL_PAGES, eventually, free_port};
@@ -165,6 +165,13 @@ impl Node {
     /// Pauses the process with SIGSTOP. The kernel still accepts data for it.
     pub fn pause(&self) {
         self.signal(Signal::STOP);
+        // The signal reaches the threads one by one, and the others could still answer a request.
+        let process = WaitId::Pid(self.pid());
+        waitid(
+            process,
+            WaitIdOptions::STOPPED | WaitIdOptions::NOWAIT | WaitIdOptions::EXITED,
+        )
+        .unwrap();
     }
 
     /// Continues the process after [`pause`](Self::pause).
@@ -173,8 +180,11 @@ impl Node {
     }
 
     pub fn signal(&self, signal: Signal) {
-        let process = Pid::from_raw(i32::try_from(self.process()).unwrap()).unwrap();
-        kill_process(process, signal).unwrap();
+        kill_process(self.pid(), signal).unwrap();
+    }
+
+    fn pid(&self) -> Pid {
+        Pid::from_raw(i32::try_from(self.process()).unwrap()).unwrap()
     }
 
     pub fn is_started(&self) -> bool {
