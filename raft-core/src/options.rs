@@ -223,7 +223,7 @@ pub struct Options {
     pub sessions_max: u32,
     /// The size of a reply for which a session has room, so that a retry gets it. Each of the 16
     /// commands that a session can have in flight has this much. A larger reply uses the room of the
-    /// others while that is free. The value of the node that received the request to register
+    /// others until they need it. The value of the node that received the request to register
     /// applies.
     ///
     /// Default 4 KiB, which is at most 64 KiB for a session, and 4 GiB for 65,536 full ones; legal

@@ -94,15 +94,38 @@ pub(crate) fn room_for_window(reply_bytes: u32) -> u32 {
 }
 
 impl Answer {
+    fn reply_bytes(&self) -> u64 {
+        self.reply.as_ref().map_or(0, Bytes::len) as u64
+    }
+
     fn memory_bytes(&self) -> u64 {
         // An encoder leaves a buffer that is up to twice as long as its contents.
-        ANSWER_BYTES + 2 * self.reply.as_ref().map_or(0, Bytes::len) as u64
+        ANSWER_BYTES + 2 * self.reply_bytes()
     }
 }
 
 impl Session {
     pub(super) fn answer_bytes(&self) -> u64 {
         self.answers.values().map(Answer::memory_bytes).sum()
+    }
+
+    /// Returns the bytes of replies to which each command in flight is entitled.
+    fn share(&self) -> u64 {
+        u64::from(self.reply_bytes_max) / SESSION_WINDOW
+    }
+
+    /// Returns the bytes that are left for further replies.
+    fn room(&self) -> u64 {
+        let kept = self.answers.values().map(Answer::reply_bytes).sum();
+        u64::from(self.reply_bytes_max).saturating_sub(kept)
+    }
+
+    /// Makes room for one share. If less is left, the largest reply exceeds its own share.
+    fn drop_largest_reply(&mut self) {
+        let answers = self.answers.values_mut();
+        if let Some(largest) = answers.max_by_key(|answer| answer.reply_bytes()) {
+            largest.reply = None;
+        }
     }
 }
 
@@ -204,16 +227,25 @@ impl Sessions {
         }
     }
 
-    /// Stores the result of a command that was just executed.
+    /// Stores the result of a command that was just executed. A reply within its share of the room
+    /// is always kept, if necessary in place of a larger one.
+    ///
+    /// That needs no agreement with releases that keep the larger one: kept replies decide only
+    /// what a retry gets, never whether it is executed.
     pub(crate) fn keep(&mut self, serial: Serial, id: EntryId, reply: Option<Bytes>) {
         let Some(session) = self.sessions.get_mut(&serial.session) else {
             return;
         };
         let session = Arc::make_mut(session);
-        let kept = session.answers.values().flat_map(|answer| &answer.reply);
-        let kept = kept.map(|reply| reply.len() as u64).sum();
-        let room = u64::from(session.reply_bytes_max).saturating_sub(kept);
-        let reply = reply.filter(|reply| reply.len() as u64 <= room);
+        let bytes = reply.as_ref().map_or(0, Bytes::len) as u64;
+        let mut room = session.room();
+        if room < bytes && bytes <= session.share() {
+            self.answer_bytes -= session.answer_bytes();
+            session.drop_largest_reply();
+            self.answer_bytes += session.answer_bytes();
+            room = session.room();
+        }
+        let reply = reply.filter(|_| bytes <= room);
         let answer = Answer { id, reply };
         self.answer_bytes += answer.memory_bytes();
         session.answers.insert(serial.sequence, answer);
@@ -327,6 +359,30 @@ mod tests {
     }
 
     properties! {
+        /// Regression: one large reply took the room of all later ones, whose retries then failed.
+        fn a_reply_within_its_share_is_kept_beside_any_others(sizes: Vec<(bool, u8)>) -> bool {
+            const SHARE: u8 = 10;
+            let mut sessions = Sessions::default();
+            let session = SessionId(EntryId::of(1, 1));
+            sessions.register(session.0, 1, room_for_window(SHARE.into()));
+            let mut small = Vec::new();
+            (2..).zip(sizes).all(|(index, (is_large, size))| {
+                let lowest = Sequence(u64::saturating_sub(index + 1, SESSION_WINDOW));
+                let serial = Serial { session, sequence: Sequence(index), lowest };
+                let size = if is_large { size } else { SHARE };
+                assert_eq!(sessions.turn(Index(index), serial), Ok(Turn::First));
+                sessions.keep(serial, EntryId::of(1, index), Some(alloc::vec![0; size.into()].into()));
+                if size <= SHARE {
+                    small.push(serial);
+                }
+                small.retain(|serial| serial.sequence >= lowest);
+                let mut image = Vec::new();
+                sessions.write(&mut image).unwrap();
+                assert_eq!(Sessions::read(&mut &image[..]).unwrap(), sessions);
+                small.iter().all(|serial| sessions.reply(*serial).is_some())
+            })
+        }
+
         fn the_memory_of_sessions_equals_that_of_their_restored_image(steps: Vec<(u8, u8)>) -> bool {
             let mut sessions = Sessions::default();
             for (index, (kind, size)) in (1..).zip(steps) {
