@@ -71,8 +71,8 @@ impl<S: StateMachine> Groups<S> {
     /// forgotten: creations and procedures no longer wait for it, and it gets no new replicas. The
     /// other hosts learn of the change, also those that are down now.
     ///
-    /// A forgotten host keeps its link while it runs, so that it can be drained. Groups on two hosts
-    /// without a link keep their heartbeats.
+    /// A forgotten host keeps its link while it runs, so that it can be drained. Only a call on
+    /// another host lists it again. Groups on two hosts without a link keep their heartbeats.
     pub fn set_hosts(&mut self, hosts: &[NodeId]) {
         let own = self.node;
         self.change_roster(|roster| roster.replace(hosts, own));

@@ -60,13 +60,18 @@ impl Roster {
 
     /// Makes these the known hosts, and forgets all others but `own`.
     pub(in crate::groups) fn replace(&mut self, hosts: &[NodeId], own: NodeId) {
+        // The others do not listen to a forgotten host, so it would take groups that no inventory
+        // finds. It is listed again through one of them, unless none remains.
+        let keeps_another = self
+            .known()
+            .any(|host| host != own && hosts.contains(&host));
         for host in hosts {
             self.add(*host);
         }
         for (host, entry) in &mut self.entries {
             let is_listed = hosts.contains(host);
             // A list need not include its own host.
-            if *host == own && !is_listed {
+            if *host == own && (!is_listed || keeps_another) {
                 continue;
             }
             if entry.is_forgotten == is_listed {

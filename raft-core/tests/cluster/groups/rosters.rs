@@ -129,6 +129,24 @@ fn a_host_that_is_listed_again_does_not_pass_on_the_list_that_it_got_meanwhile()
     assert_eq!(known(&world, 1), [1, 2, 3]);
 }
 
+/// Regression: it took new groups, which the others left out of their backups once it was down.
+#[test]
+fn a_forgotten_host_cannot_list_itself_again_while_it_keeps_other_hosts() {
+    let mut world = World::new(3);
+    world.groups_mut(1).set_hosts(&nodes(&[1, 2]));
+    world.run(500);
+    world.groups_mut(3).set_hosts(&nodes(&[1, 2, 3]));
+    world.run(500);
+    assert_eq!([1, 3].map(|host| known(&world, host)), [[1, 2], [1, 2]]);
+    let closed = Err(GroupsError::Closed(NodeId(3)));
+    assert_eq!(world.create(3, 7, &[3]), closed);
+
+    [1, 2].into_iter().for_each(|host| world.crash(host));
+    world.groups_mut(3).set_hosts(&nodes(&[3]));
+    world.run(1_000);
+    assert_eq!(world.create(3, 7, &[3]), Ok(()));
+}
+
 #[test]
 fn equal_rosters_are_not_sent() {
     let mut world = with_a_later_host();
