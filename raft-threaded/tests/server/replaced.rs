@@ -7,7 +7,8 @@ use raft_core::NodeId;
 use raft_core::replica::{ClientSession, Filter, RequestError, Serde};
 use raft_threaded::{
     ClientError, ClientPort, Force, InitialMember, Network, NetworkOptions, Password, RemoteAdmin,
-    RemoteClient, RemoteError, RemoteOptions, Server, ServerOptions, init, restore_backup,
+    RemoteClient, RemoteError, RemoteOptions, Server, ServerOptions, init, init_joiner,
+    restore_backup,
 };
 
 use crate::support::{Counter, eventually, free_port, sum};
@@ -118,6 +119,30 @@ fn a_client_does_not_follow_its_node_into_solo() {
     check_names_both(client.propose(&Serde(1)), own, other);
     check_names_both(client.query(&()), own, other);
     assert_eq!(sum(&server.client()), (1, 1));
+}
+
+/// The error was that of the blank node, and advised `init`.
+#[test]
+fn a_blank_node_does_not_hide_that_the_cluster_is_another_one() {
+    let (server, ports) = (new_cluster(), [new_port(), new_port()]);
+    server.serve_clients(ports[0].clone()).unwrap();
+    let mut options = RemoteOptions::new(ports.iter().map(|port| port.listen.to_string()));
+    options.timeout = PATIENCE;
+    let client = RemoteClient::<Counter>::new(options).unwrap();
+    assert_eq!(client.propose(&Serde(1)), Ok((1, 1)));
+
+    let folder = tempfile::tempdir().unwrap();
+    let data = folder.path().join("blank");
+    init_joiner(NodeId(2), &data).unwrap();
+    let options = ServerOptions::new(&data, ([127, 0, 0, 1], free_port()).into());
+    let blank = Server::start(options, Counter::default()).unwrap();
+    blank.serve_clients(ports[1].clone()).unwrap();
+    let own = server.identity().cluster;
+    server.client().solo(own, Force::No).unwrap();
+    let other = server.client().position().unwrap().cluster;
+    let client = client.with_timeout(Duration::from_secs(2));
+    check_names_both(client.propose(&Serde(1)), own, other);
+    check_names_both(client.query(&()), own, other);
 }
 
 /// The old client's write was acknowledged with the reply to another client, and never applied.

@@ -78,6 +78,8 @@ pub(super) enum Weight {
     WrongServer,
     /// The server gave a reason that lasts until a setting changes.
     WrongSetting,
+    /// Another cluster is at the address. After a recovery, that also explains the refusals of the blank nodes.
+    WrongCluster,
 }
 
 impl From<Reason> for Cause {
@@ -115,7 +117,7 @@ impl Failed {
         let is_lasting = self.failure == Failure::NotHere;
         match self.cause {
             Cause::NoReplica(_) => Weight::NoReplica,
-            Cause::Foreign(_) => Weight::WrongServer,
+            Cause::Foreign(_) => Weight::WrongCluster,
             Cause::Refusal(_) | Cause::OtherCluster { .. } if is_lasting => Weight::WrongSetting,
             Cause::Refusal(_) | Cause::OtherCluster { .. } => Weight::Answer,
             Cause::Silence | Cause::Broken(_) | Cause::OtherNode(_) if is_lasting => {
