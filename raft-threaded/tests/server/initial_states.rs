@@ -73,6 +73,11 @@ fn assert_refused(node: Node) {
     eventually("the halt", || {
         node.client().campaign().ok();
         let answer = node.client().query_stale(Described(()));
+        // A blank state is no data, and looks like that of any new node.
+        assert!(
+            !answer.as_ref().is_ok_and(|stale| stale.reply > 0),
+            "{answer:?}"
+        );
         (answer == Err(ClientError::Stopped)).then_some(())
     });
     node.client().query(Described(())).unwrap_err();
@@ -112,6 +117,35 @@ fn equal_states_in_another_order_serve_until_one_restarts_with_other_data() {
     assert_refused(start(&seats[2], 7));
     assert_eq!(read(&start(&seats[2], 1_000)), 1_000);
     assert_eq!(read(&first), 1_000);
+}
+
+/// The others could not tell how they had begun, and their snapshot replaced the data.
+#[test]
+fn a_late_member_keeps_its_data_after_the_others_have_restarted_with_compacted_logs() {
+    let folder = tempfile::tempdir().unwrap();
+    let seats = [1, 2, 3].map(|node| seat(folder.path(), node));
+    init(&seats).unwrap();
+    let start_compacting = |seat: &InitialMember| {
+        let mut options = server_options(&seat.data, seat.address.parse().unwrap());
+        options.node.snapshot_log_bytes = 1 << 10;
+        options.node.compact_keep_bytes = 0;
+        options.node.compact_wait_bytes_max = 0;
+        Server::start(options, Simple(Counters(HashMap::new()))).unwrap()
+    };
+    let nodes = [&seats[1], &seats[2]].map(start_compacting);
+    elect(&nodes[0]);
+    let mut session = nodes[0].client().session(PATIENCE);
+    eventually("compacted logs", || {
+        session.propose(&Described(1)).unwrap();
+        let is_compacted = |node: &Node| node.status().unwrap().first_index > 2;
+        nodes.iter().all(is_compacted).then_some(())
+    });
+    drop((session, nodes));
+
+    let nodes = [&seats[1], &seats[2]].map(start_compacting);
+    elect(&nodes[0]);
+    assert_refused(start(&seats[0], 1_000));
+    assert_eq!(read(&start(&seats[0], 0)), read(&nodes[0]));
 }
 
 /// Forms a cluster from a list of peers.

@@ -5,8 +5,8 @@
 //! equal states form a majority, and no entry or snapshot reaches the data of another one. A joiner with data asks
 //! before it fetches the snapshot that would replace it. Between blank states, which are usual, nothing is sent.
 //!
-//! A peer that cannot tell its initial state is accepted: its log no longer begins with the first entry, its machine
-//! has no hash, or it runs an earlier release. To all of these, the question is a request for a snapshot that they lack.
+//! A peer that cannot tell its initial state is accepted: its durable store has applied entries, its machine has no
+//! hash, or it runs an earlier release. To all of these, the question is a request for a snapshot that they lack.
 //!
 //! Invariant: a replica with data sends nothing but its hash to a first member whose hash is unknown or differs.
 //! The only exception is a heartbeat to a founder that may still be blank.
@@ -15,7 +15,7 @@ use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
 
-use crate::action::Action;
+use crate::action::{Action, Rejection};
 use crate::codec::state_hash;
 use crate::event::{Event, Input};
 use crate::membership::configuration::Configuration;
@@ -90,19 +90,23 @@ struct ByteHashes {
 }
 
 impl InitialState {
-    /// Hashes the state of a machine that has applied nothing, if a member may still apply the first entry to it.
+    /// Hashes the state of a machine that has applied nothing. If the log is compacted, a snapshot replaces that state,
+    /// and the hash only answers the questions of others.
     pub(crate) fn of<S: StateMachine>(
         machine: &S,
         durable: Option<&Durable>,
         restored: &Restored,
     ) -> Self {
         let has_position = durable.is_some_and(|durable| durable.applied.index > Index(0));
-        if has_position || restored.terms.base().index > Index(0) {
+        if has_position {
             return Self::default();
         }
         // A machine that cannot write an image fails where one is needed, with that cause.
         let hash = || Fingerprint::of(machine, durable.is_some());
         let own = MachineFailure::catch("StateMachine::image", hash).unwrap_or(None);
+        if restored.terms.base().index > Index(0) {
+            return Self { own, peers: None };
+        }
         let has_data = own.is_some_and(|own| own.hash != 0);
         let peers = has_data.then(|| {
             Box::new(Peers {
@@ -130,9 +134,9 @@ impl InitialState {
         }
     }
 
-    /// Ends all comparisons, because the snapshot of another node replaces the initial state.
+    /// Lets all messages pass, because the snapshot of another node replaces the initial state.
     pub(crate) fn forget(&mut self) {
-        *self = Self::default();
+        self.peers = None;
     }
 
     /// Returns whether a message to a peer has to wait for a comparison.
@@ -251,6 +255,22 @@ fn is_introduction(envelope: &Envelope) -> bool {
 }
 
 impl<S: StateMachine> Replica<S> {
+    /// Checks that the state may answer stale reads. One that began with data does so only after a
+    /// leader has brought it up to date once, because until then it may differ from all others.
+    ///
+    /// # Errors
+    ///
+    /// [`Rejection::NotLeader`] until then.
+    pub fn check_initial_state_is_shared(&self, at: Time) -> Result<(), Rejection> {
+        let peers = self.initial.peers.as_ref();
+        let is_compared =
+            peers.is_some_and(|peers| peers.guards_fetches || !peers.guarded.is_empty());
+        if is_compared && self.staleness(at).is_none() {
+            return Err(Rejection::NotLeader { leader: None });
+        }
+        Ok(())
+    }
+
     /// Handles `Input::Bootstrap`, which names the members with which to compare.
     #[cold]
     pub(crate) fn handle_bootstrap(&mut self, event: Event) {

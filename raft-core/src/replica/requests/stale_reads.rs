@@ -31,14 +31,16 @@ impl<S: StateMachine> Replica<S> {
     ///
     /// # Errors
     ///
-    /// As [`Replica::machine`].
+    /// As [`Replica::machine`] and [`Replica::check_initial_state_is_shared`].
     ///
     /// # Panics
     ///
     /// While a [`Task`](crate::replica::Task) has the state machine.
     pub fn query_stale(&self, at: Time, query: &S::Query) -> Result<Stale<S::Reply>, Rejection> {
+        let machine = self.machine()?;
+        self.check_initial_state_is_shared(at)?;
         Ok(Stale {
-            reply: self.machine()?.query_at(query, self.clock(at)),
+            reply: machine.query_at(query, self.clock(at)),
             age: self.staleness(at),
         })
     }
@@ -53,6 +55,8 @@ impl<S: StateMachine> Replica<S> {
         self.now = self.now.max(at);
         if self.node.is_halted() {
             self.refuse(at, request, Rejection::Halted.into());
+        } else if let Err(rejection) = self.check_initial_state_is_shared(at) {
+            self.refuse(at, request, rejection.into());
         } else if self.admits_query(at, request) {
             self.queue_query(self.applied, request, query);
         }

@@ -2,7 +2,7 @@
 
 use raft_core::remote::{Response, Work};
 use raft_core::replica::MachineFailure;
-use raft_core::{Consistency, Quota, Rejection, RequestId};
+use raft_core::{Consistency, Quota, Rejection, RequestId, Time};
 use tracing::error;
 
 use super::replies::{Completion, Waiter};
@@ -52,15 +52,10 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
                 }
                 self.replica.query_with(io.now, id, consistency, query);
             }
-            Request::QueryStale(query)
-                if self.state.reads.has_room() && !self.replica.is_hanging() =>
-            {
-                self.state.reads.stale.push((id, query));
-            }
-            Request::QueryStale(_) => {
-                let busy = Rejection::Busy(Quota::StateMachine);
-                self.fail(io, id, busy.into());
-            }
+            Request::QueryStale(query) => match self.admit_stale_query(now) {
+                Ok(()) => self.state.reads.stale.push((id, query)),
+                Err(rejection) => self.fail(io, id, rejection.into()),
+            },
             Request::Position => self.replica.read_index(now, id),
             Request::ReadBarrier => self.replica.read_barrier(now, id),
             Request::Admin(order) => self.on_admin(io, id, order),
@@ -86,6 +81,13 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
             Ok(receipt) => self.state.waiters.insert(id, Waiter::Remote(receipt, done)),
             Err(response) => done.end(Ok(response)),
         }
+    }
+
+    fn admit_stale_query(&self, now: Time) -> Result<(), Rejection> {
+        if !self.state.reads.has_room() || self.replica.is_hanging() {
+            return Err(Rejection::Busy(Quota::StateMachine));
+        }
+        self.replica.check_initial_state_is_shared(now)
     }
 
     /// Returns an error if the request would probably stay unanswered.
