@@ -311,7 +311,7 @@ impl<S: StateMachine> Groups<S> {
                 group,
                 hosts,
             } => self.on_create(request, group, &hosts),
-            GroupsInput::CheckUnused { request, group } => self.on_check_unused(request, group),
+            GroupsInput::Reserve { request, identity } => self.on_reserve(request, identity),
             GroupsInput::Attach { request, id, host } => self.on_attach(request, id, host),
             GroupsInput::Detach { request, id, host } => self.on_detach(request, id, host),
             GroupsInput::Delete { request, id, force } => self.on_delete(request, id, force),

@@ -71,7 +71,7 @@ pub struct GroupsOptions {
     ///
     /// Default 65,536.
     pub requests_max: u32,
-    /// Whether `Create` and `CheckUnused` need the answer of every known host that the group id is
+    /// Whether `Create` and `Reserve` need the answer of every known host that the group id is
     /// free. Turning this off accepts a risk: they go on without hosts that are silent, and a group
     /// that is only on such hosts gets a twin.
     ///

@@ -120,10 +120,9 @@ impl<S: SendMachine> HostHandle<S> {
         cluster: ClusterId,
         backup: &Path,
     ) -> Result<(), HostError> {
-        self.check_unused(group)?;
+        let identity = self.reserve(group, cluster)?;
         let backup = backup.to_path_buf();
-        let files = MachineFiles::OfReplica;
-        self.create_from(group, cluster, files, move |identity, folder| {
+        self.create_from(identity, MachineFiles::OfReplica, move |folder| {
             Ok(restore_snapshot(&backup, identity, folder)?)
         })
     }
@@ -135,17 +134,16 @@ impl<S: SendMachine> HostHandle<S> {
         machine: S,
         mut options: ImportOptions,
     ) -> Result<(), HostError> {
+        let cluster = ClusterId(random().map_err(|_| ClientError::NoRandomness)?);
         // This comes first: a host that has just started knows the versions of no other one.
-        self.check_unused(group)?;
+        let identity = self.reserve(group, cluster)?;
         let shared = self.call(|replicas, _| replicas.commands_version_for_new_groups())?;
         options.version_max = Some(shared.min(options.version_max.unwrap_or(shared)));
-        let cluster = ClusterId(random().map_err(|_| ClientError::NoRandomness)?);
         // The driving thread drops the closure if it refuses, and must not run the program's code. So
         // this thread keeps the machine until the pool takes it.
         let kept = Arc::new(Mutex::new(Some(machine)));
         let machine = Arc::clone(&kept);
-        let files = MachineFiles::OfProgram;
-        self.create_from(group, cluster, files, move |identity, folder| {
+        self.create_from(identity, MachineFiles::OfProgram, move |folder| {
             let Some(machine) = lock(&machine).take() else {
                 unreachable!("only the pool takes the machine, and only once");
             };
@@ -157,21 +155,9 @@ impl<S: SendMachine> HostHandle<S> {
         })
     }
 
-    /// Asks the linked hosts for a group, because two groups with one id must not exist.
-    fn check_unused(&self, group: GroupId) -> Result<(), HostError> {
-        self.request(move |replicas, io, done| replicas.check_unused(io, group, done))
-            .wait()?
-    }
-
-    /// Creates a group with an unused id, and with this host as its only voter. A pool of the host
-    /// calls `fill`, which writes the first snapshot into the folder of the group.
-    fn create_from(
-        &self,
-        group: GroupId,
-        cluster: ClusterId,
-        files: MachineFiles,
-        fill: impl FnOnce(Identity, FileDisk) -> Result<Restored, NotCreated> + Send + 'static,
-    ) -> Result<(), HostError> {
+    /// Reserves the id of a group for a new store on this host, because two groups with one id
+    /// must not exist. [`HostHandle::create_from`] ends the reservation.
+    fn reserve(&self, group: GroupId, cluster: ClusterId) -> Result<Identity, HostError> {
         let store = StorageId(random().map_err(|_| ClientError::NoRandomness)?);
         let identity = Identity {
             group,
@@ -181,8 +167,19 @@ impl<S: SendMachine> HostHandle<S> {
                 store,
             },
         };
+        self.request(move |replicas, io, done| replicas.reserve(io, identity, done))
+            .wait()??;
+        Ok(identity)
+    }
 
-        let fill = move |folder| fill(identity, folder);
+    /// Creates a group with a reserved id, and with this host as its only voter. A pool of the host
+    /// calls `fill`, which writes the first snapshot into the folder of the group.
+    fn create_from(
+        &self,
+        identity: Identity,
+        files: MachineFiles,
+        fill: impl FnOnce(FileDisk) -> Result<Restored, NotCreated> + Send + 'static,
+    ) -> Result<(), HostError> {
         self.request(move |replicas, io, done| replicas.restore(io, identity, files, done, fill))
             .wait()?
     }

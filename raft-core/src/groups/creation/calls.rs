@@ -1,4 +1,4 @@
-//! Requests that need other hosts: the creation of a group, the check of a group id, and the first step of an attachment.
+//! Requests that need other hosts: the creation of a group, the reservation of a group id, and the first step of an attachment.
 //!
 //! A creation surveys all linked hosts, prepares a store on each of its own hosts, and then sends these the initial
 //! configuration. The id of the cluster follows from the group and these stores, so repetitions agree, from whichever host
@@ -26,7 +26,7 @@ use crate::groups::{Groups, GroupsError, ReplicaId, draw_id, generator};
 use crate::membership::change::MEMBERS_MAX;
 use crate::replica::StateMachine;
 use crate::types::collections::{IdMap, VecMap, set_of};
-use crate::types::{ClusterId, GroupId, Member, NodeId, RequestId, Time};
+use crate::types::{ClusterId, GroupId, Identity, Member, NodeId, RequestId, Time};
 
 use super::survey::Survey;
 
@@ -46,7 +46,7 @@ const ROUNDS: u64 = 4;
 pub(in crate::groups) struct Calls {
     /// The calls under way, by their random numbers.
     open: IdMap<u64, Call>,
-    /// The group and the number of each open creation.
+    /// The group and the number of each open creation or reservation.
     creations: BTreeSet<(GroupId, u64)>,
     /// When each call is repeated, in order of time. It may have ended by then.
     repetitions: BTreeSet<Repetition>,
@@ -78,7 +78,7 @@ struct Call {
     request: RequestId,
     group: GroupId,
     purpose: Purpose,
-    /// Only `Create` and `CheckUnused` have one. The group of any other call exists.
+    /// Only `Create` and `Reserve` have one. The group of any other call exists.
     survey: Option<Survey>,
     /// When the call fails for lack of an answer.
     until: Time,
@@ -92,10 +92,16 @@ enum Purpose {
     Create,
     /// Get a store on the host of the call, which this replica then adds to its group.
     Attach(ReplicaId),
-    /// Only survey the linked hosts. The call has no hosts of its own.
-    CheckUnused,
+    /// Survey the hosts, and then keep the id for this store. The call has no hosts of its own.
+    Reserve(Identity),
     /// A change has failed with this error, because the member on the host did not catch up. Its disk may be the cause.
     Explain(GroupsError),
+}
+
+impl Purpose {
+    const fn makes_group(self) -> bool {
+        matches!(self, Self::Create | Self::Reserve(_))
+    }
 }
 
 /// A message that a host has to answer.
@@ -191,7 +197,7 @@ impl Call {
 
     /// Returns the result of a call whose survey is over, or `None` while it waits for its hosts.
     fn result(&self) -> Option<Result<(), GroupsError>> {
-        if self.purpose == Purpose::CheckUnused {
+        if let Purpose::Reserve(_) = self.purpose {
             return Some(self.check_survey(ClusterId::NONE));
         }
 
@@ -261,9 +267,9 @@ impl<S: StateMachine> Groups<S> {
         self.queue_call(request, group, Purpose::Create, hosts);
     }
 
-    /// Queues the check that no linked host has a group with this id.
-    pub(in crate::groups) fn on_check_unused(&mut self, request: RequestId, group: GroupId) {
-        self.queue_call(request, group, Purpose::CheckUnused, &[]);
+    /// Queues the reservation of a group id for a store that the driver makes itself.
+    pub(in crate::groups) fn on_reserve(&mut self, request: RequestId, identity: Identity) {
+        self.queue_call(request, identity.group, Purpose::Reserve(identity), &[]);
     }
 
     /// Queues the first step of an attachment, which gets a store on the new host.
@@ -337,16 +343,15 @@ impl<S: StateMachine> Groups<S> {
 
         // A creation on the same hosts makes the same group, but any other one would make a twin.
         let hosts = set_of(queued.hosts.iter().copied());
-        let is_rival = |(_, open): (u64, &Call)| !open.hosts.keys().eq(&hosts);
-        let makes_group = matches!(queued.purpose, Purpose::Create | Purpose::CheckUnused);
+        let is_rival = |(_, open): (u64, &Call)| {
+            open.purpose != queued.purpose || !open.hosts.keys().eq(&hosts)
+        };
+        let makes_group = queued.purpose.makes_group();
         if makes_group && self.calls.creations_of(queued.group).any(is_rival) {
             return self.finish(queued.request, Err(GroupsError::InCreation(queued.group)));
         }
 
-        let survey = match queued.purpose {
-            Purpose::Create | Purpose::CheckUnused => Some(self.new_survey(queued.group, 0)),
-            Purpose::Attach(_) | Purpose::Explain(_) => None,
-        };
+        let survey = makes_group.then(|| self.new_survey(queued.group, 0));
         self.open_call(Call {
             request: queued.request,
             group: queued.group,
@@ -361,7 +366,7 @@ impl<S: StateMachine> Groups<S> {
     fn open_call(&mut self, call: Call) {
         // The number is rounded down, so that the questions of a survey can add their round to it.
         let number = self.random.next_u64() / ROUNDS * ROUNDS;
-        if call.purpose == Purpose::Create {
+        if call.purpose.makes_group() {
             self.calls.creations.insert((call.group, number));
         }
         self.calls.open.insert(number, call);
@@ -587,7 +592,7 @@ impl<S: StateMachine> Groups<S> {
                 Err(GroupsError::NoReplica(id.group))
             }
             // With a new store, the cluster would be another one than any that the survey has found before.
-            Purpose::Create | Purpose::CheckUnused | Purpose::Attach(_) => {
+            Purpose::Create | Purpose::Reserve(_) | Purpose::Attach(_) => {
                 call.check_survey(ClusterId::NONE)
             }
         };
@@ -627,7 +632,7 @@ impl<S: StateMachine> Groups<S> {
                 self.calls.remove(number);
                 self.attach(request, id, host, store);
             }
-            (Purpose::Create | Purpose::CheckUnused, Ok(store)) => {
+            (Purpose::Create | Purpose::Reserve(_), Ok(store)) => {
                 self.continue_creation(number, host, store)
             }
         }
@@ -678,8 +683,12 @@ impl<S: StateMachine> Groups<S> {
 
     /// Removes a call, and ends its request with this result.
     fn end_call(&mut self, number: u64, result: Result<(), GroupsError>) {
-        if let Some(call) = self.calls.remove(number) {
-            self.finish(call.request, result);
+        let Some(call) = self.calls.remove(number) else {
+            return;
+        };
+        if let (Purpose::Reserve(identity), Ok(())) = (call.purpose, result) {
+            self.twins.reserved.insert(call.group, identity);
         }
+        self.finish(call.request, result);
     }
 }

@@ -30,6 +30,8 @@ pub(in crate::groups) struct Twins {
     recheck_due: Time,
     /// The stores of this host whose replicas the driver could not start.
     pub(in crate::groups) unopened: IdMap<GroupId, Identity>,
+    /// The stores that the driver is making, after it has reserved their group ids.
+    pub(in crate::groups) reserved: IdMap<GroupId, Identity>,
     /// The hosts that have to answer.
     queues: VecMap<NodeId, Queue>,
 }
@@ -83,13 +85,17 @@ impl<S: StateMachine> Groups<S> {
     pub(super) fn cluster_here(&self, group: GroupId) -> Option<ClusterId> {
         let identity = match self.slots.of_group(group) {
             Some(slot_index) => self.slots[slot_index].replica.identity(),
-            None => *self.twins.unopened.get(&group)?,
+            None => {
+                let unopened = self.twins.unopened.get(&group);
+                *unopened.or_else(|| self.twins.reserved.get(&group))?
+            }
         };
         (identity.cluster != ClusterId::NONE).then_some(identity.cluster)
     }
 
     /// Records a store whose replica the driver could not start. Its group id counts as used, and it can have twins.
     pub(in crate::groups) fn on_store_without_replica(&mut self, identity: Identity) {
+        self.twins.reserved.remove(&identity.group);
         self.twins.unopened.insert(identity.group, identity);
         self.compare_cluster(identity.group);
     }

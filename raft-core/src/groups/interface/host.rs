@@ -70,17 +70,19 @@ pub enum GroupsInput<S: StateMachine> {
         /// Whether to delete it although it is a member, as far as it knows. The group then loses its vote and its copy.
         force: bool,
     },
-    /// The program does not want the store of [`GroupsOutput::CreateStore`], or could not create it, and has left none.
+    /// The program does not want the store of [`GroupsOutput::CreateStore`] or
+    /// [`GroupsInput::Reserve`], or could not create it, and has left none.
     StoreRefused(Identity),
     /// The store of [`GroupsOutput::DeleteStore`] is durably gone.
     StoreDeleted(ReplicaId),
-    /// Check that no linked host has a group with this id, as `Create` does. Use it before you make the store of a new cluster
-    /// yourself, for example from a backup.
-    CheckUnused {
+    /// Check that no host has a group with this id, as `Create` does, and reserve the id for a store
+    /// that you make yourself, for example from a backup. The id stays used until a replica of the
+    /// group is inserted, or [`GroupsInput::StoreRefused`] names the store.
+    Reserve {
         /// The caller's id for the request.
         request: RequestId,
-        /// The id of the group.
-        group: GroupId,
+        /// The store, as the only member of a new cluster.
+        identity: Identity,
     },
     /// The host has this store, but could not make or insert its replica. Its group id then counts as used, until the replica
     /// is inserted or [`GroupsInput::StoreDeleted`] names the store.
@@ -247,8 +249,8 @@ pub enum GroupsError {
         "host {0} is closed to new replicas; open it, pass it to `set_hosts` if it was forgotten, or choose another host"
     )]
     Closed(NodeId),
-    /// An earlier request to this host is creating the group on other hosts.
-    #[error("another request is creating group {0} on other hosts; try again when it has ended")]
+    /// An earlier request to this host is creating another group with this id.
+    #[error("another request is creating group {0}; try again when it has ended")]
     InCreation(GroupId),
 }
 

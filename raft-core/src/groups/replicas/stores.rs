@@ -97,6 +97,7 @@ impl<S: StateMachine> Groups<S> {
         // The group has a store with a replica now, so no ticket may create another one.
         self.tickets.remove(&group);
         self.twins.unopened.remove(&group);
+        self.twins.reserved.remove(&group);
         // Another host may have the same group id in another cluster.
         if identity.cluster != ClusterId::NONE {
             self.compare_cluster(group);
@@ -254,6 +255,9 @@ impl<S: StateMachine> Groups<S> {
 
     /// Handles the report that the driver has not created a store, and passes the reason to the host that waits for it.
     pub(in crate::groups) fn on_no_store(&mut self, identity: Identity, reason: NoStore) {
+        if self.twins.reserved.get(&identity.group) == Some(&identity) {
+            self.twins.reserved.remove(&identity.group);
+        }
         if let Some(&PendingStore::Creating { store, caller }) = self.stores.get(&identity.group)
             && store == identity.member.store
         {

@@ -1,7 +1,7 @@
 //! One id, two groups: a creation asks the other hosts first, and twins that arise all the same are found.
 
 use raft_core::groups::{GroupsError, GroupsInput};
-use raft_core::{ClusterId, GroupId, Identity, Member, NodeId, Span, StorageId};
+use raft_core::{ClusterId, GroupId, Identity, Member, NodeId, RequestId, Span, StorageId};
 
 use super::procedures::{replace, set_hosts};
 use super::world::{Fate, World, nodes};
@@ -37,10 +37,29 @@ fn exists_on(world: &World, host: u64) -> Result<(), GroupsError> {
     Err(GroupsError::OtherCluster { host, found })
 }
 
+/// Returns a store that a host makes from a backup.
+fn restored_on(host: u64, group: u64) -> Identity {
+    Identity {
+        group: GroupId(group),
+        cluster: ClusterId(host.into()),
+        member: Member {
+            node: NodeId(host),
+            store: StorageId(host.into()),
+        },
+    }
+}
+
+fn begin_reserve(world: &mut World, host: u64, group: u64) -> RequestId {
+    let identity = restored_on(host, group);
+    world.ask(host, |request| GroupsInput::Reserve { request, identity })
+}
+
+/// Reserves an id, and gives it up again.
 fn check_unused(world: &mut World, host: u64, group: u64) -> Result<(), GroupsError> {
-    let group = GroupId(group);
-    let request = world.ask(host, |request| GroupsInput::CheckUnused { request, group });
-    world.result(request)
+    let request = begin_reserve(world, host, group);
+    let result = world.result(request);
+    world.handle(host, GroupsInput::StoreRefused(restored_on(host, group)));
+    result
 }
 
 fn twins(world: &World, group: u64) -> Vec<Option<u64>> {
@@ -289,6 +308,50 @@ fn of_two_simultaneous_creations_on_different_hosts_exactly_one_succeeds() {
             let first = world.begin_create(callers[0], 1, &[3]);
             world.run(delay);
             let second = world.begin_create(callers[1], 1, &[4]);
+            let results = [first, second].map(|request| world.result(request));
+            let successes = results.iter().filter(|result| result.is_ok()).count();
+            assert_eq!(successes, 1, "{callers:?}, {delay} ms: {results:?}");
+        }
+    }
+}
+
+/// Regression: while a large backup was copied, a creation found its id free, and made a twin.
+#[test]
+fn a_reserved_id_is_used_until_its_store_is_refused() {
+    let mut world = World::new(3);
+    let request = begin_reserve(&mut world, 2, 1);
+    assert_eq!(world.result(request), Ok(()));
+    world.run(60_000);
+    let (host, found) = (NodeId(2), restored_on(2, 1).cluster);
+    let taken = Err(GroupsError::OtherCluster { host, found });
+    for caller in 1..=3 {
+        assert_eq!(world.create(caller, 1, &[3]), taken);
+    }
+    assert_eq!(check_unused(&mut world, 1, 1), taken);
+
+    world.handle(2, GroupsInput::StoreRefused(restored_on(2, 1)));
+    assert_eq!(world.create(1, 1, &[3]), Ok(()));
+}
+
+#[test]
+fn of_a_reservation_and_a_simultaneous_rival_exactly_one_succeeds() {
+    let rivals: [fn(&mut World, u64) -> RequestId; 2] = [
+        |world, host| world.begin_create(host, 1, &[3]),
+        |world, host| begin_reserve(world, host, 1),
+    ];
+    for (callers, rival) in [[1, 2], [2, 1]]
+        .into_iter()
+        .flat_map(|callers| rivals.map(|rival| (callers, rival)))
+    {
+        for (delay, slow_host) in (0..14).flat_map(|delay| (1..=3).map(move |host| (delay, host))) {
+            let mut world = World::new(3);
+            world.run(200);
+            world.set_rule(move |work| {
+                Fate::After(vec![if work.host == slow_host { 5 } else { 1 }])
+            });
+            let first = rival(&mut world, callers[0]);
+            world.run(delay);
+            let second = begin_reserve(&mut world, callers[1], 1);
             let results = [first, second].map(|request| world.result(request));
             let successes = results.iter().filter(|result| result.is_ok()).count();
             assert_eq!(successes, 1, "{callers:?}, {delay} ms: {results:?}");

@@ -313,14 +313,15 @@ impl<S: SendMachine> Replicas<S> {
         );
     }
 
-    /// Checks that neither this host nor a linked one has a group with this id, and passes the result to `done`.
-    pub(crate) fn check_unused(&mut self, io: &Io, group: GroupId, done: Callback) {
-        if self.has_store(group) {
-            return done(Err(GroupsError::Occupied(group).into()));
+    /// Reserves the id of a group for a new store, unless any host has the group, and passes the
+    /// result to `done`.
+    pub(crate) fn reserve(&mut self, io: &Io, identity: Identity, done: Callback) {
+        if self.has_store(identity.group) {
+            return done(Err(GroupsError::Occupied(identity.group).into()));
         }
-        self.ask(io, done, |request| GroupsInput::CheckUnused {
+        self.ask(io, done, |request| GroupsInput::Reserve {
             request,
-            group,
+            identity,
         });
     }
 
@@ -339,16 +340,11 @@ impl<S: SendMachine> Replicas<S> {
         done: Callback,
         fill: impl FnOnce(FileDisk) -> Result<Restored, NotCreated> + Send + 'static,
     ) {
-        if self.has_store(identity.group) {
-            return done(Err(GroupsError::Occupied(identity.group).into()));
-        }
-        if self.groups.is_closed() {
-            return done(Err(GroupsError::Closed(identity.member.node).into()));
-        }
-        // `Groups` would refuse the replica only once its store is durable.
-        let stores = self.entries.len() + self.opening.len() + self.deleting.len();
-        if stores >= self.setup.replicas_max {
-            return done(Err(GroupsError::Full(identity.member.node).into()));
+        if let Err(error) = self.check_room_for(identity) {
+            // This ends the reservation of the id.
+            self.groups
+                .handle(io.now, GroupsInput::StoreRefused(identity));
+            return done(Err(error.into()));
         }
 
         self.open(io, identity, files, Some(done), move |folder| {
@@ -358,6 +354,22 @@ impl<S: SendMachine> Replicas<S> {
                 .map_err(|error| BackupError::Snapshot(error.into()))?;
             fill(folder.disk().in_steps())
         });
+    }
+
+    /// Checks that this host can take a store from a backup or an import.
+    fn check_room_for(&self, identity: Identity) -> Result<(), GroupsError> {
+        if self.has_store(identity.group) {
+            return Err(GroupsError::Occupied(identity.group));
+        }
+        if self.groups.is_closed() {
+            return Err(GroupsError::Closed(identity.member.node));
+        }
+        // `Groups` would refuse the replica only once its store is durable.
+        let stores = self.entries.len() + self.opening.len() + self.deleting.len();
+        if stores >= self.setup.replicas_max {
+            return Err(GroupsError::Full(identity.member.node));
+        }
+        Ok(())
     }
 
     /// Closes the host to new stores, or opens it.
