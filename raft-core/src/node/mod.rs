@@ -364,7 +364,7 @@ impl Node {
         self.drop_leader(LeaderChangeReason::Left);
         self.fail_requests();
         self.is_stopped = true;
-        self.cold.make_mut().halted = Some(reason);
+        self.cold.make_mut().halted = Some(Box::new(reason));
         self.outbox.retain(|action| {
             matches!(
                 action,

@@ -1,4 +1,4 @@
-//! An idle replica of a host takes at most 6,400 bytes, whatever it did before.
+//! An idle replica of a host takes at most 6 KiB, whatever it did before.
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -9,7 +9,7 @@ use raft_core::{Bytes, Event, Input, NodeId, Options, RequestId, Time};
 
 use crate::hosts::{Blob, Hosts, Ours, Setup, Sum};
 
-const BYTES_MAX: i64 = 6_400;
+const BYTES_MAX: i64 = 6 << 10;
 const LEADER: usize = 0;
 const FOLLOWER: usize = 1;
 

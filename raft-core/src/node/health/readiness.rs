@@ -7,6 +7,7 @@
 //!
 //! Invariant: readiness never decides a vote, an acknowledgement or a commit.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
@@ -142,13 +143,13 @@ pub(in crate::node) fn on_carrier(node: &mut Node, envelope: &Envelope) {
     let sender = envelope.from.member;
     match Extension::decode(envelope, node.boot) {
         Some(Extension::AskReadiness { stamp, commit }) if node.leader() == Some(sender) => {
-            node.cold.make_mut().question = Some(OpenQuestion {
+            node.cold.make_mut().question = Some(Box::new(OpenQuestion {
                 leader: sender,
                 boot: envelope.boot,
                 stamp,
                 commit,
                 is_answered: false,
-            });
+            }));
         }
         Some(Extension::Readiness { stamp, readiness }) => {
             let leader = node.role.as_leader_mut();
@@ -164,7 +165,7 @@ pub(in crate::node) fn on_carrier(node: &mut Node, envelope: &Envelope) {
 /// goes on at once, and needs no timer.
 #[cold]
 pub(in crate::node) fn answer_readiness(node: &mut Node) {
-    let Some(question) = node.cold.question else {
+    let Some(mut question) = node.cold.make_mut().question.take() else {
         return;
     };
     let is_current = node.leader() == Some(question.leader);
@@ -175,8 +176,6 @@ pub(in crate::node) fn answer_readiness(node: &mut Node) {
         let (session, body) = Extension::Readiness { stamp, readiness }.encode(question.boot);
         node.send(question.leader, session, body);
     }
-    node.cold.make_mut().question = (is_current && goes_on).then_some(OpenQuestion {
-        is_answered: true,
-        ..question
-    });
+    question.is_answered = true;
+    node.cold.make_mut().question = (is_current && goes_on).then_some(question);
 }

@@ -209,7 +209,7 @@ impl Node {
             recovering: self.cold.rollback.loss(&self.log).map(|loss| loss.index),
             awaits: self.freshness.awaits(),
             disk: self.disk_health(),
-            halted: self.cold.halted,
+            halted: self.cold.halted.as_deref().copied(),
             leader_change: self.diagnostics.leader_change(),
             leader_full: self
                 .diagnostics

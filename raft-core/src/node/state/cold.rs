@@ -51,12 +51,12 @@ pub(in crate::node) struct ColdState {
     pub(in crate::node) reported_removal: ReportedRemoval,
     pub(in crate::node) rollback: Rollback,
     pub(in crate::node) health: OwnHealth,
-    pub(in crate::node) question: Option<OpenQuestion>,
+    pub(in crate::node) question: Option<Box<OpenQuestion>>,
     pub(in crate::node) full_disk: FullDisk,
     /// Whether the uncommitted entries of this node have used up its share of the host's memory.
     pub(in crate::node) is_uncommitted_limited: bool,
     pub(in crate::node) upgrade: Upgrade,
-    pub(in crate::node) halted: Option<HaltReason>,
+    pub(in crate::node) halted: Option<Box<HaltReason>>,
 }
 
 impl Initial for ColdState {
