@@ -150,6 +150,7 @@ fn scenario_for(bug: Bug) -> Option<&'static str> {
         (Bug::R17, "promise-outlives-restart"),
         (Bug::R20, "change-that-never-commits"),
         (Bug::U04, "member-with-an-old-program"),
+        (Bug::U06, "founder-with-an-old-program"),
         (Bug::H12, "pulse-across-a-restart"),
         (Bug::H13, "old-echoes"),
         (Bug::D16, "write-cut-short"),
@@ -206,6 +207,9 @@ fn broken_by(name: &str) -> String {
         // The checker reports forbidden states. The scenario's expected output shows the required ones.
         Err(ScenarioError::Differs { .. }) if name == "member-with-an-old-program" => {
             Invariant::DamageIsReported.code().to_string()
+        }
+        Err(ScenarioError::Differs { .. }) if name == "founder-with-an-old-program" => {
+            Invariant::BeginsWithVersions.code().to_string()
         }
         Err(ScenarioError::Differs { .. }) if name == "change-that-never-commits" => {
             Invariant::OutcomesInTime.code().to_string()
