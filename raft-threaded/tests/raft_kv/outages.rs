@@ -4,6 +4,8 @@
     reason = "the passing of time is the subject"
 )]
 
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -101,6 +103,42 @@ fn keys_expire_while_their_node_is_paused() {
         .unwrap();
     cluster.nodes[0].resume();
     assert_eq!(client.receive().unwrap(), Value::Bulk(None));
+}
+
+/// A write in flight kept a new leader from counting the pause, or made a follower miss it.
+#[test]
+fn keys_expire_while_a_cluster_under_writes_with_lifetimes_is_paused() {
+    let cluster = with_keys(3);
+    let is_over = AtomicBool::new(false);
+    let replies = std::thread::scope(|scope| {
+        for node in &cluster.nodes {
+            let mut client = Client::connect(node.client).unwrap();
+            let write = ["SET", "busy", "v", "EX", "50"];
+            let is_over = &is_over;
+            scope.spawn(move || while !is_over.load(SeqCst) && client.call(&write).is_ok() {});
+        }
+        sleep(LIFETIME / 10);
+        cluster.nodes.iter().for_each(|node| node.pause());
+        sleep(OUTAGE);
+        let clients = Vec::from_iter(cluster.nodes.iter().map(|node| {
+            let mut client = Client::connect(node.client).unwrap();
+            client
+                .send(&crate::support::request(&["GET", "0"]))
+                .unwrap();
+            client
+        }));
+        cluster.nodes.iter().for_each(|node| node.resume());
+        let replies = Vec::from_iter(clients.into_iter().map(|mut client| client.receive()));
+        is_over.store(true, SeqCst);
+        replies
+    });
+    for reply in replies.into_iter().map(Result::unwrap) {
+        assert!(
+            reply.says_again() || reply == Value::Bulk(None),
+            "{reply:?}"
+        );
+    }
+    assert_eq!(reply_to(&cluster, 0, &["GET", "0"]), "(nil)");
 }
 
 #[test]

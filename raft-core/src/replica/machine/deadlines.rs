@@ -272,10 +272,16 @@ impl<K: Ord> DeadlineQueue<K> {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Span> {
         if self.new.is_empty() {
-            self.started.first().map(|(end, _)| *end)
+            self.next_end()
         } else {
             Some(Span(0))
         }
+    }
+
+    /// Returns the earliest end of the periods that have started.
+    #[must_use]
+    pub fn next_end(&self) -> Option<Span> {
+        self.started.first().map(|(end, _)| *end)
     }
 
     /// Advances the clock, like [`Deadlines::elapsed`]. Passes each period that starts to `store`, which replaces the

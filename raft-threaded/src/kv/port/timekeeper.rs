@@ -56,6 +56,21 @@ struct Seen {
     period: Option<Index>,
 }
 
+/// An estimate of the clock of the keys, from which a later one follows by this node's own clock.
+#[derive(Clone, Copy, Debug)]
+struct Estimate {
+    at: Time,
+    clock: Span,
+}
+
+impl Estimate {
+    /// Returns the time that the clock has reached at least. A hundredth allows for drift.
+    fn least_at(self, now: Time) -> Span {
+        let passed = (now - self.at).0;
+        Span(self.clock.0.saturating_add(passed - passed / 100))
+    }
+}
+
 #[derive(Debug)]
 struct Held {
     id: RequestId,
@@ -93,6 +108,8 @@ pub(super) struct Timekeeper {
     is_confirmed: bool,
     /// Absent while the store has no calendar, or the state is not confirmed.
     seen: Option<Seen>,
+    /// The highest estimate under this leader, while keys expire.
+    highest: Option<Estimate>,
     /// Until when requests pass.
     open_until: Time,
     /// Whether writes with a lifetime have to wait, too.
@@ -183,6 +200,7 @@ impl Timekeeper {
         self.term = status.term;
         self.leader = leader;
         self.is_confirmed = false;
+        self.highest = None;
         self.for_clock = Wait::default();
         self.for_anchors = Wait::default();
         // The answer may take the request timeout, and would be about the former leader.
@@ -200,12 +218,13 @@ impl Timekeeper {
         let store = replica.unchecked_machine();
         let member = status.identity.member;
         let clock = calendar.clock_at(replica.clock(self.now));
-        if let Some(next) = store.next_expiry() {
-            self.open_until = if calendar.has_caught_up(self.term, store.configuration()) {
-                self.clock_due(calendar, next, clock)
-            } else {
-                Time(0)
-            };
+        if store.expiring() == 0 {
+            self.highest = None;
+        } else if calendar.has_caught_up(self.term, store.configuration()) {
+            let clock = self.highest_estimate(clock);
+            self.open_until = self.clock_due(calendar, store.next_expiry(), clock);
+        } else {
+            self.open_until = Time(0);
         }
         let has_counted = |voter| !calendar.lacks_count(self.term, voter);
         let lacks_majority = store.configuration().reached(has_counted) == Some(false);
@@ -219,6 +238,8 @@ impl Timekeeper {
             self.wanted = Some(Own::Confirmation);
         } else if self.for_clock.is_over(self.now) {
             self.open_until = FOREVER;
+            // The leader may not have measured all the time, while this node missed that.
+            self.highest = None;
         }
 
         // An anchor from before the clock has caught up would lack the gap.
@@ -246,15 +267,27 @@ impl Timekeeper {
         }
     }
 
+    /// Returns the replica's estimate of the clock, or what follows from an earlier one if that is
+    /// more. The replica takes each entry for new, also one that has waited for the end of a pause.
+    fn highest_estimate(&mut self, clock: Span) -> Span {
+        let least = self.highest.map(|highest| highest.least_at(self.now));
+        if let Some(least) = least.filter(|least| *least > clock) {
+            return least;
+        }
+        self.highest = Some(Estimate {
+            at: self.now,
+            clock,
+        });
+        clock
+    }
+
     /// Returns the time by which the next entry of the clock has to be applied. If none comes, this
     /// node or its leader was paused or cut off, and the state may have keys that have expired.
-    fn clock_due(&self, calendar: &Calendar, next_expiry: Span, clock: Span) -> Time {
+    fn clock_due(&self, calendar: &Calendar, next_expiry: Option<Span>, clock: Span) -> Time {
         let applied = calendar.clock();
-        // 0 stands for a lifetime that has yet to start, and no request needs to wait for that.
-        let interval = match next_expiry {
-            Span(0) => CLOCK_INTERVAL_MAX,
-            Span(next) => Span(next.saturating_sub(applied.0)).min(CLOCK_INTERVAL_MAX),
-        };
+        let interval = next_expiry.map_or(CLOCK_INTERVAL_MAX, |next| {
+            Span(next.0.saturating_sub(applied.0)).min(CLOCK_INTERVAL_MAX)
+        });
         let passed = clock.0.saturating_sub(applied.0);
         self.now + Span((interval.0 + CLOCK_DELAY_MAX.0).saturating_sub(passed))
     }
@@ -458,4 +491,22 @@ impl Timekeeper {
 fn reading(clock: Span) -> Reading {
     let since_1970 = span(since_1970());
     Reading { clock, since_1970 }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// After a pause, a follower applied an entry from before it, and served keys that had expired.
+    #[test]
+    fn an_old_entry_does_not_set_the_estimate_of_the_clock_back() {
+        let mut timekeeper = Timekeeper::default();
+        let mut estimate = |now, clock| {
+            timekeeper.now = Time(0) + Span::from_millis(now);
+            timekeeper.highest_estimate(Span::from_millis(clock))
+        };
+        assert_eq!(estimate(0, 500), Span::from_millis(500));
+        assert_eq!(estimate(4_000, 510), Span::from_millis(4_460));
+        assert_eq!(estimate(4_010, 4_505), Span::from_millis(4_505));
+    }
 }

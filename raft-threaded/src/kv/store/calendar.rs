@@ -7,8 +7,9 @@
 //!
 //! Read first: `Calendar::report`. `port/timekeeper.rs` sends the reports.
 //!
-//! Invariant: no gap counts for a lifetime that began after it. So the first lifetime that is set
-//! in a term discards all that was counted from the anchors of earlier terms.
+//! Invariant: no gap counts for a lifetime that began after it. So a lifetime that is set before
+//! the gap is counted does not start until then, and the first one that starts in a term discards
+//! all that was counted from the anchors of earlier terms.
 
 use std::collections::BTreeMap;
 
@@ -27,6 +28,10 @@ const LINGER: Span = Span::from_millis(5_000);
 pub(crate) const ANNOUNCEMENT_INTERVAL: Span = Span::from_millis(500);
 /// The longest time from the latest announcement to a write. It allows for a follower's lag.
 const WRITE_DELAY_MAX: Span = ANNOUNCEMENT_INTERVAL.times(2);
+/// How long new lifetimes wait for the count of a gap. A voter that could decide it may be down.
+const DEFERRAL_MAX: Span = Span::from_millis(5_000);
+/// The interval of the entries of the clock meanwhile.
+const DEFERRAL_STEP: Span = Span::from_millis(100);
 
 /// A reading of a node's calendar. Nodes report them on their own.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,6 +116,8 @@ pub(crate) struct Calendar {
     is_awaited: bool,
     /// Whether the gap before this term can still be counted.
     has_gap: bool,
+    /// The time of the replicated clock since which new lifetimes wait for that count.
+    deferred_since: Option<Span>,
     anchors: BTreeMap<Member, Anchor>,
     counts: BTreeMap<Member, Count>,
 }
@@ -149,16 +156,34 @@ impl Calendar {
         self.has_gap = !self.anchors.is_empty();
         self.counts.clear();
         self.announced = Span(0);
-        had_anchors.then(|| sum(since_clock, WRITE_DELAY_MAX))
+        // Deferred lifetimes began after a gap that has yet to be counted.
+        (had_anchors && !self.defers_lifetimes()).then(|| sum(since_clock, WRITE_DELAY_MAX))
     }
 
-    /// Notes that a command sets a lifetime.
-    pub(super) fn note_lifetime(&mut self) {
+    /// Notes that a command sets a lifetime. One that was in flight during the election arrives
+    /// before the reports.
+    pub(super) fn note_lifetime(&mut self, voters: &Configuration) {
+        self.is_used = true;
+        if self.is_counted(voters) {
+            self.close_gap();
+        } else {
+            self.deferred_since.get_or_insert(self.replicated);
+        }
+    }
+
+    /// Notes that a command names the time of the clock at which a key expires. That cannot wait.
+    pub(super) fn note_deadline(&mut self) {
         self.is_used = true;
         self.close_gap();
     }
 
+    /// Whether new lifetimes must not start yet.
+    pub(super) const fn defers_lifetimes(&self) -> bool {
+        self.deferred_since.is_some()
+    }
+
     fn close_gap(&mut self) {
+        self.deferred_since = None;
         if core::mem::take(&mut self.has_gap) {
             self.anchors.retain(|_, anchor| anchor.term == self.term);
             self.counts.clear();
@@ -276,6 +301,11 @@ impl Calendar {
         if core::mem::take(&mut self.is_used) {
             self.lingers_until = sum(replicated, LINGER);
         }
+        if let Some(since) = self.deferred_since
+            && (self.is_counted(voters) || replicated >= sum(since, DEFERRAL_MAX))
+        {
+            self.close_gap();
+        }
         clock
     }
 
@@ -302,6 +332,9 @@ impl Calendar {
         if lacks_period || self.is_awaited || self.is_catching_up() {
             return Some(Span(0));
         }
+        if self.defers_lifetimes() {
+            return Some(sum(self.replicated, DEFERRAL_STEP));
+        }
         let is_in_use = self.period.is_some() || !self.anchors.is_empty();
         let of_keys = of_keys.map(|clock| Span(clock.0.saturating_sub(self.missed.0)));
         of_keys.or(is_in_use.then_some(self.lingers_until))
@@ -317,9 +350,13 @@ impl Calendar {
         if self.term != term {
             return self.anchors.is_empty();
         }
-        let most = self.majority(voters, Span(u64::MAX));
-        let is_decided = !self.has_gap || most <= sum(self.clock(), TOLERANCE);
-        is_decided && !self.is_catching_up()
+        self.is_counted(voters) && !self.is_catching_up()
+    }
+
+    /// Whether no further report could add to the count of the gap before this term.
+    fn is_counted(&self, voters: &Configuration) -> bool {
+        let reached = self.clock().max(self.reached);
+        !self.has_gap || self.majority(voters, Span(u64::MAX)) <= sum(reached, TOLERANCE)
     }
 
     /// Whether a voter has yet to count the gap before a term.

@@ -189,6 +189,39 @@ fn a_gap_does_not_count_for_a_lifetime_that_began_after_it() {
     assert_eq!(cluster.left("later"), Some(10));
 }
 
+/// Under load, such a write came first after most elections, and no key expired in the outage.
+#[test]
+fn a_write_that_was_in_flight_does_not_keep_the_gap_from_older_keys() {
+    for elections in 1..=2 {
+        let mut cluster = Cluster::three();
+        cluster.outage(40);
+        cluster.set("later", 10);
+        cluster.pass(0);
+        if elections == 2 {
+            cluster.outage(0);
+        }
+        cluster.report(&[1, 2]);
+        assert_eq!(
+            [cluster.left("key"), cluster.left("later")],
+            [Some(60), Some(10)]
+        );
+        cluster.pass(10);
+        assert_eq!(cluster.left("later"), None);
+    }
+}
+
+#[test]
+fn a_lifetime_starts_after_five_seconds_if_the_gap_is_never_counted() {
+    let mut cluster = Cluster::three();
+    cluster.outage(40);
+    cluster.set("later", 10);
+    cluster.report(&[1]);
+    cluster.pass(5);
+    cluster.pass(3);
+    cluster.report(&[2, 3]);
+    assert_eq!(cluster.left("later"), Some(7));
+}
+
 #[test]
 fn a_jump_counts_only_if_a_majority_makes_it_within_a_minute() {
     let mut cluster = Cluster::three();

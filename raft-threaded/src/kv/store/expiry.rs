@@ -242,6 +242,11 @@ impl Expiries {
         Some(if self.needs_clock { Span(0) } else { next })
     }
 
+    /// Returns the time of the clock at which the first of the started lifetimes ends.
+    pub(super) fn next_end(&self) -> Option<Span> {
+        self.queue.next_end()
+    }
+
     /// Advances the clock: starts new lifetimes, and returns the keys that have expired.
     pub(super) fn elapsed(&mut self, clock: Span) -> Vec<Box<[u8]>> {
         self.advance(clock, |_, _| {})
@@ -254,6 +259,20 @@ impl Expiries {
         for (key, left) in started {
             let end = clock.0.saturating_add(delay.0).saturating_add(left.0);
             self.set_deadline(&key, Span(end.min(NEW - 1)));
+        }
+        over
+    }
+
+    /// Does the same, but starts no lifetime.
+    pub(super) fn start_none(&mut self, clock: Span) -> Vec<Box<[u8]>> {
+        let mut started = Vec::new();
+        let over = self.advance(clock, |key, left| started.push((key.to_vec(), left)));
+        for (key, left) in started {
+            let time_of_day = self.time_of_day(&key);
+            self.set(&key, left);
+            if let Some(millis) = time_of_day {
+                self.set_time_of_day(&key, millis);
+            }
         }
         over
     }

@@ -141,9 +141,9 @@ impl KvStore {
         self.expiries.len()
     }
 
-    /// Returns the time of the keys' clock at which the next one expires, or 0 if a lifetime has to start.
+    /// Returns the time of the keys' clock at which the next started lifetime ends.
     pub(super) fn next_expiry(&self) -> Option<Span> {
-        self.expiries.next_deadline()
+        self.expiries.next_end()
     }
 
     pub(super) fn calendar(&self) -> Option<&Calendar> {
@@ -182,9 +182,11 @@ impl KvStore {
         }
     }
 
-    fn note_lifetime(&mut self) {
-        if let Some(calendar) = &mut self.calendar {
-            calendar.note_lifetime();
+    fn note_lifetime(&mut self, after: Span) {
+        match &mut self.calendar {
+            Some(calendar) if expiry::to_deadline(after).is_some() => calendar.note_deadline(),
+            Some(calendar) => calendar.note_lifetime(&self.configuration),
+            None => {}
         }
     }
 
@@ -340,7 +342,7 @@ impl KvStore {
                 Expiry::Kept => {}
                 Expiry::After(span) => {
                     self.expiries.set(key, span);
-                    self.note_lifetime();
+                    self.note_lifetime(span);
                 }
             }
         }
@@ -396,7 +398,7 @@ impl KvStore {
             present
         };
         if changes {
-            self.note_lifetime();
+            self.note_lifetime(after);
         }
         self.expiry_changed(key, changes)
     }
@@ -687,7 +689,12 @@ impl StateMachine for KvStore {
             Some(calendar) => calendar.elapsed(clock, &self.configuration),
             None => clock,
         };
-        for key in self.expiries.elapsed(clock) {
+        let expired = if self.calendar().is_some_and(Calendar::defers_lifetimes) {
+            self.expiries.start_none(clock)
+        } else {
+            self.expiries.elapsed(clock)
+        };
+        for key in expired {
             self.take(&key);
         }
         if let Some(calendar) = &mut self.calendar {
