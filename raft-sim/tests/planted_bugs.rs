@@ -281,8 +281,8 @@ fn case_for(bug: Bug) -> Option<&'static str> {
     found.map(|(_, name)| name)
 }
 
-/// The seeds with which the page of the degradation checks shows that each case passes without a bug.
-const CASE_SEEDS: u64 = 20;
+/// The most seeds that are tried for a case. Some bugs show in only one of twenty runs.
+const CASE_SEEDS: u64 = 200;
 
 fn fails(case: &str, seed: u64) -> bool {
     let checks = Degradation::new(RegisterWorkload, Options::default()).only(case);
@@ -346,7 +346,13 @@ fn search(bug: Bug) -> Row {
         };
     }
     if let Some(case) = case_for(bug) {
-        let seed = (0..CASE_SEEDS).find(|seed| fails(case, *seed));
+        let is_clean = |seed| {
+            plant(None);
+            let is_clean = !fails(case, seed);
+            plant(Some(bug));
+            is_clean
+        };
+        let seed = (0..CASE_SEEDS).find(|seed| fails(case, *seed) && is_clean(*seed));
         return Row {
             id: bug.id().to_string(),
             profile: "degradation".to_string(),
