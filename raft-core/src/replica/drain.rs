@@ -173,6 +173,7 @@ impl<S: StateMachine> Replica<S> {
             && !has_requests
             && self.barriers.is_none()
             && !is_blank
+            && !self.initial.is_unconfirmed()
             && !self.is_wrong
             && !self.has_foreign_events()
             && self.begun.is_empty()
@@ -205,6 +206,7 @@ impl<S: StateMachine> Replica<S> {
     fn end_rare_work(&mut self, outputs: &mut Vec<Output<S>>, first: usize) {
         self.answer_agreed(outputs);
         self.answer_barriers(outputs);
+        self.confirm_initial_state();
         self.begin_snapshot(outputs);
         self.settle_snapshots(outputs);
         if self.is_wrong {

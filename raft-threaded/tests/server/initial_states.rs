@@ -9,8 +9,8 @@ use std::time::Duration;
 use raft_core::replica::{Applied, Described, Simple, SimpleMachine};
 use raft_core::{ClusterId, GroupId, PeerList};
 use raft_threaded::{
-    ClientError, Host, HostOptions, InitialMember, Joiner, MemberRole, Server, init, init_host,
-    init_if_empty, init_joiner,
+    ClientError, Host, HostOptions, ImportOptions, InitialMember, Joiner, MemberRole, Server,
+    import, init, init_host, init_if_empty, init_joiner,
 };
 
 use crate::imports::seat;
@@ -105,18 +105,72 @@ fn a_member_that_begins_with_another_state_than_the_majority_serves_nothing() {
     }
 }
 
+/// A member that restarted without the data replayed its log on an empty state.
 #[test]
-fn equal_states_in_another_order_serve_until_one_restarts_with_other_data() {
+fn equal_states_in_another_order_serve_and_outlast_any_later_start() {
     let folder = tempfile::tempdir().unwrap();
     let (seats, nodes) = cluster(folder.path(), [1_000; 3]);
     elect(&nodes[0]);
     assert_eq!(nodes.each_ref().map(read), [1_000; 3]);
+    eventually("the snapshot", || nodes[2].status()?.snapshot_id);
+    drop(nodes);
 
-    let [first, _second, third] = nodes;
+    for counters in [0, 7, 1_000] {
+        let alone = start(&seats[2], counters);
+        eventually("a stale read", || {
+            let stale = alone.client().query_stale(Described(())).ok()?;
+            (stale.reply == 1_000).then_some(())
+        });
+        let second = start(&seats[1], 1_000);
+        elect(&second);
+        assert_eq!(read(&alone), 1_000);
+    }
+}
+
+/// Starts a node with so many counters, and lets a member attach it as a voter.
+fn attach(member: &Node, seat: &InitialMember, counters: u64) -> Node {
+    init_joiner(seat.node, &seat.data).unwrap();
+    let node = start(seat, counters);
+    let joiner = Joiner {
+        node: seat.node,
+        address: seat.address.clone(),
+        part: MemberRole::Voter,
+    };
+    member.client().attach(vec![joiner]).unwrap();
+    node
+}
+
+/// Only first members were compared, so linearizable reads gave 0 and 1,000.
+#[test]
+fn a_first_member_that_restarts_with_data_does_not_follow_a_later_member() {
+    let folder = tempfile::tempdir().unwrap();
+    let (seats, [first, _second, third]) = cluster(folder.path(), [0; 3]);
+    elect(&first);
+    assert_eq!(read(&third), 0);
+    let later = attach(&first, &seat(folder.path(), 4), 0);
+    elect(&later);
     drop(third);
-    assert_refused(start(&seats[2], 7));
-    assert_eq!(read(&start(&seats[2], 1_000)), 1_000);
-    assert_eq!(read(&first), 1_000);
+    assert_refused(start(&seats[2], 1_000));
+    assert_eq!(read(&later), 0);
+}
+
+/// The joiners halted, because the first node had started with the machine that had the data.
+#[test]
+fn joiners_whose_new_state_is_not_empty_get_an_imported_state() {
+    let folder = tempfile::tempdir().unwrap();
+    let seats = [1, 2].map(|node| seat(folder.path(), node));
+    let machine = Counters((0..1_000).map(|key| (key, 1)).collect());
+    let place = (seats[0].node, &*seats[0].address);
+    import(
+        &seats[0].data,
+        place,
+        &Simple(machine),
+        &ImportOptions::default(),
+    )
+    .unwrap();
+    let first = start(&seats[0], 1_000);
+    elect(&first);
+    assert_eq!(read(&attach(&first, &seats[1], 1)), 1_000);
 }
 
 /// The others could not tell how they had begun, and their snapshot replaced the data.

@@ -246,7 +246,7 @@ pub enum GroupsError {
     NoSpace(NodeId),
     /// A host is [closed](Groups::set_closed) to new replicas.
     #[error(
-        "host {0} is closed to new replicas; open it, pass it to `set_hosts` if it was forgotten, or choose another host"
+        "host {0} is closed to new replicas; open it, pass it to `set_hosts` on another host if it was forgotten, or choose another host"
     )]
     Closed(NodeId),
     /// An earlier request to this host is creating another group with this id.

@@ -5,6 +5,10 @@
 //! equal states form a majority, and no entry or snapshot reaches the data of another one. A joiner with data asks
 //! before it fetches the snapshot that would replace it. Between blank states, which are usual, nothing is sent.
 //!
+//! Once a leader has accepted such data, the replica takes a snapshot, so that no later start depends on the state with
+//! which its machine is created. Until then it also compares with later members, before it follows them or counts their
+//! votes.
+//!
 //! A peer that cannot tell its initial state is accepted: its durable store has applied entries, its machine has no
 //! hash, or it runs an earlier release. To all of these, the question is a request for a snapshot that they lack.
 //!
@@ -50,6 +54,8 @@ struct Fingerprint {
     hash: u64,
     /// Stands for the version of the program. Another version may describe the same state differently.
     program: u32,
+    /// Whether the log does not build on this state. It then only shows how the program creates its machines.
+    is_replaced: bool,
 }
 
 #[derive(Debug, Default)]
@@ -61,6 +67,8 @@ struct Peers {
     /// Whether the guarded members each write the first entry themselves. One that has missed that
     /// is blank, and answers no question until it has had a heartbeat.
     may_be_blank: bool,
+    /// Whether this first member has no snapshot, and no leader has accepted its data since the start.
+    is_unconfirmed: bool,
     known: VecMap<Member, Peer>,
 }
 
@@ -105,7 +113,9 @@ impl InitialState {
         let hash = || Fingerprint::of(machine, durable.is_some());
         let own = MachineFailure::catch("StateMachine::image", hash).unwrap_or(None);
         if restored.terms.base().index > Index(0) {
-            return Self { own, peers: None };
+            let mut initial = Self { own, peers: None };
+            initial.forget();
+            return initial;
         }
         let has_data = own.is_some_and(|own| own.hash != 0);
         let peers = has_data.then(|| {
@@ -121,6 +131,9 @@ impl InitialState {
         {
             initial.guard_founders(founders);
         }
+        if let Some(peers) = &mut initial.peers {
+            peers.is_unconfirmed = !peers.guarded.is_empty() && restored.snapshot.is_none();
+        }
         initial
     }
 
@@ -131,12 +144,23 @@ impl InitialState {
             peers.guarded = founders.members().into_iter().collect();
             peers.guards_fetches = false;
             peers.may_be_blank = true;
+            peers.is_unconfirmed = true;
         }
     }
 
-    /// Lets all messages pass, because the snapshot of another node replaces the initial state.
+    /// Lets all messages pass, because a snapshot replaces the initial state.
     pub(crate) fn forget(&mut self) {
         self.peers = None;
+        if let Some(own) = &mut self.own {
+            own.is_replaced = true;
+        }
+    }
+
+    /// Returns whether the state builds on data that may differ from that of all other members.
+    pub(crate) fn is_unconfirmed(&self) -> bool {
+        self.peers
+            .as_ref()
+            .is_some_and(|peers| peers.is_unconfirmed)
     }
 
     /// Returns whether a message to a peer has to wait for a comparison.
@@ -173,7 +197,11 @@ impl Fingerprint {
         };
         let program = (machine.commands_version(), canonical, size_of::<S::Image>());
         let program = u32::try_from(state_hash::of_value(&program)? >> 32).ok()?;
-        Some(Self { hash, program })
+        Some(Self {
+            hash,
+            program,
+            is_replaced: false,
+        })
     }
 }
 
@@ -194,7 +222,9 @@ impl Peers {
 
     fn doubts(&self, envelope: &Envelope) -> bool {
         let from = envelope.from.member;
-        self.guarded.contains(&from) && self.compared(from) != Some((envelope.boot, true))
+        let is_guarded =
+            self.guarded.contains(&from) || (self.is_unconfirmed && leads_or_votes(envelope));
+        is_guarded && self.compared(from) != Some((envelope.boot, true))
     }
 }
 
@@ -203,7 +233,9 @@ impl Introduction {
         Body::FetchSnapshot {
             id: Some(EntryId {
                 term: Term(self.fingerprint.program.into()),
-                index: Index(self.has_snapshot.into()),
+                index: Index(
+                    u64::from(self.has_snapshot) | u64::from(self.fingerprint.is_replaced) << 1,
+                ),
             }),
             at_least: Index(u64::MAX),
             offset: self.fingerprint.hash,
@@ -222,10 +254,11 @@ impl Introduction {
         let fingerprint = Fingerprint {
             hash: offset,
             program: u32::try_from(id.term.0).ok()?,
+            is_replaced: id.index.0 & 2 != 0,
         };
         Some(Self {
             fingerprint,
-            has_snapshot: id.index > Index(0),
+            has_snapshot: id.index.0 & 1 != 0,
         })
     }
 
@@ -248,6 +281,18 @@ impl Sink for ByteHashes {
     }
 }
 
+/// Returns whether a message could make its receiver a follower or a leader. A joiner sends none of these.
+const fn leads_or_votes(envelope: &Envelope) -> bool {
+    matches!(
+        envelope.body,
+        Body::AppendEntries { .. }
+            | Body::Heartbeat { .. }
+            | Body::InstallSnapshot { .. }
+            | Body::PreVoteReply { .. }
+            | Body::VoteReply { .. }
+    )
+}
+
 /// Returns whether a message is a question or an answer, including that of a peer that cannot tell.
 fn is_introduction(envelope: &Envelope) -> bool {
     matches!(envelope.body, Body::FetchSnapshot { .. } | Body::NoSnapshot)
@@ -255,20 +300,29 @@ fn is_introduction(envelope: &Envelope) -> bool {
 }
 
 impl<S: StateMachine> Replica<S> {
-    /// Checks that the state may answer stale reads. One that began with data does so only after a
-    /// leader has brought it up to date once, because until then it may differ from all others.
+    /// Checks that the state may answer stale reads. One that has begun with data, and has no
+    /// snapshot yet, does so only once it has had a leader: until then it may differ from all others.
     ///
     /// # Errors
     ///
     /// [`Rejection::NotLeader`] until then.
-    pub fn check_initial_state_is_shared(&self, at: Time) -> Result<(), Rejection> {
-        let peers = self.initial.peers.as_ref();
-        let is_compared =
-            peers.is_some_and(|peers| peers.guards_fetches || !peers.guarded.is_empty());
-        if is_compared && self.staleness(at).is_none() {
+    pub fn check_initial_state_is_shared(&self) -> Result<(), Rejection> {
+        if self.initial.is_unconfirmed() {
             return Err(Rejection::NotLeader { leader: None });
         }
         Ok(())
+    }
+
+    /// Asks for a snapshot of the initial data, once a leader has brought this replica up to date.
+    pub(crate) fn confirm_initial_state(&mut self) {
+        if let Some(peers) = &mut self.initial.peers
+            && peers.is_unconfirmed
+            && self.node.staleness(self.now).is_some()
+        {
+            peers.is_unconfirmed = false;
+            // A durable store keeps the data itself.
+            self.snapshots.wanted |= !self.durable.exists();
+        }
     }
 
     /// Handles `Input::Bootstrap`, which names the members with which to compare.
@@ -352,7 +406,8 @@ impl<S: StateMachine> Replica<S> {
     fn introduction(&self) -> Option<Introduction> {
         Some(Introduction {
             fingerprint: self.initial.own?,
-            has_snapshot: self.node.snapshots().latest().is_some(),
+            has_snapshot: self.node.snapshots().latest().is_some()
+                && !self.initial.is_unconfirmed(),
         })
     }
 
@@ -364,6 +419,7 @@ impl<S: StateMachine> Replica<S> {
         };
         let other = Introduction::decode(&envelope.body);
         let status = self.status();
+        let is_joining = status.configuration.voters.is_empty();
         let is_member = status.configuration.contains(envelope.from.member);
         if other.is_some() && envelope.session.added == QUESTION {
             // The node would drop the answer if it halts below.
@@ -382,13 +438,15 @@ impl<S: StateMachine> Replica<S> {
                 body: own.encode(),
             };
             self.begun.push(Output::Action(Action::Send(answer.into())));
-            if !is_member {
+            if !is_member || own.fingerprint.is_replaced {
                 return;
             }
         } else if envelope.session.counter != status.boot.0 {
             return;
         }
 
+        // The cluster may have begun with an import, and its first node with the machine that had the data.
+        let other = other.filter(|other| !(is_joining && other.fingerprint.is_replaced));
         let is_equal = !other.is_some_and(|other| own.contradicts(other));
         let peers = self.initial.peers.get_or_insert_default();
         let peer = peers.known.get_or_default(envelope.from.member);

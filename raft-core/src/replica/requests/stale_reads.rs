@@ -38,7 +38,7 @@ impl<S: StateMachine> Replica<S> {
     /// While a [`Task`](crate::replica::Task) has the state machine.
     pub fn query_stale(&self, at: Time, query: &S::Query) -> Result<Stale<S::Reply>, Rejection> {
         let machine = self.machine()?;
-        self.check_initial_state_is_shared(at)?;
+        self.check_initial_state_is_shared()?;
         Ok(Stale {
             reply: machine.query_at(query, self.clock(at)),
             age: self.staleness(at),
@@ -55,7 +55,7 @@ impl<S: StateMachine> Replica<S> {
         self.now = self.now.max(at);
         if self.node.is_halted() {
             self.refuse(at, request, Rejection::Halted.into());
-        } else if let Err(rejection) = self.check_initial_state_is_shared(at) {
+        } else if let Err(rejection) = self.check_initial_state_is_shared() {
             self.refuse(at, request, rejection.into());
         } else if self.admits_query(at, request) {
             self.queue_query(self.applied, request, query);

@@ -2,7 +2,7 @@
 
 use raft_core::remote::{Response, Work};
 use raft_core::replica::MachineFailure;
-use raft_core::{Consistency, Quota, Rejection, RequestId, Time};
+use raft_core::{Consistency, Quota, Rejection, RequestId};
 use tracing::error;
 
 use super::replies::{Completion, Waiter};
@@ -52,7 +52,7 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
                 }
                 self.replica.query_with(io.now, id, consistency, query);
             }
-            Request::QueryStale(query) => match self.admit_stale_query(now) {
+            Request::QueryStale(query) => match self.admit_stale_query() {
                 Ok(()) => self.state.reads.stale.push((id, query)),
                 Err(rejection) => self.fail(io, id, rejection.into()),
             },
@@ -83,11 +83,11 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
         }
     }
 
-    fn admit_stale_query(&self, now: Time) -> Result<(), Rejection> {
+    fn admit_stale_query(&self) -> Result<(), Rejection> {
         if !self.state.reads.has_room() || self.replica.is_hanging() {
             return Err(Rejection::Busy(Quota::StateMachine));
         }
-        self.replica.check_initial_state_is_shared(now)
+        self.replica.check_initial_state_is_shared()
     }
 
     /// Returns an error if the request would probably stay unanswered.
