@@ -77,7 +77,8 @@ pub enum GroupsInput<S: StateMachine> {
     StoreDeleted(ReplicaId),
     /// Check that no host has a group with this id, as `Create` does, and reserve the id for a store
     /// that you make yourself, for example from a backup. The id stays used until a replica of the
-    /// group is inserted, or [`GroupsInput::StoreRefused`] names the store.
+    /// group is inserted, or [`GroupsInput::StoreRefused`] or [`GroupsInput::StoreDeleted`] names
+    /// the store.
     Reserve {
         /// The caller's id for the request.
         request: RequestId,

@@ -345,6 +345,11 @@ impl<S: StateMachine> Groups<S> {
             self.twins.unopened.remove(&id.group);
             self.forget_twins(id.group);
         }
+        // A reserved store is deleted if its replica could not be inserted.
+        let reserved = self.twins.reserved.get(&id.group);
+        if reserved.is_some_and(|identity| identity.member.store == id.store) {
+            self.twins.reserved.remove(&id.group);
+        }
 
         if let Some(&PendingStore::Deleting {
             id: deleted,

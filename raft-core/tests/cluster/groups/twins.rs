@@ -1,8 +1,9 @@
 //! One id, two groups: a creation asks the other hosts first, and twins that arise all the same are found.
 
-use raft_core::groups::{GroupsError, GroupsInput};
+use raft_core::groups::{GroupsError, GroupsInput, ReplicaId};
 use raft_core::{ClusterId, GroupId, Identity, Member, NodeId, RequestId, Span, StorageId};
 
+use super::host::Store;
 use super::procedures::{replace, set_hosts};
 use super::world::{Fate, World, nodes};
 
@@ -331,6 +332,28 @@ fn a_reserved_id_is_used_until_its_store_is_refused() {
 
     world.handle(2, GroupsInput::StoreRefused(restored_on(2, 1)));
     assert_eq!(world.create(1, 1, &[3]), Ok(()));
+}
+
+/// Regression: after a restore had failed on a full host, no host could use its id any more.
+#[test]
+fn a_reserved_id_is_free_once_its_store_is_deleted() {
+    let mut world = World::with(2, |_, program| program.host.replicas_max = 1);
+    let request = begin_reserve(&mut world, 1, 1);
+    assert_eq!(world.result(request), Ok(()));
+    world.create(1, 2, &[1]).unwrap();
+
+    let identity = restored_on(1, 1);
+    let now = world.now;
+    let replica = Store::restored(identity).open(now, &world.host(1).program);
+    let id = ReplicaId {
+        group: identity.group,
+        store: identity.member.store,
+        boot: replica.status().boot,
+    };
+    let inserted = world.groups_mut(1).insert(now, replica);
+    assert_eq!(inserted, Err(GroupsError::Full(NodeId(1))));
+    world.handle(1, GroupsInput::StoreDeleted(id));
+    assert_eq!(world.create(2, 1, &[2]), Ok(()));
 }
 
 #[test]
