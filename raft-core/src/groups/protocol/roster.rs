@@ -4,7 +4,7 @@
 //! result in any order, so no host has to be up during a change.
 //!
 //! Invariant: an entry is never removed, and its number of changes only grows. So an old list or an
-//! old roster cannot undo a change.
+//! old roster cannot undo a change. The only exception is a forgotten host that lists itself.
 
 use serde::{Deserialize, Serialize};
 
@@ -74,7 +74,10 @@ impl Roster {
             if *host == own && (!is_listed || keeps_another) {
                 continue;
             }
-            if entry.is_forgotten == is_listed {
+            if *host == own && entry.is_forgotten {
+                // This counts as no change, so any host that it lists later can undo it.
+                *entry = Entry::default();
+            } else if entry.is_forgotten == is_listed {
                 entry.is_forgotten = !is_listed;
                 entry.changes = entry.changes.saturating_add(1);
             }

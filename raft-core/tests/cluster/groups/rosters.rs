@@ -147,6 +147,26 @@ fn a_forgotten_host_cannot_list_itself_again_while_it_keeps_other_hosts() {
     assert_eq!(world.create(3, 7, &[3]), Ok(()));
 }
 
+/// Regression: it took new groups, which the others omitted from backups and created a second time.
+#[test]
+fn a_forgotten_host_that_was_alone_is_closed_again_when_it_lists_the_others() {
+    for meanwhile in [&[][..], &[3]] {
+        let mut world = World::new(3);
+        world.groups_mut(1).set_hosts(&nodes(&[1, 2]));
+        world.run(500);
+        world.groups_mut(3).set_hosts(&nodes(meanwhile));
+        world.run(2_000);
+        world.groups_mut(3).set_hosts(&nodes(&[1, 2, 3]));
+        let closed = Err(GroupsError::Closed(NodeId(3)));
+        assert_eq!(world.create(3, 7, &[3]), closed, "{meanwhile:?}");
+
+        world.groups_mut(1).set_hosts(&nodes(&[1, 2, 3]));
+        world.run(1_000);
+        assert_eq!(world.create(3, 7, &[3]), Ok(()), "{meanwhile:?}");
+        assert_eq!(known(&world, 2), [1, 2, 3]);
+    }
+}
+
 #[test]
 fn equal_rosters_are_not_sent() {
     let mut world = with_a_later_host();
