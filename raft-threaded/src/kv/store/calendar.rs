@@ -190,6 +190,18 @@ impl Calendar {
         }
     }
 
+    /// Whether all voters have counted the gap, as their anchors show, and a count has become old.
+    fn is_gap_settled(&self, voters: &Configuration) -> bool {
+        let is_old = |count: &Count| count.age >= Some(ANCHOR_AGE_MAX);
+        let is_anchored = |voter| {
+            self.anchors
+                .get(&voter)
+                .is_some_and(|a| a.term == self.term)
+        };
+        let is_done = |member| !voters.is_voter(member) || is_anchored(member);
+        self.counts.values().any(is_old) && voters.members().into_iter().all(is_done)
+    }
+
     /// Handles a report that is an entry of the present term.
     pub(super) fn report(&mut self, report: &CalendarReport, voters: &Configuration) {
         let CalendarReport {
@@ -287,6 +299,9 @@ impl Calendar {
             let step = count.age.map_or(Span(0), |_| span);
             count.clock = sum(count.clock, step);
             count.age = Some(sum(count.age.unwrap_or_default(), step));
+        }
+        if self.is_gap_settled(voters) {
+            self.close_gap();
         }
         // Jumps of two calendars on different days are no majority.
         if !self.has_gap {

@@ -346,3 +346,22 @@ fn the_clock_stops_without_keys_and_that_time_never_counts() {
     cluster.report(&[2, 3]);
     assert_eq!(cluster.left("key"), Some(60));
 }
+
+/// Regression: until a lifetime was set in a term, the jump of a calendar counted for good.
+#[test]
+fn jumps_on_different_days_are_no_majority_after_an_election() {
+    let mut cluster = Cluster::three();
+    cluster.set("long", YEAR / 2);
+    cluster.pass(0);
+    cluster.outage(1);
+    // The second reports are in the period of the new term, and become anchors.
+    cluster.report(&[1, 2, 3]);
+    cluster.report(&[1, 2, 3]);
+    let left = cluster.left("long").unwrap();
+    for node in [1, 2] {
+        cluster.errors[usize::try_from(node).unwrap()] = YEAR;
+        cluster.report(&[node]);
+        cluster.pass(86_400);
+    }
+    assert_eq!(cluster.left("long"), Some(left - 2 * 86_400));
+}
