@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use crate::support::{
-    Cluster, Value, ask, check, done, eventually, free_port, get, set, times_out, wait_for_log,
+    Cluster, Value, ask, check, done, eventually, free_port, get, reply_to, set, times_out,
+    wait_for_log,
 };
 use raft_core::record::Recording;
 use raft_core::replica::{Image, ImageError, Sink, Source};
@@ -126,8 +127,15 @@ fn a_flipped_bit_is_reported_until_its_node_is_replaced() {
 }
 
 /// The node forgot its verdict in a restart, and served its wrong data while no other node could remind it.
-#[test]
-fn a_wrong_node_knows_it_after_a_restart_and_can_still_go_on_alone() {
+fn has_verdict(data: &Path) -> bool {
+    let mut names = std::fs::read_dir(data)
+        .unwrap()
+        .map(|file| file.unwrap().file_name());
+    names.any(|name| name.to_string_lossy().starts_with("wrong-state-"))
+}
+
+/// Returns three nodes, of which the second knows that its state is wrong.
+fn with_a_wrong_node() -> Cluster {
     let mut cluster = Cluster::new(3);
     cluster.start_all();
     set(&cluster, 0, "valuable");
@@ -136,16 +144,27 @@ fn a_wrong_node_knows_it_after_a_restart_and_can_still_go_on_alone() {
     cluster.nodes.iter_mut().for_each(|node| node.stop());
     let data = cluster.nodes[1].data.clone();
     flip(&data, "valuable");
-    let has_verdict = || {
-        let mut names = std::fs::read_dir(&data)
-            .unwrap()
-            .map(|file| file.unwrap().file_name());
-        names.any(|name| name.to_string_lossy().starts_with("wrong-state-"))
-    };
     // The first regular comparison is ten minutes away.
     cluster.nodes.iter_mut().for_each(|node| node.start());
-    eventually("the verdict", || has_verdict().then_some(()));
+    eventually("the verdict", || has_verdict(&data).then_some(()));
+    cluster
+}
 
+/// The wrong node never reported its calendar, and requests waited for that without an end.
+#[test]
+fn a_majority_with_a_wrong_node_serves_while_keys_expire() {
+    let mut cluster = with_a_wrong_node();
+    assert_eq!(reply_to(&cluster, 0, &["SETEX", "long", "1000", "v"]), "OK");
+    cluster.nodes[2].stop();
+    cluster.nodes[0].stop();
+    cluster.nodes[0].start();
+    check(&cluster, 0, "valuable");
+}
+
+#[test]
+fn a_wrong_node_knows_it_after_a_restart_and_can_still_go_on_alone() {
+    let mut cluster = with_a_wrong_node();
+    let data = cluster.nodes[1].data.clone();
     cluster.nodes.iter_mut().for_each(|node| node.stop());
     cluster.nodes[1].start();
     let reply = ask(&cluster, 1, &["RAFT.STALE", "GET", "valuable"], Some);
@@ -154,5 +173,7 @@ fn a_wrong_node_knows_it_after_a_restart_and_can_still_go_on_alone() {
 
     done(&["solo", "--to", &cluster.nodes[1].to(), "--force"]);
     set(&cluster, 1, "later");
-    eventually("the end of the verdict", || (!has_verdict()).then_some(()));
+    eventually("the end of the verdict", || {
+        (!has_verdict(&data)).then_some(())
+    });
 }

@@ -6,8 +6,8 @@
 //! wait until the voters have counted the time without one. A write with a lifetime also waits
 //! until the voters have anchors, so that an outage can follow its reply at once.
 //!
-//! Invariant: requests keep their order. They wait for a leader and a majority for the request
-//! timeout at most, and for anything else for [`VOTERS_WAIT_MAX`].
+//! Invariant: requests keep their order. Each waits for the request timeout at most. Under one
+//! leader, they are held back for [`MAJORITY_WAIT_MAX`] and then [`VOTERS_WAIT_MAX`] at most.
 
 use std::collections::VecDeque;
 
@@ -27,6 +27,9 @@ use crate::types::standing;
 
 /// The longest wait for reports. With a wrong calendar, a voter that is down could tip the count.
 const VOTERS_WAIT_MAX: Span = Span::from_millis(2_000);
+/// The longest wait for the first reports of a majority. A voter may still load its state, but one
+/// whose state is wrong never reports.
+const MAJORITY_WAIT_MAX: Span = Span::from_millis(30_000);
 /// The longest interval at which a leader replicates the time while keys expire.
 const CLOCK_INTERVAL_MAX: Span = Span::from_millis(2_500);
 /// How late an entry of the clock may be before requests wait for it.
@@ -114,6 +117,8 @@ pub(super) struct Timekeeper {
     open_until: Time,
     /// Whether writes with a lifetime have to wait, too.
     lacks_anchors: bool,
+    /// When the wait for the reports of a majority ends, once it has begun.
+    majority_until: Option<Time>,
     for_clock: Wait,
     for_anchors: Wait,
     wanted: Option<Own>,
@@ -201,6 +206,7 @@ impl Timekeeper {
         self.leader = leader;
         self.is_confirmed = false;
         self.highest = None;
+        self.majority_until = None;
         self.for_clock = Wait::default();
         self.for_anchors = Wait::default();
         // The answer may take the request timeout, and would be about the former leader.
@@ -230,7 +236,7 @@ impl Timekeeper {
         let lacks_majority = store.configuration().reached(has_counted) == Some(false);
         if self.now < self.open_until {
             self.for_clock = Wait::default();
-        } else if lacks_majority && !status.leader_full {
+        } else if lacks_majority && !status.leader_full && self.waits_for_majority() {
             // The voters may still replay their logs. Without them, expired keys would be served.
         } else if self.for_clock.until.is_none() {
             self.for_clock.begin(self.now);
@@ -265,6 +271,14 @@ impl Timekeeper {
         if may_report && (lacks_count || lacks_anchor) {
             self.wanted = Some(Own::Report);
         }
+    }
+
+    /// Begins the wait for a majority, unless it has begun. Returns whether it goes on.
+    fn waits_for_majority(&mut self) -> bool {
+        self.now
+            < *self
+                .majority_until
+                .get_or_insert(self.now + MAJORITY_WAIT_MAX)
     }
 
     /// Returns the replica's estimate of the clock, or what follows from an earlier one if that is
@@ -478,6 +492,7 @@ impl Timekeeper {
         let first = self.held.front();
         let deadlines = [
             first.map(|first| first.deadline),
+            first.and(self.majority_until),
             first.and(self.for_clock.until),
             first.and(self.for_anchors.until),
             first.map(|_| self.announce_at),
