@@ -109,6 +109,12 @@ fn a_restore_keeps_absolute_times_of_expiry() {
             server.client().propose(command()).ok()
         });
     }
+    // A time of the clock discards the readings of the calendar, which old backups lack, too.
+    let same_deadline = KvCommand::Expire {
+        key: "relative".into(),
+        after: Span((3 << 62) + Span::from_millis(9_000_000).0),
+    };
+    server.client().propose(same_deadline).unwrap();
     server.client().backup(&old).unwrap();
     server.shutdown().unwrap();
 

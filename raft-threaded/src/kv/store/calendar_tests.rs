@@ -334,6 +334,29 @@ fn a_restored_cluster_counts_the_time_since_the_backup_once() {
 }
 
 #[test]
+fn a_restore_shortens_a_deferred_lifetime_to_its_time_of_day() {
+    let mut cluster = Cluster::three();
+    let millis = |time| seconds(TODAY + time).0 / Span::from_millis(1).0;
+    cluster.outage(10);
+    cluster.set("later", 100);
+    cluster.apply(&KvCommand::Expire {
+        key: "later".into(),
+        after: expiry::from_time_of_day(millis(110)).unwrap(),
+    });
+    let mut copy = Vec::new();
+    let backup = image(&cluster.store);
+    copy_with_present_lifetimes(&mut &backup[..], &mut copy, Span(0), millis(40)).unwrap();
+    cluster.store = cluster.restored(&copy);
+    cluster.store.members_changed(cluster.last, &voters(&[4]));
+    cluster.outage(30);
+    cluster.report(&[4]);
+    assert_eq!(
+        [cluster.left("key"), cluster.left("later")],
+        [Some(60), Some(70)]
+    );
+}
+
+#[test]
 fn the_clock_stops_without_keys_and_that_time_never_counts() {
     let mut cluster = Cluster::three();
     cluster.pass(100);

@@ -82,6 +82,11 @@ fn deadline_in(expiry: &[u8]) -> Deadline {
     }
 }
 
+/// Returns whether the lifetime in an encoded expiry has started.
+pub(super) fn has_started(expiry: &[u8]) -> bool {
+    matches!(deadline_in(expiry), Deadline::At(_))
+}
+
 /// Decodes the time of day at which a key expires, if a client has named it.
 fn time_of_day_of(pair: &Pair) -> Option<[u8; 8]> {
     time_of_day_in(pair.value())

@@ -128,7 +128,8 @@ fn catch_up(copying: &mut Copying<'_>, clock: Span, now_millis: u64) -> Result<u
     let clock = calendar
         .as_ref()
         .map_or(clock, |calendar| calendar.clock_at(clock));
-    let counts_itself = calendar.is_some_and(|calendar| calendar.has_anchors());
+    let counts_itself = calendar.as_deref().is_some_and(Calendar::has_anchors);
+    let defers_lifetimes = calendar.as_deref().is_some_and(Calendar::defers_lifetimes);
     let mut buffer = [0; SKIPPED_BYTES];
     let mut expired = 0;
     for _ in 0..read_number(copying)? {
@@ -139,7 +140,8 @@ fn catch_up(copying: &mut Copying<'_>, clock: Span, now_millis: u64) -> Result<u
         let has_expired = expiry::catch_up(&mut value, clock, now_millis);
         expired += u64::from(has_expired);
         // The new cluster will count the time since the backup, which must not count twice.
-        if counts_itself && !has_expired {
+        let is_deferred = defers_lifetimes && !expiry::has_started(&value);
+        if counts_itself && !is_deferred && !has_expired {
             value.copy_from_slice(&buffer[..count]);
         }
         copying.is_changed |= value != buffer[..count];
