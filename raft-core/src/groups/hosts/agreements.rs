@@ -5,13 +5,13 @@
 //! count, not only its members. Each pulse carries the versions that its sender offers.
 //!
 //! Invariant: while a linked host offers nothing, no group enables a version by itself that no
-//! other group of this host has enabled.
+//! other group has enabled.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use crate::groups::Groups;
-use crate::groups::protocol::link::{Link, PeerVersion};
+use crate::groups::protocol::link::{HostVersions, Link, PeerVersion};
 use crate::groups::replicas::slot::SlotIndex;
 use crate::membership::versions::Versions;
 use crate::replica::{Replica, StateMachine};
@@ -27,7 +27,8 @@ const ATTEMPT_TIMEOUTS: u64 = 4;
 /// What a host knows about the versions of its groups.
 #[derive(Debug, Default)]
 pub(in crate::groups) struct Agreements {
-    /// The earliest version of commands that one of its replicas knows; `None` before the first one.
+    /// The latest version of commands that one of its replicas knows; `None` before the first one.
+    /// Groups of other kinds may know less, which their own members state.
     known: Option<u32>,
     /// Whether a replica has `Options::holds_versions`, or the host itself.
     is_held: bool,
@@ -44,9 +45,16 @@ pub(in crate::groups) struct Agreements {
 }
 
 impl Agreements {
-    /// Returns the versions for the pulses of this host. Without a replica, it cannot know the
-    /// version of its program, and so limits none.
-    pub(super) fn offer(&self) -> Option<Versions> {
+    pub(super) fn for_pulses(&self) -> HostVersions {
+        HostVersions {
+            offer: self.offer(),
+            enabled: Some(self.enabled).filter(|enabled| !Versions::COMMON.cover(*enabled)),
+        }
+    }
+
+    /// Returns the versions that this host offers. Without a replica, it cannot know the version of
+    /// its program, and so limits none.
+    fn offer(&self) -> Option<Versions> {
         let commands = self.known.unwrap_or(u32::MAX);
         (!self.is_held).then_some(Versions::of_program(commands))
     }
@@ -82,8 +90,14 @@ impl<S: StateMachine> Groups<S> {
     #[must_use]
     pub fn versions_for_new_groups(&self) -> Versions {
         let heard = |link: &&Link| link.peer_version != PeerVersion::Unknown;
-        let of_others = self.links.values().filter(heard).map(|link| link.offer);
-        let held = self.agreements.enabled.raised_to(Versions::COMMON);
+        let of_others = self
+            .links
+            .values()
+            .filter(heard)
+            .map(|link| link.versions.offer);
+        let enabled_here = self.agreements.enabled.raised_to(Versions::COMMON);
+        let enabled_elsewhere = self.links.values().filter_map(|link| link.versions.enabled);
+        let held = enabled_elsewhere.fold(enabled_here, Versions::raised_to);
         let own = self.agreements.offer().unwrap_or(held);
         of_others.fold(own, |shared, offer| {
             shared.shared_with(offer.unwrap_or(held))
@@ -95,7 +109,7 @@ impl<S: StateMachine> Groups<S> {
         let agreements = &mut self.agreements;
         let before = agreements.offer();
         let known = replica.known_versions().commands;
-        agreements.known = Some(known.min(agreements.known.unwrap_or(known)));
+        agreements.known = agreements.known.max(Some(known));
         agreements.is_held |= replica.node().options().holds_versions;
         // The other founders of this group should know before they begin.
         if agreements.offer() != before {
@@ -155,7 +169,7 @@ impl<S: StateMachine> Groups<S> {
     /// Returns whether all linked hosts are heard, and offer all versions that this one knows.
     fn may_agree_unasked(&self) -> bool {
         self.agreements.offer().is_some_and(|own| {
-            let agrees = |link: &Link| link.offer.is_some_and(|offer| offer.cover(own));
+            let agrees = |link: &Link| link.versions.offer.is_some_and(|offer| offer.cover(own));
             self.links.values().all(|link| link.is_up() && agrees(link))
         })
     }

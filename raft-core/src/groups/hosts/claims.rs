@@ -80,9 +80,9 @@ impl<S: StateMachine> Groups<S> {
 
     /// Appends a pulse for each link to `outputs`, whether the link is up or down.
     fn send_pulses(&mut self, outputs: &mut Vec<GroupsOutput<S>>) {
-        let offer = self.agreements.offer();
+        let versions = self.agreements.for_pulses();
         for (host, link) in &mut self.links {
-            let content = Content::Pulse(link.next_pulse(offer));
+            let content = Content::Pulse(link.next_pulse(versions));
             let message = HostMessage {
                 from: self.node,
                 to: *host,

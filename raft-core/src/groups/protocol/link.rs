@@ -54,15 +54,22 @@ struct Stamp {
     number: u64,
 }
 
+/// What a host says about the versions of commands and records. The last release says nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::groups) struct HostVersions {
+    /// Those that it offers for new agreements; `None` if it holds its versions.
+    pub(in crate::groups) offer: Option<Versions>,
+    /// The latest that one of its groups has enabled; `None` if every release knows these.
+    pub(in crate::groups) enabled: Option<Versions>,
+}
+
 /// The message that a host sends to each linked host at every `pulse_interval`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "WirePulse", into = "WirePulse")]
 pub(in crate::groups) struct Pulse {
     /// The sender's version of the messages between hosts.
     version: u64,
-    /// The versions of commands and records that the sender offers for new agreements. `None` if it
-    /// holds its versions, or runs the last release.
-    offer: Option<Versions>,
+    versions: HostVersions,
     stamp: Stamp,
     /// The stamp of the last pulse that the sender has accepted from the receiver.
     echo: Option<Stamp>,
@@ -76,7 +83,7 @@ pub(in crate::groups) struct Pulse {
 ///
 /// The last change withdraws a claim on [`WirePulse::VERSION_STORE`], with the version in place of
 /// the group. A pulse without that change has version 0. The offer comes before it in the same way,
-/// with [`WirePulse::OFFER_STORE`].
+/// with [`WirePulse::OFFER_STORE`], and the enabled versions before that.
 #[derive(Serialize, Deserialize)]
 #[serde(rename = "Pulse")]
 struct WirePulse {
@@ -89,15 +96,18 @@ struct WirePulse {
 impl WirePulse {
     const VERSION_STORE: StorageId = StorageId(u128::MAX);
     const OFFER_STORE: StorageId = StorageId(u128::MAX - 1);
+    const ENABLED_STORE: StorageId = StorageId(u128::MAX - 2);
 }
 
 impl From<Pulse> for WirePulse {
     fn from(pulse: Pulse) -> Self {
         let mut changes = pulse.changes;
-        if let Some(offer) = pulse.offer {
-            let number = u64::from_le_bytes(offer.to_bytes());
-            changes.push(((GroupId(number), Self::OFFER_STORE), None));
-        }
+        let mut put = |store, versions: Option<Versions>| {
+            let number = versions.map(|versions| u64::from_le_bytes(versions.to_bytes()));
+            changes.extend(number.map(|number| ((GroupId(number), store), None)));
+        };
+        put(Self::ENABLED_STORE, pulse.versions.enabled);
+        put(Self::OFFER_STORE, pulse.versions.offer);
         if pulse.version > 0 {
             changes.push(((GroupId(pulse.version), Self::VERSION_STORE), None));
         }
@@ -121,14 +131,16 @@ impl From<WirePulse> for Pulse {
         if version > 0 {
             changes.pop();
         }
-        let mut offer = None;
-        if let Some(&((GroupId(number), WirePulse::OFFER_STORE), None)) = changes.last() {
-            offer = Some(Versions::from_bytes(number.to_le_bytes()));
-            changes.pop();
-        }
+        let mut take = |wanted| {
+            let ((GroupId(number), _), _) =
+                changes.pop_if(|((_, store), claim)| *store == wanted && claim.is_none())?;
+            Some(Versions::from_bytes(number.to_le_bytes()))
+        };
+        let offer = take(WirePulse::OFFER_STORE);
+        let enabled = take(WirePulse::ENABLED_STORE);
         Self {
             version,
-            offer,
+            versions: HostVersions { offer, enabled },
             stamp: wire.stamp,
             echo: wire.echo,
             is_listed: wire.is_listed,
@@ -152,8 +164,8 @@ pub(in crate::groups) enum PeerVersion {
 pub(in crate::groups) struct Link {
     pub(in crate::groups) created: Time,
     pub(in crate::groups) peer_version: PeerVersion,
-    /// The offer in the latest pulse of the other end.
-    pub(in crate::groups) offer: Option<Versions>,
+    /// The versions in the latest pulse of the other end.
+    pub(in crate::groups) versions: HostVersions,
     /// The arrival of the last pulse with an outdated version.
     outdated_at: Time,
     /// Whether the other end decodes notes of rosters.
@@ -202,7 +214,10 @@ impl Link {
         Self {
             created,
             peer_version: PeerVersion::Unknown,
-            offer: None,
+            versions: HostVersions {
+                offer: None,
+                enabled: None,
+            },
             outdated_at: Time(0),
             knows_rosters: false,
             roster_digest: None,
@@ -288,7 +303,7 @@ impl Link {
     }
 
     /// Returns the next pulse to send. It carries changes of claims only while the link is up.
-    pub(in crate::groups) fn next_pulse(&mut self, offer: Option<Versions>) -> Pulse {
+    pub(in crate::groups) fn next_pulse(&mut self, versions: HostVersions) -> Pulse {
         self.sent.number += 1;
         let changes = match &mut self.up {
             Some(up) => up.changes_for_pulse(self.sent.number),
@@ -296,7 +311,7 @@ impl Link {
         };
         Pulse {
             version: VERSION,
-            offer,
+            versions,
             stamp: self.sent,
             echo: self.echo,
             is_listed: self.is_listed(),
@@ -321,7 +336,7 @@ impl Link {
             return;
         }
         self.peer_version = PeerVersion::Current;
-        self.offer = pulse.offer;
+        self.versions = pulse.versions;
         self.received = Some(now);
         let echoed = self.echoed_number(pulse);
 
@@ -426,13 +441,22 @@ mod tests {
     use crate::codec::{decode_value, value_bytes};
 
     #[test]
-    fn the_offer_of_a_pulse_is_encoded_as_the_change_before_its_version() {
-        let pulse = Link::new(Time(0), 4, Time::NEVER).next_pulse(Some(Versions {
-            commands: 7,
-            records: 3,
-        }));
+    fn the_versions_of_a_pulse_are_encoded_as_the_changes_before_its_own() {
+        let with = |commands| {
+            Some(Versions {
+                commands,
+                records: 3,
+            })
+        };
+        let pulse = Link::new(Time(0), 4, Time::NEVER).next_pulse(HostVersions {
+            offer: with(7),
+            enabled: with(6),
+        });
         let offer = [
-            &[253, 7, 0, 0, 0, 3, 0, 0, 0, 254, 254][..],
+            &[253, 6, 0, 0, 0, 3, 0, 0, 0, 254, 253][..],
+            &[255; 15],
+            &[0],
+            &[253, 7, 0, 0, 0, 3, 0, 0, 0, 254, 254],
             &[255; 15],
             &[0],
         ]
@@ -448,7 +472,7 @@ mod tests {
         fn check(version: u64, changes: &[ClaimChange], expected: &[&[u8]]) {
             let pulse = Pulse {
                 version,
-                offer: None,
+                versions: HostVersions::default(),
                 stamp: Stamp {
                     session: 4,
                     number: 5,

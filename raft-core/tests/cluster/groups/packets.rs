@@ -21,7 +21,7 @@ fn the_encoding_of_each_message_between_hosts_is_fixed() {
     }
     check(
         &[0, 4, 5, 1, 6, 7, 1, 2, 8, 9, 1, 1, 2, 3, 4, 5, 0],
-        "Pulse { version: 0, offer: None, stamp: Stamp { session: 4, number: 5 }, \
+        "Pulse { version: 0, versions: HostVersions { offer: None, enabled: None }, stamp: Stamp { session: 4, number: 5 }, \
          echo: Some(Stamp { session: 6, number: 7 }), is_listed: true, \
          changes: [((GroupId(8), StorageId(9)), Some(Claim { store: StorageId(1), boot: Boot(2), term: Term(3) })), \
          ((GroupId(4), StorageId(5)), None)] }",

@@ -76,6 +76,29 @@ fn a_hold_on_any_host_limits_new_groups_to_what_others_have_enabled() {
     assert_eq!((agreed(&world, 1), agreed(&world, 2)), (1, 1));
 }
 
+/// Regression: the group began with version 0, refused its commands, and could not agree.
+#[test]
+fn a_founder_without_replicas_learns_what_others_have_enabled_before_a_hold() {
+    let mut world = World::with(4, |_, program| program.version = 1).with_groups(1, &[1, 2, 3]);
+    world.groups_mut(1).hold_versions();
+    world.run(500);
+    world.create(1, 2, &[2, 3, 4]).unwrap();
+    world.settle();
+    assert_eq!(world.write(2, 2, NEW_COMMAND), Ok(1));
+}
+
+#[test]
+fn a_new_group_begins_with_its_own_version_beside_a_kind_of_machine_that_has_none() {
+    let mut world = World::new(3).with_groups(1, &[1, 2, 3]);
+    for host in 1..=3 {
+        world.host(host).program.version = 1;
+    }
+    world.create(1, 2, &[1, 2, 3]).unwrap();
+    world.settle();
+    assert_eq!(world.write(1, 2, NEW_COMMAND), Ok(1));
+    assert_eq!(agreed(&world, 1), 0);
+}
+
 #[test]
 fn groups_agree_by_themselves_a_few_at_a_time_once_no_host_holds() {
     const GROUPS: u64 = 40;
