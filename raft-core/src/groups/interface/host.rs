@@ -237,7 +237,7 @@ pub enum GroupsError {
     Occupied(GroupId),
     /// A known host did not say in time whether it has a group with this id. No group was created.
     #[error(
-        "host {0} did not say whether it has this group id, so nothing was created; start or upgrade that host, or, if it is gone for good, forget it: pass the list of hosts without it to `set_hosts` or `raft-hosts set-hosts`"
+        "host {0} did not say whether it has this group id, so nothing was created; start or upgrade that host, or give this one its address; if it is gone for good, forget it: pass the list of hosts without it to `set_hosts` or `raft-hosts set-hosts`"
     )]
     NotSurveyed(NodeId),
     /// A host has no space for a new store, or for the contents with which it would catch up. The request can be repeated.

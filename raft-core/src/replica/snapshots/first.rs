@@ -42,7 +42,9 @@ pub struct ImportOptions {
     /// The last term of the old system, at most 2^60. All terms of the new cluster are higher.
     pub last_term: Term,
     /// The latest version of the commands to enable, so that an older program can still run the new
-    /// cluster. By default, it begins with [`StateMachine::commands_version`].
+    /// cluster. By default, it begins with [`StateMachine::commands_version`]. Only
+    /// [`Options::holds_versions`](crate::Options::holds_versions) keeps a running cluster from
+    /// enabling its [`StateMachine::automatic_version`].
     pub version_max: Option<u32>,
 }
 
