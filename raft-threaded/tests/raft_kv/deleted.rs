@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use raft_core::Span;
-use raft_threaded::kv::{KvCommand, KvStore};
+use raft_threaded::kv::{Condition, Expiry, KvCommand, KvQuery, KvStore};
 use raft_threaded::{Server, ServerOptions};
 
 use crate::support::{Client, Cluster, Value, ask, done, eventually, own_file_system, set, shown};
@@ -109,12 +109,21 @@ fn a_restore_keeps_absolute_times_of_expiry() {
             server.client().propose(command()).ok()
         });
     }
-    // A time of the clock discards the readings of the calendar, which old backups lack, too.
-    let same_deadline = KvCommand::Expire {
-        key: "relative".into(),
-        after: Span((3 << 62) + Span::from_millis(9_000_000).0),
+    // Nobody reports a calendar here. The first lifetime that starts discards the earlier readings,
+    // which old backups lack, too.
+    let set_probe = KvCommand::Set {
+        key: "probe".into(),
+        value: "v".into(),
+        condition: Condition::Always,
+        get: false,
+        expiry: Expiry::After(Span(1)),
     };
-    server.client().propose(same_deadline).unwrap();
+    let probe = || server.client().query(KvQuery::Get("probe".into())).unwrap();
+    let absent = probe();
+    server.client().propose(set_probe).unwrap();
+    eventually("the end of a lifetime", || {
+        (probe() == absent).then_some(())
+    });
     server.client().backup(&old).unwrap();
     server.shutdown().unwrap();
 

@@ -161,7 +161,8 @@ impl Calendar {
     }
 
     /// Notes that a command sets a lifetime. One that was in flight during the election arrives
-    /// before the reports.
+    /// before the reports. If it names a time of the clock, that is from a leader that had counted
+    /// all earlier gaps, so the present one rightly counts for it.
     pub(super) fn note_lifetime(&mut self, voters: &Configuration) {
         self.is_used = true;
         if self.is_counted(voters) {
@@ -169,12 +170,6 @@ impl Calendar {
         } else {
             self.deferred_since.get_or_insert(self.replicated);
         }
-    }
-
-    /// Notes that a command names the time of the clock at which a key expires. That cannot wait.
-    pub(super) fn note_deadline(&mut self) {
-        self.is_used = true;
-        self.close_gap();
     }
 
     /// Whether new lifetimes must not start yet.

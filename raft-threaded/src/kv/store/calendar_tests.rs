@@ -211,6 +211,20 @@ fn a_write_that_was_in_flight_does_not_keep_the_gap_from_older_keys() {
 }
 
 #[test]
+fn a_copied_lifetime_that_was_in_flight_ends_with_its_original() {
+    let mut cluster = Cluster::three();
+    cluster.outage(40);
+    cluster.set("copy", 100);
+    cluster.apply(&KvCommand::Expire {
+        key: "copy".into(),
+        after: expiry::from_deadline(seconds(100)).unwrap(),
+    });
+    cluster.pass(0);
+    cluster.report(&[1, 2]);
+    assert_eq!([cluster.left("key"), cluster.left("copy")], [Some(60); 2]);
+}
+
+#[test]
 fn a_lifetime_starts_after_five_seconds_if_the_gap_is_never_counted() {
     let mut cluster = Cluster::three();
     cluster.outage(40);

@@ -182,11 +182,9 @@ impl KvStore {
         }
     }
 
-    fn note_lifetime(&mut self, after: Span) {
-        match &mut self.calendar {
-            Some(calendar) if expiry::to_deadline(after).is_some() => calendar.note_deadline(),
-            Some(calendar) => calendar.note_lifetime(&self.configuration),
-            None => {}
+    fn note_lifetime(&mut self) {
+        if let Some(calendar) = &mut self.calendar {
+            calendar.note_lifetime(&self.configuration);
         }
     }
 
@@ -342,7 +340,7 @@ impl KvStore {
                 Expiry::Kept => {}
                 Expiry::After(span) => {
                     self.expiries.set(key, span);
-                    self.note_lifetime(span);
+                    self.note_lifetime();
                 }
             }
         }
@@ -398,7 +396,7 @@ impl KvStore {
             present
         };
         if changes {
-            self.note_lifetime(after);
+            self.note_lifetime();
         }
         self.expiry_changed(key, changes)
     }
