@@ -6,8 +6,8 @@
 //! wait until the voters have counted the time without one. A write with a lifetime also waits
 //! until the voters have anchors, so that an outage can follow its reply at once.
 //!
-//! Invariant: requests keep their order. Each waits for the request timeout at most. Under one
-//! leader, they are held back for [`MAJORITY_WAIT_MAX`] and then [`VOTERS_WAIT_MAX`] at most.
+//! Invariant: requests keep their order. Each waits for the request timeout at most. They pass
+//! with a clock that is behind only while the leader answers reads, and brings no time all the same.
 
 use std::collections::VecDeque;
 
@@ -25,8 +25,11 @@ use crate::runtime::request::{Request, RequestIds};
 use crate::types::error::ClientError;
 use crate::types::standing;
 
-/// The longest wait for reports. With a wrong calendar, a voter that is down could tip the count.
-const VOTERS_WAIT_MAX: Span = Span::from_millis(2_000);
+/// The longest wait for the anchors of the voters.
+const ANCHORS_WAIT_MAX: Span = Span::from_millis(2_000);
+/// The reads that a leader has to answer, a [`RETRY_PAUSE`] apart, before the wait for the clock
+/// ends. A timeout would also end during a pause, or an outage of the leader.
+const CHECKS_MAX: u32 = 20;
 /// The longest wait for the first reports of a majority. A voter may still load its state, but one
 /// whose state is wrong never reports.
 const MAJORITY_WAIT_MAX: Span = Span::from_millis(30_000);
@@ -81,7 +84,7 @@ struct Held {
     deadline: Time,
 }
 
-/// A wait for the voters, which gives up after [`VOTERS_WAIT_MAX`].
+/// A wait for the anchors, which gives up after [`ANCHORS_WAIT_MAX`].
 #[derive(Clone, Copy, Debug, Default)]
 struct Wait {
     until: Option<Time>,
@@ -90,7 +93,7 @@ struct Wait {
 impl Wait {
     /// Begins the wait, unless it has begun.
     fn begin(&mut self, now: Time) {
-        self.until.get_or_insert(now + VOTERS_WAIT_MAX);
+        self.until.get_or_insert(now + ANCHORS_WAIT_MAX);
     }
 
     fn is_over(self, now: Time) -> bool {
@@ -111,7 +114,7 @@ pub(super) struct Timekeeper {
     is_confirmed: bool,
     /// Absent while the store has no calendar, or the state is not confirmed.
     seen: Option<Seen>,
-    /// The highest estimate under this leader, while keys expire.
+    /// The highest estimate in this term, while keys expire.
     highest: Option<Estimate>,
     /// Until when requests pass.
     open_until: Time,
@@ -119,7 +122,12 @@ pub(super) struct Timekeeper {
     lacks_anchors: bool,
     /// When the wait for the reports of a majority ends, once it has begun.
     majority_until: Option<Time>,
-    for_clock: Wait,
+    /// The reads that the leader has answered since requests began to wait for the clock.
+    checks: u32,
+    check_at: Time,
+    /// Whether requests no longer wait for the count of the gap. With a wrong calendar, it may
+    /// depend on a voter that is down.
+    skips_gap: bool,
     for_anchors: Wait,
     wanted: Option<Own>,
     asked: Option<(RequestId, Own)>,
@@ -202,12 +210,16 @@ impl Timekeeper {
         if status.term == self.term && leader == self.leader {
             return;
         }
+        // After a pause, a follower may lose its leader for a moment, and still get old entries.
+        if status.term != self.term {
+            self.highest = None;
+        }
         self.term = status.term;
         self.leader = leader;
         self.is_confirmed = false;
-        self.highest = None;
         self.majority_until = None;
-        self.for_clock = Wait::default();
+        self.checks = 0;
+        self.skips_gap = false;
         self.for_anchors = Wait::default();
         // The answer may take the request timeout, and would be about the former leader.
         self.asked = None;
@@ -224,9 +236,14 @@ impl Timekeeper {
         let store = replica.unchecked_machine();
         let member = status.identity.member;
         let clock = calendar.clock_at(replica.clock(self.now));
+        let has_caught_up = calendar.has_caught_up(self.term, store.configuration());
+        if !has_caught_up && !self.skips_gap && self.checks >= CHECKS_MAX {
+            self.skips_gap = true;
+            self.checks = 0;
+        }
         if store.expiring() == 0 {
             self.highest = None;
-        } else if calendar.has_caught_up(self.term, store.configuration()) {
+        } else if has_caught_up || self.skips_gap {
             let clock = self.highest_estimate(clock);
             self.open_until = self.clock_due(calendar, store.next_expiry(), clock);
         } else {
@@ -235,17 +252,16 @@ impl Timekeeper {
         let has_counted = |voter| !calendar.lacks_count(self.term, voter);
         let lacks_majority = store.configuration().reached(has_counted) == Some(false);
         if self.now < self.open_until {
-            self.for_clock = Wait::default();
+            self.checks = 0;
         } else if lacks_majority && !status.leader_full && self.waits_for_majority() {
             // The voters may still replay their logs. Without them, expired keys would be served.
-        } else if self.for_clock.until.is_none() {
-            self.for_clock.begin(self.now);
-            // A follower may only lack the commit index, which a read fetches.
-            self.wanted = Some(Own::Confirmation);
-        } else if self.for_clock.is_over(self.now) {
+        } else if self.checks >= CHECKS_MAX {
             self.open_until = FOREVER;
             // The leader may not have measured all the time, while this node missed that.
             self.highest = None;
+        } else if self.check_at <= self.now {
+            // A follower may also just lack the commit index, which a read fetches.
+            self.wanted = Some(Own::Confirmation);
         }
 
         // An anchor from before the clock has caught up would lack the gap.
@@ -472,6 +488,9 @@ impl Timekeeper {
         self.wanted = None;
         if !has_succeeded {
             self.ask_at = self.now + RETRY_PAUSE;
+        } else if own == Own::Confirmation && self.is_confirmed {
+            self.checks += 1;
+            self.check_at = self.now + RETRY_PAUSE;
         } else if own == Own::Confirmation {
             self.is_confirmed = true;
         }
@@ -493,7 +512,7 @@ impl Timekeeper {
         let deadlines = [
             first.map(|first| first.deadline),
             first.and(self.majority_until),
-            first.and(self.for_clock.until),
+            first.map(|_| self.check_at),
             first.and(self.for_anchors.until),
             first.map(|_| self.announce_at),
             self.wanted.map(|_| self.ask_at),
