@@ -15,7 +15,7 @@ use crate::groups::protocol::link::{HostVersions, Link, PeerVersion};
 use crate::groups::replicas::slot::SlotIndex;
 use crate::membership::versions::Versions;
 use crate::replica::{Replica, StateMachine};
-use crate::types::{GroupId, Time};
+use crate::types::{GroupId, Index, Time};
 
 /// The most groups of a host whose automatic agreements are in progress.
 const RUNNING_MAX: usize = 8;
@@ -34,8 +34,8 @@ pub(in crate::groups) struct Agreements {
     is_held: bool,
     /// Whether its start is over, in which it inserts the replicas of its stores.
     has_started: bool,
-    /// The latest versions that any of its groups has enabled.
-    enabled: Versions,
+    /// The latest versions that any of its groups has enabled; `None` until one has begun.
+    enabled: Option<Versions>,
     /// The groups that it leads, and that may lack an automatic agreement.
     behind: BTreeSet<GroupId>,
     /// The next one of them to consider.
@@ -46,9 +46,10 @@ pub(in crate::groups) struct Agreements {
 
 impl Agreements {
     pub(super) fn for_pulses(&self) -> HostVersions {
+        let matters = |enabled: &Versions| self.is_held || !Versions::COMMON.cover(*enabled);
         HostVersions {
             offer: self.offer(),
-            enabled: Some(self.enabled).filter(|enabled| !Versions::COMMON.cover(*enabled)),
+            enabled: self.enabled.filter(matters),
         }
     }
 
@@ -61,7 +62,11 @@ impl Agreements {
 
     /// Takes the versions of a replica, after a full turn.
     pub(in crate::groups) fn observe<S: StateMachine>(&mut self, replica: &Replica<S>) {
-        self.enabled = self.enabled.raised_to(replica.agreed_versions());
+        // The first entry of a new group has its members, and the second one its versions.
+        if self.enabled.is_some() || replica.status().last_applied > Index(1) {
+            let before = self.enabled.unwrap_or(Versions::COMMON);
+            self.enabled = Some(before.raised_to(replica.agreed_versions()));
+        }
         if replica.node().lacks_automatic_versions() {
             self.behind.insert(replica.identity().group);
         }
@@ -85,23 +90,17 @@ impl<S: StateMachine> Groups<S> {
     }
 
     /// Returns the latest versions with which a new group may begin: those that all linked hosts
-    /// know. While one of them holds its versions or runs the last release, that is at most what
-    /// another group has enabled.
+    /// know. One that holds its versions allows what its own groups have enabled. If it has none, or
+    /// runs the last release, it allows what any group has.
     #[must_use]
     pub fn versions_for_new_groups(&self) -> Versions {
         let heard = |link: &&Link| link.peer_version != PeerVersion::Unknown;
-        let of_others = self
-            .links
-            .values()
-            .filter(heard)
-            .map(|link| link.versions.offer);
-        let enabled_here = self.agreements.enabled.raised_to(Versions::COMMON);
-        let enabled_elsewhere = self.links.values().filter_map(|link| link.versions.enabled);
-        let held = enabled_elsewhere.fold(enabled_here, Versions::raised_to);
-        let own = self.agreements.offer().unwrap_or(held);
-        of_others.fold(own, |shared, offer| {
-            shared.shared_with(offer.unwrap_or(held))
-        })
+        let others = self.links.values().filter(heard).map(|link| link.versions);
+        let hosts = others.chain([self.agreements.for_pulses()]);
+        let enabled = hosts.clone().filter_map(|host| host.enabled);
+        let enabled_anywhere = enabled.fold(Versions::COMMON, Versions::raised_to);
+        let allowed = hosts.map(|host| host.offer.or(host.enabled).unwrap_or(enabled_anywhere));
+        allowed.fold(Versions::of_program(u32::MAX), Versions::shared_with)
     }
 
     /// Takes the versions of a new replica.

@@ -59,7 +59,8 @@ struct Stamp {
 pub(in crate::groups) struct HostVersions {
     /// Those that it offers for new agreements; `None` if it holds its versions.
     pub(in crate::groups) offer: Option<Versions>,
-    /// The latest that one of its groups has enabled; `None` if every release knows these.
+    /// The latest that one of its groups has enabled; `None` if it has no group, or if every release
+    /// knows these and it has no hold.
     pub(in crate::groups) enabled: Option<Versions>,
 }
 

@@ -87,6 +87,23 @@ fn a_founder_without_replicas_learns_what_others_have_enabled_before_a_hold() {
     assert_eq!(world.write(2, 2, NEW_COMMAND), Ok(1));
 }
 
+/// Regression: the host could not return to its former program.
+#[test]
+fn an_agreement_elsewhere_does_not_raise_the_new_groups_of_a_host_with_a_hold() {
+    let mut world = World::with(2, |_, program| program.version = 1).with_groups(1, &[1]);
+    world.create(2, 2, &[2]).unwrap();
+    for host in 1..=2 {
+        install(&mut world, host, |program| program.version = 2);
+    }
+    world.groups_mut(2).hold_versions();
+    let request = world.request(1, 1, |replica, at, id| replica.agree_version(at, id, 2));
+    world.reply(request).unwrap();
+    world.run(500);
+    world.create(1, 3, &[1, 2]).unwrap();
+    world.settle();
+    assert_eq!((agreed(&world, 1), agreed(&world, 3)), (2, 1));
+}
+
 #[test]
 fn a_new_group_begins_with_its_own_version_beside_a_kind_of_machine_that_has_none() {
     let mut world = World::new(3).with_groups(1, &[1, 2, 3]);
